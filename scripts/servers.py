@@ -29,11 +29,11 @@ class ServerError(Exception):
 class Server:
     """One process. Its log is in a file; the end of it is told when something goes wrong."""
 
-    def __init__(self, name, arguments, folder):
+    def __init__(self, name, arguments, folder, environment=()):
         self.name, self.log = name, pathlib.Path(folder) / f"{name}.log"
         with open(self.log, "wb") as log:
             self.process = subprocess.Popen([BIN / name, *map(str, arguments)], stdin=subprocess.DEVNULL,
-                                            stdout=subprocess.PIPE, stderr=log, text=True)
+                                            stdout=subprocess.PIPE, stderr=log, text=True, env=os.environ | dict(environment))
 
     def first_line(self):
         """The first line of its standard output: printed when it is ready."""

@@ -14,7 +14,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use waybill_broker::lease::{Change, ChangeArgs, ChangedBy, LeaseRef, Ledger, PopArgs, Source, Verdict};
+use waybill_broker::lease::{Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Source, Verdict};
 use waybill_broker::{Broker, BrokerConfig, FlushDiskType, Peer};
 use waybill_ops::clock::ManualClock;
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
@@ -220,6 +220,8 @@ fn pops(ledger: &mut Ledger) -> Vec<LeaseRef> {
         in_flight_max: usize::MAX,
         scan_max: 800,
         dead_letter: true,
+        named: false,
+        elsewhere: Company::ANY,
     };
     for _ in 0..CALLS / POP {
         changes.clear();
@@ -254,6 +256,8 @@ fn ledger_change() {
             invisible_ms: 2 * INVISIBLE_MS,
             count: true,
             by: ChangedBy::Unknown,
+            named: None,
+            died_with: None,
         };
         black_box(ledger.change(NOW_MS, args, &mut changes));
     });

@@ -10,7 +10,7 @@
 use std::hint::black_box;
 
 use waybill_broker::lease::schema::{LEASE_VALUE_MAX, write_lease};
-use waybill_broker::lease::{Change, ChangeArgs, ChangedBy, LeaseRef, Ledger, PopArgs, Source, Verdict};
+use waybill_broker::lease::{Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Source, Verdict};
 
 const QUEUES: u32 = 8;
 const MINUTE: i64 = 60_000;
@@ -80,6 +80,8 @@ impl Bench {
             in_flight_max: usize::MAX,
             scan_max: 800,
             dead_letter: true,
+            named: false,
+            elsewhere: Company::ANY,
         };
         let popped = self.ledger.pop(&args, &mut self.source, &mut self.changes);
         let pop_time_ms = popped.pop_time_ms;
@@ -96,7 +98,14 @@ impl Bench {
         let at = self.any();
         let lease = self.open[at];
         self.now += 1;
-        let args = ChangeArgs { lease, invisible_ms: MINUTE, count: true, by: ChangedBy::Unknown };
+        let args = ChangeArgs {
+            lease,
+            invisible_ms: MINUTE,
+            count: true,
+            by: ChangedBy::Unknown,
+            named: None,
+            died_with: None,
+        };
         black_box(self.ledger.change(self.now, args, &mut self.changes));
     }
 
@@ -133,7 +142,14 @@ fn round(open: usize) -> [f64; 7] {
     let together: Vec<ChangeArgs> = bench.open[open / 4..]
         .iter()
         .take(1_024)
-        .map(|lease| ChangeArgs { lease: *lease, invisible_ms: MINUTE, count: true, by: ChangedBy::Unknown })
+        .map(|lease| ChangeArgs {
+            lease: *lease,
+            invisible_ms: MINUTE,
+            count: true,
+            by: ChangedBy::Unknown,
+            named: None,
+            died_with: None,
+        })
         .collect();
     let batch = time(20, || {
         bench.changes.clear();

@@ -22,7 +22,7 @@ use crate::config::{BrokerConfig, InForce};
 use crate::core::{Core, Question, Step, store_options};
 use crate::error::BrokerError;
 use crate::limits;
-use crate::liveness::Liveness;
+use crate::liveness::{Gone, Liveness};
 use crate::metrics::Metrics;
 use crate::retention::Memory;
 use crate::server::{self, Peer};
@@ -101,7 +101,8 @@ impl Broker {
             config.listen_port,
             store_options.clone(),
         )?;
-        let liveness = watch(&config, clock.now_ms(), &core);
+        let liveness = watch(&config, core.now(), &core);
+        let retention = Mutex::new(Memory::restore(&core)?);
         let broker = Arc::new(Self {
             port: AtomicU16::new(config.listen_port),
             tls,
@@ -113,7 +114,7 @@ impl Broker {
             core: ArcSwap::from_pointee(core),
             clients: Mutex::default(),
             liveness,
-            retention: Mutex::default(),
+            retention,
             stop: CancellationToken::new(),
         });
         broker.metrics.watch_store(&broker);
@@ -149,6 +150,8 @@ impl Broker {
     pub fn close(&self) {
         self.stop.cancel();
         self.core().stop_polls();
+        self.core().keep_lease_clock(true);
+        self.live(true);
         match self.core().store().close() {
             Ok(()) => info!("the store is closed"),
             Err(error) => warn!(%error, "the store could not be closed cleanly; it recovers when it is opened"),
@@ -221,8 +224,9 @@ impl Broker {
         &self.config.broker_name
     }
 
+    /// Lease time, see [`Core::now`].
     pub(crate) fn now(&self) -> i64 {
-        self.clock.now_ms()
+        self.core.load().now()
     }
 
     /// What accepts TLS connections, if there is a certificate.
@@ -252,8 +256,12 @@ impl Broker {
         self.core().store_host()
     }
 
-    pub(crate) fn connection_closed(&self, peer: &Peer) {
+    /// A connection ended. `cut`: its peer closed or broke it, and was not merely silent.
+    pub(crate) fn connection_closed(&self, peer: &Peer, cut: bool) {
         self.clients.lock().connection_closed(peer.connection);
+        if let Some(liveness) = &self.liveness {
+            liveness.lock().connection_ended(self.now(), peer.connection, cut);
+        }
     }
 
     /// A client asked for messages through a sidecar.
@@ -265,17 +273,19 @@ impl Broker {
         }
     }
 
-    /// A sidecar speaks for its clients. Answers which of those it takes for gone are alive elsewhere.
+    /// A sidecar speaks for its clients. Answers which of those it takes for gone are alive elsewhere. `silent`: nothing is known of these but
+    /// that they say nothing.
     ///
     /// # Errors
     /// The broker watches no clients.
-    pub(crate) fn vouch(&self, said: VouchBody) -> Result<Vec<String>, BrokerError> {
+    pub(crate) fn vouch(&self, peer: &Peer, said: VouchBody, silent: bool) -> Result<Vec<String>, BrokerError> {
         let Some(liveness) = &self.liveness else {
             return Err(BrokerError::NotSupported("clientGoneAfter is 0: the broker does not watch clients".into()));
         };
         let now = self.now();
         let sidecar: Arc<str> = said.sidecar_id.into();
         let mut liveness = liveness.lock();
+        liveness.sidecar_seen(&sidecar, peer.connection);
         for client in &said.alive {
             if !client.is_empty() && !liveness.vouch(now, &sidecar, client) {
                 self.metrics.client_not_watched();
@@ -284,36 +294,35 @@ impl Broker {
         for client in &said.left {
             liveness.goodbye(now, &sidecar, client);
         }
-        Ok(said.gone.into_iter().filter(|client| liveness.leave(now, &sidecar, client)).collect())
+        Ok(said.gone.into_iter().filter(|client| liveness.leave(now, &sidecar, client, !silent)).collect())
     }
 
-    /// Gives back what clients hold that nobody has vouched for long enough. Answers how many leases that were.
+    /// Releases what clients hold that nobody has vouched for long enough. Returns the number of leases released.
     ///
     /// # Errors
     /// The store takes no writes; the clients are taken up again, and the next call tries once more.
     pub async fn release_gone_clients(&self) -> Result<u64, BrokerError> {
         let Some(liveness) = &self.liveness else { return Ok(0) };
         let gone = liveness.lock().sweep(self.now());
-        if gone.is_empty() {
+        if gone == Gone::default() {
             return Ok(0);
         }
+        let clients = gone.lost.len() + gone.silent.len();
         match self.core().release_clients(&gone).await {
             Ok(leases) => {
-                self.metrics.clients_gone(gone.len() as u64, leases);
+                self.metrics.clients_gone(clients as u64, leases);
                 if leases > 0 {
                     info!(
-                        clients = gone.len(),
-                        leases, "nobody vouches for these clients; what they held is given back"
+                        lost = gone.lost.len(),
+                        silent = gone.silent.len(),
+                        leases,
+                        "released leases of clients that no sidecar vouches for"
                     );
                 }
                 Ok(leases)
             }
             Err(error) => {
-                let mut liveness = liveness.lock();
-                let since = self.now().saturating_sub(liveness.gone_after_ms());
-                for client in &gone {
-                    liveness.holds(since, client);
-                }
+                liveness.lock().not_released(self.now(), &gone);
                 Err(error)
             }
         }
@@ -391,7 +400,7 @@ impl Broker {
     /// Delivers delayed messages when they are due, drops old ones, and looks after the store and after silent clients once a second,
     /// until the broker stops. [`Broker::serve`] does it; whoever only calls [`Broker::handle`] runs it beside.
     pub async fn keep_house(self: Arc<Self>) {
-        tokio::join!(self.deliver_delayed(), self.keep_log_short(), self.look_after());
+        tokio::join!(self.deliver_delayed(), self.end_last_attempts(), self.keep_log_short(), self.look_after());
     }
 
     /// One batch after the other while messages are due, and other work between them.
@@ -405,7 +414,7 @@ impl Broker {
                 }
                 Ok(Step::Wait(None)) => HOUSEKEEPING,
                 Ok(Step::Wait(Some(at))) => {
-                    let now = u64::try_from(self.now()).unwrap_or(0);
+                    let now = u64::try_from(core.date()).unwrap_or(0);
                     Duration::from_millis(at.saturating_sub(now)).min(HOUSEKEEPING)
                 }
                 Err(error) => {
@@ -422,6 +431,34 @@ impl Broker {
         }
     }
 
+    /// Dead letters go to their topics when the last attempt is over.
+    async fn end_last_attempts(&self) {
+        while !self.is_stopping() {
+            let core = self.core();
+            let wait = match core.end_last_attempts().await {
+                Ok(Step::Moved(_)) => {
+                    tokio::task::yield_now().await;
+                    continue;
+                }
+                Ok(Step::Wait(None)) => HOUSEKEEPING,
+                Ok(Step::Wait(Some(at))) => {
+                    let now = u64::try_from(self.now()).unwrap_or(0);
+                    Duration::from_millis(at.saturating_sub(now)).min(HOUSEKEEPING)
+                }
+                Err(error) => {
+                    if !self.is_stopping() {
+                        warn!(%error, "cannot move messages to the dead-letter topic, retrying");
+                    }
+                    HOUSEKEEPING
+                }
+            };
+            tokio::select! {
+                () = self.stop.cancelled() => return,
+                () = core.until_sooner_end(wait) => {}
+            }
+        }
+    }
+
     async fn look_after(&self) {
         let expiry = i64::try_from(self.config.channel_expired_timeout).unwrap_or(i64::MAX);
         loop {
@@ -431,6 +468,7 @@ impl Broker {
             }
             let now = self.now();
             self.clients.lock().expire(now, expiry);
+            self.core().keep_lease_clock(false);
             match self.core().store().health() {
                 Health::Failed(reason) => self.reopen(&reason),
                 // What is written to files without a name is lost.

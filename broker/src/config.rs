@@ -1,5 +1,7 @@
 //! Configuration of the broker, by upstream's names and with upstream's defaults where upstream has them.
 
+mod rocketmq;
+
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,7 +9,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
 use waybill_ops::address;
-use waybill_ops::config::{Invalid, Validate};
+use waybill_ops::config::{Guide, Invalid, Validate};
 
 use crate::limits;
 
@@ -226,6 +228,17 @@ impl BrokerConfig {
         }
     }
 
+    /// Why the store cannot be where this says, if it is RocketMQ's own that lies there.
+    #[must_use]
+    pub fn store_of_rocketmq(&self) -> Option<String> {
+        let dir = &self.store_path_root_dir;
+        let is_there = dir.join("commitlog").is_dir() && !dir.join("log").is_dir();
+        is_there.then(|| {
+            let dir = dir.display();
+            format!("{dir} has the messages of a RocketMQ broker, which Waybill cannot read; give it a directory of its own (storePathRootDir)")
+        })
+    }
+
     /// The keys of `file` that are other than these and count only after a restart.
     #[must_use]
     pub fn needs_restart(&self, file: &Self) -> Vec<String> {
@@ -237,6 +250,8 @@ impl BrokerConfig {
 }
 
 impl Validate for BrokerConfig {
+    const ROCKETMQ: Option<&'static Guide> = Some(&rocketmq::BROKER_CONF);
+
     fn validate(&self) -> Result<(), Invalid> {
         let within = |key: &str, value: u64, low: u64, high: u64| {
             if (low..=high).contains(&value) {

@@ -83,3 +83,6 @@ pub const QUERY_HELD_MAX: usize = 2_000;
 pub const QUERY_LETTERS_MAX: usize = 1_000;
 /// Ledgers (consumer group on topic) in memory.
 pub const LEDGERS_MAX: usize = 100_000;
+
+/// How often a receive looks whether the topic that it waits for has been created by its first message.
+pub(crate) const NEW_TOPIC_LOOK: Duration = Duration::from_millis(100);

@@ -1,8 +1,11 @@
 //! Which clients are alive, as far as sidecars say so. Pure: it is given the time.
 //!
 //! A lease names its holder. A sidecar vouches for all of its clients with one request now and then; when no sidecar has
-//! vouched for a client during `clientGoneAfter`, the broker gives back what that client holds. Only clients that came through
+//! vouched for a client during `clientGoneAfter`, the broker releases what that client holds. Only clients that came through
 //! a sidecar are watched: others have nobody to vouch for them, and keep plain leases.
+//!
+//! A client that is only silent may be busy, or its machine asleep. So a client is *lost* only if a connection on the way to it was closed
+//! or broken by the other side; of a silent one the leases stay whose duration it named itself.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,11 +26,13 @@ struct Client {
     first: Option<Arc<str>>,
     /// It may hold what came through a sidecar that nobody has heard of, or that has forgotten it.
     moved: bool,
+    /// A connection to it ended since somebody last vouched for it, other than by silence.
+    cut_off: bool,
 }
 
 impl Client {
     fn new(last_ms: i64, moved: bool) -> Self {
-        Self { last_ms, vouchers: Vec::new(), first: None, moved }
+        Self { last_ms, vouchers: Vec::new(), first: None, moved, cut_off: false }
     }
 }
 
@@ -37,19 +42,30 @@ struct Voucher {
     last_ms: i64,
 }
 
+/// Clients that nobody has vouched for long enough, in no order.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Gone {
+    /// Their connection is gone, too.
+    pub(crate) lost: Vec<Arc<str>>,
+    /// They may be busy.
+    pub(crate) silent: Vec<Arc<str>>,
+}
+
 /// The clients that are watched.
 #[derive(Debug)]
 pub(crate) struct Liveness {
     /// Silence after which a client is gone, milliseconds.
     gone_after_ms: i64,
     clients: HashMap<Arc<str>, Client>,
+    /// The connection over which each sidecar vouched last.
+    sidecars: HashMap<Arc<str>, u64>,
     swept_ms: i64,
 }
 
 impl Liveness {
     /// Watches from `now_ms` on. `gone_after_ms`: at least 1.
     pub(crate) fn new(now_ms: i64, gone_after_ms: i64) -> Self {
-        Self { gone_after_ms, clients: HashMap::new(), swept_ms: now_ms }
+        Self { gone_after_ms, clients: HashMap::new(), sidecars: HashMap::new(), swept_ms: now_ms }
     }
 
     /// A client asked for messages through a sidecar: it is watched from now on. `false`: there are too many.
@@ -57,15 +73,30 @@ impl Liveness {
         self.watch(now_ms, client, false)
     }
 
-    /// A client holds messages from before the broker started, whoever they came through; or those of one that is gone could not
-    /// be given back. `false`: there are too many.
+    /// A client holds messages from before the broker started, whoever they came through. `false`: there are too many.
     pub(crate) fn holds(&mut self, now_ms: i64, client: &str) -> bool {
         self.watch(now_ms, client, true)
+    }
+
+    /// What these clients hold could not be released: the next sweep names them again.
+    pub(crate) fn not_released(&mut self, now_ms: i64, gone: &Gone) {
+        let since_ms = now_ms.saturating_sub(self.gone_after_ms);
+        for (clients, cut_off) in [(&gone.lost, true), (&gone.silent, false)] {
+            for name in clients {
+                if !self.clients.contains_key(name)
+                    && self.watch(since_ms, name, true)
+                    && let Some(client) = self.clients.get_mut(name)
+                {
+                    client.cut_off = cut_off;
+                }
+            }
+        }
     }
 
     fn watch(&mut self, now_ms: i64, client: &str, moved: bool) -> bool {
         if let Some(known) = self.clients.get_mut(client) {
             known.last_ms = known.last_ms.max(now_ms);
+            known.cut_off = false;
             return true;
         }
         if self.clients.len() >= limits::WATCHED_CLIENTS_MAX {
@@ -73,6 +104,28 @@ impl Liveness {
         }
         self.clients.insert(client.into(), Client::new(now_ms, moved));
         true
+    }
+
+    /// A sidecar speaks, over this connection.
+    pub(crate) fn sidecar_seen(&mut self, sidecar: &Arc<str>, connection: u64) {
+        if self.sidecars.get(sidecar) != Some(&connection) {
+            self.sidecars.insert(Arc::clone(sidecar), connection);
+        }
+    }
+
+    /// A connection ended; `cut`: it was closed or broken by the other side. The clients of a sidecar that spoke over it are cut off, unless
+    /// somebody vouches for them from now on, or another sidecar does so already.
+    pub(crate) fn connection_ended(&mut self, now_ms: i64, connection: u64, cut: bool) {
+        let oldest_ms = now_ms.saturating_sub(self.gone_after_ms);
+        let ended: Vec<Arc<str>> =
+            self.sidecars.extract_if(|_, last| *last == connection).map(|(sidecar, _)| sidecar).collect();
+        for sidecar in ended.iter().filter(|_| cut) {
+            for client in self.clients.values_mut() {
+                let (its, others): (Vec<_>, Vec<_>) =
+                    client.vouchers.iter().partition(|voucher| voucher.sidecar == *sidecar);
+                client.cut_off |= !its.is_empty() && !others.iter().any(|voucher| voucher.last_ms > oldest_ms);
+            }
+        }
     }
 
     /// A sidecar says that a client is alive. `false`: there are too many.
@@ -99,27 +152,38 @@ impl Liveness {
     /// was never anywhere else, it is watched no more: it may have left its handles to somebody else, so its leases run to their
     /// end. Otherwise a sidecar that it left may still extend what it holds, or be dead: it is gone with the next sweep.
     pub(crate) fn goodbye(&mut self, now_ms: i64, sidecar: &str, client: &str) {
-        if !self.leave(now_ms, sidecar, client) && self.clients.get(client).is_some_and(|known| !known.moved) {
+        if self.clients.contains_key(client)
+            && !self.leave(now_ms, sidecar, client, true)
+            && self.clients.get(client).is_some_and(|known| !known.moved) {
             self.clients.remove(client);
         }
     }
 
     /// A sidecar takes a client for gone. Whether another one vouches for it. If not, and the client was elsewhere before, it is
     /// gone with the next sweep: what it got elsewhere would otherwise wait for longer than what it got there.
-    pub(crate) fn leave(&mut self, now_ms: i64, sidecar: &str, client: &str) -> bool {
+    ///
+    /// `cut_off`: its connection was closed or broken; else it is only silent.
+    pub(crate) fn leave(&mut self, now_ms: i64, sidecar: &str, client: &str, cut_off: bool) -> bool {
         let oldest_ms = now_ms.saturating_sub(self.gone_after_ms);
+        if cut_off && !self.clients.contains_key(client) {
+            // It was taken for silent before, and may still hold what such a client keeps.
+            self.watch(oldest_ms, client, true);
+        }
         let Some(known) = self.clients.get_mut(client) else { return false };
         known.moved |= known.first.as_deref().is_some_and(|first| first != sidecar);
         known.vouchers.retain(|voucher| *voucher.sidecar != *sidecar);
         let elsewhere = known.vouchers.iter().any(|voucher| voucher.last_ms > oldest_ms);
-        if !elsewhere && known.moved {
-            known.last_ms = known.last_ms.min(oldest_ms);
+        if !elsewhere {
+            known.cut_off |= cut_off;
+            if known.moved {
+                known.last_ms = known.last_ms.min(oldest_ms);
+            }
         }
         elsewhere
     }
 
-    /// Clients that are gone, in no order; they are watched no more.
-    pub(crate) fn sweep(&mut self, now_ms: i64) -> Vec<Arc<str>> {
+    /// Clients that are gone; they are watched no more.
+    pub(crate) fn sweep(&mut self, now_ms: i64) -> Gone {
         let pause = now_ms.saturating_sub(self.swept_ms);
         self.swept_ms = now_ms;
         if pause > ASLEEP_MS {
@@ -133,12 +197,12 @@ impl Liveness {
             }
         }
         let oldest_ms = now_ms.saturating_sub(self.gone_after_ms);
-        self.clients.extract_if(|_, client| client.last_ms <= oldest_ms).map(|(name, _)| name).collect()
-    }
-
-    /// Silence after which a client is gone, milliseconds.
-    pub(crate) fn gone_after_ms(&self) -> i64 {
-        self.gone_after_ms
+        let mut gone = Gone::default();
+        for (name, client) in self.clients.extract_if(|_, client| client.last_ms <= oldest_ms) {
+            let list = if client.cut_off { &mut gone.lost } else { &mut gone.silent };
+            list.push(name);
+        }
+        gone
     }
 
     /// When somebody vouched for a client or it asked for messages, if it is watched.
@@ -158,11 +222,15 @@ mod tests {
 
     const GONE: i64 = 30_000;
 
+    fn all(gone: Gone) -> Vec<Arc<str>> {
+        gone.lost.into_iter().chain(gone.silent).collect()
+    }
+
     fn swept(liveness: &mut Liveness, until_ms: i64) -> Vec<Arc<str>> {
         let mut gone = Vec::new();
         while liveness.swept_ms < until_ms {
             let next = until_ms.min(liveness.swept_ms + 1_000);
-            gone.extend(liveness.sweep(next));
+            gone.extend(all(liveness.sweep(next)));
         }
         gone
     }
@@ -190,11 +258,11 @@ mod tests {
         liveness.vouch(0, &b, "moved");
         liveness.vouch(0, &a, "moved");
         liveness.vouch(0, &a, "died");
-        assert!(!liveness.leave(1_000, "a", "died"));
-        assert!(liveness.leave(1_000, "a", "moved"));
-        assert!(!liveness.leave(1_000, "a", "unheard-of"));
+        assert!(!liveness.leave(1_000, "a", "died", true));
+        assert!(liveness.leave(1_000, "a", "moved", true));
+        assert!(!liveness.leave(1_000, "a", "unheard-of", true));
         liveness.seen(29_000, "moved");
-        assert!(!liveness.leave(GONE, "a", "moved"), "b vouched too long ago");
+        assert!(!liveness.leave(GONE, "a", "moved", true), "b vouched too long ago");
     }
 
     #[test]
@@ -218,15 +286,15 @@ mod tests {
             liveness.vouch(0, &b, "moved");
             liveness.vouch(0, &b, "new");
             assert!(liveness.holds(0, "old") && liveness.vouch(0, &b, "old"));
-            assert!(liveness.leave(1, "a", "moved"), "b vouches for it");
+            assert!(liveness.leave(1, "a", "moved", true), "b vouches for it");
             for client in ["moved", "new", "old"] {
                 if bye {
                     liveness.goodbye(2, "b", client);
                 } else {
-                    assert!(!liveness.leave(2, "b", client));
+                    assert!(!liveness.leave(2, "b", client, true));
                 }
             }
-            let mut gone = liveness.sweep(1_000);
+            let mut gone = all(liveness.sweep(1_000));
             gone.sort();
             assert_eq!(gone, ["moved".into(), "old".into()], "goodbye: {bye}");
             assert_eq!(liveness.len(), usize::from(!bye), "who never moved: its sidecar gave back what it kept");
@@ -239,8 +307,8 @@ mod tests {
         let mut liveness = Liveness::new(0, GONE);
         liveness.vouch(0, &a, "moved");
         liveness.vouch(0, &b, "moved");
-        liveness.leave(1, "a", "moved");
-        liveness.leave(1, "b", "moved");
+        liveness.leave(1, "a", "moved", true);
+        liveness.leave(1, "b", "moved", true);
         liveness.vouch(2, &a, "moved");
         assert!(swept(&mut liveness, GONE).is_empty());
         assert_eq!(swept(&mut liveness, GONE + 1_000), ["moved".into()]);
@@ -254,10 +322,40 @@ mod tests {
             liveness.vouch(0, &a, "c");
             assert!(swept(&mut liveness, gone_after - 2_000).is_empty());
             let awake = gone_after - 2_000 + still;
-            assert!(liveness.sweep(awake).is_empty(), "what was said meanwhile is not read yet");
+            assert!(all(liveness.sweep(awake)).is_empty(), "what was said meanwhile is not read yet");
             assert!(swept(&mut liveness, awake + 999).is_empty());
             assert_eq!(swept(&mut liveness, awake + 1_000), ["c".into()], "{gone_after}, {still}");
         }
+    }
+
+    #[test]
+    fn only_who_is_cut_off_is_lost() {
+        let (a, b): (Arc<str>, Arc<str>) = ("a".into(), "b".into());
+        let mut liveness = Liveness::new(0, GONE);
+        for (sidecar, connection) in [(&a, 1), (&a, 2), (&b, 3)] {
+            liveness.sidecar_seen(sidecar, connection);
+        }
+        for client in ["busy", "cut", "moved", "reconnects", "of-b"] {
+            liveness.vouch(0, if client == "of-b" { &b } else { &a }, client);
+        }
+        liveness.leave(0, "a", "busy", false);
+        liveness.leave(0, "a", "cut", true);
+        liveness.connection_ended(0, 1, true);
+        assert!(!liveness.clients["moved"].cut_off, "the sidecar has another connection since");
+        liveness.vouch(0, &b, "moved");
+        liveness.connection_ended(0, 2, true);
+        assert!(!liveness.clients["moved"].cut_off, "b vouches for it, too");
+        liveness.vouch(0, &b, "reconnects");
+        liveness.connection_ended(0, 3, false);
+        liveness.swept_ms = GONE - 1;
+        let mut gone = liveness.sweep(GONE);
+        gone.silent.sort();
+        assert_eq!(gone.lost, ["cut".into()]);
+        assert_eq!(gone.silent, ["busy", "moved", "of-b", "reconnects"].map(Arc::from), "b was silent, and no more");
+        assert!(!liveness.leave(GONE, "a", "busy", true), "a connection breaks in the end");
+        assert_eq!(liveness.sweep(GONE).lost, ["busy".into()]);
+        liveness.not_released(GONE, &gone);
+        assert_eq!(liveness.sweep(GONE).lost, gone.lost);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use tracing::{error, warn};
 use waybill_broker::{Broker, BrokerConfig, FlushDiskType};
 use waybill_ops::address::to_listen_on;
 use waybill_ops::admin::Admin;
-use waybill_ops::config::{ConfigError, Live, Validate};
+use waybill_ops::config::{self, ConfigError, Live, Validate};
 use waybill_ops::listen::listen;
 use waybill_ops::logs::{self, LogFormat};
 use waybill_ops::signal;
@@ -40,7 +40,7 @@ Exit codes:
 #[derive(Debug, Parser)]
 #[command(version, about, after_help = EXIT_CODES)]
 struct Args {
-    /// Configuration file (YAML or JSON, upstream's key names; see docs/configuration-broker.md)
+    /// Configuration file: YAML or JSON with upstream's key names (see docs/configuration-broker.md), or RocketMQ's own broker.conf
     #[arg(long, short)]
     config: Option<PathBuf>,
     /// Directory of the store
@@ -76,6 +76,10 @@ fn main() -> ExitCode {
             return ExitCode::from(BAD_CONFIG);
         }
     };
+    if let Some(reason) = file.get().store_of_rocketmq() {
+        error!("{reason}");
+        return ExitCode::from(BAD_CONFIG);
+    }
     if let Err(reason) = file.get().tls() {
         error!("{reason}; see tlsServerCertPath and tlsServerKeyPath");
         return ExitCode::from(BAD_CONFIG);
@@ -103,7 +107,7 @@ fn read_config(args: Args) -> Result<Live<BrokerConfig>, String> {
     let told = |error: ConfigError| format!("{error}; {KEYS}");
     let mut config = match &args.config {
         None => BrokerConfig::default(),
-        Some(path) => (*Live::<BrokerConfig>::load(path).map_err(told)?.get()).clone(),
+        Some(path) => config::read::<BrokerConfig>(path).map_err(told)?,
     };
     overlay(&args, &mut config);
     // File and defaults were good: what is wrong now was said on the command line.

@@ -17,6 +17,7 @@ use prometheus_client::registry::Registry;
 use waybill_protocol::remoting::codes;
 
 use crate::Broker;
+use crate::core::Unread;
 use crate::lease::Counts;
 use crate::retention::{By, Cause};
 use crate::store::{Entry, Health};
@@ -68,6 +69,7 @@ pub struct Metrics {
     bytes_in: Family<ByTopic, Counter>,
     messages_out: Family<ByTopicAndGroup, Counter>,
     bytes_out: Family<ByTopicAndGroup, Counter>,
+    in_flight_full: Family<ByTopicAndGroup, Counter>,
     dead_letters: Family<ByGroup, Counter>,
     redriven: Family<ByGroup, Counter>,
     acked: Counter,
@@ -82,10 +84,12 @@ pub struct Metrics {
     reopened: Counter,
     clients_gone: Counter,
     leases_of_gone: Counter,
+    leases_of_deleted: Counter,
     clients_not_watched: Counter,
     segments_dropped: Family<ByCause, Counter>,
     bytes_dropped: Family<ByCause, Counter>,
     messages_dropped: Family<ByCause, Counter>,
+    unread_dropped: Family<ByTopicAndGroup, Counter>,
     timer_held: Family<ByTopic, Counter>,
     timer_moved: Family<ByTopic, Counter>,
     timer_recalled: Counter,
@@ -106,6 +110,7 @@ impl Default for Metrics {
             bytes_in: Family::default(),
             messages_out: Family::default(),
             bytes_out: Family::default(),
+            in_flight_full: Family::default(),
             dead_letters: Family::default(),
             redriven: Family::default(),
             acked: Counter::default(),
@@ -120,10 +125,12 @@ impl Default for Metrics {
             reopened: Counter::default(),
             clients_gone: Counter::default(),
             leases_of_gone: Counter::default(),
+            leases_of_deleted: Counter::default(),
             clients_not_watched: Counter::default(),
             segments_dropped: Family::default(),
             bytes_dropped: Family::default(),
             messages_dropped: Family::default(),
+            unread_dropped: Family::default(),
             timer_held: Family::default(),
             timer_moved: Family::default(),
             timer_recalled: Counter::default(),
@@ -144,6 +151,11 @@ impl Default for Metrics {
         registry.register("rocketmq_throughput_in", "Bytes of messages stored", metrics.bytes_in.clone());
         registry.register("rocketmq_messages_out", "Messages delivered", metrics.messages_out.clone());
         registry.register("rocketmq_throughput_out", "Bytes of messages delivered", metrics.bytes_out.clone());
+        registry.register(
+            "waybill_consumer_inflight_limit_reached",
+            "Receives that left messages in a queue because consumers hold as many of it as they may",
+            metrics.in_flight_full.clone(),
+        );
         registry.register(
             "rocketmq_send_to_dlq_messages",
             "Messages moved to a dead-letter topic",
@@ -207,6 +219,11 @@ impl Default for Metrics {
             metrics.leases_of_gone.clone(),
         );
         registry.register(
+            "waybill_broker_leases_of_deleted_topics",
+            "Messages that consumers held when their topic was deleted",
+            metrics.leases_of_deleted.clone(),
+        );
+        registry.register(
             "waybill_broker_clients_not_watched",
             "Times a client was over the limit of clients whose life is watched",
             metrics.clients_not_watched.clone(),
@@ -259,6 +276,11 @@ impl Default for Metrics {
         ] {
             registry.register(name, help, family.clone());
         }
+        registry.register(
+            "waybill_retention_unread_dropped",
+            "Messages that retention dropped though the group had not finished them",
+            metrics.unread_dropped.clone(),
+        );
         drop(registry);
         metrics
     }
@@ -319,6 +341,13 @@ impl Metrics {
         let label = ByTopicAndGroup { topic: topic.to_owned(), consumer_group: group.to_owned() };
         self.messages_out.remove(&label);
         self.bytes_out.remove(&label);
+        self.in_flight_full.remove(&label);
+        self.unread_dropped.remove(&label);
+    }
+
+    pub(crate) fn in_flight_full(&self, topic: &str, group: &str) {
+        let label = ByTopicAndGroup { topic: topic.to_owned(), consumer_group: group.to_owned() };
+        self.in_flight_full.get_or_create(&label).inc();
     }
 
     pub(crate) fn dead_letters(&self, group: &str, count: u64) {
@@ -362,6 +391,10 @@ impl Metrics {
     pub(crate) fn clients_gone(&self, clients: u64, leases: u64) {
         self.clients_gone.inc_by(clients);
         self.leases_of_gone.inc_by(leases);
+    }
+
+    pub(crate) fn held_of_deleted(&self, leases: u64) {
+        self.leases_of_deleted.inc_by(leases);
     }
 
     pub(crate) fn client_not_watched(&self) {
@@ -419,6 +452,11 @@ impl Metrics {
         self.messages_dropped.get_or_create(&ByCause { cause: "topic" }).inc_by(messages);
     }
 
+    pub(crate) fn unread_dropped(&self, topic: &str, group: &str, messages: u64) {
+        let label = ByTopicAndGroup { topic: topic.to_owned(), consumer_group: group.to_owned() };
+        self.unread_dropped.get_or_create(&label).inc_by(messages);
+    }
+
     pub(crate) fn store_reopened(&self) {
         self.reopened.inc();
     }
@@ -433,7 +471,7 @@ fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
         .map(|(topic, consumer_group, counts)| (ByTopicAndGroup { topic, consumer_group }, counts))
         .collect();
     type Value = fn(&Counts) -> u64;
-    let gauges: [(&str, &str, Value); 5] = [
+    let gauges: [(&str, &str, Value); 6] = [
         ("rocketmq_consumer_lag_messages", "Messages not done: never delivered, or delivered and open", |c| c.lag),
         ("rocketmq_consumer_inflight_messages", "Messages that a consumer holds", |c| c.in_flight),
         ("rocketmq_consumer_ready_messages", "Messages that could be delivered now", Counts::takeable),
@@ -444,6 +482,11 @@ fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
             "waybill_consumer_blocked_messages",
             "Messages that wait because somebody holds another one of their message group",
             |c| c.blocked,
+        ),
+        (
+            "waybill_consumer_limited_messages",
+            "Messages that wait because consumers hold as many of their queue as they may",
+            |c| c.limited,
         ),
     ];
     for (name, help, value) in gauges {
@@ -483,13 +526,19 @@ fn encode_log(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<()
     let segments = broker.core().store().segments();
     let bytes: u64 = segments.iter().map(|segment| segment.end.saturating_sub(segment.base)).sum();
     let oldest = segments.iter().find_map(|segment| segment.first_ms);
-    let age_ms = oldest.map_or(0, |oldest| broker.now().saturating_sub(oldest).max(0));
+    let age_ms = oldest.map_or(0, |oldest| broker.core().date().saturating_sub(oldest).max(0));
     for (name, help, value) in [
         ("waybill_store_segments", "Segments of the log", i64::try_from(segments.len()).unwrap_or(i64::MAX)),
         ("waybill_store_log_bytes", "Bytes of disk that the log takes", i64::try_from(bytes).unwrap_or(i64::MAX)),
         ("waybill_store_oldest_message_seconds", "Age of the oldest message in the log", age_ms / 1000),
     ] {
         ConstGauge::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
+    }
+    let help = "Messages that retention drops soon though the group has not finished them";
+    let mut family = encoder.encode_descriptor("waybill_retention_unread_soon", help, None, MetricType::Gauge)?;
+    for Unread { topic, group, messages } in broker.expiring() {
+        let labels = ByTopicAndGroup { topic, consumer_group: group };
+        ConstGauge::new(i64::try_from(messages).unwrap_or(i64::MAX)).encode(family.encode_family(&labels)?)?;
     }
     let retained = broker.retained();
     let help = "Segments that stay only because messages in them, or before them, are promised";

@@ -134,7 +134,9 @@ async fn live(ops: Vec<Op>) {
                 {
                     let command = change(&open.got, ms, if given_back { "client" } else { "extension" });
                     rig.ok(command).await;
-                    (open.until, open.given_back) = (now + ms, given_back);
+                    // After its last failure it does not come again, so it does not wait either.
+                    let is_dead = given_back && open.got.attempt() == ATTEMPTS;
+                    (open.until, open.given_back) = (if is_dead { now } else { now + ms }, given_back);
                 }
             }
             Op::Wait(ms) => {

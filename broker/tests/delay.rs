@@ -4,7 +4,7 @@
 mod support;
 
 use support::{Got, Rig, START_MS};
-use waybill_broker::store::Keyspace;
+use waybill_broker::store::{Batch, Keyspace};
 use waybill_protocol::message::properties;
 use waybill_protocol::recall::RecallHandle;
 use waybill_protocol::remoting::codes::{request, response};
@@ -419,9 +419,7 @@ async fn recalls_without_effect_are_refused() {
     assert_eq!(rig.call(recall_command("other", &elsewhere)).await.code, response::QUERY_NOT_FOUND);
     let missing = forged(&|handle| handle.topic = "missing".into());
     assert_eq!(rig.call(recall_command("missing", &missing)).await.code, response::TOPIC_NOT_EXIST);
-    // The handle of another broker's making, with five words, and one whose position is not right: the id and the time are.
-    let five = forged(&|handle| handle.position = None);
-    assert_eq!(recall(&rig, &five).await, response::SUCCESS);
+    assert_eq!(recall(&rig, sent.recall_handle.as_deref().unwrap()).await, response::SUCCESS);
     rig.clock.advance(20 * SECOND);
     assert_eq!(arrived(&rig).await, [""; 0]);
 }
@@ -494,4 +492,69 @@ async fn a_batch_may_hold_delayed_messages() {
     assert_eq!(rig.drain_in_order("g", "t").await, ["now", "now too"]);
     rig.clock.advance(5 * SECOND);
     assert_eq!(arrived(&rig).await, ["later"]);
+}
+
+/// What is delayed is for a date, so it follows the clock on the wall, forward and back.
+#[tokio::test]
+async fn a_delayed_message_comes_when_the_date_is_there() {
+    let rig = rig_with(1, 10).await;
+    send_at(&rig, "at one", START_MS + HOUR).await;
+    send_at(&rig, "at two", START_MS + 2 * HOUR).await;
+    rig.clock.advance(HOUR - 1);
+    rig.clock.step(-HOUR);
+    rig.clock.advance(HOUR);
+    assert_eq!(arrived(&rig).await, [""; 0], "the clock was set back by an hour, and it is not one yet");
+    rig.clock.advance(1);
+    assert_eq!(arrived(&rig).await, ["at one"]);
+    rig.clock.step(HOUR);
+    assert_eq!(arrived(&rig).await, ["at two"]);
+    rig.clock.step(-HOUR);
+    send_at(&rig, "at two again", START_MS + 2 * HOUR).await;
+    assert_eq!(arrived(&rig).await, [""; 0]);
+    rig.clock.advance(HOUR);
+    assert_eq!(arrived(&rig).await, ["at two again"]);
+}
+
+/// Whoever may send to a topic knows its name and the ids of messages; that must not do to take back what others have sent.
+#[tokio::test]
+async fn a_recall_handle_cannot_be_made_by_hand() {
+    let rig = rig().await;
+    let at = START_MS + 10 * SECOND;
+    let handle: RecallHandle = send_at(&rig, "m", at).await.recall_handle.as_deref().unwrap().parse().unwrap();
+    let other = send_at(&rig, "n", at).await.recall_handle.unwrap();
+    let (_, signature) = RecallHandle::signature(&other).unwrap();
+    for (what, forged) in [
+        ("without a signature", handle.to_string()),
+        ("without a position", RecallHandle { position: None, ..handle.clone() }.to_string()),
+        ("with the signature of another", handle.signed(|_| &signature)),
+        ("with none that could be one", handle.signed(|_| b"")),
+    ] {
+        assert_eq!(recall(&rig, &forged).await, response::QUERY_NOT_FOUND, "{what}");
+    }
+    let rig = rig.reopen();
+    assert_eq!(recall(&rig, &other).await, response::SUCCESS, "it is good after a restart");
+    rig.clock.advance(10 * SECOND);
+    assert_eq!(arrived(&rig).await, ["m"]);
+}
+
+/// Handles that an older version gave out have no signature, and stay good for what was there then.
+#[tokio::test]
+async fn handles_from_before_there_were_signatures_stay_good() {
+    let rig = rig().await;
+    let at = START_MS + 10 * SECOND;
+    let unsigned = async |rig: &Rig, id: &str| {
+        let handle: RecallHandle = send_at(rig, id, at).await.recall_handle.as_deref().unwrap().parse().unwrap();
+        handle.to_string()
+    };
+    let old = [unsigned(&rig, "old").await, unsigned(&rig, "older").await];
+    let mut batch = Batch::new();
+    batch.delete(Keyspace::Meta, b"recall-key");
+    rig.broker.core().store().submit(batch).await.unwrap();
+    let rig = rig.reopen();
+    let new = unsigned(&rig, "new").await;
+    let rig = rig.reopen();
+    for old in old {
+        assert_eq!(recall(&rig, &old).await, response::SUCCESS);
+    }
+    assert_eq!(recall(&rig, &new).await, response::QUERY_NOT_FOUND);
 }

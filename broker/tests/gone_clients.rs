@@ -59,7 +59,8 @@ async fn what_a_client_held_is_given_back_in_one_record_when_nobody_vouches_for_
     let again = rig.pop("g", "t", 32, LEASE_MS).await;
     assert_eq!(
         again.iter().map(|got| (got.id(), got.attempt())).collect::<Vec<_>>(),
-        [("m0".to_owned(), 2), ("m1".to_owned(), 2), ("m2".to_owned(), 2)]
+        [("m0".to_owned(), 1), ("m1".to_owned(), 1), ("m2".to_owned(), 1)],
+        "one of them may have killed it, but not each"
     );
     assert_eq!(rig.ack("g", "t", &alive[0].handle).await, response::SUCCESS);
     assert_eq!(rig.ack("g", "t", &stranger[0].handle).await, response::SUCCESS);

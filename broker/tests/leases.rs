@@ -8,6 +8,9 @@ use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{PopMessageRequestHeader, SubscriptionGroupConfig};
 
+const HOUR: i64 = 3_600_000;
+const DAY: i64 = 24 * HOUR;
+
 async fn ten(rig: &Rig) {
     rig.topic("t", 1).await;
     rig.group("g").await;
@@ -202,4 +205,40 @@ async fn a_deleted_and_recreated_topic_shows_nothing_of_the_old_one() {
     assert!(rig.pop("g", "t", 32, 10_000).await.is_empty());
     rig.send("t", "new").await;
     assert_eq!(rig.drain_ids("g", "t").await, ["new"]);
+}
+
+/// A clock that is set wrong, and right again, ends no lease early or late, be it while the broker runs or while it is off.
+#[tokio::test]
+async fn setting_the_date_changes_no_lease() {
+    for (step, restarts) in [(HOUR, false), (-HOUR, false), (HOUR, true), (-HOUR, true), (3 * DAY, true)] {
+        let (mut rig, got) = Rig::with_messages(3).await;
+        let told = format!("{step}, restarts: {restarts}");
+        rig.clock.step(step);
+        if restarts {
+            rig = rig.reopen();
+            rig.clock.step(-2 * step);
+            rig = rig.reopen();
+        }
+        rig.clock.advance(30_000);
+        let extended = rig.change("g", "t", &got[1].handle, 60_000).await.expect(&told);
+        rig.clock.step(-step);
+        rig.clock.advance(29_999);
+        assert!(rig.pop("g", "t", 32, 60_000).await.is_empty(), "{told}: early");
+        assert_eq!(rig.ack("g", "t", &got[0].handle).await, response::SUCCESS, "{told}");
+        rig.clock.advance(1);
+        let again = rig.pop("g", "t", 32, 60_000).await;
+        assert_eq!(again.iter().map(Got::id).collect::<Vec<_>>(), [got[2].id()], "{told}: late, or twice");
+        assert_eq!(rig.ack("g", "t", &extended).await, response::SUCCESS, "{told}");
+    }
+}
+
+#[tokio::test]
+async fn a_poll_waits_as_long_as_it_was_told_whatever_the_date_does() {
+    let (rig, _got) = Rig::with_messages(1).await;
+    let (answer, ()) = tokio::join!(rig.poll("g", "t", 1), async {
+        rig.until_waiting("g", "t", 1).await;
+        rig.clock.step(HOUR);
+        rig.send("t", "new").await;
+    });
+    assert_eq!(rig.got(&answer)[0].id(), "new", "it did not end because the date went on by an hour");
 }

@@ -29,6 +29,15 @@ async fn c17_one_group_comes_in_order_through_twenty_cold_starts() {
     }
     let mut done = Vec::new();
     for start in 0..20 {
+        if start > 0 {
+            // What was lost comes first, and nothing else until it is done.
+            let again = rig.pop("g", "t", 7, 10_000).await;
+            assert_eq!(ids(&again), all[done.len()..(done.len() + 2).min(100)], "start {start}");
+            for got in &again {
+                assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS);
+                done.push(got.id());
+            }
+        }
         let batch = rig.pop("g", "t", 7, 10_000).await;
         assert_eq!(ids(&batch), all[done.len()..(done.len() + 7).min(100)], "start {start}");
         assert!(rig.pop("g", "t", 32, 10_000).await.is_empty(), "nothing while an earlier one is held");

@@ -161,11 +161,23 @@ async fn topics_and_groups_come_into_being_on_first_use_only_if_told() {
         config.auto_create_topic_message_type = "MIXED".into();
     });
     rig.ok(route("fresh")).await;
+    let header = GetTopicConfigRequestHeader { topic: "fresh".into(), ..Default::default() };
+    let described = || Command::request(request::GET_TOPIC_CONFIG).with_header(&header);
+    assert_eq!(
+        rig.call(described()).await.code,
+        response::TOPIC_NOT_EXIST,
+        "who asks for a route may have misspelled it"
+    );
+    let of_proxies = GetTopicConfigRequestHeader { lo: Some(true), ..header.clone() };
+    let to_be: TopicConfig =
+        rig.ok(Command::request(request::GET_TOPIC_CONFIG).with_header(&of_proxies)).await.json().unwrap();
+    assert_eq!(to_be.attributes.get("message.type").map(String::as_str), Some("MIXED"));
+    let nothing_yet = rig.pop_raw(rig.pop_command("new-group", "fresh", 1, 10_000)).await;
+    assert_eq!(nothing_yet.code, response::POLLING_TIMEOUT, "a topic without messages, to who receives");
+    assert_eq!(rig.call(described()).await.code, response::TOPIC_NOT_EXIST, "nor does a receive create it");
     rig.ok(Rig::send_command("fresh", "m", None, "x")).await;
     assert_eq!(rig.drain_ids("new-group", "fresh").await, ["m"]);
-    let header = GetTopicConfigRequestHeader { topic: "fresh".into(), ..Default::default() };
-    let config: TopicConfig =
-        rig.ok(Command::request(request::GET_TOPIC_CONFIG).with_header(&header)).await.json().unwrap();
+    let config: TopicConfig = rig.ok(described()).await.json().unwrap();
     assert_eq!(config.attributes.get("message.type").map(String::as_str), Some("MIXED"));
     assert_eq!(rig.call(route("not a name")).await.code, response::TOPIC_NOT_EXIST);
     assert_eq!(rig.call(route("%DLQ%g")).await.code, response::TOPIC_NOT_EXIST, "only the broker makes those");

@@ -523,3 +523,101 @@ async fn a_topic_cannot_keep_its_messages_longer_than_the_broker() {
     assert_eq!(put(2, "+reserve.time=72").await.code, response::INVALID_PARAMETER);
     assert_eq!(put(2, "+reserve.time=24").await.code, response::SUCCESS);
 }
+
+fn dead_letters(rig: &Rig) -> u64 {
+    rig.broker.core().dead_letters("g")
+}
+
+/// Nobody could read while the broker was off, and nobody had more time to because somebody set the clock.
+#[tokio::test]
+async fn time_off_and_clocks_set_forward_drop_nothing() {
+    let mut rig = rig();
+    rig.topic("t", 1).await;
+    rig.group_with(SubscriptionGroupConfig { group_name: "g".into(), retry_max_times: 0, ..Default::default() }).await;
+    fill(&rig, "t", 0, 3).await;
+    assert_eq!(rig.pop("g", "t", 3, 1_000).await.len(), 3);
+    rig.clock.advance(1_000);
+    assert!(rig.pop("g", "t", 3, 1_000).await.is_empty());
+    fill(&rig, "t", 3, 60).await;
+    rig.clock.advance(10 * HOUR);
+    // Four days off, a year by a wrong clock while it runs, and back.
+    rig.broker.close();
+    rig.clock.advance(96 * HOUR);
+    rig = rig.reopen();
+    assert_eq!(dropped(&rig).await, 0);
+    for days in [365, -365] {
+        rig.clock.step(days * 24 * HOUR);
+        assert_eq!(dropped(&rig).await, 0);
+        fill(&rig, "t", 63, 10).await;
+    }
+    rig.clock.advance(61 * HOUR);
+    assert_eq!((dropped(&rig).await, dead_letters(&rig), counts(&rig, "g").lag), (0, 3, 80), "71 hours on");
+    rig.clock.advance(2 * HOUR);
+    assert!(dropped(&rig).await >= 5, "73 hours on");
+    rig.clock.advance(11 * HOUR);
+    fill(&rig, "t", 83, 10).await;
+    assert!(dropped(&rig).await >= 1, "what came while the clock was wrong is as old as all else");
+}
+
+#[tokio::test]
+async fn what_goes_unread_is_told_before_and_when_it_goes() {
+    let rig = rig();
+    for topic in ["t", "nobody"] {
+        rig.topic(topic, 1).await;
+    }
+    for group in ["reads", "sleeps"] {
+        rig.group(group).await;
+        rig.pop(group, "t", 1, 1_000).await;
+    }
+    fill(&rig, "nobody", 0, 1).await;
+    fill(&rig, "t", 0, 45).await;
+    for got in rig.drain_in_order("reads", "t").await {
+        assert!(got.starts_with('m'));
+    }
+    rig.clock.advance(59 * HOUR);
+    assert_eq!(rig.broker.tell_what_goes_soon().await.unwrap(), []);
+    rig.clock.advance(2 * HOUR);
+    let soon = rig.broker.tell_what_goes_soon().await.unwrap();
+    let names: Vec<_> = soon.iter().map(|unread| (unread.topic.as_str(), unread.group.as_str())).collect();
+    assert_eq!(names, [("nobody", ""), ("t", "sleeps")]);
+    assert!(soon[1].messages > 20, "{soon:?}");
+    let of_sleeper = "{topic=\"t\",consumer_group=\"sleeps\"}";
+    assert_eq!(metric(&rig, &format!("waybill_retention_unread_soon{of_sleeper}")), soon[1].messages as i64);
+    assert_eq!(dropped(&rig).await, 0);
+    rig.clock.advance(12 * HOUR);
+    assert!(dropped(&rig).await >= 3);
+    assert_eq!(metric(&rig, &format!("waybill_retention_unread_dropped_total{of_sleeper}")), soon[1].messages as i64);
+    assert_eq!(rig.broker.tell_what_goes_soon().await.unwrap(), []);
+}
+
+/// The space of a topic that is deleted comes back with the next look, as far as nothing else lies before its messages.
+#[tokio::test]
+async fn the_space_of_deleted_topics_comes_back() {
+    let rig = rig();
+    for topic in ["first", "second", "stays"] {
+        rig.topic(topic, 1).await;
+    }
+    rig.group("g").await;
+    fill(&rig, "first", 0, 25).await;
+    let held = rig.pop("g", "first", 1, 100 * HOUR).await;
+    fill(&rig, "second", 0, 25).await;
+    fill(&rig, "stays", 0, 1).await;
+    fill(&rig, "second", 25, 25).await;
+    assert_eq!((held.len(), dropped(&rig).await), (1, 0));
+    let delete = async |topic: &str| {
+        let header = DeleteTopicRequestHeader { topic: topic.into(), only_if_empty: None };
+        rig.ok(Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&header)).await;
+    };
+    delete("second").await;
+    assert_eq!(dropped(&rig).await, 0, "the first lies before it");
+    delete("first").await;
+    let went = dropped(&rig).await;
+    assert!((4..=5).contains(&went), "{went}");
+    assert_eq!((dropped(&rig).await, bounds(&rig, "stays").await), (0, (0, 1)));
+    rig.group("late").await;
+    assert_eq!(rig.drain_ids("late", "stays").await, ["m0000"]);
+    delete("stays").await;
+    assert!(dropped(&rig).await >= 1);
+    let rig = rig.reopen();
+    assert_eq!(dropped(&rig).await, 0);
+}

@@ -5,6 +5,7 @@
 mod support;
 
 use support::{Got, Rig};
+use waybill_broker::core::Step;
 use waybill_protocol::message::{offset_of_msg_id, properties, sys_flag};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
@@ -158,6 +159,48 @@ async fn attempts_are_counted_the_same_however_they_fail() {
         assert_eq!(property(properties::DLQ_ORIGIN_MESSAGE_ID).as_deref(), Some("m"));
         assert_eq!((dead.id(), property(properties::TAGS).as_deref()), ("m".to_owned(), Some("tag")));
         assert_eq!(dead.message.body, "m");
+    }
+}
+
+/// Moves to the dead-letter topics what a running broker moves by itself.
+async fn end_last_attempts(rig: &Rig) {
+    while let Step::Moved(_) = rig.broker.core().end_last_attempts().await.unwrap() {}
+}
+
+/// Nobody asks for messages after the last failure, and a restart makes no difference. Whoever gives the message back for ten minutes does
+/// not keep it from its end for so long.
+#[tokio::test]
+async fn a_dead_letter_is_there_at_once_whether_anybody_polls_or_not() {
+    use Failure::{Answer, DeadClient, DeadSidecar, TimeOut};
+    for (how, restart) in
+        [Answer, TimeOut, DeadClient, DeadSidecar].into_iter().flat_map(|how| [(how, false), (how, true)])
+    {
+        let mut rig = rig(group(1)).await;
+        rig.send("t", "m").await;
+        fail(&rig, &one(&rig).await.expect("a message"), TimeOut).await;
+        let got = one(&rig).await.expect("its last attempt");
+        end_last_attempts(&rig).await;
+        assert_eq!(rig.broker.core().dead_letters("g"), 0, "{how:?}: it is held");
+        match how {
+            Answer => {
+                let mut command = Command::request(request::CHANGE_MESSAGE_INVISIBLETIME);
+                for (name, value) in [("consumerGroup", "g"), ("topic", "t"), ("changedBy", "client")] {
+                    command.ext.set(name, value);
+                }
+                command.ext.set_number("queueId", got.handle.queue_id);
+                command.ext.set_number("offset", got.handle.offset);
+                command.ext.set_number("invisibleTime", 600_000);
+                command.ext.set("extraInfo", got.handle.to_string());
+                rig.ok(command).await;
+            }
+            how => fail(&rig, &got, how).await,
+        }
+        if restart {
+            rig = rig.reopen();
+        }
+        end_last_attempts(&rig).await;
+        assert_eq!(rig.broker.core().dead_letters("g"), 1, "{how:?}, restart: {restart}");
+        assert_eq!(rig.broker.core().counts(Some("g"), Some("t")).unwrap()[0].topics[0].lag, 0);
     }
 }
 

@@ -14,6 +14,7 @@ class Forwarder:
         self.address, self.target = address, target
         self.place = (host, int(port))
         self.lock, self.connections, self.closed = threading.Lock(), set(), False
+        self.lost = set()
         # Set while bytes may pass; connections live on without it, as over a network that loses everything.
         self.passing = threading.Event()
         self.passing.set()
@@ -55,7 +56,8 @@ class Forwarder:
         with contextlib.suppress(OSError):
             while data := source.recv(CHUNK):
                 self.passing.wait()
-                sink.sendall(data)
+                if pair not in self.lost:
+                    sink.sendall(data)
         self._break(pair)
 
     def _break(self, pair):
@@ -81,6 +83,11 @@ class Forwarder:
     def silence(self):
         """Nothing passes any more, and nobody is told: connections stay."""
         self.passing.clear()
+
+    def lose(self):
+        """The connections that are there take everything and lead nowhere from now on, and nobody is told. New ones work."""
+        with self.lock:
+            self.lost |= self.connections
 
     def heal(self):
         """What waited passes."""

@@ -92,15 +92,15 @@ def wait_for(what, seconds, look, every=0.05):
 class Program:
     """A broker or a sidecar, which may be ended and started again with the same ports and configuration."""
 
-    def __init__(self, name, folder, arguments, admin):
-        self.name, self.folder, self.arguments, self.admin = name, folder, arguments, admin
+    def __init__(self, name, folder, arguments, admin, environment):
+        self.name, self.folder, self.arguments, self.admin, self.environment = name, folder, arguments, admin, environment
         self.starts, self.server = itertools.count(1), None
 
     def start(self):
         folder = self.folder / f"start-{next(self.starts)}"
         folder.mkdir(parents=True)
         go_on()
-        self.server = Server(self.name, self.arguments, folder)
+        self.server = Server(self.name, self.arguments, folder, self.environment)
         self.server.wait_ready(self.admin)
         go_on()
 
@@ -141,8 +141,9 @@ class Client(clients.Agent):
         self.process.wait(PATIENCE_S)
         return at
 
-    def push(self, name, group, topic, hold=False):
-        return self.call("push", name=name, group=group, topic=topic, filter="*", fail_attempts=0, hold=hold)
+    def push(self, name, group, topic, **how):
+        """`hold`: its listener returns only after `release`; `dies_of`: the body of a message on which its process ends."""
+        return self.call("push", name=name, group=group, topic=topic, filter="*", fail_attempts=0, **how)
 
     def receive(self, name, **arguments):
         """Messages: none when a long poll ended empty, be it in the client's own time-out, or while the server has no settings of it yet."""
@@ -159,16 +160,16 @@ class Client(clients.Agent):
 class Processes:
     """Sidecars, forwarders and clients of one check. Leaving it ends them, whatever happened."""
 
-    def __init__(self, folder, sidecar=()):
-        """`sidecar`: configuration of its sidecars."""
+    def __init__(self, folder, sidecar=(), environment=()):
+        """`sidecar`: configuration of its sidecars. `environment`: of programs that are made from now on, beside that of this process."""
         self.folder, self.stack, self.names = folder, contextlib.ExitStack(), itertools.count(1)
         self.programs, self.clients, self.others = [], [], []
-        self.sidecar_settings = dict(sidecar)
+        self.sidecar_settings, self.environment = dict(sidecar), dict(environment)
         self.announced, self.admin = None, None  # the address that sidecars ask for routes, and who makes topics and groups
         folder.mkdir(parents=True)
 
     def _program(self, name, title, arguments, admin):
-        program = Program(name, self.folder / title, arguments, admin)
+        program = Program(name, self.folder / title, arguments, admin, self.environment)
         self.programs.append(program)
         self.stack.callback(self._end, program)
         return program
@@ -255,9 +256,9 @@ class Processes:
 class House(Processes):
     """The same with a broker of Waybill's."""
 
-    def __init__(self, folder, broker=(), sidecar=(), broker_behind=None):
+    def __init__(self, folder, broker=(), sidecar=(), broker_behind=None, environment=()):
         """`broker` and `sidecar`: their configuration. `broker_behind` is set to announce another address than the broker's."""
-        super().__init__(folder, sidecar)
+        super().__init__(folder, sidecar, environment)
         self.broker_address, self.broker_admin = address(), address()
         self.announced = broker_behind or self.broker_address
         settings = {"announcedPort": self.announced.rpartition(":")[2]} | dict(broker)

@@ -8,7 +8,7 @@ from house import PATIENCE_S, House, clients, expect, wait_for
 from rows import BOTH, Seen, row, switch
 
 GROUPS, MESSAGES = 3, 40
-HELD = 5
+KILLER = 7
 
 
 class Ordered:
@@ -97,37 +97,35 @@ def fifo_restarts(folder, kind, mode):
         return Seen(duplicates=duplicates, note=f"{len(ordered)} clients × {GROUPS} message groups × {MESSAGES} messages in order")
 
 
-@row("attempts of dead clients end in the dead-letter topic", kinds=("python", "java", "node"), seconds=60, modes=(BOTH,))
-def dead_clients(folder, kind, mode):
-    """Two deliveries: the first holder dies alone, the second together with its sidecar. One copy of each message is a dead letter."""
+@row("a message that kills its consumers takes nobody along", kinds=("python", "java", "node"), seconds=60, modes=(BOTH,))
+def killer(folder, kind, mode):
+    """Two deliveries: the first client dies alone, the second together with its sidecar. One dead letter, which says so; the others are done."""
     with House(folder, broker={"clientGoneAfter": 15_000}, sidecar=switch("on")) as house:
         topic, group = house.topic_and_group("d", retry_max_times=1)
         a, b = house.sidecar("a"), house.sidecar("b")
         watcher = house.client("python", b.endpoint)
         watcher.call("producer", name="p", topics=[topic])
-        sent = {watcher.call("send", name="p", topic=topic, body=base64.b64encode(b"%d" % n).decode())["id"] for n in range(HELD)}
-        for attempt, with_sidecar in ((1, False), (2, True)):
-            holder = house.client(kind, a.endpoint)
-            holder.push("c", group, topic, hold=True)
-            wait_for(f"delivery {attempt} is held", 2 * PATIENCE_S, lambda: house.open_at_broker(topic, group) == (HELD, HELD))
-            # What is still on its way to a client when that dies was no delivery, and does not count as one.
-            wait_for(lambda: f"delivery {attempt} is with the client: {house.handed_out()} handed out", PATIENCE_S,
-                     lambda: house.handed_out() >= attempt * HELD)
-            wait_for("the listener has one", PATIENCE_S, lambda: holder.events("c"))
-            expect({e["attempt"] for e in holder.events("c")} <= {attempt}, lambda: f"attempts {[e['attempt'] for e in holder.events('c')]}")
+        bodies = [base64.b64encode(b"%d" % n).decode() for n in range(MESSAGES)]
+        ids = [watcher.call("send", name="p", topic=topic, body=body)["id"] for body in bodies]
+        for with_sidecar in (False, True):
+            client = house.client(kind, a.endpoint)
+            # It may die before it has answered.
+            client.start("push", name="c", group=group, topic=topic, filter="*", fail_attempts=0, dies_of=bodies[KILLER])
+            wait_for("the client dies", 3 * PATIENCE_S, lambda client=client: client.process.poll() is not None)
             if with_sidecar:
                 a.kill()
-            since = holder.kill()
-            wait_for(f"delivery {attempt} is given back", 2 * PATIENCE_S, lambda: house.open_at_broker(topic, group)[1] == 0)
-        back = time.time() - since
-        watcher.push("o", group, topic)
+        died = time.time()
         dead = f"%DLQ%{group}"
-        wait_for("there is a dead-letter topic", PATIENCE_S, lambda: house.admin.topic_routed(dead))
+        # Nobody asks for messages of the group.
+        wait_for("there is a dead-letter topic", 2 * PATIENCE_S, lambda: house.admin.topic_routed(dead))
+        after = time.time() - died
         house.admin.create_group("undertaker")
         watcher.push("u", "undertaker", dead)
-        wait_for("all are dead letters", PATIENCE_S, lambda: len(watcher.events("u")) >= HELD)
+        watcher.push("o", group, topic)
+        wait_for(lambda: f"all are done: {house.open_at_broker(topic, group)}", 2 * PATIENCE_S, lambda: house.open_at_broker(topic, group) == (0, 0))
+        wait_for("the dead letter comes", PATIENCE_S, lambda: watcher.events("u"))
         time.sleep(2)
-        letters = [e["id"] for e in watcher.events("u")]
-        expect(sorted(letters) == sorted(sent), f"{len(letters)} dead letters, {len(set(letters) & sent)} of {HELD}")
-        expect(not watcher.events("o"), lambda: f"{len(watcher.events('o'))} came a third time")
-        return Seen(note=f"{HELD} of {HELD} once; the second holder and its sidecar were missed after {back:.0f} s")
+        letters = [(e["id"], e["properties"].get("HOLDER_DEATHS")) for e in watcher.events("u")]
+        expect(letters == [(ids[KILLER], "2")], f"dead letters {letters}")
+        expect(ids[KILLER] not in {e["id"] for e in watcher.events("o")}, "the killer came a third time")
+        return Seen(note=f"{MESSAGES - 1} of {MESSAGES} done, one dead letter {after:.0f} s after the second death")

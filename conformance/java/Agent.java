@@ -266,12 +266,16 @@ public class Agent {
         CountDownLatch gate = new CountDownLatch(c.has("hold") && c.get("hold").getAsBoolean() ? 1 : 0);
         gates.put(text(c, "name"), gate);
         int failAttempts = c.get("fail_attempts").getAsInt();
+        String diesOf = c.has("dies_of") ? text(c, "dies_of") : "";
         clients.put(text(c, "name"), provider.newPushConsumerBuilder().setClientConfiguration(configuration(c))
             .setConsumerGroup(text(c, "group")).setSubscriptionExpressions(subscription(c))
             .setConsumptionThreadCount(4).setMessageListener(m -> {
                 JsonObject event = show(m);
                 event.addProperty("at", System.currentTimeMillis() / 1000.0);
                 seen.add(event);
+                if (event.get("body").getAsString().equals(diesOf)) {
+                    Runtime.getRuntime().halt(137);
+                }
                 awaitRelease(gate);
                 return m.getDeliveryAttempt() <= failAttempts ? ConsumeResult.FAILURE : ConsumeResult.SUCCESS;
             }).build());

@@ -110,7 +110,9 @@ const operations = {
       ...options(c), consumerGroup: c.group, subscriptions: subscription(c),
       messageListener: {
         async consume(m) {
-          seen.push({ ...show(m), at: Date.now() / 1000 });
+          const event = { ...show(m), at: Date.now() / 1000 };
+          seen.push(event);
+          if (event.body === c.dies_of) process.kill(process.pid, 'SIGKILL');
           await released;
           return m.deliveryAttempt <= c.fail_attempts ? ConsumeResult.FAILURE : ConsumeResult.SUCCESS;
         },

@@ -5,6 +5,7 @@ One JSON object a line in, one a line out; see "Agents" in ../README.md. Each co
 import argparse
 import base64
 import json
+import os
 import sys
 import threading
 import time
@@ -127,6 +128,8 @@ class Agent:
         class Listener(MessageListener):
             def consume(self, m):
                 seen.append(agent.show(m) | {"at": time.time()})
+                if seen[-1]["body"] == c.get("dies_of"):
+                    os._exit(137)
                 gate.wait()
                 return ConsumeResult.FAILURE if m.delivery_attempt <= c["fail_attempts"] else ConsumeResult.SUCCESS
 
@@ -173,5 +176,4 @@ def main():
 
 if __name__ == "__main__":
     main()
-    import os
     os._exit(0)  # the client's own threads would keep the process alive

@@ -1,4 +1,4 @@
-//! Time in milliseconds since the Unix epoch, behind a trait so that tests can move it.
+//! Dates and durations in milliseconds, behind a trait so that tests can move them.
 
 use std::sync::Arc;
 use std::sync::LazyLock;
@@ -9,21 +9,49 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 pub trait Clock: Send + Sync {
     /// Milliseconds since the Unix epoch; never less than what the same clock said before.
     fn now_ms(&self) -> i64;
+
+    /// The date as the machine has it, milliseconds since the Unix epoch. Jumps either way when somebody sets the machine's clock.
+    fn wall_ms(&self) -> i64 {
+        self.now_ms()
+    }
+
+    /// Milliseconds since some beginning. Setting the machine's clock does not change it, so durations are measured with it.
+    fn steady_ms(&self) -> i64 {
+        self.now_ms()
+    }
+
+    /// Names the boot of the machine: processes of the same boot have the same beginning of [`Clock::steady_ms`]. Empty if unknown.
+    fn boot(&self) -> &str {
+        ""
+    }
 }
 
 impl<T: Clock + ?Sized> Clock for Arc<T> {
     fn now_ms(&self) -> i64 {
         self.as_ref().now_ms()
     }
+
+    fn wall_ms(&self) -> i64 {
+        self.as_ref().wall_ms()
+    }
+
+    fn steady_ms(&self) -> i64 {
+        self.as_ref().steady_ms()
+    }
+
+    fn boot(&self) -> &str {
+        self.as_ref().boot()
+    }
 }
 
-/// The machine's clock, made safe against being set back.
+/// The machine's clocks.
 ///
-/// Leases and delays must not stand still for an hour because somebody set the clock back by one. So this clock
-/// follows the wall clock forward, and when the wall clock jumps back it runs on at the speed of the monotonic clock.
+/// [`Clock::now_ms`] follows the wall clock forward, and when the wall clock jumps back it runs on at the speed of the monotonic clock:
+/// whoever waits for a date must not wait an hour longer because somebody set the clock back by one.
 #[derive(Debug)]
 pub struct SystemClock {
     start: Instant,
+    boot: String,
     /// The largest "wall minus monotonic" seen so far, in microseconds.
     offset_us: AtomicI64,
 }
@@ -32,7 +60,7 @@ impl SystemClock {
     /// A clock that starts at the present wall time.
     #[must_use]
     pub fn new() -> Self {
-        let clock = Self { start: Instant::now(), offset_us: AtomicI64::new(i64::MIN) };
+        let clock = Self { start: Instant::now(), boot: boot_id(), offset_us: AtomicI64::new(i64::MIN) };
         clock.now_ms();
         clock
     }
@@ -64,13 +92,47 @@ impl Default for SystemClock {
 impl Clock for SystemClock {
     fn now_ms(&self) -> i64 {
         let monotonic = || i64::try_from(self.start.elapsed().as_micros()).unwrap_or(i64::MAX);
-        #[expect(clippy::disallowed_methods, reason = "this is the clock that all others are to use")]
-        let wall = || match SystemTime::now().duration_since(UNIX_EPOCH) {
-            Ok(since) => i64::try_from(since.as_micros()).unwrap_or(i64::MAX),
-            Err(_) => 0, // a clock before 1970 is treated as 1970
-        };
-        self.look(wall, monotonic)
+        self.look(wall_us, monotonic)
     }
+
+    fn wall_ms(&self) -> i64 {
+        wall_us() / 1000
+    }
+
+    fn steady_ms(&self) -> i64 {
+        since_boot_ms().unwrap_or_else(|| i64::try_from(self.start.elapsed().as_millis()).unwrap_or(i64::MAX))
+    }
+
+    fn boot(&self) -> &str {
+        &self.boot
+    }
+}
+
+fn wall_us() -> i64 {
+    #[expect(clippy::disallowed_methods, reason = "this is the clock that all others are to use")]
+    let now = SystemTime::now();
+    match now.duration_since(UNIX_EPOCH) {
+        Ok(since) => i64::try_from(since.as_micros()).unwrap_or(i64::MAX),
+        Err(_) => 0, // a clock before 1970 is treated as 1970
+    }
+}
+
+/// Milliseconds since the machine was started, those that it slept included.
+#[cfg(target_os = "linux")]
+fn since_boot_ms() -> Option<i64> {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    Some(time.tv_sec.saturating_mul(1_000).saturating_add(time.tv_nsec / 1_000_000))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn since_boot_ms() -> Option<i64> {
+    None
+}
+
+/// Another one after each start of the machine; empty where there is none, or where [`since_boot_ms`] does not know when that was.
+fn boot_id() -> String {
+    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    if since_boot_ms().is_some() { id.trim().to_owned() } else { String::new() }
 }
 
 static SYSTEM: LazyLock<SystemClock> = LazyLock::new(SystemClock::new);
@@ -82,29 +144,47 @@ pub fn now_ms() -> i64 {
 
 /// A clock that stands still until it is moved.
 #[derive(Debug, Default)]
-pub struct ManualClock(AtomicI64);
+pub struct ManualClock {
+    wall: AtomicI64,
+    steady: AtomicI64,
+}
 
 impl ManualClock {
     /// A clock that shows `now_ms`.
     #[must_use]
     pub fn new(now_ms: i64) -> Self {
-        Self(AtomicI64::new(now_ms))
+        Self { wall: AtomicI64::new(now_ms), steady: AtomicI64::new(0) }
     }
 
-    /// Shows `now_ms` from now on. A test may also set the clock back, to see what a broken clock does.
+    /// Lets the time pass until the clock shows `now_ms`. If it shows more already, it is set back, as by [`ManualClock::step`].
     pub fn set(&self, now_ms: i64) {
-        self.0.store(now_ms, Ordering::SeqCst);
+        let passed = now_ms.saturating_sub(self.wall.swap(now_ms, Ordering::SeqCst));
+        self.steady.fetch_add(passed.max(0), Ordering::SeqCst);
     }
 
-    /// Moves the clock by `ms` and returns the new time.
+    /// Lets `ms` pass and returns the new time.
     pub fn advance(&self, ms: i64) -> i64 {
-        self.0.fetch_add(ms, Ordering::SeqCst).saturating_add(ms)
+        self.steady.fetch_add(ms, Ordering::SeqCst);
+        self.wall.fetch_add(ms, Ordering::SeqCst).saturating_add(ms)
+    }
+
+    /// Sets the date forward, or back, while no time passes.
+    pub fn step(&self, ms: i64) {
+        self.wall.fetch_add(ms, Ordering::SeqCst);
     }
 }
 
 impl Clock for ManualClock {
     fn now_ms(&self) -> i64 {
-        self.0.load(Ordering::SeqCst)
+        self.wall.load(Ordering::SeqCst)
+    }
+
+    fn steady_ms(&self) -> i64 {
+        self.steady.load(Ordering::SeqCst)
+    }
+
+    fn boot(&self) -> &str {
+        "by hand"
     }
 }
 
@@ -113,7 +193,7 @@ mod tests {
     use super::*;
 
     fn blank() -> SystemClock {
-        SystemClock { start: Instant::now(), offset_us: AtomicI64::new(i64::MIN) }
+        SystemClock { start: Instant::now(), boot: String::new(), offset_us: AtomicI64::new(i64::MIN) }
     }
 
     #[test]
@@ -179,6 +259,20 @@ mod tests {
         assert_eq!(clock.advance(5), 15);
         assert_eq!(shared.now_ms(), 15);
         clock.set(1);
-        assert_eq!(shared.now_ms(), 1);
+        assert_eq!((shared.now_ms(), shared.steady_ms()), (1, 5), "no time passes backwards");
+        clock.step(100);
+        assert_eq!((shared.wall_ms(), shared.steady_ms()), (101, 5));
+        clock.set(103);
+        assert_eq!((shared.wall_ms(), shared.steady_ms()), (103, 7));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn processes_of_one_boot_have_the_same_steady_time() {
+        let (one, other) = (SystemClock::new(), SystemClock::new());
+        let seen = [one.steady_ms(), other.steady_ms(), one.steady_ms()];
+        assert!(seen.is_sorted(), "{seen:?}");
+        assert_eq!(one.boot(), other.boot());
+        assert_eq!(one.boot().len(), 36);
     }
 }

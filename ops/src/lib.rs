@@ -14,4 +14,5 @@ pub mod logs;
 pub mod process;
 pub mod runtime;
 pub mod signal;
+mod text;
 pub mod tls;

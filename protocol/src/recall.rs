@@ -7,6 +7,8 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE;
 
 const VERSION: &str = "v1";
+/// What a signature begins with, behind the other words.
+const SIGNATURE: &str = " ~";
 /// The longest handle that is looked into, in bytes: names, an id and numbers, with room to spare.
 const BYTES_MAX: usize = 4 * 1024;
 
@@ -14,7 +16,7 @@ const BYTES_MAX: usize = 4 * 1024;
 ///
 /// On the wire it is the URL-safe base64, with padding, of `v1 <topic> <broker> <time> <message id>`. Waybill's brokers add the
 /// position of the message in their log as one more word, by which they find it at once among any number of messages that are due at
-/// the same time; who reads five words is not disturbed by it.
+/// the same time, and a signature, by which they know their own handles; who reads five words is not disturbed by that.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecallHandle {
     /// The topic it was sent to.
@@ -58,7 +60,7 @@ impl FromStr for RecallHandle {
         }
         let bytes = URL_SAFE.decode(text).map_err(|_| RecallHandleError::NotText)?;
         let plain = String::from_utf8(bytes).map_err(|_| RecallHandleError::NotText)?;
-        let mut words = plain.splitn(5, ' ');
+        let mut words = split(&plain).0.splitn(5, ' ');
         if words.next() != Some(VERSION) {
             return Err(RecallHandleError::Version);
         }
@@ -75,10 +77,41 @@ impl FromStr for RecallHandle {
     }
 }
 
+/// The words, and the signature behind them if there is one.
+fn split(plain: &str) -> (&str, Option<&str>) {
+    match plain.rsplit_once(SIGNATURE) {
+        Some((words, signature)) if !signature.contains(' ') => (words, Some(signature)),
+        _ => (plain, None),
+    }
+}
+
 impl RecallHandle {
+    /// The text of this handle with a signature, which `sign` makes of the other words.
+    #[must_use]
+    pub fn signed<S: AsRef<[u8]>>(&self, sign: impl FnOnce(&[u8]) -> S) -> String {
+        let Self { topic, broker_name, time_ms, message_id, position } = self;
+        let mut plain = Self::plain(topic, broker_name, *time_ms, message_id, *position);
+        let signature = sign(plain.as_bytes());
+        plain.push_str(SIGNATURE);
+        URL_SAFE.encode_string(signature, &mut plain);
+        URL_SAFE.encode(plain)
+    }
+
+    /// What is signed in the text of a handle, and the signature; `None` if it has none.
+    #[must_use]
+    pub fn signature(text: &str) -> Option<(String, Vec<u8>)> {
+        let plain = String::from_utf8(URL_SAFE.decode(text).ok()?).ok()?;
+        let (words, signature) = split(&plain);
+        Some((words.to_owned(), URL_SAFE.decode(signature?).ok()?))
+    }
+
     /// The text of a handle of these words.
     #[must_use]
     pub fn text(topic: &str, broker_name: &str, time_ms: i64, message_id: &str, position: Option<u64>) -> String {
+        URL_SAFE.encode(Self::plain(topic, broker_name, time_ms, message_id, position))
+    }
+
+    fn plain(topic: &str, broker_name: &str, time_ms: i64, message_id: &str, position: Option<u64>) -> String {
         let mut plain = String::with_capacity(64 + topic.len() + broker_name.len() + message_id.len());
         for word in [VERSION, topic, broker_name, &time_ms.to_string(), message_id] {
             if !plain.is_empty() {
@@ -90,7 +123,7 @@ impl RecallHandle {
             plain.push(' ');
             plain.push_str(&position.to_string());
         }
-        URL_SAFE.encode(plain)
+        plain
     }
 }
 

@@ -280,6 +280,7 @@ fn limits(config: &Config) -> Limits {
         connections: usize::try_from(config.grpc_max_connections).unwrap_or(1),
         handshakes: usize::try_from(config.tls_max_concurrent_handshakes).unwrap_or(1),
         handshake_timeout: millis(config.tls_handshake_timeout_ms),
+        proxy_protocol: config.proxy_protocol_enable,
     }
 }
 

@@ -19,6 +19,8 @@ struct OfGroup {
     renew: bool,
     /// The invisible duration at their receive, milliseconds.
     invisible_time_millis: i64,
+    /// How long a client may work on a message whose lease is renewed, milliseconds.
+    renew_max_time_millis: i64,
     /// The most leases of one request to a broker.
     batch_max_num: i64,
     /// The attributes of the group that say so.
@@ -37,11 +39,13 @@ impl OfGroup {
         let said = [
             (overrides::RENEW, own.renew.is_some()),
             (overrides::INVISIBLE_TIME, own.invisible_ms.is_some()),
+            (overrides::RENEW_MAX_TIME, own.renew_max_ms.is_some()),
             (overrides::BATCH_MAX, own.batch_max.is_some()),
         ];
         Self {
             renew,
             invisible_time_millis,
+            renew_max_time_millis: own.renew_max_ms.unwrap_or(config.renew_max_time_ms),
             batch_max_num: own.batch_max.and_then(|own| i64::try_from(own).ok()).map_or(most, |own| own.min(most)),
             overrides: said.into_iter().filter_map(|(name, is_said)| is_said.then_some(name)).collect(),
         }
@@ -72,8 +76,9 @@ mod tests {
         SubscriptionGroupConfig { consume_timeout_minute: 7, attributes, ..SubscriptionGroupConfig::default() }
     }
 
-    fn of(renew: bool, invisible_time_millis: i64, batch_max_num: i64, overrides: &[&'static str]) -> OfGroup {
-        OfGroup { renew, invisible_time_millis, batch_max_num, overrides: overrides.to_vec() }
+    fn of(renew: bool, invisible_time_millis: i64, batch_max_num: i64, said: &[&'static str]) -> OfGroup {
+        let renew_max_time_millis = if said.contains(&overrides::RENEW_MAX_TIME) { 60_000 } else { 10_800_000 };
+        OfGroup { renew, invisible_time_millis, renew_max_time_millis, batch_max_num, overrides: said.to_vec() }
     }
 
     #[test]
@@ -85,6 +90,8 @@ mod tests {
         let never = [(overrides::RENEW, "false"), (overrides::INVISIBLE_TIME, "5000")];
         let said = [overrides::RENEW, overrides::INVISIBLE_TIME];
         assert_eq!(OfGroup::new(&on, &group(&never)), of(false, 420_000, 1_024, &said), "one long lease");
+        let long = [(overrides::RENEW_MAX_TIME, "60000")];
+        assert_eq!(OfGroup::new(&on, &group(&long)), of(true, 60_000, 1_024, &[overrides::RENEW_MAX_TIME]));
         let always = [(overrides::RENEW, "true"), (overrides::INVISIBLE_TIME, "5000")];
         assert_eq!(OfGroup::new(&off, &group(&always)), of(true, 5_000, 1_024, &said));
     }

@@ -37,6 +37,9 @@ pub const CLIENTS: usize = 20_000;
 pub const GROUPS_SHOWN: usize = 1_000;
 /// Largest settings of a client; they are kept as long as the client is known.
 pub const SETTINGS_BYTES: usize = 128 * 1024;
+/// A telemetry stream that is silent for so long gets the client's settings once more: what stands between may cut a stream that is
+/// silent for a minute.
+pub const TELEMETRY_SILENCE: Duration = Duration::from_secs(40);
 /// Commands that may wait for one client's telemetry stream.
 pub const TELEMETRY_QUEUE: usize = 16;
 /// A client whose telemetry stream closed and that is silent for so long is gone. Clients reopen the stream after a
@@ -90,6 +93,10 @@ pub const TOPICS_PER_ANNOUNCEMENT: usize = 100;
 pub const CALLS_IN_FLIGHT: usize = 10_000;
 /// Receives that may be under way at a time. They mostly wait.
 pub const RECEIVES_IN_FLIGHT: usize = 20_000;
+/// How long a receive that cannot be let in waits before it is told so: clients ask again after some milliseconds.
+pub const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
+/// Receives that may wait so; more are told at once.
+pub const REFUSALS_WAITING: usize = 20_000;
 /// Bytes of messages that may be on their way to brokers at a time.
 pub const SEND_BYTES_IN_FLIGHT: usize = 256 * 1024 * 1024;
 /// What a client may send on one stream before it is read.
@@ -98,6 +105,9 @@ pub const HTTP2_STREAM_WINDOW: u32 = 1024 * 1024;
 pub const HTTP2_CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
 /// Most bytes of the headers of a call.
 pub const HTTP2_HEADER_BYTES: u32 = 64 * 1024;
+
+/// How long a client gets messages singly after it has reset an answer, in milliseconds.
+pub const SINGLY_MS: i64 = 60_000;
 
 /// Requests with many leases of one consumer group and topic that may be under way to one broker at a time. What comes
 /// meanwhile gathers and goes with the next.

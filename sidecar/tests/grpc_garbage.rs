@@ -138,3 +138,44 @@ async fn bytes_without_meaning_harm_nobody() {
     assert!(!good.receive(receive()).await.messages.is_empty());
     assert_eq!(PANICS.load(Ordering::SeqCst), 0);
 }
+
+/// A frame of HTTP/2.
+fn frame(bytes: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+    bytes.extend_from_slice(&u32::try_from(payload.len()).expect("short").to_be_bytes()[1..]);
+    bytes.extend_from_slice(&[kind, flags]);
+    bytes.extend_from_slice(&stream.to_be_bytes());
+    bytes.extend_from_slice(payload);
+}
+
+/// A server that stood still for some seconds finds with one read all calls that its clients began and gave up meanwhile.
+#[tokio::test]
+async fn calls_that_were_given_up_before_they_were_seen_do_not_end_the_connection() {
+    const HEADERS: u8 = 1;
+    const RESET: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+    const GO_AWAY: u8 = 7;
+    let world = World::new().await;
+    let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    frame(&mut bytes, SETTINGS, 0, 0, &[]);
+    for call in 0..1_000 {
+        // POST, http, and a path as it is.
+        frame(&mut bytes, HEADERS, 4, 2 * call + 1, b"\x83\x86\x04\x02/x");
+        frame(&mut bytes, RESET, 0, 2 * call + 1, &[0, 0, 0, 8]);
+    }
+    frame(&mut bytes, PING, 0, 0, &[7; 8]);
+    let address = world.address.trim_start_matches("http://");
+    let mut socket = tokio::net::TcpStream::connect(address).await.expect("a connection");
+    socket.write_all(&bytes).await.expect("written");
+    loop {
+        let mut head = [0; 9];
+        socket.read_exact(&mut head).await.expect("the connection lives");
+        let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
+        let mut payload = vec![0; usize::try_from(length).expect("short")];
+        socket.read_exact(&mut payload).await.expect("a frame");
+        assert_ne!(head[3], GO_AWAY, "{payload:?}");
+        if (head[3], head[4]) == (PING, 1) {
+            break;
+        }
+    }
+}

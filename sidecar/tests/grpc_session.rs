@@ -237,6 +237,36 @@ async fn a_change_of_the_group_is_told_at_the_next_heartbeat() {
     assert_eq!(settings.backoff_policy.map(|policy| policy.max_attempts), Some(3));
 }
 
+/// Clients drop a connection whose heartbeats are late.
+#[tokio::test]
+async fn a_heartbeat_waits_for_no_broker() {
+    let world = World::with(forgetful()).await;
+    let mut peer = world.client("c", simple()).await;
+    tokio::time::pause();
+    tokio::time::advance(std::time::Duration::from_secs(2)).await;
+    tokio::time::resume();
+    world.brokers.fail(request::GET_SUBSCRIPTIONGROUP_CONFIG, Fault::Silence);
+    for _ in 0..3 {
+        assert_eq!(tokio::time::timeout(PATIENCE, peer.heartbeat()).await, Ok(Code::Ok));
+    }
+    assert_eq!(world.brokers.seen(request::GET_SUBSCRIPTIONGROUP_CONFIG).len(), 2, "it is asked behind the answer");
+}
+
+/// What stands between may cut a stream that is silent for a minute.
+#[tokio::test]
+async fn a_telemetry_stream_is_not_silent_for_long() {
+    let world = World::new().await;
+    let mut peer = world.client("c", simple()).await;
+    let mut telemetry = peer.telemetry.take().expect("a stream");
+    tokio::time::pause();
+    let began = tokio::time::Instant::now();
+    for _ in 0..3 {
+        let told = telemetry.answers.message().await.expect("an element").expect("a command");
+        assert_eq!(fifo(&settings_of(told)), Some(false));
+    }
+    assert!(began.elapsed() < std::time::Duration::from_secs(3 * 60), "{:?}", began.elapsed());
+}
+
 async fn hold(world: &World, peer: &mut Peer, count: usize) {
     peer.send(messages(count)).await;
     let request = v2::ReceiveMessageRequest { auto_renew: true, invisible_duration: None, ..receive() };

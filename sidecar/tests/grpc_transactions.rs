@@ -106,7 +106,7 @@ async fn every_refusal_has_its_code() {
     let id = entry.transaction_id.as_str();
     let commit = |id: &str| end("M", id, TransactionResolution::Commit);
     for (answer, expected) in [
-        (response::ILLEGAL_OPERATION, Code::PreconditionFailed),
+        (response::ILLEGAL_OPERATION, Code::BadRequest),
         (response::QUERY_NOT_FOUND, Code::InvalidTransactionId),
         (response::TOPIC_NOT_EXIST, Code::TopicNotFound),
         (response::SYSTEM_BUSY, Code::TooManyRequests),

@@ -304,6 +304,28 @@ async fn a_dropped_ticket_counts_as_failed() {
     assert_eq!(world.brokers.changes(), 1);
 }
 
+/// Whether its call was on its way to the broker or still waited for a renewal.
+#[tokio::test(start_paused = true)]
+async fn what_a_client_gives_back_goes_back_though_its_call_was_cancelled() {
+    for waits in [false, true] {
+        let world = World::new(Policy::default());
+        world.brokers.behave(|b| b.takes = Duration::from_secs(2));
+        let first = handle(1, 77);
+        world.hold(&first, Mode::Renew);
+        if waits {
+            pass(50_500).await;
+        }
+        let nack = world.receipts.resolve_for_nack(HOLDER, first.clone(), 10_000);
+        assert_eq!(timeout(Duration::from_millis(100), nack).await.is_err(), waits);
+        pass(5_000).await;
+        let calls = world.brokers.calls();
+        let last = &calls.last().expect("a call").changes[0];
+        assert!((8_000..=10_000).contains(&last.invisible_ms), "{last:?}");
+        pass(60_000).await;
+        assert_eq!((world.brokers.calls().len(), world.receipts.stats().held), (calls.len(), 0));
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_call_cancelled_while_it_waits_leaves_nothing_behind() {
     let world = World::new(Policy::default());
@@ -441,7 +463,7 @@ async fn outliving_the_longest_time_asks_for_the_groups_back_off() {
     for offset in 0..10 {
         world.hold(&handle(offset, 77), Mode::Renew);
     }
-    pass(50_000).await;
+    pass(1_000).await;
     assert_eq!((world.brokers.changes(), *world.brokers.asked_back_off.lock()), (10, 1));
     assert!(world.brokers.calls()[0].changes.iter().all(|change| change.invisible_ms == 10_000));
     pass(10_100).await;

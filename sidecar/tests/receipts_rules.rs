@@ -50,16 +50,57 @@ fn lets_go_with_the_groups_back_off_after_the_longest_time() {
         world.renew(extended);
     }
     let (batch, item) = world.next_item();
-    assert_eq!(world.now - held_since, 560_000, "50 s, then 60 s, 3 min and 5 min, each less 10 s");
+    assert_eq!(world.now - held_since, 5 * MINUTE, "not earlier, and not when a renewal would have been due");
     assert_eq!((item.purpose, item.ask), (Purpose::LetGo, Ask::Backoff(4)));
     let let_go = extended(&item.handle, 30_000);
     world.answer(&batch, &item, 30_000, Ok(let_go.clone()));
     // A late ack still finds the newest handle, until the message is visible again.
     assert_eq!(world.newest(&first), Some(let_go));
     assert_eq!((world.core.stats().let_go, world.core.counters().outlived), (1, 1));
+    let told = world.core.take_outlived();
+    assert_eq!(told.iter().map(|one| (&*one.group, &*one.client, one.limit_ms)).collect::<Vec<_>>(), [("group", "client-a", 5 * MINUTE)]);
     world.pass(30_100);
     world.nothing_sent();
     assert_eq!((world.held(), world.dropped(Dropped::LetGo)), (0, 1));
+}
+
+/// One thread works two minutes on each of five messages that came together; the limit is three minutes.
+#[test]
+fn time_in_the_clients_own_buffer_is_no_work() {
+    let mut world = World::with(Policy { renew_max_time_ms: 3 * MINUTE, ..Policy::default() });
+    let handles: Vec<_> = (0..5).map(|offset| handle(offset, 77)).collect();
+    let received: Vec<_> = handles.iter().map(|handle| received(handle.clone(), Mode::Renew)).collect();
+    world.core.register(world.now, HOLDER, ChannelKind::Grpc, &received);
+    let begun = world.now;
+    for (nth, handle) in (1..).zip(&handles) {
+        while world.now < begun + nth * 2 * MINUTE {
+            for batch in world.batches() {
+                for item in &batch.items {
+                    let Ask::For(ms) = item.ask else { panic!("{item:?} after {} ms", world.now - begun) };
+                    world.settle(&batch, item, ms, Ok(extended(&item.handle, ms)));
+                }
+                world.core.end_request(batch.lane);
+            }
+            world.pass(100);
+        }
+        let ack = world.begin_ack(handle);
+        world.end_ack(&ack, AckOutcome::Done);
+    }
+    assert_eq!((world.held(), world.core.counters().outlived), (0, 0));
+}
+
+#[test]
+fn a_group_may_have_a_limit_of_its_own() {
+    let mut world = World::with(Policy { renew_max_time_ms: 5 * MINUTE, ..Policy::default() });
+    world.core.limit_work("group", 20_000);
+    world.hold(&handle(1, 77), Mode::Renew);
+    let held_since = world.now;
+    let (batch, item) = world.next_item();
+    assert_eq!((world.now - held_since, item.purpose), (20_000, Purpose::LetGo));
+    // A longer one counts for what is held already.
+    world.answer(&batch, &item, 0, Err(ChangeError::Busy));
+    world.core.limit_work("group", 0);
+    assert_eq!(world.next_item().1.purpose, Purpose::Renew);
 }
 
 #[test]
@@ -376,6 +417,33 @@ fn a_negative_ack_lets_go() {
     world.pass(5_100);
     world.nothing_sent();
     assert_eq!(world.held(), 0);
+}
+
+/// The broker stood still, and the message comes again after the delay all the same.
+#[test]
+fn a_negative_ack_that_failed_is_repeated_and_nothing_renewed() {
+    let mut world = World::new();
+    let first = handle(1, 77);
+    world.hold(&first, Mode::Renew);
+    let begun = world.begin(&first, Intent::Change).unwrap();
+    world.end_change(&begun, 30_000, ChangeOutcome::NotLetGo);
+    let given_back = world.now;
+    for _ in 0..5 {
+        let (batch, item) = world.next_item();
+        let left = given_back + 30_000 - world.now;
+        assert_eq!((item.purpose, item.ask, item.suspend), (Purpose::Nack, Ask::For(left), false));
+        world.answer(&batch, &item, left, Err(ChangeError::Timeout));
+        // Whatever becomes of the client meanwhile.
+        world.core.client_gone(world.now, HOLDER.client, None);
+        world.core.client_back(world.now, HOLDER.client);
+    }
+    let (batch, item) = world.next_item();
+    let left = given_back + 30_000 - world.now;
+    world.answer(&batch, &item, left, Ok(extended(&first, left)));
+    assert_eq!((world.core.stats().let_go, world.core.stats().returning), (1, 0));
+    world.pass(left + 100);
+    world.nothing_sent();
+    assert_eq!((world.held(), world.dropped(Dropped::LetGo)), (0, 1));
 }
 
 #[test]

@@ -25,6 +25,9 @@ enum Command {
     /// Consumer groups of a broker
     #[command(subcommand, arg_required_else_help = true)]
     Group(admin::group::Command),
+    /// Bring topics, consumer groups and users of a RocketMQ cluster, from its own files
+    #[command(arg_required_else_help = true)]
+    Import(admin::import::Args),
     /// Send, receive and acknowledge messages by hand; find them; send dead letters back
     #[command(subcommand, arg_required_else_help = true)]
     Message(admin::message::Command),
@@ -47,6 +50,7 @@ impl Cli {
             Command::Standalone(args) => args.run(self.output).await,
             Command::Topic(command) => command.run(self.output).await,
             Command::Group(command) => command.run(self.output).await,
+            Command::Import(args) => admin::import::run(args, self.output).await,
             Command::Message(command) => command.run(self.output).await,
             Command::Lease(command) => command.run(self.output).await,
             Command::Bench(command) => command.run(self.output).await,

@@ -71,6 +71,15 @@ impl Failure {
         Self::new(Kind::Unavailable, message)
     }
 
+    pub(crate) fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Whether a server answered and refused, so that it may do something else.
+    pub(crate) fn is_refusal(&self) -> bool {
+        self.kind == Kind::Failed
+    }
+
     /// What the person can do about it.
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());

@@ -23,6 +23,10 @@ pub struct ChangeEntry {
     pub count: bool,
     /// On whose behalf.
     pub by: ChangedBy,
+    /// Whether the client itself named the duration; `None`: the request does not say.
+    pub named: Option<bool>,
+    /// The holder died, and held so many messages in all.
+    pub died_with: Option<u32>,
 }
 
 impl Core {
@@ -50,8 +54,10 @@ impl Core {
             .filter(|(outcome, _)| matches!(outcome, AckOutcome::Acked { wake: true }))
             .map(|(_, handle)| handle.queue)
             .collect();
-        for queue in woken {
-            consumer.waiters.ring(queue);
+        if self.suspects.has(consumer.group) {
+            self.wake_group(consumer.group);
+        } else {
+            woken.into_iter().for_each(|queue| consumer.waiters.ring(queue));
         }
         let acked = outcomes.iter().filter(|outcome| matches!(outcome, AckOutcome::Acked { .. })).count();
         self.metrics.acked(acked as u64, (outcomes.len() - acked) as u64);
@@ -95,23 +101,39 @@ impl Core {
         consumer: &Arc<GroupTopic>,
         entries: &[ChangeEntry],
     ) -> (Vec<ChangeOutcome>, Option<Commit>) {
+        let Some(mut ledger) = consumer.open_ledger() else {
+            return (vec![ChangeOutcome::Unknown; entries.len()], None);
+        };
+        let max_attempts = consumer.max_attempts.load(Ordering::Relaxed);
+        // After its last failure a message does not come again, so there is nothing to wait for.
+        let is_last = |entry: &ChangeEntry| {
+            let gives_back = entry.by == ChangedBy::Client && entry.count;
+            let lease = || ledger.get(entry.handle.queue, entry.handle.offset);
+            gives_back && lease().is_some_and(|lease| lease.is_exhausted(max_attempts))
+        };
         let args: Vec<ChangeArgs> = entries
             .iter()
             .map(|entry| ChangeArgs {
                 lease: entry.handle,
-                invisible_ms: entry.invisible_ms,
+                invisible_ms: if is_last(entry) { 0 } else { entry.invisible_ms },
                 count: entry.count,
                 by: entry.by,
+                named: entry.named,
+                died_with: entry.died_with,
             })
             .collect();
         let mut changes = Vec::with_capacity(args.len());
-        let Some(mut ledger) = consumer.open_ledger() else {
-            return (vec![ChangeOutcome::Unknown; entries.len()], None);
-        };
         let outcomes = ledger.change_many(self.now(), &args, &mut changes);
         let commit = self.submit_if_any(consumer, &changes);
         let earliest = outcomes.iter().filter_map(deadline).min();
-        if earliest.is_some_and(|deadline| deadline < consumer.armed_ms.load(Ordering::Relaxed)) {
+        drop(ledger);
+        if entries.iter().any(|entry| entry.died_with.is_some()) {
+            self.suspects.add(consumer.group);
+        }
+        let gives_back = |entry: &ChangeEntry| !matches!(entry.by, ChangedBy::Renewal | ChangedBy::Extension);
+        if entries.iter().any(gives_back) && self.suspects.has(consumer.group) {
+            self.wake_group(consumer.group);
+        } else if earliest.is_some_and(|deadline| deadline < consumer.armed_ms.load(Ordering::Relaxed)) {
             consumer.waiters.ring_all();
         } else if earliest.is_some() {
             consumer.waiters.tell();
@@ -122,6 +144,7 @@ impl Core {
     /// Submits changes of which each counts by itself: as one batch, unless they are too many for one. What is answered is the last of
     /// them; it is committed only if all are.
     pub(super) fn submit_if_any(&self, consumer: &GroupTopic, changes: &[crate::lease::Change]) -> Option<Commit> {
+        self.note_last_attempts(consumer, changes);
         let parts = changes.chunks(self.rows_at_once());
         let submit = |part| {
             let mut batch = Batch::new();

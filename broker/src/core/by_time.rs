@@ -8,11 +8,16 @@ impl Core {
     /// The first offset of a queue whose message was stored at `time_ms` or later; one past the highest if there is none. Senders that
     /// store at the same time may swap by as much as their writes took: then one of the neighbours is found.
     pub(super) fn offset_at(&self, key: QueueKey, time_ms: i64) -> Result<u64, StoreError> {
+        self.first_after(key, |stored_ms| stored_ms < time_ms)
+    }
+
+    /// The first offset of a queue whose message was not stored early; one past the highest if there is none.
+    pub(super) fn first_after(&self, key: QueueKey, is_early: impl Fn(i64) -> bool) -> Result<u64, StoreError> {
         let (mut low, mut high) = self.store.bounds(key);
         while low < high {
             let middle = low + (high - low) / 2;
             match self.entry(key, middle)? {
-                Some(entry) if entry.offset < high && entry.store_time_ms < time_ms => low = entry.offset + 1,
+                Some(entry) if entry.offset < high && is_early(entry.store_time_ms) => low = entry.offset + 1,
                 _later => high = middle,
             }
         }

@@ -12,7 +12,7 @@ use crate::error::BrokerError;
 use crate::lease::Counts;
 use crate::store::QueueKey;
 
-/// What a group has before it on one topic. Ready, in flight, waiting for a retry and blocked are all of the lag.
+/// What a group has before it on one topic. Ready, in flight, waiting for a retry, blocked and limited are all of the lag.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TopicCounts {
@@ -28,6 +28,8 @@ pub struct TopicCounts {
     pub waiting_retry: u64,
     /// Those of which somebody holds another one of their message group. A message that no receive has come to yet counts as ready.
     pub blocked: u64,
+    /// Those that wait because consumers hold as many messages of their queue as they may (`popInflightMessageThreshold`).
+    pub limited: u64,
     /// Messages of the topic that are not due yet. They are in no queue, so the lag does not count them.
     pub delayed: u64,
     /// The filters that members of the group use, if they differ: what one of them does not want is done for all.
@@ -80,7 +82,7 @@ impl Core {
         };
         let mut of_group: HashMap<u32, Vec<TopicCounts>> = HashMap::new();
         for (group, topic, counts) in self.ledgers_of(&groups, &topics) {
-            let Counts { in_flight, waiting, blocked, lag, .. } = counts;
+            let Counts { in_flight, waiting, blocked, limited, lag, .. } = counts;
             of_group.entry(group.id).or_default().push(TopicCounts {
                 topic: topic.config.topic_name.clone(),
                 lag,
@@ -88,6 +90,7 @@ impl Core {
                 in_flight,
                 waiting_retry: waiting,
                 blocked,
+                limited,
                 delayed: self.delayed(&topic),
                 differing_filters: self
                     .existing_ledger(group.id, topic.id)
@@ -144,7 +147,11 @@ impl Core {
             };
             let Some(mut ledger) = consumer.open_ledger() else { continue };
             let bounds = |queue| self.left_behind.bounds(QueueKey { topic: consumer.topic, queue }, &self.store);
-            all.push((Arc::clone(group), Arc::clone(topic), ledger.counts(now, queues(topic), bounds)));
+            all.push((
+                Arc::clone(group),
+                Arc::clone(topic),
+                ledger.counts(now, queues(topic), self.in_flight_max(), bounds),
+            ));
         }
         all
     }

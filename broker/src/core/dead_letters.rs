@@ -11,10 +11,11 @@ use waybill_protocol::names::dlq_topic;
 
 use super::queues::TopicQueues;
 use super::send::{Encoded, encode};
+use super::source::Messages;
 use super::{Core, HandleRef};
 use crate::catalog::GroupInfo;
 use crate::error::BrokerError;
-use crate::lease::{AckOutcome, schema};
+use crate::lease::{AckOutcome, Taken, schema};
 use crate::limits;
 use crate::store::{Admit, Batch, Commit, QueueKey, StoreError};
 
@@ -24,6 +25,17 @@ pub(super) struct DeadLetter {
     /// Where it lies in the log.
     pub(super) position: u64,
     pub(super) attempts: u32,
+    /// Holders that died of it.
+    pub(super) deaths: u32,
+}
+
+/// What is dead, with the messages as the source found them good.
+pub(super) fn letters(source: &mut Messages<'_>, dead: &[Taken]) -> Vec<DeadLetter> {
+    let letter = |taken: &Taken| {
+        let (entry, payload) = source.take(taken.queue, taken.offset)?;
+        Some(DeadLetter { payload, position: entry.position, attempts: taken.attempts, deaths: taken.deaths })
+    };
+    dead.iter().filter_map(letter).collect()
 }
 
 /// A batch on its way to the log, perhaps with dead letters in it.
@@ -67,7 +79,7 @@ impl Core {
         let group = self.group(&forward.group)?;
         let Some(handle) = forward.handle else {
             let payload = self.read_received(&group, forward.position).await?;
-            let letter = DeadLetter { payload, position: forward.position, attempts: 0 };
+            let letter = DeadLetter { payload, position: forward.position, attempts: 0, deaths: 0 };
             self.bury_and_submit(&group.config.group_name, vec![letter], Batch::new()).done().await?;
             return Ok(());
         };
@@ -92,7 +104,7 @@ impl Core {
             let commit = matches!(outcome, AckOutcome::Acked { .. }).then(|| {
                 let mut batch = Batch::new();
                 schema::record(&mut batch, consumer.group, consumer.topic, &changes);
-                let letter = DeadLetter { payload, position: entry.position, attempts };
+                let letter = DeadLetter { payload, position: entry.position, attempts, deaths: 0 };
                 self.bury_and_submit(&group.config.group_name, vec![letter], batch)
             });
             (outcome, commit)
@@ -138,7 +150,7 @@ impl Core {
         if dead.is_empty() {
             return Buried { commit: self.store.submit(batch), dead_letters: None };
         }
-        let now = self.now();
+        let now = self.date();
         // Held until the batch is submitted: a message never enters the log before the topic it is in.
         let mut writer = self.catalog.writer();
         let topic = match self.dead_letter_topic(&mut writer, group, &mut batch) {
@@ -189,6 +201,9 @@ impl Core {
         if properties::get(&raw, properties::DLQ_ORIGIN_TOPIC).is_none() {
             properties::set(&mut raw, properties::DLQ_ORIGIN_TOPIC, &origin_topic);
             properties::set(&mut raw, properties::DLQ_ORIGIN_MESSAGE_ID, &origin_id);
+        }
+        if letter.deaths > 0 {
+            properties::set(&mut raw, properties::HOLDER_DEATHS, &letter.deaths.to_string());
         }
         // Properties that are full to the brim stay as they were: the message matters more than where it came from.
         if raw.len() <= limits::PROPERTIES_BYTES_MAX {

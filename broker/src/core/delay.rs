@@ -77,7 +77,7 @@ impl Core {
     /// when they are delivered.
     pub(super) fn delays_of(&self, messages: &mut [OutgoingMessage]) -> Result<Vec<Option<u64>>, BrokerError> {
         let max_ms = self.delay_max_ms();
-        let now = self.now();
+        let now = self.date();
         let mut delays = Vec::with_capacity(messages.len());
         for message in messages {
             let asked =
@@ -202,7 +202,7 @@ impl Core {
                 plan = again;
                 continue;
             }
-            let now = self.now();
+            let now = self.date();
             let mut batch = Batch::new();
             let mut moved = HashMap::new();
             for (row, queue) in due.rows.iter().zip(&plan) {
@@ -246,13 +246,12 @@ impl Core {
         self.store.waiting(topic.id)
     }
 
-    /// Topics with delayed messages, and how many.
+    /// How many delayed messages wait in each topic; of those that the broker makes for itself only if there are some.
     pub(crate) fn all_delayed(&self) -> Vec<(String, u64)> {
-        self.store
-            .all_waiting()
-            .into_iter()
-            .filter_map(|(topic, count)| Some((self.catalog.topic_by_id(topic)?.config.topic_name.clone(), count)))
-            .collect()
+        let waiting: HashMap<u32, u64> = self.store.all_waiting().into_iter().collect();
+        let topics = self.catalog.topics().into_iter();
+        let counted = topics.map(|topic| (topic.config.topic_name.clone(), waiting.get(&topic.id).copied().unwrap_or(0)));
+        counted.filter(|(name, count)| *count > 0 || !name.starts_with('%')).collect()
     }
 
     /// For how long, in milliseconds, the first delayed message that is not in its queue yet has been due.
@@ -261,7 +260,7 @@ impl Core {
     }
 
     pub(super) fn now_unsigned(&self) -> u64 {
-        u64::try_from(self.now()).unwrap_or(0)
+        u64::try_from(self.date()).unwrap_or(0)
     }
 }
 

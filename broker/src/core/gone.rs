@@ -1,11 +1,14 @@
-//! Giving back what clients hold that are gone.
+//! Releasing what clients hold that are gone.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
 
 use super::Core;
 use crate::error::BrokerError;
+use crate::lease::Lease;
+use crate::liveness::Gone;
 use crate::store::Admit;
 
 impl Core {
@@ -15,28 +18,40 @@ impl Core {
     }
 
     /// Makes visible at once what these clients hold, whoever it was for; one record in the log for each group and topic, unless that are
-    /// very many. A lease
-    /// keeps its pop time, so that a client that is alive all the same can still acknowledge until the next delivery. Answers
-    /// how many leases were given back.
+    /// very many. Silent ones keep what they named a duration for. A lease keeps its pop time, so that a client that is alive all the same can
+    /// still acknowledge until the next delivery. Returns the number of leases released.
     ///
     /// # Errors
     /// The store takes no writes; the broker opens it anew and tries again.
-    pub(crate) async fn release_clients(&self, gone: &[Arc<str>]) -> Result<u64, BrokerError> {
-        let numbers = self.holders.numbers(gone);
-        if numbers.is_empty() {
+    pub(crate) async fn release_clients(&self, gone: &Gone) -> Result<u64, BrokerError> {
+        let (lost, silent) = (self.holders.numbers(&gone.lost), self.holders.numbers(&gone.silent));
+        if lost.is_empty() && silent.is_empty() {
             return Ok(0);
         }
         let consumers: Vec<_> = self.ledgers.read().values().cloned().collect();
         self.store.admit(Admit::State)?;
+        let is_over = |lease: &Lease| {
+            lost.contains(&lease.holder) || (silent.contains(&lease.holder) && !lease.named)
+        };
+        // What a client held in all says how much each of its messages is suspected to have killed it.
+        let mut held: HashMap<u32, u32> = HashMap::new();
+        for consumer in &consumers {
+            let Some(ledger) = consumer.open_ledger() else { continue };
+            for lease in ledger.held(self.now()).filter(|lease| is_over(lease)) {
+                *held.entry(lease.holder).or_default() += 1;
+            }
+        }
         let mut released = 0;
         let mut commits = Vec::new();
         for consumer in consumers {
             let mut changes = Vec::new();
             let Some(mut ledger) = consumer.open_ledger() else { continue };
-            released += ledger.release_held_by(self.now(), |holder| numbers.contains(&holder), 0, &mut changes);
+            let died_with = |lease: &Lease| is_over(lease).then(|| held.get(&lease.holder).copied().unwrap_or(1));
+            released += ledger.release_held_by(self.now(), died_with, 0, &mut changes);
             commits.extend(self.submit_if_any(&consumer, &changes));
             drop(ledger);
             if !changes.is_empty() {
+                self.suspects.add(consumer.group);
                 consumer.waiters.ring_all();
             }
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use tracing::info;
+use tracing::{info, warn};
 use waybill_protocol::names::{self, dlq_topic, validate_group, validate_topic};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
@@ -55,7 +55,7 @@ impl Core {
                 let ends: Vec<u64> = ends.iter().map(|end| **end).collect();
                 self.check_emptied(old, change, &ends, &readers)?;
             }
-            let info = writer.put_topic(wanted, self.now(), &mut batch)?;
+            let info = writer.put_topic(wanted, self.date(), &mut batch)?;
             (info, self.submit_if_changed(batch))
         };
         if let Some(commit) = commit {
@@ -133,8 +133,14 @@ impl Core {
             redriven.forget(topic.id, &mut batch);
             let commit = self.store.submit(batch);
             self.forget_leases(&consumers, &slots);
+            let held: usize = slots.iter().map(|slot| slot.ledger.live(self.now()).count()).sum();
+            if held > 0 {
+                self.metrics.held_of_deleted(held as u64);
+                warn!(topic = name, messages = held, "the deleted topic had messages that consumers held");
+            }
             commit
         };
+        self.forget_late(|consumer| consumer.topic == topic.id);
         self.topics.write().remove(&topic.id);
         let groups: Vec<_> = self.catalog.groups();
         self.metrics.topic_deleted(name, groups.iter().map(|group| group.config.group_name.as_str()));
@@ -174,12 +180,15 @@ impl Core {
             let mut batch = Batch::new();
             let mut writer = self.catalog.writer();
             let old = self.catalog.group(name);
-            let info = writer.put_group(make(old.as_ref().map(|old| &old.config))?, self.now(), &mut batch)?;
+            let info = writer.put_group(make(old.as_ref().map(|old| &old.config))?, self.date(), &mut batch)?;
             (old, info, self.submit_if_changed(batch))
         };
         let ordered = info.config.consume_message_orderly;
-        if old.is_some_and(|old| old.config.consume_message_orderly != ordered) {
+        if old.as_ref().is_some_and(|old| old.config.consume_message_orderly != ordered) {
             self.reorder(info.id, ordered);
+        }
+        if old.is_some_and(|old| old.config.retry_max_times != info.config.retry_max_times) {
+            self.consumers_of(info.id).iter().for_each(|consumer| self.look_for_last_attempts(consumer, &info));
         }
         if let Some(commit) = commit {
             commit.await?;
@@ -211,6 +220,7 @@ impl Core {
             self.forget_leases(&consumers, &slots);
             commit
         };
+        self.forget_late(|consumer| consumer.group == group.id);
         let topics: Vec<_> = self.catalog.topics();
         self.subscribed.lock().remove(&group.id);
         self.metrics.group_deleted(name, topics.iter().map(|topic| topic.config.topic_name.as_str()));
@@ -225,21 +235,52 @@ impl Core {
     /// # Errors
     /// [`BrokerError::TopicNotFound`], or why it could not be created.
     pub async fn topic_for_send(&self, name: &str, default_queues: i32) -> Result<Arc<TopicInfo>, BrokerError> {
-        match self.topic(name) {
-            Err(_)
-                if self.config.load().auto_create_topic_enable
-                    && validate_topic(name).is_ok()
-                    && !name.starts_with('%') =>
-            {
-                let config = self.config.load_full();
-                let most = i32::try_from(config.default_topic_queue_nums).unwrap_or(1);
-                let queues = if default_queues > 0 { default_queues.min(most) } else { most };
-                let kind = config.auto_create_topic_message_type.clone();
-                let fresh = topic_config(name, queues, BTreeMap::from([(MESSAGE_TYPE.to_owned(), kind)]));
-                self.put_topic(name, |old| Ok(old.cloned().unwrap_or(fresh))).await
-            }
-            found => found,
+        let missing = match self.topic(name) {
+            Err(missing) => missing,
+            found => return found,
+        };
+        let fresh = self.topic_to_be(name, default_queues).ok_or(missing)?;
+        self.put_topic(name, |old| Ok(old.cloned().unwrap_or(fresh))).await
+    }
+
+    /// What a topic that does not exist will be once a message is sent to it. None if the first message does not create it.
+    pub(crate) fn topic_to_be(&self, name: &str, default_queues: i32) -> Option<TopicConfig> {
+        let config = self.config.load();
+        if !config.auto_create_topic_enable || validate_topic(name).is_err() || name.starts_with('%') {
+            return None;
         }
+        let most = i32::try_from(config.default_topic_queue_nums).unwrap_or(1);
+        let queues = if default_queues > 0 { default_queues.min(most) } else { most };
+        let kind = config.auto_create_topic_message_type.clone();
+        Some(topic_config(name, queues, BTreeMap::from([(MESSAGE_TYPE.to_owned(), kind)])))
+    }
+
+    /// Waits, while its first message may still create the topic, until it exists: to those who receive it is empty so far.
+    ///
+    /// # Errors
+    /// [`BrokerError::PollingTimeout`] at `end_ms`, [`BrokerError::GroupNotFound`].
+    pub(crate) async fn topic_for_pop(
+        &self,
+        name: &str,
+        group: &str,
+        end_ms: i64,
+        gone: &CancellationToken,
+    ) -> Result<(), BrokerError> {
+        while self.topic(name).is_err() && self.topic_to_be(name, 0).is_some() {
+            if !self.config.load().auto_create_subscription_group {
+                self.group(group)?;
+            }
+            let left = u64::try_from(end_ms.saturating_sub(self.now())).unwrap_or(0);
+            if left == 0 {
+                return Err(BrokerError::PollingTimeout);
+            }
+            tokio::select! {
+                () = tokio::time::sleep(limits::NEW_TOPIC_LOOK.min(Duration::from_millis(left))) => {}
+                () = gone.cancelled() => return Err(BrokerError::PollingTimeout),
+                () = self.stop.cancelled() => return Err(BrokerError::PollingTimeout),
+            }
+        }
+        Ok(())
     }
 
     /// The group, created on first use if the broker is told to.
@@ -268,7 +309,7 @@ impl Core {
         if let Some(topic) = self.catalog.topic(&name) {
             return Ok(topic.id);
         }
-        let topic = writer.put_topic(topic_config(&name, 1, BTreeMap::new()), self.now(), batch)?;
+        let topic = writer.put_topic(topic_config(&name, 1, BTreeMap::new()), self.date(), batch)?;
         info!(topic = name, "dead-letter topic created");
         Ok(topic.id)
     }
@@ -279,7 +320,7 @@ impl Core {
         if let Some(topic) = self.catalog.topic(name) {
             return Ok(topic.id);
         }
-        let topic = writer.put_topic(topic_config(name, 1, BTreeMap::new()), self.now(), batch)?;
+        let topic = writer.put_topic(topic_config(name, 1, BTreeMap::new()), self.date(), batch)?;
         info!(topic = name, "topic of given-up transactions created");
         Ok(topic.id)
     }
@@ -300,6 +341,22 @@ impl Core {
         consumer.waiters.release_everyone();
     }
 
+    /// A receive that came just before the deletion of its topic or group may have begun a ledger that the deletion did not see. None begins
+    /// one afterwards.
+    fn forget_late(&self, is_deleted: impl Fn(&GroupTopic) -> bool) {
+        let mut late: Vec<_> = self.ledgers.read().values().filter(|consumer| is_deleted(consumer)).cloned().collect();
+        late.sort_by_key(|consumer| (consumer.group, consumer.topic));
+        let mut batch = Batch::new();
+        let mut slots = lock_all(&late);
+        for (consumer, slot) in late.iter().zip(&mut slots) {
+            self.forget(consumer, slot, &mut batch);
+            self.topic_queues(consumer.topic).remove_consumer(consumer.group);
+        }
+        // If this fails the core is built anew, and what is left over is removed then.
+        drop(self.submit_if_changed(batch));
+        self.forget_leases(&late, &slots);
+    }
+
     /// Removes the leases of ledgers whose topic or group is deleted. There may be more than one batch can hold; what a crash leaves of them,
     /// the next start removes.
     fn forget_leases(&self, consumers: &[Arc<GroupTopic>], slots: &[MutexGuard<'_, Slot>]) {
@@ -310,7 +367,7 @@ impl Core {
     }
 
     /// The ledgers of a group, in the order of locks.
-    fn consumers_of(&self, group: u32) -> Vec<Arc<GroupTopic>> {
+    pub(super) fn consumers_of(&self, group: u32) -> Vec<Arc<GroupTopic>> {
         let mut consumers: Vec<_> =
             self.ledgers.read().values().filter(|consumer| consumer.group == group).cloned().collect();
         consumers.sort_by_key(|consumer| consumer.topic);

@@ -14,6 +14,8 @@ mod filter;
 mod gone;
 mod holders;
 mod inspect;
+mod last_attempts;
+mod lease_clock;
 mod left;
 mod left_behind;
 mod manage;
@@ -21,6 +23,7 @@ mod pop;
 mod query;
 mod queues;
 mod recall;
+mod recall_key;
 mod redrive;
 mod redriven;
 mod reset;
@@ -31,13 +34,15 @@ mod send_back;
 mod shrink;
 mod source;
 mod subscriptions;
+mod suspects;
 mod transaction;
+mod unread;
 mod wake;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicUsize};
+use std::sync::atomic::{AtomicI64, AtomicU32, AtomicUsize};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock};
 use tokio_util::sync::CancellationToken;
@@ -57,6 +62,7 @@ pub(crate) use restore::store_options;
 pub use send::{OutgoingMessage, Send, Sent};
 pub use send_back::SendBack;
 pub use transaction::{End, Question};
+pub use unread::Unread;
 
 use crate::catalog::{Catalog, GroupInfo, TopicInfo};
 use crate::config::InForce;
@@ -67,10 +73,14 @@ use crate::store::Store;
 use crate::transaction::Transactions;
 use delay::Delays;
 use holders::Holders;
+use last_attempts::LastAttempts;
+use lease_clock::LeaseClock;
 use left_behind::LeftBehind;
 use queues::TopicQueues;
+use recall_key::RecallKey;
 use redriven::Redriven;
 use subscriptions::Subscriptions;
+use suspects::Suspects;
 use wake::Waiters;
 
 /// A ledger, unless its topic or group was deleted: then nothing may be written for it any more.
@@ -88,10 +98,15 @@ struct Slot {
 pub(crate) struct GroupTopic {
     pub(crate) group: u32,
     pub(crate) topic: u32,
+    group_name: String,
+    /// Deliveries that a message gets.
+    max_attempts: AtomicU32,
     ledger: Mutex<Slot>,
     pub(crate) waiters: Arc<Waiters>,
     /// The earliest lease deadline for which a waiting poll has set its timer, milliseconds since 1970.
     armed_ms: AtomicI64,
+    /// When it was last logged that the in-flight limit is full.
+    limit_logged_ms: AtomicI64,
     /// The filters that members of the group use on the topic.
     filters: Subscriptions,
     /// The topics that members of the group subscribe to; one for the group.
@@ -99,14 +114,17 @@ pub(crate) struct GroupTopic {
 }
 
 impl GroupTopic {
-    fn new(group: u32, topic: u32, ledger: Ledger, topics: Arc<Subscriptions>) -> Self {
+    fn new(group: &GroupInfo, topic: u32, ledger: Ledger, topics: Arc<Subscriptions>) -> Self {
         let slot = Slot { ledger, closed: false };
         Self {
-            group,
+            group: group.id,
             topic,
+            group_name: group.config.group_name.clone(),
+            max_attempts: AtomicU32::new(last_attempts::max_attempts(group)),
             ledger: Mutex::new(slot),
             waiters: Arc::default(),
             armed_ms: AtomicI64::new(i64::MAX),
+            limit_logged_ms: AtomicI64::new(i64::MIN),
             filters: Subscriptions::default(),
             topics,
         }
@@ -124,6 +142,7 @@ impl GroupTopic {
 pub struct Core {
     config: InForce,
     clock: Arc<dyn Clock>,
+    lease_clock: LeaseClock,
     metrics: Arc<Metrics>,
     store: Store,
     catalog: Catalog,
@@ -133,6 +152,9 @@ pub struct Core {
     subscribed: Mutex<HashMap<u32, Arc<Subscriptions>>>,
     holders: Holders,
     delays: Delays,
+    last_attempts: LastAttempts,
+    suspects: Suspects,
+    pub(crate) recall_key: RecallKey,
     redriven: Redriven,
     left_behind: LeftBehind,
     /// Locked before the counters of queues and after the catalog's writer.
@@ -158,8 +180,14 @@ impl Core {
         self.store_host
     }
 
-    fn now(&self) -> i64 {
-        self.clock.now_ms()
+    /// Lease time, by which everything is measured that lasts: it passes whatever becomes of the machine's date.
+    pub(crate) fn now(&self) -> i64 {
+        self.lease_clock.now()
+    }
+
+    /// The date, milliseconds since 1970: when messages are stored and due.
+    pub(crate) fn date(&self) -> i64 {
+        self.clock.wall_ms()
     }
 
     /// Rows of leases that one batch may change, where it has to be one.
@@ -211,6 +239,13 @@ impl Core {
         if let Some(ledger) = ledgers.get(&(group.id, topic.id)) {
             return Ok(Arc::clone(ledger));
         }
+        // Whoever deletes one of them takes it from the catalog first and then closes its ledgers. A new one would deliver everything again.
+        if self.catalog.topic_by_id(topic.id).is_none() {
+            return Err(BrokerError::TopicNotFound(topic.config.topic_name.clone()));
+        }
+        if self.catalog.group(&group.config.group_name).is_none_or(|now| now.id != group.id) {
+            return Err(BrokerError::GroupNotFound(group.config.group_name.clone()));
+        }
         if ledgers.len() >= crate::limits::LEDGERS_MAX {
             return Err(BrokerError::Busy(format!(
                 "{} groups on topics are open, no more are taken",
@@ -219,7 +254,7 @@ impl Core {
         }
         let ordered = group.config.consume_message_orderly;
         let subscribed = self.subscribed_by(group.id);
-        let fresh = Arc::new(GroupTopic::new(group.id, topic.id, Ledger::new(ordered), subscribed));
+        let fresh = Arc::new(GroupTopic::new(group, topic.id, Ledger::new(ordered), subscribed));
         ledgers.insert((group.id, topic.id), Arc::clone(&fresh));
         self.topic_queues(topic.id).add_consumer(Arc::clone(&fresh));
         Ok(fresh)

@@ -10,17 +10,19 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use parking_lot::MappedMutexGuard;
 use tokio_util::sync::CancellationToken;
+use tracing::warn;
 use waybill_protocol::message::{Delivery, StoredMessage, java_hash, patch_delivery};
 use waybill_protocol::names::RETRY_PREFIX;
 
-use super::dead_letters::{Buried, DeadLetter};
+use super::dead_letters::{Buried, letters};
 use super::filter::Filter;
+use super::last_attempts::max_attempts;
 use super::source::Messages;
 use super::wake::{For, Waiting};
 use super::{Core, GroupTopic};
 use crate::catalog::{GroupInfo, TopicInfo};
 use crate::error::BrokerError;
-use crate::lease::{Ledger, PopArgs, Popped, schema};
+use crate::lease::{Company, Ledger, PopArgs, Popped, schema};
 use crate::limits;
 use crate::store::{Admit, Batch, Entry};
 
@@ -28,6 +30,9 @@ pub use notification::Notice;
 
 /// Messages examined in one pop before others get their turn at the ledger.
 const SCAN_MAX: usize = 800;
+
+/// How often it is logged that the in-flight limit is full, for each group and topic, milliseconds.
+const LIMIT_LOGGED_EVERY_MS: i64 = 60_000;
 
 /// A request for messages.
 #[derive(Debug, Clone)]
@@ -44,7 +49,7 @@ pub struct Pop {
     pub invisible_ms: i64,
     /// How long to wait for a message, milliseconds; 0 or less = not at all.
     pub poll_ms: i64,
-    /// When the client asked, milliseconds since 1970.
+    /// When the client asked, in lease time.
     pub born_ms: i64,
     /// `TAG` or absent.
     pub expression_type: Option<String>,
@@ -56,6 +61,10 @@ pub struct Pop {
     pub attempt_id: Option<String>,
     /// All topics that the client subscribes to, sorted and joined by commas, if its sidecar says so.
     pub subscribed_topics: Option<String>,
+    /// The client itself named the invisible duration.
+    pub named: bool,
+    /// Messages that the client holds of other groups, topics and brokers, as far as its sidecar says so.
+    pub held_elsewhere: usize,
 }
 
 /// One message that was given out.
@@ -80,13 +89,15 @@ pub struct PopAnswer {
     pub messages: Vec<Delivered>,
     /// Their encodings, one after the other.
     pub body: Bytes,
+    /// The most messages that the client may hold in all while it holds these.
+    pub held_max: Option<usize>,
 }
 
 /// A pop whose names are resolved.
 pub(super) struct Asked {
     pub(super) group: Arc<GroupInfo>,
     pub(super) topic: Arc<TopicInfo>,
-    queues: Range<u32>,
+    pub(super) queues: Range<u32>,
     pub(super) filter: Filter,
     pub(super) consumer: Arc<GroupTopic>,
 }
@@ -155,6 +166,10 @@ impl Core {
                 () = tokio::time::sleep(pause) => {}
                 () = gone.cancelled() => return Err(BrokerError::PollingTimeout),
                 () = self.stop.cancelled() => return Err(BrokerError::PollingTimeout),
+            }
+            // A group that is created on first use is not created again for whoever waited in the deleted one.
+            if self.catalog.group(&pop.group).is_none() {
+                return Err(BrokerError::PollingTimeout);
             }
             // Queues may have been added meanwhile, and what rang may be a message in one of them.
             let fresh = self.resolve(pop).await?;
@@ -253,11 +268,11 @@ impl Core {
                     if popped.rest > 0 {
                         asked.consumer.waiters.ring_all();
                     }
-                    self.metrics.messages_out(
-                        &asked.topic.config.topic_name,
-                        &asked.group.config.group_name,
-                        &payloads,
-                    );
+                    // Who deletes the group or the topic closes the ledger before it forgets what was counted.
+                    if let Ok(_open) = asked.open_ledger() {
+                        let (topic, group) = (&asked.topic.config.topic_name, &asked.group.config.group_name);
+                        self.metrics.messages_out(topic, group, &payloads);
+                    }
                     return Ok((Some(answer(&pop.topic, popped, payloads)?), None));
                 }
             }
@@ -270,6 +285,7 @@ impl Core {
         let mut source = Messages::new(self, asked, bytes_max);
         let mut changes = Vec::new();
         let mut batch = Batch::new();
+        let elsewhere = self.company_elsewhere(&asked.consumer, pop.client_id.as_deref());
         let mut ledger = asked.open_ledger()?;
         let now = self.now();
         let args = PopArgs {
@@ -279,12 +295,17 @@ impl Core {
             invisible_ms: pop.invisible_ms,
             holder: pop.client_id.as_deref().map_or(0, |client| self.holders.number(client, &mut batch)),
             attempt: pop.attempt_id.as_deref().filter(|id| !id.is_empty()).map_or(0, name_of),
-            max_attempts: u32::try_from(asked.group.config.retry_max_times).unwrap_or(0).saturating_add(1),
+            max_attempts: max_attempts(&asked.group),
             in_flight_max: self.in_flight_max(),
             scan_max: SCAN_MAX,
             dead_letter: self.store.admit(Admit::Append).is_ok(),
+            named: pop.named,
+            elsewhere: Company { held: elsewhere.held.max(pop.held_elsewhere), ..elsewhere },
         };
         let popped = ledger.pop(&args, &mut source, &mut changes);
+        if popped.limited {
+            self.limit_is_full(asked, args.in_flight_max);
+        }
         let next_deadline_ms = ledger.next_deadline(now, asked.queues.clone());
         if popped.messages.is_empty() && !popped.more {
             // The timer of a poll for one queue says nothing about the others: then every change is worth a look.
@@ -301,14 +322,8 @@ impl Core {
             return Ok(if popped.more { Attempt::ScanOn } else { Attempt::Nothing { next_deadline_ms } });
         }
         schema::record(&mut batch, asked.group.id, asked.topic.id, &changes);
-        let dead: Vec<_> = popped
-            .dead
-            .iter()
-            .filter_map(|taken| {
-                let (entry, payload) = source.take(taken.queue, taken.offset)?;
-                Some(DeadLetter { payload, position: entry.position, attempts: taken.attempts })
-            })
-            .collect();
+        self.note_last_attempts(&asked.consumer, &changes);
+        let dead = letters(&mut source, &popped.dead);
         let commit = self.bury_and_submit(&asked.group.config.group_name, dead, batch);
         drop(ledger);
         if !popped.messages.is_empty() {
@@ -321,7 +336,24 @@ impl Core {
         Ok(if popped.more { Attempt::ScanOn } else { Attempt::Nothing { next_deadline_ms } })
     }
 
-    fn in_flight_max(&self) -> usize {
+    /// Messages wait although a client asks for them.
+    fn limit_is_full(&self, asked: &Asked, limit: usize) {
+        let (group, topic) = (&asked.group.config.group_name, &asked.topic.config.topic_name);
+        self.metrics.in_flight_full(topic, group);
+        let now = self.now();
+        let logged_ms = asked.consumer.limit_logged_ms.load(Ordering::Relaxed);
+        if now.saturating_sub(logged_ms) >= LIMIT_LOGGED_EVERY_MS {
+            asked.consumer.limit_logged_ms.store(now, Ordering::Relaxed);
+            warn!(
+                group,
+                topic,
+                limit,
+                "messages wait because consumers hold as many of a queue as they may; acknowledge them sooner, add queues, or raise popInflightMessageThreshold"
+            );
+        }
+    }
+
+    pub(super) fn in_flight_max(&self) -> usize {
         match self.config.load().pop_inflight_message_threshold {
             0 => usize::MAX,
             limit => limit,
@@ -338,6 +370,8 @@ impl Core {
                 invisible_ms: 0,
                 by: crate::lease::ChangedBy::Return,
                 count: false,
+                named: None,
+                died_with: None,
             })
             .collect();
         // Nobody waits for it. If it cannot be written the broker opens the store anew, and the leases end by themselves.
@@ -384,5 +418,6 @@ fn answer(topic: &str, popped: Popped, payloads: Vec<(Entry, Bytes)>) -> Result<
         rest: popped.rest,
         messages,
         body: body.freeze(),
+        held_max: popped.held_max,
     })
 }

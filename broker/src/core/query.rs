@@ -170,7 +170,7 @@ impl Core {
         let sent_to = message.queue_id.cast_unsigned();
         // What was delayed is in its queue since it was due, which may be days and many other messages later.
         let due_ms = properties::get(&message.properties, properties::TIMER_OUT_MS).and_then(|due| due.parse().ok());
-        let due_ms = due_ms.filter(|due_ms| *due_ms <= self.now());
+        let due_ms = due_ms.filter(|due_ms| *due_ms <= self.date());
         let since_ms = due_ms.map_or(message.store_timestamp, |due_ms| message.store_timestamp.max(due_ms));
         let mut budget = limits::QUERY_ENTRIES_MAX;
         for queue in std::iter::once(sent_to).chain((0..queues).filter(|queue| *queue != sent_to)) {

@@ -19,12 +19,12 @@ struct Taken {
 
 impl Core {
     /// Takes a delayed message back: it will not be delivered. Durable when it returns. Copies of it, of a send that was repeated
-    /// because its answer was lost, go with it.
+    /// because its answer was lost, go with it. `text` is `handle` as it was given out: one that was made up takes nothing back.
     ///
     /// # Errors
     /// [`BrokerError::IllegalOperation`] for a handle of something else, or too late; [`BrokerError::NotFound`] if nothing waits under
     /// it: recalled before, or never there.
-    pub async fn recall(&self, topic: &str, handle: &RecallHandle) -> Result<(), BrokerError> {
+    pub async fn recall(&self, topic: &str, handle: &RecallHandle, text: &str) -> Result<(), BrokerError> {
         let info = self.topic(topic)?;
         let illegal = |why: String| BrokerError::IllegalOperation(format!("the recall handle {why}"));
         if handle.topic != topic {
@@ -34,13 +34,13 @@ impl Core {
         if handle.broker_name != here {
             return Err(illegal(format!("is for broker {}, this is {here}", handle.broker_name)));
         }
-        let now = self.now();
+        let now = self.date();
         let due_ms = u64::try_from(handle.time_ms).unwrap_or(0);
         if handle.time_ms <= now {
             return Err(illegal(format!("comes too late: the message was due at {}, it is {now}", handle.time_ms)));
         }
         self.store.admit(Admit::State)?;
-        let copies = self.copies(info.id, due_ms, handle).await?;
+        let copies = self.recall_key.allowed(text, self.copies(info.id, due_ms, handle).await?);
         let taken = match self.take_back(&copies)? {
             Ok(taken) => taken,
             Err(Refusal::TooLate) => return Err(illegal("comes too late: the message is being delivered".into())),

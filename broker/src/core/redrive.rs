@@ -85,7 +85,7 @@ impl Core {
     pub async fn redrive(&self, redrive: &Redrive) -> Result<RedriveAnswer, BrokerError> {
         self.group(&redrive.group)?;
         let Some(dead) = self.catalog.topic(&dlq_topic(&redrive.group)) else {
-            return Ok(RedriveAnswer { now: self.now(), ..RedriveAnswer::default() });
+            return Ok(RedriveAnswer { now: self.date(), ..RedriveAnswer::default() });
         };
         if !redrive.dry_run {
             self.store.admit(Admit::Append)?;
@@ -93,7 +93,7 @@ impl Core {
         let (answer, sent) = {
             // Held from the look to the batch: two redrives do not move the same letter.
             let mut marks = self.redriven.0.lock();
-            let mut answer = RedriveAnswer { now: self.now(), ..RedriveAnswer::default() };
+            let mut answer = RedriveAnswer { now: self.date(), ..RedriveAnswer::default() };
             let ready = self.dead_letters_for(redrive, &dead, &marks, &mut answer)?;
             if redrive.dry_run || ready.is_empty() {
                 answer.moved = ready.into_iter().map(|ready| ready.letter).collect();
@@ -204,7 +204,7 @@ impl Core {
         marks: &mut Marks,
         answer: &mut RedriveAnswer,
     ) -> (Commit, BTreeSet<(u32, u32)>) {
-        let now = self.now();
+        let now = self.date();
         let mut by_queue: BTreeMap<(u32, u32), Vec<(Letter, Encoded)>> = BTreeMap::new();
         let mut topics: HashMap<u32, Arc<TopicInfo>> = HashMap::new();
         for Ready { letter, mut message, topic } in ready {
@@ -287,6 +287,7 @@ fn back(mut message: StoredMessage, group: &str, origin: &str) -> StoredMessage 
         properties::REAL_TOPIC,
         properties::DLQ_ORIGIN_TOPIC,
         properties::DLQ_ORIGIN_MESSAGE_ID,
+        properties::HOLDER_DEATHS,
         properties::RETRY_TOPIC,
         properties::MAX_RECONSUME_TIMES,
     ] {

@@ -13,8 +13,12 @@ use waybill_ops::clock::Clock;
 
 use super::delay::Delays;
 use super::holders::Holders;
+use super::last_attempts::LastAttempts;
+use super::lease_clock::LeaseClock;
 use super::left_behind::LeftBehind;
+use super::recall_key::RecallKey;
 use super::redriven::Redriven;
+use super::suspects::Suspects;
 use super::{Core, GroupTopic};
 use crate::catalog::Catalog;
 use crate::config::{BrokerConfig, FlushDiskType, InForce};
@@ -68,7 +72,9 @@ impl Core {
             holders.insert(row.lease.holder);
             of_ledger.leases.push((row.queue, row.offset, row.lease));
         }
+        let lease_clock = LeaseClock::restore(Arc::clone(&clock), &store, latest_ms(&rows), holders.is_empty())?;
         let holders = Holders::load(&store, &holders)?;
+        let recall_key = RecallKey::load(&store)?;
         let delays = Delays::new(config.timer_precision_ms);
         let redriven = Redriven::load(&store, &catalog.topics().iter().map(|topic| topic.id).collect())?;
         let transactions = Mutex::new(super::transaction::restore(&config, &store)?);
@@ -79,6 +85,7 @@ impl Core {
             ),
             config: in_force,
             clock,
+            lease_clock,
             metrics,
             store,
             catalog,
@@ -87,6 +94,9 @@ impl Core {
             subscribed: Mutex::default(),
             holders,
             delays,
+            last_attempts: LastAttempts::default(),
+            suspects: Suspects::default(),
+            recall_key,
             redriven,
             left_behind: LeftBehind::default(),
             transactions,
@@ -94,16 +104,16 @@ impl Core {
             stop: CancellationToken::new(),
         };
         core.adopt(rows);
+        core.keep_lease_clock(false);
         Ok(core)
     }
 
     fn adopt(&self, rows: HashMap<(u32, u32), Rows>) {
-        let ordered: HashMap<u32, bool> =
-            self.catalog.groups().iter().map(|group| (group.id, group.config.consume_message_orderly)).collect();
+        let groups: HashMap<u32, _> = self.catalog.groups().into_iter().map(|group| (group.id, group)).collect();
         let topics: HashSet<u32> = self.catalog.topics().iter().map(|topic| topic.id).collect();
         let (mut ledgers, mut leases) = (0, 0);
         for ((group, topic), rows) in rows {
-            let (Some(ordered), true) = (ordered.get(&group), topics.contains(&topic)) else {
+            let (Some(info), true) = (groups.get(&group), topics.contains(&topic)) else {
                 self.sweep(group, topic, &rows);
                 continue;
             };
@@ -114,12 +124,16 @@ impl Core {
                 // Nothing is written of this ledger before it.
                 drop(self.end_reset(group, topic, rows.void.into_iter(), &rows.being_reset));
             }
-            let ledger = Ledger::restore(*ordered, rows.progress, rows.leases);
-            let consumer = Arc::new(GroupTopic::new(group, topic, ledger, self.subscribed_by(group)));
+            let ledger = Ledger::restore(info.config.consume_message_orderly, rows.progress, rows.leases);
+            if ledger.has_suspects() {
+                self.suspects.add(group);
+            }
+            let consumer = Arc::new(GroupTopic::new(info, topic, ledger, self.subscribed_by(group)));
+            self.look_for_last_attempts(&consumer, info);
             self.topic_queues(topic).add_consumer(Arc::clone(&consumer));
             self.ledgers.write().insert((group, topic), consumer);
         }
-        info!(topics = topics.len(), groups = ordered.len(), ledgers, leases, "state restored");
+        info!(topics = topics.len(), groups = groups.len(), ledgers, leases, "state restored");
     }
 }
 
@@ -133,6 +147,13 @@ impl Core {
         self.store.clean_up(Keyspace::Progress, progress);
         self.store.clean_up(Keyspace::Lease, leases);
     }
+}
+
+/// The latest lease time that these rows name.
+fn latest_ms(rows: &HashMap<(u32, u32), Rows>) -> i64 {
+    let leases = rows.values().flat_map(|rows| &rows.leases).map(|(_, _, lease)| lease.pop_time_ms);
+    let floors = rows.values().flat_map(|rows| &rows.progress).map(|(_, progress)| progress.pop_floor_ms);
+    leases.chain(floors).max().unwrap_or(0)
 }
 
 /// How the store of a broker with this configuration is opened.

@@ -3,9 +3,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use super::transaction::GIVEN_UP_TOPIC;
 use super::{Core, GroupTopic};
 use crate::catalog::{TopicInfo, reserved_hours};
 use crate::error::BrokerError;
+use crate::retention::Lived;
 use crate::store::{Admit, Commit, QueueKey, StoreError};
 
 /// Entries of a queue that are read at a time.
@@ -53,6 +55,7 @@ impl Core {
         for (key, min) in mins {
             of_topic.entry(key.topic).or_default().push((key.queue, *min));
         }
+        let unread = self.unread(mins);
         // Before any of them is looked at: one that begins meanwhile begins behind it.
         self.left_behind.raise(mins, &self.store);
         let mut nothing_left = true;
@@ -65,6 +68,7 @@ impl Core {
                 commit.await?;
             }
         }
+        self.tell_dropped(&unread);
         Ok(nothing_left)
     }
 
@@ -77,23 +81,23 @@ impl Core {
 
     /// Takes from the queues of topics with a time of their own (`reserve.time`) what is older and held by nobody. Answers how many
     /// messages. Their bytes stay in the log until their segment goes.
-    pub(crate) async fn drop_old_of_topics(&self) -> Result<u64, BrokerError> {
+    pub(crate) async fn drop_old_of_topics(&self, lived: &Lived) -> Result<u64, BrokerError> {
         let mut messages = 0;
         for topic in self.catalog.topics() {
             if let Some(hours) = reserved_hours(&topic.config) {
-                messages += self.drop_old_of_topic(&topic, hours).await?;
+                messages += self.drop_old_of_topic(&topic, hours, lived).await?;
             }
         }
         Ok(messages)
     }
 
-    async fn drop_old_of_topic(&self, topic: &TopicInfo, hours: i64) -> Result<u64, BrokerError> {
-        let oldest_ms = self.now().saturating_sub(hours.saturating_mul(3_600_000));
+    async fn drop_old_of_topic(&self, topic: &TopicInfo, hours: i64, lived: &Lived) -> Result<u64, BrokerError> {
+        let is_old = |stored_ms| lived.age_ms(stored_ms) > hours.saturating_mul(3_600_000);
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
         let mut mins = HashMap::new();
         for queue in 0..u32::try_from(queues).unwrap_or(0) {
             let key = QueueKey { topic: topic.id, queue };
-            let young = self.first_younger(key, oldest_ms).await?;
+            let young = self.first_younger(key, is_old).await?;
             if young > self.store.bounds(key).0 {
                 mins.insert(key, young);
             }
@@ -116,19 +120,34 @@ impl Core {
         Ok(messages)
     }
 
-    /// The offset of the first message of a queue that is not older than that.
-    async fn first_younger(&self, key: QueueKey, oldest_ms: i64) -> Result<u64, StoreError> {
+    /// The offset of the first message of a queue that is not old.
+    async fn first_younger(&self, key: QueueKey, is_old: impl Fn(i64) -> bool) -> Result<u64, StoreError> {
         let (mut at, next) = self.store.bounds(key);
         while at < next {
             let entries = self.store.entries(key, at, ENTRIES)?;
             let Some(last) = entries.last() else { break };
-            if let Some(young) = entries.iter().find(|entry| entry.store_time_ms >= oldest_ms) {
+            if let Some(young) = entries.iter().find(|entry| !is_old(entry.store_time_ms)) {
                 return Ok(young.offset);
             }
             at = last.offset + 1;
             tokio::task::yield_now().await;
         }
         Ok(at)
+    }
+
+    /// The lowest position of a message whose transaction was given up: it came into the queue of another topic than it was sent to.
+    pub(crate) fn lowest_given_up(&self) -> Result<Option<u64>, StoreError> {
+        let Some(topic) = self.catalog.topic(GIVEN_UP_TOPIC) else { return Ok(None) };
+        let key = QueueKey { topic: topic.id, queue: 0 };
+        let (mut at, next) = self.store.bounds(key);
+        let mut lowest = None;
+        while at < next {
+            let entries = self.store.entries(key, at, ENTRIES)?;
+            let Some(last) = entries.last() else { break };
+            lowest = entries.iter().map(|entry| entry.position).chain(lowest).min();
+            at = last.offset + 1;
+        }
+        Ok(lowest)
     }
 
     fn consumers(&self) -> Vec<Arc<GroupTopic>> {

@@ -80,7 +80,7 @@ impl Core {
         forget_delivery(&mut send.messages);
         let delays = self.delays_of(&mut send.messages)?;
         let Target { topic, queues, queue } = self.target(&send).await?;
-        let store_time = self.now();
+        let store_time = self.date();
         let mut encoded = Vec::with_capacity(send.messages.len());
         for message in &send.messages {
             encoded.push(self.encode_message(&send, queue, message, store_time)?);

@@ -52,7 +52,9 @@ impl Core {
         if attempts > retries {
             return self.forward_to_dead_letters(&back.forward).await;
         }
-        let entry = ChangeEntry { handle, invisible_ms: delay_ms(attempts), count: true, by: ChangedBy::Client };
+        let invisible_ms = delay_ms(attempts);
+        let by = ChangedBy::Client;
+        let entry = ChangeEntry { handle, invisible_ms, count: true, by, named: None, died_with: None };
         let outcomes = self.change(&back.forward.group, &back.forward.topic, &[entry]).await?;
         match outcomes.first() {
             Some(ChangeOutcome::Changed { .. } | ChangeOutcome::AlreadyDone) => Ok(()),

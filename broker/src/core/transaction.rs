@@ -56,7 +56,7 @@ impl Core {
             properties::set(&mut message.properties, properties::PGROUP, producer_group);
         }
         let Target { topic, queue, .. } = self.target(&send).await?;
-        let now = self.now();
+        let now = self.date();
         let first_check_ms = {
             let transactions = self.transactions.lock();
             if !transactions.has_room() {
@@ -117,10 +117,10 @@ impl Core {
             let now = self.catalog.topic(&message.topic).filter(|now| now.id == topic.id).ok_or_else(gone)?;
             super::send::check_queue(&now, queue)?;
             let (mut changes, mut batch) = (Vec::new(), Batch::new());
-            let ended = transactions.end(self.now(), row.position, Decision::Commit, &mut changes);
+            let ended = transactions.end(self.date(), row.position, Decision::Commit, &mut changes);
             matches!(ended, Ended::Now(_)).then(|| {
                 schema::record(&mut batch, &changes);
-                link(&mut batch, &row, QueueKey { topic: topic.id, queue }, &mut next, self.now());
+                link(&mut batch, &row, QueueKey { topic: topic.id, queue }, &mut next, self.date());
                 self.store.submit(batch)
             })
         };
@@ -148,7 +148,7 @@ impl Core {
     /// # Errors
     /// A store that takes no writes.
     pub async fn transactions_due(&self, max: usize) -> Result<Vec<Question>, BrokerError> {
-        let due = self.transactions.lock().due(self.now(), max);
+        let due = self.transactions.lock().due(self.date(), max);
         if !due.is_empty() {
             self.store.admit(Admit::State)?;
         }
@@ -185,7 +185,7 @@ impl Core {
     pub async fn asked(&self, asked: &[u64], postponed: &[u64]) -> Result<(), BrokerError> {
         let commit = {
             let (mut transactions, mut changes, mut batch) = (self.transactions.lock(), Vec::new(), Batch::new());
-            let now = self.now();
+            let now = self.date();
             for position in postponed {
                 transactions.postpone(now, *position);
             }
@@ -203,7 +203,7 @@ impl Core {
     async fn let_go(&self, row: HeldRow, decision: Decision) -> Result<Ended, BrokerError> {
         let (ended, commit) = {
             let (mut transactions, mut changes, mut batch) = (self.transactions.lock(), Vec::new(), Batch::new());
-            let ended = transactions.end(self.now(), row.position, decision, &mut changes);
+            let ended = transactions.end(self.date(), row.position, decision, &mut changes);
             schema::record(&mut batch, &changes);
             (ended, self.store.submit(batch))
         };
@@ -224,10 +224,10 @@ impl Core {
             let counter = queues.next_offset(0, &self.store);
             let (mut transactions, mut changes) = (self.transactions.lock(), Vec::new());
             let mut next = counter.lock();
-            let ended = transactions.end(self.now(), row.position, Decision::GivenUp, &mut changes);
+            let ended = transactions.end(self.date(), row.position, Decision::GivenUp, &mut changes);
             if let Ended::Now(_) = ended {
                 schema::record(&mut batch, &changes);
-                link(&mut batch, &row, QueueKey { topic, queue: 0 }, &mut next, self.now());
+                link(&mut batch, &row, QueueKey { topic, queue: 0 }, &mut next, self.date());
             }
             (ended, self.store.submit(batch), queues)
         };

@@ -1,5 +1,6 @@
 //! The ledger: acknowledge, change, reset, count. Giving out is in `pop`.
 
+use super::company::KeptFree;
 use super::queue::Queue;
 use super::types::{
     AckOutcome, Change, ChangeArgs, ChangeOutcome, ChangedBy, Counts, Lease, LeaseRef, MAX_COUNT, MAX_MS, Progress,
@@ -18,6 +19,7 @@ pub struct Ledger {
     pub(super) cursors: [[u32; 3]; 2],
     /// Rows taken while consumption was not ordered, whose group is looked up by the next pop.
     pub(super) groupless: Vec<(u32, u64)>,
+    pub(super) kept_free: Option<KeptFree>,
     clock_ms: i64,
 }
 
@@ -25,7 +27,8 @@ impl Ledger {
     /// An empty ledger. `ordered`: messages of one message group are given out one after the other (`consumeMessageOrderly`).
     #[must_use]
     pub fn new(ordered: bool) -> Self {
-        Self { ordered, queues: BTreeMap::new(), pops: 0, cursors: [[0; 3]; 2], groupless: Vec::new(), clock_ms: 0 }
+        let (queues, groupless) = (BTreeMap::new(), Vec::new());
+        Self { ordered, queues, pops: 0, cursors: [[0; 3]; 2], groupless, kept_free: None, clock_ms: 0 }
     }
 
     /// The ledger that has written these rows: (queue, progress) and (queue, offset, lease). A change of `ordered` is made this way, too.
@@ -95,8 +98,18 @@ impl Ledger {
         };
         lease.invisible_ms = now + args.invisible_ms.clamp(0, MAX_MS) - lease.pop_time_ms;
         lease.changes = (lease.changes + 1).min(MAX_COUNT);
-        lease.uncounted = !args.count;
+        match args.died_with {
+            Some(held) if !lease.is_given_back() => lease.die(held),
+            // Said once more, because the first answer was lost.
+            Some(_) => {}
+            None => lease.uncounted = !args.count,
+        }
         lease.changed_by = args.by;
+        lease.named = args.named.unwrap_or(match args.by {
+            ChangedBy::Extension => true,
+            ChangedBy::Unknown | ChangedBy::Operator => lease.named,
+            ChangedBy::Renewal | ChangedBy::Client | ChangedBy::Return | ChangedBy::Broker => false,
+        });
         if args.by == ChangedBy::Renewal {
             lease.renewals = lease.renewals.saturating_add(1);
         }
@@ -110,12 +123,13 @@ impl Ledger {
         args.iter().map(|args| self.change(now_ms, *args, changes)).collect()
     }
 
-    /// Gives back all live leases of clients that are gone: visible again `invisible_ms` from now, or earlier if they would be anyway.
-    /// `gone` is asked about each holder. Answers how many were changed. Costs a look at every open row.
+    /// Releases all live leases of clients that died: visible again `invisible_ms` from now, or earlier if they would be anyway. What a
+    /// client had given back before keeps its time. `died_with` is asked about each holder: how many messages it held in all, if it
+    /// died. Returns the number of leases released. Costs a look at every open row.
     pub fn release_held_by(
         &mut self,
         now_ms: i64,
-        gone: impl Fn(u32) -> bool,
+        died_with: impl Fn(&Lease) -> Option<u32>,
         invisible_ms: i64,
         changes: &mut Vec<Change>,
     ) -> usize {
@@ -123,12 +137,16 @@ impl Ledger {
         let until = now + invisible_ms.clamp(0, MAX_MS);
         let held: Vec<ChangeArgs> = self
             .iter()
-            .filter(|(_, _, lease)| lease.deadline_ms() > until && gone(lease.holder))
-            .map(|(queue, offset, lease)| ChangeArgs {
-                lease: LeaseRef { queue, offset, pop_time_ms: lease.pop_time_ms },
-                invisible_ms,
-                count: !lease.uncounted,
-                by: ChangedBy::Broker,
+            .filter(|(_, _, lease)| lease.deadline_ms() > until && lease.is_held(now))
+            .filter_map(|(queue, offset, lease)| {
+                Some(ChangeArgs {
+                    lease: LeaseRef { queue, offset, pop_time_ms: lease.pop_time_ms },
+                    invisible_ms,
+                    count: true,
+                    by: ChangedBy::Broker,
+                    named: None,
+                    died_with: Some(died_with(lease)?),
+                })
             })
             .collect();
         self.change_many(now, &held, changes);
@@ -237,7 +255,13 @@ impl Ledger {
 
     /// Counts over all queues ever read and the first `queues`, of which those never read are read from their beginning; `bounds` as of
     /// [`Source::bounds`]. Costs a look at every open row.
-    pub fn counts(&mut self, now_ms: i64, queues: u32, bounds: impl Fn(u32) -> (u64, u64)) -> Counts {
+    pub fn counts(
+        &mut self,
+        now_ms: i64,
+        queues: u32,
+        in_flight_max: usize,
+        bounds: impl Fn(u32) -> (u64, u64),
+    ) -> Counts {
         let now = self.tick(now_ms);
         let mut counts = Counts::default();
         for (id, queue) in &mut self.queues {
@@ -249,7 +273,13 @@ impl Ledger {
             counts.ready += queue.expired().saturating_sub(blocked) as u64;
             counts.in_flight += (queue.in_flight() - waiting) as u64;
             counts.waiting += waiting as u64;
-            counts.lag += queue.open_len() as u64 + end.saturating_sub(queue.progress.next.max(min));
+            let unread = end.saturating_sub(queue.progress.next.max(min));
+            counts.lag += queue.open_len() as u64 + unread;
+            if queue.open_len() >= in_flight_max {
+                let again = if queue.in_flight() >= in_flight_max { queue.available_rows() } else { 0 };
+                counts.limited += unread + again as u64;
+                counts.ready -= again as u64;
+            }
         }
         for queue in (0..queues).filter(|queue| !self.queues.contains_key(queue)) {
             let (min, end) = bounds(queue);

@@ -6,6 +6,8 @@
 //! - `types`: the words of this room
 //! - `ledger`: acknowledge, change the invisible duration, reset, count
 //! - `pop`: give out
+//! - `company`: messages whose holder died, and with how many others they may be held
+//! - `dead`: messages without attempts left
 //! - `queue`: the open leases of one queue, by offset and by deadline
 //! - `order`: which message groups may be given out, for ordered consumption
 //! - [`schema`]: how rows look in the store
@@ -19,6 +21,8 @@
 //!   kinds the queue to start with goes round. So neither a flood of new messages nor one of redeliveries, nor one full queue, starves
 //!   the others. Within a queue the oldest deadline comes first.
 
+mod company;
+mod dead;
 mod ledger;
 mod order;
 mod pop;

@@ -10,9 +10,10 @@ struct Group {
     rows: BTreeSet<u64>,
     live: usize,
     since_ms: i64,
-    /// Number of the latest pop that took rows of this group, and how many.
+    /// Number of the latest pop that took rows of this group, how many, and whether one of them had failed before.
     pop: u64,
     taken: usize,
+    retry: bool,
 }
 
 impl Group {
@@ -49,17 +50,28 @@ impl Order {
         self.update(group, deadline_ms, |g| g.live = g.live.saturating_sub(1));
     }
 
-    /// Notes that pop number `pop` took one row of the group.
-    pub(super) fn mark_taken(&mut self, group: u32, pop: u64) {
+    /// Notes that pop number `pop` took one row of the group; `retry`: it had failed before.
+    pub(super) fn mark_taken(&mut self, group: u32, pop: u64, retry: bool) {
         if let Some(g) = self.groups.get_mut(&group) {
-            g.taken = if g.pop == pop { g.taken + 1 } else { 1 };
+            (g.taken, g.retry) = if g.pop == pop { (g.taken + 1, g.retry || retry) } else { (1, retry) };
             g.pop = pop;
         }
     }
 
-    /// Whether a further message of the group has to wait: there is an open predecessor that pop number `pop` did not take itself.
+    /// Whether a further message of the group has to wait: there is an open predecessor that pop number `pop` did not take itself, or
+    /// that had failed before.
     pub(super) fn blocks(&self, group: u32, pop: u64) -> bool {
-        self.groups.get(&group).is_some_and(|g| g.pop != pop || g.taken < g.rows.len())
+        self.groups.get(&group).is_some_and(|g| g.pop != pop || g.retry || g.taken < g.rows.len())
+    }
+
+    /// Whether pop number `pop` took a row of the group that had failed before: no message comes for the first time until that is done.
+    pub(super) fn retries(&self, group: u32, pop: u64) -> bool {
+        self.groups.get(&group).is_some_and(|g| g.pop == pop && g.retry)
+    }
+
+    /// Whether this is the row with which the group begins when it is delivered again.
+    pub(super) fn is_next(&self, group: u32, offset: u64) -> bool {
+        self.groups.get(&group).is_some_and(|g| g.is_available() && g.rows.first() == Some(&offset))
     }
 
     /// Whether there is an open row of the group before `offset` that pop number `pop` did not take itself.

@@ -3,7 +3,7 @@
 use super::ledger::{Ledger, takeable};
 use super::queue::Queue;
 use super::types::{
-    Change, ChangedBy, Lease, MAX_COUNT, MAX_MS, NO_GROUP, PopArgs, Popped, Progress, Source, Taken, Verdict,
+    Change, ChangedBy, Company, Lease, MAX_COUNT, MAX_MS, NO_GROUP, PopArgs, Popped, Progress, Source, Taken, Verdict,
 };
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,8 +18,8 @@ enum Kind {
 }
 
 /// One pop at work.
-struct Pop<'a> {
-    args: &'a PopArgs,
+pub(super) struct Pop<'a> {
+    pub(super) args: &'a PopArgs,
     source: &'a mut dyn Source,
     changes: &'a mut Vec<Change>,
     number: u64,
@@ -27,11 +27,13 @@ struct Pop<'a> {
     deadline: i64,
     /// Later than the clock if a message was given out in this very millisecond before.
     pop_time: i64,
-    taken: Vec<(u32, u64, Lease)>,
+    pub(super) taken: Vec<(u32, u64, Lease)>,
     dead: Vec<Taken>,
+    pub(super) company: Company,
     examined: usize,
     stopped: bool,
     more: bool,
+    limited: bool,
 }
 
 impl Ledger {
@@ -51,9 +53,11 @@ impl Ledger {
             pop_time: now,
             taken: Vec::with_capacity(args.max.min(64)),
             dead: Vec::new(),
+            company: Company::ANY,
             examined: 0,
             stopped: false,
             more: false,
+            limited: false,
         };
         if pop.is_repetition(&self.queues) {
             for id in args.queues.clone() {
@@ -64,6 +68,17 @@ impl Ledger {
         }
         if !pop.taken.is_empty() {
             return self.finish(pop);
+        }
+        if self.has_suspects() || args.elsewhere.max < usize::MAX {
+            pop.company = args.elsewhere.and(self.company_of(now, args.holder, args.max_attempts));
+            if self.is_kept_free(now, args, pop.company) {
+                return self.finish(pop);
+            }
+            for id in args.queues.clone() {
+                if let Some(queue) = self.queues.get_mut(&id) {
+                    pop.take_suspects(id, queue);
+                }
+            }
         }
         // New ones once more at the end: dead letters may have made room under the in-flight limit.
         let passes: &[Kind] = if self.pops.is_multiple_of(NEW_FIRST_EVERY) {
@@ -141,6 +156,8 @@ impl Ledger {
             dead: pop.dead,
             rest: 0,
             more: pop.more,
+            limited: pop.limited,
+            held_max: Some(pop.company.max).filter(|max| *max < usize::MAX),
         };
         for (id, offset, mut lease) in pop.taken {
             if pop.pop_time != lease.pop_time_ms {
@@ -152,12 +169,7 @@ impl Ledger {
                 }
             }
             pop.changes.push(Change::Put(id, offset, lease));
-            popped.messages.push(Taken {
-                queue: id,
-                offset,
-                attempts: lease.attempts,
-                first_pop_ms: lease.first_pop_ms,
-            });
+            popped.messages.push(Taken::new(id, offset, &lease));
         }
         for id in pop.args.queues.clone() {
             if let Some(queue) = self.queues.get_mut(&id) {
@@ -177,7 +189,7 @@ impl Ledger {
 
 impl Pop<'_> {
     fn wants_more(&self) -> bool {
-        !self.stopped && self.taken.len() + self.dead.len() < self.args.max
+        !self.stopped && self.taken.len() + self.dead.len() < self.args.max && self.may_hold_more()
     }
 
     /// Whether this may be an earlier receive once more, whose answer was lost. It was not if the client has said something about
@@ -246,6 +258,7 @@ impl Pop<'_> {
         while self.wants_more() && queue.progress.next < queue.end {
             if queue.open_len() >= self.args.in_flight_max {
                 queue.limited = true;
+                self.limited = true;
                 return;
             }
             let offset = queue.progress.next;
@@ -272,6 +285,9 @@ impl Pop<'_> {
             order_group: None,
             uncounted: false,
             attempt: 0,
+            deaths: 0,
+            lethal: false,
+            named: false,
         };
         if let Some(order) = queue.order() {
             let group = self.source.message_group(id, offset).unwrap_or(NO_GROUP);
@@ -286,10 +302,16 @@ impl Pop<'_> {
     }
 
     /// Takes an open row again, or ends it; `false` if it stays where it is.
-    fn redeliver(&mut self, id: u32, queue: &mut Queue, offset: u64) -> bool {
+    pub(super) fn redeliver(&mut self, id: u32, queue: &mut Queue, offset: u64) -> bool {
         let Some(lease) = queue.get(offset).copied() else { return false };
-        let exhausted = lease.counted() >= self.args.max_attempts.max(1);
-        if exhausted && !self.args.dead_letter {
+        let exhausted = lease.is_exhausted(self.args.max_attempts);
+        let allowed = if exhausted { self.args.dead_letter } else { self.may_hold(&lease) };
+        if !allowed {
+            return false;
+        }
+        // After a failure nothing comes for the first time until what failed is done.
+        let stands = |group| queue.order().is_some_and(|order| order.retries(group, self.number));
+        if !lease.has_failed() && lease.order_group.is_some_and(stands) {
             return false;
         }
         match self.examine(id, offset) {
@@ -299,7 +321,7 @@ impl Pop<'_> {
                 return true;
             }
             Verdict::Deliver => {
-                self.dead.push(Taken { queue: id, offset, attempts: lease.attempts, first_pop_ms: lease.first_pop_ms });
+                self.dead.push(Taken::dead(id, offset, &lease, self.args.max_attempts));
             }
             Verdict::Filtered | Verdict::Gone => {}
         }
@@ -322,18 +344,23 @@ impl Pop<'_> {
             order_group: before.order_group,
             uncounted: false,
             attempt: self.args.attempt,
+            deaths: before.deaths,
+            lethal: before.lethal,
+            named: self.args.named,
         };
         queue.put(offset, lease);
         queue.last_pop_ms = queue.last_pop_ms.max(self.now);
         if let (Some(order), Some(group)) = (queue.order_mut(), lease.order_group) {
-            order.mark_taken(group, self.number);
+            order.mark_taken(group, self.number, before.has_failed());
         }
+        self.keep_company(&before);
         self.taken.push((id, offset, lease));
     }
 
-    fn has_room(&self, queue: &mut Queue) -> bool {
+    pub(super) fn has_room(&mut self, queue: &mut Queue) -> bool {
         let room = queue.in_flight() < self.args.in_flight_max;
         queue.limited |= !room;
+        self.limited |= !room && queue.available_rows() > 0;
         room && self.wants_more()
     }
 

@@ -18,6 +18,8 @@ pub(super) struct Queue {
     pub(super) last_pop_ms: i64,
     open: BTreeMap<u64, Lease>,
     due: BTreeSet<(i64, u64)>,
+    /// The rows of `due` whose holder died.
+    suspects: BTreeSet<(i64, u64)>,
     /// Open rows by the name of the receive that took them, those without left out.
     named: BTreeSet<(u32, u64)>,
     /// How many rows of `due` have a deadline not later than `clock_ms`. The rest is live.
@@ -36,6 +38,7 @@ impl Queue {
             last_pop_ms: 0,
             open: BTreeMap::new(),
             due: BTreeSet::new(),
+            suspects: BTreeSet::new(),
             named: BTreeSet::new(),
             expired: 0,
             clock_ms: 0,
@@ -113,6 +116,12 @@ impl Queue {
         let mut was_live = false;
         let old = self.open.insert(offset, lease);
         self.rename(offset, old.map_or(0, |old| old.attempt), lease.attempt);
+        if let Some(old) = old.filter(Lease::is_suspect) {
+            self.suspects.remove(&(old.deadline_ms(), offset));
+        }
+        if lease.is_suspect() {
+            self.suspects.insert((deadline, offset));
+        }
         match old.map(|old| old.deadline_ms()) {
             Some(old) => {
                 was_live = old > self.clock_ms;
@@ -139,6 +148,9 @@ impl Queue {
         let deadline = lease.deadline_ms();
         let was_live = deadline > self.clock_ms;
         self.due.remove(&(deadline, offset));
+        if lease.is_suspect() {
+            self.suspects.remove(&(deadline, offset));
+        }
         self.rename(offset, lease.attempt, 0);
         self.expired -= usize::from(!was_live);
         let available = match (&mut self.order, lease.order_group) {
@@ -170,6 +182,28 @@ impl Queue {
     pub(super) fn next_expired(&self, cursor: Option<(i64, u64)>) -> Option<(i64, u64)> {
         let from = cursor.map_or(Bound::Unbounded, Bound::Excluded);
         self.due.range((from, Bound::Unbounded)).next().copied().filter(|(deadline, _)| *deadline <= self.clock_ms)
+    }
+
+    pub(super) fn has_suspects(&self) -> bool {
+        !self.suspects.is_empty()
+    }
+
+    /// The suspect that can be delivered again and comes after `cursor`, the oldest deadline first.
+    pub(super) fn next_suspect(&self, cursor: Option<(i64, u64)>) -> Option<(i64, u64)> {
+        let from = cursor.map_or(Bound::Unbounded, Bound::Excluded);
+        let expired =
+            self.suspects.range((from, Bound::Unbounded)).take_while(|(deadline, _)| *deadline <= self.clock_ms);
+        let is_next = |offset: &u64| {
+            let Some(order) = &self.order else { return true };
+            let group = self.open.get(offset).and_then(|lease| lease.order_group);
+            group.is_some_and(|group| order.is_next(group, *offset))
+        };
+        expired.copied().find(|(_, offset)| is_next(offset))
+    }
+
+    /// Rows by deadline, the earliest first.
+    pub(super) fn by_deadline(&self) -> impl Iterator<Item = (i64, u64, &Lease)> {
+        self.due.iter().filter_map(|(deadline, offset)| Some((*deadline, *offset, self.open.get(offset)?)))
     }
 
     /// The earliest deadline later than `after_ms`.

@@ -2,11 +2,12 @@
 //!
 //! Keyspace `Lease`, one row per open message:
 //! - Key: consumer group u32, topic u32, queue u32, offset u64, each big-endian: 20 bytes.
-//! - Value: 1 byte version (upper half, 1) and flags (lower half: 1 = uncounted, 2 = has an order group, 4 = it is known who changed
-//!   it, 8 = the receive had a name); then as varints (7 bits a byte,
+//! - Value: 1 byte version (upper half, 1 or 2) and flags (lower half: 1 = uncounted, 2 = has an order group, 4 = it is known who changed
+//!   it, 8 = the receive had a name); in version 2 a byte of further flags, never 0 (1 = named, 2 = has deaths, 4 = lethal); then as varints (7 bits a byte,
 //!   lowest first, no longer than needed) pop time, invisible duration (zigzag), pop time − first pop time, attempts, changes, holder;
 //!   then the order group, u32 big-endian, if there is one; then, if it is known, who changed it last (1 byte) and how many changes were
-//!   renewals (1 byte); then the name of the receive, u32 big-endian, if it had one. At most [`LEASE_VALUE_MAX`] bytes, commonly 14 to 24.
+//!   renewals (1 byte); then the name of the receive, u32 big-endian, if it had one; then, if there were any, the deaths as a varint. At most
+//!   [`LEASE_VALUE_MAX`] bytes, commonly 14 to 24. A lease without further flags is written as version 1, which older programs read.
 //!
 //! Keyspace `Progress`, one row per queue a group has read:
 //! - Key: consumer group u32, topic u32, queue u32, each big-endian: 12 bytes.
@@ -20,15 +21,19 @@ use crate::store::{Batch, Keyspace};
 use thiserror::Error;
 
 /// Most bytes of a lease's value.
-pub const LEASE_VALUE_MAX: usize = 46;
+pub const LEASE_VALUE_MAX: usize = 51;
 /// Most bytes that one change makes of a batch, all told.
 pub const CHANGE_BYTES_MAX: u64 = 96;
 
 const VERSION: u8 = 1 << 4;
+const VERSION_2: u8 = 2 << 4;
 const UNCOUNTED: u8 = 1;
 const GROUPED: u8 = 2;
 const CHANGED: u8 = 4;
-const NAMED: u8 = 8;
+const ATTEMPT: u8 = 8;
+const FURTHER_NAMED: u8 = 1;
+const FURTHER_DEATHS: u8 = 2;
+const FURTHER_LETHAL: u8 = 4;
 const BEING_RESET: u8 = 1;
 /// Their numbers in the store.
 const CHANGED_BY: [ChangedBy; 7] = [
@@ -150,8 +155,13 @@ pub fn read_lease(key: &[u8], value: &[u8]) -> Result<LeaseRow, RowError> {
         (key.u32()?, key.u32()?, key.u32()?, u64::from(key.u32()?) << 32 | u64::from(key.u32()?));
     let mut value = Reader(value);
     let head = value.u8()?;
-    if head & !(UNCOUNTED | GROUPED | CHANGED | NAMED) != VERSION {
-        return Err(RowError::Version(head));
+    let further = match head & !(UNCOUNTED | GROUPED | CHANGED | ATTEMPT) {
+        VERSION => 0,
+        VERSION_2 => value.u8()?,
+        _ => return Err(RowError::Version(head)),
+    };
+    if head & VERSION_2 != 0 && (further == 0 || further & !(FURTHER_NAMED | FURTHER_DEATHS | FURTHER_LETHAL) != 0) {
+        return Err(RowError::Version(further));
     }
     let pop_time = value.varint(MAX_POP_MS)?;
     let invisible = value.varint(4 * MAX_POP_MS)?;
@@ -168,6 +178,9 @@ pub fn read_lease(key: &[u8], value: &[u8]) -> Result<LeaseRow, RowError> {
         order_group: if head & GROUPED != 0 { Some(value.u32()?) } else { None },
         uncounted: head & UNCOUNTED != 0,
         attempt: 0,
+        deaths: 0,
+        lethal: further & FURTHER_LETHAL != 0,
+        named: further & FURTHER_NAMED != 0,
     };
     if head & CHANGED != 0 {
         lease.changed_by = *CHANGED_BY.get(usize::from(value.u8()?)).ok_or(RowError::Value)?;
@@ -176,9 +189,15 @@ pub fn read_lease(key: &[u8], value: &[u8]) -> Result<LeaseRow, RowError> {
             return Err(RowError::Value);
         }
     }
-    if head & NAMED != 0 {
+    if head & ATTEMPT != 0 {
         lease.attempt = value.u32()?;
         if lease.attempt == 0 {
+            return Err(RowError::Value);
+        }
+    }
+    if further & FURTHER_DEATHS != 0 {
+        lease.deaths = value.small(MAX_COUNT)?;
+        if lease.deaths == 0 {
             return Err(RowError::Value);
         }
     }
@@ -208,7 +227,13 @@ pub fn write_lease(lease: &Lease, out: &mut Vec<u8>) {
     let flag = |set, flag| if set { flag } else { 0 };
     let known = is_change_known(lease);
     let flags = flag(lease.uncounted, UNCOUNTED) | flag(lease.order_group.is_some(), GROUPED) | flag(known, CHANGED);
-    out.push(VERSION | flags | flag(lease.attempt != 0, NAMED));
+    let flags = flags | flag(lease.attempt != 0, ATTEMPT);
+    let further =
+        flag(lease.named, FURTHER_NAMED) | flag(lease.deaths != 0, FURTHER_DEATHS) | flag(lease.lethal, FURTHER_LETHAL);
+    match further {
+        0 => out.push(VERSION | flags),
+        further => out.extend_from_slice(&[VERSION_2 | flags, further]),
+    }
     varint(lease.pop_time_ms.cast_unsigned(), out);
     varint(((lease.invisible_ms << 1) ^ (lease.invisible_ms >> 63)).cast_unsigned(), out);
     varint((lease.pop_time_ms - lease.first_pop_ms).cast_unsigned(), out);
@@ -224,6 +249,9 @@ pub fn write_lease(lease: &Lease, out: &mut Vec<u8>) {
     }
     if lease.attempt != 0 {
         out.extend_from_slice(&lease.attempt.to_be_bytes());
+    }
+    if lease.deaths != 0 {
+        varint(u64::from(lease.deaths), out);
     }
 }
 

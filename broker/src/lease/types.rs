@@ -8,6 +8,8 @@ pub use waybill_protocol::remoting::ChangedBy;
 pub const MAX_MS: i64 = 1 << 48;
 /// Counters of attempts and changes stop here.
 pub const MAX_COUNT: u32 = (1 << 28) - 1;
+/// Deaths beyond twice its attempts after which a message is dead that was never held alone.
+const SHARED_DEATHS: u32 = 16;
 /// The order group of messages that have no message group.
 pub const NO_GROUP: u32 = 0;
 
@@ -36,6 +38,12 @@ pub struct Lease {
     pub uncounted: bool,
     /// Names the receive that took it; 0 = it had no name.
     pub attempt: u32,
+    /// Deliveries that ended because their holder died. Those that the holder died in while it held other messages, too, are no attempts.
+    pub deaths: u32,
+    /// A holder died that held nothing but this message: from then on its deaths are attempts.
+    pub lethal: bool,
+    /// The client itself named the invisible duration of this delivery, so its silence does not end the lease early.
+    pub named: bool,
 }
 
 impl Lease {
@@ -67,6 +75,19 @@ impl Lease {
     #[must_use]
     pub fn counted(&self) -> u32 {
         self.attempts.saturating_sub(u32::from(self.uncounted))
+    }
+
+    /// Whether the message is dead once this delivery is over: its attempts are used up, or so many holders died that it shall not go on
+    /// although none of them held it alone.
+    #[must_use]
+    pub fn is_exhausted(&self, max_attempts: u32) -> bool {
+        let max_attempts = max_attempts.max(1);
+        self.counted() >= max_attempts || self.deaths >= max_attempts.saturating_mul(2).saturating_add(SHARED_DEATHS)
+    }
+
+    /// Whether an earlier delivery failed.
+    pub(super) fn has_failed(&self) -> bool {
+        self.counted() > 0 || self.deaths > 0
     }
 }
 
@@ -148,6 +169,10 @@ pub struct ChangeArgs {
     pub count: bool,
     /// On whose behalf.
     pub by: ChangedBy,
+    /// Whether the client itself named the duration; `None`: the request does not say.
+    pub named: Option<bool>,
+    /// The holder died, and held so many messages in all, this one included. Then `count` says nothing.
+    pub died_with: Option<u32>,
 }
 
 /// What is to be done with a message.
@@ -177,6 +202,15 @@ pub trait Source {
     }
 }
 
+/// What a client holds, and may hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Company {
+    /// Messages that it holds.
+    pub held: usize,
+    /// The most that it may hold in all as long as it holds these.
+    pub max: usize,
+}
+
 /// A request for messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PopArgs {
@@ -200,6 +234,10 @@ pub struct PopArgs {
     pub scan_max: usize,
     /// `false`: leave messages without attempts left where they are, because there is no room for dead letters now.
     pub dead_letter: bool,
+    /// The client itself named `invisible_ms`.
+    pub named: bool,
+    /// What the holder has that this ledger does not know.
+    pub elsewhere: Company,
 }
 
 /// A message of a [`Popped`].
@@ -213,6 +251,15 @@ pub struct Taken {
     pub attempts: u32,
     /// When the message was first given out.
     pub first_pop_ms: i64,
+    /// Of a dead letter: holders that died of it. 0 if it failed in other ways.
+    pub deaths: u32,
+}
+
+impl Taken {
+    pub(super) fn new(queue: u32, offset: u64, lease: &Lease) -> Self {
+        let Lease { attempts, first_pop_ms, .. } = *lease;
+        Self { queue, offset, attempts, first_pop_ms, deaths: 0 }
+    }
 }
 
 /// The answer to a pop.
@@ -230,6 +277,19 @@ pub struct Popped {
     pub rest: u64,
     /// `scan_max` ended the search: pop again, even if nothing was found.
     pub more: bool,
+    /// The in-flight limit held messages back.
+    pub limited: bool,
+    /// The most messages that the holder may hold in all while it holds these.
+    pub held_max: Option<usize>,
+}
+
+/// Messages that have no attempts left, and whose last delivery is over.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Exhausted {
+    /// They go to the dead-letter topic in the batch that deletes their rows.
+    pub dead: Vec<Taken>,
+    /// When to look again.
+    pub next_ms: Option<i64>,
 }
 
 /// How many messages are in which state.
@@ -243,6 +303,8 @@ pub struct Counts {
     pub waiting: u64,
     /// Passed by the scan or expired, and somebody holds a message of their group.
     pub blocked: u64,
+    /// Could be taken, but the in-flight limit is full.
+    pub limited: u64,
     /// Not done: never considered, or open.
     pub lag: u64,
 }
@@ -251,6 +313,7 @@ impl Counts {
     /// Messages that a pop could take now, if ordered consumption does not hold them back: never given out, or ready again.
     #[must_use]
     pub fn takeable(&self) -> u64 {
-        self.lag.saturating_sub(self.in_flight).saturating_sub(self.waiting).saturating_sub(self.blocked)
+        let others = [self.in_flight, self.waiting, self.blocked, self.limited];
+        others.into_iter().fold(self.lag, u64::saturating_sub)
     }
 }

@@ -1,12 +1,15 @@
 //! How long messages are kept: the log is shortened by age, and by how full the disk is, but never by what is promised.
 //!
 //! - `plan`: which segments may go; pure
+//! - `lived`: how long messages could be read; pure
+//! - `unread`: what goes soon that nobody has read, and what went so
 //! - `pass`: one look at the log, and what comes of it
 //!
 //! # Rules
 //! - Segments go from the oldest on, whole: when the newest message in one is older than `fileReservedTime`, or, younger ones too, while
 //!   the disk is fuller than `diskMaxUsedSpaceRatio` or the log longer than `logBytesMax`. Whether a group has consumed a message does
 //!   not matter.
+//! - Only time that the broker was on counts as age: what was unread when it went off is there when it comes back.
 //! - A message that somebody holds a lease on, that is delayed, or that is half of a transaction, is promised: the segment it lies in
 //!   stays, and with it those after it. How much stays for that reason is counted.
 //! - On what is to go and stays only for leases, no more leases are given, but to messages that had one at that time. That holds for groups
@@ -18,9 +21,12 @@
 //! - A twentieth of the disk the log may always take. So where others fill it beyond the ratio by themselves, it does not shrink to
 //!   nothing, which would not help.
 
+mod lived;
 mod pass;
 mod plan;
+mod unread;
 
+pub use lived::Lived;
 pub(crate) use pass::Memory;
 pub use pass::Retained;
 pub use plan::{By, Cause, Plan, Policy, Promise, arrival, plan};

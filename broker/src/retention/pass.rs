@@ -6,11 +6,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
+use super::lived::Lived;
 use super::plan::{By, Cause, Plan, Policy, Promise, arrival, plan};
+use super::unread::Foreseen;
 use crate::Broker;
 use crate::config::BrokerConfig;
+use crate::core::Core;
 use crate::error::BrokerError;
-use crate::store::{Health, Keyspace, SegmentInfo, Store};
+use crate::store::{Admit, Batch, Health, Keyspace, Living, SegmentInfo, Store, StoreError};
 
 /// How often it is looked whether anything may go. Costs next to nothing.
 const LOOK: Duration = Duration::from_secs(1);
@@ -22,6 +25,14 @@ const RETRY: Duration = Duration::from_secs(60);
 const OF_TOPICS: Duration = Duration::from_secs(60);
 /// How often it is told that there is too little space.
 const TELL: Duration = Duration::from_secs(60);
+/// How often it is written down which dates the broker has lived through. A crash makes messages younger by less than this.
+const KEEP: Duration = Duration::from_secs(600);
+/// After a longer pause than this the process stood still, milliseconds: nobody could read meanwhile.
+const ASLEEP_MS: i64 = 60_000;
+/// The row of [`Keyspace::Meta`] with it, JSON.
+const LIVED: &[u8] = b"lived";
+/// Bytes of the log that are looked through at once for messages of topics that are still there.
+const LIVING_BYTES: u64 = 4 * 1024 * 1024;
 /// What goes must be so many times what is said again for it; else the log would grow by being shortened.
 const WORTH: u64 = 2;
 
@@ -39,8 +50,15 @@ pub struct Retained {
 }
 
 /// What is remembered from one look to the next.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Memory {
+    lived: Lived,
+    /// The lease time at which `lived` was last looked at.
+    seen_ms: i64,
+    kept: Instant,
+    pub(super) foreseen: Foreseen,
+    /// The first message in the log whose topic was still there when that was looked for.
+    living: Living,
     last: Retained,
     /// When it was last told that there is too little space.
     told: Option<Instant>,
@@ -48,11 +66,109 @@ pub(crate) struct Memory {
     restated_bytes: u64,
 }
 
+impl Memory {
+    /// Goes on with what the store says.
+    pub(crate) fn restore(core: &Core) -> Result<Self, StoreError> {
+        let row = core.store().get(Keyspace::Meta, LIVED)?;
+        let lived = row.and_then(|row| serde_json::from_slice(&row).ok()).unwrap_or_else(|| {
+            // An older version wrote nothing down. It was there when it took its last message.
+            let newest = core.store().segments().iter().filter_map(|segment| segment.newest_ms).max();
+            Lived::since(newest.filter(|newest_ms| *newest_ms < i64::MAX).unwrap_or_else(|| core.date()))
+        });
+        let mut memory = Self {
+            lived,
+            seen_ms: core.now(),
+            kept: Instant::now(),
+            foreseen: Foreseen::default(),
+            living: Living { position: 0, topic: None },
+            last: Retained::default(),
+            told: None,
+            restated_bytes: 0,
+        };
+        memory.lived.see(core.date(), 0);
+        Ok(memory)
+    }
+
+    /// Has the broker live until now, and answers what it has lived through. `longest_ms`: if more time passed, the rest was not lived through.
+    fn live(&mut self, core: &Core, longest_ms: i64) -> &Lived {
+        let now_ms = core.now();
+        let passed_ms = now_ms.saturating_sub(self.seen_ms).clamp(0, longest_ms);
+        self.seen_ms = now_ms;
+        if self.lived.see(core.date(), passed_ms) {
+            info!("the date has jumped, or the broker stood still: messages do not grow older by that");
+            self.kept = Instant::now();
+            self.keep(core);
+        }
+        &self.lived
+    }
+
+    /// Writes it down.
+    fn keep(&self, core: &Core) {
+        if core.store().admit(Admit::State).is_err() {
+            return;
+        }
+        if let Ok(row) = serde_json::to_vec(&self.lived) {
+            let mut batch = Batch::new();
+            batch.put(Keyspace::Meta, LIVED, &row);
+            // Nobody waits for it: if it fails, the store does.
+            drop(core.store().submit(batch));
+        }
+    }
+}
+
 impl Broker {
+    /// Has the broker live until now, and writes that down now and then, or at once if `last`.
+    pub(crate) fn live(&self, last: bool) {
+        let core = self.core();
+        let mut memory = self.retention().lock();
+        // At the end nobody has waited for its next look.
+        memory.live(&core, if last { i64::MAX } else { ASLEEP_MS });
+        if last || memory.kept.elapsed() >= KEEP {
+            memory.kept = Instant::now();
+            memory.keep(&core);
+        }
+    }
+
+    /// The segments as retention sees them: what only has messages of deleted topics has none, and times are those that the broker had lived for.
+    pub(super) async fn segments_to_judge(&self, core: &Core, lived: &Lived) -> Result<Vec<SegmentInfo>, BrokerError> {
+        let living = self.first_living(core).await?;
+        let at = |date_ms| if date_ms == i64::MAX { date_ms } else { lived.at(date_ms) };
+        let judged = |info: SegmentInfo| SegmentInfo {
+            first_ms: info.first_ms.map(at),
+            newest_ms: info.newest_ms.filter(|_| info.end > living).map(at),
+            ..info
+        };
+        Ok(core.store().segments().into_iter().map(judged).collect())
+    }
+
+    /// Where the first message lies that is of a topic that is there, or has come into one.
+    async fn first_living(&self, core: &Core) -> Result<u64, BrokerError> {
+        let mut living = self.retention().lock().living;
+        let is_there = |topic| core.catalog().topic_by_id(topic).is_some();
+        while !living.topic.is_some_and(is_there) {
+            let next = core.store().living(living.position, LIVING_BYTES, is_there)?;
+            if next == living {
+                break;
+            }
+            living = next;
+            self.retention().lock().living = living;
+            tokio::task::yield_now().await;
+        }
+        let is_free = core.store().segments().first().is_some_and(|first| first.end <= living.position);
+        let given_up = if is_free { core.lowest_given_up()? } else { None };
+        Ok(given_up.map_or(living.position, |lowest| lowest.min(living.position)))
+    }
+
+    /// What the broker has lived through until now.
+    pub(super) fn lived(&self, core: &Core) -> Lived {
+        self.retention().lock().live(core, i64::MAX).clone()
+    }
+
     /// Looks once a second whether messages are to go, until the broker stops.
     pub(crate) async fn keep_log_short(self: &Arc<Self>) {
         let (mut topics_at, mut log_at) = (Instant::now(), Instant::now());
         loop {
+            self.live(false);
             if Instant::now() >= topics_at {
                 topics_at = Instant::now() + OF_TOPICS;
                 if let Err(error) = self.drop_old_of_topics().await {
@@ -69,6 +185,7 @@ impl Broker {
                         None
                     }
                 };
+                self.foresee().await;
                 let full = self.core().store().health() == Health::DiskFull;
                 log_at = Instant::now() + pause(retained, full);
             }
@@ -91,7 +208,9 @@ impl Broker {
         }
         let policy = policy(&self.in_force());
         let disk = if policy.disk_max_percent < 100 { Some(store.disk_usage()?) } else { None };
-        let plan = |promise| plan(self.now(), policy, &store.segments(), disk, promise);
+        let lived = self.lived(&core);
+        let segments = self.segments_to_judge(&core, &lived).await?;
+        let plan = |promise| plan(lived.now(), policy, &segments, disk, promise);
         let wanted = plan(None);
         if wanted.drop.is_empty() {
             if wanted.excess > 0 || wanted.filled_by_others {
@@ -106,7 +225,7 @@ impl Broker {
             Promise { position, by }
         });
         let is_full = store.health() == Health::DiskFull;
-        let of_store = of_store.into_iter().chain(arrival(self.now(), is_full, &store.segments())).min();
+        let of_store = of_store.into_iter().chain(arrival(lived.now(), is_full, &segments)).min();
         let restated_bytes = self.retention().lock().restated_bytes;
         let is_little = |plan: &Plan| {
             let little = !plan.drop.is_empty() && plan.bytes() < WORTH * restated_bytes;
@@ -172,7 +291,7 @@ impl Broker {
         if matches!(core.store().health(), Health::Failed(_)) || self.is_stopping() {
             return Ok(0);
         }
-        let messages = core.drop_old_of_topics().await?;
+        let messages = core.drop_old_of_topics(&self.lived(&core)).await?;
         if messages > 0 {
             self.metrics().dropped_of_topics(messages);
             info!(messages, "messages older than the reserve.time of their topic are dropped");
@@ -253,7 +372,7 @@ fn pause(retained: Option<Retained>, disk_full: bool) -> Duration {
 }
 
 /// How long messages are kept.
-fn policy(config: &BrokerConfig) -> Policy {
+pub(super) fn policy(config: &BrokerConfig) -> Policy {
     Policy {
         age_ms: i64::try_from(config.file_reserved_time.saturating_mul(3_600_000)).unwrap_or(i64::MAX),
         disk_max_percent: config.disk_max_used_space_ratio,

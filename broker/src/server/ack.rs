@@ -9,8 +9,10 @@ use waybill_protocol::remoting::{
     AckMessageRequestHeader, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry,
     BatchChangeInvisibleResult, BatchChangeInvisibleResultEntry, BatchChangeInvisibleTimeRequestHeader, CHANGED_BY,
     ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader, ChangedBy, Command, EntryCode, EntryCodes,
+    HOLDER_DIED_WITH, NAMED_BY_CLIENT,
 };
 
+use super::pop::number;
 use super::{Answer, ok, ok_json, ok_with};
 use crate::Broker;
 use crate::core::{ChangeEntry, HandleRef};
@@ -39,6 +41,8 @@ pub(super) async fn change(broker: &Broker, command: &Command) -> Answer {
         invisible_ms: header.invisible_time,
         count: header.suspend != Some(true),
         by: ChangedBy::of_request(command.ext.get(CHANGED_BY)),
+        named: command.ext.get(NAMED_BY_CLIENT).map(|said| said == "true"),
+        died_with: number(command.ext.get(HOLDER_DIED_WITH)),
     };
     let outcomes = broker.core().change(&header.consumer_group, &header.topic, &[entry]).await?;
     match outcomes.first() {
@@ -196,7 +200,9 @@ fn change_entry(
     check_invisible(entry.invisible_time)?;
     let handle = parse(broker, &entry.extra_info, entry.queue_id, entry.offset)?;
     let by = ChangedBy::of_request(entry.changed_by.as_deref());
-    Ok(ChangeEntry { handle, invisible_ms: entry.invisible_time, count: !entry.suspend, by })
+    let (invisible_ms, count) = (entry.invisible_time, !entry.suspend);
+    let (named, died_with) = (entry.named_by_client, entry.holder_died_with);
+    Ok(ChangeEntry { handle, invisible_ms, count, by, named, died_with })
 }
 
 fn check_invisible(ms: i64) -> Result<(), BrokerError> {

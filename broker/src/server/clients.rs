@@ -1,7 +1,7 @@
 //! HEART_BEAT, UNREGISTER_CLIENT, GET_CONSUMER_LIST_BY_GROUP and VOUCH_FOR_CLIENTS.
 
 use waybill_protocol::remoting::{
-    Command, ConsumerList, GetConsumerListByGroupRequestHeader, HeartbeatData, UnregisterClientRequestHeader,
+    Command, ConsumerList, GetConsumerListByGroupRequestHeader, HeartbeatData, SILENT, UnregisterClientRequestHeader,
     VouchAnswer, VouchBody,
 };
 
@@ -40,7 +40,7 @@ pub(super) fn consumers(broker: &Broker, command: &Command) -> Answer {
     Ok(ok_json(&ConsumerList { consumer_id_list: ids }))
 }
 
-pub(super) fn vouch(broker: &Broker, command: &Command) -> Answer {
+pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> Answer {
     let body: VouchBody = command.json()?;
     if body.sidecar_id.is_empty() {
         return Err(BrokerError::InvalidParameter("sidecarId is empty".into()));
@@ -50,7 +50,8 @@ pub(super) fn vouch(broker: &Broker, command: &Command) -> Answer {
         let max = limits::VOUCHES_PER_REQUEST_MAX;
         return Err(BrokerError::InvalidParameter(format!("{count} clients in one request, allowed are {max}")));
     }
-    let elsewhere = broker.vouch(body)?;
+    let silent = command.ext.get(SILENT).is_some();
+    let elsewhere = broker.vouch(peer, body, silent)?;
     let client_gone_after = i64::try_from(broker.config().client_gone_after).unwrap_or(i64::MAX);
     Ok(ok_json(&VouchAnswer { elsewhere, client_gone_after }))
 }

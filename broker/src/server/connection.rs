@@ -3,6 +3,7 @@
 //! Requests are worked on side by side and answered in the order they finish. What is read is bounded: when a connection has
 //! too many requests in hand, or its peer does not read the answers, its requests stop being read.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,13 +84,20 @@ pub(crate) async fn serve(
     let channel = way_back(&answers, Arc::clone(&room));
     let peer = Peer { address, connection, gone: CancellationToken::new(), channel };
     let writing = tokio::spawn(write_answers(writer, to_write, peer.clone()));
-    read_requests(reader, answers, room, &broker, &peer, &stop).await;
+    let mut cut = read_requests(reader, answers, room, &broker, &peer, &stop).await;
     // Requests in hand still hold a sender; the writer ends with the last of them, or at once if the peer is gone.
-    if let Err(error) = writing.await {
-        warn!(%address, %error, "the writer of a connection failed");
+    match writing.await {
+        Ok(by_peer) => cut |= by_peer,
+        Err(error) => warn!(%address, %error, "the writer of a connection failed"),
     }
     peer.gone.cancel();
-    broker.connection_closed(&peer);
+    broker.connection_closed(&peer, cut);
+}
+
+/// Whether the other side ended a connection that failed so, and did not just fall silent.
+fn is_cut(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
 }
 
 /// What the broker asks goes the way of the answers, and waits for nothing. It keeps no connection open.
@@ -102,6 +110,7 @@ fn way_back(answers: &mpsc::Sender<Outgoing>, room: Arc<Semaphore>) -> Channel {
     })
 }
 
+/// Returns whether the peer closed or broke the connection.
 async fn read_requests(
     mut reader: ReadHalf,
     answers: mpsc::Sender<Outgoing>,
@@ -109,7 +118,7 @@ async fn read_requests(
     broker: &Arc<Broker>,
     peer: &Peer,
     stop: &CancellationToken,
-) {
+) -> bool {
     let requests = Arc::new(Semaphore::new(limits::REQUESTS_PER_CONNECTION_MAX));
     let mut buffer = BytesMut::new();
     loop {
@@ -117,7 +126,7 @@ async fn read_requests(
             match remoting::decode(&mut buffer, remoting::DEFAULT_MAX_FRAME) {
                 Ok(Some(command)) => {
                     // A closed semaphore does not happen: nobody closes it.
-                    let Ok(turn) = Arc::clone(&requests).acquire_owned().await else { return };
+                    let Ok(turn) = Arc::clone(&requests).acquire_owned().await else { return false };
                     let in_order = command.code == own::VOUCH_FOR_CLIENTS;
                     let (broker, answers, room) = (Arc::clone(broker), answers.clone(), Arc::clone(&room));
                     let answering = tokio::spawn(answer_one(broker, peer.clone(), command, answers, room, turn));
@@ -131,7 +140,7 @@ async fn read_requests(
                     broker.metrics.malformed_frame();
                     warn!(address = %peer.address, %error, "malformed frame, connection closed");
                     peer.gone.cancel();
-                    return;
+                    return false;
                 }
             }
         }
@@ -139,22 +148,22 @@ async fn read_requests(
             buffer.reserve(READ_CHUNK);
         }
         tokio::select! {
-            () = stop.cancelled() => return,
-            () = peer.gone.cancelled() => return,
+            () = stop.cancelled() => return false,
+            () = peer.gone.cancelled() => return false,
             read = tokio::time::timeout(IDLE, reader.read_buf(&mut buffer)) => match read {
                 Ok(Ok(0)) => {
                     peer.gone.cancel();
-                    return;
+                    return true;
                 }
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => {
                     debug!(address = %peer.address, %error, "connection lost");
                     peer.gone.cancel();
-                    return;
+                    return is_cut(&error);
                 }
                 Err(_) if requests.available_permits() == limits::REQUESTS_PER_CONNECTION_MAX => {
                     debug!(address = %peer.address, "idle connection closed");
-                    return;
+                    return false;
                 }
                 Err(_) => {}
             },
@@ -189,7 +198,8 @@ async fn answer_one(
     }
 }
 
-async fn write_answers(mut writer: WriteHalf, mut to_write: mpsc::Receiver<Outgoing>, peer: Peer) {
+/// Returns whether the peer closed or broke the connection.
+async fn write_answers(mut writer: WriteHalf, mut to_write: mpsc::Receiver<Outgoing>, peer: Peer) -> bool {
     let mut batch = Vec::with_capacity(WRITE_BATCH);
     let mut buffer = BytesMut::new();
     while to_write.recv_many(&mut batch, WRITE_BATCH).await > 0 {
@@ -216,9 +226,10 @@ async fn write_answers(mut writer: WriteHalf, mut to_write: mpsc::Receiver<Outgo
         if let Err(error) = written {
             debug!(address = %peer.address, %error, "answers could not be written");
             peer.gone.cancel();
-            return;
+            return is_cut(&error);
         }
     }
     // With TLS the peer is told that this is the end, and not cut off. One that does not read need not hear it.
     let _told = tokio::time::timeout(FAREWELL, writer.shutdown()).await;
+    false
 }

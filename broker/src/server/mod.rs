@@ -77,7 +77,7 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         request::HEART_BEAT => clients::heartbeat(broker, peer, command).await,
         request::UNREGISTER_CLIENT => clients::unregister(broker, command),
         request::GET_CONSUMER_LIST_BY_GROUP => clients::consumers(broker, command),
-        own::VOUCH_FOR_CLIENTS => clients::vouch(broker, command),
+        own::VOUCH_FOR_CLIENTS => clients::vouch(broker, peer, command),
         request::QUERY_CONSUMER_OFFSET => offsets::query(broker, command),
         request::UPDATE_CONSUMER_OFFSET => offsets::update(broker, command).await,
         request::GET_MAX_OFFSET => offsets::bound(broker, command, offsets::Bound::Max),

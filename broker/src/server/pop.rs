@@ -6,8 +6,8 @@ use waybill_protocol::handle::TopicType;
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::pop_info::{MsgOffsets, StartOffset, encode_msg_offsets, encode_start_offsets};
 use waybill_protocol::remoting::{
-    Command, NotificationRequestHeader, NotificationResponseHeader, PopMessageRequestHeader, PopMessageResponseHeader,
-    QueueRequestHeader, SUBSCRIBED_TOPICS,
+    Command, HELD_ELSEWHERE, HELD_MAX, NAMED_BY_CLIENT, NotificationRequestHeader, NotificationResponseHeader,
+    PopMessageRequestHeader, PopMessageResponseHeader, QueueRequestHeader, SUBSCRIBED_TOPICS,
 };
 
 use super::{Answer, Peer, ok_with};
@@ -30,10 +30,13 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Answ
         client_id: header.client_id,
         attempt_id: header.attempt_id,
         subscribed_topics: command.ext.get(SUBSCRIBED_TOPICS).map(str::to_owned),
+        named: command.ext.get(NAMED_BY_CLIENT) == Some("true"),
+        held_elsewhere: number(command.ext.get(HELD_ELSEWHERE)).unwrap_or(0),
     };
     if let Some(client) = &pop.client_id {
         broker.client_seen(client);
     }
+    broker.core().topic_for_pop(&pop.topic, &pop.group, pop.born_ms.saturating_add(pop.poll_ms), &peer.gone).await?;
     let answer = broker.core().pop(&pop, &peer.gone).await?;
     Ok(found(&answer))
 }
@@ -53,7 +56,10 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
         client_id: None,
         attempt_id: None,
         subscribed_topics: None,
+        named: false,
+        held_elsewhere: 0,
     };
+    broker.core().topic_for_pop(&pop.topic, &pop.group, pop.born_ms.saturating_add(pop.poll_ms), &peer.gone).await?;
     let notice = broker.core().notice(&pop, &peer.gone).await?;
     Ok(ok_with(&NotificationResponseHeader {
         has_msg: notice == Notice::Messages,
@@ -70,10 +76,10 @@ pub(super) fn polling_info(broker: &Broker, command: &Command) -> Answer {
     Ok(answer)
 }
 
-/// When a request was made, as far as its sender can be believed: not after it came.
+/// When a request was made, in lease time, as far as its sender can be believed: not after it came.
 fn born(broker: &Broker, born_ms: i64) -> i64 {
-    let now = broker.now();
-    if born_ms <= 0 { now } else { born_ms.min(now) }
+    let age_ms = if born_ms <= 0 { 0 } else { broker.core().date().saturating_sub(born_ms).max(0) };
+    broker.now().saturating_sub(age_ms)
 }
 
 fn found(answer: &PopAnswer) -> Command {
@@ -98,5 +104,14 @@ fn found(answer: &PopAnswer) -> Command {
         msg_offset_info: Some(encode_msg_offsets(&offsets)),
         order_count_info: None,
     };
-    Command::response(response::SUCCESS, "FOUND").with_header(&header).with_body(answer.body.clone())
+    let mut found = Command::response(response::SUCCESS, "FOUND").with_header(&header).with_body(answer.body.clone());
+    if let Some(max) = answer.held_max {
+        found.ext.set(HELD_MAX, max.to_string());
+    }
+    found
+}
+
+/// A number of one of our own fields; what is none is taken for absent.
+pub(super) fn number<T: std::str::FromStr>(text: Option<&str>) -> Option<T> {
+    text?.parse().ok()
 }

@@ -37,7 +37,7 @@ pub(super) async fn by_key(broker: &Broker, command: &Command) -> Answer {
     }
     let last = found.matches.iter().map(|found| found.entry.position).max().unwrap_or(0);
     let seen = QueryMessageResponseHeader {
-        index_last_update_timestamp: broker.now(),
+        index_last_update_timestamp: broker.core().date(),
         index_last_update_phyoffset: last.cast_signed(),
     };
     let mut answer = match body.is_empty() {

@@ -14,6 +14,6 @@ pub(super) async fn recall(broker: &Broker, command: &Command) -> Answer {
         .recall_handle
         .parse()
         .map_err(|error| BrokerError::IllegalOperation(format!("the recall handle is none: {error}")))?;
-    broker.core().recall(&header.topic, &handle).await?;
+    broker.core().recall(&header.topic, &handle, &header.recall_handle).await?;
     Ok(ok_with(&RecallMessageResponseHeader { msg_id: handle.message_id }))
 }

@@ -3,21 +3,30 @@
 use std::collections::BTreeMap;
 
 use waybill_protocol::remoting::{
-    BrokerData, ClusterInfo, Command, GetRouteInfoRequestHeader, QueueData, TopicRouteData,
+    BrokerData, ClusterInfo, Command, GetRouteInfoRequestHeader, QueueData, TopicConfig, TopicRouteData,
 };
 
 use super::{Answer, ok_json};
 use crate::Broker;
+use crate::error::BrokerError;
 
-pub(super) async fn route(broker: &Broker, command: &Command) -> Answer {
+/// The settings of a topic, or those that it will have when its first message creates it. Asking creates nothing: consumers ask, too, and
+/// misspell names.
+pub(super) fn topic(broker: &Broker, name: &str) -> Result<TopicConfig, BrokerError> {
+    let core = broker.core();
+    let known = core.catalog().topic(name).map(|topic| topic.config.clone());
+    known.or_else(|| core.topic_to_be(name, 0)).ok_or_else(|| BrokerError::TopicNotFound(name.to_owned()))
+}
+
+pub(super) fn route(broker: &Broker, command: &Command) -> Answer {
     let header: GetRouteInfoRequestHeader = command.header()?;
     let config = broker.in_force();
     // Proxies find brokers by asking for the topic that is named like the broker or the cluster.
     let (read, write, perm) = if header.topic == config.broker_name || header.topic == config.broker_cluster_name {
         (1, 1, config.permission())
     } else {
-        let topic = broker.core().topic_for_send(&header.topic, 0).await?;
-        (topic.config.read_queue_nums, topic.config.write_queue_nums, topic.config.perm & config.permission())
+        let topic = topic(broker, &header.topic)?;
+        (topic.read_queue_nums, topic.write_queue_nums, topic.perm & config.permission())
     };
     let queue_data = QueueData {
         broker_name: config.broker_name.clone(),

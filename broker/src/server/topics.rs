@@ -5,7 +5,7 @@ use waybill_protocol::remoting::{
     TopicConfig, TopicConfigTable, TopicList,
 };
 
-use super::{Answer, ok, ok_json};
+use super::{Answer, ok, ok_json, route};
 use crate::Broker;
 use crate::catalog::apply_attributes;
 use crate::error::BrokerError;
@@ -43,7 +43,13 @@ pub(super) async fn delete(broker: &Broker, command: &Command) -> Answer {
 pub(super) fn get(broker: &Broker, command: &Command) -> Answer {
     let header: GetTopicConfigRequestHeader = command.header()?;
     let core = broker.core();
-    let Some(topic) = core.catalog().topic(&header.topic) else { return Err(BrokerError::TopicNotFound(header.topic)) };
+    let Some(topic) = core.catalog().topic(&header.topic) else {
+        // Sidecars and Apache's proxy, which say `lo`, ask for the type of messages before the first is sent.
+        return match header.lo {
+            Some(true) => route::topic(broker, &header.topic).map(|to_be| ok_json(&to_be)),
+            _other => Err(BrokerError::TopicNotFound(header.topic)),
+        };
+    };
     let mut answer = ok_json(&topic.config);
     // Ours, for `waybill topic describe`.
     answer.ext.set_number(DELAYED_MESSAGES, core.delayed(&topic));

@@ -56,6 +56,7 @@ mod repair;
 mod scan;
 
 // Shortening.
+mod living;
 mod shorten;
 
 pub use api::Store;
@@ -64,6 +65,7 @@ pub use commit::{Commit, Committed};
 pub use disk::{Disk, DiskUsage, RealDisk};
 pub use error::StoreError;
 pub use held::HeldRow;
+pub use living::Living;
 pub use options::{Drive, Flush, Options};
 pub use shorten::{Cut, Held, Shortened};
 pub use stats::Stats;

@@ -15,6 +15,9 @@ use super::segment::Segment;
 /// What is read from a file at once.
 const CHUNK: usize = 1024 * 1024;
 
+/// Why there is no record where the log ends, or where a segment does that is the last of those that are read.
+pub(super) const NOTHING_WRITTEN: &str = "nothing is written";
+
 /// What comes next in the log.
 #[derive(Debug)]
 pub(super) enum Step<'a> {
@@ -83,7 +86,7 @@ impl<'a> Scanner<'a> {
                 None if !blank => Err("the header is damaged"),
                 // The writer leaves the rest of a segment when a record does not fit into it.
                 None if self.enter_next()? => continue,
-                None => Err("nothing is written"),
+                None => Err(NOTHING_WRITTEN),
             });
         }
     }

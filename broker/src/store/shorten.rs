@@ -180,7 +180,16 @@ impl Store {
         let wanted = held.lowest.map_or(to, |(position, _)| position.min(to));
         // Everything before it is in the state, for it was when the held ones were looked at.
         let start = shared.segments.base_of(wanted.min(held.end));
-        let queues: Vec<_> = shared.state.read().queues.all_bounds().collect();
+        let mins = self.mins_from(start).await?;
+        Ok(Cut { held, start, mins })
+    }
+
+    /// The lower bounds of queues if the log started at `start`, of those that would lose messages. Looks at each entry that would go.
+    ///
+    /// # Errors
+    /// [`StoreError::Index`], [`StoreError::Closed`].
+    pub async fn mins_from(&self, start: u64) -> Result<HashMap<QueueKey, u64>, StoreError> {
+        let queues: Vec<_> = self.shared().state.read().queues.all_bounds().collect();
         let mut mins = HashMap::new();
         for (queue, min, next) in queues {
             let mut new_min = min;
@@ -203,7 +212,7 @@ impl Store {
                 mins.insert(queue, new_min);
             }
         }
-        Ok(Cut { held, start, mins })
+        Ok(mins)
     }
 
     /// Raises the lower bounds of queues: what lies below is not there any more for any reader. Its bytes stay in the log.

@@ -3,7 +3,7 @@
 use crate::oracle::Oracle;
 use crate::support::{Topic, World};
 use proptest::prelude::*;
-use waybill_broker::lease::{AckOutcome, Change, ChangeArgs, ChangedBy, LeaseRef, Verdict};
+use waybill_broker::lease::{AckOutcome, Change, ChangeArgs, ChangedBy, Lease, LeaseRef, Verdict};
 
 #[derive(Clone, Debug)]
 enum Op {
@@ -90,7 +90,7 @@ fn op() -> impl Strategy<Value = Op> {
             }),
         6 => proptest::collection::vec(handle(), 1..6).prop_map(Op::Ack),
         4 => proptest::collection::vec((handle(), invisible(), proptest::bool::weighted(0.8)), 1..6).prop_map(Op::Change),
-        1 => (0..3_u32, 0..40_i64).prop_map(|(holder, invisible)| Op::Release { holder, invisible }),
+        1 => (0..3_u32, 1..4_u32, 0..40_i64).prop_map(|(holder, with, invisible)| Op::Release { holder, with, invisible }),
         1 => (0..4_usize, 0..60_usize, verdict()).prop_map(|(queue, offset, verdict)| Op::Judge { queue, offset, verdict }),
         1 => (0..4_usize, 0..3_u64).prop_map(|(queue, count)| Op::Retain { queue, count }),
         1 => (0..4_u32, 0..20_u64).prop_map(|(queue, offset)| Op::Reset { queue, offset }),
@@ -161,16 +161,19 @@ impl Life {
                         lease: self.lease(handle),
                         invisible_ms: *invisible_ms,
                         count: *count,
-                        by: ChangedBy::Client,
+                        by: ChangedBy::Extension,
+                        named: None,
+                        died_with: None,
                     })
                     .collect();
                 self.change(&args);
             }
-            Op::Release { holder, invisible } => {
+            Op::Release { holder, with, invisible } => {
                 let changed = self.world.with(|w, changes| {
-                    w.ledger.release_held_by(w.now, |held_by| held_by == *holder, *invisible, changes)
+                    let died_with = |lease: &Lease| (lease.holder == *holder).then_some(*with);
+                    w.ledger.release_held_by(w.now, died_with, *invisible, changes)
                 });
-                assert_eq!(changed, self.oracle.release(self.world.now, *holder, *invisible));
+                assert_eq!(changed, self.oracle.release(self.world.now, *holder, *with, *invisible));
             }
             Op::Judge { queue, offset, verdict } => {
                 let queue = self.queue(*queue);
@@ -247,9 +250,9 @@ impl Life {
         (args.in_flight_max, args.scan_max, args.dead_letter) = (8, 9, true);
         args.attempt = 0;
         self.world.now = waybill_broker::lease::MAX_MS - 5000;
-        self.step(&Op::Release { holder: 0, invisible: 0 });
-        self.step(&Op::Release { holder: 1, invisible: 0 });
-        self.step(&Op::Release { holder: 2, invisible: 0 });
+        self.step(&Op::Release { holder: 0, with: 2, invisible: 0 });
+        self.step(&Op::Release { holder: 1, with: 2, invisible: 0 });
+        self.step(&Op::Release { holder: 2, with: 2, invisible: 0 });
         for _ in 0..2000 {
             if self.pop() == 0 {
                 break;

@@ -20,6 +20,11 @@ pub(crate) struct Held {
     pub(crate) attempt: u32,
     /// Its client has changed the invisible duration.
     pub(crate) heard: bool,
+    /// Its holder died, and holds it no more.
+    pub(crate) released: bool,
+    /// Holders that died; `lethal`: one of them held nothing else.
+    pub(crate) deaths: u32,
+    pub(crate) lethal: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -82,10 +87,9 @@ impl Oracle {
             Some(held) if held.deadline <= now => ChangeOutcome::Expired,
             Some(held) => {
                 let deadline = now + args.invisible_ms.clamp(0, MAX_MS);
-                self.states.insert(
-                    id,
-                    State::Open(Held { deadline, uncounted: !args.count, heard: args.by == ChangedBy::Client, ..held }),
-                );
+                let heard = args.by == ChangedBy::Extension;
+                let changed = Held { deadline, uncounted: !args.count, heard, released: false, ..held };
+                self.states.insert(id, State::Open(changed));
                 ChangeOutcome::Changed { pop_time_ms: held.pop_time, invisible_ms: deadline - held.pop_time }
             }
             None if deferred => ChangeOutcome::Stale,
@@ -94,15 +98,23 @@ impl Oracle {
         }
     }
 
-    pub(crate) fn release(&mut self, now: i64, holder: u32, invisible: i64) -> usize {
+    /// A holder died that held `with` messages in all.
+    pub(crate) fn release(&mut self, now: i64, holder: u32, with: u32, invisible: i64) -> usize {
         let mut changed = 0;
         for state in self.states.values_mut() {
             if let State::Open(held) = state
                 && held.holder == holder
                 && held.deadline > now + invisible
+                && !held.released
             {
                 held.deadline = now + invisible;
-                held.heard = false;
+                (held.heard, held.released) = (false, true);
+                if with == 1 && !held.lethal {
+                    held.attempts += held.deaths;
+                    held.lethal = true;
+                }
+                held.deaths += 1;
+                held.uncounted = !held.lethal;
                 changed += 1;
             }
         }
@@ -144,7 +156,7 @@ impl Oracle {
 
         for dead in &popped.dead {
             let held = before.held(dead.queue, dead.offset).expect("only what was given out can be dead");
-            assert!(args.dead_letter && held.deadline <= now && counted(&held) >= args.max_attempts);
+            assert!(args.dead_letter && held.deadline <= now && is_exhausted(&held, args));
             assert_eq!((verdict(topic, dead.queue, dead.offset), dead.attempts), (Verdict::Deliver, held.attempts));
             self.states.insert((dead.queue, dead.offset), State::Done);
         }
@@ -152,13 +164,14 @@ impl Oracle {
         for taken in &popped.messages {
             let id = (taken.queue, taken.offset);
             assert_eq!(verdict(topic, id.0, id.1), Verdict::Deliver);
+            let held_before = before.held(id.0, id.1);
             let attempts = match before.states[&id] {
                 State::Done => panic!("{id:?} was done"),
                 State::Fresh => 1,
                 State::Open(held) if again => held.attempts,
                 State::Open(held) => {
                     assert!(held.deadline <= now, "{id:?} is held by somebody");
-                    assert!(counted(&held) < args.max_attempts, "one attempt too many");
+                    assert!(!is_exhausted(&held, args), "one attempt too many");
                     assert!(counted(&held) + 1 >= held.attempts, "the count fell");
                     counted(&held) + 1
                 }
@@ -173,6 +186,13 @@ impl Oracle {
                     "{id:?} before its predecessor"
                 );
             }
+            if ledger.is_ordered() && !again && before.has_not_failed(id) {
+                let group = |offset: u64| topic.queues[id.0 as usize].all[offset as usize].group;
+                let earlier = before.states.range((id.0, 0)..id).filter(|(other, _)| group(other.1) == group(id.1));
+                let failed = earlier.filter(|(other, _)| ids.contains(other) && !before.has_not_failed(**other));
+                let taken = failed.filter(|(other, _)| matches!(self.states[other], State::Open(_)));
+                assert_eq!(taken.count(), 0, "{id:?} came for the first time before a failed one was done");
+            }
             let latest = self.popped.insert(id, popped.pop_time_ms);
             assert!(latest.is_none_or(|latest| latest < popped.pop_time_ms), "pop time not later than before");
             self.given.push(lease_ref(taken, popped.pop_time_ms));
@@ -184,6 +204,9 @@ impl Oracle {
                 holder: args.holder,
                 attempt: args.attempt,
                 heard: false,
+                released: false,
+                deaths: held_before.map_or(0, |held| held.deaths),
+                lethal: held_before.is_some_and(|held| held.lethal),
             };
             self.states.insert(id, State::Open(held));
         }
@@ -192,7 +215,11 @@ impl Oracle {
             let limit = args.in_flight_max.max(before.in_flight(queue, now));
             assert!(self.in_flight(queue, now) <= limit, "in-flight limit");
         }
-        if popped.messages.len() + popped.dead.len() < args.max && !popped.more && !topic.stopped.get() && !again {
+        // With how many others a message may be held whose holder died is another test's business.
+        let suspects =
+            ledger.has_suspects() || before.states.values().any(|s| matches!(s, State::Open(h) if h.deaths > 0));
+        let full = popped.messages.len() + popped.dead.len() >= args.max;
+        if !full && !popped.more && !topic.stopped.get() && !again && !suspects {
             self.check_complete(args, popped, topic, ledger, &busy);
         }
     }
@@ -220,7 +247,7 @@ impl Oracle {
                 if unread && open >= args.in_flight_max {
                     continue;
                 }
-                let exhausted = held.is_some_and(|held| counted(&held) >= args.max_attempts);
+                let exhausted = held.is_some_and(|held| is_exhausted(&held, args));
                 let blocked = ledger.is_ordered()
                     && (busy.contains(&(queue, group))
                         || busy_now.contains(&(queue, group))
@@ -238,9 +265,8 @@ impl Oracle {
     fn behind_exhausted(&self, args: &PopArgs, topic: &Topic, queue: u32, offset: u64) -> bool {
         let of = |offset: u64| topic.queues[queue as usize].all[offset as usize].group;
         !args.dead_letter
-            && (0..offset).any(|o| {
-                of(o) == of(offset) && self.held(queue, o).is_some_and(|held| counted(&held) >= args.max_attempts)
-            })
+            && (0..offset)
+                .any(|o| of(o) == of(offset) && self.held(queue, o).is_some_and(|held| is_exhausted(&held, args)))
     }
 
     /// Messages that a pop passed for good: filtered out or gone.
@@ -290,6 +316,11 @@ impl Oracle {
         lost
     }
 
+    /// Whether no delivery of the message failed so far.
+    fn has_not_failed(&self, id: Id) -> bool {
+        self.held(id.0, id.1).is_none_or(|held| counted(&held) == 0 && held.deaths == 0)
+    }
+
     /// (queue, group) of which somebody holds a message, some left out.
     fn busy_groups(&self, topic: &Topic, now: i64, but: impl Fn(&Held) -> bool) -> BTreeSet<(u32, Option<u32>)> {
         let live = self.states.iter().filter(|(_, s)| matches!(s, State::Open(h) if h.deadline > now && !but(h)));
@@ -317,6 +348,10 @@ impl Oracle {
 /// Whether a receive of this name by this client took it.
 fn is_of(held: &Held, args: &PopArgs) -> bool {
     args.attempt != 0 && args.holder != 0 && (held.attempt, held.holder) == (args.attempt, args.holder)
+}
+
+fn is_exhausted(held: &Held, args: &PopArgs) -> bool {
+    counted(held) >= args.max_attempts || held.deaths >= 2 * args.max_attempts + 16
 }
 
 fn counted(held: &Held) -> u32 {

@@ -28,13 +28,16 @@ fn one_group_does_not_hold_up_another() {
     assert_eq!(offsets(&w.pop_max(1)), [0]);
     assert_eq!(offsets(&w.pop_max(32)), [3, 5], "the scan passes what is blocked");
     assert_eq!(w.ledger.next(0), Some(6));
-    assert_eq!(w.ledger.counts(w.now, 0, |_| (0, 6)), Counts { in_flight: 3, blocked: 3, lag: 6, ..Counts::default() });
+    assert_eq!(
+        w.ledger.counts(w.now, 0, usize::MAX, |_| (0, 6)),
+        Counts { in_flight: 3, blocked: 3, lag: 6, ..Counts::default() }
+    );
 }
 
 #[test]
 fn a_group_that_nobody_holds_is_not_counted_as_blocked() {
     let mut w = world(&[A, A, A, B]);
-    let counts = |w: &mut World| w.ledger.counts(w.now, 0, |_| (0, 4));
+    let counts = |w: &mut World| w.ledger.counts(w.now, 0, usize::MAX, |_| (0, 4));
     let first = w.pop_max(1);
     assert_eq!(offsets(&w.pop_max(32)), [3]);
     assert_eq!(counts(&mut w), Counts { in_flight: 2, blocked: 2, lag: 4, ..Counts::default() });
@@ -78,7 +81,24 @@ fn a_batch_cut_short_continues_only_when_it_is_done() {
 }
 
 #[test]
-fn new_messages_follow_redelivered_ones_of_their_group_in_one_pop() {
+fn after_a_failure_nothing_new_comes_before_it_is_done() {
+    let mut w = world(&[A; 8]);
+    for attempt in 1..=3 {
+        let batch = w.pop_max(3);
+        let expected: &[_] = if attempt == 1 { &[(0, 1), (1, 1), (2, 1)] } else { &[(0, attempt)] };
+        assert_eq!(attempts(&batch), expected);
+        refs(&batch)[1..].iter().for_each(|done| drop(w.ack(*done)));
+        assert!(w.pop_max(3).messages.is_empty());
+        w.now += 100;
+        w.restart(true);
+    }
+    let next = w.pop_max(3);
+    assert_eq!(next.dead.iter().map(|dead| dead.offset).collect::<Vec<_>>(), [0]);
+    assert_eq!(attempts(&next), [(3, 1), (4, 1)], "a dead letter holds nothing up");
+}
+
+#[test]
+fn new_messages_wait_for_redelivered_ones_of_their_group() {
     let mut w = world(&[A, B, A]);
     w.pop();
     w.now += 100;
@@ -87,7 +107,10 @@ fn new_messages_follow_redelivered_ones_of_their_group_in_one_pop() {
     assert_eq!(attempts(&w.pop_max(3)), [(0, 2), (2, 2), (1, 2)]);
     assert!(w.pop().messages.is_empty(), "3 and 4 wait for their groups");
     w.now += 100;
-    assert_eq!(attempts(&w.pop_max(32)), [(0, 3), (2, 3), (3, 1), (1, 3), (4, 1)]);
+    let again = w.pop_max(32);
+    assert_eq!(attempts(&again), [(0, 3), (2, 3), (1, 3)]);
+    refs(&again).into_iter().for_each(|done| drop(w.ack(done)));
+    assert_eq!(attempts(&w.pop_max(32)), [(3, 1), (4, 1)]);
 }
 
 #[test]
@@ -249,7 +272,14 @@ fn an_answer_of_which_the_client_has_spoken_was_not_lost() {
     let mut w = world(&[A, B]);
     w.args.attempt = 7;
     let heard = w.pop();
-    let args = ChangeArgs { lease: refs(&heard)[0], invisible_ms: 500, count: true, by: ChangedBy::Client };
+    let args = ChangeArgs {
+        lease: refs(&heard)[0],
+        invisible_ms: 500,
+        count: true,
+        by: ChangedBy::Client,
+        named: None,
+        died_with: None,
+    };
     w.with(|w, changes| w.ledger.change(w.now, args, changes));
     assert!(w.pop().messages.is_empty());
 }

@@ -18,22 +18,28 @@ fn lease() -> impl Strategy<Value = Lease> {
         any::<Option<u32>>(),
         any::<bool>(),
         (0..ChangedBy::ALL.len(), prop_oneof![Just(0), any::<u8>()], prop_oneof![Just(0), any::<u32>()]),
+        (prop_oneof![Just(0), count()], any::<(bool, bool)>()),
     )
-        .prop_map(|(pop_time_ms, invisible_ms, since, attempts, changes, holder, order_group, uncounted, by)| {
-            Lease {
-                pop_time_ms,
-                invisible_ms,
-                first_pop_ms: (pop_time_ms - since).max(0),
-                attempts,
-                changes,
-                renewals: by.1,
-                changed_by: ChangedBy::ALL[by.0],
-                holder,
-                order_group,
-                uncounted,
-                attempt: by.2,
-            }
-        })
+        .prop_map(
+            |(pop_time_ms, invisible_ms, since, attempts, changes, holder, order_group, uncounted, by, further)| {
+                Lease {
+                    pop_time_ms,
+                    invisible_ms,
+                    first_pop_ms: (pop_time_ms - since).max(0),
+                    attempts,
+                    changes,
+                    renewals: by.1,
+                    changed_by: ChangedBy::ALL[by.0],
+                    holder,
+                    order_group,
+                    uncounted,
+                    attempt: by.2,
+                    deaths: further.0,
+                    lethal: further.1.0,
+                    named: further.1.1,
+                }
+            },
+        )
 }
 
 fn value_of(lease: &Lease) -> Vec<u8> {
@@ -54,6 +60,9 @@ const COMMON: Lease = Lease {
     order_group: None,
     uncounted: false,
     attempt: 0,
+    deaths: 0,
+    lethal: false,
+    named: false,
 };
 
 proptest! {
@@ -89,7 +98,7 @@ proptest! {
 
     /// Each row has one form: whatever is read is written again as the same bytes.
     #[test]
-    fn any_bytes_are_refused_or_are_the_one_form(head in 0x10..0x14_u8, tail in proptest::collection::vec(prop_oneof![0..3_u8, any::<u8>()], 0..24)) {
+    fn any_bytes_are_refused_or_are_the_one_form(head in prop_oneof![0x10..0x14_u8, 0x20..0x24_u8], tail in proptest::collection::vec(prop_oneof![0..3_u8, any::<u8>()], 0..24)) {
         let value: Vec<u8> = std::iter::once(head).chain(tail).collect();
         if let Ok(row) = read_lease(&lease_key(1, 2, 3, 4), &value) {
             prop_assert_eq!(value_of(&row.lease), value.clone());
@@ -118,6 +127,9 @@ fn a_lease_has_this_form() {
         order_group: Some(0x0102_0304),
         uncounted: true,
         attempt: 0,
+        deaths: 0,
+        lethal: false,
+        named: false,
     };
     assert_eq!(value_of(&lease), [0x13, 0xe8, 0x07, 0x05, 0x80, 0x01, 2, 1, 0xac, 0x02, 1, 2, 3, 4]);
     assert_eq!(value_of(&COMMON).len(), 15, "what most leases look like");
@@ -132,6 +144,27 @@ fn a_lease_has_this_form() {
     assert_eq!((named[0], &named[1..15], &named[15..]), (0x18, &plain[1..], &[0x0a, 0x0b, 0x0c, 0x0d][..]));
     let nameless = [&[0x18][..], &plain[1..], &[0; 4]].concat();
     assert_eq!(read_lease(&lease_key(1, 2, 3, 4), &nameless), Err(RowError::Value), "no name is no name");
+}
+
+/// What only newer programs know is in rows of another version, so that all others can still be read by older ones.
+#[test]
+fn a_lease_with_further_fields_has_this_form() {
+    let plain = value_of(&COMMON);
+    let key = lease_key(1, 2, 3, 4);
+    for (lease, further, end) in [
+        (Lease { named: true, ..COMMON }, 1, &[][..]),
+        (Lease { deaths: 300, ..COMMON }, 2, &[0xac, 0x02]),
+        (Lease { lethal: true, ..COMMON }, 4, &[]),
+        (Lease { deaths: 1, lethal: true, named: true, ..COMMON }, 7, &[1]),
+    ] {
+        let value = value_of(&lease);
+        assert_eq!(value, [&[0x20, further], &plain[1..], end].concat());
+        assert_eq!(read_lease(&key, &value).map(|row| row.lease), Ok(lease));
+    }
+    let row = |further: u8, end: &[u8]| read_lease(&key, &[&[0x20, further], &plain[1..], end].concat());
+    assert_eq!(row(0, &[]), Err(RowError::Version(0)), "that is a row of version 1");
+    assert_eq!(row(8, &[]), Err(RowError::Version(8)));
+    assert_eq!(row(2, &[0]), Err(RowError::Value), "no deaths are no field");
 }
 
 #[test]
@@ -170,7 +203,9 @@ fn other_versions_are_refused() {
     for head in (0..=255).filter(|head| !(0x10..=0x1f).contains(head)) {
         let mut value = good.clone();
         value[0] = head;
-        assert_eq!(read_lease(&lease_key(1, 2, 3, 4), &value), Err(RowError::Version(head)));
+        if !(0x20..=0x2f).contains(&head) {
+            assert_eq!(read_lease(&lease_key(1, 2, 3, 4), &value), Err(RowError::Version(head)));
+        }
         assert_eq!(read_progress(&progress_key(1, 2, 3), &[head, 0, 0]), Err(RowError::Version(head)));
     }
     for head in 0x12..=0x1f {

@@ -410,7 +410,14 @@ fn batches_answer_each_entry_as_single_calls_would() {
     let outcomes = w.with(|w, changes| w.ledger.ack_many(w.now, &entries, changes));
     assert_eq!(outcomes, [ACKED, AckOutcome::Stale, ACKED, AckOutcome::AlreadyDone, AckOutcome::Unknown]);
 
-    let change = |lease, invisible_ms| ChangeArgs { lease, invisible_ms, count: true, by: ChangedBy::Unknown };
+    let change = |lease, invisible_ms| ChangeArgs {
+        lease,
+        invisible_ms,
+        count: true,
+        by: ChangedBy::Unknown,
+        named: None,
+        died_with: None,
+    };
     let entries = [
         change(handles[0], 300),
         change(handles[1], 300),
@@ -441,13 +448,41 @@ fn a_client_that_is_gone_gives_everything_back_in_one_go() {
     w.args.holder = 5;
     w.pop_max(2);
     assert_eq!(
-        w.with(|w, changes| w.ledger.release_held_by(w.now, |holder| holder == 4, 10, changes)),
+        w.with(|w, changes| w.ledger.release_held_by(w.now, |lease| (lease.holder == 4).then_some(2), 10, changes)),
         2,
         "one of three is visible earlier anyway"
     );
     w.now += 10;
-    assert_eq!(offsets(&w.pop_max(9)), [1, 0, 2]);
-    assert_eq!(w.with(|w, changes| w.ledger.release_held_by(w.now, |holder| holder == 4, 0, changes)), 0);
+    w.args.holder = 6;
+    assert_eq!(
+        attempts(&w.pop_max(9)),
+        [(0, 1), (2, 1), (1, 2)],
+        "those whose holder died come first, and were not tried"
+    );
+    assert_eq!(
+        w.with(|w, changes| w.ledger.release_held_by(w.now, |lease| (lease.holder == 4).then_some(2), 0, changes)),
+        0
+    );
+}
+
+#[test]
+fn what_a_client_gave_back_keeps_its_time_when_the_client_is_gone() {
+    let mut w = world(2);
+    let mine = refs(&w.pop());
+    let args = ChangeArgs {
+        lease: mine[0],
+        invisible_ms: 500,
+        count: true,
+        by: ChangedBy::Client,
+        named: None,
+        died_with: None,
+    };
+    w.with(|w, changes| w.ledger.change(w.now, args, changes));
+    assert_eq!(w.with(|w, changes| w.ledger.release_held_by(w.now, |_| Some(1), 0, changes)), 1);
+    assert_eq!(offsets(&w.pop()), [1]);
+    w.now += 500;
+    w.args.holder = 2;
+    assert_eq!(attempts(&w.pop()), [(0, 2)]);
 }
 
 #[test]
@@ -476,8 +511,14 @@ fn counts_tell_the_states_apart() {
     w.ack(handles[0]);
     w.change(handles[1], 10);
     w.now += 10;
-    assert_eq!(w.ledger.counts(w.now, 0, bounds), Counts { ready: 1, in_flight: 3, lag: 9, ..Counts::default() });
-    assert_eq!(w.ledger.counts(w.now, 0, |_| (8, 10)), Counts { ready: 1, in_flight: 3, lag: 6, ..Counts::default() });
+    assert_eq!(
+        w.ledger.counts(w.now, 0, usize::MAX, bounds),
+        Counts { ready: 1, in_flight: 3, lag: 9, ..Counts::default() }
+    );
+    assert_eq!(
+        w.ledger.counts(w.now, 0, usize::MAX, |_| (8, 10)),
+        Counts { ready: 1, in_flight: 3, lag: 6, ..Counts::default() }
+    );
     assert_eq!(w.ledger.rest(w.now, 0..1, 1000, &mut w.topic), 6);
     assert_eq!(w.ledger.rest(w.now, 0..1, 5, &mut w.topic), 2);
 }

@@ -3,7 +3,9 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use waybill_broker::lease::schema::{lease_key, progress_key, read_lease, read_progress, write_lease, write_progress};
-use waybill_broker::lease::{Change, ChangeArgs, ChangedBy, LeaseRef, Ledger, PopArgs, Popped, Source, Taken, Verdict};
+use waybill_broker::lease::{
+    Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Popped, Source, Taken, Verdict,
+};
 
 /// A message of the fake topic.
 #[derive(Clone, Copy, Debug)]
@@ -143,6 +145,8 @@ impl World {
             in_flight_max: usize::MAX,
             scan_max: usize::MAX,
             dead_letter: true,
+            named: false,
+            elsewhere: Company::ANY,
         };
         Self { now: 1000, ledger: Ledger::new(ordered), topic, rows: Rows::default(), args }
     }
@@ -175,12 +179,14 @@ impl World {
     }
 
     pub(crate) fn change(&mut self, lease: LeaseRef, invisible_ms: i64) -> waybill_broker::lease::ChangeOutcome {
-        let args = ChangeArgs { lease, invisible_ms, count: true, by: ChangedBy::Unknown };
+        let args =
+            ChangeArgs { lease, invisible_ms, count: true, by: ChangedBy::Unknown, named: None, died_with: None };
         self.with(|world, changes| world.ledger.change(world.now, args, changes))
     }
 
     pub(crate) fn suspend(&mut self, lease: LeaseRef, invisible_ms: i64) -> waybill_broker::lease::ChangeOutcome {
-        let args = ChangeArgs { lease, invisible_ms, count: false, by: ChangedBy::Unknown };
+        let args =
+            ChangeArgs { lease, invisible_ms, count: false, by: ChangedBy::Unknown, named: None, died_with: None };
         self.with(|world, changes| world.ledger.change(world.now, args, changes))
     }
 

@@ -21,35 +21,115 @@ impl Invalid {
     }
 }
 
-/// Why a configuration file cannot be put in force.
+/// The most mistakes that one message names.
+const SHOWN_MAX: usize = 20;
+
+/// Why a configuration file cannot be put in force: all that is wrong with it, as far as that can be found out at once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
     file: PathBuf,
+    first: Mistake,
+    more: Vec<Mistake>,
+    /// How many there are besides.
+    unnamed: usize,
+}
+
+/// One thing that is wrong, or that there is to say.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Mistake {
     /// Counted from 1.
-    line: Option<usize>,
-    key: Option<String>,
-    reason: String,
+    pub(super) line: Option<usize>,
+    pub(super) key: Option<String>,
+    pub(super) reason: String,
+}
+
+impl fmt::Display for Mistake {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.line, &self.key) {
+            (Some(line), Some(key)) => write!(f, "line {line}, {key}: {}", self.reason),
+            (Some(line), None) => write!(f, "line {line}: {}", self.reason),
+            (None, Some(key)) => write!(f, "{key}: {}", self.reason),
+            (None, None) => f.write_str(&self.reason),
+        }
+    }
 }
 
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.file.display())?;
-        if let Some(line) = self.line {
-            write!(f, " line {line}")?;
-        }
-        if let Some(key) = &self.key {
-            write!(f, ", {key}")?;
-        }
-        write!(f, ": {}", self.reason)
+        let between = match &self.first {
+            Mistake { line: Some(_), .. } => " ",
+            Mistake { key: Some(_), .. } => ", ",
+            _neither => ": ",
+        };
+        write!(f, "{}{between}{}{}", self.file.display(), self.first, Others(&self.more, self.unnamed))
+    }
+}
+
+/// Each in a line of its own, for the one message that they are part of.
+pub(super) struct Others<'a>(pub(super) &'a [Mistake], pub(super) usize);
+
+impl fmt::Display for Others<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|mistake| write!(f, "\n  {mistake}"))?;
+        if self.1 > 0 { write!(f, "\n  and {} more", self.1) } else { Ok(()) }
     }
 }
 
 impl std::error::Error for ConfigError {}
 
+/// What was found in a file, in the order of its lines. Of many only the first are kept.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    found: Vec<Mistake>,
+    unnamed: usize,
+}
+
+impl Findings {
+    /// `mistake` is made only if there is room for it.
+    pub(super) fn add(&mut self, mistake: impl FnOnce() -> Mistake) {
+        if self.found.len() < SHOWN_MAX { self.found.push(mistake()) } else { self.unnamed += 1 }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.found.is_empty()
+    }
+
+    /// Whether one is about the key of the outermost level that `key` is part of.
+    pub(super) fn position(&self, key: &str) -> Option<usize> {
+        let outermost = key.split('.').next();
+        self.found.iter().position(|mistake| mistake.key.as_deref() == outermost)
+    }
+
+    /// Says it in the words of `mistake`.
+    pub(super) fn replace(&mut self, at: usize, mistake: Mistake) {
+        if let Some(found) = self.found.get_mut(at) {
+            *found = mistake;
+        }
+    }
+
+    /// Those that are named, and how many there are besides.
+    pub(super) fn in_order(mut self) -> (Vec<Mistake>, usize) {
+        self.found.sort_by_key(|mistake| mistake.line.unwrap_or(usize::MAX));
+        (self.found, self.unnamed)
+    }
+
+    /// None if nothing was found.
+    pub(super) fn into_error(self, path: &Path) -> Option<ConfigError> {
+        let (found, unnamed) = self.in_order();
+        let mut found = found.into_iter();
+        let first = found.next()?;
+        Some(ConfigError { file: path.to_owned(), first, more: found.collect(), unnamed })
+    }
+}
+
 impl ConfigError {
+    fn one(path: &Path, line: Option<usize>, key: Option<String>, reason: String) -> Self {
+        Self { file: path.to_owned(), first: Mistake { line, key, reason }, more: Vec::new(), unnamed: 0 }
+    }
+
     /// The file itself is at fault: missing, unreadable, too long.
     pub(super) fn file(path: &Path, reason: String) -> Self {
-        Self { file: path.to_owned(), line: None, key: None, reason }
+        Self::one(path, None, None, reason)
     }
 
     /// The parser's word.
@@ -64,18 +144,21 @@ impl ConfigError {
         // For an unknown key the parser tells where the surrounding level begins: the key is there or below.
         let line = line.map(|line| unknown_field(&reason).and_then(|key| line_from(text, line, key)).unwrap_or(line));
         let reason = unknown_field(&reason).map(|key| unknown(key, &reason)).unwrap_or(reason);
-        Self { file: path.to_owned(), line, key: line.and_then(|line| key_at(text, line)), reason }
+        Self::one(path, line, line.and_then(|line| key_at(text, line)), reason)
+    }
+
+    /// The same of a text that should be JSON.
+    pub(super) fn json(path: &Path, text: &str, error: &serde_json::Error) -> Self {
+        let said = error.to_string();
+        let reason = said.split(" at line ").next().unwrap_or(&said).to_owned();
+        let line = Some(error.line()).filter(|line| *line > 0);
+        Self::one(path, line, line.and_then(|line| key_at(text, line)), reason)
     }
 
     /// The parser's word, which comes without a place; `key` as far as it is known.
     pub(super) fn value(path: &Path, text: &str, key: Option<String>, error: &serde_yaml::Error) -> Self {
-        let said = error.to_string();
-        let reason = match said.as_str() {
-            "invalid socket address syntax" => "an address is wanted with its port, such as 0.0.0.0:8082".to_owned(),
-            "invalid IP address syntax" => "an address is wanted, such as 0.0.0.0".to_owned(),
-            _other => said,
-        };
-        Self { file: path.to_owned(), line: key.as_deref().and_then(|key| line_of(text, key)), key, reason }
+        let line = key.as_deref().and_then(|key| line_of(text, key));
+        Self::one(path, line, key, in_words(error.to_string()))
     }
 
     /// The parser's word about a file that holds secrets, without what is written there.
@@ -89,25 +172,39 @@ impl ConfigError {
                 .to_owned(),
         };
         let line = error.location().filter(|at| at.line() > 0).and_then(|at| usize::try_from(at.line()).ok());
-        Self { file: path.to_owned(), line, key: None, reason }
+        Self::one(path, line, None, reason)
     }
 
     /// The owner's check failed.
     pub(super) fn invalid(path: &Path, text: &str, invalid: Invalid) -> Self {
         let line = line_of(text, &invalid.key);
-        Self { file: path.to_owned(), line, key: Some(invalid.key), reason: invalid.reason }
+        Self::one(path, line, Some(invalid.key), invalid.reason)
     }
 
-    /// The line of the mistake, counted from 1, where one is known.
+    /// What is wrong first.
+    pub(super) fn into_first(self) -> Mistake {
+        self.first
+    }
+
+    /// The line of the first mistake, counted from 1, where one is known.
     #[must_use]
     pub fn line(&self) -> Option<usize> {
-        self.line
+        self.first.line
     }
 
-    /// The key of the mistake, with dots between levels, where one is known.
+    /// The key of the first mistake, with dots between levels, where one is known.
     #[must_use]
     pub fn key(&self) -> Option<&str> {
-        self.key.as_deref()
+        self.first.key.as_deref()
+    }
+}
+
+/// What a type says of a text that it cannot read, for those who write one.
+pub(super) fn in_words(said: String) -> String {
+    match said.as_str() {
+        "invalid socket address syntax" => "an address is wanted with its port, such as 0.0.0.0:8082".to_owned(),
+        "invalid IP address syntax" => "an address is wanted, such as 0.0.0.0".to_owned(),
+        _other => said,
     }
 }
 
@@ -146,7 +243,11 @@ fn unknown_field(reason: &str) -> Option<&str> {
 
 /// What to say of a key that a structure does not have: serde's words list all it has, which may be a hundred.
 fn unknown(key: &str, reason: &str) -> String {
-    let known = reason.split_once("expected one of ").map_or("", |(_, known)| known).split(", ");
+    unknown_beside(key, reason.split_once("expected one of ").map_or("", |(_, known)| known).split(", "))
+}
+
+/// What to say of a key that is none of `known`.
+pub(super) fn unknown_beside<'a>(key: &str, known: impl Iterator<Item = &'a str>) -> String {
     match nearest(key, known) {
         Some(meant) => format!("unknown key; did you mean {meant}?"),
         None => "unknown key".to_owned(),
@@ -160,7 +261,22 @@ fn line_from(text: &str, start: usize, name: &str) -> Option<usize> {
 }
 
 /// The line (counted from 1) that sets `key`, or the nearest of the keys above it that is there.
-fn line_of(text: &str, key: &str) -> Option<usize> {
+pub(super) fn line_of(text: &str, key: &str) -> Option<usize> {
+    line_of_its_own(text, key).or_else(|| line_among_others(text, key))
+}
+
+/// The line where `key` stands with a colon behind it, in a line with other keys before it.
+fn line_among_others(text: &str, key: &str) -> Option<usize> {
+    let of_a_word = |c: char| c.is_alphanumeric() || c == '_';
+    text.match_indices(key).find_map(|(at, _)| {
+        let (before, behind) = (text.get(..at)?, text.get(at + key.len()..)?);
+        let whole = !before.ends_with(of_a_word);
+        let sets = behind.trim_start_matches(['"', '\'']).trim_start().starts_with(':');
+        (whole && sets).then(|| before.matches('\n').count() + 1)
+    })
+}
+
+fn line_of_its_own(text: &str, key: &str) -> Option<usize> {
     let mut wanted = key;
     loop {
         let found = text.lines().enumerate().find_map(|(index, line)| {
@@ -208,5 +324,10 @@ listen: 127.0.0.1:8081
         assert_eq!(line_of(YAML, "listen"), Some(8));
         assert_eq!(line_of(YAML, "store.flush"), Some(3), "not set: the level above it");
         assert_eq!(line_of(YAML, "absent"), None);
+        let json = "\n{\"ab\": 1, \"b\" : 2,\n \"c\":3, \"d\":\"e\"}";
+        assert_eq!(
+            ["ab", "b", "c", "d", "e", "a"].map(|key| line_of(json, key)),
+            [2, 2, 3, 3, 0, 0].map(|n| (n > 0).then_some(n))
+        );
     }
 }

@@ -6,12 +6,18 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::ConfigError;
+use crate::text;
 
 /// Largest file that is read, in bytes. A Kubernetes ConfigMap holds at most 1 MiB.
 const MAX_BYTES: u64 = 4 * 1024 * 1024;
 
-/// Reads a whole file of at most [`MAX_BYTES`] of UTF-8.
+/// Reads a whole file of at most [`MAX_BYTES`] of text.
 pub(super) fn read(path: &Path) -> Result<String, ConfigError> {
+    read_up_to(path, MAX_BYTES)
+}
+
+/// Reads a whole file of at most so many bytes of text.
+pub(super) fn read_up_to(path: &Path, bytes_max: u64) -> Result<String, ConfigError> {
     let cannot = |reason: String| ConfigError::file(path, reason);
     // Opening a named pipe would wait for whoever writes to it.
     let meta = std::fs::metadata(path).map_err(|e| cannot(format!("cannot be opened: {e}")))?;
@@ -19,12 +25,15 @@ pub(super) fn read(path: &Path) -> Result<String, ConfigError> {
         return Err(cannot("is not a file".to_owned()));
     }
     let file = std::fs::File::open(path).map_err(|e| cannot(format!("cannot be opened: {e}")))?;
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     // One byte more than allowed tells "too long" from "just long enough".
-    file.take(MAX_BYTES + 1).read_to_string(&mut text).map_err(|e| cannot(format!("cannot be read: {e}")))?;
-    if text.len() as u64 > MAX_BYTES {
-        return Err(cannot(format!("is longer than {MAX_BYTES} bytes")));
+    file.take(bytes_max.saturating_add(1))
+        .read_to_end(&mut bytes)
+        .map_err(|e| cannot(format!("cannot be read: {e}")))?;
+    if bytes.len() as u64 > bytes_max {
+        return Err(cannot(format!("is longer than {bytes_max} bytes")));
     }
+    let text = text::decode(bytes).map_err(cannot)?;
     if let Some(at) = text.bytes().position(|byte| byte == 0) {
         // YAML would end there, and what follows would be ignored.
         return Err(cannot(format!("has a NUL byte at {at}: it was not written whole")));

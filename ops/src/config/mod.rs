@@ -1,13 +1,15 @@
 //! A configuration file that takes effect while the process runs.
 //!
-//! The file is YAML (and so may be JSON). A file that cannot be read, parsed or validated changes nothing: the last
-//! good one stays in force and the mistake is reported, with file, line and key.
+//! The file is YAML (and so may be JSON), or RocketMQ's own ([`Guide`]). A file that cannot be read, parsed or validated changes
+//! nothing: the last good one stays in force and all mistakes are reported at once, with file, line and key.
 
 mod error;
 mod file;
 mod nearest;
+mod parse;
+mod properties;
+mod rocketmq;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
@@ -21,12 +23,14 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use serde::Serialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use error::{ConfigError, Invalid};
 use file::{Fingerprint, Hasher, Poller, Step};
+use parse::parse;
+pub use rocketmq::Guide;
 
 /// How often the file's metadata is looked at. A change is loaded once it was the same at two looks in a row.
 const POLL_EVERY: Duration = Duration::from_secs(1);
@@ -36,6 +40,14 @@ pub trait Validate {
     /// Whether the file holds secrets: then nothing of what is written in it is repeated in messages, and its hash is of use only
     /// within this process.
     const SECRET: bool = false;
+
+    /// How a file that was written for RocketMQ is read, if there is one for the same purpose.
+    const ROCKETMQ: Option<&'static Guide> = None;
+
+    /// What a text is that cannot be read, and what to do with it, if its form is known.
+    fn recognize(_text: &str) -> Option<&'static str> {
+        None
+    }
 
     /// An error names the key and says what is wrong with its value.
     fn validate(&self) -> Result<(), Invalid>;
@@ -59,6 +71,12 @@ struct Adjust<T> {
     apply: Box<dyn Fn(&mut T) + Send + Sync>,
     /// Keys of the outermost level that the file must not set, and why.
     decided: Vec<Invalid>,
+}
+
+impl<T> Adjust<T> {
+    fn nothing() -> Self {
+        Self { apply: Box::new(|_| {}), decided: Vec::new() }
+    }
 }
 
 impl<T> std::fmt::Debug for Adjust<T> {
@@ -121,7 +139,7 @@ impl<T> Live<T> {
     /// A configuration without a file; it never changes.
     pub fn fixed(value: T) -> Self {
         let hash = (Hasher::default(), String::new());
-        Self::new(value, None, hash, Adjust { apply: Box::new(|_| {}), decided: Vec::new() })
+        Self::new(value, None, hash, Adjust::nothing())
     }
 
     /// The configuration in force. Cheap; take it once for each piece of work, so that the work sees one state.
@@ -164,6 +182,22 @@ impl<T> Live<T> {
     }
 }
 
+/// The text of a file of at most `bytes_max`, in UTF-8 or UTF-16, with the line ends of this system.
+///
+/// # Errors
+/// It cannot be read, is longer, or is no text.
+pub fn read_text(path: &Path, bytes_max: u64) -> Result<String, ConfigError> {
+    Ok(crate::text::plain(&file::read_up_to(path, bytes_max)?).into_owned())
+}
+
+/// Reads a file once, to see whether it is good. What it sets without effect is left to [`Live::load`] to report.
+///
+/// # Errors
+/// As [`Live::load`].
+pub fn read<T: DeserializeOwned + Validate>(path: &Path) -> Result<T, ConfigError> {
+    Ok(parse(path, &file::read(path)?, &Adjust::nothing())?.value)
+}
+
 impl<T: DeserializeOwned + Validate> Live<T> {
     /// Reads the file for the first time.
     ///
@@ -198,7 +232,7 @@ impl<T: DeserializeOwned + Validate> Live<T> {
         let path = path.into();
         let text = file::read(&path)?;
         let adjust = Adjust { apply: Box::new(adjust), decided };
-        let value = parse(&path, &text, &adjust)?;
+        let value = parse(&path, &text, &adjust)?.report(&path);
         let hasher = if T::SECRET { Hasher::of_this_process() } else { Hasher::default() };
         let hash = hasher.hash(&text);
         Ok(Self::new(value, Some(path), (hasher, hash), adjust))
@@ -230,7 +264,7 @@ impl<T: DeserializeOwned + Validate> Live<T> {
         let loaded = file::read(path).and_then(|text| {
             let hash = self.hasher.hash(&text);
             let changed = self.status.lock().hash != hash;
-            Ok((if changed { Some(parse(path, &text, &self.adjust)?) } else { None }, hash))
+            Ok((if changed { Some(parse(path, &text, &self.adjust)?.report(path)) } else { None }, hash))
         });
         match loaded {
             Ok((Some(value), hash)) => self.put_in_force(value, hash),
@@ -263,40 +297,6 @@ impl<T: DeserializeOwned + Validate> Live<T> {
         self.metrics.in_force.set(i64::from(error.is_none()));
         self.status.lock().error = error;
     }
-}
-
-fn parse<T: DeserializeOwned + Validate>(path: &Path, text: &str, adjust: &Adjust<T>) -> Result<T, ConfigError> {
-    let mut value: T = serde_yaml::from_str(text).map_err(|error| match error.location() {
-        _ if T::SECRET => ConfigError::of_secrets(path, &error),
-        Some(_) => ConfigError::syntax(path, text, &error),
-        // What a type says of its own text comes without its place.
-        None => ConfigError::value(path, text, wrong_key::<T>(text), &error),
-    })?;
-    if let Some(decided) = decided(text, &adjust.decided) {
-        return Err(ConfigError::invalid(path, text, decided.clone()));
-    }
-    (adjust.apply)(&mut value);
-    value.validate().map_err(|invalid| ConfigError::invalid(path, text, invalid))?;
-    Ok(value)
-}
-
-/// The first key of the outermost level whose value cannot be read.
-fn wrong_key<T: DeserializeOwned>(text: &str) -> Option<String> {
-    let set: BTreeMap<String, serde_json::Value> = serde_yaml::from_str(text).ok()?;
-    set.into_iter().find_map(|(key, value)| {
-        let alone = serde_json::Value::from_iter([(key.clone(), value)]);
-        serde_json::from_value::<T>(alone).is_err().then_some(key)
-    })
-}
-
-/// The first of the keys that the text sets.
-fn decided<'a>(text: &str, keys: &'a [Invalid]) -> Option<&'a Invalid> {
-    if keys.is_empty() {
-        return None;
-    }
-    // A text that is no map, an empty one say, sets none.
-    let set: BTreeMap<String, IgnoredAny> = serde_yaml::from_str(text).unwrap_or_default();
-    keys.iter().find(|decided| set.contains_key(&decided.key))
 }
 
 #[cfg(test)]

@@ -8,6 +8,16 @@ pub(super) fn nearest<'a>(written: &str, known: impl Iterator<Item = &'a str>) -
     (distance * 3 <= wanted.len().max(word.chars().count())).then_some(word)
 }
 
+/// The word of `known` that `written` differs from by a slip of the pen: two letters at most.
+pub(super) fn slip<'a>(written: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    const LETTERS_MAX: usize = 2;
+    let wanted: Vec<char> = written.chars().collect();
+    // Most are told apart by their length, which costs less.
+    known
+        .filter(|word| word.len().abs_diff(written.len()) <= LETTERS_MAX && word.len() > 3 * LETTERS_MAX)
+        .find(|word| distance(&wanted, &word.chars().collect::<Vec<_>>()) <= LETTERS_MAX)
+}
+
 /// How many letters must be put in, left out or replaced to make one word of the other.
 fn distance(a: &[char], b: &[char]) -> usize {
     // One row of the table: what the beginning of `a` so far costs against each beginning of `b`.
@@ -53,5 +63,8 @@ mod tests {
         assert_eq!(nearest("brokerClusterNames"), Some("brokerClusterName"));
         assert_eq!(nearest("storePathRootDir"), None);
         assert_eq!(nearest(""), None);
+        let slip = |written| slip(written, known.into_iter());
+        assert_eq!(slip("brokrNames"), Some("brokerName"));
+        assert_eq!([slip("brokerRole"), slip("brokerNameNow"), slip("")], [None; 3]);
     }
 }

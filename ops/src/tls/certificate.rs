@@ -9,6 +9,8 @@ use std::{
 use rustls::{crypto::ring::sign::any_supported_type, sign::CertifiedKey};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
+use super::form;
+
 /// The largest file read, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -32,6 +34,14 @@ pub enum CertificateError {
         wanted: &'static str,
         /// Why not.
         reason: String,
+    },
+    /// A file holds it in another form, or holds something else.
+    #[error("{path} {found}")]
+    Form {
+        /// The file.
+        path: PathBuf,
+        /// What it is, and what makes the wanted form of it.
+        found: String,
     },
     /// The certificate and the key do not fit each other, or the key is of an unknown kind.
     #[error("certificate and key cannot be used: {0}")]
@@ -103,24 +113,28 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
 }
 
 fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
-    certificates(&read(path)?).map_err(|reason| CertificateError::Pem {
-        path: path.to_owned(),
-        wanted: "a certificate",
-        reason,
+    authorities(&read(path)?, path)
+}
+
+/// The certificates that a file holds.
+pub(super) fn authorities(bytes: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
+    certificates(bytes).map_err(|reason| match form::of_certificate(path, bytes) {
+        Some(found) => CertificateError::Form { path: path.to_owned(), found },
+        None => CertificateError::Pem { path: path.to_owned(), wanted: "a certificate", reason },
     })
 }
 
 /// The certificates of a PEM text, at least one; or why there is none.
 pub(super) fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&form::tidy(text)).collect();
     let all = all.map_err(|error| error.to_string())?;
     if all.is_empty() { Err("there is none".to_owned()) } else { Ok(all) }
 }
 
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateError> {
-    PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|error| CertificateError::Pem {
-        path: path.to_owned(),
-        wanted: "a private key",
-        reason: error.to_string(),
+    let bytes = read(path)?;
+    PrivateKeyDer::from_pem_slice(&form::tidy(&bytes)).map_err(|error| match form::of_key(path, &bytes) {
+        Some(found) => CertificateError::Form { path: path.to_owned(), found },
+        None => CertificateError::Pem { path: path.to_owned(), wanted: "a private key", reason: error.to_string() },
     })
 }

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::certificate::{CertificateError, Fingerprint, certificates, fingerprint, read};
+use super::certificate::{CertificateError, Fingerprint, authorities, fingerprint, read};
 
 /// Whom a client believes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,10 +121,13 @@ fn in_words(error: &io::Error) -> io::Error {
 }
 
 fn trusting(text: &[u8], path: &std::path::Path) -> Result<ClientConfig, CertificateError> {
-    let pem = |reason| CertificateError::Pem { path: path.to_owned(), wanted: "a certificate", reason };
     let mut roots = RootCertStore::empty();
-    for authority in certificates(text).map_err(pem)? {
-        roots.add(authority).map_err(|error| pem(error.to_string()))?;
+    for authority in authorities(text, path)? {
+        roots.add(authority).map_err(|error| CertificateError::Pem {
+            path: path.to_owned(),
+            wanted: "a certificate",
+            reason: error.to_string(),
+        })?;
     }
     Ok(ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?

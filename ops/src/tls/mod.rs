@@ -2,6 +2,7 @@
 
 mod certificate;
 mod client;
+mod form;
 mod server;
 mod stream;
 

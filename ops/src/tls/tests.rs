@@ -142,3 +142,72 @@ fn authorities_that_are_none_are_refused() {
     assert!(Connector::new(&Trust::File(file)).is_err_and(|error| error.to_string().contains("a certificate")));
     assert!(Connector::new(&Trust::Authorities(Vec::new())).is_err());
 }
+
+/// What is said of these files.
+fn loaded(dir: &Path, certificate: &[u8], key: &[u8]) -> Result<(), String> {
+    let source = CertificateSource::Files { certificate: dir.join("my tls.crt"), key: dir.join("my tls.key") };
+    std::fs::write(dir.join("my tls.crt"), certificate).expect("write");
+    std::fs::write(dir.join("my tls.key"), key).expect("write");
+    Acceptor::new(source, &[]).map(drop).map_err(|error| error.to_string())
+}
+
+#[test]
+fn files_as_editors_save_them_are_read() {
+    let dir = tempfile::tempdir().expect("a directory");
+    write(dir.path(), "broker.test", |_| {});
+    let [certificate, key] =
+        ["tls.crt", "tls.key"].map(|file| std::fs::read_to_string(dir.path().join(file)).expect("read"));
+    let utf16 = |text: &str| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
+    for change in [
+        |text: &str| text.replace('\n', "\r\n").into_bytes(),
+        |text: &str| text.replace('\n', "\r").into_bytes(),
+        |text: &str| format!("\u{feff}{text}").into_bytes(),
+        |text: &str| format!("  {}", text.replace('\n', "\n  ")).into_bytes(),
+        |text: &str| format!("Bag Attributes\n    localKeyID: 01\n{text}").into_bytes(),
+        utf16,
+    ] {
+        assert_eq!(loaded(dir.path(), &change(&certificate), &change(&key)), Ok(()));
+    }
+}
+
+#[test]
+fn other_forms_are_named_with_the_command_that_converts_them() {
+    use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+    let dir = tempfile::tempdir().expect("a directory");
+    write(dir.path(), "broker.test", |_| {});
+    let [certificate, key] = ["tls.crt", "tls.key"].map(|file| std::fs::read(dir.path().join(file)).expect("read"));
+    let binary = CertificateDer::from_pem_slice(&certificate).expect("a certificate");
+    let binary_key = PrivateKeyDer::from_pem_slice(&key).expect("a key");
+    // The head of PBES2 and of an archive, each within a sequence of 1000 bytes.
+    let encrypted = [&[0x30, 0x82, 3, 0xe8, 0x30, 0x40, 6, 9, 0x2a, 0x86, 0x48][..], &[0; 990]].concat();
+    let archive = [&[0x30, 0x82, 3, 0xe8, 2, 1, 3][..], &[0; 990]].concat();
+    let pem =
+        |kind: &str, head: &str| format!("-----BEGIN {kind}-----\n{head}MIIB\n-----END {kind}-----\n").into_bytes();
+    let old = pem("RSA PRIVATE KEY", "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\n");
+    let is = |made: &str| format!("openssl {made} -in '{}/my tls.key'", dir.path().display());
+    for (key, what, command) in [
+        (pem("ENCRYPTED PRIVATE KEY", ""), "is encrypted with a password", is("pkey")),
+        (old, "is encrypted with a password", is("pkey")),
+        (binary_key.secret_der().to_vec(), "is binary (DER)", is("pkey -inform DER")),
+        (encrypted, "is encrypted with a password, and binary", is("pkcs8 -inform DER")),
+        (archive.clone(), "is a PKCS#12 archive", is("pkcs12")),
+        (vec![0xfe, 0xed, 0xfe, 0xed, 0, 0], "is a Java key store", "keytool".to_owned()),
+        (certificate.clone(), "holds a certificate, not its private key", String::new()),
+        (binary.to_vec(), "holds a certificate, not its private key", String::new()),
+        (b"hello".to_vec(), "does not hold a private key in PEM form", String::new()),
+        (Vec::new(), "does not hold a private key in PEM form", String::new()),
+    ] {
+        let said = loaded(dir.path(), &certificate, &key).expect_err(what);
+        assert!(said.contains("my tls.key") && said.contains(what) && said.contains(&command), "{said}");
+    }
+    for (certificate, what, command) in [
+        (binary.to_vec(), "is binary (DER)", "openssl x509 -inform DER"),
+        (archive, "is a PKCS#12 archive", "openssl pkcs12"),
+        (pem("PKCS7", ""), "is a PKCS#7 bundle", "openssl pkcs7"),
+        (pem("CERTIFICATE REQUEST", ""), "the request for a certificate", ""),
+        (key.clone(), "holds a private key, not a certificate", ""),
+    ] {
+        let said = loaded(dir.path(), &certificate, &key).expect_err(what);
+        assert!(said.contains("my tls.crt") && said.contains(what) && said.contains(command), "{said}");
+    }
+}

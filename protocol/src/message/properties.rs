@@ -145,8 +145,10 @@ names! {
     DLQ_ORIGIN_TOPIC = "DLQ_ORIGIN_TOPIC" reserved,
     /// The id it had there.
     DLQ_ORIGIN_MESSAGE_ID = "DLQ_ORIGIN_MESSAGE_ID" reserved,
+    /// Of a dead letter: the number of its holders that died while they held it. Ours.
+    HOLDER_DEATHS = "HOLDER_DEATHS" internal,
     /// The lite topic.
-    LITE_TOPIC = "__LITE_TOPIC" internal,
+    LITE_TOPIC = "__LITE_TOPIC" reserved,
     /// The priority.
     PRIORITY = "_SYS_MSG_PRIORITY_" reserved,
     /// The group a message was first sent by.

@@ -23,6 +23,12 @@ fn five_words_and_six() {
     let five = "djEgZGVsYXktdG9waWMgYnJva2VyLWEgMTgwMDAwMDAwMzAwMCAwMUFC";
     assert_eq!(five.parse(), Ok(RecallHandle { position: None, ..handle() }));
     assert_eq!(RecallHandle { position: None, ..handle() }.to_string(), five);
+    assert_eq!(RecallHandle::signature(&five), None);
+    let signed = handle().signed(|words| words.iter().rev().copied().collect::<Vec<u8>>());
+    assert_eq!(signed.parse(), Ok(handle()), "whoever does not know of signatures reads the same");
+    let (words, signature) = RecallHandle::signature(&signed).unwrap();
+    assert_eq!(base64::engine::general_purpose::URL_SAFE.encode(&words), handle().to_string());
+    assert!(words.bytes().rev().eq(signature));
 }
 
 #[test]

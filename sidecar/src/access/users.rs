@@ -106,6 +106,14 @@ pub fn mistake(text: &str) -> Option<String> {
 impl Validate for Users {
     const SECRET: bool = true;
 
+    fn recognize(text: &str) -> Option<&'static str> {
+        let of_4x = ["accounts:", "globalWhiteRemoteAddresses:"];
+        text.lines().any(|line| of_4x.iter().any(|key| line.starts_with(key))).then_some(
+            "has the form of RocketMQ's plain_acl.yml; `waybill import plain_acl.yml --users users.yaml` writes the users that are \
+             wanted here (docs/access-control.md)",
+        )
+    }
+
     fn validate(&self) -> Result<(), Invalid> {
         for (at, user) in self.users.iter().enumerate() {
             let invalid = |key: &str, reason: &str| Err(Invalid::new(format!("users[{at}].{key}"), reason));

@@ -200,7 +200,7 @@ impl MessageService {
         match (&result, entry.wish) {
             (Ok(_), Wish::Ack) => self.inner.superseded.finished(&entry.lease),
             (Ok(newest), Wish::Change { .. }) => {
-                self.inner.superseded.replaced(&entry.lease, newest, self.inner.clock.now_ms());
+                self.inner.superseded.replaced(&entry.lease, newest, self.inner.clock.steady_ms());
             }
             (Err(_), _) => {}
         }

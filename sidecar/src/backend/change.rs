@@ -65,6 +65,7 @@ impl MessageService {
             lite_topic: None,
             suspend: *suspend,
             changed_by: changed_by(*caller).word().map(str::to_owned),
+            ..BatchChangeInvisibleEntry::default()
         });
         let body = BatchChangeInvisibleBody { entries: entries.collect() };
         let request = Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
@@ -82,7 +83,10 @@ impl MessageService {
             _ => return BatchAnswer::All(from_response(&answer, Subject::handle(first))),
         }
         let results = match BatchChangeInvisibleResult::from_json(&answer.body) {
-            Ok(results) => results.entries,
+            Ok(results) if !results.entries.is_empty() => results.entries,
+            // A success that says of none what became of it is worth nothing, as for acks.
+            Ok(_) => return BatchAnswer::NotSupported,
+            Err(_) if answer.body.is_empty() => return BatchAnswer::NotSupported,
             Err(error) => return BatchAnswer::All(unreadable(error)),
         };
         let results = results.iter().map(Some).chain(std::iter::repeat(None));

@@ -144,7 +144,9 @@ impl From<TransportError> for BackendError {
         match error {
             TransportError::Timeout => Self::Timeout,
             TransportError::Overloaded => Self::Busy(error.to_string()),
-            TransportError::Connection(_) | TransportError::Unreachable(_) => Self::Unavailable(error.to_string()),
+            TransportError::Connection(_) | TransportError::Silent(_) | TransportError::Unreachable(_) => {
+                Self::Unavailable(error.to_string())
+            }
         }
     }
 }

@@ -15,18 +15,37 @@ use super::{
 /// The level of delay that stands for "never again".
 const TO_DEAD_LETTERS: i32 = -1;
 
+/// Whether a broker says that there is nothing to forward: somebody else has the message, it is done, or it does not exist any more.
+fn is_over(answer: &Command) -> bool {
+    /// How Apache's broker says that a message is gone.
+    const GONE: &str = "look message by offset failed";
+    match answer.code {
+        response::NO_MESSAGE
+        | response::MESSAGE_ILLEGAL
+        | response::QUERY_NOT_FOUND
+        | response::TOPIC_NOT_EXIST
+        | response::SUBSCRIPTION_GROUP_NOT_EXIST => true,
+        _ => answer.remark.as_deref().is_some_and(|remark| remark.starts_with(GONE)),
+    }
+}
+
 impl MessageService {
     /// Moves a message to the dead-letter topic of its group and finishes its lease.
     ///
     /// A Waybill broker does both at once; elsewhere the lease is finished afterwards, and if that fails the message
     /// may come again.
     ///
+    /// If the delivery is not the client's any more, or the message is gone, there is nothing to do, and that is no error: clients repeat
+    /// a forward until it succeeds.
+    ///
     /// # Errors
-    /// `InvalidReceiptHandle` if the handle does not say where the message is, or names no living delivery.
+    /// `InvalidReceiptHandle` if the handle does not say where the message is, and the temporary ones.
     pub async fn forward_to_dlq(&self, request: ForwardRequest) -> Result<(), BackendError> {
         let ForwardRequest { mut lease, message_id, timeout } = request;
         self.inner.superseded.renew(&mut lease);
-        self.refuse_expired(&lease)?;
+        if self.refuse_expired(&lease).is_err() {
+            return Ok(());
+        }
         let Some(offset) = lease.handle.commit_log_offset.filter(|offset| *offset >= 0) else {
             return Err(BackendError::InvalidReceiptHandle("it does not say where the message is stored".to_owned()));
         };
@@ -41,18 +60,13 @@ impl MessageService {
             extra_info: Some(lease.handle.to_string()),
         };
         let request = Command::request(request::CONSUMER_SEND_MSG_BACK).with_header(&header);
-        let answer = match self
-            .ask(&lease.handle.broker_name, &lease.topic, request, timeout)
-            .await
-            .map_err(|unanswered| unanswered.error)
-        {
-            Err(BackendError::UnknownBroker(name)) => {
-                return Err(BackendError::InvalidReceiptHandle(format!("no broker is named {name}")));
-            }
+        let asked = self.ask(&lease.handle.broker_name, &lease.topic, request, timeout).await;
+        let answer = match asked.map_err(|unanswered| unanswered.error) {
+            Err(BackendError::UnknownBroker(_)) => return Ok(()),
             answer => answer?,
         };
         if answer.code != response::SUCCESS {
-            return Err(from_response(&answer, Subject::handle(&lease)));
+            return if is_over(&answer) { Ok(()) } else { Err(from_response(&answer, Subject::handle(&lease))) };
         }
         self.inner.superseded.finished(&lease);
         if let Err(error) = self.ack_one(&lease).await {

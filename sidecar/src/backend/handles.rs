@@ -49,11 +49,12 @@ impl MessageService {
 
     /// Refuses a lease that is over where the broker would not: an OK without effect helps nobody.
     ///
-    /// The sidecar's clock may be off by a little, so the benefit of the doubt goes to the client.
+    /// By the clock of the broker, as far as it is known: that of this machine may be set to anything. Where there is doubt, the broker is asked.
     pub(super) fn refuse_expired(&self, lease: &LeaseRef) -> Result<(), BackendError> {
         const DOUBT_MS: i64 = 500;
-        let over = lease.handle.next_visible_time().saturating_add(DOUBT_MS) < self.inner.clock.now_ms();
-        if over && self.inner.peers.confirms_expired_leases(&lease.handle.broker_name) {
+        let ends_ms = lease.handle.next_visible_time().saturating_add(DOUBT_MS);
+        let broker_ms = self.inner.peers.time_if_it_confirms_expired_leases(&lease.handle.broker_name, || self.inner.clock.steady_ms());
+        if broker_ms.is_some_and(|now_ms| ends_ms < now_ms) {
             return Err(BackendError::InvalidReceiptHandle("the invisible duration is over".to_owned()));
         }
         Ok(())

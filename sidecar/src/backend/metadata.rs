@@ -66,6 +66,13 @@ impl MessageService {
         overrides.batch_max.unwrap_or(usize::MAX)
     }
 
+    /// How long clients of a group may work on a message, milliseconds; 0 if it leaves that to this sidecar, nothing if its settings are not
+    /// known here.
+    pub(super) fn work_limit_of_group(&self, group: &str) -> Option<i64> {
+        let known = self.inner.groups.peek(group)?;
+        Some(GroupOverrides::understood(&known.attributes).renew_max_ms.unwrap_or(0))
+    }
+
     /// The consumer groups whose settings are known here, by name.
     pub(crate) fn known_groups(&self) -> Vec<(String, Arc<SubscriptionGroupConfig>)> {
         let mut groups = self.inner.groups.known();

@@ -4,6 +4,7 @@
 //! [`Transport`]: over TCP ([`RemoteTransport`]), or by calls into a broker of this very process ([`LocalTransport`]).
 
 mod ack;
+mod arrivals;
 mod batches;
 mod change;
 mod consistent_hash;
@@ -17,6 +18,7 @@ mod metadata;
 mod metrics;
 mod peers;
 mod pop;
+mod pop_anywhere;
 mod pop_call;
 mod recall;
 mod receipts;

@@ -29,9 +29,17 @@ struct Peer {
     /// Empty: it was never heard.
     address: String,
     language: Option<Language>,
+    /// Its time minus our steady time, or a little less.
+    ahead_ms: Option<i64>,
     learnt: Vec<Learnt>,
     /// The connection over which it was learnt.
     connection: u64,
+}
+
+impl Peer {
+    fn is_apache(&self) -> bool {
+        self.language == Some(Language::Java)
+    }
 }
 
 /// Brokers by name. What was learnt over one connection does not count for the next: it may be another program.
@@ -56,12 +64,34 @@ impl Peers {
         self.known.write().remove(broker);
     }
 
-    /// Whether this broker answers OK to the ack of a lease that is over, and delivers the message all the same.
-    /// Apache's does.
+    /// Whether this broker is known to be one of Apache's: all of them are Java, and say so in each answer.
+    pub(super) fn is_apache(&self, broker: &str) -> bool {
+        self.known.read().get(broker).is_some_and(Peer::is_apache)
+    }
+
+    /// The time at a broker that answers OK to the ack of a lease that is over, and delivers the message all the same. Apache's does.
+    /// `None` for others, and if it has given no message out yet, by which its time is known.
     ///
     /// All brokers of Apache are Java, and say so in each answer; Waybill refuses such an ack itself, by its own clock.
-    pub(super) fn confirms_expired_leases(&self, broker: &str) -> bool {
-        self.known.read().get(broker).is_some_and(|peer| peer.language == Some(Language::Java))
+    pub(super) fn time_if_it_confirms_expired_leases(
+        &self,
+        broker: &str,
+        steady_ms: impl FnOnce() -> i64,
+    ) -> Option<i64> {
+        let known = self.known.read();
+        let peer = known.get(broker).filter(|peer| peer.is_apache())?;
+        Some(peer.ahead_ms?.saturating_add(steady_ms()))
+    }
+
+    /// A broker has just given messages out, and this was its time.
+    pub(super) fn heard_time(&self, broker: &str, time_ms: i64, steady_ms: impl FnOnce() -> i64) {
+        if !self.known.read().get(broker).is_some_and(Peer::is_apache) {
+            return;
+        }
+        let ahead_ms = time_ms.saturating_sub(steady_ms());
+        if let Some(peer) = self.known.write().get_mut(broker) {
+            peer.ahead_ms = Some(ahead_ms);
+        }
     }
 
     /// The most entries to send with one request of a feature; 0 if the broker does not have it, `usize::MAX` if it may

@@ -43,7 +43,7 @@ pub(super) fn read_answer(
     topic: &str,
     metrics: &BackendMetrics,
 ) -> Option<Result<PopResult, BackendError>> {
-    let nothing = |status| Some(Ok(PopResult { status, messages: Vec::new() }));
+    let nothing = |status| Some(Ok(PopResult { status, messages: Vec::new(), rest: 0 }));
     match answer.code {
         response::SUCCESS => Some(read_messages(answer, broker, topic, metrics)),
         response::POLLING_FULL => nothing(PopStatus::PollingFull),
@@ -61,7 +61,7 @@ fn read_messages(
     metrics: &BackendMetrics,
 ) -> Result<PopResult, BackendError> {
     if answer.body.is_empty() {
-        return Ok(PopResult { status: PopStatus::NoNewMessage, messages: Vec::new() });
+        return Ok(PopResult { status: PopStatus::NoNewMessage, messages: Vec::new(), rest: 0 });
     }
     let header: PopMessageResponseHeader = answer.header().map_err(unreadable)?;
     let mut deliveries = Deliveries::read(&header).map_err(unreadable)?;
@@ -85,7 +85,7 @@ fn read_messages(
         }
     }
     let status = if messages.is_empty() { PopStatus::NoNewMessage } else { PopStatus::Found };
-    Ok(PopResult { status, messages })
+    Ok(PopResult { status, messages, rest: u64::try_from(header.rest_num).unwrap_or(0) })
 }
 
 fn queue_of(message: &StoredMessage) -> Queue {

@@ -15,17 +15,17 @@ use crate::batching::Caller;
 use crate::route::TopicRoute;
 
 /// The broker takes any of its queues.
-const ALL_QUEUES: i32 = -1;
+pub(super) const ALL_QUEUES: i32 = -1;
 /// A group without progress starts at the newest message, as in Apache's proxy.
 const FROM_NEWEST: i32 = 1;
 /// The broker fills in its own time, so that no clock but its own decides whether the request came too late.
-const BORN_NOW: i64 = 0;
+pub(super) const BORN_NOW: i64 = 0;
 
 /// How long an answer that comes too late for the client is still waited for: a broker that stood still for a while gives
 /// messages out afterwards, and they must not stay hidden for their whole lease.
 const LATE_ANSWER: Duration = Duration::from_secs(120);
 
-type Answer = Result<PopResult, BackendError>;
+pub(super) type Answer = Result<PopResult, BackendError>;
 
 /// Waits for what a spawned pop brings. If nobody waits any longer, what it brings is given back.
 struct Waiting {
@@ -45,17 +45,35 @@ impl MessageService {
     /// and the temporary ones.
     pub async fn pop(&self, request: PopRequest) -> Result<PopResult, BackendError> {
         let request = Arc::new(request);
+        let patience = self.poll_timeout(request.poll_ms);
+        let popping = async {
+            if request.anywhere {
+                let route = self.route(&request.topic).await?;
+                if route.readable_brokers().len() > 1 {
+                    return Box::pin(self.pop_anywhere(route, request)).await;
+                }
+            }
+            let (service, asked) = (self.clone(), Arc::clone(&request));
+            self.detached(&request, async move { service.pop_from_some_broker(&asked).await }).await
+        };
+        tokio::time::timeout(patience, popping).await.unwrap_or(Err(BackendError::Timeout))
+    }
+
+    /// Pops in a task of its own. What that brings is given back if nobody waits for it any more.
+    pub(super) fn detached(
+        &self,
+        request: &Arc<PopRequest>,
+        popping: impl Future<Output = Answer> + Send + 'static,
+    ) -> impl Future<Output = Answer> + Send {
         let (sender, answer) = oneshot::channel();
-        let waiting = Waiting { answer, service: self.clone(), request: Arc::clone(&request) };
-        let (service, asked) = (self.clone(), Arc::clone(&request));
+        let waiting = Waiting { answer, service: self.clone(), request: Arc::clone(request) };
+        let (service, asked) = (self.clone(), Arc::clone(request));
         tokio::spawn(async move {
-            let answer = service.pop_from_some_broker(&asked).await;
-            if let Err(unwanted) = sender.send(answer) {
+            if let Err(unwanted) = sender.send(popping.await) {
                 service.give_back(&asked, unwanted).await;
             }
         });
-        let patience = self.poll_timeout(request.poll_ms);
-        tokio::time::timeout(patience, waiting.receive()).await.unwrap_or(Err(BackendError::Timeout))
+        waiting.receive()
     }
 
     /// Once more, for the rest of the time, if the broker refuses and there is a newer route.
@@ -95,7 +113,7 @@ impl MessageService {
         Err(failure)
     }
 
-    async fn pop_from(&self, broker: &str, request: &PopRequest) -> Result<Answer, Unanswered> {
+    pub(super) async fn pop_from(&self, broker: &str, request: &PopRequest) -> Result<Answer, Unanswered> {
         let header = PopMessageRequestHeader {
             consumer_group: request.group.clone(),
             topic: request.topic.clone(),
@@ -118,11 +136,17 @@ impl MessageService {
         let timeout = self.poll_timeout(request.poll_ms).saturating_add(LATE_ANSWER);
         let answer = self.ask(broker, &request.topic, command, timeout).await?;
         let error = from_response(&answer, Subject { topic: &request.topic, group: &request.group, by_handle: false });
-        Ok(read_answer(answer, broker, &request.topic, &self.inner.metrics).unwrap_or(Err(error)))
+        let answer = read_answer(answer, broker, &request.topic, &self.inner.metrics).unwrap_or(Err(error));
+        if let Ok(PopResult { messages, .. }) = &answer
+            && let Some(message) = messages.first()
+        {
+            self.inner.peers.heard_time(broker, message.handle.pop_time, || self.inner.clock.steady_ms());
+        }
+        Ok(answer)
     }
 
     /// The broker ends the poll; this only notices that it does not.
-    fn poll_timeout(&self, poll_ms: i64) -> Duration {
+    pub(super) fn poll_timeout(&self, poll_ms: i64) -> Duration {
         millis(poll_ms).saturating_add(self.request_timeout())
     }
 

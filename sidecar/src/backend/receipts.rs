@@ -3,7 +3,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use waybill_protocol::{handle::ReceiptHandle, remoting::RetrySchedule};
+use waybill_protocol::{
+    handle::ReceiptHandle,
+    message::{StoredMessage, properties},
+    remoting::{Command, RetrySchedule, ViewMessageRequestHeader, codes::request},
+};
 
 use super::{
     error::BackendError,
@@ -42,10 +46,29 @@ impl Changer for MessageService {
         }
     }
 
+    fn work_limit_ms(&self, group: &str) -> Option<i64> {
+        self.work_limit_of_group(group)
+    }
+
+    async fn message_id(&self, topic: &str, handle: &ReceiptHandle) -> Option<String> {
+        self.message_id_at(topic, handle).await
+    }
+
     async fn retry_delay_ms(&self, group: &Arc<str>, topic: &Arc<str>, reconsume_times: i32) -> Option<i64> {
         let config = self.group_config(group, Some(topic)).await.ok()?;
         let failures = u32::try_from(reconsume_times).unwrap_or_default().saturating_add(1);
         Some(RetrySchedule::of(&config).delay_ms(failures))
+    }
+}
+
+impl MessageService {
+    /// The id of the message that a handle names, from the broker.
+    async fn message_id_at(&self, topic: &str, handle: &ReceiptHandle) -> Option<String> {
+        let header = ViewMessageRequestHeader { offset: handle.commit_log_offset?, topic: None };
+        let request = Command::request(request::VIEW_MESSAGE_BY_ID).with_header(&header);
+        let answer = self.ask(&handle.broker_name, topic, request, self.request_timeout()).await.ok()?;
+        let stored = StoredMessage::decode_all(answer.body).ok()?.pop()?;
+        properties::get(&stored.properties, properties::UNIQ_KEY).map(str::to_owned)
     }
 }
 

@@ -6,6 +6,7 @@ use waybill_ops::{clock::Clock, config::Live};
 use waybill_protocol::remoting::{Command, SubscriptionGroupConfig, TopicConfig};
 
 use super::{
+    arrivals::AllArrivals,
     error::BackendError,
     leases::Handed,
     metrics::{BackendMetrics, Outcome},
@@ -36,6 +37,8 @@ pub(super) struct Inner {
     pub(super) groups: Cache<SubscriptionGroupConfig>,
     pub(super) peers: Peers,
     pub(super) superseded: Superseded,
+    /// Receives that wait for messages on any of several brokers.
+    pub(super) arrivals: AllArrivals,
     /// Leases that wait to be changed or ended.
     pub(super) gathered: Gatherer<Handed>,
 }
@@ -70,6 +73,7 @@ impl MessageService {
             groups: Cache::new(size(now.subscription_group_config_cache_max_num)),
             peers: Peers::default(),
             superseded: Superseded::default(),
+            arrivals: AllArrivals::default(),
             gathered: Gatherer::new(Limits {
                 of_broker: limits::LEASES_WAITING_OF_BROKER,
                 of_all: limits::LEASES_WAITING,
@@ -137,7 +141,7 @@ impl MessageService {
             }
             Err(error) => {
                 self.inner.metrics.count(code, Outcome::NoAnswer);
-                if matches!(error, TransportError::Unreachable(_) | TransportError::Connection(_)) {
+                if !matches!(error, TransportError::Timeout | TransportError::Overloaded) {
                     self.inner.routes.suspect(broker, topic);
                     self.inner.peers.disconnected(broker);
                 }

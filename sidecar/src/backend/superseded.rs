@@ -15,7 +15,7 @@ use super::types::LeaseRef;
 const LEASES_MAX: usize = 100_000;
 /// The most earlier handles of one lease; of more, the first and the last are known.
 const EARLIER_MAX: usize = 16;
-/// How long after its end a lease is remembered, in milliseconds: clocks differ.
+/// How long after its end a lease is remembered, in milliseconds.
 const SLACK_MS: i64 = 5_000;
 
 /// A full table is looked through at most so often, in milliseconds.
@@ -37,6 +37,8 @@ struct Changed {
     newest: ReceiptHandle,
     /// The pop times of the earlier handles: they tell one delivery from another.
     earlier: Vec<i64>,
+    /// When the lease ends, by this process's steady clock: that of the broker may say anything.
+    ends_ms: i64,
 }
 
 #[derive(Debug, Default)]
@@ -68,11 +70,12 @@ impl Superseded {
         }
     }
 
-    /// A change has replaced the handle of `lease` by `newest`.
+    /// A change has replaced the handle of `lease` by `newest`, just now. `now_ms`: steady time.
     pub(super) fn replaced(&self, lease: &LeaseRef, newest: &ReceiptHandle, now_ms: i64) {
         if newest.pop_time == lease.handle.pop_time {
             return;
         }
+        let ends_ms = now_ms.saturating_add(newest.invisible_time);
         let mut leases = self.leases.lock();
         let place = place(lease);
         let old = lease.handle.pop_time;
@@ -86,11 +89,12 @@ impl Superseded {
             }
             changed.earlier.push(old);
             changed.newest.clone_from(newest);
+            changed.ends_ms = ends_ms;
             return;
         }
         leases.make_room(now_ms);
         if leases.changed.len() < LEASES_MAX {
-            leases.changed.insert(place, Changed { newest: newest.clone(), earlier: vec![old] });
+            leases.changed.insert(place, Changed { newest: newest.clone(), earlier: vec![old], ends_ms });
         }
     }
 
@@ -112,7 +116,7 @@ impl Leases {
         if if full { paused } else { self.changed.len() < self.sweep_at.max(SMALL) } {
             return;
         }
-        self.changed.retain(|_, changed| changed.newest.next_visible_time().saturating_add(SLACK_MS) > now_ms);
+        self.changed.retain(|_, changed| changed.ends_ms.saturating_add(SLACK_MS) > now_ms);
         self.sweep_at = self.changed.len().saturating_mul(2);
         self.swept_ms = now_ms;
     }

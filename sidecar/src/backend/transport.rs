@@ -16,6 +16,9 @@ pub enum TransportError {
     /// The connection failed before the answer came. Retryable, but the broker may have acted.
     #[error("connection failed: {0}")]
     Connection(String),
+    /// The connection was closed because nothing came over it any more. Retryable, but the broker may have acted.
+    #[error("{0} answers nothing any more")]
+    Silent(String),
     /// No answer within the time-out; the broker may have acted.
     #[error("no answer in time")]
     Timeout,

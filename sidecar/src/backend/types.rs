@@ -103,6 +103,8 @@ pub struct PopRequest {
     pub topic: String,
     /// The broker to ask. Empty or unknown: the readable brokers of the topic take turns.
     pub broker_name: Option<String>,
+    /// Messages of the other brokers will do, too: whoever asks for one broker only waits there though another may have some.
+    pub anywhere: bool,
     /// At most this many messages, 1 to 32.
     pub max_messages: i32,
     /// How long the messages are hidden, in milliseconds.
@@ -148,6 +150,8 @@ pub struct PopResult {
     pub status: PopStatus,
     /// The messages, in the broker's order. Empty unless `Found`.
     pub messages: Vec<PoppedMessage>,
+    /// How many more there were on that broker, as far as it knows.
+    pub rest: u64,
 }
 
 /// A lease, and what it is about.

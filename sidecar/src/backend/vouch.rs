@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use tokio::time::timeout;
 use waybill_protocol::remoting::{
-    Command, JsonBody, VouchAnswer, VouchBody,
+    Command, JsonBody, SILENT, VouchAnswer, VouchBody,
     codes::{own, response},
 };
 
@@ -33,8 +33,11 @@ impl Voucher {
     ///
     /// # Errors
     /// It did not answer.
-    async fn tell(&self, broker: &str, body: &VouchBody) -> Result<Option<VouchAnswer>, ()> {
-        let request = Command::request(own::VOUCH_FOR_CLIENTS).with_json(body);
+    async fn tell(&self, broker: &str, (body, silent): &(VouchBody, bool)) -> Result<Option<VouchAnswer>, ()> {
+        let mut request = Command::request(own::VOUCH_FOR_CLIENTS).with_json(body);
+        if *silent {
+            request.ext.set(SILENT, "true");
+        }
         let timeout = self.messages.request_timeout().min(limits::VOUCH_TIMEOUT);
         match self.messages.ask(broker, "", request, timeout).await {
             Ok(answer) if answer.code == response::SUCCESS => Ok(VouchAnswer::from_json(&answer.body).ok()),
@@ -104,20 +107,21 @@ impl Vouch for Voucher {
     }
 }
 
-/// As many requests as needed, none of which names too many.
-fn bodies(sidecar_id: &str, words: Words) -> Vec<VouchBody> {
+/// As many requests as needed, none of which names too many; and whether the clients that each names as gone are only silent.
+fn bodies(sidecar_id: &str, words: Words) -> Vec<(VouchBody, bool)> {
     let mut bodies = Vec::new();
     type Place = fn(&mut VouchBody) -> &mut Vec<String>;
-    let lists: [(Vec<String>, Place); 3] = [
-        (words.alive, |body| &mut body.alive),
-        (words.gone, |body| &mut body.gone),
-        (words.left, |body| &mut body.left),
+    let lists: [(Vec<String>, bool, Place); 4] = [
+        (words.alive, false, |body| &mut body.alive),
+        (words.gone, false, |body| &mut body.gone),
+        (words.silent, true, |body| &mut body.gone),
+        (words.left, false, |body| &mut body.left),
     ];
-    for (list, place) in lists {
+    for (list, silent, place) in lists {
         for part in list.chunks(limits::CLIENTS_PER_VOUCH) {
             let mut body = VouchBody { sidecar_id: sidecar_id.to_owned(), ..VouchBody::default() };
             *place(&mut body) = part.to_vec();
-            bodies.push(body);
+            bodies.push((body, silent));
         }
     }
     bodies
@@ -130,10 +134,12 @@ mod tests {
     #[test]
     fn no_request_names_more_than_a_broker_takes() {
         let names = |count: usize| (0..count).map(|n| n.to_string()).collect::<Vec<_>>();
-        let words = Words { alive: names(2 * limits::CLIENTS_PER_VOUCH + 1), gone: names(3), left: Vec::new() };
+        let alive = names(2 * limits::CLIENTS_PER_VOUCH + 1);
+        let words = Words { alive, gone: names(3), silent: names(2), left: Vec::new() };
         let bodies = bodies("s", words);
-        let sizes: Vec<_> = bodies.iter().map(|body| (body.alive.len(), body.gone.len(), body.left.len())).collect();
+        let sizes: Vec<_> =
+            bodies.iter().map(|(body, silent)| (body.alive.len(), body.gone.len(), *silent)).collect();
         let most = limits::CLIENTS_PER_VOUCH;
-        assert_eq!(sizes, [(most, 0, 0), (most, 0, 0), (1, 0, 0), (0, 3, 0)]);
+        assert_eq!(sizes, [(most, 0, false), (most, 0, false), (1, 0, false), (0, 3, false), (0, 2, true)]);
     }
 }

@@ -104,12 +104,15 @@ keys! {
     grpc_max_connections: i64 = "grpcMaxConnections", 10_000, ANY_COUNT, "", Restart;
     /// TLS handshakes at the same time; more wait.
     tls_max_concurrent_handshakes: i64 = "tlsMaxConcurrentHandshakes", 256, ANY_COUNT, "", Restart;
+    /// Take connections that begin with the PROXY protocol, version 1 or 2, of a load balancer, for the client that it names. The
+    /// address is for logs and for the messages' `bornHost` only.
+    proxy_protocol_enable: bool = "proxyProtocolEnable", true, Allowed::Bool, "", Restart;
     /// Calls in progress on one connection.
     grpc_max_concurrent_calls_per_connection: i64 = "grpcMaxConcurrentCallsPerConnection", 10_000, ANY_COUNT, "", Restart;
     /// The largest request.
     grpc_max_inbound_message_size: i64 = "grpcMaxInboundMessageSize", 130 * MIB, Allowed::Number(KIB, 1_024 * MIB), "bytes", Restart;
     /// A connection that is silent for so long is pinged, and closed if there is no answer within 20 s.
-    grpc_client_idle_time_ms: i64 = "grpcClientIdleTimeMills", 120 * SECOND, Allowed::Number(5 * SECOND, DAY), "ms", Restart;
+    grpc_client_idle_time_ms: i64 = "grpcClientIdleTimeMills", 30 * SECOND, Allowed::Number(5 * SECOND, DAY), "ms", Restart;
     /// How long stopping may take after SIGTERM. For three quarters of it clients may still acknowledge what they hold;
     /// nothing new is given out. Then calls in progress are finished.
     grpc_shutdown_time_seconds: i64 = "grpcShutdownTimeSeconds", 10, Allowed::Number(0, 3_600), "s", Dynamic;
@@ -173,7 +176,8 @@ keys! {
     default_invisible_time_ms: i64 = "defaultInvisibleTimeMills", MINUTE, Allowed::Number(SECOND, DAY), "ms", Dynamic;
     /// Renew so much before a message would become visible.
     renew_ahead_time_ms: i64 = "renewAheadTimeMillis", 10 * SECOND, Allowed::Number(0, HOUR), "ms", Dynamic;
-    /// Stop renewing so long after the receive.
+    /// Longest work of a client on a message; time that the message waits in the client's own buffer does not count.
+    /// Then others get it.
     renew_max_time_ms: i64 = "renewMaxTimeMillis", 3 * HOUR, Allowed::Number(0, 365 * DAY), "ms", Dynamic;
     /// Give a message up after so many failed renewals in a row.
     max_renew_retry_times: i64 = "maxRenewRetryTimes", 3, Allowed::Number(0, 1_000), "", Dynamic;

@@ -4,8 +4,9 @@ mod document;
 mod key;
 mod keys;
 mod reload;
+mod rocketmq;
 
-use waybill_ops::config::{Invalid, Validate};
+use waybill_ops::config::{Guide, Invalid, Validate};
 
 pub use self::{
     document::document,
@@ -27,6 +28,8 @@ pub fn addresses(list: &str) -> Vec<String> {
 }
 
 impl Validate for Config {
+    const ROCKETMQ: Option<&'static Guide> = Some(&rocketmq::PROXY_JSON);
+
     fn validate(&self) -> Result<(), Invalid> {
         for (key, value) in Self::keys().into_iter().zip(self.values()) {
             if !key.allowed.accepts(&value) {

@@ -4,30 +4,45 @@
 use waybill_protocol::{
     grpc::v2::{ChangeInvisibleDurationRequest, ChangeInvisibleDurationResponse, ClientType},
     handle::ReceiptHandle,
-    remoting::RetrySchedule,
 };
 
-use super::{Room, errors, errors::Problem, metadata::Caller, validate};
+use super::{Room, errors, errors::Problem, gates::Permit, metadata::Caller, validate};
 use crate::backend::{BackendError, ChangeEntry, LeaseRef};
 use crate::batching;
 use crate::receipts::{ChangeOutcome, Holder};
 
+/// `permit`: a message that a client gives back while too much is under way is not kept for it any longer all the same.
 pub(super) async fn answer(
     room: &Room,
     caller: &Caller,
     request: ChangeInvisibleDurationRequest,
+    permit: Result<Permit, Problem>,
 ) -> Result<ChangeInvisibleDurationResponse, Problem> {
     let topic = validate::topic(request.topic.as_ref())?;
     let group = validate::group(request.group.as_ref())?;
-    let asked_ms = validate::change_invisible_ms(request.invisible_duration.as_ref(), &room.config.get())?;
+    let kind = room.sessions.profile(&caller.client_id).map(|profile| profile.own.client_type());
+    let nack = kind.is_some_and(gives_back);
+    let config = room.config.get();
+    let asked_ms = match nack {
+        // It asks for what the group's policy says, and would ask again for ever.
+        true => validate::nack_ms(request.invisible_duration.as_ref(), &config),
+        false => validate::change_invisible_ms(request.invisible_duration.as_ref(), &config)?,
+    };
     let handle = validate::handle(&request.receipt_handle)?;
     let holder = Holder { client: &caller.client_id, group, topic };
-    let kind = room.sessions.profile(holder.client).map(|profile| profile.own.client_type());
     let invisible_ms = match asked_ms {
-        0 if !request.suspend() && kind.is_some_and(gives_back) => backoff_ms(room, holder, &handle).await.unwrap_or(0),
+        0 if !request.suspend() && nack => backoff_ms(room, holder, &handle).await.unwrap_or(0),
         ms => ms,
     };
-    let ticket = room.receipts.resolve_for_change(holder, handle, invisible_ms).await;
+    let _permit = permit.inspect_err(|_| {
+        if nack {
+            room.receipts.nack(holder, &handle, invisible_ms);
+        }
+    })?;
+    let ticket = match nack {
+        true => room.receipts.resolve_for_nack(holder, handle, invisible_ms).await,
+        false => room.receipts.resolve_for_change(holder, handle, invisible_ms).await,
+    };
     let entry = ChangeEntry {
         lease: LeaseRef { group: group.into(), topic: topic.into(), handle: ticket.handle().clone() },
         invisible_ms,
@@ -39,6 +54,7 @@ pub(super) async fn answer(
     ticket.done(match &result {
         Ok(handle) => ChangeOutcome::LetGo(handle.clone()),
         Err(BackendError::InvalidReceiptHandle(_)) => ChangeOutcome::Gone,
+        Err(_) if nack => ChangeOutcome::NotLetGo,
         Err(_) => ChangeOutcome::Failed,
     });
     Ok(ChangeInvisibleDurationResponse { status: Some(errors::ok()), receipt_handle: result?.to_string() })
@@ -53,8 +69,5 @@ fn gives_back(kind: ClientType) -> bool {
 /// not know that kind of policy (the published Node client knows no lists) asks for nothing, and would use up all attempts in a moment.
 /// Nothing for messages that are not held here.
 async fn backoff_ms(room: &Room, holder: Holder<'_>, handle: &ReceiptHandle) -> Option<i64> {
-    let earlier = room.receipts.earlier_deliveries(holder, handle)?;
-    let config = room.messages.group_config(holder.group, Some(holder.topic)).await.ok()?;
-    let failures = u32::try_from(earlier).unwrap_or_default().saturating_add(1);
-    Some(RetrySchedule::of(&config).delay_ms(failures))
+    room.backoff_ms(holder, room.receipts.earlier_deliveries(holder, handle)?).await
 }

@@ -40,8 +40,7 @@ pub(super) fn outgoing(message: Message, peer: &str) -> Result<OutgoingMessage, 
         (properties::BORN_HOST, born_host),
     ];
     let user = message.user_properties.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-    // An empty name cannot be stored, and an empty value of our own means "not set".
-    let user = user.filter(|(key, _)| !key.is_empty());
+    // An empty value of our own means "not set".
     let all = user.chain(own.into_iter().filter(|(_, value)| !value.is_empty()));
     let properties = properties::encode(all).map_err(|error| match error {
         PropertyError::TooLong(_) => Problem::PropertiesTooLarge,
@@ -116,6 +115,7 @@ fn read_properties(stored: &StoredMessage, message: &mut Message, system: &mut S
             }
             properties::SHARDING_KEY => system.message_group = Some(value.to_owned()),
             properties::TRACE_CONTEXT => system.trace_context = Some(value.to_owned()),
+            properties::LITE_TOPIC => system.lite_topic = Some(value.to_owned()),
             properties::BORN_HOST => system.born_host = value.to_owned(),
             properties::TRAN_MSG => prepared = value == "true",
             // Set by this sidecar, not by the user.

@@ -72,6 +72,8 @@ pub(super) enum Problem {
     UserPropertiesTooLarge(i64),
     #[error("the total size of all properties is too large, max is {}", MAX_PROPERTIES)]
     PropertiesTooLarge,
+    #[error("the key of property cannot be empty")]
+    PropertyNameless,
     #[error("property is used by system: {0}")]
     PropertyReserved(String),
     #[error("the key of property cannot contain control character")]
@@ -157,6 +159,8 @@ pub(super) enum Problem {
     #[error("the settings cannot exceed the max {}", limits::SETTINGS_BYTES)]
     SettingsTooLarge,
 
+    #[error("the server has a defect; its log says where")]
+    Defect,
     #[error("{0} is not implemented")]
     NotImplemented(&'static str),
     #[error("{0}")]
@@ -243,9 +247,10 @@ impl Problem {
             Self::TooManyProperties(_) | Self::UserPropertiesTooLarge(_) | Self::PropertiesTooLarge => {
                 Code::MessagePropertiesTooLarge
             }
-            Self::PropertyReserved(_) | Self::PropertyKeyControl | Self::PropertyValueControl => {
-                Code::IllegalMessagePropertyKey
-            }
+            Self::PropertyNameless
+            | Self::PropertyReserved(_)
+            | Self::PropertyKeyControl
+            | Self::PropertyValueControl => Code::IllegalMessagePropertyKey,
             Self::TagBlank | Self::TagPipe | Self::TagControl => Code::IllegalMessageTag,
             Self::KeyBlank | Self::KeyControl => Code::IllegalMessageKey,
             Self::MessageGroupBlank | Self::MessageGroupTooLong(_) | Self::MessageGroupControl => {
@@ -279,6 +284,7 @@ impl Problem {
             | Self::NoPublishingOrSubscription
             | Self::SettingsTooLarge => Code::BadRequest,
 
+            Self::Defect => Code::InternalServerError,
             Self::NotImplemented(_) => Code::NotImplemented,
             Self::Backend(error) => backend_code(error),
         }
@@ -326,8 +332,9 @@ fn backend_code(error: &BackendError) -> Code {
         BackendError::NotSupported => Code::NotImplemented,
         BackendError::Illegal(_) => Code::BadRequest,
         BackendError::DeliveryTooFar(_) => Code::IllegalDeliveryTime,
-        BackendError::TooLate(_) => Code::PreconditionFailed,
-        BackendError::MessageNotFound(_) => Code::MessageNotFound,
+        // Published clients know no PRECONDITION_FAILED, and take MESSAGE_NOT_FOUND for a receive that brought nothing.
+        BackendError::TooLate(_) => Code::BadRequest,
+        BackendError::MessageNotFound(_) => Code::NotFound,
         BackendError::IllegalFilter(_) => Code::IllegalFilterExpression,
         BackendError::Unavailable(_) | BackendError::Other { .. } => Code::InternalServerError,
     }
@@ -380,8 +387,8 @@ mod tests {
             (BackendError::NotSupported, Code::NotImplemented),
             (BackendError::Illegal(text()), Code::BadRequest),
             (BackendError::DeliveryTooFar(text()), Code::IllegalDeliveryTime),
-            (BackendError::TooLate(text()), Code::PreconditionFailed),
-            (BackendError::MessageNotFound(text()), Code::MessageNotFound),
+            (BackendError::TooLate(text()), Code::BadRequest),
+            (BackendError::MessageNotFound(text()), Code::NotFound),
             (BackendError::IllegalFilter(text()), Code::IllegalFilterExpression),
             (BackendError::Unavailable(text()), Code::InternalServerError),
             (BackendError::Other { code: 1, remark: text() }, Code::InternalServerError),

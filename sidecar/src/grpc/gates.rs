@@ -1,8 +1,10 @@
-//! How much may be under way at a time. What is over it is refused at once, with TOO_MANY_REQUESTS: clients come again.
+//! How much may be under way at a time. What is over it is refused with TOO_MANY_REQUESTS: clients come again. Receives come again within
+//! milliseconds, so they hear it a little later.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::CancellationToken;
 
 use super::errors::Problem;
 use crate::limits;
@@ -31,6 +33,7 @@ pub(super) struct Gates {
     consumer: Arc<Semaphore>,
     client: Arc<Semaphore>,
     receives: Arc<Semaphore>,
+    refusals: Semaphore,
     /// In units of a kibibyte.
     send_kib: Arc<Semaphore>,
 }
@@ -44,6 +47,7 @@ impl Default for Gates {
             consumer: gate(limits::CALLS_IN_FLIGHT),
             client: gate(limits::CALLS_IN_FLIGHT),
             receives: gate(limits::RECEIVES_IN_FLIGHT),
+            refusals: Semaphore::new(limits::REFUSALS_WAITING),
             send_kib: gate(limits::SEND_BYTES_IN_FLIGHT / 1024),
         }
     }
@@ -64,8 +68,36 @@ impl Gates {
         self.receives.clone().try_acquire_owned().map_err(|_| Problem::FlowLimit)
     }
 
+    /// Waits a moment before a receive hears that there is no room for it, until `stop` at most.
+    pub(super) async fn delay_refusal(&self, stop: &CancellationToken) {
+        if let Ok(_waits) = self.refusals.try_acquire() {
+            let _stopped = tokio::time::timeout(limits::REFUSAL_PAUSE, stop.cancelled()).await;
+        }
+    }
+
     pub(super) fn send_bytes(&self, bytes: usize) -> Result<Permit, Problem> {
         let kib = u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX);
         self.send_kib.clone().try_acquire_many_owned(kib).map_err(|_| Problem::FlowLimit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_receive_that_is_refused_hears_it_after_a_moment_but_not_all_do() {
+        let (gates, stop) = (Gates::default(), CancellationToken::new());
+        let began = tokio::time::Instant::now();
+        gates.delay_refusal(&stop).await;
+        assert_eq!(began.elapsed(), limits::REFUSAL_PAUSE);
+        let waits = gates.delay_refusal(&stop);
+        gates.refusals.forget_permits(limits::REFUSALS_WAITING);
+        assert!(gates.delay_refusal(&stop).now_or_never().is_some(), "too many wait already");
+        gates.refusals.add_permits(1);
+        stop.cancel();
+        assert!(waits.now_or_never().is_some(), "nobody waits for the end");
     }
 }

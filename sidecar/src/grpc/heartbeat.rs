@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use waybill_protocol::grpc::v2::{ClientType, HeartbeatRequest, HeartbeatResponse, settings::PubSub};
 
 use super::{Room, errors, errors::Problem, metadata::Caller, validate};
@@ -25,7 +26,7 @@ pub(super) async fn answer(
         | ClientType::LitePushConsumer
         | ClientType::LiteSimpleConsumer => {
             validate::group(request.group.as_ref())?;
-            refresh(room, caller, &profile).await;
+            refresh(room, caller, &profile);
         }
         ClientType::PullConsumer | ClientType::Unspecified => return Err(Problem::WrongClientType("heartbeat")),
     }
@@ -43,12 +44,13 @@ fn client_type(profile: &Profile) -> ClientType {
 
 /// Tells the client when its group has changed, so that a new retry policy does not wait for the client's next settings
 /// (five minutes).
-async fn refresh(room: &Room, caller: &Caller, profile: &Profile) {
+///
+/// No broker is waited for: clients drop a connection whose heartbeats are late. What must be looked up is there at the next one.
+fn refresh(room: &Room, caller: &Caller, profile: &Profile) {
     let Some(group) = &profile.group else { return };
+    let known = room.messages.group_config(group, super::telemetry::first_topic(&profile.own)).now_or_never();
     // A group that cannot be asked for now has not changed as far as anybody knows.
-    let Ok(group) = room.messages.group_config(group, super::telemetry::first_topic(&profile.own)).await else {
-        return;
-    };
+    let Some(Ok(group)) = known else { return };
     let merged = merge(&profile.own, &group, &room.config.get());
     if merged != *profile.merged {
         room.sessions.settings_changed(&caller.client_id, Arc::new(merged));

@@ -1,12 +1,14 @@
 //! What a call says about its caller, beside its message.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use tonic::metadata::MetadataMap;
+use tonic::{Request, metadata::MetadataMap};
 
 use super::errors::Problem;
 use crate::access::{Access, Pass};
 use crate::limits;
+use crate::serve::{ClientInfo, Link};
 
 /// Clients before this version know no ILLEGAL_POLLING_TIME.
 const POLLING_TIME_SINCE: &str = "5.0.3";
@@ -20,18 +22,36 @@ pub(super) struct Caller {
     pub(super) pass: Pass,
     /// `x-mq-client-version`, as it was sent.
     version: Option<String>,
+    /// `x-mq-language` says that it is the C++ client.
+    pub(super) cpp: bool,
     /// `x-mq-namespace`: the namespace of whatever the call names without saying one; empty = none.
     pub(super) namespace: String,
     /// `grpc-timeout`: how long the client waits.
     pub(super) deadline: Option<Duration>,
+    /// The connection that the call came over, if it is known.
+    pub(super) connection: Connection,
 }
+
+/// A connection of a client; equal only to itself.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Connection(pub(super) Option<Arc<Link>>);
+
+impl PartialEq for Connection {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.as_ref().map(Arc::as_ptr) == other.0.as_ref().map(Arc::as_ptr)
+    }
+}
+
+impl Eq for Connection {}
 
 impl Caller {
     /// Lets the caller of a call in, if it may come in.
-    pub(super) fn admit(metadata: &MetadataMap, access: &Access) -> Result<Self, Problem> {
+    pub(super) fn admit<Q>(request: &Request<Q>, access: &Access) -> Result<Self, Problem> {
+        let metadata = request.metadata();
         let text = |key: &str| metadata.get(key).and_then(|value| value.to_str().ok());
         let pass = access.authenticate(text("authorization"), text("x-mq-date-time"))?;
-        Ok(Self { pass, ..Self::read(metadata)? })
+        let connection = Connection(request.extensions().get::<ClientInfo>().map(|info| Arc::clone(&info.link)));
+        Ok(Self { pass, connection, ..Self::read(metadata)? })
     }
 
     /// Reads the metadata of a call. Only the client id is required; what is unknown or malformed otherwise is as if it
@@ -49,8 +69,10 @@ impl Caller {
             client_id: client_id.to_owned(),
             pass: Pass::default(),
             version: text("x-mq-client-version").map(str::to_owned),
+            cpp: text("x-mq-language").is_some_and(|language| language.eq_ignore_ascii_case("cpp")),
             namespace: text("x-mq-namespace").unwrap_or_default().trim().to_owned(),
             deadline: text("grpc-timeout").and_then(parse_timeout),
+            connection: Connection::default(),
         })
     }
 

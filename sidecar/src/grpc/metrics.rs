@@ -43,6 +43,7 @@ pub struct Metrics {
     messages_out: Counter,
     bytes_out: Counter,
     undelivered: Counter,
+    refused: Counter,
     waiting: Gauge,
     questions: Family<OutcomeLabels, Counter>,
 }
@@ -57,6 +58,7 @@ impl Default for Metrics {
             messages_out: Counter::default(),
             bytes_out: Counter::default(),
             undelivered: Counter::default(),
+            refused: Counter::default(),
             waiting: Gauge::default(),
             questions: Family::default(),
         }
@@ -66,8 +68,18 @@ impl Default for Metrics {
 impl Metrics {
     /// Adds everything to `registry`, under upstream's names where upstream has the metric.
     pub fn register(&self, registry: &mut Registry) {
-        let Self { calls, latency, messages_in, bytes_in, messages_out, bytes_out, undelivered, waiting, questions } =
-            self.clone();
+        let Self {
+            calls,
+            latency,
+            messages_in,
+            bytes_in,
+            messages_out,
+            bytes_out,
+            undelivered,
+            refused,
+            waiting,
+            questions,
+        } = self.clone();
         registry.register("waybill_rpc_calls", "Calls of clients, by method and code of the answer", calls);
         registry.register("rocketmq_rpc_latency", "Time until a call was answered, in milliseconds", latency);
         registry.register("waybill_sidecar_messages_in", "Messages stored for clients", messages_in);
@@ -84,6 +96,8 @@ impl Metrics {
         );
         let help = "Messages returned to brokers because the client had gone before it had read the answer";
         registry.register("waybill_messages_undelivered", help, undelivered);
+        let help = "Messages that a client did not read although they came alone: probably larger than it takes";
+        registry.register("waybill_sidecar_messages_refused", help, refused);
         let help = "Questions of brokers about open transactions, by whether a producer could be asked";
         registry.register("waybill_sidecar_transaction_questions", help, questions);
         registry.register("waybill_receives_waiting", "Receives of clients that wait for messages", waiting);
@@ -113,6 +127,11 @@ impl Metrics {
     /// Messages could not be handed to a client.
     pub(super) fn undelivered(&self, messages: usize) {
         self.undelivered.inc_by(messages as u64);
+    }
+
+    /// A client did not read a message that came alone.
+    pub(super) fn refused(&self) {
+        self.refused.inc();
     }
 
     /// A broker asked about a transaction, and a producer was asked, or could not be.

@@ -36,6 +36,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use waybill_ops::{clock::Clock, config::Live};
+use waybill_protocol::remoting::RetrySchedule;
 
 use self::errors::Problem;
 use self::gates::Gates;
@@ -48,7 +49,7 @@ use crate::access::Access;
 use crate::backend::MessageService;
 use crate::config::Config;
 use crate::limits;
-use crate::receipts::Receipts;
+use crate::receipts::{Holder, Receipts};
 use crate::session::Sessions;
 
 /// What the gRPC room works with.
@@ -86,13 +87,14 @@ struct Room {
     draining: CancellationToken,
     stop: CancellationToken,
     gates: Gates,
+    refusals: receive_message::Refusals,
 }
 
 impl Room {
     fn new(parts: Parts) -> Self {
         let Parts { messages, receipts, sessions, access, config, clock, metrics, draining, stop } = parts;
-        let gates = Gates::default();
-        Self { messages, receipts, sessions, access, config, clock, metrics, draining, stop, gates }
+        let (gates, refusals) = (Gates::default(), receive_message::Refusals::default());
+        Self { messages, receipts, sessions, access, config, clock, metrics, draining, stop, gates, refusals }
     }
 
     /// Whether the caller is the client that it names, as far as users go: that client consumes in a group that the user may consume in.
@@ -108,8 +110,15 @@ impl Room {
     /// dead client alive would keep its messages from everybody.
     fn hear(&self, caller: &Caller) -> Result<(), Problem> {
         self.may_speak_for(caller)?;
-        self.sessions.heard(&caller.client_id);
+        self.sessions.heard_over(&caller.client_id, caller.connection.0.as_ref());
         Ok(())
+    }
+
+    /// How long a message rests as its group's policy says, after so many deliveries before the last.
+    async fn backoff_ms(&self, holder: Holder<'_>, earlier_deliveries: i32) -> Option<i64> {
+        let config = self.messages.group_config(holder.group, Some(holder.topic)).await.ok()?;
+        let failures = u32::try_from(earlier_deliveries).unwrap_or_default().saturating_add(1);
+        Some(RetrySchedule::of(&config).delay_ms(failures))
     }
 
     /// How long a broker may take to answer what it does not wait for.

@@ -6,18 +6,20 @@
 //! half-way gives its messages back by itself.)
 
 mod delivery;
+mod refused;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use waybill_protocol::{
-    grpc::v2::ReceiveMessageRequest,
+    grpc::v2::{ClientType, ReceiveMessageRequest},
     message::properties,
     remoting::{GroupOverrides, SubscriptionGroupConfig},
 };
 
 pub(super) use self::delivery::ReceiveStream;
 use self::delivery::{Delivery, Outcome};
+pub(super) use self::refused::Refusals;
 use super::{
     Room, adoption, errors, errors::Problem, gates::Permit, metadata::Caller, named::Named as _, needs,
     needs::Needs as _, validate,
@@ -40,6 +42,8 @@ struct Receive {
     mode: Option<Mode>,
     /// Messages delivered so often are dead.
     max_attempts: i32,
+    /// The client works on what it has read of an answer that breaks off.
+    keeps_written: bool,
     permit: Permit,
 }
 
@@ -65,7 +69,12 @@ pub(super) async fn answer(
             let waiting = room.sessions.waiting_call(&receive.pop.client_id);
             ReceiveStream::polling(room.clone(), began, waiting, topic.unwrap_or_default(), poll(room.clone(), receive))
         }
-        Err(problem) => ReceiveStream::refused(room.clone(), began, &problem),
+        Err(problem) => {
+            if let Problem::FlowLimit = problem {
+                room.gates.delay_refusal(&room.stop).await;
+            }
+            ReceiveStream::refused(room.clone(), began, &problem)
+        }
     }
 }
 
@@ -92,21 +101,31 @@ async fn check(room: &Arc<Room>, caller: &Caller, request: ReceiveMessageRequest
     let facts = GroupFacts::read(room, &profile, group, topic).await?;
     let (mode, invisible_ms) = lease.comes_to(&config, &facts);
     let batch_max = i32::try_from(config.grpc_client_consumer_long_polling_batch_size).unwrap_or(1).max(1);
+    let singly = room.refusals.gets_singly(room.clock.now_ms(), &caller.client_id, group);
+    let broker_name = queue.broker.map(|broker| broker.name).filter(|name| !name.trim().is_empty());
+    // A push consumer waits at each broker at the same time, any other at one that it has chosen blindly.
+    let anywhere = match profile.own.client_type() {
+        ClientType::PushConsumer => broker_name.is_none(),
+        ClientType::Unspecified => broker_name.is_none() || !request.auto_renew,
+        _ => true,
+    };
     let pop = PopRequest {
         client_id: caller.client_id.clone(),
         group: group.to_owned(),
         topic: topic.to_owned(),
-        broker_name: queue.broker.map(|broker| broker.name).filter(|name| !name.trim().is_empty()),
-        max_messages: request.batch_size.clamp(1, batch_max),
+        broker_name,
+        anywhere,
+        max_messages: if singly { 1 } else { request.batch_size.clamp(1, batch_max) },
         invisible_ms,
         poll_ms,
         filter,
         fifo: facts.fifo,
-        attempt_id,
+        // The same attempt would bring the same messages, all of them.
+        attempt_id: attempt_id.filter(|_| !singly),
         subscribed_topics: profile.subscribed_with(topic),
     };
     let pass = caller.pass.clone();
-    Ok(Receive { pop, pass, lease, mode, max_attempts: facts.max_attempts, permit })
+    Ok(Receive { pop, pass, lease, mode, max_attempts: facts.max_attempts, keeps_written: caller.cpp, permit })
 }
 
 /// Who decides how long the messages are hidden.
@@ -179,7 +198,7 @@ impl GroupFacts {
 
 /// Waits for messages.
 async fn poll(room: Arc<Room>, receive: Receive) -> Outcome {
-    let Receive { pop, pass, lease, mode, max_attempts, permit: _permit } = receive;
+    let Receive { pop, pass, lease, mode, max_attempts, keeps_written, permit } = receive;
     let _waits = room.metrics.waits();
     let began = tokio::time::Instant::now();
     let result = tokio::select! {
@@ -198,7 +217,15 @@ async fn poll(room: Arc<Room>, receive: Receive) -> Outcome {
         () = outdated(&room, &pop, lease, mode) => return Outcome::refused(&Problem::NoNewMessage),
         result = room.messages.pop(pop.clone()) => result,
     };
-    let (outcome, rejected) = Sorter { room: &room, pop: &pop, mode, max_attempts }.sort(result);
+    drop(permit);
+    let full = match &result {
+        Ok(popped) => popped.status == PopStatus::PollingFull,
+        Err(error) => matches!(error, BackendError::Busy(_)),
+    };
+    if full {
+        room.gates.delay_refusal(&room.stop).await;
+    }
+    let (outcome, rejected) = Sorter { room: &room, pop: &pop, mode, max_attempts, keeps_written }.sort(result);
     if !rejected.is_empty() {
         let room = room.clone();
         tokio::spawn(async move { rejected.finish(&room, &pop).await });
@@ -226,6 +253,7 @@ struct Sorter<'a> {
     pop: &'a PopRequest,
     mode: Option<Mode>,
     max_attempts: i32,
+    keeps_written: bool,
 }
 
 impl Sorter<'_> {
@@ -243,7 +271,7 @@ impl Sorter<'_> {
         if messages.is_empty() {
             return (Outcome::refused(&Problem::NoMatchingMessage), rejected);
         }
-        let delivery = Delivery::new(self.room.clone(), self.pop, &messages);
+        let delivery = Delivery::new(self.room.clone(), self.pop, self.keeps_written, &messages);
         if self.keep(&messages) {
             (Outcome::found(errors::ok(), messages, delivery), rejected)
         } else {

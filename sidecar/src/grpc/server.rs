@@ -36,8 +36,11 @@ pub async fn router(messaging: Messaging, config: &Config) -> Result<Served, ton
         .max_encoding_message_size(usize::MAX);
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_service_status(SERVICE, tonic_health::ServingStatus::Serving).await;
+    let calls = config.grpc_max_concurrent_calls_per_connection;
     let router = Server::builder()
-        .max_concurrent_streams(u32::try_from(config.grpc_max_concurrent_calls_per_connection).ok())
+        .max_concurrent_streams(u32::try_from(calls).ok())
+        // After a moment in which this process stood still, all calls that their clients have given up meanwhile come at once.
+        .http2_max_pending_accept_reset_streams(Some(number(calls)))
         .initial_stream_window_size(limits::HTTP2_STREAM_WINDOW)
         .initial_connection_window_size(limits::HTTP2_CONNECTION_WINDOW)
         .http2_max_header_list_size(limits::HTTP2_HEADER_BYTES)

@@ -1,8 +1,10 @@
 //! The service as tonic sees it: each call is counted and handed to its own file.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures::FutureExt as _;
 use tonic::{Request, Response, Streaming};
 use waybill_protocol::grpc::v2::{self, Code, Status, messaging_service_server::MessagingService};
 
@@ -15,6 +17,7 @@ use super::{
     notify_client_termination, query_assignment, query_route, recall_message, receive_message, send_message, telemetry,
     unsupported,
 };
+use crate::serve::ClientInfo;
 
 /// `apache.rocketmq.v2.MessagingService`. Cheap to clone.
 #[derive(Clone)]
@@ -31,7 +34,7 @@ impl Messaging {
 
     /// Lets a call in, or says why not.
     fn enter<Q>(&self, request: &Request<Q>, family: Family) -> Result<(Caller, super::gates::Permit), Problem> {
-        let caller = Caller::admit(request.metadata(), &self.room.access)?;
+        let caller = Caller::admit(request, &self.room.access)?;
         let permit = self.room.gates.call(family)?;
         self.room.hear(&caller)?;
         Ok((caller, permit))
@@ -41,6 +44,19 @@ impl Messaging {
     fn check<Q: Named + Needs>(&self, caller: &Caller, request: &mut Q) -> Result<(), Problem> {
         request.resolve(&caller.namespace)?;
         Ok(self.room.access.authorize(&caller.pass, request.needs())?)
+    }
+
+    /// ChangeInvisibleDuration. That there is no room for one more call is for it to answer.
+    async fn change(
+        &self,
+        request: Request<v2::ChangeInvisibleDurationRequest>,
+    ) -> Result<v2::ChangeInvisibleDurationResponse, Problem> {
+        let caller = Caller::admit(request.metadata(), &self.room.access)?;
+        let permit = self.room.gates.call(Family::Consumer);
+        self.room.hear(&caller)?;
+        let mut request = request.into_inner();
+        self.check(&caller, &mut request)?;
+        change_invisible_duration::answer(&self.room, &caller, request, permit).await
     }
 
     /// Counts a call and makes an answer of whatever came of it.
@@ -130,7 +146,8 @@ impl MessagingService for Messaging {
     }
 
     async fn send_message(&self, request: Request<v2::SendMessageRequest>) -> Reply<v2::SendMessageResponse> {
-        let peer = request.remote_addr().map(|address| address.ip().to_string()).unwrap_or_default();
+        let peer = request.extensions().get::<ClientInfo>().map(|info| info.peer).or_else(|| request.remote_addr());
+        let peer = peer.map(|address| address.ip().to_string()).unwrap_or_default();
         let answer = |room, _caller, request| send_message::answer(room, request, &peer);
         unary!(self, request, "SendMessage", Producer, answer)
     }
@@ -143,7 +160,7 @@ impl MessagingService for Messaging {
     }
 
     async fn receive_message(&self, request: Request<v2::ReceiveMessageRequest>) -> Reply<Self::ReceiveMessageStream> {
-        let caller = Caller::admit(request.metadata(), &self.room.access);
+        let caller = Caller::admit(&request, &self.room.access);
         Ok(Response::new(receive_message::answer(&self.room, caller, request.into_inner()).await))
     }
 
@@ -163,7 +180,7 @@ impl MessagingService for Messaging {
     }
 
     async fn telemetry(&self, request: Request<Streaming<v2::TelemetryCommand>>) -> Reply<Self::TelemetryStream> {
-        let caller = Caller::admit(request.metadata(), &self.room.access).map_err(|problem| problem.stream_error())?;
+        let caller = Caller::admit(&request, &self.room.access).map_err(|problem| problem.stream_error())?;
         Ok(Response::new(telemetry::answer(&self.room, caller, request.into_inner())))
     }
 
@@ -178,16 +195,15 @@ impl MessagingService for Messaging {
         &self,
         request: Request<v2::ChangeInvisibleDurationRequest>,
     ) -> Reply<v2::ChangeInvisibleDurationResponse> {
+        let began = Instant::now();
         let handle = request.get_ref().receipt_handle.clone();
-        let mut reply: Reply<v2::ChangeInvisibleDurationResponse> =
-            unary!(self, request, "ChangeInvisibleDuration", Consumer, change_invisible_duration::answer);
-        if let Ok(answer) = &mut reply
-            && answer.get_ref().code() == i32::from(Code::TooManyRequests)
-        {
-            // The client takes the handle of any answer for its newest: here that is the one it has.
-            answer.get_mut().receipt_handle = handle;
-        }
-        reply
+        let result = AssertUnwindSafe(self.change(request)).catch_unwind().await.unwrap_or(Err(Problem::Defect));
+        let answer = result.unwrap_or_else(|problem| v2::ChangeInvisibleDurationResponse {
+            status: Some(problem.status()),
+            // Clients take the handle of any answer for their newest: here that is the one they have.
+            receipt_handle: handle,
+        });
+        self.finish("ChangeInvisibleDuration", began, Ok(answer))
     }
 
     async fn recall_message(&self, request: Request<v2::RecallMessageRequest>) -> Reply<v2::RecallMessageResponse> {

@@ -53,6 +53,10 @@ impl Conversation {
                     let _full = self.sender.try_send(Err(Problem::from(refusal).stream_error()));
                     break;
                 }
+                () = tokio::time::sleep(limits::TELEMETRY_SILENCE), if known.is_some() => {
+                    self.break_silence();
+                    continue;
+                }
                 () = self.sender.closed() => break,
                 () = self.room.stop.cancelled() => break,
             };
@@ -78,6 +82,14 @@ impl Conversation {
             }
         }
         self.room.sessions.stream_closed(&self.caller.client_id, self.stream);
+    }
+
+    /// Says once more what the client knows already.
+    fn break_silence(&self) {
+        if let Some(profile) = self.room.sessions.profile(&self.caller.client_id) {
+            // A client that does not read does not need it.
+            let _full = self.sender.try_send(Ok(settings_command(&profile.merged)));
+        }
     }
 
     /// The client's settings as they are from now on, and what it is told.

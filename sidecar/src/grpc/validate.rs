@@ -124,6 +124,9 @@ fn message_properties(message: &Message, system: &SystemProperties, config: &Con
     }
     let mut bytes = 0;
     for (key, value) in user {
+        if key.is_empty() {
+            return Err(Problem::PropertyNameless);
+        }
         if is_reserved(key) {
             return Err(Problem::PropertyReserved(key.clone()));
         }
@@ -216,6 +219,11 @@ pub(super) fn change_invisible_ms(duration: Option<&prost_types::Duration>, conf
     invisible_ms(duration, 0, config)
 }
 
+/// How long a message rests that a push consumer gives back, in milliseconds: as long as it asks for, within the limits.
+pub(super) fn nack_ms(duration: Option<&prost_types::Duration>, config: &Config) -> i64 {
+    duration.map_or(0, duration_ms).clamp(0, config.max_invisible_time_ms.max(0))
+}
+
 fn invisible_ms(duration: Option<&prost_types::Duration>, min_ms: i64, config: &Config) -> Result<i64, Problem> {
     let wanted_ms = duration.map_or(0, duration_ms);
     if wanted_ms < min_ms {
@@ -249,7 +257,10 @@ pub(super) fn polling_ms(
     let polling = wanted.clamp(shortest, longest);
     // A deadline that was long enough when the client set it has lost some milliseconds on the way.
     if polling > remaining && remaining.saturating_add(reserve) < shortest {
-        return Err(Problem::PollingTime { old_client });
+        // Who asks for less than the shortest wait, and has no time for more, gets what it asks for.
+        let short = wanted.max(0);
+        let fits = asked.is_some() && short.saturating_add(reserve) <= remaining;
+        return if fits { Ok(short) } else { Err(Problem::PollingTime { old_client }) };
     }
     Ok(polling.min(remaining.saturating_sub(reserve)).max(0))
 }

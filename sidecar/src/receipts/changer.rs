@@ -81,6 +81,17 @@ pub trait Changer: Send + Sync + 'static {
         usize::MAX
     }
 
+    /// How long clients of a group may work on a message, milliseconds, if the group says so; 0 if it leaves that to this sidecar, and
+    /// nothing if its settings are not known at this moment. Called like [`Self::batch_limit`].
+    fn work_limit_ms(&self, _group: &str) -> Option<i64> {
+        None
+    }
+
+    /// The id of the message of a delivery, if it can be had: for the log.
+    async fn message_id(&self, _topic: &str, _handle: &ReceiptHandle) -> Option<String> {
+        None
+    }
+
     /// How long the group lets a message rest before its next delivery, in milliseconds, after `reconsume_times`
     /// earlier deliveries. `None` if the group's settings cannot be had: the lease then simply runs out.
     async fn retry_delay_ms(&self, group: &Arc<str>, topic: &Arc<str>, reconsume_times: i32) -> Option<i64>;

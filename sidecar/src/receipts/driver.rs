@@ -8,7 +8,7 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     changer::{Change, ChangeError, Changer},
-    core::{Ask, Batch, Item, Purpose, Step},
+    core::{Ask, Batch, Item, Limits, Purpose, Step},
     shared::Shared,
 };
 use crate::batching::Caller;
@@ -18,7 +18,9 @@ const SETTLE_AT_ONCE: usize = 256;
 
 pub(super) async fn run(shared: Arc<Shared>, changer: Arc<dyn Changer>, stop: CancellationToken) {
     loop {
-        let (step, next) = shared.step(&|broker| changer.batch_limit(broker));
+        let (entries, work_ms) =
+            (|broker: &str| changer.batch_limit(broker), |group: &str| changer.work_limit_ms(group));
+        let (step, next) = shared.step(Limits { entries: &entries, work_ms: &work_ms });
         match step {
             Step::Send(batch) => {
                 let limit = shared.read(|core, _| core.policy().request_timeout_ms);
@@ -92,6 +94,7 @@ async fn call(batch: &mut InFlight, changer: &dyn Changer) -> Vec<Result<Receipt
 fn caller(item: &Item) -> Caller {
     match item.purpose {
         Purpose::Renew | Purpose::LetGo => Caller::Renewal,
+        Purpose::Nack => Caller::Client,
         Purpose::Return if item.suspend => Caller::Undelivered,
         Purpose::Return => Caller::Disconnect,
     }

@@ -12,6 +12,7 @@ use super::{
     complain,
     core::{Dropped, Find, Intent},
     driver,
+    outlived,
     metrics::Scrape,
     policy::Policy,
     shared::Shared,
@@ -26,18 +27,20 @@ const RELEASE_AT_ONCE: u32 = 1_024;
 #[derive(Clone)]
 pub struct Receipts {
     shared: Arc<Shared>,
+    changer: Arc<dyn Changer>,
 }
 
 impl Receipts {
-    /// A manager that renews and returns until `stop`. Must be called within a tokio runtime: it spawns two tasks.
+    /// A manager that renews and returns until `stop`. Must be called within a tokio runtime: it spawns three tasks.
     ///
     /// Requests that are under way when it stops are not aborted; each ends within `request_timeout_ms`.
     #[must_use]
     pub fn start(policy: Policy, changer: Arc<dyn Changer>, stop: CancellationToken) -> Self {
         let shared = Arc::new(Shared::new(policy));
         tokio::spawn(complain::run(shared.clone(), stop.clone()));
-        tokio::spawn(driver::run(shared.clone(), changer, stop));
-        Self { shared }
+        tokio::spawn(outlived::run(shared.clone(), changer.clone(), stop.clone()));
+        tokio::spawn(driver::run(shared.clone(), changer.clone(), stop));
+        Self { shared, changer }
     }
 
     /// New settings, for everything from now on.
@@ -54,7 +57,13 @@ impl Receipts {
     /// Takes over messages that were popped for a client, before they are written to it.
     #[must_use = "what was returned must not be delivered"]
     pub fn register(&self, holder: Holder<'_>, kind: ChannelKind, received: Vec<Received>) -> Registered {
-        let registered = self.shared.with(|core, now| core.register(now, holder, kind, &received));
+        let limit_ms = self.changer.work_limit_ms(holder.group);
+        let registered = self.shared.with(|core, now| {
+            if let Some(limit_ms) = limit_ms {
+                core.limit_work(holder.group, limit_ms);
+            }
+            core.register(now, holder, kind, &received)
+        });
         self.shared.look_for_overload();
         registered
     }
@@ -78,6 +87,25 @@ impl Receipts {
         ChangeTicket::new(ticket, self.shared.now(), invisible_ms)
     }
 
+    /// [`Self::resolve_for_change`] of a client that gives the message back, to be visible again after `invisible_ms`. Whatever becomes of
+    /// the call, dropped tickets included: the message is not renewed any more, and the broker is told until it has heard of it.
+    pub async fn resolve_for_nack(
+        &self,
+        holder: Holder<'_>,
+        client_handle: ReceiptHandle,
+        invisible_ms: i64,
+    ) -> ChangeTicket {
+        let visible_at = self.shared.now().saturating_add(invisible_ms);
+        let ticket = self.resolve_as(holder, client_handle, Intent::Change, Some(visible_at)).await;
+        ChangeTicket::new(ticket, self.shared.now(), invisible_ms)
+    }
+
+    /// A client gave a message back, to be visible again after `invisible_ms`, and its call goes no further.
+    pub fn nack(&self, holder: Holder<'_>, client_handle: &ReceiptHandle, invisible_ms: i64) {
+        let visible_at = |now: i64| now.saturating_add(invisible_ms);
+        self.shared.with(|core, now| core.nack_found(now, holder, Find::Handle(client_handle), visible_at(now)));
+    }
+
     /// Like [`Self::resolve_for_ack`].
     pub async fn resolve_for_forward(&self, holder: Holder<'_>, client_handle: ReceiptHandle) -> AckTicket {
         self.resolve_for_ack(holder, client_handle).await
@@ -98,6 +126,19 @@ impl Receipts {
     /// Messages that could not be written to the client: returned to the broker, whether they were registered or not.
     pub fn give_back(&self, holder: Holder<'_>, kind: ChannelKind, handles: Vec<ReceiptHandle>) {
         self.shared.with(|core, now| core.give_back(now, holder, kind, handles));
+    }
+
+    /// Messages that a client does not take: returned to the broker as if it had given them back, to be visible after `delay_ms`.
+    pub fn give_back_counted(
+        &self,
+        holder: Holder<'_>,
+        kind: ChannelKind,
+        handles: Vec<ReceiptHandle>,
+        delay_ms: i64,
+    ) {
+        self.shared.with(|core, now| {
+            core.give_back_counted(now, holder, kind, handles, now.saturating_add(delay_ms));
+        });
     }
 
     /// The client is gone (from one group, or altogether): renewal stops, all it holds is returned. So are later
@@ -164,12 +205,23 @@ impl Receipts {
     }
 
     async fn resolve(&self, holder: Holder<'_>, client_handle: ReceiptHandle, intent: Intent) -> Ticket {
+        self.resolve_as(holder, client_handle, intent, None).await
+    }
+
+    /// `nack`: when the message shall be visible, if the client gives it back.
+    async fn resolve_as(
+        &self,
+        holder: Holder<'_>,
+        client_handle: ReceiptHandle,
+        intent: Intent,
+        nack: Option<i64>,
+    ) -> Ticket {
         let Some((mut begun, mut wait)) = self.shared.begin(holder, &client_handle, intent) else {
             return Ticket::of_unknown(client_handle);
         };
         let id = begun.id;
         // Made before waiting: if the call is cancelled, the ticket's end gives the handle free.
-        let mut ticket = Ticket::waiting(self.shared.clone(), begun.clone());
+        let mut ticket = Ticket::waiting(self.shared.clone(), begun.clone(), nack);
         while let Some(turn) = wait {
             ticket.handle = turn.await.unwrap_or(begun.handle);
             let Some(again) = self.shared.resume(id, intent) else {

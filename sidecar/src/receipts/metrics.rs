@@ -106,7 +106,7 @@ fn encode_counters(encoder: &mut DescriptorEncoder<'_>, counters: &Counters) -> 
             "Leases that ended before they were renewed",
             counters.dropped(Dropped::Late),
         ),
-        ("waybill_sidecar_receipts_outlived", "Leases let go because they were held too long", counters.outlived),
+        ("waybill_sidecar_receipts_outlived", "Leases ended because their clients worked for longer than they may", counters.outlived),
         ("waybill_sidecar_receipts_stale", "Results that came too late to matter", counters.stale),
     ];
     for (name, help, value) in plain {

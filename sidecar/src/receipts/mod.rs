@@ -7,6 +7,7 @@ pub mod core;
 mod driver;
 mod facade;
 mod metrics;
+mod outlived;
 mod policy;
 mod shared;
 mod ticket;

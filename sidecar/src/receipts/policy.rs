@@ -10,7 +10,7 @@ use crate::config::Config;
 pub struct Policy {
     /// `renewAheadTimeMillis`: renew so long before the lease ends, but never before half of the lease is over.
     pub renew_ahead_ms: i64,
-    /// `renewMaxTimeMillis`: so long after the receive, let go with the group's retry back-off.
+    /// `renewMaxTimeMillis`: when a client can have worked for so long, let go with the group's retry back-off.
     pub renew_max_time_ms: i64,
     /// `maxRenewRetryTimes`: after so many failed retries in a row stop renewing.
     pub max_renew_retry_times: u32,

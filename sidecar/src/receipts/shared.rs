@@ -11,7 +11,7 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     changer::ChangeError,
-    core::{Begun, Core, Find, Id, Intent, Item, NotKept, Step},
+    core::{Begun, Core, Find, Id, Intent, Item, Limits, NotKept, Outlived, Step},
     metrics::Metrics,
     policy::Policy,
     types::Holder,
@@ -56,6 +56,8 @@ pub(super) struct Shared {
     pub(super) wake: Notify,
     /// Tells that something is not kept for lack of room.
     pub(super) overload: Notify,
+    /// Tells that leases were ended because their clients work for too long.
+    pub(super) outlived: Notify,
     /// Tells that something ended.
     pub(super) progress: Notify,
     pub(super) metrics: Metrics,
@@ -68,6 +70,7 @@ impl Shared {
             started: Instant::now(),
             wake: Notify::new(),
             overload: Notify::new(),
+            outlived: Notify::new(),
             progress: Notify::new(),
             metrics: Metrics::default(),
         }
@@ -109,6 +112,10 @@ impl Shared {
         self.state.lock().core.take_not_kept()
     }
 
+    pub(super) fn take_outlived(&self) -> Vec<Outlived> {
+        self.state.lock().core.take_outlived()
+    }
+
     fn rouse(&self, state: &mut State, now: i64) {
         if state.core.next_wake(now).is_some_and(|next| next < state.asleep_until) {
             // Once is enough: until the driver looks again it counts as awake.
@@ -143,11 +150,11 @@ impl Shared {
     }
 
     /// The next request to be sent. The second part says when to look again if there is none.
-    pub(super) fn step(&self, limit: &dyn Fn(&str) -> usize) -> (Step, Option<i64>) {
+    pub(super) fn step(&self, limits: Limits<'_>) -> (Step, Option<i64>) {
         let mut state = self.state.lock();
         let now = self.now();
         let lag = state.core.lag(now);
-        let step = state.core.step(now, limit);
+        let step = state.core.step(now, limits);
         let next = state.core.next_wake(now);
         state.asleep_until = if matches!(step, Step::Rest) { next.unwrap_or(i64::MAX) } else { i64::MIN };
         drop(state);
@@ -169,6 +176,9 @@ impl Shared {
         for (item, invisible_ms, result) in results {
             let newest = state.core.settle(now, item.flight, item.purpose, (sent_at, invisible_ms), result);
             state.wake_waiters(item.flight.id, newest.as_ref());
+        }
+        if state.core.has_outlived() {
+            self.outlived.notify_one();
         }
         self.rouse(&mut state, now);
     }

@@ -25,15 +25,17 @@ pub(super) struct Ticket {
     held: Option<(Arc<Shared>, Id)>,
     stage: Stage,
     pub(super) handle: ReceiptHandle,
+    /// The client gives the message back: when it shall be visible.
+    nack: Option<i64>,
 }
 
 impl Ticket {
-    pub(super) fn waiting(shared: Arc<Shared>, begun: Begun) -> Self {
-        Self { held: Some((shared, begun.id)), stage: Stage::Waiting, handle: begun.handle }
+    pub(super) fn waiting(shared: Arc<Shared>, begun: Begun, nack: Option<i64>) -> Self {
+        Self { held: Some((shared, begun.id)), stage: Stage::Waiting, handle: begun.handle, nack }
     }
 
     pub(super) fn of_unknown(handle: ReceiptHandle) -> Self {
-        Self { held: None, stage: Stage::Waiting, handle }
+        Self { held: None, stage: Stage::Waiting, handle, nack: None }
     }
 
     /// It may go now, with this handle.
@@ -48,17 +50,22 @@ impl Ticket {
     }
 }
 
-/// A call that was cancelled, or panicked, in the middle: nobody knows how it ended, so the handle stays.
+/// A call that was cancelled, or panicked, in the middle: nobody knows how it ended, so the handle stays. What the client gives back it
+/// gives back all the same.
 impl Drop for Ticket {
     fn drop(&mut self) {
         let Some((shared, id)) = self.held.take() else { return };
-        match self.stage {
-            Stage::Waiting => shared.end(id, |core, now| core.cancel(now, id)),
-            Stage::Entered(Intent::Finish) => shared.end(id, |core, now| core.end_ack(now, id, AckOutcome::Failed)),
-            Stage::Entered(Intent::Change) => {
-                shared.end(id, |core, now| core.end_change(now, id, (now, 0), ChangeOutcome::Failed));
+        let (stage, nack) = (self.stage, self.nack);
+        shared.end(id, |core, now| {
+            if let Some(visible_at) = nack {
+                core.nack(now, id, visible_at);
             }
-        }
+            match stage {
+                Stage::Waiting => core.cancel(now, id),
+                Stage::Entered(Intent::Finish) => core.end_ack(now, id, AckOutcome::Failed),
+                Stage::Entered(Intent::Change) => core.end_change(now, id, (now, 0), ChangeOutcome::Failed),
+            }
+        });
     }
 }
 
@@ -93,7 +100,7 @@ impl AckTicket {
 }
 
 /// The right to change the invisible duration of one message. Dropped without [`ChangeTicket::done`] it counts as
-/// [`ChangeOutcome::Failed`].
+/// [`ChangeOutcome::Failed`], or [`ChangeOutcome::NotLetGo`] if the client gives the message back.
 pub struct ChangeTicket {
     ticket: Ticket,
     sent_at: i64,

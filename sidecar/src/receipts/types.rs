@@ -78,6 +78,9 @@ pub enum ChangeOutcome {
     LetGo(ReceiptHandle),
     /// The broker says that the handle is dead: it is forgotten.
     Gone,
+    /// The client wants the message back later, and the broker has not done it, or nobody knows whether it has: it is told until it has,
+    /// or the lease is over. Nothing is renewed any more.
+    NotLetGo,
     /// Anything else: the handle stays as it was.
     Failed,
 }

@@ -162,17 +162,24 @@ impl Routes {
         let header = GetRouteInfoRequestHeader { topic: topic.to_owned(), accept_standard_json_only: Some(true) };
         let request = Command::request(request::GET_ROUTEINFO_BY_TOPIC).with_header(&header);
         let mut found: Vec<TopicRouteData> = Vec::new();
-        let mut failure = None;
-        for answer in self.ask_all(&request, Subject::topic(topic)).await {
+        let (mut failures, mut without) = (Vec::new(), 0);
+        for (source, answer) in self.ask_all(&request, Subject::topic(topic)).await {
             match answer {
                 Ok(route) => found.push(route),
-                Err(BackendError::TopicNotFound(_)) => {}
-                Err(error) => failure = Some(error),
+                Err(BackendError::TopicNotFound(_)) => without += 1,
+                Err(error) => failures.push((source, error)),
             }
         }
-        match failure {
-            // A source that could not be asked may be the only one that knows the topic.
-            Some(error) if found.is_empty() => Err(error),
+        // A source that could not be asked may be the only one that knows the topic, but topics are on most brokers of a cluster. One
+        // that was there a while ago is not given up for that.
+        let is_known = || self.inner.topics.peek(topic).is_some();
+        match failures.last() {
+            Some((source, error)) if found.is_empty() && (without <= failures.len() || is_known()) => {
+                Err(match without {
+                    0 => error.clone(),
+                    _ => BackendError::Unavailable(format!("only {source} may know topic {topic}: {error}")),
+                })
+            }
             _ if found.is_empty() => Err(BackendError::TopicNotFound(topic.to_owned())),
             _ => {
                 self.tell_apart(found.iter().flat_map(|route| &route.broker_datas));
@@ -195,7 +202,7 @@ impl Routes {
         let request = Command::request(request::GET_BROKER_CLUSTER_INFO);
         let mut found: Vec<ClusterInfo> = Vec::new();
         let mut silent = None;
-        for answer in self.ask_all(&request, Subject::topic("")).await {
+        for (_source, answer) in self.ask_all(&request, Subject::topic("")).await {
             match answer {
                 Ok(info) => found.push(info),
                 Err(error) => silent = Some(error),
@@ -213,9 +220,14 @@ impl Routes {
     }
 
     /// What every source says.
-    async fn ask_all<B: JsonBody>(&self, request: &Command, subject: Subject<'_>) -> Vec<Result<B, BackendError>> {
+    async fn ask_all<B: JsonBody>(
+        &self,
+        request: &Command,
+        subject: Subject<'_>,
+    ) -> Vec<(String, Result<B, BackendError>)> {
         let sources = self.inner.all_sources();
-        join_all(sources.iter().map(|source| self.ask(source, request, subject))).await
+        let answers = join_all(sources.iter().map(|source| self.ask(source, request, subject))).await;
+        sources.into_iter().zip(answers).collect()
     }
 
     /// One name must stand for one broker: what is sent to the others of that name would be lost to those who ask by name.

@@ -7,6 +7,7 @@ use prometheus_client::{
     registry::Registry,
 };
 use tokio::{
+    io::AsyncReadExt,
     net::{TcpListener, TcpStream},
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     time::{sleep, timeout},
@@ -15,7 +16,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use waybill_ops::{listen::canonical, tls::TLS_HANDSHAKE};
 
-use super::{io::ClientIo, tls::Tls};
+use super::{
+    io::{ClientIo, PREFACE},
+    proxy,
+    tls::Tls,
+};
 
 /// After a failed accept (mostly: too many open files) it is not tried again at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -31,6 +36,8 @@ pub struct Limits {
     pub handshakes: usize,
     /// From the accept to the end of the handshake, and of HTTP/2's first words.
     pub handshake_timeout: Duration,
+    /// Whether a connection may begin with the PROXY protocol.
+    pub proxy_protocol: bool,
 }
 
 /// What is counted about connections. Cheap to clone.
@@ -151,19 +158,44 @@ impl Door {
         tracing::debug!(%peer, reason, "connection closed before its first call");
     }
 
-    async fn admit(&self, socket: TcpStream, peer: SocketAddr, place: Place) -> io::Result<ClientIo> {
+    async fn admit(&self, mut socket: TcpStream, mut peer: SocketAddr, place: Place) -> io::Result<ClientIo> {
         socket.set_nodelay(true)?;
-        let mut first = [0];
-        if socket.peek(&mut first).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+        let mut first = first_byte(&socket).await?;
+        if self.limits.proxy_protocol {
+            let client = match first {
+                proxy::V2_FIRST => Some(proxy::read_v2(&mut socket).await?),
+                _ if Some(&first) == PREFACE.first() => {
+                    // Both begin with the same letter, and TLS does not.
+                    let mut seen = [0; proxy::V1.len()];
+                    socket.read_exact(&mut seen).await?;
+                    if seen != *proxy::V1 {
+                        return ClientIo::plain(socket, &seen, peer, place).await;
+                    }
+                    Some(proxy::read_v1(&mut socket).await?)
+                }
+                _other => None,
+            };
+            if let Some(client) = client {
+                peer = client.map_or(peer, canonical);
+                first = first_byte(&socket).await?;
+            }
         }
-        if first != [TLS_HANDSHAKE] {
-            return ClientIo::plain(socket, peer, place).await;
+        if first != TLS_HANDSHAKE {
+            return ClientIo::plain(socket, &[], peer, place).await;
         }
         let socket = {
             let _handshake = self.handshakes.acquire().await.map_err(io::Error::other)?;
             self.tls.accept(socket).await?
         };
         ClientIo::tls(socket, peer, place).await
+    }
+}
+
+/// The first byte that comes, which stays to be read.
+async fn first_byte(socket: &TcpStream) -> io::Result<u8> {
+    let mut first = [0];
+    match socket.peek(&mut first).await? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(first[0]),
     }
 }

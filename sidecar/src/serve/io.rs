@@ -4,6 +4,7 @@ use std::{
     io,
     net::SocketAddr,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
@@ -12,9 +13,9 @@ use tokio::{
     net::TcpStream,
 };
 use tokio_rustls::server::TlsStream;
-use tonic::transport::server::{Connected, TcpConnectInfo};
+use tonic::transport::server::Connected;
 
-use super::{accept::Place, gather::Gather};
+use super::{accept::Place, gather::Gather, link::Link};
 
 /// What every HTTP/2 client sends first.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -24,33 +25,48 @@ enum Socket {
     Tls(Box<TlsStream<TcpStream>>),
 }
 
+/// What each call says of the connection that it came over.
+#[derive(Clone, Debug)]
+pub struct ClientInfo {
+    /// The address of the other side.
+    pub peer: SocketAddr,
+    /// How the connection stands.
+    pub link: Arc<Link>,
+}
+
 /// A connection that has shown that it speaks HTTP/2.
 pub struct ClientIo {
     socket: Socket,
     /// How much of the preface, which was read already, is still to be given to the server.
     preface_left: usize,
-    local: Option<SocketAddr>,
-    peer: SocketAddr,
+    info: ClientInfo,
     gather: Gather,
     /// The connection's place among the permitted number, free again when this is dropped; it also says when to end it.
     place: Place,
 }
 
 impl ClientIo {
-    pub(super) async fn plain(mut socket: TcpStream, peer: SocketAddr, place: Place) -> io::Result<Self> {
-        read_preface(&mut socket).await?;
-        let local = socket.local_addr().ok();
-        Ok(Self::new(Socket::Plain(socket), local, peer, place))
+    /// `seen` was read already.
+    pub(super) async fn plain(mut socket: TcpStream, seen: &[u8], peer: SocketAddr, place: Place) -> io::Result<Self> {
+        read_preface(&mut seen.chain(&mut socket)).await?;
+        Ok(Self::new(Socket::Plain(socket), peer, place))
     }
 
     pub(super) async fn tls(mut socket: TlsStream<TcpStream>, peer: SocketAddr, place: Place) -> io::Result<Self> {
         read_preface(&mut socket).await?;
-        let local = socket.get_ref().0.local_addr().ok();
-        Ok(Self::new(Socket::Tls(Box::new(socket)), local, peer, place))
+        Ok(Self::new(Socket::Tls(Box::new(socket)), peer, place))
     }
 
-    fn new(socket: Socket, local: Option<SocketAddr>, peer: SocketAddr, place: Place) -> Self {
-        Self { socket, preface_left: PREFACE.len(), local, peer, gather: Gather::default(), place }
+    fn new(socket: Socket, peer: SocketAddr, place: Place) -> Self {
+        let info = ClientInfo { peer, link: Arc::default() };
+        Self { socket, preface_left: PREFACE.len(), info, gather: Gather::default(), place }
+    }
+
+    fn noting_failure<T>(&self, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if let Poll::Ready(Err(error)) = &done {
+            self.info.link.failed(error);
+        }
+        done
     }
 
     fn write_half(self: Pin<&mut Self>) -> Pin<&mut (dyn AsyncWrite + Send + Unpin)> {
@@ -84,17 +100,23 @@ impl AsyncRead for ClientIo {
             this.preface_left -= taken;
             return Poll::Ready(Ok(()));
         }
-        match &mut this.socket {
+        let before = into.filled().len();
+        let read = match &mut this.socket {
             Socket::Plain(socket) => Pin::new(socket).poll_read(context, into),
             Socket::Tls(socket) => Pin::new(socket).poll_read(context, into),
+        };
+        if matches!(read, Poll::Ready(Ok(()))) && into.filled().len() == before && into.remaining() > 0 {
+            this.info.link.cut();
         }
+        this.noting_failure(read)
     }
 }
 
 impl AsyncWrite for ClientIo {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.gather.poll(context));
-        self.write_half().poll_write(context, bytes)
+        let written = self.as_mut().write_half().poll_write(context, bytes);
+        self.noting_failure(written)
     }
 
     fn poll_write_vectored(
@@ -103,7 +125,8 @@ impl AsyncWrite for ClientIo {
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         ready!(self.gather.poll(context));
-        self.write_half().poll_write_vectored(context, bytes)
+        let written = self.as_mut().write_half().poll_write_vectored(context, bytes);
+        self.noting_failure(written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -114,7 +137,8 @@ impl AsyncWrite for ClientIo {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.as_mut().write_half().poll_flush(context))?;
+        let flushed = self.as_mut().write_half().poll_flush(context);
+        ready!(self.noting_failure(flushed))?;
         self.gather.flushed();
         Poll::Ready(Ok(()))
     }
@@ -125,9 +149,15 @@ impl AsyncWrite for ClientIo {
 }
 
 impl Connected for ClientIo {
-    type ConnectInfo = TcpConnectInfo;
+    type ConnectInfo = ClientInfo;
 
-    fn connect_info(&self) -> TcpConnectInfo {
-        TcpConnectInfo { local_addr: self.local, remote_addr: Some(self.peer) }
+    fn connect_info(&self) -> ClientInfo {
+        self.info.clone()
+    }
+}
+
+impl Drop for ClientIo {
+    fn drop(&mut self) {
+        self.info.link.left();
     }
 }

@@ -6,10 +6,13 @@
 mod accept;
 mod gather;
 mod io;
+mod link;
+mod proxy;
 mod tls;
 
 pub use self::{
     accept::{Limits, ServeMetrics, incoming},
-    io::ClientIo,
+    io::{ClientInfo, ClientIo},
+    link::{Link, LinkState},
     tls::Tls,
 };

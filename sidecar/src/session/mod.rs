@@ -26,6 +26,7 @@ pub use self::vouching::{Heard, Vouch, Words};
 use crate::config::Config;
 use crate::limits;
 use crate::receipts::Receipts;
+use crate::serve::Link;
 
 /// What sends commands to a client's telemetry stream.
 pub type CommandSender = mpsc::Sender<Result<TelemetryCommand, tonic::Status>>;
@@ -39,9 +40,9 @@ pub struct Sessions {
 struct Inner {
     registry: Mutex<Registry<CommandSender>>,
     strangers: Mutex<Strangers>,
-    /// Clients that are not here any more but hold something from brokers, these, that have not said whether they are at another
+    /// Clients that are not here any more but hold something from brokers that have not said whether they are at another
     /// sidecar. They are no more than the messages that are kept.
-    undecided: Mutex<HashMap<String, Vec<Arc<str>>>>,
+    undecided: Mutex<HashMap<String, Undecided>>,
     receipts: Receipts,
     config: Arc<Live<Config>>,
     clock: Arc<dyn Clock>,
@@ -51,6 +52,15 @@ struct Inner {
     /// Rings when producers may have come or gone.
     producers: Notify,
     vouching: Vouching,
+}
+
+/// What is open about a client that went away.
+#[derive(Clone, Debug)]
+struct Undecided {
+    /// They have not said whether it is at another sidecar.
+    brokers: Vec<Arc<str>>,
+    /// It is only silent.
+    silent: bool,
 }
 
 impl Sessions {
@@ -87,7 +97,7 @@ impl Sessions {
     /// # Errors
     /// There are too many clients.
     pub fn register(&self, client_id: &str, profile: Profile, stream: u64, sender: CommandSender) -> Result<(), Full> {
-        let now_ms = self.inner.clock.now_ms();
+        let now_ms = self.inner.clock.steady_ms();
         let consumes = profile.group.is_some();
         self.inner.registry.lock().register(now_ms, client_id, profile, (stream, sender))?;
         self.inner.strangers.lock().forget(client_id);
@@ -119,12 +129,17 @@ impl Sessions {
 
     /// The telemetry stream with that number closed.
     pub fn stream_closed(&self, client_id: &str, stream: u64) {
-        self.inner.registry.lock().stream_closed(self.inner.clock.now_ms(), client_id, stream);
+        self.inner.registry.lock().stream_closed(self.inner.clock.steady_ms(), client_id, stream);
     }
 
     /// The client called; every call is a sign of life.
     pub fn heard(&self, client_id: &str) {
-        let back = self.inner.registry.lock().heard(self.inner.clock.now_ms(), client_id);
+        self.heard_over(client_id, None);
+    }
+
+    /// The same; how that connection ends says later whether the client is gone or only silent.
+    pub fn heard_over(&self, client_id: &str, link: Option<&Arc<Link>>) {
+        let back = self.inner.registry.lock().heard(self.inner.clock.steady_ms(), client_id, link);
         if back {
             self.inner.receipts.client_back(client_id);
             self.inner.vouching.arrived(client_id);
@@ -134,7 +149,7 @@ impl Sessions {
     /// A consumer that sent no settings called. It may hold messages of another sidecar, so brokers are told that it is alive.
     /// True when it has been calling for so long that it is not about to send settings.
     pub fn stranger(&self, client_id: &str) -> bool {
-        let now_ms = self.inner.clock.now_ms();
+        let now_ms = self.inner.clock.steady_ms();
         match self.inner.strangers.lock().heard(now_ms, client_id) {
             Call::Since(first_ms) => now_ms.saturating_sub(first_ms) >= limits::STRANGER_PATIENCE_MS,
             Call::First => {
@@ -150,7 +165,7 @@ impl Sessions {
     /// # Errors
     /// There are too many clients.
     pub fn adopt(&self, client_id: &str, profile: Profile) -> Result<(), Full> {
-        self.inner.registry.lock().adopt(self.inner.clock.now_ms(), client_id, profile)?;
+        self.inner.registry.lock().adopt(self.inner.clock.steady_ms(), client_id, profile)?;
         self.inner.strangers.lock().forget(client_id);
         // It may have been thought gone a moment ago.
         self.inner.receipts.client_back(client_id);
@@ -184,7 +199,7 @@ impl Sessions {
     /// The client says goodbye: it is forgotten and what it holds is given back. False if nobody knew it.
     pub fn terminate(&self, client_id: &str) -> bool {
         // First, so that a call that finds no profile any more is known to be late.
-        let stranger = self.inner.strangers.lock().goodbye(self.inner.clock.now_ms(), client_id);
+        let stranger = self.inner.strangers.lock().goodbye(self.inner.clock.steady_ms(), client_id);
         let known = self.inner.registry.lock().terminate(client_id);
         if known {
             self.inner.producers.notify_one();
@@ -233,8 +248,8 @@ impl Sessions {
             streamless_ms: limits::STREAMLESS_GRACE_MS,
             expired_ms: self.inner.config.get().channel_expired_timeout_ms,
         };
-        self.inner.strangers.lock().sweep(self.inner.clock.now_ms());
-        let departures = self.inner.registry.lock().sweep(self.inner.clock.now_ms(), patience);
+        self.inner.strangers.lock().sweep(self.inner.clock.steady_ms());
+        let departures = self.inner.registry.lock().sweep(self.inner.clock.steady_ms(), patience);
         if !departures.is_empty() {
             self.let_go(departures).await;
         }
@@ -242,35 +257,42 @@ impl Sessions {
 
     async fn let_go(&self, departures: Vec<Departure>) {
         let consumers = departures.iter().filter(|departure| departure.consumes);
-        let consumers: Vec<String> = consumers.map(|departure| departure.client_id.clone()).collect();
-        let heard = match consumers.is_empty() {
-            true => Heard::default(),
-            false => self.inner.vouching.ask(consumers).await,
-        };
-        for Departure { client_id, forgotten, .. } in departures {
-            if self.judge(&client_id, &heard, heard.silent.clone()) {
-                tracing::info!(client_id, forgotten, "the client has left");
+        let heard = self.ask(consumers.map(|departure| (&*departure.client_id, departure.silent))).await;
+        for Departure { client_id, forgotten, silent, .. } in departures {
+            let undecided = Undecided { brokers: heard.silent.clone(), silent };
+            if self.judge(&client_id, &heard, undecided) {
+                tracing::info!(client_id, forgotten, silent, "the client has left");
             }
         }
     }
 
-    /// [`Sessions::sweep`], but where the last look is much longer ago than it can be, the clock was set forward, or the process or its machine stood
-    /// still: in that time nobody was silent.
+    /// What brokers know of these clients, which went away from here; whether each is only silent.
+    async fn ask(&self, clients: impl Iterator<Item = (&str, bool)>) -> Heard {
+        let (silent, gone): (Vec<_>, Vec<_>) = clients.partition(|(_, silent)| *silent);
+        if silent.is_empty() && gone.is_empty() {
+            return Heard::default();
+        }
+        let names = |clients: Vec<(&str, bool)>| clients.into_iter().map(|(client, _)| client.to_owned()).collect();
+        self.inner.vouching.ask(names(gone), names(silent)).await
+    }
+
+    /// [`Sessions::sweep`], but where the last look is much longer ago than it can be, the process or its machine stood still: in that time
+    /// nobody was silent.
     async fn look(&self, looked_ms: &AtomicI64) {
-        let now_ms = self.inner.clock.now_ms();
+        let now_ms = self.inner.clock.steady_ms();
         let gap_ms = now_ms.saturating_sub(looked_ms.load(Ordering::Relaxed));
         if gap_ms >= limits::LATE_LOOK_MS {
-            tracing::warn!(gap_ms, "the clock was set forward or the process stood still, nobody is taken for silent");
+            tracing::warn!(gap_ms, "this process stood still, no client is taken for silent");
             self.inner.registry.lock().forgive(now_ms, gap_ms);
         }
         self.sweep().await;
         // Not before: brokers that do not answer make a sweep long.
-        looked_ms.store(self.inner.clock.now_ms(), Ordering::Relaxed);
+        looked_ms.store(self.inner.clock.steady_ms(), Ordering::Relaxed);
     }
 
-    /// Decides what becomes of a client that went away: `silent` are the brokers, of those that have messages of it, that did not
-    /// say whether it is at another sidecar. They are asked again. True if the client has left, as far as the others know.
-    fn judge(&self, client_id: &str, heard: &Heard, silent: Vec<Arc<str>>) -> bool {
+    /// Decides what becomes of a client that went away; brokers that did not say whether it is at another sidecar are asked again if they
+    /// have messages of it. True if the client has left, as far as the others know.
+    fn judge(&self, client_id: &str, heard: &Heard, open: Undecided) -> bool {
         let mut undecided = self.inner.undecided.lock();
         undecided.remove(client_id);
         if heard.elsewhere.contains(client_id) {
@@ -281,8 +303,8 @@ impl Sessions {
         if self.inner.registry.lock().is_here(client_id) {
             return false;
         }
-        if self.inner.receipts.client_gone_but_from(client_id, &silent) > 0 {
-            undecided.insert(client_id.to_owned(), silent);
+        if self.inner.receipts.client_gone_but_from(client_id, &open.brokers) > 0 {
+            undecided.insert(client_id.to_owned(), open);
         }
         self.correct(client_id);
         true
@@ -301,10 +323,10 @@ impl Sessions {
         if asked.is_empty() {
             return;
         }
-        let heard = self.inner.vouching.ask(asked.keys().cloned().collect()).await;
-        for (client_id, mut silent) in asked {
-            silent.retain(|broker| heard.silent.contains(broker));
-            self.judge(&client_id, &heard, silent);
+        let heard = self.ask(asked.iter().map(|(client_id, open)| (&**client_id, open.silent))).await;
+        for (client_id, mut open) in asked {
+            open.brokers.retain(|broker| heard.silent.contains(broker));
+            self.judge(&client_id, &heard, open);
         }
     }
 
@@ -316,7 +338,7 @@ impl Sessions {
             present
         };
         // Apart, so that a broker that does not answer holds up nobody who has just left.
-        let looked_ms = AtomicI64::new(self.inner.clock.now_ms());
+        let looked_ms = AtomicI64::new(self.inner.clock.steady_ms());
         let departures = every_scan(&stop, || self.look(&looked_ms));
         let undecided = every_scan(&stop, || self.ask_again());
         tokio::join!(departures, undecided, self.inner.vouching.run(present, stop.clone()));
@@ -344,7 +366,7 @@ pub struct WaitingCall {
 impl Drop for WaitingCall {
     fn drop(&mut self) {
         let inner = &self.sessions.inner;
-        inner.registry.lock().call_ended(inner.clock.now_ms(), &self.client_id);
+        inner.registry.lock().call_ended(inner.clock.steady_ms(), &self.client_id);
     }
 }
 

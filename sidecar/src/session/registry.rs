@@ -10,6 +10,7 @@ use std::sync::Arc;
 use waybill_protocol::grpc::v2::{Resource, Settings, settings::PubSub};
 
 use crate::limits;
+use crate::serve::{Link, LinkState};
 
 /// What a client said of itself, and what it was answered.
 #[derive(Debug, Clone)]
@@ -71,6 +72,8 @@ pub(super) struct Departure {
     pub(super) forgotten: bool,
     /// It is in a consumer group, so it may hold something.
     pub(super) consumes: bool,
+    /// Nobody closed or broke its connection: it may be busy, or its machine asleep.
+    pub(super) silent: bool,
 }
 
 /// Which silence makes a client away or forgotten, in milliseconds.
@@ -97,6 +100,20 @@ struct Client<S> {
     /// Calls that wait for something: while there is one, the client is there.
     calls: usize,
     away: bool,
+    /// What it called over last.
+    link: Option<Arc<Link>>,
+}
+
+impl<S> Client<S> {
+    /// Whether nothing says that the client is gone, but that it says nothing.
+    fn is_only_silent(&self) -> bool {
+        match self.link.as_ref().map(|link| link.state()) {
+            Some(LinkState::Left) => true,
+            // Something between may have ended the stream because the client is gone, and kept the connection for others.
+            Some(LinkState::Open) => self.stream.is_some() || self.streamless,
+            Some(LinkState::Cut) | None => false,
+        }
+    }
 }
 
 /// The clients of this sidecar. `S` is what sends to a telemetry stream.
@@ -145,7 +162,16 @@ impl<S> Registry<S> {
             return Err(Full);
         }
         let streamless = stream.is_none();
-        let client = Client { profile, heard_ms: now_ms, stream, closed_ms: now_ms, streamless, calls: 0, away: false };
+        let client = Client {
+            profile,
+            heard_ms: now_ms,
+            stream,
+            closed_ms: now_ms,
+            streamless,
+            calls: 0,
+            away: false,
+            link: None,
+        };
         self.clients.insert(client_id.to_owned(), client);
         Ok(())
     }
@@ -160,10 +186,13 @@ impl<S> Registry<S> {
         }
     }
 
-    /// The client called. True if it had been away.
-    pub(super) fn heard(&mut self, now_ms: i64, client_id: &str) -> bool {
+    /// The client called, over that connection if it is known. True if it had been away.
+    pub(super) fn heard(&mut self, now_ms: i64, client_id: &str, link: Option<&Arc<Link>>) -> bool {
         let Some(client) = self.clients.get_mut(client_id) else { return false };
         client.heard_ms = now_ms;
+        if client.link.as_ref().map(Arc::as_ptr) != link.map(Arc::as_ptr) {
+            client.link = link.cloned();
+        }
         let without_stream = client.stream.is_none();
         client.streamless |= without_stream && now_ms.saturating_sub(client.closed_ms) >= limits::STREAMLESS_AFTER_MS;
         std::mem::take(&mut client.away)
@@ -223,7 +252,8 @@ impl<S> Registry<S> {
             if forgotten || goes_away {
                 client.away = true;
                 let consumes = client.profile.group.is_some();
-                departures.push(Departure { client_id: client_id.clone(), forgotten, consumes });
+                let silent = client.is_only_silent();
+                departures.push(Departure { client_id: client_id.clone(), forgotten, consumes, silent });
             }
             !forgotten
         });
@@ -287,11 +317,11 @@ mod tests {
     }
 
     fn away(id: &str) -> Vec<Departure> {
-        vec![Departure { client_id: id.into(), forgotten: false, consumes: true }]
+        vec![Departure { client_id: id.into(), forgotten: false, consumes: true, silent: false }]
     }
 
     fn forgotten(id: &str) -> Vec<Departure> {
-        vec![Departure { client_id: id.into(), forgotten: true, consumes: true }]
+        vec![Departure { client_id: id.into(), forgotten: true, consumes: true, silent: false }]
     }
 
     #[test]
@@ -306,7 +336,7 @@ mod tests {
     #[test]
     fn a_heartbeat_starts_the_timeout_anew() {
         let mut registry = with_client();
-        assert!(!registry.heard(100_000, "c"));
+        assert!(!registry.heard(100_000, "c", None));
         assert_eq!(registry.sweep(219_999, PATIENCE), []);
         assert_eq!(registry.sweep(220_000, PATIENCE), forgotten("c"));
     }
@@ -342,11 +372,11 @@ mod tests {
     fn a_client_that_calls_is_not_away_though_its_stream_is_closed() {
         let mut registry = with_client();
         registry.stream_closed(10_000, "c", 1);
-        registry.heard(10_999, "c"); // on its way when the stream closed
+        registry.heard(10_999, "c", None); // on its way when the stream closed
         assert_eq!(registry.sweep(15_998, PATIENCE), []);
         assert_eq!(registry.sweep(15_999, PATIENCE), away("c"));
-        assert!(registry.heard(30_000, "c"), "it is back");
-        assert!(!registry.heard(30_001, "c"));
+        assert!(registry.heard(30_000, "c", None), "it is back");
+        assert!(!registry.heard(30_001, "c", None));
         assert_eq!(registry.sweep(45_000, PATIENCE), [], "it goes on without a stream: heartbeats are enough");
         assert_eq!(registry.sweep(45_001, PATIENCE), away("c"));
         registry.register(50_000, "c", profile(), (2, ())).expect("room");
@@ -382,9 +412,31 @@ mod tests {
     }
 
     #[test]
+    fn a_client_is_only_silent_unless_the_other_side_ended_something() {
+        let departs = |stream_closes: bool, calls_on: bool, end: fn(&Link)| {
+            let (mut registry, link) = (with_client(), Arc::new(Link::default()));
+            registry.heard(0, "c", Some(&link));
+            if stream_closes {
+                registry.stream_closed(0, "c", 1);
+            }
+            if calls_on {
+                registry.heard(2_000, "c", Some(&link));
+            }
+            end(&link);
+            registry.sweep(200_000, PATIENCE).pop().expect("it left").silent
+        };
+        let (open, cut, left): (fn(&Link), fn(&Link), fn(&Link)) = (|_| {}, Link::cut, Link::left);
+        assert!(departs(false, false, open), "busy");
+        assert!(departs(true, true, open), "busy, and it does not mind its stream");
+        assert!(departs(true, false, left), "it did not answer a ping");
+        assert!(!departs(true, false, open), "behind something that ends streams of the dead");
+        assert!(!departs(true, false, cut) && !departs(true, true, cut) && !departs(false, false, cut));
+    }
+
+    #[test]
     fn a_clock_that_is_set_back_makes_nobody_leave() {
         let mut registry = with_client();
-        registry.heard(1_000_000, "c");
+        registry.heard(1_000_000, "c", None);
         registry.stream_closed(1_000_000, "c", 1);
         assert_eq!(registry.sweep(0, PATIENCE), []);
         assert_eq!(registry.sweep(i64::MIN, PATIENCE), []);
@@ -430,7 +482,7 @@ mod tests {
     #[test]
     fn strangers_leave_no_trace() {
         let mut registry: Registry<()> = Registry::default();
-        registry.heard(1, "x");
+        registry.heard(1, "x", None);
         registry.call_began("x");
         registry.call_ended(1, "x");
         registry.stream_closed(1, "x", 1);

@@ -3,10 +3,10 @@
 use prost_types::Duration;
 use waybill_protocol::{
     grpc::v2::{
-        Code, CustomizedBackoff, ExponentialBackoff, Metric, RetryPolicy, Settings, Status, TelemetryCommand,
+        Code, CustomizedBackoff, ExponentialBackoff, Language, Metric, RetryPolicy, Settings, Status, TelemetryCommand,
         retry_policy::Strategy, settings::PubSub, telemetry_command::Command,
     },
-    remoting::{RetrySchedule, SubscriptionGroupConfig},
+    remoting::{ExponentialRetryPolicy, RetrySchedule, SubscriptionGroupConfig},
 };
 
 use crate::config::Config;
@@ -33,7 +33,8 @@ pub(crate) fn merge(own: &Settings, group: &SubscriptionGroupConfig, config: &Co
             subscription.long_polling_timeout = Some(millis(config.grpc_client_consumer_max_long_polling_timeout_ms));
             subscription.lite_subscription_quota = Some(LITE_SUBSCRIPTION_QUOTA);
             subscription.max_lite_topic_size = Some(LITE_TOPIC_BYTES);
-            merged.backoff_policy = Some(consumer_backoff(group));
+            let language = own.user_agent.as_ref().map_or(Language::Unspecified, |agent| agent.language());
+            merged.backoff_policy = Some(consumer_backoff(group, language));
         }
         None => {}
     }
@@ -60,8 +61,22 @@ fn producer_backoff(config: &Config) -> RetryPolicy {
     }
 }
 
-fn consumer_backoff(group: &SubscriptionGroupConfig) -> RetryPolicy {
-    let strategy = match RetrySchedule::of(group) {
+/// The delays between attempts, in the form that the client understands: the published Node client knows formulas only, and the published
+/// Python client lists only.
+fn consumer_backoff(group: &SubscriptionGroupConfig, language: Language) -> RetryPolicy {
+    let schedule = match (RetrySchedule::of(group), language) {
+        // In other groups this sidecar decides when it asks for no time. In these it tries again by itself, or not at all.
+        (RetrySchedule::List(next), Language::NodeJs) if group.consume_message_orderly => {
+            RetrySchedule::Formula(formula_of(&next))
+        }
+        (schedule, Language::NodeJs) => schedule,
+        (RetrySchedule::Formula(policy), _) if policy.initial >= policy.max || policy.multiplier <= 1 => {
+            RetrySchedule::List(vec![policy.initial.min(policy.max)])
+        }
+        (schedule @ RetrySchedule::Formula(_), Language::Python) => RetrySchedule::List(list_of(&schedule)),
+        (schedule, _) => schedule,
+    };
+    let strategy = match schedule {
         RetrySchedule::List(next) => {
             Strategy::CustomizedBackoff(CustomizedBackoff { next: next.into_iter().map(millis).collect() })
         }
@@ -74,9 +89,32 @@ fn consumer_backoff(group: &SubscriptionGroupConfig) -> RetryPolicy {
     RetryPolicy { max_attempts: max_attempts(group), strategy: Some(strategy) }
 }
 
+/// A formula near a list: from its first delay to its longest, growing as it begins to.
+fn formula_of(next: &[i64]) -> ExponentialRetryPolicy {
+    let first = next.first().copied().unwrap_or_default();
+    let second = next.get(1).copied().unwrap_or(first);
+    let max = next.iter().copied().max().unwrap_or_default();
+    let multiplier = if max > first { (second / first.max(1)).max(2) } else { 1 };
+    ExponentialRetryPolicy { initial: first, max, multiplier }
+}
+
+/// The delays of a formula until they grow no more.
+fn list_of(schedule: &RetrySchedule) -> Vec<i64> {
+    /// A delay that doubles is longer than any by then.
+    const STEPS: u32 = 64;
+    let mut delays: Vec<i64> = (1..=STEPS).map(|failures| schedule.delay_ms(failures)).collect();
+    delays.dedup();
+    delays
+}
+
 /// Deliveries of a message before it is dead: the first, and the group's retries.
+///
+/// An ordered group at Apache's broker may have -1: as often as it takes. (Waybill's refuses that.)
 #[must_use]
 pub(crate) fn max_attempts(group: &SubscriptionGroupConfig) -> i32 {
+    if group.consume_message_orderly && group.retry_max_times < 0 {
+        return i32::MAX;
+    }
     group.retry_max_times.saturating_add(1).max(1)
 }
 
@@ -110,7 +148,7 @@ fn int32(number: i64) -> i32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use waybill_protocol::grpc::v2::{Publishing, Resource, Subscription};
+    use waybill_protocol::grpc::v2::{Publishing, Resource, Subscription, Ua};
     use waybill_protocol::remoting::{CustomizedRetryPolicy, GroupRetryPolicy, GroupRetryPolicyType};
 
     fn consumer() -> Settings {
@@ -185,20 +223,57 @@ mod tests {
         assert_eq!(exponential.strategy, Some(Strategy::ExponentialBackoff(wanted)));
     }
 
-    /// As a formula that stands still, because one published client (Node) knows no lists.
+    fn told(language: Language, group: &SubscriptionGroupConfig) -> Strategy {
+        let user_agent = Some(Ua { language: language.into(), ..Default::default() });
+        let own = Settings { user_agent, ..consumer() };
+        let policy = merge(&own, group, &Config::default()).backoff_policy.expect("a policy");
+        policy.strategy.expect("a strategy")
+    }
+
+    fn list(seconds: &[i64]) -> Strategy {
+        let next = seconds.iter().map(|seconds| Duration { seconds: *seconds, nanos: 0 }).collect();
+        Strategy::CustomizedBackoff(CustomizedBackoff { next })
+    }
+
+    fn formula(initial: i64, max: i64, multiplier: f32) -> Strategy {
+        let seconds = |seconds| Some(Duration { seconds, nanos: 0 });
+        let (initial, max) = (seconds(initial), seconds(max));
+        Strategy::ExponentialBackoff(ExponentialBackoff { initial, max, multiplier })
+    }
+
     #[test]
     fn an_ordered_group_waits_a_fixed_time() {
         let group = SubscriptionGroupConfig { consume_message_orderly: true, ..Default::default() };
-        let policy = merge(&consumer(), &group, &Config::default()).backoff_policy.expect("a policy");
-        let second = Some(Duration { seconds: 1, nanos: 0 });
-        let fixed = ExponentialBackoff { initial: second, max: second, multiplier: 1.0 };
-        assert_eq!(policy.strategy, Some(Strategy::ExponentialBackoff(fixed)));
+        for language in [Language::Unspecified, Language::Java, Language::Python, Language::Cpp, Language::Golang] {
+            assert_eq!(told(language, &group), list(&[1]), "{language:?}");
+        }
+        assert_eq!(told(Language::NodeJs, &group), formula(1, 1, 1.0), "it knows no lists");
+    }
+
+    /// Python takes a formula for one second and 17 attempts, Node a list for one attempt.
+    #[test]
+    fn each_client_is_told_delays_in_the_form_that_it_knows() {
+        let growing = GroupRetryPolicy { kind: GroupRetryPolicyType::Exponential, ..Default::default() };
+        let growing = SubscriptionGroupConfig { group_retry_policy: growing, ..Default::default() };
+        let doubled = [5, 10, 20, 40, 80, 160, 320, 640, 1_280, 2_560, 5_120, 7_200];
+        assert_eq!(told(Language::Python, &growing), list(&doubled));
+        assert_eq!(told(Language::Java, &growing), formula(5, 7_200, 2.0));
+        let customized_retry_policy = Some(CustomizedRetryPolicy { next: vec![1_000, 3_000, 60_000] });
+        let group_retry_policy = GroupRetryPolicy { customized_retry_policy, ..Default::default() };
+        let listed = SubscriptionGroupConfig { group_retry_policy, ..Default::default() };
+        let ordered = SubscriptionGroupConfig { consume_message_orderly: true, ..listed.clone() };
+        assert_eq!(told(Language::NodeJs, &ordered), formula(1, 60, 3.0));
+        assert_eq!(told(Language::NodeJs, &listed), list(&[1, 3, 60]), "it asks for no time, and the group decides");
+        assert_eq!(told(Language::Python, &ordered), list(&[1, 3, 60]));
     }
 
     #[test]
     fn a_group_has_one_attempt_at_least() {
         let of = |retry_max_times| max_attempts(&SubscriptionGroupConfig { retry_max_times, ..Default::default() });
         assert_eq!((of(16), of(0), of(-7), of(i32::MAX)), (17, 1, 1, i32::MAX));
+        let ordered = SubscriptionGroupConfig { consume_message_orderly: true, ..Default::default() };
+        let of = |retry_max_times| max_attempts(&SubscriptionGroupConfig { retry_max_times, ..ordered.clone() });
+        assert_eq!((of(3), of(-1)), (4, i32::MAX), "without a limit, at Apache's broker");
     }
 
     #[test]

@@ -18,8 +18,10 @@ use crate::limits;
 pub struct Words {
     /// They are here.
     pub alive: Vec<String>,
-    /// They went away without a word.
+    /// They went away without a word, and their connections were closed or broken.
     pub gone: Vec<String>,
+    /// They say nothing any more.
+    pub silent: Vec<String>,
     /// They said goodbye.
     pub left: Vec<String>,
 }
@@ -27,7 +29,7 @@ pub struct Words {
 /// What brokers answered. Brokers that do not watch clients say nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heard {
-    /// Those of `gone` for which another sidecar vouches.
+    /// Those of `gone` and `silent` for which another sidecar vouches.
     pub elsewhere: HashSet<String>,
     /// Brokers that may know more, and did not answer.
     pub silent: Vec<Arc<str>>,
@@ -81,8 +83,8 @@ impl Vouching {
     }
 
     /// What brokers know of these clients, gone from here.
-    pub(super) async fn ask(&self, gone: Vec<String>) -> Heard {
-        self.vouch.vouch(Words { gone, ..Words::default() }).await
+    pub(super) async fn ask(&self, gone: Vec<String>, silent: Vec<String>) -> Heard {
+        self.vouch.vouch(Words { gone, silent, ..Words::default() }).await
     }
 
     /// Vouches until `stop`. `present` names the consumers that are here.
@@ -100,7 +102,7 @@ impl Vouching {
             let full = began >= full_at;
             let news = std::mem::take(&mut *self.news.lock());
             let alive = if full { present() } else { news.arrived.into_iter().collect() };
-            let words = Words { alive, gone: Vec::new(), left: news.left.into_iter().collect() };
+            let words = Words { alive, left: news.left.into_iter().collect(), ..Words::default() };
             if words != Words::default() {
                 let heard = tokio::select! {
                     () = stop.cancelled() => return,

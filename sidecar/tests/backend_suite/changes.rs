@@ -119,12 +119,13 @@ fn moving(has: &Arc<Mutex<Vec<&'static str>>>) -> Arc<Scripted> {
     })
 }
 
-fn pop_from(broker: &str) -> PopRequest {
+pub(crate) fn pop_from(broker: &str) -> PopRequest {
     PopRequest {
         client_id: "client".into(),
         group: "G".into(),
         topic: "T".into(),
         broker_name: Some(broker.into()),
+        anywhere: false,
         max_messages: 32,
         invisible_ms: 60_000,
         poll_ms: 0,

@@ -14,7 +14,8 @@ use waybill_sidecar::{
     receipts::{Change, Changer},
 };
 
-use crate::scripted::{Answer, handle, java, lease, ok, refuse, service, two_brokers};
+use crate::changes::pop_from;
+use crate::scripted::{Answer, handle, java, lease, ok, popped, refuse, service, stored, two_brokers};
 
 pub(crate) fn change(offset: i64) -> ChangeEntry {
     ChangeEntry { lease: lease("a", offset), invisible_ms: 30_000, suspend: false }
@@ -77,22 +78,28 @@ async fn acks_are_answered_one_by_one_in_order() {
 
 #[tokio::test]
 async fn a_lease_that_is_over_is_refused_where_the_broker_would_say_ok() {
-    let apache = two_brokers(|_, _| Ok(java(ok())));
+    let apache = two_brokers(|_, command| match command.code {
+        request::POP_MESSAGE => Ok(java(popped(&[stored("T", 0, 1, "")], &[]))),
+        _ => Ok(java(ok())),
+    });
     let setup = service(apache.clone(), |_| {});
-    // The handle ends at 1,050,000.
-    setup.clock.set(1_050_600);
-    let refused = |results: Vec<Result<(), BackendError>>| {
-        assert!(matches!(results.as_slice(), [Err(BackendError::InvalidReceiptHandle(_))]), "{results:?}");
-    };
-    refused(setup.service.ack(vec![lease("a", 1)]).await);
-    assert_eq!(apache.count(request::ACK_MESSAGE), 1, "it was not known yet that this is Apache");
-    refused(setup.service.ack(vec![lease("a", 1)]).await);
-    assert_eq!(apache.count(request::ACK_MESSAGE), 1);
+    let acks = async || setup.service.ack(vec![lease("a", 1)]).await;
+    setup.clock.step(3_600_000);
+    assert_eq!(acks().await, [Ok(())], "only the broker knows its time");
+    // It is 990,000 there, and the handle ends at 1,050,000.
+    setup.service.pop(pop_from("a")).await.expect("a message");
+    setup.clock.step(-7_200_000);
+    assert_eq!(acks().await, [Ok(())], "the clock of this machine does not matter");
+    setup.clock.advance(60_400);
+    assert_eq!(acks().await, [Ok(())], "the time at the broker is known to a second or so");
+    assert_eq!(apache.count(request::ACK_MESSAGE), 3);
+    setup.clock.advance(200);
+    let refused = acks().await;
+    assert!(matches!(refused.as_slice(), [Err(BackendError::InvalidReceiptHandle(_))]), "{refused:?}");
+    assert_eq!(apache.count(request::ACK_MESSAGE), 3);
     let changed = setup.service.change_invisible(vec![change(1)]).await;
     assert!(matches!(changed.as_slice(), [Err(BackendError::InvalidReceiptHandle(_))]));
     assert_eq!(apache.count(request::CHANGE_MESSAGE_INVISIBLETIME), 0);
-    setup.clock.set(1_050_400);
-    assert_eq!(setup.service.ack(vec![lease("a", 1)]).await, [Ok(())], "clocks differ a little");
 
     let waybill = two_brokers(|_, _| Ok(ok()));
     let setup = service(waybill, |_| {});

@@ -2,6 +2,7 @@
 
 #![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used)] // what helps a test may fail like a test
 
+mod anywhere;
 mod app;
 mod batches;
 mod changes;

@@ -15,12 +15,13 @@ use waybill_sidecar::backend::{BackendError, Filter, FilterKind, PopRequest, Pop
 use crate::scripted::{Scripted, ok, popped, refuse, route, service, stored, two_brokers};
 use crate::soon;
 
-fn pop_request() -> PopRequest {
+pub(crate) fn pop_request() -> PopRequest {
     PopRequest {
         client_id: "client-1".into(),
         group: "G".into(),
         topic: "T".into(),
         broker_name: Some("a".into()),
+        anywhere: false,
         max_messages: 32,
         invisible_ms: 60_000,
         poll_ms: 5_000,

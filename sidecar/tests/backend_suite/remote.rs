@@ -1,11 +1,21 @@
 //! `RemoteTransport` against a TCP server that misbehaves in every way a server can.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::join_all;
 use parking_lot::Mutex;
-use tokio::{net::TcpListener, sync::Notify, time::timeout};
+use tokio::{
+    net::TcpListener,
+    sync::Notify,
+    time::{Instant, timeout},
+};
 use waybill_protocol::remoting::{
     Command, Language, SerializeType,
     codes::{request, response},
@@ -309,4 +319,102 @@ async fn dropping_the_transport_closes_its_connections() {
     let read = tokio::io::AsyncReadExt::read_to_end(&mut socket, &mut rest);
     timeout(LONG, read).await.expect("it ends").expect("in order");
     assert!(!rest.is_empty(), "what was handed over before is still sent");
+}
+
+/// A broker behind something that may lose it: what comes over a lost connection is taken, and nothing comes back.
+#[derive(Clone, Default)]
+struct Relay {
+    /// Over these connections nothing comes back.
+    lost: Arc<Mutex<Vec<Reply>>>,
+    /// Over none does.
+    all: Arc<AtomicBool>,
+    open: Arc<Mutex<Vec<Reply>>>,
+}
+
+impl Relay {
+    async fn start(&self) -> FakeBroker {
+        let relay = self.clone();
+        FakeBroker::start(move |command, reply: &Reply| {
+            let is_it = |other: &Reply| other.same_channel(reply);
+            if !relay.open.lock().iter().any(is_it) {
+                relay.open.lock().push(reply.clone());
+            }
+            let waits = command.body == "wait";
+            if !waits && !relay.all.load(Ordering::SeqCst) && !relay.lost.lock().iter().any(is_it) {
+                reply.send(echo(&command)).expect("open");
+            }
+        })
+        .await
+    }
+
+    /// The connections that are there.
+    fn lose(&self) {
+        self.lost.lock().append(&mut self.open.lock());
+    }
+}
+
+async fn wait(transport: &RemoteTransport, broker: &FakeBroker) -> (Result<Command, TransportError>, Duration) {
+    let began = Instant::now();
+    let answer = transport.call(&broker.address, request("wait"), Duration::from_secs(60)).await;
+    (answer, began.elapsed())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_that_leads_nowhere_is_replaced_though_a_poll_waits() {
+    let relay = Relay::default();
+    let (broker, transport) = (relay.start().await, transport());
+    assert_eq!(ask(&transport, &broker, "x").await, Ok("x".into()));
+    relay.lose();
+    let (waited, took) = wait(&transport, &broker).await;
+    assert!(matches!(waited, Err(TransportError::Silent(_))), "it may have acted: {waited:?}");
+    assert!(took < Duration::from_secs(9), "{took:?}");
+    assert_eq!(ask(&transport, &broker, "y").await, Ok("y".into()));
+    assert_eq!(broker.connections(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn it_is_replaced_though_nobody_waits_for_long() {
+    let relay = Relay::default();
+    let (broker, transport) = (relay.start().await, transport());
+    assert_eq!(ask(&transport, &broker, "x").await, Ok("x".into()));
+    relay.lose();
+    let began = Instant::now();
+    let short = Duration::from_secs(2);
+    while let Err(error) = transport.call(&broker.address, request("y"), short).await {
+        assert!(matches!(error, TransportError::Timeout | TransportError::Silent(_)), "{error:?}");
+        tokio::time::sleep(short).await;
+    }
+    assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broker_that_answers_anything_keeps_its_connection() {
+    let relay = Relay::default();
+    let (broker, transport) = (relay.start().await, transport());
+    let (waited, took) = wait(&transport, &broker).await;
+    assert_eq!((waited, took.as_secs()), (Err(TransportError::Timeout), 60));
+    assert_eq!(broker.connections(), 1);
+    let asked = broker.seen().iter().filter(|command| command.code == request::HEART_BEAT).count();
+    assert!((1..=31).contains(&asked), "{asked} in a minute");
+}
+
+/// A process that stands still: its machine takes connections.
+#[tokio::test(start_paused = true)]
+async fn a_broker_that_takes_connections_and_answers_nothing_gets_no_requests() {
+    let relay = Relay::default();
+    let (broker, transport) = (relay.start().await, transport());
+    relay.all.store(true, Ordering::SeqCst);
+    assert!(matches!(wait(&transport, &broker).await.0, Err(TransportError::Silent(_))));
+    let seen = |body: &str| broker.seen().iter().filter(|command| command.body == body.to_owned()).count();
+    for _ in 0..5 {
+        let sent = ask(&transport, &broker, "new").await;
+        assert!(matches!(sent, Err(TransportError::Unreachable(_))), "another broker may be asked: {sent:?}");
+    }
+    assert_eq!(seen("new"), 0);
+    relay.all.store(false, Ordering::SeqCst);
+    let began = Instant::now();
+    while ask(&transport, &broker, "new").await.is_err() {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
 }

@@ -82,7 +82,7 @@ fn only_brokers_with_a_master_and_the_right_take_messages() {
 }
 
 #[tokio::test]
-async fn a_topic_is_missing_only_if_every_source_says_so() {
+async fn a_topic_is_missing_if_most_sources_say_so_and_none_knows_it() {
     let missing = Scripted::new(|_, _| refuse(response::TOPIC_NOT_EXIST, ""));
     let result = service(missing, sources).service.route("T").await;
     assert_eq!(result.err(), Some(BackendError::TopicNotFound("T".into())));
@@ -92,7 +92,17 @@ async fn a_topic_is_missing_only_if_every_source_says_so() {
         _ => refuse(response::TOPIC_NOT_EXIST, ""),
     });
     let result = service(one_is_down, sources).service.route("T").await;
-    assert!(matches!(result, Err(BackendError::Unavailable(_))), "{result:?}");
+    assert_eq!(result.err(), Some(BackendError::TopicNotFound("T".into())));
+
+    let two_are_down = Scripted::new(|address, _| match address {
+        "b:1" => refuse(response::TOPIC_NOT_EXIST, ""),
+        _ => Err(TransportError::Timeout),
+    });
+    let result = service(two_are_down, sources).service.route("T").await;
+    assert!(
+        matches!(&result, Err(BackendError::Unavailable(why)) if why.contains("c:1")),
+        "who is missing: {result:?}"
+    );
 
     let one_is_up = Scripted::new(|address, _| match address {
         "b:1" => route(&["broker"], 1),

@@ -86,7 +86,7 @@ struct Port {
 async fn port(tls: Tls, change: impl FnOnce(&mut Limits)) -> Port {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let address = listener.local_addr().expect("address");
-    let mut limits = Limits { connections: 100, handshakes: 10, handshake_timeout: LONG };
+    let mut limits = Limits { connections: 100, handshakes: 10, handshake_timeout: LONG, proxy_protocol: true };
     change(&mut limits);
     let stop = CancellationToken::new();
     let cut = CancellationToken::new();

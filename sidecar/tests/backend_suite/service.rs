@@ -203,7 +203,8 @@ async fn every_broker_hears_who_is_alive_and_the_most_impatient_one_counts() {
     let setup = service(transport.clone(), |_| {});
     setup.service.route("T").await.expect("a route");
     let voucher = Voucher::new(setup.service.clone());
-    let words = Words { alive: vec!["here".into()], gone: vec!["moved".into(), "dead".into()], left: vec![] };
+    let words =
+        Words { alive: vec!["here".into()], gone: vec!["moved".into(), "dead".into()], ..Words::default() };
     let heard = voucher.vouch(words.clone()).await;
     assert_eq!(heard.elsewhere, ["moved".to_owned()].into());
     assert!(heard.silent.is_empty(), "who does not watch clients has said so");

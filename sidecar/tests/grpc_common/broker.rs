@@ -32,6 +32,8 @@ const QUEUES: i32 = 4;
 pub(crate) enum Fault {
     Code(i32),
     Timeout,
+    /// There is never an answer.
+    Silence,
 }
 
 /// A message of one queue of one topic on one broker, and what became of it for each group.
@@ -164,6 +166,7 @@ impl Transport for FakeBrokers {
         match fault {
             Some(Fault::Code(code)) => return Ok(Command::response(code, "as told")),
             Some(Fault::Timeout) => return Err(TransportError::Timeout),
+            Some(Fault::Silence) => std::future::pending().await,
             None => {}
         }
         loop {

@@ -25,6 +25,8 @@ pub struct Delivery {
     pub returning: bool,
     pub undelivered: bool,
     pub let_go: bool,
+    /// The client gave it back and the broker has not heard of it: when it shall be visible.
+    pub nack: Option<i64>,
     /// Renewal failed for good.
     pub gave_up: bool,
     pub renewals: usize,
@@ -47,7 +49,7 @@ impl Delivery {
     /// Whether the broker may think otherwise of the lease than the manager: it was over, or the answer that tells it
     /// was lost or is on its way.
     pub fn is_doubtful(&self, now: i64) -> bool {
-        let ending = matches!(self.flight, Some(Purpose::Return | Purpose::LetGo));
+        let ending = matches!(self.flight, Some(Purpose::Return | Purpose::LetGo | Purpose::Nack));
         self.newest.is_none() || self.is_over(now) || self.answer_lost || ending
     }
 
@@ -61,9 +63,24 @@ impl Delivery {
         self.forgotten = why;
     }
 
+    /// Its client gave it back, and the broker did not hear of it.
+    pub fn owe_nack(&mut self, visible_at: i64) {
+        if self.newest.is_some() && !self.let_go && self.nack.is_none() {
+            self.nack = Some(visible_at);
+            self.returning = false;
+            self.gave_up = false;
+            self.failures = 0;
+        }
+    }
+
+    /// What a request about it is for, if it is not to be renewed.
+    pub fn ending(&self) -> Option<Purpose> {
+        self.nack.map(|_| Purpose::Nack).or(self.returning.then_some(Purpose::Return))
+    }
+
     /// Its client is gone, or never got it.
     pub fn go_back(&mut self) {
-        if !self.let_go && !self.returning {
+        if !self.let_go && !self.returning && self.nack.is_none() {
             self.returning = true;
             self.gave_up = false;
             self.failures = 0;

@@ -24,6 +24,10 @@ enum Fate {
     Failed(ChangeError),
 }
 
+fn is_ending(purpose: Purpose) -> bool {
+    matches!(purpose, Purpose::Return | Purpose::Nack)
+}
+
 fn asked(item: &Item) -> i64 {
     match item.ask {
         Ask::For(ms) => ms,
@@ -62,21 +66,27 @@ impl World {
         assert_eq!(delivery.operations, 0, "a request during an ack");
         assert!(!delivery.is_over(now), "a request about a lease that is over");
         assert!(!delivery.let_go, "what was let go is left alone");
-        assert_eq!(item.purpose == Purpose::Return, delivery.returning, "clients that left get nothing renewed");
+        let ending = Some(item.purpose).filter(|purpose| is_ending(*purpose));
+        assert_eq!(ending, delivery.ending(), "what clients left or gave back is not renewed");
         assert_eq!(item.suspend, delivery.returning && delivery.undelivered);
-        if item.purpose != Purpose::Return {
+        let worked = now - delivery.held_since >= self.core.policy().renew_max_time_ms;
+        if ending.is_none() {
             assert_ne!(draining, Some(DrainPolicy::LeaveToLease), "what is left to its lease is not renewed");
             assert_eq!(delivery.mode, Mode::Renew, "kept handles are never renewed");
             assert!(!delivery.gave_up && delivery.failures <= MOST_RETRIES, "retried too often");
-            assert!(now >= delivery.deadline - MOST_AHEAD - 100, "renewed too early");
+            assert!(worked || now >= delivery.deadline - MOST_AHEAD - 100, "renewed too early");
         }
         let steps = &self.core.policy().renew_steps_ms;
         match item.purpose {
             Purpose::Renew => {
-                assert_eq!(item.ask, Ask::For(steps[delivery.renewals.min(steps.len() - 1)]));
-                assert!(now - delivery.held_since < self.core.policy().renew_max_time_ms);
+                // The last one is shorter, by what the client ended meanwhile.
+                let step = steps[delivery.renewals.min(steps.len() - 1)];
+                let left = delivery.held_since + self.core.policy().renew_max_time_ms - now;
+                let least = step.min(left + self.core.policy().renew_ahead_ms);
+                assert!((least..=step).contains(&asked(item)), "{item:?}, {left} left");
             }
-            Purpose::LetGo => assert!(now - delivery.held_since >= self.core.policy().renew_max_time_ms),
+            Purpose::LetGo => assert!(worked),
+            Purpose::Nack => assert_eq!(delivery.nack.map(|at| Ask::For((at - now).max(0))), Some(item.ask)),
             Purpose::Return => assert_eq!(item.ask, Ask::For(1_000)),
         }
         delivery.flight = Some(item.purpose);
@@ -177,9 +187,15 @@ impl World {
                         Purpose::LetGo => {
                             self.seen.lets_go += 1;
                             delivery.let_go = true;
+                            delivery.nack = None;
                             if delivery.returning {
                                 delivery.forget("let go, client gone");
                             }
+                        }
+                        Purpose::Nack => {
+                            self.seen.nacks += 1;
+                            delivery.let_go = true;
+                            delivery.nack = None;
                         }
                         Purpose::Return => {
                             self.seen.returns += 1;
@@ -197,13 +213,13 @@ impl World {
                     }
                 }
                 Err(ChangeError::Gone) => delivery.forget("request: gone"),
-                // The client left, or came back, meanwhile.
-                Err(_) if (item.purpose == Purpose::Return) != delivery.returning => {}
-                Err(ChangeError::Refused) if delivery.returning => {
+                // The client left, came back, or gave it back, meanwhile.
+                Err(_) if Some(item.purpose).filter(|purpose| is_ending(*purpose)) != delivery.ending() => {}
+                Err(ChangeError::Refused) if delivery.ending().is_some() => {
                     delivery.forget("return refused");
                     delivery.answer_lost = true;
                 }
-                Err(error) if !delivery.returning => {
+                Err(error) if delivery.ending().is_none() => {
                     delivery.failures += 1;
                     delivery.gave_up |= error == ChangeError::Refused || delivery.failures > MOST_RETRIES;
                 }
@@ -286,6 +302,11 @@ impl World {
             if self.dice.percent(5) {
                 let operation = self.operations.swap_remove(index);
                 if let (Some(begun), Some(delivery)) = (operation.begun, operation.delivery) {
+                    // A client that gives a message back does so even if nobody hears the end of its call.
+                    if let (Intent::Change, (ms, true)) = (operation.intent, operation.change) {
+                        self.core.nack(self.now, begun.id, self.now + ms);
+                        self.deliveries[delivery].owe_nack(self.now + ms);
+                    }
                     self.core.cancel(self.now, begun.id);
                     self.deliveries[delivery].operations -= 1;
                     let newest = self.deliveries[delivery].newest.clone();
@@ -361,6 +382,7 @@ impl World {
             Some(Ok(handle)) if !lost && let_go => ChangeOutcome::LetGo(handle),
             Some(Ok(handle)) if !lost => ChangeOutcome::Extended(handle),
             Some(Err(_)) => ChangeOutcome::Gone,
+            _ if let_go => ChangeOutcome::NotLetGo,
             _ => ChangeOutcome::Failed,
         };
         delivery.answer_lost |= lost;
@@ -376,8 +398,10 @@ impl World {
                     delivery.failures = 0;
                     delivery.gave_up &= let_go;
                     delivery.let_go = let_go;
+                    delivery.nack = None;
                 }
                 ChangeOutcome::Gone => delivery.forget("change: gone"),
+                ChangeOutcome::NotLetGo => delivery.owe_nack(operation.sent_at + invisible_ms),
                 ChangeOutcome::Failed => {}
             }
         }

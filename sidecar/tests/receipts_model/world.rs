@@ -32,6 +32,8 @@ pub struct Seen {
     pub renewals: u64,
     pub returns: u64,
     pub lets_go: u64,
+    /// What clients gave back, told to the broker by the manager.
+    pub nacks: u64,
     pub acks_done: u64,
     pub acks_waited: u64,
     pub changes_waited: u64,
@@ -62,6 +64,7 @@ impl Seen {
         self.renewals += other.renewals;
         self.returns += other.returns;
         self.lets_go += other.lets_go;
+        self.nacks += other.nacks;
         self.acks_done += other.acks_done;
         self.acks_waited += other.acks_waited;
         self.changes_waited += other.changes_waited;
@@ -298,6 +301,7 @@ impl World {
                 returning: gone,
                 undelivered: gone,
                 let_go: false,
+                nack: None,
                 gave_up: false,
                 renewals: 0,
                 failures: 0,
@@ -335,7 +339,7 @@ impl World {
         if old.newest.is_none() || old.answer_lost || old.flight.is_some() {
             return;
         }
-        let renewed = old.mode == Mode::Renew && !old.let_go && !old.returning && self.draining.is_none();
+        let renewed = old.mode == Mode::Renew && !old.let_go && old.ending().is_none() && self.draining.is_none();
         assert!(!(self.calm && renewed), "a client that is there lost a message that was to be renewed");
     }
 

@@ -237,7 +237,7 @@ fn missing(name: &str) -> Failure {
 
 impl Broker {
     /// All groups. Asking for one by name would create it on a broker that creates groups on first use.
-    async fn groups(&self) -> Result<Vec<SubscriptionGroupConfig>, Failure> {
+    pub(super) async fn groups(&self) -> Result<Vec<SubscriptionGroupConfig>, Failure> {
         let mut groups = Vec::new();
         let page = |seen: usize| {
             let mut command = Remoting::request(request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG);
@@ -295,6 +295,12 @@ impl Group {
     }
 }
 
-fn is_system(name: &str) -> bool {
+/// What can be set of a group, in words.
+pub(super) fn settings(config: &SubscriptionGroupConfig) -> String {
+    Group::from(config.clone()).settings()
+}
+
+/// Whether brokers make the group for themselves.
+pub(super) fn is_system(name: &str) -> bool {
     name.starts_with(SYSTEM_PREFIX) || SYSTEM_GROUPS.contains(&name)
 }

@@ -1,6 +1,7 @@
 //! Administration of one broker over the remoting protocol; Apache's brokers understand it too.
 
 pub(crate) mod group;
+pub(crate) mod import;
 pub(crate) mod lease;
 pub(crate) mod message;
 mod overrides;
@@ -72,7 +73,7 @@ impl Broker {
     /// Asks, and gives the answer whatever its code.
     async fn ask(&self, request: Command) -> Result<Command, Failure> {
         let failure = |error| match error {
-            TransportError::Timeout => {
+            TransportError::Timeout | TransportError::Silent(_) => {
                 Failure::unavailable(format!("the broker at {} does not answer in time", self.address))
                     .hint("it may be starting or overloaded: see its log")
             }

@@ -1,10 +1,13 @@
 //! What a consumer group decides for itself about its leases, before the sidecars' configuration.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use serde::Serialize;
 use waybill_protocol::remoting::GroupOverrides;
-use waybill_protocol::remoting::overrides::{BATCH_ENTRIES, BATCH_MAX, INVISIBLE_MS, INVISIBLE_TIME, RENEW};
+use waybill_protocol::remoting::overrides::{
+    BATCH_ENTRIES, BATCH_MAX, INVISIBLE_MS, INVISIBLE_TIME, RENEW, RENEW_MAX_MS, RENEW_MAX_TIME,
+};
 
 use crate::quantity;
 
@@ -21,6 +24,10 @@ pub(super) struct LeaseArgs {
     /// defaultInvisibleTimeMills
     #[arg(long, value_name = "DURATION|default", value_parser = invisible)]
     invisible_duration: Option<Wish>,
+    /// How long a push consumer may work on a message whose lease is renewed, 1s to 8760h; default leaves it to each sidecar's
+    /// renewMaxTimeMillis
+    #[arg(long, value_name = "DURATION|default", value_parser = renew_max)]
+    renew_max_time: Option<Wish>,
     /// The most acks or changes in one request to the broker, 1 to 10000; a sidecar's batchChangeInvisibleTimeMaxNum still
     /// holds, and alone with default
     #[arg(long, value_name = "N|default", value_parser = batch_max)]
@@ -41,14 +48,20 @@ fn renew(text: &str) -> Result<Wish, String> {
 }
 
 fn invisible(text: &str) -> Result<Wish, String> {
+    duration(text, &INVISIBLE_MS, "it is from 1s to 24h, or default")
+}
+
+fn renew_max(text: &str) -> Result<Wish, String> {
+    duration(text, &RENEW_MAX_MS, "it is from 1s to 8760h, or default")
+}
+
+fn duration(text: &str, allowed: &RangeInclusive<i64>, otherwise: &str) -> Result<Wish, String> {
     if text == DEFAULT {
         return Ok(Wish(None));
     }
     let ms = i64::try_from(quantity::duration(text)?.as_millis()).ok();
-    match ms.filter(|ms| INVISIBLE_MS.contains(ms)) {
-        Some(ms) => Ok(Wish(Some(ms.to_string()))),
-        None => Err("it is from 1s to 24h, or default".to_owned()),
-    }
+    let ms = ms.filter(|ms| allowed.contains(ms)).ok_or_else(|| otherwise.to_owned())?;
+    Ok(Wish(Some(ms.to_string())))
 }
 
 fn batch_max(text: &str) -> Result<Wish, String> {
@@ -64,9 +77,12 @@ fn batch_max(text: &str) -> Result<Wish, String> {
 impl LeaseArgs {
     /// Puts what was asked for among the attributes of a group.
     pub(super) fn apply(&self, attributes: &mut BTreeMap<String, String>) {
-        for (key, wish) in
-            [(RENEW, &self.renew), (INVISIBLE_TIME, &self.invisible_duration), (BATCH_MAX, &self.batch_max)]
-        {
+        for (key, wish) in [
+            (RENEW, &self.renew),
+            (INVISIBLE_TIME, &self.invisible_duration),
+            (RENEW_MAX_TIME, &self.renew_max_time),
+            (BATCH_MAX, &self.batch_max),
+        ] {
             match wish {
                 Some(Wish(Some(value))) => drop(attributes.insert(key.to_owned(), value.clone())),
                 Some(Wish(None)) => drop(attributes.remove(key)),
@@ -93,13 +109,20 @@ pub(super) struct Overrides {
     #[serde(skip_serializing_if = "Option::is_none")]
     invisible_time_millis: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    renew_max_time_millis: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     batch_max_num: Option<usize>,
 }
 
 impl From<GroupOverrides> for Overrides {
     fn from(overrides: GroupOverrides) -> Self {
-        let GroupOverrides { renew, invisible_ms, batch_max } = overrides;
-        Self { renew, invisible_time_millis: invisible_ms, batch_max_num: batch_max }
+        let GroupOverrides { renew, invisible_ms, renew_max_ms, batch_max } = overrides;
+        Self {
+            renew,
+            invisible_time_millis: invisible_ms,
+            renew_max_time_millis: renew_max_ms,
+            batch_max_num: batch_max,
+        }
     }
 }
 
@@ -112,6 +135,9 @@ impl Overrides {
         }
         if let Some(ms) = self.invisible_time_millis {
             text.push_str(&format!(", invisible for {}", quantity::millis(ms)));
+        }
+        if let Some(ms) = self.renew_max_time_millis {
+            text.push_str(&format!(", renewed for {} at most", quantity::millis(ms)));
         }
         if let Some(most) = self.batch_max_num {
             text.push_str(&format!(", {most} in a batch"));
@@ -129,9 +155,13 @@ impl Overrides {
         };
         let invisible =
             self.invisible_time_millis.map_or_else(|| sidecars("defaultInvisibleTimeMills"), quantity::millis);
+        let longest = self.renew_max_time_millis.map_or_else(|| sidecars("renewMaxTimeMillis"), quantity::millis);
         let most = self.batch_max_num.map(|most| most.to_string());
         let most = most.unwrap_or_else(|| sidecars("batchChangeInvisibleTimeMaxNum"));
-        format!("renewal: {renew}\ninvisible at the receive, if renewed: {invisible}\nin one batch at most: {most}\n")
+        format!(
+            "renewal: {renew}\ninvisible at the receive, if renewed: {invisible}\nrenewed at most for: {longest}\nin one batch at \
+             most: {most}\n"
+        )
     }
 }
 
@@ -143,6 +173,8 @@ mod tests {
     fn reads_what_people_write() {
         assert_eq!(renew("on"), Ok(Wish(Some("true".into()))));
         assert_eq!(invisible("30s"), Ok(Wish(Some("30000".into()))));
+        assert_eq!(renew_max("12h"), Ok(Wish(Some("43200000".into()))));
+        assert!(renew_max("8761h").is_err() && renew_max("0s").is_err());
         assert_eq!(batch_max("10000"), Ok(Wish(Some("10000".into()))));
         for parse in [renew, invisible, batch_max] {
             assert_eq!(parse("default"), Ok(Wish(None)));

@@ -102,7 +102,7 @@ pub(crate) struct CreateArgs {
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-enum MessageType {
+pub(super) enum MessageType {
     /// Messages without order or delay
     Normal,
     /// Messages delivered in order within their message group
@@ -160,6 +160,19 @@ struct Queue {
     next_offset: i64,
 }
 
+impl MessageType {
+    /// As brokers write it.
+    pub(super) fn on_broker(self) -> &'static str {
+        match self {
+            Self::Normal => "NORMAL",
+            Self::Fifo => "FIFO",
+            Self::Delay => "DELAY",
+            Self::Transaction => "TRANSACTION",
+            Self::Mixed => "MIXED",
+        }
+    }
+}
+
 impl Command {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         match self {
@@ -189,7 +202,7 @@ impl CreateArgs {
             wanted.write_queue_nums = queues;
         }
         if let Some(message_type) = self.message_type {
-            wanted.attributes.insert(MESSAGE_TYPE.to_owned(), format!("{message_type:?}").to_uppercase());
+            wanted.attributes.insert(MESSAGE_TYPE.to_owned(), message_type.on_broker().to_owned());
         }
         match self.permission {
             Some(Permission::ReadWrite) => wanted.perm = 6,
@@ -239,25 +252,14 @@ async fn create(args: CreateArgs, format: Format) -> Result<(), Failure> {
 }
 
 /// What makes one set of attributes the other, as brokers read it. Only what is there can be taken away.
-fn changes(old: Option<&BTreeMap<String, String>>, wanted: &BTreeMap<String, String>) -> String {
+pub(super) fn changes(old: Option<&BTreeMap<String, String>>, wanted: &BTreeMap<String, String>) -> String {
     let gone = old.into_iter().flatten().map(|(key, _)| key).filter(|key| !wanted.contains_key(*key));
     let set = wanted.iter().map(|(key, value)| format!("+{key}={value}"));
     set.chain(gone.map(|key| format!("-{key}"))).collect::<Vec<_>>().join(",")
 }
 
 async fn list(args: ListArgs, format: Format) -> Result<(), Failure> {
-    let mut topics: Vec<Topic> = Vec::new();
-    let page = |seen: usize| {
-        let mut command = Remoting::request(request::GET_ALL_TOPIC_CONFIG);
-        command.ext.set_number("topicSeq", seen);
-        command
-    };
-    let take = |table: TopicConfigTable| {
-        let count = table.topic_config_table.len();
-        topics.extend(table.topic_config_table.into_values().map(Topic::from));
-        count
-    };
-    args.address.broker().pages(page, "totalTopicNum", take).await?;
+    let mut topics: Vec<Topic> = args.address.broker().topics().await?.into_iter().map(Topic::from).collect();
     topics.retain(|topic| args.all || !is_system(&topic.name));
     topics.sort_by(|a, b| a.name.cmp(&b.name));
     output::print(format, &topics, |topics| {
@@ -325,6 +327,23 @@ fn missing(name: &str) -> Failure {
 }
 
 impl Broker {
+    /// All topics.
+    pub(super) async fn topics(&self) -> Result<Vec<TopicConfig>, Failure> {
+        let mut topics = Vec::new();
+        let page = |seen: usize| {
+            let mut command = Remoting::request(request::GET_ALL_TOPIC_CONFIG);
+            command.ext.set_number("topicSeq", seen);
+            command
+        };
+        let take = |table: TopicConfigTable| {
+            let count = table.topic_config_table.len();
+            topics.extend(table.topic_config_table.into_values());
+            count
+        };
+        self.pages(page, "totalTopicNum", take).await?;
+        Ok(topics)
+    }
+
     /// A topic's settings; None when there is no such topic.
     async fn topic(&self, name: &str) -> Result<Option<TopicConfig>, Failure> {
         self.topic_answer(name).await?.as_ref().map(body).transpose()
@@ -398,7 +417,13 @@ impl Described {
     }
 }
 
-fn is_system(name: &str) -> bool {
+/// What can be set of a topic, in words; equal words mean equal settings.
+pub(super) fn settings(config: &TopicConfig) -> String {
+    Topic::from(config.clone()).settings()
+}
+
+/// Whether brokers make the topic for themselves.
+pub(super) fn is_system(name: &str) -> bool {
     let prefixed = ["rmq_sys_", "RMQ_SYS_", RETRY_PREFIX].iter().any(|prefix| name.starts_with(prefix));
     prefixed || name.ends_with("_REPLY_TOPIC") || SYSTEM_TOPICS.contains(&name)
 }

@@ -165,6 +165,7 @@ impl Direct {
             group: self.group.clone(),
             topic: self.topic.clone(),
             broker_name: None,
+            anywhere: false,
             max_messages: AT_ONCE as i32,
             invisible_ms,
             poll_ms,
@@ -313,7 +314,7 @@ fn answered(code: i32, remark: &str) -> Problem {
 
 fn unanswered(error: TransportError) -> Problem {
     let label = match error {
-        TransportError::Timeout => "no answer in time",
+        TransportError::Timeout | TransportError::Silent(_) => "no answer in time",
         TransportError::Overloaded => "too many requests",
         TransportError::Unreachable(_) | TransportError::Connection(_) => "no connection",
     };

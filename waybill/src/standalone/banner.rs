@@ -18,19 +18,24 @@ pub(super) struct Running {
     admin: SocketAddr,
     data_dir: PathBuf,
     flush: &'static str,
+    /// Both of the following.
     auto_create: bool,
+    auto_create_topics: bool,
+    auto_create_groups: bool,
     pid: u32,
 }
 
 impl Running {
-    pub(super) fn new(addresses: &Addresses, data_dir: &Path, flush_sync: bool, auto_create: bool) -> Self {
+    pub(super) fn new(addresses: &Addresses, data_dir: &Path, flush_sync: bool, topics: bool, groups: bool) -> Self {
         Self {
             endpoint: reachable(addresses.clients),
             broker: reachable(addresses.broker),
             admin: reachable(addresses.admin),
             data_dir: std::path::absolute(data_dir).unwrap_or_else(|_error| data_dir.to_owned()),
             flush: if flush_sync { "sync" } else { "async" },
-            auto_create,
+            auto_create: topics && groups,
+            auto_create_topics: topics,
+            auto_create_groups: groups,
             pid: std::process::id(),
         }
     }
@@ -52,9 +57,11 @@ impl Running {
             "sync" => "a send is answered when the message is on disk",
             _async => "a send is answered when the operating system has the message",
         };
-        let names = match self.auto_create {
-            true => "Topics and consumer groups are created on first use.",
-            false => "Create topics and groups first: waybill topic create, waybill group create.",
+        let names = match (self.auto_create_topics, self.auto_create_groups) {
+            (true, true) => "The first message creates its topic, the first receive its consumer group.",
+            (true, false) => "The first message creates its topic. Create groups first: waybill group create.",
+            (false, true) => "The first receive creates its consumer group. Create topics first: waybill topic create.",
+            (false, false) => "Create topics and groups first: waybill topic create, waybill group create.",
         };
         format!(
             "\
@@ -93,7 +100,7 @@ mod tests {
     fn running(listen: &str) -> Running {
         let address = listen.parse().expect("address");
         let addresses = Addresses { clients: address, broker: address, admin: address };
-        Running::new(&addresses, Path::new("data"), true, true)
+        Running::new(&addresses, Path::new("data"), true, true, true)
     }
 
     #[test]

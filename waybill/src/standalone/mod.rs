@@ -35,17 +35,15 @@ const READY_POLL: Duration = Duration::from_millis(5);
 /// After how long a start is said to take long.
 const SLOW_START: Duration = Duration::from_secs(2);
 
-/// Keys of the broker that a file cannot set here, and who decides them: all that `Args::broker_config` sets.
-const BROKER_DECIDED: [(&str, &str); 9] = [
+/// Keys of the broker that a file cannot set here, and who decides them: with those of [`Args::created`] all that `Args::broker_config` sets.
+const BROKER_DECIDED: [(&str, &str); 7] = [
     ("storePathRootDir", "standalone keeps messages where --data-dir says"),
     ("bindAddress", "standalone listens where --broker-listen says"),
     ("listenPort", "standalone listens where --broker-listen says"),
     ("brokerIP1", "standalone's broker is reached where --broker-listen says"),
     ("adminListen", "standalone listens where --admin-listen says"),
     ("flushDiskType", "standalone does what --flush says"),
-    ("autoCreateTopicEnable", "standalone creates topics unless --no-auto-create is given"),
     ("autoCreateTopicMessageType", "standalone creates topics of type MIXED"),
-    ("autoCreateSubscriptionGroup", "standalone creates groups unless --no-auto-create is given"),
 ];
 
 /// Keys of the sidecar that a file cannot set here, and who decides them: all that `Args::sidecar_config` sets.
@@ -81,9 +79,15 @@ pub(crate) struct Args {
     /// When a send is answered: when the message is on disk, or when the operating system has it
     #[arg(long, value_enum, default_value_t)]
     flush: Flush,
-    /// Refuse topics and consumer groups that were not created before
+    /// Refuse topics and consumer groups that were not created before: both of the following
     #[arg(long)]
     no_auto_create: bool,
+    /// Refuse messages to topics that were not created before; otherwise the first message creates its topic
+    #[arg(long)]
+    no_auto_create_topics: bool,
+    /// Refuse consumer groups that were not created before; otherwise the first receive creates its group
+    #[arg(long)]
+    no_auto_create_groups: bool,
     /// YAML file for the broker's other settings; docs/configuration-broker.md lists them
     #[arg(long, value_name = "FILE")]
     broker_config: Option<PathBuf>,
@@ -139,7 +143,13 @@ impl Args {
         let sidecar_runs = tokio::spawn(app.run(sidecar_stop.clone()));
         let admin_runs = tokio::spawn(admin.clone().serve(ports.admin, admin_stop.clone()));
 
-        let running = banner::Running::new(&addresses, &self.data_dir, self.flush == Flush::Sync, !self.no_auto_create);
+        let running = banner::Running::new(
+            &addresses,
+            &self.data_dir,
+            self.flush == Flush::Sync,
+            self.creates_topics(),
+            self.creates_groups(),
+        );
         let started = async {
             ready(&admin, format).await;
             running.print(format)
@@ -184,7 +194,8 @@ impl Args {
     fn broker_config(&self, addresses: &Addresses) -> Result<BrokerConfig, Failure> {
         let adjust = {
             let (listen, admin) = (addresses.broker, addresses.admin);
-            let (data_dir, flush, auto_create) = (self.data_dir.clone(), self.flush, !self.no_auto_create);
+            let (data_dir, flush) = (self.data_dir.clone(), self.flush);
+            let (topics, groups) = (self.creates_topics(), self.creates_groups());
             move |config: &mut BrokerConfig| {
                 config.store_path_root_dir.clone_from(&data_dir);
                 config.bind_address = listen.ip();
@@ -195,19 +206,55 @@ impl Args {
                     Flush::Sync => FlushDiskType::Sync,
                     Flush::Async => FlushDiskType::Async,
                 };
-                config.auto_create_topic_enable = auto_create;
+                config.auto_create_topic_enable = topics;
                 config.auto_create_topic_message_type = "MIXED".to_owned();
-                config.auto_create_subscription_group = auto_create;
+                config.auto_create_subscription_group = groups;
             }
         };
-        load(self.broker_config.as_ref(), "docs/configuration-broker.md lists all keys", &BROKER_DECIDED, adjust)
+        let mut decided = invalid(&BROKER_DECIDED);
+        decided.extend(self.created());
+        load(self.broker_config.as_ref(), "docs/configuration-broker.md lists all keys", decided, adjust)
             .map(|live| (*live.get()).clone())
+    }
+
+    fn creates_topics(&self) -> bool {
+        !self.no_auto_create && !self.no_auto_create_topics
+    }
+
+    fn creates_groups(&self) -> bool {
+        !self.no_auto_create && !self.no_auto_create_groups
+    }
+
+    /// Who decides what is created on first use, told from where the options stand.
+    fn created(&self) -> [Invalid; 2] {
+        let told = |key: &str, what: &str, option: &str, creates: bool| {
+            let given = if self.no_auto_create { "--no-auto-create" } else { option };
+            let reason = match creates {
+                true => format!("standalone creates {what}; {option} switches that off"),
+                false => format!("standalone creates no {what}, as {given} says; without that option it does"),
+            };
+            Invalid::new(key, reason)
+        };
+        [
+            told(
+                "autoCreateTopicEnable",
+                "topics at their first message",
+                "--no-auto-create-topics",
+                self.creates_topics(),
+            ),
+            told(
+                "autoCreateSubscriptionGroup",
+                "groups at their first receive",
+                "--no-auto-create-groups",
+                self.creates_groups(),
+            ),
+        ]
     }
 
     fn sidecar_config(&self, addresses: &Addresses) -> Result<Live<SidecarConfig>, Failure> {
         let (clients, broker, admin) = (addresses.clients, addresses.broker, addresses.admin);
         let keys = "docs/configuration-sidecar.md lists all keys";
-        load(self.sidecar_config.as_ref(), keys, &SIDECAR_DECIDED, move |config: &mut SidecarConfig| {
+        load(self.sidecar_config.as_ref(), keys, invalid(&SIDECAR_DECIDED), move |config: &mut SidecarConfig| {
             config.grpc_server_host = clients.ip().to_string();
             config.grpc_server_port = clients.port().into();
             config.admin_server_host = admin.ip().to_string();
@@ -247,12 +294,16 @@ fn reachable(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
+fn invalid(decided: &[(&str, &str)]) -> Vec<Invalid> {
+    decided.iter().map(|(key, by)| Invalid::new(*key, *by)).collect()
+}
+
 /// The settings of a file, or the defaults, with `adjust` over them. `keys` says where all of them are found, `decided` which of them
 /// the file must not set, and why.
 fn load<T>(
     path: Option<&PathBuf>,
     keys: &str,
-    decided: &[(&str, &str)],
+    decided: Vec<Invalid>,
     adjust: impl Fn(&mut T) + Send + Sync + 'static,
 ) -> Result<Live<T>, Failure>
 where
@@ -260,10 +311,8 @@ where
 {
     let wrong = |invalid: Invalid| Failure::config(format!("{}: {}", invalid.key, invalid.reason));
     match path {
-        Some(path) => {
-            Live::load_decided(path, decided.iter().map(|(key, by)| Invalid::new(*key, *by)).collect(), adjust)
-                .map_err(|error: ConfigError| Failure::config(error.to_string()).hint(keys))
-        }
+        Some(path) => Live::load_decided(path, decided, adjust)
+            .map_err(|error: ConfigError| Failure::config(error.to_string()).hint(keys)),
         None => {
             let mut config = T::default();
             adjust(&mut config);

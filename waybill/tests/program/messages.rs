@@ -94,7 +94,7 @@ fn a_delayed_message_is_recalled() {
     let handle = sent["recallHandle"].as_str().expect("a handle");
     let recall = ["message", "recall", "--topic", "later", handle, "--output", "json"];
     assert_eq!(waybill.client(&recall).json()["messageId"], sent["messageId"]);
-    waybill.client(&recall).fails(1, &["MESSAGE_NOT_FOUND"]);
+    waybill.client(&recall).fails(1, &["NOT_FOUND"]);
     assert_eq!(waybill.admin(&[&describe[..], &["--output", "json"]].concat()).json()["delayed"], 1);
     let text = waybill.admin(&describe).ok().out;
     assert!(text.contains("\n1 delayed message waits for its time\n"), "{text}");

@@ -130,7 +130,7 @@ async fn each_comes_once_and_none_before_its_time() {
         assert_eq!((system.message_type(), system.delivery_attempt()), (v2::MessageType::Delay, 1));
     }
     assert_eq!(setup.receive().await.len(), 0, "nothing comes again");
-    assert_eq!(setup.recall("t", &handles["m0"]).await.0, Code::PreconditionFailed, "too late");
+    assert_eq!(setup.recall("t", &handles["m0"]).await.0, Code::BadRequest, "too late");
     setup.sidecar.stop.cancel();
 }
 
@@ -174,7 +174,7 @@ async fn what_is_refused_is_refused_with_its_code() {
         ("t", "nonsense", Code::BadRequest),
         ("t", "", Code::BadRequest),
         ("t", handle.as_str(), Code::Ok),
-        ("t", handle.as_str(), Code::MessageNotFound),
+        ("t", handle.as_str(), Code::NotFound),
     ] {
         assert_eq!(setup.recall(topic, handle).await.0, expected, "{topic} {handle}");
     }

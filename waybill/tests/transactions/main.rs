@@ -194,12 +194,12 @@ async fn what_one_sidecar_sent_another_one_ends() {
     let _consumer = announce(&mut grpc, "c", "g", v2::ClientType::SimpleConsumer).await;
     use TransactionResolution::{Commit, Rollback};
     assert_eq!(end(&mut grpc, "rolled back", &rolled_back, Rollback).await, Code::Ok);
-    assert_eq!(end(&mut grpc, "rolled back", &rolled_back, Commit).await, Code::PreconditionFailed);
+    assert_eq!(end(&mut grpc, "rolled back", &rolled_back, Commit).await, Code::BadRequest);
     assert_eq!(end(&mut grpc, "another", &committed, Commit).await, Code::InvalidTransactionId);
     for _ in 0..2 {
         assert_eq!(end(&mut grpc, "committed", &committed, Commit).await, Code::Ok);
     }
-    assert_eq!(end(&mut grpc, "committed", &committed, Rollback).await, Code::PreconditionFailed);
+    assert_eq!(end(&mut grpc, "committed", &committed, Rollback).await, Code::BadRequest);
     let got = receive(&mut grpc).await;
     assert_eq!(got.iter().map(id_of).collect::<Vec<_>>(), ["committed"]);
     let message = &got[0];

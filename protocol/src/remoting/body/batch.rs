@@ -94,6 +94,12 @@ bodies! {
         /// A word of [`crate::remoting::ChangedBy`]. Ours; others ignore it.
         #[serde(skip_serializing_if = "Option::is_none")]
         changed_by: Option<String>,
+        /// See [`crate::remoting::NAMED_BY_CLIENT`]. Ours; others ignore it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        named_by_client: Option<bool>,
+        /// See [`crate::remoting::HOLDER_DIED_WITH`]. Ours; others ignore it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        holder_died_with: Option<u32>,
     }
 
     /// The answer to BATCH_CHANGE_MESSAGE_INVISIBLETIME.

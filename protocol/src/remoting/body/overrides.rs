@@ -7,11 +7,15 @@ use std::ops::RangeInclusive;
 pub const RENEW: &str = "waybill.renew";
 /// Overrides `defaultInvisibleTimeMills`: milliseconds, in [`INVISIBLE_MS`].
 pub const INVISIBLE_TIME: &str = "waybill.invisible.time";
+/// Overrides `renewMaxTimeMillis`: milliseconds, in [`RENEW_MAX_MS`].
+pub const RENEW_MAX_TIME: &str = "waybill.renew.max.time";
 /// Overrides `batchChangeInvisibleTimeMaxNum`: entries, in [`BATCH_ENTRIES`].
 pub const BATCH_MAX: &str = "waybill.batch.max";
 
 /// What [`INVISIBLE_TIME`] may be, milliseconds: one second to one day.
 pub const INVISIBLE_MS: RangeInclusive<i64> = 1_000..=86_400_000;
+/// What [`RENEW_MAX_TIME`] may be, milliseconds: one second to a year.
+pub const RENEW_MAX_MS: RangeInclusive<i64> = 1_000..=31_536_000_000;
 /// What [`BATCH_MAX`] may be.
 pub const BATCH_ENTRIES: RangeInclusive<i64> = 1..=10_000;
 
@@ -25,6 +29,8 @@ pub struct GroupOverrides {
     pub renew: Option<bool>,
     /// The invisible duration at the receive of messages that are renewed, milliseconds.
     pub invisible_ms: Option<i64>,
+    /// How long a client may work on a message whose lease is renewed, milliseconds.
+    pub renew_max_ms: Option<i64>,
     /// The most leases of the group that one request to a broker is about.
     pub batch_max: Option<usize>,
 }
@@ -33,7 +39,7 @@ pub struct GroupOverrides {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OverrideError {
     /// There is no such attribute.
-    #[error("attribute {0:?} is not known; there are {RENEW}, {INVISIBLE_TIME} and {BATCH_MAX}")]
+    #[error("attribute {0:?} is not known; there are {RENEW}, {INVISIBLE_TIME}, {RENEW_MAX_TIME} and {BATCH_MAX}")]
     Unknown(String),
     /// The value is none of those that are allowed.
     #[error("{key} is {value:?}, allowed are {allowed}")]
@@ -77,6 +83,7 @@ impl GroupOverrides {
                 self.renew = Some(value.parse().map_err(wrong)?);
             }
             INVISIBLE_TIME => self.invisible_ms = Some(number(INVISIBLE_TIME, value, INVISIBLE_MS)?),
+            RENEW_MAX_TIME => self.renew_max_ms = Some(number(RENEW_MAX_TIME, value, RENEW_MAX_MS)?),
             BATCH_MAX => self.batch_max = usize::try_from(number(BATCH_MAX, value, BATCH_ENTRIES)?).ok(),
             unknown => return Err(OverrideError::Unknown(unknown.to_owned())),
         }
@@ -104,8 +111,14 @@ mod tests {
     #[test]
     fn a_group_overrides_what_it_names() {
         assert_eq!(GroupOverrides::read(&attributes(&[("lite.topic", "x")])), Ok(GroupOverrides::default()));
-        let all = attributes(&[(RENEW, "false"), (INVISIBLE_TIME, "1000"), (BATCH_MAX, "10000"), ("other", "y")]);
-        let wanted = GroupOverrides { renew: Some(false), invisible_ms: Some(1_000), batch_max: Some(10_000) };
+        let all = [(RENEW, "false"), (INVISIBLE_TIME, "1000"), (RENEW_MAX_TIME, "60000"), (BATCH_MAX, "10000"), ("other", "y")];
+        let all = attributes(&all);
+        let wanted = GroupOverrides {
+            renew: Some(false),
+            invisible_ms: Some(1_000),
+            renew_max_ms: Some(60_000),
+            batch_max: Some(10_000),
+        };
         assert_eq!(GroupOverrides::read(&all), Ok(wanted));
         assert_eq!(GroupOverrides::understood(&all), wanted);
     }
@@ -118,6 +131,8 @@ mod tests {
             (INVISIBLE_TIME, "999"),
             (INVISIBLE_TIME, "86400001"),
             (INVISIBLE_TIME, "30s"),
+            (RENEW_MAX_TIME, "0"),
+            (RENEW_MAX_TIME, "3h"),
             (BATCH_MAX, "0"),
             (BATCH_MAX, "10001"),
             (BATCH_MAX, "-1"),

@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicI32, Ordering},
+        atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -14,13 +14,19 @@ use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::{mpsc, oneshot},
-    time::timeout,
+    time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use waybill_ops::tls::{ReadHalf, Stream, WriteHalf};
-use waybill_protocol::remoting::{self, Command, Language, SerializeType, codes::response};
+use waybill_protocol::remoting::{
+    self, Command, HeartbeatData, Language, SerializeType,
+    codes::{request, response},
+};
 
-use super::RemoteOptions;
+use super::{
+    RemoteOptions,
+    silence::{self, Silence, Step},
+};
 use crate::backend::{from_brokers::FromBrokers, transport::TransportError};
 
 /// Requests that wait for the writer. Callers wait beyond that.
@@ -33,6 +39,10 @@ const WRITE_BYTES: usize = 256 * 1_024;
 const COPY_BELOW: usize = 32 * 1_024;
 /// How long the end of a connection may take to be told.
 const FAREWELL: Duration = Duration::from_secs(1);
+/// Who asks for a sign of life. No group belongs to it, so a broker learns nothing of it.
+const ASKER: &str = "waybill-connection";
+/// The number of the first request.
+const FIRST_OPAQUE: i32 = 1;
 /// The least room for reading.
 const READ_BYTES: usize = 16 * 1_024;
 
@@ -55,6 +65,10 @@ struct Shared {
     waiting: Mutex<Waiting>,
     max_in_flight: usize,
     next_opaque: AtomicI32,
+    /// How often something was read.
+    heard: AtomicU64,
+    /// It was closed because nothing came any more.
+    silent: AtomicBool,
     /// The broker said that it is going away: answers still come, nothing new is asked.
     retired: AtomicBool,
     /// The broker is a Waybill, as its answers say, and reads the codes that a binary header cuts. Apache's do not.
@@ -90,7 +104,9 @@ impl Connection {
             address: address.to_owned(),
             waiting: Mutex::default(),
             max_in_flight: options.max_in_flight,
-            next_opaque: AtomicI32::new(1),
+            next_opaque: AtomicI32::new(FIRST_OPAQUE),
+            heard: AtomicU64::new(0),
+            silent: AtomicBool::new(false),
             retired: AtomicBool::new(false),
             binary: AtomicBool::new(false),
             closed: CancellationToken::new(),
@@ -98,7 +114,8 @@ impl Connection {
         });
         let (read, write) = stream.into_split();
         tokio::spawn(write_loop(write, inbox, Arc::clone(&shared)));
-        // The reader must not keep the writer alive: dropping the connection ends both.
+        // Neither may keep the writer alive: dropping the connection ends all three.
+        tokio::spawn(watch(outbox.downgrade(), Arc::clone(&shared)));
         tokio::spawn(read_loop(read, options.max_frame, outbox.downgrade(), Arc::clone(&shared)));
         Arc::new(Self { outbox, shared })
     }
@@ -106,6 +123,19 @@ impl Connection {
     /// Whether new requests may be sent.
     pub(super) fn is_open(&self) -> bool {
         !self.shared.closed.is_cancelled() && !self.shared.retired.load(Ordering::Relaxed)
+    }
+
+    /// Whether it was closed because the other side said nothing any more.
+    pub(super) fn fell_silent(&self) -> bool {
+        self.shared.silent.load(Ordering::Relaxed)
+    }
+
+    /// Whether the other side answers anything.
+    pub(super) async fn answers(&self) -> bool {
+        match self.send(sign_of_life()).await {
+            Ok(asked) => asked.answer().await.is_ok(),
+            Err(_) => false,
+        }
     }
 
     /// Sends a request whose answer will be waited for.
@@ -152,6 +182,10 @@ impl Drop for InFlight {
 impl Shared {
     /// Fails everything that waits. Only the first reason is kept.
     fn fail(&self, reason: &str) {
+        self.end(&TransportError::Connection(format!("{}: {reason}", self.address)));
+    }
+
+    fn end(&self, failure: &TransportError) {
         let answers = {
             let mut waiting = self.waiting.lock();
             if waiting.failed {
@@ -161,12 +195,46 @@ impl Shared {
             std::mem::take(&mut waiting.answers)
         };
         self.closed.cancel();
-        tracing::debug!(address = self.address, reason, in_flight = answers.len(), "connection closed");
+        tracing::debug!(address = self.address, %failure, in_flight = answers.len(), "connection closed");
         for answer in answers.into_values() {
             // A caller that stopped waiting needs no answer.
-            let _ = answer.send(Err(TransportError::Connection(format!("{}: {reason}", self.address))));
+            let _ = answer.send(Err(failure.clone()));
         }
     }
+}
+
+/// Closes the connection when nothing comes any more though an answer is owed.
+async fn watch(outbox: mpsc::WeakSender<Command>, shared: Arc<Shared>) {
+    let mut silence = Silence::new(FIRST_OPAQUE);
+    loop {
+        tokio::select! {
+            () = sleep(silence::LOOK) => {}
+            () = shared.closed.cancelled() => return,
+        }
+        let (heard, sent) = (shared.heard.load(Ordering::Relaxed), shared.next_opaque.load(Ordering::Relaxed));
+        let waits = !shared.waiting.lock().answers.is_empty();
+        match silence.look(heard, sent, waits) {
+            Step::Nothing => {}
+            Step::Ask => {
+                let Some(outbox) = outbox.upgrade() else { return };
+                let opaque = shared.next_opaque.fetch_add(1, Ordering::Relaxed);
+                // If there is no room, what waits asks as well.
+                let _ = outbox.try_send(Command { opaque, ..sign_of_life() });
+            }
+            Step::GiveUp => {
+                tracing::warn!(address = shared.address, "nothing comes from there any more, the connection is closed");
+                shared.silent.store(true, Ordering::Relaxed);
+                shared.end(&TransportError::Silent(shared.address.clone()));
+                return;
+            }
+        }
+    }
+}
+
+/// What every broker answers at once and from memory, however slow its disk is. A name server does not know it, and says so.
+fn sign_of_life() -> Command {
+    let beat = HeartbeatData { client_id: ASKER.to_owned(), ..HeartbeatData::default() };
+    Command::request(request::HEART_BEAT).with_json(&beat)
 }
 
 async fn write_loop(mut socket: WriteHalf, mut inbox: mpsc::Receiver<Command>, shared: Arc<Shared>) {
@@ -254,7 +322,7 @@ async fn read_frames(
         buffer.reserve(READ_BYTES);
         match socket.read_buf(&mut buffer).await {
             Ok(0) => return "closed by the other side".to_owned(),
-            Ok(_) => {}
+            Ok(_) => shared.heard.fetch_add(1, Ordering::Relaxed),
             Err(error) => return error.to_string(),
         }
     }

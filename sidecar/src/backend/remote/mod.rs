@@ -1,6 +1,7 @@
 //! Brokers over TCP: one multiplexed connection per address, made when it is needed and made again when it broke.
 
 mod connection;
+mod silence;
 mod socket;
 mod tls;
 
@@ -16,8 +17,7 @@ use std::{
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout_at};
-use waybill_ops::tls::Stream;
+use tokio::time::{Instant, timeout, timeout_at};
 use waybill_protocol::remoting::{Command, FLAG_ONEWAY};
 
 use self::connection::{Connection, NotSent};
@@ -131,13 +131,12 @@ impl RemoteTransport {
         {
             return Err(TransportError::Unreachable(reason.clone()));
         }
-        match self.connect(address).await {
-            Ok(stream) => {
+        match self.connect(peer, address).await {
+            Ok(connection) => {
                 if backoff.failures > 0 {
                     tracing::info!(address, "connected again");
                 }
                 *backoff = Backoff::default();
-                let connection = Connection::start(address, stream, &self.options, self.from_brokers.clone());
                 peer.number.store(self.made.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
                 *peer.current.lock() = Some(Arc::clone(&connection));
                 Ok(connection)
@@ -155,9 +154,16 @@ impl RemoteTransport {
         }
     }
 
-    async fn connect(&self, address: &str) -> io::Result<Stream> {
-        let tls = (self.tls)().map_err(io::Error::other)?;
-        socket::connect(address, tls.as_ref(), self.options.connect_timeout).await
+    async fn connect(&self, peer: &Peer, address: &str) -> io::Result<Arc<Connection>> {
+        let (limit, tls) = (self.options.connect_timeout, (self.tls)().map_err(io::Error::other)?);
+        let stream = socket::connect(address, tls.as_ref(), limit).await?;
+        let connection = Connection::start(address, stream, &self.options, self.from_brokers.clone());
+        // A process that stands still, or a relay whose far side is gone, takes connections all the same. What was not sent there
+        // can go to another broker.
+        if peer.fell_silent() && !timeout(limit, connection.answers()).await.unwrap_or(false) {
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "it takes connections and answers nothing"));
+        }
+        Ok(connection)
     }
 
     /// Runs `step` on the connection to `address`; once more on a new one if the first turned out to be closed before
@@ -180,6 +186,11 @@ impl RemoteTransport {
 }
 
 impl Peer {
+    /// Whether the last connection was given up because nothing came any more.
+    fn fell_silent(&self) -> bool {
+        self.current.lock().as_ref().is_some_and(|connection| connection.fell_silent())
+    }
+
     fn open(&self) -> Option<Arc<Connection>> {
         self.current.lock().as_ref().filter(|connection| connection.is_open()).cloned()
     }

@@ -24,23 +24,48 @@ pub(super) struct Delivery {
     topic: String,
     handles: Vec<ReceiptHandle>,
     bytes: usize,
+    largest: usize,
+    /// How many messages were handed over to be written.
+    written: usize,
+    /// The client works on what it has read even if the answer breaks off.
+    keeps_written: bool,
+    /// The message, if it is the only one.
+    alone: Option<Alone>,
+}
+
+/// What is to be known of a message that a client does not read.
+struct Alone {
+    message_id: String,
+    earlier_deliveries: i32,
 }
 
 impl Delivery {
-    pub(super) fn new(room: Arc<Room>, pop: &PopRequest, messages: &[PoppedMessage]) -> Self {
+    pub(super) fn new(room: Arc<Room>, pop: &PopRequest, keeps_written: bool, messages: &[PoppedMessage]) -> Self {
+        let sizes = || messages.iter().map(|message| message.message.body.len());
+        let alone = match messages {
+            [one] => {
+                Some(Alone { message_id: one.message_id.clone(), earlier_deliveries: one.message.reconsume_times })
+            }
+            _ => None,
+        };
         Self {
             room,
             client: pop.client_id.clone(),
             group: pop.group.clone(),
             topic: pop.topic.clone(),
             handles: messages.iter().map(|message| message.handle.clone()).collect(),
-            bytes: messages.iter().map(|message| message.message.body.len()).sum(),
+            bytes: sizes().sum(),
+            largest: sizes().max().unwrap_or_default(),
+            written: 0,
+            keeps_written,
+            alone,
         }
     }
 
     /// The client has the messages.
     fn done(mut self) {
         self.room.metrics.delivered(self.handles.len(), self.bytes);
+        self.room.refusals.read(self.room.clock.now_ms(), &self.client, &self.group, self.largest);
         self.handles.clear();
     }
 
@@ -48,15 +73,60 @@ impl Delivery {
     pub(super) fn disarm(mut self) {
         self.handles.clear();
     }
+
+    fn unread(&mut self) {
+        let mut handles = std::mem::take(&mut self.handles);
+        if self.keeps_written {
+            let written = handles.drain(..self.written.min(handles.len()));
+            self.room.metrics.delivered(written.len(), 0);
+        }
+        if handles.is_empty() {
+            return;
+        }
+        self.room.metrics.undelivered(handles.len());
+        // Nothing was reset that was not begun.
+        let read_bytes = match self.written {
+            0 => None,
+            _ => self.room.refusals.reset(self.room.clock.now_ms(), &self.client, &self.group),
+        };
+        match (self.alone.take(), read_bytes) {
+            (Some(alone), Some(read_bytes)) => self.refused(alone, read_bytes, handles),
+            _ => {
+                let holder = Holder { client: &self.client, group: &self.group, topic: &self.topic };
+                self.room.receipts.give_back(holder, ChannelKind::Grpc, handles);
+            }
+        }
+    }
+
+    /// The client gets messages singly and has not read this one: it was tried, and comes again as if the client had given it back.
+    fn refused(&self, alone: Alone, read_bytes: usize, handles: Vec<ReceiptHandle>) {
+        let Alone { message_id, earlier_deliveries } = alone;
+        self.room.metrics.refused();
+        tracing::warn!(
+            group = self.group,
+            topic = self.topic,
+            message_id,
+            client = self.client,
+            bytes = self.largest,
+            largest_read_bytes = read_bytes,
+            "a client does not read this message, which is probably larger than its gRPC library takes (4 MiB, unless it was told \
+             otherwise): it comes again after the delay of the group, and is a dead letter in the end. Let the client take more, or send \
+             a reference to what is large"
+        );
+        let (room, client, group, topic) =
+            (Arc::clone(&self.room), self.client.clone(), self.group.clone(), self.topic.clone());
+        tokio::spawn(async move {
+            let holder = Holder { client: &client, group: &group, topic: &topic };
+            let delay_ms = room.backoff_ms(holder, earlier_deliveries).await.unwrap_or(0);
+            room.receipts.give_back_counted(holder, ChannelKind::Grpc, handles, delay_ms);
+        });
+    }
 }
 
 impl Drop for Delivery {
     fn drop(&mut self) {
-        let handles = std::mem::take(&mut self.handles);
-        if !handles.is_empty() {
-            self.room.metrics.undelivered(handles.len());
-            let holder = Holder { client: &self.client, group: &self.group, topic: &self.topic };
-            self.room.receipts.give_back(holder, ChannelKind::Grpc, handles);
+        if !self.handles.is_empty() {
+            self.unread();
         }
     }
 }
@@ -81,7 +151,7 @@ impl Outcome {
 /// The answer to a receive: status, messages, time of delivery.
 ///
 /// A client that resets the call, or whose connection breaks, before the end of the stream has not received anything:
-/// clients hand messages to the application only when the call has ended well.
+/// clients hand messages to the application only when the call has ended well. (The C++ client hands over what it has.)
 pub struct ReceiveStream {
     room: Arc<Room>,
     began: Instant,
@@ -134,8 +204,11 @@ impl Stream for ReceiveStream {
                 this.state = State::Messages(messages.into_iter(), delivery);
                 Content::Status(status)
             }
-            State::Messages(mut messages, delivery) => match messages.next() {
+            State::Messages(mut messages, mut delivery) => match messages.next() {
                 Some(message) => {
+                    if let Some(delivery) = &mut delivery {
+                        delivery.written += 1;
+                    }
                     this.state = State::Messages(messages, delivery);
                     let mut message = convert::incoming(message, this.room.body_max());
                     namespace::show_message(&mut message, &this.topic);

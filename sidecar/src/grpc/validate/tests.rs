@@ -56,6 +56,10 @@ fn how_long_a_receive_waits() {
     assert_eq!(wait(Some(5_000), Some(4_950), None), Ok(4_850), "some milliseconds were lost on the way");
     assert_eq!(wait(Some(5_000), Some(4_899), None), too_short);
     assert_eq!(wait(Some(20_000), Some(3_000), None), too_short);
+    // Less than the shortest wait, and a deadline that leaves no time for that.
+    assert_eq!(wait(Some(1_000), Some(4_000), None), Ok(1_000));
+    assert_eq!(wait(Some(0), Some(3_000), None), Ok(0));
+    assert_eq!(wait(Some(1_000), Some(1_050), None), too_short);
     assert_eq!(wait(None, Some(0), None), too_short);
     let old = polling_ms(Some(&seconds(5)), Some(Duration::from_secs(3)), None, true, &config);
     assert_eq!(old.map_err(|problem| problem.code()), Err(waybill_protocol::grpc::v2::Code::BadRequest));

@@ -80,6 +80,7 @@ impl Core {
     /// An ack (or forward) has ended.
     pub fn end_ack(&mut self, now: i64, id: Id, outcome: AckOutcome) {
         let Some(slot) = self.slot_of(id) else { return };
+        self.note_end(now, slot);
         if let Some(entry) = self.entries.get_mut(slot) {
             entry.finishing = entry.finishing.saturating_sub(1);
         }
@@ -101,7 +102,14 @@ impl Core {
             ChangeOutcome::LetGo(handle) => (handle, true),
             ChangeOutcome::Gone => return self.drop_entry(slot, Dropped::Gone),
             ChangeOutcome::Failed => return self.end_operation(now, slot),
+            ChangeOutcome::NotLetGo => {
+                self.owe_nack(now, slot, sent_at.saturating_add(invisible_ms));
+                return self.end_operation(now, slot);
+            }
         };
+        if let_go {
+            self.note_end(now, slot);
+        }
         match self.check(slot, handle) {
             Ok(handle) => {
                 // Whatever is still under way began before: its result must not overwrite this one.
@@ -121,10 +129,36 @@ impl Core {
         }
     }
 
+    /// A client gave a message back, which is to be visible at a time, and no request of it is on its way: the broker is told instead.
+    pub fn nack(&mut self, now: i64, id: Id, visible_at: i64) {
+        let Some(slot) = self.slot_of(id) else { return };
+        self.owe_nack(now, slot, visible_at);
+        self.schedule(now, slot);
+    }
+
+    /// [`Self::nack`], of a delivery that the client names.
+    pub fn nack_found(&mut self, now: i64, holder: Holder<'_>, find: Find<'_>, visible_at: i64) {
+        if let Some(id) = self.find(holder, find).and_then(|slot| self.id_of(slot)) {
+            self.nack(now, id, visible_at);
+        }
+    }
+
+    fn owe_nack(&mut self, now: i64, slot: u32, visible_at: i64) {
+        self.note_end(now, slot);
+        let Some(entry) = self.entries.get_mut(slot) else { return };
+        // The broker has heard of it, or is about to.
+        if matches!(entry.duty, Duty::LetGo | Duty::Nack) {
+            return;
+        }
+        entry.retries = 0;
+        self.set_duty(slot, Duty::Nack);
+        self.nacks.insert(slot, visible_at);
+    }
+
     /// A client that extends what was given up, or let go, holds it again.
     fn revive(&mut self, slot: u32) {
         let Some(entry) = self.entries.get(slot) else { return };
-        if matches!(entry.duty, Duty::GaveUp | Duty::LetGo) {
+        if matches!(entry.duty, Duty::GaveUp | Duty::LetGo | Duty::Nack) {
             let duty = Duty::of(entry.mode);
             self.set_duty(slot, duty);
         }

@@ -73,7 +73,7 @@ pub struct Counters {
     pub refused: u64,
     /// Leases extended.
     pub renewed: u64,
-    /// Leases let go because they were held longer than `renewMaxTimeMillis`.
+    /// Leases let go because their clients worked for longer than `renewMaxTimeMillis`.
     pub outlived: u64,
     /// Results that came too late to matter.
     pub stale: u64,

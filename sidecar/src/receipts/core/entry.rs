@@ -2,7 +2,7 @@
 
 use waybill_protocol::handle::ReceiptHandle;
 
-use super::names::Target;
+use super::{names::Target, work::Order};
 use crate::receipts::types::Mode;
 
 /// No slot: the end of a list.
@@ -25,12 +25,14 @@ pub(super) enum Duty {
     GaveUp,
     /// The client gave the message back, or held it too long: only late acks still need the handle.
     LetGo,
+    /// The client gave the message back, and the broker has not heard of it yet.
+    Nack,
     /// Give it back to the broker as soon as possible.
     Return,
 }
 
 impl Duty {
-    pub(super) const ALL: usize = 5;
+    pub(super) const ALL: usize = 6;
 
     /// The duty that goes with a promise.
     pub(super) fn of(mode: Mode) -> Self {
@@ -38,6 +40,11 @@ impl Duty {
             Mode::Renew => Self::Renew,
             Mode::Keep => Self::Keep,
         }
+    }
+
+    /// Whether the broker is to be told that the client does not have the message any more.
+    pub(super) fn gives_back(self) -> bool {
+        matches!(self, Self::Return | Self::Nack)
     }
 }
 
@@ -66,8 +73,8 @@ pub(super) struct Entry {
     first_pop_time: i64,
     /// Hash of the message id.
     pub(super) message: u64,
-    /// When the handle was registered.
-    pub(super) held_since: i64,
+    /// When the handle was registered, among those of its client.
+    pub(super) order: Order,
     /// When the lease ends, by this process's clock.
     pub(super) deadline: i64,
     /// The time under which the entry is in its `place`.
@@ -106,7 +113,7 @@ pub(super) struct Entry {
 
 impl Entry {
     /// An entry for a handle just received, in no list and no queue.
-    pub(super) fn new(now: i64, owner: u32, target: u32, handle: &ReceiptHandle, mode: Mode) -> Self {
+    pub(super) fn new(order: Order, owner: u32, target: u32, handle: &ReceiptHandle, mode: Mode) -> Self {
         let mut entry = Self {
             offset: handle.offset,
             start_offset: 0,
@@ -115,8 +122,8 @@ impl Entry {
             commit_log_offset: 0,
             first_pop_time: handle.pop_time,
             message: 0,
-            held_since: now,
-            deadline: now.saturating_add(handle.invisible_time.max(0)),
+            order,
+            deadline: order.at().saturating_add(handle.invisible_time.max(0)),
             at: 0,
             target,
             owner,
@@ -145,7 +152,7 @@ impl Entry {
 
     /// Reads something of each of its cache lines, so that they come together and not one after the other.
     pub(super) fn fetch(&self) {
-        std::hint::black_box((self.offset, self.first_pop_time, self.held_since, self.owner, self.flight));
+        std::hint::black_box((self.offset, self.first_pop_time, self.order, self.owner, self.flight));
     }
 
     /// Takes over the parts of a newer handle of the same delivery.

@@ -55,7 +55,8 @@ impl Core {
         let client = self.names.client(holder.client);
         let owner = self.names.owner(client, holder.group);
         let target = self.target(holder, &item.handle);
-        let mut entry = Entry::new(now, owner, target, &item.handle, mode_of(kind, item));
+        self.order = self.order.next(now);
+        let mut entry = Entry::new(self.order, owner, target, &item.handle, mode_of(kind, item));
         entry.message = self.message_hash(&item.message_id);
         entry.reconsume_times = i16::try_from(item.reconsume_times).unwrap_or(i16::MAX);
         if returned {
@@ -151,6 +152,9 @@ impl Core {
         let Some(entry) = self.entries.get(slot) else { return };
         let (target, owner, duty) = (entry.target, entry.owner, entry.duty);
         let (prev, next) = (entry.prev, entry.next);
+        if duty == Duty::Nack {
+            self.nacks.remove(&slot);
+        }
         let delivery = self.names.hash((target, entry.queue_id, entry.offset));
         let message = self.names.hash((owner, entry.message));
         if entry.in_flight {

@@ -9,8 +9,7 @@ use std::collections::BTreeSet;
 
 use super::{
     Core,
-    entry::Duty,
-    timetable::{pack, slot_of},
+        timetable::{pack, slot_of},
 };
 use crate::receipts::MAX_HANDLES;
 
@@ -103,7 +102,7 @@ impl Core {
     /// deadline must not change from now on.
     pub(super) fn allow_shedding(&mut self, slot: u32) {
         let Some(entry) = self.entries.get_mut(slot) else { return };
-        if entry.duty == Duty::Return || entry.may_be_shed {
+        if entry.duty.gives_back() || entry.may_be_shed {
             return;
         }
         entry.may_be_shed = true;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
-    Core, Id,
+    Core, Find, Id,
     entry::{Duty, NONE},
 };
 use crate::receipts::types::{ChannelKind, DrainPolicy, Holder, Mode, Received};
@@ -90,6 +90,28 @@ impl Core {
         }
     }
 
+    /// Messages that a client does not take. As [`Core::give_back`], but they were tried, and are to be visible at a time.
+    pub fn give_back_counted(
+        &mut self,
+        now: i64,
+        holder: Holder<'_>,
+        kind: ChannelKind,
+        handles: Vec<ReceiptHandle>,
+        visible_at: i64,
+    ) {
+        for handle in handles {
+            if self.find_delivery(holder, &handle).is_none()
+                && self.supersede(holder, &handle).is_ok()
+                && self.has_room_to_return(holder)
+            {
+                let item =
+                    Received { handle: handle.clone(), message_id: String::new(), reconsume_times: 0, mode: Mode::Keep };
+                self.take_over(now, holder, kind, &item, false);
+            }
+            self.nack_found(now, holder, Find::Handle(&handle), visible_at);
+        }
+    }
+
     /// The sidecar stops. With [`DrainPolicy::Release`], call [`Core::release`] until it is done.
     pub fn drain(&mut self, policy: DrainPolicy) {
         self.draining = Some(policy);
@@ -113,7 +135,7 @@ impl Core {
         entry.undelivered |= undelivered;
         match entry.duty {
             // Already on its way, by itself or with the client's own back-off.
-            Duty::Return | Duty::LetGo => return,
+            Duty::Return | Duty::LetGo | Duty::Nack => return,
             Duty::Renew | Duty::Keep | Duty::GaveUp => entry.retries = 0,
         }
         self.set_duty(slot, Duty::Return);

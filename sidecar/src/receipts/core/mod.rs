@@ -11,6 +11,7 @@
 //!    ▲ new handle, failed     │ gone                                │ done, gone
 //!    └────────────────────────┴──▶ forgotten ◀──────────────────────┤ failed: as before
 //!   client gone, not written, drain: Returning ─ done, gone, expired ─▶ forgotten
+//!   given back by the client, not done: the same, with the client's delay
 //! ```
 //!
 //! Nothing waits for a lock. What may be late carries a generation: tickets of acks that of the entry, requests that of
@@ -26,8 +27,12 @@ mod names;
 mod overload;
 mod renew;
 mod timetable;
+mod work;
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+};
 
 use hashbrown::HashTable;
 use waybill_protocol::handle::ReceiptHandle;
@@ -36,7 +41,7 @@ pub use self::{
     ack::{Begun, Intent},
     counters::{Counters, Dropped},
     overload::{Limit, NotKept},
-    renew::{Ask, Batch, Item, Purpose, Step},
+    renew::{Ask, Batch, Item, Limits, Outlived, Purpose, Step},
 };
 use self::{
     entry::{Duty, Entry, NONE, Place, Slab},
@@ -44,6 +49,7 @@ use self::{
     names::Names,
     overload::Overload,
     timetable::Timetable,
+    work::Order,
 };
 use super::{
     policy::Policy,
@@ -93,6 +99,14 @@ pub struct Core {
     /// When to forget which clients were gone, in order of time.
     gone: VecDeque<(i64, Arc<str>)>,
     draining: Option<DrainPolicy>,
+    /// Of the delivery registered last.
+    order: Order,
+    /// Groups with a limit on their work that is not the policy's, milliseconds.
+    work_limits: HashMap<Arc<str>, i64>,
+    /// When what a client gave back shall be visible, by slot: as long as the broker has not heard of it.
+    nacks: HashMap<u32, i64>,
+    /// What outlived the limit and was not told yet.
+    outlived: Vec<Outlived>,
     counters: Counters,
     by_duty: [u64; Duty::ALL],
     in_flight: u64,
@@ -113,6 +127,10 @@ impl Core {
             overload: Overload::default(),
             gone: VecDeque::new(),
             draining: None,
+            order: Order::default(),
+            work_limits: HashMap::new(),
+            nacks: HashMap::new(),
+            outlived: Vec::new(),
             counters: Counters::default(),
             by_duty: [0; Duty::ALL],
             in_flight: 0,
@@ -145,7 +163,7 @@ impl Core {
             kept: of(Duty::Keep),
             gave_up: of(Duty::GaveUp),
             let_go: of(Duty::LetGo),
-            returning: of(Duty::Return),
+            returning: of(Duty::Return) + of(Duty::Nack),
             due: self.timetable.ready_len() as u64,
             in_flight: self.in_flight,
             clients: self.names.clients.len() as u64,
@@ -225,6 +243,9 @@ impl Core {
         self.unplace(slot);
         let Some(entry) = self.entries.get_mut(slot) else { return };
         let before = std::mem::replace(&mut entry.duty, duty);
+        if before == Duty::Nack {
+            self.nacks.remove(&slot);
+        }
         self.count_duty(before, false);
         self.count_duty(duty, true);
     }
@@ -276,7 +297,7 @@ impl Core {
 /// deadline changes there.
 fn due_by(entry: &Entry) -> i64 {
     match entry.duty {
-        Duty::Return => entry.deadline.min(entry.at.saturating_add(RETURN_WITHIN_MS)),
+        Duty::Return | Duty::Nack => entry.deadline.min(entry.at.saturating_add(RETURN_WITHIN_MS)),
         Duty::Renew | Duty::Keep | Duty::GaveUp | Duty::LetGo => entry.deadline,
     }
     .max(0)

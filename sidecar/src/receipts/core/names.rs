@@ -8,7 +8,7 @@ use std::{
 use hashbrown::HashTable;
 use waybill_protocol::handle::TopicType;
 
-use super::entry::NONE;
+use super::{entry::NONE, work::Ends};
 
 /// What one request to a broker can be about: one group on one real topic at one broker.
 pub(super) struct Target {
@@ -29,11 +29,13 @@ pub(super) struct Owner {
     /// First entry of its list.
     pub(super) head: u32,
     pub(super) entries: u32,
+    /// When it ended messages.
+    pub(super) ends: Ends,
 }
 
 impl Owner {
     pub(super) fn new(client: u32, group: &str) -> Self {
-        Self { client, group: group.into(), head: NONE, entries: 0 }
+        Self { client, group: group.into(), head: NONE, entries: 0, ends: Ends::default() }
     }
 }
 

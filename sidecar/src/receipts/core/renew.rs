@@ -20,6 +20,8 @@ const RETURN_RETRY_LAST_MS: i64 = 5_000;
 const LAST_CALL_MS: i64 = 1_000;
 const RETRY_FIRST_MS: i64 = 100;
 const DEFAULT_STEP_MS: i64 = 60_000;
+/// Leases ended because of the limit on work that are told one by one.
+const OUTLIVED_TOLD_MAX: usize = 256;
 /// Entries looked at in one go (or those of one request, if that may have more), so that acks never wait long.
 const LOOK_AT: usize = 1_024;
 
@@ -28,8 +30,10 @@ const LOOK_AT: usize = 1_024;
 pub enum Purpose {
     /// Extend the lease.
     Renew,
-    /// Held for longer than `renewMaxTimeMillis`: end it with the group's back-off.
+    /// The client works on it for longer than `renewMaxTimeMillis`: end it with the group's back-off.
     LetGo,
+    /// The client gave the message back: tell the broker, who has not heard of it yet.
+    Nack,
     /// Give the message back.
     Return,
 }
@@ -75,6 +79,30 @@ pub struct Batch {
     pub items: Vec<Item>,
 }
 
+/// A lease that was ended because its client worked on the message for too long.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outlived {
+    /// The consumer group.
+    pub group: Arc<str>,
+    /// The topic, never a retry topic.
+    pub topic: Arc<str>,
+    /// The client.
+    pub client: Arc<str>,
+    /// The delivery.
+    pub handle: ReceiptHandle,
+    /// The limit, milliseconds.
+    pub limit_ms: i64,
+}
+
+/// What [`Core::step`] must look up. Both are asked under the lock.
+#[derive(Clone, Copy)]
+pub struct Limits<'a> {
+    /// How many leases one request to a broker may be about, if that is less than the settings allow.
+    pub entries: &'a dyn Fn(&str) -> usize,
+    /// The limit on the work of a group, as [`Core::limit_work`] takes it; nothing if that is not known at this moment.
+    pub work_ms: &'a dyn Fn(&str) -> Option<i64>,
+}
+
 /// What [`Core::step`] found.
 #[derive(Debug)]
 pub enum Step {
@@ -90,7 +118,7 @@ impl Core {
     /// The next request that may be sent now, if any. Ask until there is none.
     pub fn next_batch(&mut self, now: i64) -> Option<Batch> {
         loop {
-            match self.step(now, &|_| usize::MAX) {
+            match self.step(now, Limits { entries: &|_| usize::MAX, work_ms: &|_| None }) {
                 Step::Send(batch) => return Some(batch),
                 Step::Again => {}
                 Step::Rest => return None,
@@ -98,22 +126,22 @@ impl Core {
         }
     }
 
-    /// [`Self::next_batch`] in short steps, so that the lock may be given up in between. `limit` says how many leases a
-    /// request to a broker may be about, if that is less than the settings allow.
+    /// [`Self::next_batch`] in short steps, so that the lock may be given up in between.
     ///
     /// A request that could hold more waits until all that is due was looked at: what a client held of several topics
     /// lies mixed.
-    pub fn step(&mut self, now: i64, limit: &dyn Fn(&str) -> usize) -> Step {
+    pub fn step(&mut self, now: i64, limits: Limits<'_>) -> Step {
         self.forget_gone_clients(now);
         let mut again = false;
         for lane in 0..self.timetable.lanes() {
             let more = self.move_due(now, lane);
             while self.timetable.has_capacity(lane, self.policy.max_requests_per_broker) {
                 let Some(target) = self.timetable.most_urgent(lane) else { break };
-                let most = self.most_of(target, limit);
+                let most = self.most_of(target, limits);
                 if more && self.timetable.ready_of(target) < most {
                     break;
                 }
+                self.look_up_work_limit(target, limits);
                 if let Some(batch) = self.batch(now, lane, target, most) {
                     return Step::Send(batch);
                 }
@@ -124,9 +152,17 @@ impl Core {
     }
 
     /// The most entries that a request about a target may have.
-    fn most_of(&self, target: u32, limit: &dyn Fn(&str) -> usize) -> usize {
-        let limit = self.names.targets.get(target).map_or(1, |target| limit(&target.broker));
+    fn most_of(&self, target: u32, limits: Limits<'_>) -> usize {
+        let limit = self.names.targets.get(target).map_or(1, |target| (limits.entries)(&target.broker));
         self.policy.max_batch.min(limit).max(1)
+    }
+
+    /// The limit on work may have changed since the messages were received.
+    fn look_up_work_limit(&mut self, target: u32, limits: Limits<'_>) {
+        let Some(group) = self.names.targets.get(target).map(|target| target.group.clone()) else { return };
+        if let Some(limit_ms) = (limits.work_ms)(&group) {
+            self.limit_work(&group, limit_ms);
+        }
     }
 
     /// When [`Core::next_batch`] has something to do next, if nothing happens before. May be in the past.
@@ -226,8 +262,9 @@ impl Core {
         match purpose {
             // Whatever has happened to the client meanwhile: the message is not its own any more.
             Purpose::Return => return self.drop_entry(slot, Dropped::Returned),
+            Purpose::Nack => self.set_duty(slot, Duty::LetGo),
             Purpose::LetGo => {
-                self.counters.outlived += 1;
+                self.note_outlived(slot);
                 if returning {
                     return self.drop_entry(slot, Dropped::LetGo);
                 }
@@ -246,16 +283,17 @@ impl Core {
     fn failed(&mut self, now: i64, slot: u32, purpose: Purpose, error: ChangeError) {
         let most = self.policy.max_renew_retry_times;
         let Some(entry) = self.entries.get_mut(slot) else { return };
-        // The client left, or came back, meanwhile: what failed is not what is to be done now.
-        if error != ChangeError::Gone && (purpose == Purpose::Return) != (entry.duty == Duty::Return) {
+        // The client left, came back, or gave it back meanwhile: what failed is not what is to be done now.
+        let of = |purpose| matches!(purpose, Purpose::Return | Purpose::Nack);
+        if error != ChangeError::Gone && (of(purpose) || entry.duty.gives_back()) && purpose != purpose_of(entry.duty) {
             return self.schedule(now, slot);
         }
         entry.retries = entry.retries.saturating_add(1);
         let (duty, retries, left) = (entry.duty, u32::from(entry.retries), entry.deadline.saturating_sub(now));
         match (error, duty) {
             (ChangeError::Gone, _) => return self.drop_entry(slot, Dropped::Gone),
-            (ChangeError::Refused, Duty::Return) => return self.drop_entry(slot, Dropped::ReturnRefused),
-            (_, Duty::Return) => {
+            (ChangeError::Refused, Duty::Return | Duty::Nack) => return self.drop_entry(slot, Dropped::ReturnRefused),
+            (_, Duty::Return | Duty::Nack) => {
                 let delay = RETURN_RETRY_FIRST_MS << (retries - 1).min(8);
                 return self.retry_at(now, slot, now.saturating_add(delay.min(RETURN_RETRY_LAST_MS)));
             }
@@ -281,13 +319,14 @@ impl Core {
     }
 
     /// When an entry with this duty has to be looked at.
-    pub(super) fn due_at(&self, now: i64, duty: Duty, deadline: i64) -> i64 {
+    fn due_at(&self, now: i64, slot: u32, duty: Duty, deadline: i64) -> i64 {
         match duty {
-            Duty::Return => now,
+            Duty::Return | Duty::Nack => now,
             // Half of what is left, for leases shorter than the lead.
             Duty::Renew => {
                 let ahead = self.policy.renew_ahead_ms.min(deadline.saturating_sub(now) / 2).max(0);
-                round_down(deadline.saturating_sub(ahead))
+                let renew_at = round_down(deadline.saturating_sub(ahead));
+                self.work_ends_before(slot, renew_at).map_or(renew_at, |ends| round_up(ends).max(now))
             }
             Duty::Keep | Duty::GaveUp | Duty::LetGo => round_up(deadline),
         }
@@ -300,7 +339,7 @@ impl Core {
             return self.unplace(slot);
         }
         let (duty, deadline) = (entry.duty, entry.deadline);
-        self.wait_until(slot, self.due_at(now, duty, deadline));
+        self.wait_until(slot, self.due_at(now, slot, duty, deadline));
     }
 
     /// What of a lane is due becomes ready, or ends: so much at most that it takes little time. Answers whether there may
@@ -323,7 +362,7 @@ impl Core {
             }
             match self.duty_now(now, slot, deadline, duty) {
                 None => {}
-                Some(Duty::Renew | Duty::Return) => self.make_ready(slot),
+                Some(Duty::Renew | Duty::Return | Duty::Nack) => self.make_ready(slot),
                 Some(Duty::Keep | Duty::GaveUp | Duty::LetGo) => self.wait_until(slot, round_up(deadline)),
             }
         }
@@ -338,7 +377,7 @@ impl Core {
                 Duty::Keep => Dropped::Expired,
                 Duty::GaveUp => Dropped::GaveUp,
                 Duty::LetGo => Dropped::LetGo,
-                Duty::Return => Dropped::ReturnExpired,
+                Duty::Return | Duty::Nack => Dropped::ReturnExpired,
             };
             self.drop_entry(slot, why);
             return None;
@@ -361,7 +400,7 @@ impl Core {
             let (deadline, duty, at) = (entry.deadline, entry.duty, entry.at);
             self.timetable.no_longer_due(at);
             match self.duty_now(now, slot, deadline, duty) {
-                Some(duty @ (Duty::Renew | Duty::Return)) => items.extend(self.item(now, slot, duty)),
+                Some(duty @ (Duty::Renew | Duty::Return | Duty::Nack)) => items.extend(self.item(now, slot, duty)),
                 Some(_) => self.schedule(now, slot),
                 None => {}
             }
@@ -376,20 +415,74 @@ impl Core {
     fn item(&mut self, now: i64, slot: u32, duty: Duty) -> Option<Item> {
         self.keep_from_shedding(slot);
         let (id, handle) = (self.id_of(slot)?, self.handle_of(slot)?);
+        let (purpose, ask) = match duty {
+            Duty::Return => (Purpose::Return, Ask::For(self.policy.clear_invisible_ms.max(0))),
+            Duty::Nack => {
+                let visible_at = self.nacks.get(&slot).copied().unwrap_or(now);
+                (Purpose::Nack, Ask::For(visible_at.saturating_sub(now).max(0)))
+            }
+            _ => self.renewal(now, slot)?,
+        };
         let entry = self.entries.get_mut(slot)?;
         entry.in_flight = true;
         self.in_flight += 1;
-        let (purpose, ask) = if duty == Duty::Return {
-            (Purpose::Return, Ask::For(self.policy.clear_invisible_ms.max(0)))
-        } else if now.saturating_sub(entry.held_since) >= self.policy.renew_max_time_ms {
-            (Purpose::LetGo, Ask::Backoff(entry.reconsume_times.into()))
-        } else {
-            let steps = &self.policy.renew_steps_ms;
-            let step = steps.get(usize::from(entry.renewals)).or(steps.last());
-            (Purpose::Renew, Ask::For(step.copied().unwrap_or(DEFAULT_STEP_MS).max(1)))
-        };
         let suspend = duty == Duty::Return && entry.undelivered;
         Some(Item { flight: Flight { id, number: entry.flight }, handle, purpose, ask, suspend })
+    }
+
+    /// For how long a lease is extended, unless its client has worked for too long.
+    ///
+    /// The last extension reaches over the limit by the lead of a renewal, so that the lease can be ended at the limit.
+    fn renewal(&self, now: i64, slot: u32) -> Option<(Purpose, Ask)> {
+        let (entry, work) = (self.entries.get(slot)?, self.work(slot)?);
+        let left = work.ends().saturating_sub(now);
+        if left <= 0 {
+            return Some((Purpose::LetGo, Ask::Backoff(entry.reconsume_times.into())));
+        }
+        let steps = &self.policy.renew_steps_ms;
+        let step = steps.get(usize::from(entry.renewals)).or(steps.last()).copied().unwrap_or(DEFAULT_STEP_MS);
+        let most = left.saturating_add(self.policy.renew_ahead_ms.max(LAST_CALL_MS));
+        Some((Purpose::Renew, Ask::For(step.min(most).max(1))))
+    }
+
+    fn note_outlived(&mut self, slot: u32) {
+        self.counters.outlived += 1;
+        if self.outlived.len() >= OUTLIVED_TOLD_MAX {
+            return;
+        }
+        let told = || {
+            let entry = self.entries.get(slot)?;
+            let (target, owner) = (self.names.targets.get(entry.target)?, self.names.owners.get(entry.owner)?);
+            Some(Outlived {
+                group: owner.group.clone(),
+                topic: target.topic.clone(),
+                client: self.names.clients.get(owner.client)?.id.clone(),
+                handle: entry.handle(target),
+                limit_ms: self.work(slot)?.limit_ms,
+            })
+        };
+        let told = told();
+        self.outlived.extend(told);
+    }
+
+    /// Whether [`Self::take_outlived`] has something to tell.
+    #[must_use]
+    pub fn has_outlived(&self) -> bool {
+        !self.outlived.is_empty()
+    }
+
+    /// Leases that were ended because of the limit on work since this was last asked; not more than can be told.
+    pub fn take_outlived(&mut self) -> Vec<Outlived> {
+        std::mem::take(&mut self.outlived)
+    }
+}
+
+/// What a request about an entry with this duty is for.
+fn purpose_of(duty: Duty) -> Purpose {
+    match duty {
+        Duty::Return => Purpose::Return,
+        Duty::Nack => Purpose::Nack,
+        Duty::Renew | Duty::Keep | Duty::GaveUp | Duty::LetGo => Purpose::Renew,
     }
 }
 

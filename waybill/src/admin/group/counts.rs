@@ -8,7 +8,7 @@ use crate::admin::Broker;
 use crate::exit::Failure;
 use crate::output;
 
-/// Messages of one topic that are not done, by state. Ready, in flight, waiting for a retry and blocked are all of the lag.
+/// Messages of one topic that are not done, by state. Ready, in flight, waiting for a retry, blocked and limited are all of the lag.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct OfTopic {
@@ -18,6 +18,8 @@ pub(super) struct OfTopic {
     in_flight: u64,
     waiting_retry: u64,
     blocked: u64,
+    /// They wait because consumers hold as many messages of their queue as they may.
+    limited: u64,
     delayed: u64,
     /// Filters that members use at the same time, if they are not alike.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -66,7 +68,12 @@ impl Counts {
                 lists.join(" / ")
             ),
         };
-        format!("dead letters: {}\n\n{topics}{}{lists}", self.dead_letters, differing.collect::<String>())
+        let limited = self.topics.iter().filter(|of| of.limited > 0).map(|of| {
+            let OfTopic { topic, limited, .. } = of;
+            format!("\n{limited} messages of {topic} wait because consumers hold as many of a queue as popInflightMessageThreshold allows\n")
+        });
+        let notes = differing.chain(limited).collect::<String>();
+        format!("dead letters: {}\n\n{topics}{notes}{lists}", self.dead_letters)
     }
 }
 

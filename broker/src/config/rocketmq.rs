@@ -1,0 +1,145 @@
+//! What becomes of the keys of RocketMQ's `broker.conf` that Waybill's broker does not have.
+
+use waybill_ops::config::Guide;
+
+const ROOT: &str = "everything is stored under storePathRootDir";
+const NO_NAME_SERVER: &str =
+    "not needed: a broker knows its own routes, and clients and sidecars are given its address";
+const NO_REPLICAS: &str =
+    "nothing replaces it: a broker has no replicas; what must last is the disk of storePathRootDir";
+const OPEN: &str = "a broker asks nobody who calls, so this would open it; take the key out once only sidecars reach its port, and let \
+     these ask (docs/access-control.md)";
+
+pub(super) static BROKER_CONF: Guide = Guide {
+    file: "broker.conf",
+    spellings: &[("mapedFileSizeCommitLog", "mappedFileSizeCommitLog")],
+    guards: &[("aclEnable", OPEN), ("authenticationEnabled", OPEN), ("authorizationEnabled", OPEN)],
+    others: &[
+        (&["storePathCommitLog", "storePathConsumeQueue", "storePathIndex", "storePath*", "abortFile"], ROOT),
+        (
+            &["namesrvAddr", "namesrvDomain", "rmqAddressServerDomain", "fetchNamesrvAddrByAddressServer"],
+            NO_NAME_SERVER,
+        ),
+        (
+            &[
+                "fetchNam*",
+                "*NameServer*",
+                "*NameSrv*",
+                "*Namesrv*",
+                "registerBroker*",
+                "forceRegister",
+                "compressedRegister",
+                "enable*Registration",
+                "enableSingleTopicRegister",
+                "splitRegistrationSize",
+                "brokerHeartbeatInterval",
+                "brokerNotActiveTimeoutMillis",
+                "sendHeartbeatTimeoutMillis",
+            ],
+            NO_NAME_SERVER,
+        ),
+        (&["brokerId", "brokerRole", "brokerIP2", "haListenPort", "haMasterAddress", "slaveReadEnable"], NO_REPLICAS),
+        (
+            &[
+                "ha*",
+                "*Slave*",
+                "slave*",
+                "*nSyncReplicas",
+                "totalReplicas",
+                "allAckInSyncStateSet",
+                "*DLeger*",
+                "*dLeger*",
+                "*Controller*",
+                "controller*",
+                "preferredLeaderId",
+                "brokerElectionPriority",
+                "duplicationEnable",
+                "offsetCheckInSlave",
+                "syncMasterFlushOffsetWhenStartup",
+                "syncFromLastFile",
+                "asyncLearner",
+                "checkSyncStateSetPeriod",
+                "sync*MetadataPeriod",
+                "syncBrokerMemberGroupPeriod",
+                "skipPreOnline",
+                "enableRemoteEscape",
+                "cleanOfflineBrokerInterval",
+            ],
+            NO_REPLICAS,
+        ),
+        (&["deleteWhen"], "not needed: messages older than fileReservedTime go at any time of the day"),
+        (
+            &["diskSpaceWarningLevelRatio", "diskSpaceCleanForciblyRatio", "cleanFileForciblyEnable"],
+            "diskMaxUsedSpaceRatio alone decides how full the disk may be",
+        ),
+        (&["enablePropertyFilter"], "not needed: conditions on properties (SQL92) are always understood"),
+        (&["timerWheelEnable", "enableScheduleMessageStats"], "not needed: messages can always be delayed"),
+        (&["recallMessageEnable"], "not needed: delayed messages can always be recalled"),
+        (&["messageDelayLevel"], "nothing replaces it: the 18 levels are RocketMQ's own; producers may name any time"),
+        (&["messageIndexEnable", "messageIndexSafe", "maxHashSlotNum", "maxIndexNum"], "not needed: there is no index"),
+        (&["traceTopicEnable", "msgTraceTopicName", "traceOn"], "nothing replaces it: traces are not kept"),
+        (
+            &["brokerTopicEnable", "clusterTopicEnable"],
+            "not needed: topics named like broker and cluster answer always",
+        ),
+        (&["rejectTransactionMessage"], "the type of a topic says whether it takes transactions"),
+        (&["enableMixedMessageType"], "not needed: a topic may have the type MIXED"),
+        (&["longPollingEnable", "shortPollingTimeMills"], "not needed: receives always wait for messages"),
+        (&["subscriptionExpiredTimeout"], "nothing replaces it: a consumer group stays until it is deleted"),
+        (&["messageStorePlugIn", "tieredStore*", "tieredBackend*"], "nothing replaces it: messages stay on the disk"),
+        (&["storeType", "rocks*", "*Rocks*", "*CQType*", "combineCQ*"], "not needed: there is one kind of store"),
+        (
+            &["transientStorePoolEnable", "warmMapedFileEnable"],
+            "not needed: the log is written without being mapped into memory",
+        ),
+        (
+            &["flushCommitLogTimed", "flush*", "commitCommitLog*", "commitInterval*", "syncFlushTimeout"],
+            "flushDiskType alone says when it is on disk",
+        ),
+        (
+            &[
+                "defaultMessageRequestMode",
+                "reviveQueueNum",
+                "revive*",
+                "enablePop*",
+                "popCk*",
+                "popRevive*",
+                "*LoadBalancerEnable",
+            ],
+            "not needed: every delivery is a lease, whose end the broker knows to the millisecond",
+        ),
+        (
+            &[
+                "metrics*",
+                "metric*",
+                "enable*Metrics",
+                "accountStats*",
+                "maxStatsIdleTimeInMinutes",
+                "*Stats*",
+                "commercial*",
+            ],
+            "metrics are at the address of adminListen, under /metrics",
+        ),
+        (
+            &[
+                "sendMessageThreadPoolNums",
+                "useReentrantLockWhenPutMessage",
+                "waitTimeMillsInSendQueue",
+                "osPageCacheBusyTimeOutMills",
+                "*Thread*",
+                "*threadPool*",
+                "*PoolQueue*",
+                "waitTimeMillsIn*",
+                "server*",
+                "client*",
+                "*BufferHighWaterMark",
+                "*BufferLowWaterMark",
+                "useEpollNativeSelector",
+                "brokerFastFailureEnable",
+                "useABSLock",
+                "topicQueueLockNum",
+            ],
+            "not needed: there are no pools and queues of threads to be tuned",
+        ),
+    ],
+};

@@ -1,0 +1,167 @@
+//! Dead letters in time: a message whose last attempt is over goes to the dead-letter topic at once, whether anybody polls or not.
+//!
+//! Each lease on its last attempt is noted with the time of its end, when it is written; where nothing fails nothing is noted. When that
+//! time comes, one look at the ledger moves what is dead and finds the next time. So nothing is asked in between, however many groups
+//! there are.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::dead_letters::{Buried, letters};
+use super::filter::Filter;
+use super::pop::Asked;
+use super::source::Messages;
+use super::{Core, GroupTopic, Step};
+use crate::catalog::GroupInfo;
+use crate::error::BrokerError;
+use crate::lease::{Change, schema};
+use crate::store::{Admit, Batch};
+
+/// Ends within so many milliseconds share one look at the ledger.
+const TOGETHER_MS: i64 = 200;
+/// How long to wait while there is no room for dead letters.
+const FULL_MS: i64 = 1_000;
+/// Dead letters of one batch.
+const LETTERS_MAX: usize = 256;
+
+/// A group on a topic, by their numbers.
+type Key = (u32, u32);
+
+#[derive(Debug, Default)]
+struct Times {
+    by_time: BTreeSet<(i64, Key)>,
+    of: HashMap<Key, i64>,
+}
+
+/// When ledgers are to be looked at.
+#[derive(Debug, Default)]
+pub(super) struct LastAttempts {
+    times: Mutex<Times>,
+    /// Rings when one is to be looked at sooner than any before.
+    sooner: Notify,
+}
+
+impl LastAttempts {
+    /// A last attempt ends at `end_ms`.
+    fn note(&self, key: Key, end_ms: i64) {
+        let mut times = self.times.lock();
+        let known = times.of.get(&key).copied();
+        if known.is_some_and(|known| known <= end_ms) {
+            return;
+        }
+        if let Some(known) = known {
+            times.by_time.remove(&(known, key));
+        }
+        times.of.insert(key, end_ms);
+        times.by_time.insert((end_ms, key));
+        let is_first = times.by_time.first() == Some(&(end_ms, key));
+        drop(times);
+        if is_first {
+            self.sooner.notify_one();
+        }
+    }
+
+    /// The next ledger that is due at `now_ms`, or when one is.
+    fn take(&self, now_ms: i64) -> Result<Key, Option<i64>> {
+        let mut times = self.times.lock();
+        match times.by_time.first().copied() {
+            Some((end_ms, key)) if end_ms <= now_ms => {
+                times.by_time.remove(&(end_ms, key));
+                times.of.remove(&key);
+                Ok(key)
+            }
+            first => Err(first.map(|(end_ms, _)| end_ms)),
+        }
+    }
+}
+
+impl GroupTopic {
+    /// The group's settings say how many deliveries a message gets.
+    pub(super) fn set_attempts(&self, group: &GroupInfo) {
+        self.max_attempts.store(max_attempts(group), Ordering::Relaxed);
+    }
+}
+
+/// Deliveries that a message gets in a group.
+pub(super) fn max_attempts(group: &GroupInfo) -> u32 {
+    u32::try_from(group.config.retry_max_times).unwrap_or(0).saturating_add(1)
+}
+
+impl Core {
+    /// Notes when those of these leases end that are on their last attempt.
+    pub(super) fn note_last_attempts(&self, consumer: &GroupTopic, changes: &[Change]) {
+        let max_attempts = consumer.max_attempts.load(Ordering::Relaxed);
+        let ends = changes.iter().filter_map(|change| match change {
+            Change::Put(_, _, lease) if lease.is_exhausted(max_attempts) => Some(lease.deadline_ms()),
+            _ => None,
+        });
+        if let Some(end_ms) = ends.min() {
+            self.last_attempts.note((consumer.group, consumer.topic), end_ms);
+        }
+    }
+
+    /// The group's limit of attempts may have changed, or its ledgers come from the store.
+    pub(super) fn look_for_last_attempts(&self, consumer: &GroupTopic, group: &GroupInfo) {
+        consumer.set_attempts(group);
+        self.last_attempts.note((consumer.group, consumer.topic), self.now());
+    }
+
+    /// Moves messages of one group and topic that have no attempts left to the dead-letter topic, if the time has come. Durable when it
+    /// returns.
+    ///
+    /// # Errors
+    /// A store that takes no writes.
+    pub async fn end_last_attempts(&self) -> Result<Step, BrokerError> {
+        let now = self.now();
+        let wait = |until: Option<i64>| Step::Wait(until.map(|until| u64::try_from(until).unwrap_or(0)));
+        if self.store.admit(Admit::Append).is_err() {
+            return Ok(wait(Some(now.saturating_add(FULL_MS))));
+        }
+        let (group, topic) = match self.last_attempts.take(now) {
+            Ok(key) => key,
+            Err(until) => return Ok(wait(until)),
+        };
+        let Some(consumer) = self.existing_ledger(group, topic) else { return Ok(Step::Moved(0)) };
+        let group = self.catalog.group(&consumer.group_name).filter(|group| group.id == consumer.group);
+        let (Some(group), Some(topic)) = (group, self.catalog.topic_by_id(topic)) else { return Ok(Step::Moved(0)) };
+        // What was delivered once is wanted, whatever filters there are now.
+        let asked = Asked { group, topic, queues: 0..0, filter: Filter::All, consumer: Arc::clone(&consumer) };
+        let Some((moved, commit)) = self.end_exhausted(&asked) else { return Ok(Step::Moved(0)) };
+        commit.done().await?;
+        // Successors in their message groups, and new messages under the in-flight limit.
+        consumer.waiters.ring_all();
+        if self.suspects.has(consumer.group) {
+            self.wake_group(consumer.group);
+        }
+        Ok(Step::Moved(moved))
+    }
+
+    fn end_exhausted(&self, asked: &Asked) -> Option<(usize, Buried)> {
+        let mut source = Messages::new(self, asked, self.payload_bytes_max());
+        let mut changes = Vec::new();
+        let mut ledger = asked.consumer.open_ledger()?;
+        let now = self.now();
+        let ended = ledger.end_exhausted(now, max_attempts(&asked.group), LETTERS_MAX, &mut source, &mut changes);
+        if let Some(next_ms) = ended.next_ms {
+            let together = if next_ms > now { next_ms.saturating_add(TOGETHER_MS) } else { next_ms };
+            self.last_attempts.note((asked.group.id, asked.topic.id), together);
+        }
+        if changes.is_empty() {
+            return None;
+        }
+        let mut batch = Batch::new();
+        schema::record(&mut batch, asked.group.id, asked.topic.id, &changes);
+        let dead = letters(&mut source, &ended.dead);
+        Some((ended.dead.len(), self.bury_and_submit(&asked.group.config.group_name, dead, batch)))
+    }
+
+    /// Until a last attempt ends sooner than any before, at most so long.
+    pub(crate) async fn until_sooner_end(&self, limit: Duration) {
+        let _over = tokio::time::timeout(limit, self.last_attempts.sooner.notified()).await;
+    }
+}

@@ -1,0 +1,164 @@
+//! The clock of leases: it passes as time does, whatever becomes of the wall clock, and goes on over a restart of the broker.
+//!
+//! Lease times read as dates, because they began as such: at its first start the clock shows the wall time. From then on it counts by itself.
+//! After a restart it goes on exactly if the machine is still in the same boot. On another machine, or after a reboot, only the wall clock can
+//! tell how long that took.
+//!
+//! Row: keyspace Meta, key `lease-clock`, JSON.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use waybill_ops::clock::Clock;
+
+use super::Core;
+use crate::store::{Admit, Batch, Keyspace, Store, StoreError};
+
+const KEY: &[u8] = b"lease-clock";
+/// The wall clock may differ so much from what is written before it is written again, in milliseconds.
+const DRIFT_MS: i64 = 200;
+
+/// What the next start has to know.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Row {
+    /// The boot in which `anchor_ms` is right.
+    boot: String,
+    /// Lease time minus steady time.
+    anchor_ms: i64,
+    /// Lease time minus wall time.
+    ahead_ms: i64,
+    /// The lease time at which this was written.
+    seen_ms: i64,
+}
+
+/// See above.
+pub(super) struct LeaseClock {
+    clock: Arc<dyn Clock>,
+    anchor_ms: i64,
+    written: Mutex<Option<Row>>,
+}
+
+impl LeaseClock {
+    /// Goes on with what the store says. `latest_ms`: the latest time that a lease or a reset names. `idle`: there are no leases.
+    pub(super) fn restore(
+        clock: Arc<dyn Clock>,
+        store: &Store,
+        latest_ms: i64,
+        idle: bool,
+    ) -> Result<Self, StoreError> {
+        let row = store.get(Keyspace::Meta, KEY)?;
+        // A row that cannot be read is from a later version; the wall clock is good enough then.
+        let row: Option<Row> = row.and_then(|row| serde_json::from_slice(&row).ok());
+        let anchor_ms = anchor(&*clock, row.as_ref(), latest_ms, idle);
+        Ok(Self { clock, anchor_ms, written: Mutex::new(row) })
+    }
+
+    pub(super) fn now(&self) -> i64 {
+        self.clock.steady_ms().saturating_add(self.anchor_ms)
+    }
+
+    /// The row to write, if the written one would mislead the next start, or in any case if `anyway`.
+    fn row(&self, anyway: bool) -> Option<Row> {
+        let now = self.now();
+        let row = Row {
+            boot: self.clock.boot().to_owned(),
+            anchor_ms: self.anchor_ms,
+            ahead_ms: now.saturating_sub(self.clock.wall_ms()),
+            seen_ms: now,
+        };
+        let mut written = self.written.lock();
+        let is_right = written.as_ref().is_some_and(|written| {
+            (&written.boot, written.anchor_ms) == (&row.boot, row.anchor_ms)
+                && written.ahead_ms.abs_diff(row.ahead_ms) <= DRIFT_MS.unsigned_abs()
+        });
+        (anyway || !is_right).then(|| written.insert(row).clone())
+    }
+}
+
+/// Lease time minus steady time, from this start on.
+fn anchor(clock: &dyn Clock, row: Option<&Row>, latest_ms: i64, idle: bool) -> i64 {
+    let (steady, wall) = (clock.steady_ms(), clock.wall_ms());
+    let goes_on = match row {
+        Some(row) if !row.boot.is_empty() && row.boot == clock.boot() => steady.saturating_add(row.anchor_ms),
+        // Nobody counts on the distance to the wall clock any more.
+        Some(row) if idle => row.seen_ms,
+        Some(row) => wall.saturating_add(row.ahead_ms).max(row.seen_ms),
+        None => wall,
+    };
+    let now = if idle { goes_on.max(wall) } else { goes_on };
+    now.max(latest_ms).saturating_sub(steady)
+}
+
+impl Core {
+    /// Writes down what the next start needs to go on with the lease clock, if that has changed, or in any case if `anyway`.
+    pub(crate) fn keep_lease_clock(&self, anyway: bool) {
+        if self.store.admit(Admit::State).is_err() {
+            return;
+        }
+        let row = self.lease_clock.row(anyway).and_then(|row| serde_json::to_vec(&row).ok());
+        if let Some(row) = row {
+            let mut batch = Batch::new();
+            batch.put(Keyspace::Meta, KEY, &row);
+            // Nobody waits for it: if it fails, the store does.
+            drop(self.store.submit(batch));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use waybill_ops::clock::ManualClock;
+
+    use super::*;
+
+    const HOUR: i64 = 3_600_000;
+    const START: i64 = 1_800_000_000_000;
+
+    fn row(clock: &ManualClock, lease_ms: i64, boot: &str) -> Row {
+        Row {
+            boot: boot.to_owned(),
+            anchor_ms: lease_ms - clock.steady_ms(),
+            ahead_ms: lease_ms - clock.wall_ms(),
+            seen_ms: lease_ms,
+        }
+    }
+
+    /// What a clock shows that starts now.
+    fn starts(clock: &ManualClock, row: Option<&Row>, latest_ms: i64, idle: bool) -> i64 {
+        clock.steady_ms() + anchor(clock, row, latest_ms, idle)
+    }
+
+    #[test]
+    fn it_begins_with_the_date_and_never_before_a_lease() {
+        let clock = ManualClock::new(START);
+        assert_eq!(starts(&clock, None, 0, true), START);
+        assert_eq!(starts(&clock, None, START + 5, false), START + 5);
+    }
+
+    #[test]
+    fn a_restart_in_the_same_boot_goes_on_whatever_the_date_is() {
+        for step in [HOUR, -HOUR, 0] {
+            let clock = ManualClock::new(START);
+            let before = row(&clock, START, clock.boot());
+            clock.advance(7_000);
+            clock.step(step);
+            assert_eq!(starts(&clock, Some(&before), START, false), START + 7_000, "{step}");
+        }
+    }
+
+    #[test]
+    fn after_a_reboot_the_wall_clock_tells_how_long_it_took() {
+        let clock = ManualClock::new(START);
+        clock.step(HOUR);
+        let before = row(&clock, START, "another boot");
+        clock.advance(7_000);
+        assert_eq!(starts(&clock, Some(&before), 0, false), START + 7_000, "the wall clock was an hour ahead, and is");
+        assert_eq!(starts(&clock, Some(&before), 0, true), START + HOUR + 7_000, "without leases it is the date again");
+        clock.step(-2 * HOUR);
+        assert_eq!(starts(&clock, Some(&before), 0, false), START, "never backwards");
+        assert_eq!(starts(&clock, Some(&before), 0, true), START);
+        assert_eq!(starts(&clock, Some(&Row { boot: String::new(), ..before }), 0, false), START, "no boot is no boot");
+    }
+}

@@ -1,0 +1,74 @@
+//! Suspects, over all topics of a group: a client that holds a message whose holder died may hold only few others, whatever topic they are of.
+//!
+//! Each ledger keeps company small for itself ([`crate::lease`]). While a group has suspects, a poll also looks at what its client holds of
+//! the group's other topics; otherwise that costs a look at one number.
+
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+
+use super::{Core, GroupTopic};
+use crate::lease::Company;
+
+/// Groups that may have suspects.
+#[derive(Debug, Default)]
+pub(super) struct Suspects {
+    groups: Mutex<HashSet<u32>>,
+    count: AtomicUsize,
+}
+
+impl Suspects {
+    /// Whether the group may have suspects.
+    pub(super) fn has(&self, group: u32) -> bool {
+        self.count.load(Ordering::Relaxed) > 0 && self.groups.lock().contains(&group)
+    }
+
+    /// A holder died. The caller holds no ledger's lock.
+    pub(super) fn add(&self, group: u32) {
+        let mut groups = self.groups.lock();
+        groups.insert(group);
+        self.count.store(groups.len(), Ordering::Relaxed);
+    }
+}
+
+impl Core {
+    /// What a client holds of the group's other topics, and how many messages it may hold because of them.
+    pub(super) fn company_elsewhere(&self, consumer: &GroupTopic, client: Option<&str>) -> Company {
+        let mut company = Company::ANY;
+        if !self.suspects.has(consumer.group) {
+            return company;
+        }
+        let holder = client.and_then(|client| self.holders.numbers(&[client.into()]).into_iter().next());
+        let mut suspects = false;
+        for other in self.consumers_of(consumer.group) {
+            let Some(ledger) = other.open_ledger() else { continue };
+            suspects |= ledger.has_suspects();
+            if let Some(holder) = holder
+                && other.topic != consumer.topic
+            {
+                let there = ledger.company_of(self.now(), holder, other.max_attempts.load(Ordering::Relaxed));
+                company = company.and(there);
+            }
+        }
+        if !suspects {
+            self.forget_suspects(consumer.group);
+        }
+        company
+    }
+
+    fn forget_suspects(&self, group: u32) {
+        let mut groups = self.suspects.groups.lock();
+        // A holder may have died since; who adds the group then waits for this lock.
+        let has_suspects = |consumer: &GroupTopic| consumer.open_ledger().is_some_and(|ledger| ledger.has_suspects());
+        if !self.consumers_of(group).iter().any(|consumer| has_suspects(consumer)) {
+            groups.remove(&group);
+            self.suspects.count.store(groups.len(), Ordering::Relaxed);
+        }
+    }
+
+    /// A client has fewer messages than before. Which poll may take more now depends on who waits, so all of the group look again.
+    pub(super) fn wake_group(&self, group: u32) {
+        self.consumers_of(group).iter().for_each(|consumer| consumer.waiters.release_everyone());
+    }
+}

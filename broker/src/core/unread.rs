@@ -1,0 +1,95 @@
+//! Which messages groups have not finished, of those that retention takes.
+
+use std::collections::{BTreeMap, HashMap};
+
+use tracing::warn;
+use waybill_protocol::names::DLQ_PREFIX;
+
+use super::{Core, GroupTopic};
+use crate::catalog::{TopicInfo, reserved_hours};
+use crate::error::BrokerError;
+use crate::retention::Lived;
+use crate::store::QueueKey;
+
+/// Messages that a group has not finished.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unread {
+    /// The topic.
+    pub topic: String,
+    /// The group; of dead letters the one that gave up on them, and empty if no group reads the topic.
+    pub group: String,
+    /// How many they are.
+    pub messages: u64,
+}
+
+impl Core {
+    /// The messages below these offsets that groups have not finished, but for those that were to go before.
+    pub(crate) fn unread(&self, mins: &HashMap<QueueKey, u64>) -> Vec<Unread> {
+        let mut of_topic: BTreeMap<u32, Vec<(u32, u64, u64)>> = BTreeMap::new();
+        for (key, min) in mins {
+            let (low, next) = self.left_behind.bounds(*key, &self.store);
+            of_topic.entry(key.topic).or_default().push((key.queue, low, (*min).min(next)));
+        }
+        let mut all = Vec::new();
+        for (topic, mut spans) in of_topic {
+            spans.sort_unstable();
+            let Some(topic) = self.catalog.topic_by_id(topic) else { continue };
+            all.extend(self.unread_of(&topic, &spans).into_iter().filter(|unread| unread.messages > 0));
+        }
+        all
+    }
+
+    /// `spans`: queue, first offset, and one past the last; in order.
+    fn unread_of(&self, topic: &TopicInfo, spans: &[(u32, u64, u64)]) -> Vec<Unread> {
+        let name = &topic.config.topic_name;
+        let unread = |group: &str, messages| Unread { topic: name.clone(), group: group.to_owned(), messages };
+        let consumers = self.topic_queues(topic.id).consumers();
+        if consumers.is_empty() {
+            let messages = spans.iter().map(|(_, low, end)| end.saturating_sub(*low)).sum();
+            return vec![unread(name.strip_prefix(DLQ_PREFIX).unwrap_or_default(), messages)];
+        }
+        let groups = self.catalog.groups();
+        let of_group = |consumer: &GroupTopic| {
+            let group = groups.iter().find(|group| group.id == consumer.group)?;
+            Some(unread(&group.config.group_name, unfinished(consumer, spans)?))
+        };
+        consumers.iter().filter_map(|consumer| of_group(consumer)).collect()
+    }
+
+    /// The same of topics with a time of their own: what is older than all but one `part` of it.
+    pub(crate) fn unread_of_topics(&self, lived: &Lived, part: i64) -> Result<Vec<Unread>, BrokerError> {
+        let mut mins = HashMap::new();
+        for topic in self.catalog.topics() {
+            let Some(hours) = reserved_hours(&topic.config) else { continue };
+            let old_ms = hours.saturating_mul(3_600_000 / part).saturating_mul(part - 1);
+            let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
+            for queue in 0..u32::try_from(queues).unwrap_or(0) {
+                let key = QueueKey { topic: topic.id, queue };
+                let young = self.first_after(key, |stored_ms| lived.age_ms(stored_ms) > old_ms)?;
+                if young > self.store.bounds(key).0 {
+                    mins.insert(key, young);
+                }
+            }
+        }
+        Ok(self.unread(&mins))
+    }
+
+    /// Says that these are gone for their groups.
+    pub(super) fn tell_dropped(&self, unread: &[Unread]) {
+        for Unread { topic, group, messages } in unread {
+            self.metrics.unread_dropped(topic, group, *messages);
+            warn!(topic, group, messages, "unread messages were dropped by retention");
+        }
+    }
+}
+
+/// Messages within these spans that a group has not had or not finished; what it holds now stays. `None` if its topic is gone.
+fn unfinished(consumer: &GroupTopic, spans: &[(u32, u64, u64)]) -> Option<u64> {
+    let ledger = consumer.open_ledger()?;
+    let fresh = spans.iter().map(|(queue, low, end)| end.saturating_sub(ledger.next(*queue).unwrap_or(0).max(*low)));
+    let open = ledger.iter().filter(|(queue, offset, _)| {
+        let span = spans.binary_search_by_key(queue, |span| span.0).ok().and_then(|at| spans.get(at));
+        span.is_some_and(|(_, low, end)| (low..end).contains(&offset))
+    });
+    Some(fresh.sum::<u64>() + open.count() as u64)
+}

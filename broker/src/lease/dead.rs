@@ -1,0 +1,62 @@
+//! Messages without attempts left, whether anybody asks for messages or not.
+
+use super::ledger::Ledger;
+use super::types::{Change, Exhausted, Lease, Source, Taken, Verdict};
+
+/// How long to wait if the store cannot tell now.
+const AGAIN_MS: i64 = 1_000;
+
+impl Taken {
+    /// A dead letter. What its holders died of says so, and what only was in their company does not.
+    pub(super) fn dead(queue: u32, offset: u64, lease: &Lease, max_attempts: u32) -> Self {
+        let by_deaths = lease.lethal || lease.counted() < max_attempts.max(1);
+        Self { deaths: if by_deaths { lease.deaths } else { 0 }, ..Self::new(queue, offset, lease) }
+    }
+}
+
+impl Ledger {
+    /// Ends at most `max` messages that have no attempts left and whose last delivery is over. Costs a look at each row whose deadline
+    /// is not later than that of the next such message.
+    pub fn end_exhausted(
+        &mut self,
+        now_ms: i64,
+        max_attempts: u32,
+        max: usize,
+        source: &mut dyn Source,
+        changes: &mut Vec<Change>,
+    ) -> Exhausted {
+        let now = self.tick(now_ms);
+        self.find_groups(source);
+        let mut ended = Exhausted::default();
+        for (id, queue) in &mut self.queues {
+            queue.advance(now);
+            let exhausted = queue.by_deadline().filter(|(_, _, lease)| lease.is_exhausted(max_attempts));
+            let mut due = Vec::new();
+            for (deadline, offset, lease) in exhausted {
+                if deadline > now || due.len() + ended.dead.len() >= max {
+                    let next = deadline.max(now);
+                    ended.next_ms = Some(ended.next_ms.map_or(next, |earlier| earlier.min(next)));
+                    break;
+                }
+                due.push(Taken::dead(*id, offset, lease, max_attempts));
+            }
+            // In the order in which they were sent.
+            due.sort_unstable_by_key(|taken| taken.offset);
+            for taken in due {
+                match source.examine(*id, taken.offset) {
+                    Verdict::Stop => {
+                        // The batch is full, or nothing can be read now.
+                        let next = if ended.dead.is_empty() { now + AGAIN_MS } else { now };
+                        ended.next_ms = Some(ended.next_ms.map_or(next, |earlier| earlier.min(next)));
+                        return ended;
+                    }
+                    Verdict::Deliver => ended.dead.push(taken),
+                    Verdict::Filtered | Verdict::Gone => {}
+                }
+                queue.remove(taken.offset);
+                changes.push(Change::Delete(*id, taken.offset));
+            }
+        }
+        ended
+    }
+}

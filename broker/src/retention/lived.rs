@@ -1,0 +1,172 @@
+//! How long a message could be read: only while the broker was on.
+//!
+//! Messages say at which date they were stored. The date also moves while the broker is off, or because somebody sets the machine's clock;
+//! retention must not count that, else a store would lose what nobody had the time to read. So it is written down which dates the broker has
+//! lived through. Pure: it is given the date.
+
+use serde::{Deserialize, Serialize};
+
+/// The date may run away by so much from the time that passes before it counts as a jump, milliseconds: clocks are corrected all the time.
+const JUMP_MS: i64 = 60_000;
+/// Spans that are told apart; then those with the least between them become one.
+const SPANS: usize = 128;
+
+/// A span of dates that the broker has lived through without a jump.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Span {
+    /// Its first date, milliseconds since 1970.
+    date_ms: i64,
+    /// For how long the broker had lived by then, milliseconds.
+    lived_ms: i64,
+}
+
+/// The dates that the broker has lived through.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Lived {
+    /// In the order in which they were lived through. Of the first it is not known when it began. There is at least one.
+    spans: Vec<Span>,
+    /// The last date that was seen, milliseconds since 1970: the end of the last span.
+    seen_ms: i64,
+}
+
+impl Lived {
+    /// Nothing is written down yet; the broker was certainly there at `seen_ms`.
+    #[must_use]
+    pub fn since(seen_ms: i64) -> Self {
+        Self { spans: vec![Span { date_ms: seen_ms, lived_ms: 0 }], seen_ms }
+    }
+
+    /// It is `date_ms` now, and the broker has lived for `passed_ms` since the last call; 0 after a start. Returns whether the date has jumped.
+    pub fn see(&mut self, date_ms: i64, passed_ms: i64) -> bool {
+        let jump_ms = date_ms.saturating_sub(self.seen_ms).saturating_sub(passed_ms);
+        let jumped = jump_ms.unsigned_abs() > JUMP_MS.unsigned_abs();
+        if jumped {
+            let lived_ms = self.now().saturating_add(passed_ms);
+            self.spans.push(Span { date_ms, lived_ms });
+            self.unite();
+        }
+        self.seen_ms = date_ms;
+        jumped
+    }
+
+    /// For how long the broker has lived, milliseconds; it means something only beside [`Lived::at`].
+    #[must_use]
+    pub fn now(&self) -> i64 {
+        self.spans.last().map_or(0, |last| last.lived_ms.saturating_add(self.seen_ms).saturating_sub(last.date_ms))
+    }
+
+    /// For how long the broker had lived at a date, milliseconds; the latest such time, if it has lived through that date more than once.
+    #[must_use]
+    pub fn at(&self, date_ms: i64) -> i64 {
+        let (mut nearest, mut found) = (u64::MAX, 0);
+        let mut end_ms = self.now();
+        for (index, span) in self.spans.iter().enumerate().rev() {
+            let last_ms = span.date_ms.saturating_add(end_ms.saturating_sub(span.lived_ms));
+            let first_ms = if index == 0 { i64::MIN } else { span.date_ms };
+            let within_ms = date_ms.clamp(first_ms.min(last_ms), last_ms);
+            // What was stored between two spans came at the end of one, before that was written down, or at the beginning of the other.
+            if within_ms.abs_diff(date_ms) < nearest {
+                nearest = within_ms.abs_diff(date_ms);
+                found = within_ms.saturating_sub(span.date_ms).saturating_add(span.lived_ms);
+            }
+            end_ms = span.lived_ms;
+        }
+        found
+    }
+
+    /// How long ago a date is, not counting what the broker has not lived through, milliseconds.
+    #[must_use]
+    pub fn age_ms(&self, date_ms: i64) -> i64 {
+        self.now().saturating_sub(self.at(date_ms))
+    }
+
+    /// Forgets the least of the jumps if there are too many. Messages behind it look younger by it, and stay longer.
+    fn unite(&mut self) {
+        if self.spans.len() <= SPANS {
+            return;
+        }
+        let jump = |index: usize| {
+            let (before, after) = (self.spans.get(index - 1)?, self.spans.get(index)?);
+            let end_ms = before.date_ms.saturating_add(after.lived_ms.saturating_sub(before.lived_ms));
+            // Behind a jump back they would look older.
+            Some((after.date_ms < end_ms, after.date_ms.abs_diff(end_ms)))
+        };
+        // The last one goes on, so it stays.
+        if let Some(least) = (1..self.spans.len() - 1).min_by_key(|index| jump(*index)) {
+            self.spans.remove(least);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const HOUR: i64 = 3_600_000;
+    const DAY: i64 = 24 * HOUR;
+    const YEAR: i64 = 365 * DAY;
+    const START: i64 = 1_800_000_000_000;
+
+    #[test]
+    fn time_off_does_not_count() {
+        let mut lived = Lived::since(START);
+        assert!(!lived.see(START + HOUR, HOUR));
+        assert!(lived.see(START + 4 * DAY, 0), "off for four days");
+        assert_eq!(lived.age_ms(START), HOUR);
+        assert_eq!(lived.age_ms(START - DAY), DAY + HOUR, "from before anything was written down");
+        lived.see(START + 4 * DAY + 2 * HOUR, 2 * HOUR);
+        assert_eq!(lived.age_ms(START), 3 * HOUR);
+        assert_eq!(lived.age_ms(START + 4 * DAY + HOUR), HOUR);
+        assert_eq!(lived.age_ms(START + HOUR + 5_000), 2 * HOUR, "stored after the last look before it went off");
+    }
+
+    #[test]
+    fn a_clock_set_forward_by_a_year_and_back_makes_nothing_old_or_young() {
+        let mut lived = Lived::since(START);
+        lived.see(START + HOUR, HOUR);
+        assert!(lived.see(START + YEAR, 1_000));
+        assert!(!lived.see(START + YEAR + HOUR, HOUR));
+        assert_eq!(lived.age_ms(START + HOUR), HOUR + 1_000);
+        assert!(lived.see(START + 2 * HOUR, 1_000));
+        assert_eq!(lived.age_ms(START + YEAR), HOUR + 1_000, "stored while the clock was wrong");
+        lived.see(START + 3 * HOUR, HOUR);
+        assert_eq!(lived.age_ms(START + YEAR), 2 * HOUR + 1_000);
+        assert_eq!(lived.age_ms(START + HOUR), 2 * HOUR + 2_000);
+    }
+
+    #[test]
+    fn small_corrections_and_short_restarts_are_no_jumps() {
+        let mut lived = Lived::since(START);
+        for n in 1..=100 {
+            assert!(!lived.see(START + n * 1_100, 1_000));
+        }
+        assert!(!lived.see(START + 110_000 + 59_000, 0));
+        assert_eq!(lived.age_ms(START), 169_000);
+    }
+
+    proptest! {
+        #[test]
+        fn nothing_is_older_than_the_time_that_the_broker_has_lived_since(
+            steps in prop::collection::vec((0..3 * HOUR, prop_oneof![Just(0), -YEAR..YEAR, 0..3 * DAY]), 1..300),
+        ) {
+            let mut lived = Lived::since(START);
+            let (mut date, mut true_ms, mut stored) = (START, 0, vec![(START, 0)]);
+            for (passed, jump) in steps {
+                date += passed + jump;
+                true_ms += passed;
+                lived.see(date, passed);
+                stored.push((date, true_ms));
+                prop_assert!(lived.spans.len() <= SPANS);
+            }
+            // Corrections of less than a minute each count as time that passed.
+            let slack = JUMP_MS * stored.len() as i64;
+            for (date, at_ms) in stored {
+                prop_assert!(lived.age_ms(date) <= true_ms - at_ms + slack, "{date} {at_ms}");
+            }
+        }
+    }
+}

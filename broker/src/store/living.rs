@@ -1,0 +1,53 @@
+//! Finding the first message of the log whose topic is still there: what lies before it nobody needs.
+
+use super::api::Store;
+use super::error::StoreError;
+use super::record::{Operation, Operations};
+use super::scan::{NOTHING_WRITTEN, Scanner, Step};
+
+/// How far the log was looked through.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Living {
+    /// All messages before this position are of topics that are gone.
+    pub position: u64,
+    /// The topic of a message there, which is not; `None` if it was not looked further.
+    pub topic: Option<u32>,
+}
+
+impl Store {
+    /// Looks from `position` on, which [`Store::living`] has named before, for messages of topics that `is_there`. Ends after about `bytes`, and
+    /// before the segment that is being written.
+    ///
+    /// # Errors
+    /// [`StoreError::Io`].
+    pub fn living(&self, position: u64, bytes: u64, is_there: impl Fn(u32) -> bool) -> Result<Living, StoreError> {
+        let segments = self.shared().segments.all();
+        let Some((last, closed)) = segments.split_last() else { return Ok(Living { position, topic: None }) };
+        let number = closed.partition_point(|segment| segment.end() <= position);
+        let Some(segment) = closed.get(number) else { return Ok(Living { position: last.base, topic: None }) };
+        let mut position = position.max(segment.first());
+        let reading = |error| StoreError::io("looking for messages of deleted topics", error);
+        let mut scanner = Scanner::new(closed, number, position).map_err(reading)?;
+        let until = position.saturating_add(bytes);
+        while position < until {
+            match scanner.next().map_err(reading)? {
+                Step::Record { header, body } => {
+                    let mut topics = Operations::new(body).filter_map(|located| match located.operation {
+                        Operation::Append { queue, .. } | Operation::Hold { queue, .. } => Some(queue.topic),
+                        _ => None,
+                    });
+                    if let Some(topic) = topics.find(|topic| is_there(*topic)) {
+                        return Ok(Living { position: header.position, topic: Some(topic) });
+                    }
+                    position = header.position + header.record_len();
+                }
+                Step::End(end) if end.segment + 1 == closed.len() && end.reason == NOTHING_WRITTEN => {
+                    return Ok(Living { position: last.base, topic: None });
+                }
+                // What cannot be read stays for its time.
+                Step::End(end) => return Ok(Living { position: end.position, topic: None }),
+            }
+        }
+        Ok(Living { position, topic: None })
+    }
+}

@@ -1,0 +1,224 @@
+//! From the text of a file to a configuration that can be put in force, or to all that is wrong with it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde::de::value::Error as NoStructure;
+use serde::de::{DeserializeOwned, Deserializer, Error, IgnoredAny, Visitor};
+use serde::forward_to_deserialize_any;
+use serde_json::{Map, Value};
+
+use super::error::{Findings, Mistake, Others, in_words, line_of, unknown_beside};
+use super::{Adjust, ConfigError, Invalid, Validate, rocketmq};
+use crate::text;
+
+/// A configuration, and what is to be said of it.
+pub(super) struct Parsed<T> {
+    pub(super) value: T,
+    /// Keys without effect in a file that was written for RocketMQ.
+    pub(super) ignored: Findings,
+}
+
+impl<T: Validate> Parsed<T> {
+    /// Says in the log what has no effect.
+    pub(super) fn report(self, path: &Path) -> T {
+        if let (false, Some(guide)) = (self.ignored.is_empty(), T::ROCKETMQ) {
+            let (keys, unnamed) = self.ignored.in_order();
+            let (file, keys) = (path.display(), Others(&keys, unnamed));
+            tracing::warn!("{file} is read as RocketMQ's {}; these keys have no effect here:{keys}", guide.file);
+        }
+        self.value
+    }
+}
+
+pub(super) fn parse<T: DeserializeOwned + Validate>(
+    path: &Path,
+    text: &str,
+    adjust: &Adjust<T>,
+) -> Result<Parsed<T>, ConfigError> {
+    let text = &text::plain(text);
+    if let Some(guide) = T::ROCKETMQ
+        && let Some(entries) = rocketmq::entries(path, text, guide)?
+    {
+        return rocketmq::read(path, text, entries, guide, adjust);
+    }
+    let value = strictly(path, text, adjust).or_else(|first| match T::recognize(text) {
+        Some(form) => Err(ConfigError::file(path, form.to_owned())),
+        None if T::SECRET => Err(first),
+        None => every_mistake(path, text, adjust, first),
+    })?;
+    Ok(Parsed { value, ignored: Findings::default() })
+}
+
+/// Reads our own form. The error is the first that is found.
+fn strictly<T: DeserializeOwned + Validate>(path: &Path, text: &str, adjust: &Adjust<T>) -> Result<T, ConfigError> {
+    let mut value: T = serde_yaml::from_str(text).map_err(|error| match error.location() {
+        _ if T::SECRET => ConfigError::of_secrets(path, &error),
+        Some(_) => ConfigError::syntax(path, text, &error),
+        // What a type says of its own text comes without its place.
+        None => ConfigError::value(path, text, wrong_key::<T>(text), &error),
+    })?;
+    if let Some(decided) = decided(text, &adjust.decided) {
+        return Err(ConfigError::invalid(path, text, decided.clone()));
+    }
+    (adjust.apply)(&mut value);
+    value.validate().map_err(|invalid| ConfigError::invalid(path, text, invalid))?;
+    Ok(value)
+}
+
+/// The first key of the outermost level whose value cannot be read.
+fn wrong_key<T: DeserializeOwned>(text: &str) -> Option<String> {
+    let set: BTreeMap<String, Value> = serde_yaml::from_str(text).ok()?;
+    set.into_iter().find_map(|(key, value)| fits::<T>(&key, &value).is_err().then_some(key))
+}
+
+/// The first of the keys that the text sets.
+fn decided<'a>(text: &str, keys: &'a [Invalid]) -> Option<&'a Invalid> {
+    if keys.is_empty() {
+        return None;
+    }
+    // A text that is no map, an empty one say, sets none.
+    let set: BTreeMap<String, IgnoredAny> = serde_yaml::from_str(text).unwrap_or_default();
+    keys.iter().find(|decided| set.contains_key(&decided.key))
+}
+
+/// Looks at each key of a text by itself, after `first` was found. In JSON, where programs write numbers, `48.0` is 48: if there was
+/// nothing else, the text is good after all.
+fn every_mistake<T: DeserializeOwned + Validate>(
+    path: &Path,
+    text: &str,
+    adjust: &Adjust<T>,
+    first: ConfigError,
+) -> Result<T, ConfigError> {
+    let json = serde_json::from_str::<Map<String, Value>>(text).ok();
+    let is_json = json.is_some();
+    let Some(set) = json.or_else(|| serde_yaml::from_str(text).ok()) else { return Err(first) };
+    let fields = fields::<T>();
+    let mut mistakes = Findings::default();
+    let mistake = |key: &str, reason: String| Mistake { line: line_of(text, key), key: Some(key.to_owned()), reason };
+    let mut good = Map::new();
+    for (key, value) in set {
+        if let Some(decided) = adjust.decided.iter().find(|decided| decided.key == key) {
+            mistakes.add(|| mistake(&key, decided.reason.clone()));
+        } else if !fields.contains(&key.as_str()) {
+            mistakes.add(|| mistake(&key, unknown_beside(&key, fields.iter().copied())));
+        } else {
+            let whole = whole(&value).filter(|_| is_json);
+            match fitting::<T>(&key, [Some(value.clone()), whole, plain_text(&value)]) {
+                Ok(value) => drop(good.insert(key, value)),
+                Err(reason) => mistakes.add(|| mistake(&key, reason)),
+            }
+        }
+    }
+    match settled(good, adjust) {
+        Ok(value) if mistakes.is_empty() && is_json => return Ok(value),
+        Ok(_value) => {}
+        Err(invalid) => {
+            for Invalid { key, reason } in invalid {
+                mistakes.add(|| mistake(&key, reason));
+            }
+        }
+    }
+    // The parser names a key inside of others, and knows what was written better.
+    match first.key().and_then(|key| mistakes.position(key)) {
+        Some(at) => mistakes.replace(at, first.clone().into_first()),
+        None if mistakes.is_empty() => return Err(first),
+        None => {}
+    }
+    Err(mistakes.into_error(path).unwrap_or(first))
+}
+
+/// Whether the structure takes the value for this key; the others are at their defaults.
+fn fits<T: DeserializeOwned>(key: &str, value: &Value) -> Result<(), serde_json::Error> {
+    serde_json::from_value::<T>(Value::from_iter([(key.to_owned(), value.clone())])).map(drop)
+}
+
+/// The first of the forms of a value that the key takes, or what it says of the first.
+pub(super) fn fitting<T: DeserializeOwned>(
+    key: &str,
+    forms: impl IntoIterator<Item = Option<Value>>,
+) -> Result<Value, String> {
+    let mut reason = None;
+    for form in forms.into_iter().flatten() {
+        match fits::<T>(key, &form) {
+            Ok(()) => return Ok(form),
+            Err(error) => drop(reason.get_or_insert_with(|| in_words(error.to_string()))),
+        }
+    }
+    Err(reason.unwrap_or_else(|| "it has no value".to_owned()))
+}
+
+/// A number without a fraction as what it is: programs write 48 as `48.0` or `4.8e1`.
+pub(super) fn whole(value: &Value) -> Option<Value> {
+    let number = value.as_f64().filter(|number| value.is_f64() && number.fract() == 0.0)?;
+    // Beyond that not every whole number has a form of its own.
+    (number.abs() < 9_007_199_254_740_992.0).then(|| format!("{number:.0}").parse::<i64>().ok().map(Value::from))?
+}
+
+/// A number or a truth value where text is wanted.
+pub(super) fn plain_text(value: &Value) -> Option<Value> {
+    (value.is_number() || value.is_boolean()).then(|| Value::String(value.to_string()))
+}
+
+/// The configuration that these keys make, or all that is wrong with their values.
+pub(super) fn settled<T: DeserializeOwned + Validate>(
+    mut set: Map<String, Value>,
+    adjust: &Adjust<T>,
+) -> Result<T, Vec<Invalid>> {
+    let mut found: Vec<Invalid> = Vec::new();
+    loop {
+        let mut value: T = serde_json::from_value(Value::Object(set.clone()))
+            .map_err(|error| vec![Invalid::new(String::new(), error.to_string())])?;
+        (adjust.apply)(&mut value);
+        match value.validate() {
+            Ok(()) if found.is_empty() => return Ok(value),
+            Ok(()) => return Err(found),
+            Err(invalid) => {
+                // The check stops at the first mistake, so it is asked again without that key. What it then says of a key that is
+                // already named follows from its absence.
+                let follows = found.iter().any(|found| invalid.reason.contains(&found.key));
+                let was_set = set.remove(&invalid.key).is_some();
+                if !follows {
+                    found.push(invalid);
+                }
+                if !was_set {
+                    return Err(found);
+                }
+            }
+        }
+    }
+}
+
+/// The keys that a structure has.
+pub(super) fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
+    let mut fields: &'static [&'static str] = &[];
+    // It ends with an error in any case: there is nothing to read.
+    let _asked = T::deserialize(Fields(&mut fields));
+    fields
+}
+
+/// Notes for which fields it is asked.
+struct Fields<'a>(&'a mut &'static [&'static str]);
+
+impl<'de> Deserializer<'de> for Fields<'_> {
+    type Error = NoStructure;
+
+    fn deserialize_any<V: Visitor<'de>>(self, _visitor: V) -> Result<V::Value, Self::Error> {
+        Err(NoStructure::custom("only structures have fields"))
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _name: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Self::Error> {
+        *self.0 = fields;
+        self.deserialize_any(visitor)
+    }
+
+    forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option unit unit_struct
+        newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+    }
+}

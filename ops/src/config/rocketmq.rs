@@ -1,0 +1,407 @@
+//! Files that were written for RocketMQ, read as people have them: keys that the program knows take effect, of all others one line in
+//! the log says what replaces them.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use super::error::{Findings, Mistake, line_of, unknown_beside};
+use super::nearest::slip;
+use super::parse::{Parsed, fields, fitting, plain_text, settled, whole};
+use super::{Adjust, ConfigError, Invalid, Validate, properties};
+use crate::text;
+
+/// What a program has to say of the keys of RocketMQ's file for the same purpose.
+#[derive(Debug)]
+pub struct Guide {
+    /// What the file is called there.
+    pub file: &'static str,
+    /// Former names of keys, and the names of this program. Upper and lower case, dots, dashes and underscores need no entry.
+    pub spellings: &'static [(&'static str, &'static str)],
+    /// Keys that must not be true here, as more would be allowed than there; and what to do instead.
+    pub guards: &'static [(&'static str, &'static str)],
+    /// Keys that this program does not have, with what replaces them, or why nothing does. `*` stands for any letters; the first entry that
+    /// fits speaks.
+    pub others: &'static [(&'static [&'static str], &'static str)],
+}
+
+impl Guide {
+    /// Whether only RocketMQ has a key of exactly this name.
+    fn claims(&self, key: &str) -> bool {
+        let guarded = self.guards.iter().any(|(guarded, _)| *guarded == key);
+        guarded || self.others.iter().any(|(keys, _)| keys.contains(&key))
+    }
+
+    /// What replaces a key, or why nothing does.
+    fn replacement(&self, key: &str) -> Option<&'static str> {
+        let speaks = |fits: fn(&str, &str) -> bool| {
+            let mut others = self.others.iter();
+            others.find(|(keys, _)| keys.iter().any(|pattern| fits(pattern, key))).map(|(_, reason)| *reason)
+        };
+        speaks(|name, key| name == key).or_else(|| speaks(matches))
+    }
+
+    /// What to say of a key that has no effect.
+    fn says_of(&self, key: &str, fields: &[&'static str]) -> String {
+        let meant = if self.claims(key) { None } else { slip(key, fields.iter().copied()) };
+        match (meant, self.replacement(key)) {
+            (Some(meant), _) => format!("unknown key; did you mean {meant}?"),
+            (None, Some(reason)) => reason.to_owned(),
+            (None, None) => "nothing here corresponds to it".to_owned(),
+        }
+    }
+
+    /// The program's names of keys, by their letters and those of former names.
+    fn names(&self, fields: &[&'static str]) -> HashMap<String, &'static str> {
+        let own = fields.iter().map(|field| (letters(field), *field));
+        own.chain(self.spellings.iter().map(|(former, name)| (letters(former), *name))).collect()
+    }
+}
+
+/// A name without what separates its words, and without case.
+fn letters(name: &str) -> String {
+    name.chars().filter(|c| !matches!(c, '.' | '-' | '_')).map(|c| c.to_ascii_lowercase()).collect()
+}
+
+/// `*` stands for any letters.
+fn matches(pattern: &str, key: &str) -> bool {
+    let mut parts = pattern.split('*');
+    let Some(mut rest) = parts.next().and_then(|first| key.strip_prefix(first)) else { return false };
+    let Some(last) = parts.next_back() else { return rest.is_empty() };
+    for part in parts {
+        let Some((_, behind)) = rest.split_once(part) else { return false };
+        rest = behind;
+    }
+    rest.ends_with(last)
+}
+
+/// What a file sets.
+pub(super) struct Entries {
+    set: Vec<Entry>,
+    /// Written for RocketMQ, and then by hand in our form: what neither knows is a mistake, as in every file of ours.
+    is_yaml: bool,
+}
+
+struct Entry {
+    key: String,
+    value: Value,
+    /// Looked for when it is needed, if it is not known.
+    line: Option<usize>,
+}
+
+/// What the text sets if it was written for RocketMQ: Java properties, a file whose name ends with `.json`, and whatever has keys that only
+/// RocketMQ has.
+pub(super) fn entries(path: &Path, text: &str, guide: &Guide) -> Result<Option<Entries>, ConfigError> {
+    if properties::is_properties(text) {
+        let entry = |p: properties::Property| Entry { key: p.key, value: Value::String(p.value), line: Some(p.line) };
+        return Ok(Some(Entries { set: properties::read(text).into_iter().map(entry).collect(), is_yaml: false }));
+    }
+    let is_named_json = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
+    let json = text::without_comments(text);
+    let is_json = json.trim_start().starts_with('{');
+    let set: Map<String, Value> = if is_json {
+        match serde_json::from_str(&json) {
+            Ok(set) => set,
+            // Commas too many and quotes too few are no matter to YAML.
+            Err(error) => match serde_yaml::from_str(&json) {
+                Ok(set) => set,
+                Err(_) if is_named_json => return Err(ConfigError::json(path, text, &error)),
+                Err(_) => return Ok(None),
+            },
+        }
+    } else {
+        serde_yaml::from_str(text).unwrap_or_default()
+    };
+    if !(is_json && is_named_json) && !set.keys().any(|key| guide.claims(key)) {
+        return Ok(None);
+    }
+    let entry = |(key, value)| Entry { key, value, line: None };
+    Ok(Some(Entries { set: set.into_iter().map(entry).collect(), is_yaml: !is_json }))
+}
+
+/// Puts the known keys in force.
+pub(super) fn read<T: DeserializeOwned + Validate>(
+    path: &Path,
+    text: &str,
+    entries: Entries,
+    guide: &Guide,
+    adjust: &Adjust<T>,
+) -> Result<Parsed<T>, ConfigError> {
+    let fields = fields::<T>();
+    let names = guide.names(fields);
+    let (mut mistakes, mut ignored) = (Findings::default(), Findings::default());
+    let mut known: Map<String, Value> = Map::new();
+    // Under which name and in which line the file has a key.
+    let mut written: Vec<(&str, String, Option<usize>)> = Vec::new();
+    for Entry { key, value, line } in entries.set {
+        let at = |reason: &str| {
+            let line = line.or_else(|| line_of(text, &key));
+            Mistake { line, key: Some(key.clone()), reason: reason.to_owned() }
+        };
+        let letters_of_key = letters(&key);
+        let Some(field) = names.get(&letters_of_key).copied() else {
+            if let Some((_, reason)) = guide.guards.iter().find(|(guarded, _)| letters(guarded) == letters_of_key) {
+                let off = ["false", ""].iter().any(|off| text_of(&value).eq_ignore_ascii_case(off));
+                if off { ignored.add(|| at("nothing to switch off here")) } else { mistakes.add(|| at(reason)) }
+            } else if entries.is_yaml && guide.replacement(&key).is_none() {
+                mistakes.add(|| at(&unknown_beside(&key, fields.iter().copied())));
+            } else {
+                ignored.add(|| at(&guide.says_of(&key, fields)));
+            }
+            continue;
+        };
+        if let Some(decided) = adjust.decided.iter().find(|decided| decided.key == field) {
+            ignored.add(|| at(&decided.reason));
+            continue;
+        }
+        // Nothing behind the name sets nothing.
+        if value.is_null() || value.as_str().is_some_and(|text| text.trim().is_empty()) {
+            continue;
+        }
+        match fitting::<T>(field, forms(&value)) {
+            Ok(value) => {
+                known.insert(field.to_owned(), value);
+                written.retain(|(other, ..)| *other != field);
+                written.push((field, key, line));
+            }
+            Err(reason) => mistakes.add(|| at(&reason)),
+        }
+    }
+    match settled(known, adjust) {
+        Ok(value) if mistakes.is_empty() => return Ok(Parsed { value, ignored }),
+        Ok(_value) => {}
+        Err(invalid) => invalid.into_iter().for_each(|invalid| mistakes.add(|| place(text, &written, invalid))),
+    }
+    Err(mistakes.into_error(path).unwrap_or_else(|| ConfigError::file(path, "cannot be used".to_owned())))
+}
+
+/// The mistake under the name and in the line that the file has.
+fn place(text: &str, written: &[(&str, String, Option<usize>)], Invalid { key, reason }: Invalid) -> Mistake {
+    let found = written.iter().find(|(field, ..)| *field == key);
+    let (key, line) = found.map_or((key, None), |(_, written, line)| (written.clone(), *line));
+    Mistake { line: line.or_else(|| line_of(text, &key)), key: Some(key), reason }
+}
+
+fn text_of(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_owned())
+}
+
+/// A value as it stands there, and as what else it can be meant: RocketMQ reads everything from text.
+fn forms(value: &Value) -> [Option<Value>; 6] {
+    let text = value.as_str().map(str::trim);
+    let read = text.and_then(|text| serde_json::from_str::<Value>(&text.to_lowercase()).ok());
+    let read = read.filter(|read| read.is_number() || read.is_boolean());
+    [
+        Some(text.map_or_else(|| value.clone(), Value::from)),
+        whole(value).or_else(|| read.as_ref().and_then(whole)),
+        read,
+        plain_text(value),
+        text.map(|text| Value::from(text.to_uppercase())),
+        text.map(|text| Value::from(text.to_lowercase())),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::Deserialize;
+
+    use super::super::{Live, read};
+    use super::*;
+
+    #[derive(Debug, Clone, PartialEq, Deserialize)]
+    #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+    struct Broker {
+        broker_name: String,
+        file_size: u64,
+        reserved_hours: u64,
+        auto_create: bool,
+        flush: Flush,
+        host: Option<std::net::IpAddr>,
+    }
+
+    #[derive(Debug, Clone, PartialEq, Deserialize)]
+    enum Flush {
+        #[serde(rename = "SYNC_FLUSH")]
+        Sync,
+        #[serde(rename = "ASYNC_FLUSH")]
+        Async,
+    }
+
+    impl Default for Broker {
+        fn default() -> Self {
+            let broker_name = "b".to_owned();
+            Self { broker_name, file_size: 1, reserved_hours: 1, auto_create: false, flush: Flush::Sync, host: None }
+        }
+    }
+
+    static GUIDE: Guide = Guide {
+        file: "broker.conf",
+        spellings: &[("fielSize", "fileSize")],
+        guards: &[("aclEnable", "nobody would be asked")],
+        others: &[(&["brokerRole", "ha*"], "there are no replicas"), (&["brokerNameX"], "has a meaning there")],
+    };
+
+    impl Validate for Broker {
+        const ROCKETMQ: Option<&'static Guide> = Some(&GUIDE);
+
+        fn validate(&self) -> Result<(), Invalid> {
+            if self.file_size > 100 {
+                return Err(Invalid::new("fileSize", "is more than 100"));
+            }
+            if self.reserved_hours > 100 {
+                return Err(Invalid::new("reservedHours", "is more than 100"));
+            }
+            Ok(())
+        }
+    }
+
+    fn write(name: &str, text: impl AsRef<[u8]>) -> (tempfile::TempDir, std::path::PathBuf) {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join(name);
+        std::fs::write(&path, text).expect("a file");
+        (dir, path)
+    }
+
+    fn load(name: &str, text: impl AsRef<[u8]>) -> Result<Broker, String> {
+        let (_dir, path) = write(name, text);
+        read(&path).map_err(|error| error.to_string())
+    }
+
+    fn wanted() -> Broker {
+        Broker {
+            broker_name: "007".to_owned(),
+            file_size: 48,
+            reserved_hours: 1,
+            auto_create: true,
+            flush: Flush::Async,
+            host: None,
+        }
+    }
+
+    #[test]
+    fn one_configuration_in_all_its_forms_is_read_alike() {
+        let properties =
+            "# ours\nbrokerName = 007\nfielSize=48 \nautoCreate=TRUE\nflush=async_flush\nhost=\nbrokerRole=X\n";
+        let json = r#"{"brokerName": "007", /* two
+            lines */ "file_size": 48.0, "autoCreate": "true", "flush": "ASYNC_FLUSH", "host": null, // the end
+            "haPort": 1, "whatever": {}}"#;
+        let yaml = "brokerName: '007'\nfileSize: '48'\nautoCreate: 'true'\nflush: ASYNC_FLUSH\nbrokerRole: X\n";
+        let utf16 = |text: &str| -> Vec<u8> {
+            "\u{feff}"
+                .chars()
+                .chain(text.chars())
+                .collect::<String>()
+                .encode_utf16()
+                .flat_map(u16::to_le_bytes)
+                .collect()
+        };
+        for (name, text) in [("broker.conf", properties), ("rmq.json", json), ("b.yaml", yaml)] {
+            for variant in [
+                text.as_bytes().to_vec(),
+                text.replace('\n', "\r\n").into_bytes(),
+                text.replace('\n', "\r").replace("// the end", "").into_bytes(),
+                format!("\u{feff}{text}").into_bytes(),
+                utf16(text),
+            ] {
+                assert_eq!(load(name, &variant), Ok(wanted()), "{name}: {:?}", String::from_utf8_lossy(&variant));
+            }
+        }
+        assert_eq!(load("one-line.json", json.replace('\n', " ").replace("// the end", "")), Ok(wanted()));
+    }
+
+    fn ignored(name: &str, text: &str) -> String {
+        let (_dir, path) = write(name, text);
+        let parsed = super::super::parse::parse::<Broker>(&path, text, &Adjust::nothing()).expect("good");
+        let (keys, unnamed) = parsed.ignored.in_order();
+        super::super::error::Others(&keys, unnamed).to_string()
+    }
+
+    #[test]
+    fn keys_without_effect_are_named_together_with_what_replaces_them() {
+        let text = "brokerNam=x\nhaPort=1\nfileSize=2\nbrokerNameX=1\nbrokerRole=M\naclEnable=false\nfoo.bar=1\n";
+        let wanted = "\n  line 1, brokerNam: unknown key; did you mean brokerName?\n  line 2, haPort: there are no replicas\
+                      \n  line 4, brokerNameX: has a meaning there\n  line 5, brokerRole: there are no replicas\
+                      \n  line 6, aclEnable: nothing to switch off here\n  line 7, foo.bar: nothing here corresponds to it";
+        assert_eq!(ignored("broker.conf", text), wanted);
+        let many: String = (0..100_000).map(|n| format!("key{n}=1\n")).collect();
+        assert!(ignored("broker.conf", &many).ends_with("and 99980 more"));
+        assert_eq!(ignored("b.json", "{\"a\": 1, \"fileSize\": 2,\n\"haX\": 1}").matches("line").count(), 2);
+    }
+
+    #[test]
+    fn all_that_is_wrong_is_said_at_once_under_the_names_of_the_file() {
+        for (name, text, wanted) in [
+            (
+                "broker.conf",
+                "fielSize=101\nautoCreate=perhaps\nreservedHours=1k\naclEnable=true\nbrokerRole=x\n",
+                vec![
+                    "broker.conf line 1, fielSize: is more",
+                    "line 2, autoCreate: ",
+                    "line 3, reservedHours: ",
+                    "line 4, aclEnable: nobody",
+                ],
+            ),
+            (
+                "b.json",
+                r#"{"autoCreate": true, "fileSize": 101, "reservedHours": 48.5, "flush": "NEVER"}"#,
+                vec!["line 1, fileSize: is more", "line 1, reservedHours: ", "line 1, flush: "],
+            ),
+            (
+                "b.yaml",
+                "brokerRole: X\nnever: 1\nfileSize: 101\n",
+                vec!["line 2, never: unknown key", "line 3, fileSize: is more"],
+            ),
+            ("b.json", "{\"fileSize\": 1,\n \"flush\" 2}", vec!["b.json line 2, flush: "]),
+            (
+                "b.yaml",
+                "brokerNam: x\nfileSize: 101\nflush: 1\n",
+                vec!["b.yaml line 1, brokerNam: unknown key; did", "line 2, fileSize", "line 3, flush"],
+            ),
+        ] {
+            let error = load(name, text).expect_err(text);
+            assert_eq!(error.lines().count(), wanted.len(), "{error}");
+            for part in wanted {
+                assert!(error.contains(part), "{part} is not in {error}");
+            }
+        }
+    }
+
+    #[test]
+    fn our_own_form_stays_strict() {
+        assert!(load("b.yaml", "fileSize: '48'\n").is_err(), "text is no number");
+        assert!(load("b.yaml", "{\"fileSize\": 1, \"fileSizes\": 2}").is_err(), "an unknown key");
+        assert_eq!(
+            load("b.yaml", "{\"fileSize\": 48.0}").map(|broker| broker.file_size),
+            Ok(48),
+            "as programs write 48"
+        );
+        assert!(load("b.yaml", "{\"fileSize\": 48.5}").is_err_and(|error| error.contains("line 1, fileSize")));
+    }
+
+    #[test]
+    fn what_others_decide_has_no_effect_and_changes_are_followed() {
+        let (_dir, path) = write("broker.conf", "fileSize=2\nreservedHours=3\n");
+        let decided = vec![Invalid::new("fileSize", "somebody else decides")];
+        let live = Live::load_decided(&path, decided, |broker: &mut Broker| broker.file_size = 7).expect("good");
+        assert_eq!((live.get().file_size, live.get().reserved_hours), (7, 3));
+        std::fs::write(&path, "fileSize=2\nreservedHours=4\n").expect("a file");
+        live.reload(&path);
+        assert_eq!((live.get().file_size, live.get().reserved_hours), (7, 4));
+        std::fs::write(&path, "reservedHours=400\n").expect("a file");
+        live.reload(&path);
+        assert_eq!(live.get().reserved_hours, 4, "the last good one stays");
+        assert!(live.status().error.is_some_and(|error| error.contains("line 1, reservedHours")));
+    }
+
+    #[test]
+    fn a_star_stands_for_any_letters() {
+        for (pattern, key) in [("a", "a"), ("ha*", "haListenPort"), ("*Nums", "xNums"), ("a*b*c", "abc"), ("*", "x")] {
+            assert!(matches(pattern, key), "{pattern} {key}");
+        }
+        for (pattern, key) in [("a", "ab"), ("ha*", "h"), ("*Nums", "Num"), ("a*b*c", "acb"), ("ab*ba", "aba")] {
+            assert!(!matches(pattern, key), "{pattern} {key}");
+        }
+    }
+}

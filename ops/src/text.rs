@@ -1,0 +1,105 @@
+//! Text as editors of all systems save it.
+
+use std::borrow::Cow;
+
+/// The text of a file in UTF-8, or in UTF-16 with its mark.
+///
+/// Comments may hold anything: many a file has them in the encoding of its author's country.
+///
+/// # Errors
+/// Why it is none.
+pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, String> {
+    match bytes.as_slice() {
+        [0xff, 0xfe, rest @ ..] => return utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => return utf16(rest, u16::from_be_bytes),
+        _other => {}
+    }
+    let bytes = match String::from_utf8(bytes) {
+        Ok(text) => return Ok(text),
+        Err(error) => error.into_bytes(),
+    };
+    let mut text = String::with_capacity(bytes.len());
+    for (line, number) in bytes.split_inclusive(|byte| *byte == b'\n').zip(1..) {
+        match std::str::from_utf8(line) {
+            Ok(line) => text.push_str(line),
+            Err(_) if line.trim_ascii_start().starts_with(b"#") => text.push_str(&String::from_utf8_lossy(line)),
+            Err(_) => return Err(format!("is not text in UTF-8 (line {number}); save it in that encoding")),
+        }
+    }
+    Ok(text)
+}
+
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+    let (pairs, rest) = bytes.as_chunks::<2>();
+    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
+    text.ok().filter(|_| rest.is_empty()).ok_or_else(|| "is not whole: it begins as text in UTF-16".to_owned())
+}
+
+/// Without the mark at its beginning, and with the line ends of this system.
+pub(crate) fn plain(text: &str) -> Cow<'_, str> {
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n").into() } else { text.into() }
+}
+
+/// JSON with blanks in place of `//` and `/* */` comments, so that each line keeps its number.
+pub(crate) fn without_comments(json: &str) -> String {
+    let mut out = String::with_capacity(json.len());
+    let mut rest = json;
+    while let Some(at) = rest.find(['"', '/']) {
+        let (before, found) = rest.split_at(at);
+        out.push_str(before);
+        let end = if found.starts_with("//") {
+            found.find('\n').unwrap_or(found.len())
+        } else if found.starts_with("/*") {
+            found.find("*/").map_or(found.len(), |end| end + 2)
+        } else {
+            let end = if found.starts_with('"') { string_end(found) } else { 1 };
+            out.push_str(found.get(..end).unwrap_or_default());
+            rest = found.get(end..).unwrap_or_default();
+            continue;
+        };
+        let (comment, after) = found.split_at(end);
+        out.extend(comment.chars().map(|c| if c == '\n' { c } else { ' ' }));
+        rest = after;
+    }
+    out.push_str(rest);
+    out
+}
+
+/// Where the string ends that the text begins with.
+fn string_end(text: &str) -> usize {
+    let mut escaped = false;
+    let closing = text.char_indices().skip(1).find(|(_, c)| {
+        let closes = *c == '"' && !escaped;
+        escaped = *c == '\\' && !escaped;
+        closes
+    });
+    closing.map_or(text.len(), |(at, _)| at + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_what_editors_write() {
+        assert_eq!(decode(b"a: \xc3\xa9".to_vec()).as_deref(), Ok("a: é"));
+        assert_eq!(decode(b"\xff\xfea\0:\0".to_vec()).as_deref(), Ok("a:"));
+        assert_eq!(decode(b"\xfe\xff\0a\0:".to_vec()).as_deref(), Ok("a:"));
+        assert!(decode(b"\xff\xfea".to_vec()).is_err_and(|e| e.contains("UTF-16")));
+        let of_a_country = decode(b"  # \xd6\xd0\xce\xc4\na: 1\n".to_vec()).expect("only a comment");
+        assert!(of_a_country.ends_with("\na: 1\n"));
+        assert!(decode(b"a: 1\nb: \xd6\xd0\n".to_vec()).is_err_and(|e| e.contains("line 2")));
+        assert_eq!(plain("\u{feff}a\r\nb\rc\n"), "a\nb\nc\n");
+    }
+
+    #[test]
+    fn leaves_comments_out_of_json() {
+        let json = "{ // one\n \"a//b\": \"\\\"/*\", /* two\n three */ \"c\": 1 / 2 }";
+        let blank = "{       \n \"a//b\": \"\\\"/*\",       \n           \"c\": 1 / 2 }";
+        assert_eq!(without_comments(json), blank);
+        for cut in ["/*", "\"a", "\"\\", "//", "/"] {
+            assert_eq!(without_comments(cut).len(), cut.len(), "{cut}");
+        }
+    }
+}

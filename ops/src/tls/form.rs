@@ -1,0 +1,140 @@
+//! Keys and certificates in other forms than the one that is read: what a file is, and the command that makes PEM of it.
+
+use std::borrow::Cow;
+use std::path::Path;
+
+use crate::text;
+
+/// A PEM text without what editors and copying add: marks at its beginning, other line ends, blanks around lines.
+pub(super) fn tidy(bytes: &[u8]) -> Cow<'_, [u8]> {
+    let is_clean = bytes.starts_with(b"-----BEGIN ") && !bytes.iter().any(|byte| matches!(byte, b'\r' | b'\t'));
+    if is_clean && !bytes.windows(2).any(|pair| pair == b"\n ") {
+        return bytes.into();
+    }
+    let Ok(text) = text::decode(bytes.to_owned()) else { return bytes.into() };
+    let lines: Vec<&str> = text.split(['\n', '\r']).map(|line| line.trim().trim_start_matches('\u{feff}')).collect();
+    lines.join("\n").into_bytes().into()
+}
+
+/// What a file is that should hold a private key, and what to do about it. None if it is nothing known.
+pub(super) fn of_key(path: &Path, bytes: &[u8]) -> Option<String> {
+    let (file, made) = (shell_word(path, ""), shell_word(path, ".pem"));
+    let pem = tidy(bytes);
+    let has = |what: &str| contains(&pem, what);
+    Some(match Der::of(bytes) {
+        _ if has("BEGIN ENCRYPTED PRIVATE KEY") || has("4,ENCRYPTED") => {
+            format!("is encrypted with a password; this makes a key without one: openssl pkey -in {file} -out {made}")
+        }
+        Some(Der::EncryptedKey) => {
+            let command = format!("openssl pkcs8 -inform DER -in {file} -out {made}");
+            format!(
+                "is encrypted with a password, and binary (DER); this makes a key in PEM form without one: {command}"
+            )
+        }
+        Some(Der::Key) => {
+            format!("is binary (DER); this makes PEM of it: openssl pkey -inform DER -in {file} -out {made}")
+        }
+        Some(Der::Archive) => {
+            let command = format!("openssl pkcs12 -in {file} -nocerts -nodes -out {made}");
+            format!("is a PKCS#12 archive; this takes the key out: {command}")
+        }
+        Some(Der::KeyStore) => key_store(&file),
+        Some(Der::Certificate) => "holds a certificate, not its private key".to_owned(),
+        None if has("BEGIN OPENSSH PRIVATE KEY") => {
+            format!("is a key of OpenSSH; this writes it anew as PEM: ssh-keygen -p -m PEM -f {file}")
+        }
+        None if has("BEGIN CERTIFICATE") => "holds a certificate, not its private key".to_owned(),
+        None if has("BEGIN PUBLIC KEY") => "holds a public key, not the private one".to_owned(),
+        None => return None,
+    })
+}
+
+/// The same for a file that should hold certificates.
+pub(super) fn of_certificate(path: &Path, bytes: &[u8]) -> Option<String> {
+    let (file, made) = (shell_word(path, ""), shell_word(path, ".pem"));
+    let pem = tidy(bytes);
+    let has = |what: &str| contains(&pem, what);
+    Some(match Der::of(bytes) {
+        Some(Der::Certificate) => {
+            format!("is binary (DER); this makes PEM of it: openssl x509 -inform DER -in {file} -out {made}")
+        }
+        Some(Der::Archive) => {
+            let command = format!("openssl pkcs12 -in {file} -nokeys -out {made}");
+            format!("is a PKCS#12 archive; this takes the certificates out: {command}")
+        }
+        Some(Der::KeyStore) => key_store(&file),
+        Some(Der::Key | Der::EncryptedKey) => "holds a private key, not a certificate".to_owned(),
+        None if has("BEGIN PKCS7") => {
+            let command = format!("openssl pkcs7 -print_certs -in {file} -out {made}");
+            format!("is a PKCS#7 bundle; this takes the certificates out: {command}")
+        }
+        None if has("BEGIN TRUSTED CERTIFICATE") => {
+            format!(
+                "is a certificate in OpenSSL's own form; this makes the usual one: openssl x509 -in {file} -out {made}"
+            )
+        }
+        None if has("BEGIN CERTIFICATE REQUEST") || has("BEGIN NEW CERTIFICATE REQUEST") => {
+            "holds the request for a certificate, which an authority has yet to sign".to_owned()
+        }
+        None if has("PRIVATE KEY-----") => "holds a private key, not a certificate".to_owned(),
+        None => return None,
+    })
+}
+
+fn key_store(file: &str) -> String {
+    let command = format!("keytool -importkeystore -srckeystore {file} -destkeystore {file}.p12 -deststoretype PKCS12");
+    format!(
+        "is a Java key store; this makes a PKCS#12 archive of it, from which openssl pkcs12 takes the rest: {command}"
+    )
+}
+
+/// What a binary file is.
+#[derive(Debug, PartialEq, Eq)]
+enum Der {
+    Key,
+    EncryptedKey,
+    Certificate,
+    Archive,
+    KeyStore,
+}
+
+impl Der {
+    /// By its first bytes.
+    fn of(bytes: &[u8]) -> Option<Self> {
+        if bytes.starts_with(&[0xfe, 0xed, 0xfe, 0xed]) {
+            return Some(Self::KeyStore);
+        }
+        let inside = inside_sequence(bytes)?;
+        match inside {
+            // The version of the whole.
+            [2, 1, 3, ..] => Some(Self::Archive),
+            [2, 1, 0 | 1, ..] => Some(Self::Key),
+            _other => match inside_sequence(inside)? {
+                // The name of an algorithm, or the version of what is signed.
+                [6, ..] => Some(Self::EncryptedKey),
+                [0xa0, 3, 2, 1, ..] => Some(Self::Certificate),
+                _other => None,
+            },
+        }
+    }
+}
+
+/// What follows the head of an ASN.1 sequence.
+fn inside_sequence(bytes: &[u8]) -> Option<&[u8]> {
+    match bytes {
+        [0x30, short @ ..=0x7f, inside @ ..] if *short > 0 => Some(inside),
+        [0x30, long @ 0x81..=0x84, rest @ ..] => rest.get(usize::from(long & 0x7f)..),
+        _other => None,
+    }
+}
+
+fn contains(text: &[u8], words: &str) -> bool {
+    text.windows(words.len()).any(|window| window == words.as_bytes())
+}
+
+/// The path with something behind it, as a shell takes it.
+fn shell_word(path: &Path, ending: &str) -> String {
+    let word = format!("{}{ending}", path.display());
+    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@%,=".contains(c);
+    if word.chars().all(plain) { word } else { format!("'{}'", word.replace('\'', "'\\''")) }
+}

@@ -1,0 +1,251 @@
+//! What is known of the brokers of a topic while receives of a consumer group wait for messages on any of them.
+//!
+//! A broker that had nothing is listened to, with one request for all receives that wait; a receive asks only those that are not.
+//! Whoever leaves a broker that may have more wakes another receive, so nothing lies there while somebody waits.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::error::BackendError;
+
+/// The pause after the second false alarm in a row; each further one doubles it.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// Short enough for what comes meanwhile to be delivered within a second.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// Consumer group and topic.
+type Key = (String, String);
+
+/// One [`Arrivals`] for each consumer group and topic that somebody waits for.
+#[derive(Clone, Default)]
+pub(super) struct AllArrivals(Arc<Mutex<HashMap<Key, Arc<Arrivals>>>>);
+
+#[derive(Default)]
+struct Arrivals {
+    /// Receives and listeners; changed under the lock of [`AllArrivals`].
+    users: AtomicUsize,
+    receives: AtomicUsize,
+    bell: Notify,
+    brokers: Mutex<HashMap<String, BrokerState>>,
+}
+
+#[derive(Default)]
+struct BrokerState {
+    /// It had nothing, and is listened to.
+    listened: bool,
+    /// So often in a row it said that there is something, and nothing was found.
+    false_alarms: u32,
+    /// Why it could not be asked.
+    failure: Option<BackendError>,
+}
+
+/// A share in the arrivals of one consumer group and topic. The last one takes them along.
+struct Share {
+    all: AllArrivals,
+    key: Key,
+    arrivals: Arc<Arrivals>,
+}
+
+impl Share {
+    fn of(all: &AllArrivals, key: Key) -> Self {
+        let mut known = all.0.lock();
+        let arrivals = Arc::clone(known.entry(key.clone()).or_default());
+        arrivals.users.fetch_add(1, Ordering::Relaxed);
+        Self { all: all.clone(), key, arrivals }
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        let mut known = self.all.0.lock();
+        if self.arrivals.users.fetch_sub(1, Ordering::Relaxed) == 1 {
+            known.remove(&self.key);
+        }
+    }
+}
+
+/// A receive that may wait.
+pub(super) struct Receiver(Share);
+
+/// The right to listen to one broker, and the duty to say so when that ends.
+pub(super) struct Listener {
+    share: Share,
+    broker: String,
+    /// How long to wait before the broker is asked.
+    pub(super) pause: Duration,
+}
+
+impl AllArrivals {
+    /// One more receive.
+    pub(super) fn receive(&self, group: &str, topic: &str) -> Receiver {
+        let share = Share::of(self, (group.to_owned(), topic.to_owned()));
+        share.arrivals.receives.fetch_add(1, Ordering::SeqCst);
+        Receiver(share)
+    }
+}
+
+impl Receiver {
+    /// Rings when a broker may have something; for one receive at a time, the one that has waited longest.
+    pub(super) fn bell(&self) -> &Notify {
+        &self.0.arrivals.bell
+    }
+
+    /// The first of `brokers`, from `first` on, that is worth asking.
+    pub(super) fn next<'a>(&self, brokers: &'a [String], first: usize) -> Option<&'a String> {
+        let known = self.0.arrivals.brokers.lock();
+        let (before, from) = brokers.split_at_checked(first % brokers.len().max(1)).unwrap_or_default();
+        from.iter().chain(before).find(|name| !known.get(*name).is_some_and(|state| state.listened))
+    }
+
+    /// Why none of `brokers` can be asked, if so.
+    pub(super) fn failure(&self, brokers: &[String]) -> Option<BackendError> {
+        let known = self.0.arrivals.brokers.lock();
+        let mut failure = None;
+        for name in brokers {
+            failure = Some(known.get(name)?.failure.clone()?);
+        }
+        failure
+    }
+
+    /// `broker` gave messages, and has about `rest` more, which others may fetch, `each` so many. Answers who has to listen to it.
+    pub(super) fn found(&self, broker: &str, rest: u64, each: u64) -> Option<Listener> {
+        let others = self.0.arrivals.receives.load(Ordering::SeqCst).saturating_sub(1);
+        if let Some(state) = self.0.arrivals.brokers.lock().get_mut(broker) {
+            state.false_alarms = 0;
+        }
+        if rest == 0 && others > 0 {
+            return self.listen(broker, Duration::ZERO);
+        }
+        // One more is woken when this receive ends.
+        let enough = rest.div_ceil(each.max(1)).saturating_sub(1);
+        for _ in 0..others.min(usize::try_from(enough).unwrap_or(usize::MAX)) {
+            self.0.arrivals.bell.notify_one();
+        }
+        None
+    }
+
+    /// `broker` had nothing. Answers who has to listen to it, unless somebody does.
+    pub(super) fn nothing(&self, broker: &str) -> Option<Listener> {
+        let pause = {
+            let mut known = self.0.arrivals.brokers.lock();
+            let state = known.entry(broker.to_owned()).or_default();
+            state.failure = None;
+            pause(state.false_alarms)
+        };
+        self.listen(broker, pause)
+    }
+
+    /// `broker` could not be asked. Answers who has to try it again, after `pause`.
+    pub(super) fn failed(&self, broker: &str, failure: BackendError, pause: Duration) -> Option<Listener> {
+        self.0.arrivals.brokers.lock().entry(broker.to_owned()).or_default().failure = Some(failure);
+        self.listen(broker, pause)
+    }
+
+    fn listen(&self, broker: &str, pause: Duration) -> Option<Listener> {
+        {
+            let mut known = self.0.arrivals.brokers.lock();
+            let state = known.entry(broker.to_owned()).or_default();
+            if std::mem::replace(&mut state.listened, true) {
+                return None;
+            }
+        }
+        let share = Share::of(&self.0.all, self.0.key.clone());
+        Some(Listener { share, broker: broker.to_owned(), pause })
+    }
+}
+
+impl Drop for Receiver {
+    fn drop(&mut self) {
+        let arrivals = &self.0.arrivals;
+        let others = arrivals.receives.fetch_sub(1, Ordering::SeqCst) > 1;
+        // The bell may have rung for this one.
+        if others && arrivals.brokers.lock().values().any(|state| !state.listened) {
+            arrivals.bell.notify_one();
+        }
+    }
+}
+
+impl Listener {
+    /// Whose arrivals these are: consumer group, topic and broker.
+    pub(super) fn about(&self) -> (&str, &str, &str) {
+        (&self.share.key.0, &self.share.key.1, &self.broker)
+    }
+
+    /// Whether anybody waits.
+    pub(super) fn is_wanted(&self) -> bool {
+        self.share.arrivals.receives.load(Ordering::SeqCst) > 0
+    }
+
+    /// The broker answered, or did not and why.
+    pub(super) fn heard(&self, failure: Option<BackendError>) {
+        if let Some(state) = self.share.arrivals.brokers.lock().get_mut(&self.broker) {
+            state.failure = failure;
+        }
+    }
+
+    /// There is something; `at_once`: there was already when the broker was asked.
+    pub(super) fn rings(&self, at_once: bool) {
+        if let Some(state) = self.share.arrivals.brokers.lock().get_mut(&self.broker) {
+            state.false_alarms = if at_once { state.false_alarms.saturating_add(1) } else { 0 };
+        }
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        let arrivals = &self.share.arrivals;
+        if let Some(state) = arrivals.brokers.lock().get_mut(&self.broker) {
+            state.listened = false;
+        }
+        // Whoever found that the broker is listened to counts already, and waits or is about to.
+        if self.is_wanted() {
+            arrivals.bell.notify_one();
+        }
+    }
+}
+
+fn pause(false_alarms: u32) -> Duration {
+    match false_alarms.checked_sub(2) {
+        None => Duration::ZERO,
+        Some(doublings) => PAUSE_MIN.saturating_mul(1 << doublings.min(8)).min(PAUSE_MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broker_without_messages_is_listened_to_once_and_nothing_is_kept_of_those_who_left() {
+        let all = AllArrivals::default();
+        let brokers = ["a".to_owned(), "b".to_owned()];
+        let (one, two) = (all.receive("g", "t"), all.receive("g", "t"));
+        assert_eq!(one.next(&brokers, 3).map(String::as_str), Some("b"));
+        let listener = one.nothing("b").expect("nobody listens yet");
+        assert!(two.nothing("b").is_none());
+        assert_eq!(two.next(&brokers, 3).map(String::as_str), Some("a"));
+        let other = two.nothing("a").expect("nobody listens yet");
+        assert_eq!(one.next(&brokers, 0), None);
+        drop(listener);
+        assert_eq!(one.next(&brokers, 0).map(String::as_str), Some("b"));
+        drop((one, two));
+        assert_eq!(all.0.lock().len(), 1, "somebody listens to a still");
+        drop(other);
+        assert_eq!(all.0.lock().len(), 0);
+    }
+
+    #[test]
+    fn false_alarms_are_followed_by_pauses() {
+        let pauses: Vec<u128> = [0, 1, 2, 3, 4, 7, 8, u32::MAX].into_iter().map(|n| pause(n).as_millis()).collect();
+        assert_eq!(pauses, [0, 0, 10, 20, 40, 320, 500, 500]);
+    }
+}

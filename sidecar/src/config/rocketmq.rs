@@ -1,0 +1,86 @@
+//! What becomes of the keys of RocketMQ's `rmq-proxy.json` that the sidecar does not have.
+
+use waybill_ops::config::Guide;
+
+const ONE_PORT: &str = "nothing replaces it: clients of the remoting protocol (4.x) are not served";
+
+pub(super) static PROXY_JSON: Guide = Guide {
+    file: "rmq-proxy.json",
+    spellings: &[("channelExpiredTimeoutMillis", "channelExpiredTimeout")],
+    guards: &[(
+        "enableACL",
+        "clients would be asked for nothing; set authenticationEnabled, authorizationEnabled and usersFilePath in its place \
+         (docs/access-control.md)",
+    )],
+    others: &[
+        (
+            &["proxyMode"],
+            "not needed: a sidecar reaches its brokers over the network; `waybill standalone` has both in one process",
+        ),
+        (&["brokerConfigPath"], "give that file to waybill-broker --config, or to waybill standalone --broker-config"),
+        (
+            &["proxyClusterName", "proxyName", "localServeAddr", "heartbeatSyncer*"],
+            "not needed: sidecars need not know each other",
+        ),
+        (&["namesrvDomain", "namesrvDomainSubgroup"], "namesrvAddr has the addresses"),
+        (
+            &["remotingListenPort", "remotingAccessAddr", "enableRemotingLocalProxyGrpc", "remoting*", "localProxy*"],
+            ONE_PORT,
+        ),
+        (&["enableAclRpcHookForClusterMode"], "brokerCredentialsPath has the user that brokers are shown"),
+        (&["aclCache*", "userCache*"], "not needed: the file of usersFilePath is read again when it changes"),
+        (
+            &[
+                "authenticationProvider",
+                "authorizationProvider",
+                "authentication*",
+                "authorization*",
+                "initAuthenticationUser",
+                "innerClient*",
+            ],
+            "users and what they may do are in the file of usersFilePath (docs/access-control.md)",
+        ),
+        (&["channelExpiredInSeconds"], "channelExpiredTimeout, in milliseconds"),
+        (&["useDelayLevel", "messageDelayLevel"], "not needed: messages are delayed to the time that they name"),
+        (&["traceOn", "regionId"], "nothing replaces it: traces are not kept"),
+        (
+            &["metricsExporterType", "metricsPromExporterPort", "metric*"],
+            "metrics are at adminServerHost and adminServerPort, under /metrics",
+        ),
+        (
+            &["renewSchedulePeriodMillis", "lockTimeoutMsInHandleGroup"],
+            "not needed: each lease is renewed when its time comes",
+        ),
+        (&["tlsKeyPassword"], "tlsKeyPath takes a key that is not encrypted: openssl pkey -in KEY -out NEW"),
+        (
+            &[
+                "grpcThreadPoolNums",
+                "grpcThreadPoolQueueCapacity",
+                "grpcBossLoopNum",
+                "grpcWorkerLoopNum",
+                "enableGrpcEpoll",
+                "rocketmqMQClientNum",
+                "*ThreadPool*",
+                "*ThreadQueue*",
+            ],
+            "not needed: there are no pools and queues of threads to be tuned",
+        ),
+        (
+            &["transactionData*", "transactionHeartbeat*"],
+            "not needed: the id of a transaction has all that its end needs",
+        ),
+        (
+            &[
+                "enablePrintJstack",
+                "printJstackInMillis",
+                "print*",
+                "contextExpiredInSeconds",
+                "grpcProxyRelay*",
+                "sendLatencyEnable",
+                "startDetectorEnable",
+                "detect*",
+            ],
+            "not needed: it tunes a part of RocketMQ's proxy that the sidecar does not have",
+        ),
+    ],
+};

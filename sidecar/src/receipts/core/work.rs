@@ -1,0 +1,184 @@
+//! Since when a client can have worked on a message: what waits in its own buffer is not worked on.
+//!
+//! Clients begin messages in the order in which they got them. So a message that had to wait began when one that was
+//! delivered before it ended, and not later than the last of these did.
+
+use std::collections::VecDeque;
+
+use super::{Core, entry::Duty};
+
+/// Groups with a limit of their own that are known at a time.
+const GROUPS_MAX: usize = 10_000;
+
+/// When a delivery was registered: milliseconds, and a number within them, so that no two are equal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Order(u64);
+
+impl Order {
+    const WITHIN_BITS: u32 = 20;
+
+    /// The order of a delivery that comes now, after `self`.
+    pub(super) fn next(self, now: i64) -> Self {
+        let now = u64::try_from(now).unwrap_or(0) << Self::WITHIN_BITS;
+        Self(now.max(self.0.saturating_add(1)))
+    }
+
+    /// When that was.
+    pub(super) fn at(self) -> i64 {
+        i64::try_from(self.0 >> Self::WITHIN_BITS).unwrap_or(i64::MAX)
+    }
+}
+
+/// When a client ended messages, as far as that matters for those that it still has.
+///
+/// Both orders and times grow: a later end of an earlier delivery takes the place of those before it.
+#[derive(Debug, Default)]
+pub(super) struct Ends(VecDeque<(Order, i64)>);
+
+impl Ends {
+    /// A client is done with a delivery. `older` is the latest that it still has of those before, and `held` how many it
+    /// has in all.
+    fn note(&mut self, delivery: Order, now: i64, older: Option<Order>, held: u32) {
+        // Between these and this one the client has nothing, so that they say the same of all that it has.
+        let says_nothing = |&(end, _): &(Order, i64)| end >= delivery || older.is_none_or(|older| end > older);
+        while self.0.back().is_some_and(says_nothing) {
+            self.0.pop_back();
+        }
+        self.0.push_back((delivery, now));
+        // Only messages that ended in another way leave more behind.
+        if self.0.len() > held as usize + 1 {
+            self.0.pop_front();
+        }
+    }
+
+    /// When the last delivery before this one ended.
+    fn before(&self, delivery: Order) -> Option<i64> {
+        let earlier = self.0.partition_point(|&(end, _)| end < delivery);
+        self.0.get(earlier.checked_sub(1)?).map(|&(_, at)| at)
+    }
+}
+
+impl Core {
+    /// A client has acknowledged a message, or given it back, whatever became of that.
+    pub(super) fn note_end(&mut self, now: i64, slot: u32) {
+        let Some(entry) = self.entries.get(slot) else { return };
+        let (order, owner) = (entry.order, entry.owner);
+        let older = self.entries.get(entry.next).map(|older| older.order);
+        if let Some(owner) = self.names.owners.get_mut(owner) {
+            owner.ends.note(order, now, older, owner.entries);
+        }
+    }
+
+    /// How long clients of a group may work on a message, milliseconds; 0: as long as the policy says.
+    pub fn limit_work(&mut self, group: &str, limit_ms: i64) {
+        if limit_ms <= 0 {
+            if !self.work_limits.is_empty() {
+                self.work_limits.remove(group);
+            }
+        } else if let Some(known) = self.work_limits.get_mut(group) {
+            *known = limit_ms;
+        } else {
+            if self.work_limits.len() >= GROUPS_MAX {
+                // Each is told again with the next receive or renewal of its group.
+                self.work_limits.clear();
+            }
+            self.work_limits.insert(group.into(), limit_ms);
+        }
+    }
+
+    /// How long the client of a message may work on it, and since when it can have done so.
+    pub(super) fn work(&self, slot: u32) -> Option<Work> {
+        let entry = self.entries.get(slot)?;
+        let owner = self.names.owners.get(entry.owner)?;
+        let received = entry.order.at();
+        let since = owner.ends.before(entry.order).map_or(received, |ended| ended.max(received));
+        Some(Work { since, limit_ms: self.limit_of(&owner.group) })
+    }
+
+    fn limit_of(&self, group: &str) -> i64 {
+        let own = if self.work_limits.is_empty() { None } else { self.work_limits.get(group).copied() };
+        own.unwrap_or(self.policy.renew_max_time_ms)
+    }
+
+    /// When the work on a message has to be looked at, if that is before `renew_at`.
+    pub(super) fn work_ends_before(&self, slot: u32, renew_at: i64) -> Option<i64> {
+        let entry = self.entries.get(slot).filter(|entry| entry.duty == Duty::Renew)?;
+        // Without a look at what the client has ended: that only makes it later.
+        let shortest = if self.work_limits.is_empty() {
+            self.policy.renew_max_time_ms
+        } else {
+            self.limit_of(&self.names.owners.get(entry.owner)?.group)
+        };
+        if entry.order.at().saturating_add(shortest) >= renew_at {
+            return None;
+        }
+        // Without any renewal the lease is what the message was received with.
+        self.work(slot).filter(|work| work.limit_ms > 0).map(Work::ends).filter(|ends| *ends < renew_at)
+    }
+}
+
+/// The work of a client on one message.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Work {
+    /// The client has not begun later.
+    pub(super) since: i64,
+    pub(super) limit_ms: i64,
+}
+
+impl Work {
+    /// When the limit is reached.
+    pub(super) fn ends(self) -> i64 {
+        self.since.saturating_add(self.limit_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Random numbers from a seed.
+    fn dice(seed: u64) -> impl FnMut(usize) -> usize {
+        let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+        move |below| {
+            state ^= state << 13;
+            state ^= state >> 7;
+            state ^= state << 17;
+            (state >> 33) as usize % below
+        }
+    }
+
+    /// What is remembered says the same as all ends together, of every message that the client still has, and is not more than these.
+    #[test]
+    fn the_last_end_of_an_earlier_delivery_is_known_of_all_that_is_held() {
+        for seed in 0..200 {
+            let mut dice = dice(seed);
+            let (mut order, mut now, mut held, mut all, mut ends) =
+                (Order::default(), 0, Vec::new(), Vec::new(), Ends::default());
+            for _ in 0..300 {
+                now += dice(3) as i64;
+                if held.is_empty() || dice(100) < 45 {
+                    order = order.next(now);
+                    held.push(order);
+                } else {
+                    let place = if dice(2) == 0 { 0 } else { dice(held.len()) };
+                    let older = place.checked_sub(1).map(|older| held[older]);
+                    ends.note(held[place], now, older, held.len() as u32);
+                    all.push((held.remove(place), now));
+                }
+                for delivery in &held {
+                    let wanted = all.iter().filter(|(end, _)| end < delivery).map(|(_, at)| *at).max();
+                    assert_eq!(ends.before(*delivery), wanted, "seed {seed}");
+                }
+                assert!(ends.0.len() <= held.len() + 1);
+            }
+        }
+    }
+
+    #[test]
+    fn deliveries_of_one_moment_have_an_order() {
+        let first = Order::default().next(5);
+        let (second, third) = (first.next(5), first.next(5).next(6));
+        assert!(first < second && second < third);
+        assert_eq!([first, second, third].map(Order::at), [5, 5, 6]);
+    }
+}

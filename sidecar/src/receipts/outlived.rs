@@ -1,0 +1,44 @@
+//! Says in the log which leases were ended because their clients work for too long.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio_util::sync::CancellationToken;
+
+use super::{changer::Changer, core::Outlived, shared::Shared};
+
+/// What comes within such a time is told together.
+const EVERY: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(shared: Arc<Shared>, changer: Arc<dyn Changer>, stop: CancellationToken) {
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = shared.outlived.notified() => {}
+        }
+        for outlived in shared.take_outlived() {
+            tell(&outlived, changer.as_ref()).await;
+        }
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(EVERY) => {}
+        }
+    }
+}
+
+async fn tell(outlived: &Outlived, changer: &dyn Changer) {
+    let Outlived { group, topic, client, handle, limit_ms } = outlived;
+    let message_id = changer.message_id(topic, handle).await;
+    tracing::warn!(
+        group = &**group,
+        topic = &**topic,
+        message_id = message_id.as_deref().unwrap_or("unknown"),
+        broker = handle.broker_name,
+        queue = handle.queue_id,
+        offset = handle.offset,
+        client = &**client,
+        limit_ms,
+        "a consumer works on a message for longer than renewMaxTimeMillis allows: its lease is ended, and others get the \
+         message after the delay of the group. If the work takes that long, raise the limit, for this group with `waybill \
+         group create --update --renew-max-time`"
+    );
+}

@@ -1,0 +1,144 @@
+//! The PROXY protocol: a load balancer says whose connection it passes on, before the client's own first bytes.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    str::FromStr,
+};
+
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+/// What version 1 begins with, up to where HTTP/2 begins otherwise.
+pub(super) const V1: &[u8; 3] = b"PRO";
+/// What follows [`V1`].
+const V1_REST: &[u8] = b"XY ";
+/// The longest line of version 1, its end included.
+const V1_MAX: usize = 107;
+/// What version 2 begins with.
+const V2: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
+/// The first byte of [`V2`], with which neither TLS nor HTTP/2 begins.
+pub(super) const V2_FIRST: u8 = b'\r';
+/// The most bytes of addresses and notes of version 2. Load balancers send some hundred.
+const V2_MAX: usize = 4 * 1024;
+const V2_LOCAL: u8 = 0x20;
+const V2_PROXY: u8 = 0x21;
+const TCP4: u8 = 0x11;
+const TCP6: u8 = 0x21;
+
+/// Reads the rest of a line of version 1 whose first bytes were [`V1`]. Nothing: the balancer does not say who it is.
+pub(super) async fn read_v1(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<SocketAddr>> {
+    let mut line = Vec::with_capacity(V1_MAX);
+    // Byte by byte: what follows belongs to the client.
+    while !line.ends_with(b"\r\n") {
+        if line.len() + V1.len() >= V1_MAX {
+            return Err(wrong("the PROXY line is too long"));
+        }
+        line.push(socket.read_u8().await?);
+    }
+    let line = line.strip_prefix(V1_REST).and_then(|line| std::str::from_utf8(line).ok());
+    let mut words = line.map(|line| line.trim_end().split(' ')).ok_or_else(|| wrong("no PROXY line"))?;
+    match words.next() {
+        Some("UNKNOWN") => Ok(None),
+        Some("TCP4") => address::<Ipv4Addr>(words).map(Some),
+        Some("TCP6") => address::<Ipv6Addr>(words).map(Some),
+        _other => Err(wrong("the PROXY line names no protocol")),
+    }
+}
+
+/// The source of: source, destination, port of the source, port of the destination.
+fn address<'a, A: FromStr + Into<IpAddr>>(mut words: impl Iterator<Item = &'a str>) -> io::Result<SocketAddr> {
+    let source = words.next().and_then(|word| word.parse::<A>().ok());
+    let port = words.nth(1).and_then(|word| word.parse().ok());
+    let (Some(source), Some(port)) = (source, port) else { return Err(wrong("the PROXY line has no address")) };
+    Ok(SocketAddr::new(source.into(), port))
+}
+
+/// Reads a whole header of version 2. Nothing: it is the balancer's own connection, or not by TCP.
+pub(super) async fn read_v2(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<SocketAddr>> {
+    let mut seen = [0; V2.len()];
+    socket.read_exact(&mut seen).await?;
+    if seen != *V2 {
+        return Err(wrong("no PROXY header"));
+    }
+    let (command, family) = (socket.read_u8().await?, socket.read_u8().await?);
+    let length = usize::from(socket.read_u16().await?);
+    if length > V2_MAX {
+        return Err(wrong("the PROXY header is too long"));
+    }
+    let mut rest = vec![0; length];
+    socket.read_exact(&mut rest).await?;
+    match (command, family) {
+        (V2_LOCAL, _) => Ok(None),
+        (V2_PROXY, TCP4) => source::<4>(&rest).map(Some),
+        (V2_PROXY, TCP6) => source::<16>(&rest).map(Some),
+        (V2_PROXY, _) => Ok(None),
+        _other => Err(wrong("the PROXY header has an unknown command")),
+    }
+}
+
+/// The source of: source, destination, port of the source, port of the destination.
+fn source<const LENGTH: usize>(rest: &[u8]) -> io::Result<SocketAddr>
+where
+    IpAddr: From<[u8; LENGTH]>,
+{
+    let source = rest.first_chunk::<LENGTH>();
+    let port = rest.get(2 * LENGTH..).and_then(|ports| ports.first_chunk::<2>());
+    let (Some(source), Some(port)) = (source, port) else { return Err(wrong("the PROXY header has no address")) };
+    Ok(SocketAddr::new(IpAddr::from(*source), u16::from_be_bytes(*port)))
+}
+
+fn wrong(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn v1(line: &[u8]) -> Result<Option<String>, io::ErrorKind> {
+        let mut left = line;
+        let read = read_v1(&mut left).await.map_err(|error| error.kind())?;
+        assert_eq!(left, b"PRI", "what follows is the client's");
+        Ok(read.map(|address| address.to_string()))
+    }
+
+    async fn v2(command: u8, family: u8, rest: &[u8]) -> Result<Option<String>, io::ErrorKind> {
+        let length = u16::try_from(rest.len()).expect("short").to_be_bytes();
+        let header = [V2, &[command, family][..], &length, rest, b"PRI"].concat();
+        let mut left = &header[..];
+        let read = read_v2(&mut left).await.map_err(|error| error.kind())?;
+        assert_eq!(left, b"PRI", "what follows is the client's");
+        Ok(read.map(|address| address.to_string()))
+    }
+
+    #[tokio::test]
+    async fn a_line_names_the_client() {
+        assert_eq!(v1(b"XY TCP4 192.0.2.7 10.0.0.1 4711 8081\r\nPRI").await, Ok(Some("192.0.2.7:4711".into())));
+        assert_eq!(v1(b"XY TCP6 2001:db8::7 ::1 4711 8081\r\nPRI").await, Ok(Some("[2001:db8::7]:4711".into())));
+        assert_eq!(v1(b"XY UNKNOWN\r\nPRI").await, Ok(None));
+        assert_eq!(v1(b"XY UNKNOWN ff::1 ff::2 1 2\r\nPRI").await, Ok(None));
+        let wrong = Err(io::ErrorKind::InvalidData);
+        for line in
+            [&b"XY TCP4 2001:db8::7 ::1 1 2\r\n"[..], b"XY TCP4 1.1.1.1\r\n", b"XY \r\n", b"PATCH\r\n", &[b'x'; 200]]
+        {
+            assert_eq!(v1(line).await, wrong, "{line:?}");
+        }
+        assert_eq!(v1(b"XY TCP4").await, Err(io::ErrorKind::UnexpectedEof));
+    }
+
+    #[tokio::test]
+    async fn a_header_names_the_client() {
+        let ports = [4711_u16.to_be_bytes(), 8081_u16.to_be_bytes()].concat();
+        let four = [&[192, 0, 2, 7, 10, 0, 0, 1][..], &ports, b"notes of the balancer"].concat();
+        assert_eq!(v2(V2_PROXY, TCP4, &four).await, Ok(Some("192.0.2.7:4711".into())));
+        let six = [&[1; 16][..], &[2; 16], &ports].concat();
+        let seven = Ok(Some("[101:101:101:101:101:101:101:101]:4711".into()));
+        assert_eq!(v2(V2_PROXY, TCP6, &six).await, seven);
+        assert_eq!(v2(V2_LOCAL, 0, b"").await, Ok(None), "a health check of the balancer");
+        assert_eq!(v2(V2_PROXY, 0x31, &[0; 216]).await, Ok(None), "a socket of its machine");
+        let wrong = Err(io::ErrorKind::InvalidData);
+        assert_eq!(v2(V2_PROXY, TCP4, &[1; 9]).await, wrong);
+        assert_eq!(v2(0x11, TCP4, &four).await, wrong);
+        assert_eq!(v2(V2_PROXY, TCP4, &[0; V2_MAX + 1]).await, wrong);
+    }
+}

@@ -1,0 +1,262 @@
+//! `plain_acl.yml`, the access rules of RocketMQ 4.x, as users of the sidecars. Nobody may do more than before; pure.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use waybill_ops::config::{Invalid, Validate};
+use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX};
+use waybill_sidecar::access;
+
+use super::yaml;
+use crate::exit::Failure;
+
+/// The file. Other keys on this level are about the file itself.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct PlainAcl {
+    global_white_remote_addresses: Option<Vec<String>>,
+    accounts: Option<Vec<Account>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+struct Account {
+    access_key: String,
+    secret_key: String,
+    white_remote_address: Option<String>,
+    admin: Option<bool>,
+    default_topic_perm: Option<String>,
+    default_group_perm: Option<String>,
+    topic_perms: Option<Vec<String>>,
+    group_perms: Option<Vec<String>>,
+}
+
+impl Validate for PlainAcl {
+    const SECRET: bool = true;
+
+    fn validate(&self) -> Result<(), Invalid> {
+        Ok(())
+    }
+}
+
+/// A user as the sidecars read it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct User {
+    pub(super) access_key: String,
+    pub(super) secret_key: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) super_user: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) permissions: Vec<Permission>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub(super) struct Permission {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topic: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    actions: Vec<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decision: Option<&'static str>,
+}
+
+const PUB: &str = "PUB";
+const SUB: &str = "SUB";
+const DENY: Option<&str> = Some("DENY");
+
+/// A name, and why it is not among the users.
+type LeftOut = (String, String);
+
+/// The users with what is different from the file, and whom it leaves out.
+pub(super) fn users(acl: PlainAcl) -> (Vec<(User, Vec<String>)>, Vec<LeftOut>) {
+    let (mut users, mut left_out) = (Vec::new(), Vec::new());
+    let everybody = acl.global_white_remote_addresses.unwrap_or_default();
+    if !everybody.is_empty() {
+        let reason = format!("clients at {} need a user here, too", everybody.join(", "));
+        left_out.push(("globalWhiteRemoteAddresses".to_owned(), reason));
+    }
+    for account in acl.accounts.unwrap_or_default() {
+        let name = account.access_key.clone();
+        match user(account) {
+            Ok(user) => users.push(user),
+            Err(reason) => left_out.push((name, reason)),
+        }
+    }
+    (users, left_out)
+}
+
+fn user(account: Account) -> Result<(User, Vec<String>), String> {
+    let mut remarks = Vec::new();
+    if let Some(address) = account.white_remote_address.as_deref().map(str::trim).filter(|address| !address.is_empty())
+    {
+        remarks.push(format!("has to sign at {address}, too, and may do there what it may do elsewhere"));
+    }
+    let (topics, groups) = (account.topic_perms.unwrap_or_default(), account.group_perms.unwrap_or_default());
+    let is_admin = account.admin.unwrap_or(false);
+    // Rules limit an administrator as everybody else.
+    let super_user = is_admin && topics.is_empty() && groups.is_empty();
+    if is_admin && !super_user {
+        remarks.push("is no super user: it has permissions of its own".to_owned());
+    }
+    let permissions = if super_user {
+        Vec::new()
+    } else {
+        let default_topic = actions(account.default_topic_perm.as_deref().unwrap_or_default(), &mut remarks);
+        let default_group = actions(account.default_group_perm.as_deref().unwrap_or_default(), &mut remarks);
+        let topics = of_topics(&default_topic, rules(&topics, &mut remarks)?);
+        let groups = of_groups(default_group.contains(&SUB), rules(&groups, &mut remarks)?);
+        // Who may consume in a group may read its dead letters here. There, that takes a right to the topic.
+        let letters = !default_topic.contains(&SUB) && groups.iter().any(|rule| rule.decision.is_none());
+        let letters = letters.then(|| of_topic(&format!("{DLQ_PREFIX}*"), vec![SUB], DENY));
+        topics.into_iter().chain(groups).chain(letters).collect()
+    };
+    let user = User { access_key: account.access_key, secret_key: account.secret_key, super_user, permissions };
+    // The rules for names are those of the sidecars, and nothing secret is repeated.
+    match access::mistake(&serde_json::json!({ "users": [&user] }).to_string()) {
+        Some(mistake) => Err(mistake),
+        None => Ok((user, remarks)),
+    }
+}
+
+/// `NAME=PERMISSION`, the last of a name. A name with a star is that of no topic there, and would be the beginning of many here.
+fn rules(rules: &[String], remarks: &mut Vec<String>) -> Result<BTreeMap<String, Vec<&'static str>>, String> {
+    let mut known = BTreeMap::new();
+    for rule in rules {
+        let (name, permission) = rule.split_once('=').ok_or_else(|| format!("{rule:?} is not NAME=PERMISSION"))?;
+        let (name, actions) = (name.trim(), actions(permission, remarks));
+        if name.contains('*') {
+            remarks.push(format!("without {rule}, which fits no name there"));
+        } else {
+            known.insert(name.to_owned(), actions);
+        }
+    }
+    Ok(known)
+}
+
+/// What a permission permits. An unknown word permits nothing there, either.
+fn actions(permission: &str, remarks: &mut Vec<String>) -> Vec<&'static str> {
+    match permission.trim() {
+        "PUB" => vec![PUB],
+        "SUB" => vec![SUB],
+        "PUB|SUB" | "SUB|PUB" => vec![PUB, SUB],
+        "DENY" | "" => Vec::new(),
+        other => {
+            remarks.push(format!("{other} permits nothing"));
+            Vec::new()
+        }
+    }
+}
+
+fn of_topic(name: &str, actions: Vec<&'static str>, decision: Option<&'static str>) -> Permission {
+    Permission { topic: Some(name.to_owned()), actions, decision, ..Permission::default() }
+}
+
+/// A rule for a topic replaces the default there. Here it only goes before it, so what it does not permit has to be denied.
+fn of_topics(default: &[&'static str], rules: BTreeMap<String, Vec<&'static str>>) -> Vec<Permission> {
+    let mut permissions = Vec::new();
+    if !default.is_empty() {
+        permissions.push(of_topic("*", default.to_vec(), None));
+        // These go by the rules for groups.
+        permissions.push(of_topic(&format!("{RETRY_PREFIX}*"), vec![PUB, SUB], DENY));
+    }
+    for (name, actions) in rules {
+        let denied: Vec<_> = default.iter().filter(|action| !actions.contains(action)).copied().collect();
+        if !actions.is_empty() {
+            permissions.push(of_topic(&name, actions, None));
+        }
+        if !denied.is_empty() {
+            permissions.push(of_topic(&name, denied, DENY));
+        }
+    }
+    permissions
+}
+
+fn of_groups(default: bool, rules: BTreeMap<String, Vec<&'static str>>) -> Vec<Permission> {
+    let rule = |name: String, decision| Permission { group: Some(name), decision, ..Permission::default() };
+    let all = default.then(|| rule("*".to_owned(), None));
+    let each = rules.into_iter().filter_map(|(name, actions)| match actions.contains(&SUB) {
+        true => Some(rule(name, None)),
+        false => default.then(|| rule(name, DENY)),
+    });
+    all.into_iter().chain(each).collect()
+}
+
+/// The file for `usersFilePath`.
+pub(super) fn file(users: &[(User, Vec<String>)]) -> Result<String, Failure> {
+    let users: Vec<&User> = users.iter().map(|(user, _remarks)| user).collect();
+    let file = serde_json::json!({ "users": users });
+    if let Some(mistake) = access::mistake(&file.to_string()) {
+        return Err(Failure::failed(format!("these accounts cannot be users together: {mistake}")));
+    }
+    Ok(format!("# Made by `waybill import` from plain_acl.yml. It holds secret keys.\n{}", yaml::document(&file)))
+}
+
+#[cfg(test)]
+mod tests {
+    use waybill_sidecar::access::{Action, Need, Resource};
+
+    use super::*;
+
+    const OF_PUB: &[Action] = &[Action::Pub];
+    const OF_SUB: &[Action] = &[Action::Sub];
+
+    fn account(text: &str) -> (access::User, Vec<String>) {
+        let account: Account = serde_json::from_str(text).expect("an account");
+        let (user, remarks) = user(account).expect("it can be a user");
+        let json = serde_json::to_value(user).expect("JSON");
+        (serde_json::from_value(json).expect("as sidecars read it"), remarks)
+    }
+
+    /// Each pair of a default and a rule, asked for each action: as RocketMQ's broker decides, never more.
+    #[test]
+    fn a_rule_replaces_the_default_and_nothing_gets_wider() {
+        let permits = |perm: &str, action: &str| perm.split('|').any(|word| word == action);
+        let perms = ["DENY", "PUB", "SUB", "PUB|SUB", "SUB|PUB", "ANY", ""];
+        for default in perms {
+            for rule in perms {
+                let text = serde_json::json!({
+                    "accessKey": "a", "secretKey": "s", "defaultTopicPerm": default, "defaultGroupPerm": default,
+                    "topicPerms": [format!("ruled={rule}")], "groupPerms": [format!("ruled={rule}")],
+                });
+                let (user, _remarks) = account(&text.to_string());
+                for (name, perm) in [("ruled", rule), ("other", default)] {
+                    for (word, any_of) in [(PUB, OF_PUB), (SUB, OF_SUB)] {
+                        let may = user.may(Need { resource: Resource::Topic(name), any_of });
+                        assert_eq!(may, permits(perm, word), "{word} of {name}: default {default}, rule {rule}");
+                    }
+                    let may = user.may(Need { resource: Resource::Group(name), any_of: OF_SUB });
+                    assert_eq!(may, permits(perm, SUB), "group {name}: default {default}, rule {rule}");
+                    let letters = format!("{DLQ_PREFIX}{name}");
+                    let may = user.may(Need { resource: Resource::Topic(&letters), any_of: OF_SUB });
+                    assert_eq!(may, permits(default, SUB), "dead letters of {name}: default {default}, rule {rule}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn an_administrator_with_rules_is_bound_by_them() {
+        let (user, _) =
+            account(r#"{"accessKey": "a", "secretKey": "s", "admin": true, "whiteRemoteAddress": "10.0.0.*"}"#);
+        assert!(user.may(Need { resource: Resource::Topic("any"), any_of: OF_PUB }));
+        let (user, remarks) =
+            account(r#"{"accessKey": "a", "secretKey": "s", "admin": true, "topicPerms": ["t=PUB", "x*=PUB"]}"#);
+        assert!(user.may(Need { resource: Resource::Topic("t"), any_of: OF_PUB }));
+        assert!(!user.may(Need { resource: Resource::Topic("xy"), any_of: OF_PUB }), "{remarks:?}");
+        assert_eq!(remarks.len(), 2, "{remarks:?}");
+    }
+
+    #[test]
+    fn who_cannot_be_a_user_is_named_without_secrets() {
+        let accounts = r#"[{"accessKey": "a,b", "secretKey": "hidden"}, {"accessKey": "c", "secretKey": ""},
+            {"accessKey": "d", "secretKey": "hidden", "topicPerms": ["t"]}, {"accessKey": "e", "secretKey": "hidden"}]"#;
+        let acl = PlainAcl { accounts: serde_json::from_str(accounts).expect("accounts"), ..PlainAcl::default() };
+        let (users, left_out) = users(acl);
+        assert_eq!(users.len(), 1);
+        assert_eq!(left_out.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["a,b", "c", "d"]);
+        assert!(!format!("{left_out:?}").contains("hidden"));
+    }
+}

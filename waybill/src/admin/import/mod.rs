@@ -1,0 +1,300 @@
+//! `waybill import`: topics, consumer groups and users of a RocketMQ cluster, from its own files.
+
+mod access;
+mod plan;
+mod resources;
+mod source;
+mod yaml;
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+use waybill_protocol::remoting::codes::request;
+use waybill_protocol::remoting::{Command as Remoting, CreateTopicRequestHeader, SubscriptionGroupConfig, TopicConfig};
+
+use super::{Address, Broker, overrides, topic};
+use crate::exit::Failure;
+use crate::output::{self, Format};
+use plan::Plan;
+
+/// After how many requests it is said how far the import is.
+const PROGRESS_EVERY: usize = 100;
+
+/// Why positions are not brought: they count messages, and those are not brought either.
+const POSITIONS: &str =
+    "they count messages that stay with the old brokers; here a group begins with the oldest message";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  waybill import /data/rocketmq/store/config --dry-run
+  waybill import topics.json subscriptionGroup.json --broker broker-0:10911
+  waybill import conf/plain_acl.yml --users users.yaml
+  waybill import topics.json subscriptionGroup.json --resources waybill.yaml --broker-ref main
+
+It can be run again: what is there already stays as it is. Topics and groups that a broker makes for itself are left out.
+docs/coming-from-rocketmq.md tells the whole way.")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    address: Address,
+    /// topics.json, subscriptionGroup.json, consumerOffset.json, plain_acl.yml, or a folder that has them: `config` in the store of a
+    /// RocketMQ broker
+    #[arg(value_name = "PATH", required = true)]
+    paths: Vec<PathBuf>,
+    /// Only say what would be done
+    #[arg(long)]
+    dry_run: bool,
+    /// Change what exists with other settings
+    #[arg(long)]
+    update: bool,
+    /// Which messages a topic takes whose file does not say, as none does of 4.x
+    #[arg(long = "type", value_name = "TYPE", value_enum, default_value = "normal")]
+    message_type: topic::MessageType,
+    /// Write the users of plain_acl.yml there, for usersFilePath of the sidecars
+    #[arg(long, value_name = "FILE")]
+    users: Option<PathBuf>,
+    /// Write custom resources for Kubernetes there, and ask no broker
+    #[arg(long, value_name = "FILE", conflicts_with = "users")]
+    resources: Option<PathBuf>,
+    /// The Broker that the custom resources are for
+    #[arg(long, value_name = "NAME", default_value = "main")]
+    broker_ref: String,
+}
+
+/// What became of one thing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Outcome {
+    kind: Kind,
+    name: String,
+    result: Done,
+    /// What else there is to know.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    remarks: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+enum Kind {
+    Topic,
+    Group,
+    User,
+    Positions,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+enum Done {
+    Created,
+    Updated,
+    Written,
+    /// It is there with the same settings.
+    Unchanged,
+    LeftOut,
+    Failed,
+}
+
+impl Outcome {
+    fn new(kind: Kind, name: &str, result: Done, remarks: Vec<String>) -> Self {
+        Self { kind, name: name.to_owned(), result, remarks }
+    }
+}
+
+pub(crate) async fn run(args: Args, format: Format) -> Result<(), Failure> {
+    let found = source::read(&args.paths)?;
+    let plan = Plan::new(found, args.message_type.on_broker());
+    let mut outcomes = plan.left_out.clone();
+    if let Some(file) = &args.resources {
+        outcomes.extend(resources::write(&args, &plan, file)?);
+    } else {
+        // Everything is looked at before anything is changed: a file that cannot be written ends it here.
+        outcomes.extend(users(&args, &plan)?);
+        if !plan.topics.is_empty() || !plan.groups.is_empty() {
+            outcomes.extend(bring(&args, &plan, format).await?);
+        }
+    }
+    report(&args, &outcomes, format)
+}
+
+/// Brings topics and groups to the broker.
+async fn bring(args: &Args, plan: &Plan, format: Format) -> Result<Vec<Outcome>, Failure> {
+    let broker = args.address.broker();
+    let (topics, groups) = (broker.topics().await?, broker.groups().await?);
+    let all = plan.topics.len() + plan.groups.len();
+    let mut outcomes = Vec::with_capacity(all);
+    for (wanted, remarks) in &plan.topics {
+        let existing = topics.iter().find(|topic| topic.topic_name == wanted.topic_name);
+        let attributes = together(existing.map(|existing| &existing.attributes), &wanted.attributes);
+        let wanted = &TopicConfig { attributes, ..wanted.clone() };
+        let is = existing.map(topic::settings);
+        let same = is.as_ref() == Some(&topic::settings(wanted));
+        let step = Step { kind: Kind::Topic, name: &wanted.topic_name, is, same, remarks };
+        outcomes.push(step.take(args, || broker.put_topic(existing, wanted)).await?);
+        progress(&outcomes, all, format);
+    }
+    for (wanted, remarks) in &plan.groups {
+        let existing = groups.iter().find(|group| group.group_name == wanted.group_name);
+        let attributes = together(existing.map(|existing| &existing.attributes), &wanted.attributes);
+        let wanted = &SubscriptionGroupConfig { attributes, ..wanted.clone() };
+        let (same, is) = (existing == Some(wanted), existing.map(super::group::settings));
+        let step = Step { kind: Kind::Group, name: &wanted.group_name, is, same, remarks };
+        outcomes.push(step.take(args, || broker.put_group(existing, wanted)).await?);
+        progress(&outcomes, all, format);
+    }
+    Ok(outcomes)
+}
+
+/// What was set here stays unless the file says otherwise: retention, for example, or what a group decides about its leases.
+fn together(here: Option<&BTreeMap<String, String>>, wanted: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    here.into_iter().chain([wanted]).flatten().map(|(key, value)| (key.clone(), value.clone())).collect()
+}
+
+fn progress(outcomes: &[Outcome], all: usize, format: Format) {
+    if outcomes.len().is_multiple_of(PROGRESS_EVERY) && outcomes.len() < all {
+        output::progress(format, &format!("{} of {all} …", outcomes.len()));
+    }
+}
+
+/// What is to be done about one topic or group.
+struct Step<'a> {
+    kind: Kind,
+    name: &'a str,
+    /// The settings of the one that exists, in words.
+    is: Option<String>,
+    same: bool,
+    remarks: &'a [String],
+}
+
+impl Step<'_> {
+    /// A refusal concerns this one only; a broker that is gone ends the import.
+    async fn take<F: Future<Output = Result<(), Failure>>>(
+        self,
+        args: &Args,
+        put: impl FnOnce() -> F,
+    ) -> Result<Outcome, Failure> {
+        let outcome = |done, more: Option<String>| {
+            Ok(Outcome::new(self.kind, self.name, done, self.remarks.iter().cloned().chain(more).collect()))
+        };
+        let done = match &self.is {
+            Some(_) if self.same => return outcome(Done::Unchanged, None),
+            Some(is) if !args.update => {
+                return outcome(Done::LeftOut, Some(format!("exists with other settings: {is}; --update changes it")));
+            }
+            Some(_) => Done::Updated,
+            None => Done::Created,
+        };
+        if args.dry_run {
+            return outcome(done, None);
+        }
+        match put().await {
+            Ok(()) => outcome(done, None),
+            Err(refused) if refused.is_refusal() => outcome(Done::Failed, Some(refused.message().to_owned())),
+            Err(gone) => Err(gone.hint("what was brought so far stays; run the same command again to go on")),
+        }
+    }
+}
+
+impl Broker {
+    async fn put_topic(&self, existing: Option<&TopicConfig>, wanted: &TopicConfig) -> Result<(), Failure> {
+        let header = CreateTopicRequestHeader {
+            topic: wanted.topic_name.clone(),
+            default_topic: "TBW102".to_owned(),
+            read_queue_nums: wanted.read_queue_nums,
+            write_queue_nums: wanted.write_queue_nums,
+            perm: wanted.perm,
+            topic_filter_type: wanted.topic_filter_type.clone(),
+            topic_sys_flag: Some(0),
+            order: wanted.order,
+            attributes: Some(topic::changes(existing.map(|existing| &existing.attributes), &wanted.attributes)),
+            force: None,
+        };
+        self.demand(Remoting::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header)).await.map(drop)
+    }
+
+    async fn put_group(
+        &self,
+        existing: Option<&SubscriptionGroupConfig>,
+        wanted: &SubscriptionGroupConfig,
+    ) -> Result<(), Failure> {
+        let before = existing.map(|existing| existing.attributes.clone()).unwrap_or_default();
+        let attributes = overrides::changes(&before, &wanted.attributes);
+        let change = SubscriptionGroupConfig { attributes, ..wanted.clone() };
+        self.demand(Remoting::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&change)).await.map(drop)
+    }
+}
+
+/// Writes the file with the users, if it was asked for.
+fn users(args: &Args, plan: &Plan) -> Result<Vec<Outcome>, Failure> {
+    let users = plan.users.iter().map(|(user, remarks)| (user.access_key.as_str(), remarks.clone()));
+    let Some(file) = &args.users else {
+        let nowhere = "brokers know no users: --users FILE writes them for the sidecars";
+        return Ok(users
+            .map(|(name, _remarks)| Outcome::new(Kind::User, name, Done::LeftOut, vec![nowhere.to_owned()]))
+            .collect());
+    };
+    if plan.users.is_empty() {
+        return Err(Failure::usage("--users needs a plain_acl.yml among the files, with accounts in it"));
+    }
+    let done = write(file, &access::file(&plan.users)?, args)?;
+    Ok(users.map(|(name, remarks)| Outcome::new(Kind::User, name, done, remarks)).collect())
+}
+
+/// Writes a file that may hold secrets, unless it is there already.
+fn write(path: &Path, text: &str, args: &Args) -> Result<Done, Failure> {
+    let cannot = |error: std::io::Error| Failure::failed(format!("{} cannot be written: {error}", path.display()));
+    // What is no file, such as /dev/stdout, has nothing in it that could be lost.
+    if path.is_file() {
+        if std::fs::read(path).map_err(cannot)? == text.as_bytes() {
+            return Ok(Done::Unchanged);
+        }
+        if !args.update {
+            let exists = format!("{} exists with other contents", path.display());
+            return Err(Failure::failed(exists).hint("--update replaces it"));
+        }
+    }
+    if !args.dry_run {
+        let mut file = std::fs::OpenOptions::new();
+        let mut file = file.create(true).write(true).truncate(true).mode(0o600).open(path).map_err(cannot)?;
+        file.write_all(text.as_bytes()).map_err(cannot)?;
+    }
+    Ok(Done::Written)
+}
+
+fn report(args: &Args, outcomes: &[Outcome], format: Format) -> Result<(), Failure> {
+    let count = |wanted: &[Done]| outcomes.iter().filter(|outcome| wanted.contains(&outcome.result)).count();
+    let failed = count(&[Done::Failed]);
+    let (done, unchanged) = (count(&[Done::Created, Done::Updated, Done::Written]), count(&[Done::Unchanged]));
+    let printed = serde_json::json!({
+        "dryRun": args.dry_run, "done": done, "unchanged": unchanged, "leftOut": count(&[Done::LeftOut]), "failed": failed,
+        "outcomes": outcomes,
+    });
+    let text = |_json: &serde_json::Value| {
+        let rows = outcomes.iter().map(|outcome| {
+            let [kind, result] = [in_words(&outcome.kind), in_words(&outcome.result)];
+            [kind, outcome.name.clone(), result, outcome.remarks.join("; ")]
+        });
+        let would = if args.dry_run { "nothing was changed; without --dry-run: " } else { "" };
+        let sum =
+            format!("{would}{done} done, {unchanged} unchanged, {} left out, {failed} failed", count(&[Done::LeftOut]));
+        format!("{}\n{sum}\n", output::table(["KIND", "NAME", "RESULT", "REMARKS"], rows))
+    };
+    // The resources may be on their way to standard output themselves.
+    if args.resources.as_deref() == Some(Path::new("/dev/stdout")) {
+        eprint!("{}", text(&printed));
+    } else {
+        output::print(format, &printed, text)?;
+    }
+    match failed {
+        0 => Ok(()),
+        _some => Err(Failure::failed(format!("{failed} could not be brought: see the remarks"))),
+    }
+}
+
+/// The name of a value in JSON, as words.
+fn in_words(value: &impl Serialize) -> String {
+    let name = serde_json::to_value(value).ok().and_then(|name| name.as_str().map(str::to_owned)).unwrap_or_default();
+    name.chars().flat_map(|c| if c.is_uppercase() { vec![' ', c.to_ascii_lowercase()] } else { vec![c] }).collect()
+}

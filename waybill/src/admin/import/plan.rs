@@ -1,0 +1,158 @@
+//! What of the files can be brought, and how it will be: pure.
+
+use std::collections::BTreeMap;
+
+use waybill_protocol::names::{DLQ_PREFIX, validate_group, validate_topic};
+use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
+
+use super::access::{self, User};
+use super::source::Found;
+use super::{Done, Kind, Outcome, POSITIONS, topic};
+
+/// The most queues of a topic.
+const QUEUES_MAX: i32 = 1024;
+/// The most attempts after the first.
+const RETRIES_MAX: i32 = 10_000;
+const MESSAGE_TYPE: &str = "message.type";
+const MESSAGE_TYPES: [&str; 5] = ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"];
+
+/// Each with what is different from the file.
+pub(super) struct Plan {
+    pub(super) topics: Vec<(TopicConfig, Vec<String>)>,
+    pub(super) groups: Vec<(SubscriptionGroupConfig, Vec<String>)>,
+    pub(super) users: Vec<(User, Vec<String>)>,
+    pub(super) left_out: Vec<Outcome>,
+}
+
+impl Plan {
+    /// `untyped` is the message type of topics whose file says none.
+    pub(super) fn new(found: Found, untyped: &str) -> Self {
+        let mut plan = Self { topics: Vec::new(), groups: Vec::new(), users: Vec::new(), left_out: Vec::new() };
+        for (name, config) in found.topics {
+            match topic_here(&name, config, untyped) {
+                Ok(topic) => plan.topics.push(topic),
+                Err(reason) => plan.leave_out(Kind::Topic, &name, reason),
+            }
+        }
+        for (name, config) in found.groups {
+            match group_here(&name, config) {
+                Ok(group) => plan.groups.push(group),
+                Err(reason) => plan.leave_out(Kind::Group, &name, reason),
+            }
+        }
+        if found.positions > 0 {
+            let groups = format!("of {}", crate::output::counted(found.positions as i128, "group", "groups"));
+            plan.leave_out(Kind::Positions, &groups, POSITIONS.to_owned());
+        }
+        for acl in found.access {
+            let (users, left_out) = access::users(acl);
+            plan.users.extend(users);
+            left_out.into_iter().for_each(|(name, reason)| plan.leave_out(Kind::User, &name, reason));
+        }
+        plan
+    }
+
+    fn leave_out(&mut self, kind: Kind, name: &str, reason: String) {
+        self.left_out.push(Outcome::new(kind, name, Done::LeftOut, vec![reason]));
+    }
+}
+
+fn topic_here(name: &str, config: TopicConfig, untyped: &str) -> Result<(TopicConfig, Vec<String>), String> {
+    // The last bit is set of topics that are named like the broker and its cluster.
+    if topic::is_system(name) || name.starts_with(DLQ_PREFIX) || config.perm & 1 != 0 {
+        return Err("brokers make it for themselves".to_owned());
+    }
+    validate_topic(name).map_err(|error| error.to_string())?;
+    let mut remarks = Vec::new();
+    let message_type = match config.attributes.get(MESSAGE_TYPE).map(String::as_str) {
+        None | Some("UNSPECIFIED") => untyped,
+        Some(known) if MESSAGE_TYPES.contains(&known) => known,
+        Some(other) => return Err(format!("topics of type {other} are not supported")),
+    };
+    let (read, write) = (config.read_queue_nums, config.write_queue_nums);
+    if read.max(write) > QUEUES_MAX {
+        return Err(format!("it has {} queues, {QUEUES_MAX} are allowed", read.max(write)));
+    }
+    // Without queues to read or to write, the permission says the same.
+    let perm = config.perm & if read > 0 { 6 } else { 2 } & if write > 0 { 6 } else { 4 };
+    let queues = |number: i32, other: i32| if number > 0 { number } else { other.max(1) };
+    let changed =
+        config.attributes.keys().filter(|key| ![MESSAGE_TYPE, "queue.type", "cleanup.policy"].contains(&key.as_str()));
+    remarks.extend(changed.map(|key| format!("without its attribute {key}")));
+    let topic = TopicConfig {
+        topic_name: name.to_owned(),
+        read_queue_nums: queues(read, write),
+        write_queue_nums: queues(write, read),
+        perm,
+        attributes: BTreeMap::from([(MESSAGE_TYPE.to_owned(), message_type.to_owned())]),
+        ..TopicConfig::default()
+    };
+    Ok((topic, remarks))
+}
+
+fn group_here(
+    name: &str,
+    mut config: SubscriptionGroupConfig,
+) -> Result<(SubscriptionGroupConfig, Vec<String>), String> {
+    if super::super::group::is_system(name) {
+        return Err("brokers make it for themselves".to_owned());
+    }
+    validate_group(name).map_err(|error| error.to_string())?;
+    let mut remarks = Vec::new();
+    if !(0..=RETRIES_MAX).contains(&config.retry_max_times) {
+        let without_end = config.retry_max_times < 0;
+        remarks.push(format!("{RETRIES_MAX} retries instead of {}", if without_end { "no limit" } else { "more" }));
+        config.retry_max_times = RETRIES_MAX;
+    }
+    name.clone_into(&mut config.group_name);
+    Ok((config, remarks))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn topic(perm: i32, read: i32, write: i32) -> TopicConfig {
+        TopicConfig { perm, read_queue_nums: read, write_queue_nums: write, ..TopicConfig::default() }
+    }
+
+    #[test]
+    fn topics_are_brought_as_far_as_they_can_be() {
+        for (given, wanted) in [
+            ((6, 8, 4), (6, 8, 4)),
+            ((4, 2, 0), (4, 2, 2)),
+            ((6, 2, 0), (4, 2, 2)),
+            ((2, 4, 4), (2, 4, 4)),
+            ((6, 0, 3), (2, 3, 3)),
+        ] {
+            let (here, remarks) =
+                topic_here("t", topic(given.0, given.1, given.2), "NORMAL").expect("it can be brought");
+            assert_eq!((here.perm, here.read_queue_nums, here.write_queue_nums), wanted, "{given:?}");
+            assert!(remarks.is_empty());
+        }
+        let with = |key: &str, value: &str| {
+            let attributes = BTreeMap::from([(key.to_owned(), value.to_owned())]);
+            topic_here("t", TopicConfig { attributes, ..topic(6, 1, 1) }, "MIXED")
+        };
+        assert!(with(MESSAGE_TYPE, "FIFO").is_ok_and(|(topic, _)| topic.attributes[MESSAGE_TYPE] == "FIFO"));
+        assert!(with("x", "y").is_ok_and(|(topic, said)| topic.attributes[MESSAGE_TYPE] == "MIXED" && said.len() == 1));
+        assert!(with(MESSAGE_TYPE, "LITE").is_err_and(|reason| reason.contains("LITE")));
+    }
+
+    #[test]
+    fn what_brokers_make_for_themselves_stays_there() {
+        for name in ["%RETRY%g", "%DLQ%g", "TBW102", "SCHEDULE_TOPIC_XXXX", "rmq_sys_x", "c_REPLY_TOPIC"] {
+            assert!(topic_here(name, topic(6, 1, 1), "NORMAL").is_err(), "{name}");
+        }
+        assert!(topic_here("DefaultCluster", topic(7, 16, 16), "NORMAL").is_err(), "named like the cluster");
+        assert!(group_here("TOOLS_CONSUMER", SubscriptionGroupConfig::default()).is_err());
+        assert!(topic_here("t", topic(6, 1, 1025), "NORMAL").is_err());
+    }
+
+    #[test]
+    fn a_group_without_a_limit_gets_the_highest() {
+        let config = SubscriptionGroupConfig { retry_max_times: -1, ..SubscriptionGroupConfig::default() };
+        let (group, remarks) = group_here("g", config).expect("it can be brought");
+        assert_eq!((group.group_name.as_str(), group.retry_max_times, remarks.len()), ("g", 10_000, 1));
+    }
+}
