@@ -27,7 +27,9 @@ RESOURCES = {
     "PersistentVolumeClaim": ("", "persistentvolumeclaims"), "PodDisruptionBudget": ("policy", "poddisruptionbudgets"),
     "HorizontalPodAutoscaler": ("autoscaling", "horizontalpodautoscalers"), "Lease": ("coordination.k8s.io", "leases"),
     "MutatingWebhookConfiguration": ("admissionregistration.k8s.io", "mutatingwebhookconfigurations"), "Namespace": ("", "namespaces"),
-    "ReplicaSet": ("apps", "replicasets"), "Event": ("events.k8s.io", "events"),
+    "ReplicaSet": ("apps", "replicasets"), "Event": ("events.k8s.io", "events"), "LimitRange": ("", "limitranges"), "ResourceQuota": ("", "resourcequotas"),
+    "VolumeSnapshot": ("snapshot.storage.k8s.io", "volumesnapshots"),
+    "NetworkPolicy": ("networking.k8s.io", "networkpolicies"),
 }
 
 
@@ -87,7 +89,7 @@ class Values(unittest.TestCase):
         values = yaml.safe_load((CHART / "values.yaml").read_text())
         # Objects of Kubernetes, and lists of labels, have fields of their own.
         free = ("operator.resources.", "monitoring.dashboards.labels.")
-        self.assertEqual({path for path in paths(values) if not path.startswith(free)}, allowed(checked) - {"global"})
+        self.assertEqual({path for path in paths(values) if not path.startswith(free)}, allowed(checked) - {"global", "enabled"})
 
     def test_the_page_is_made_from_them(self):
         page = (CHART / "README.md").read_text()

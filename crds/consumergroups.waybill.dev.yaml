@@ -127,6 +127,13 @@ spec:
                         enableGrpcChannelReceiptHandleRenew.
                       nullable: true
                       type: boolean
+                    renewMaxMs:
+                      description: "How long a push consumer may work on a message whose lease is renewed, milliseconds. Before renewMaxTimeMillis."
+                      format: int64
+                      maximum: 31536000000.0
+                      minimum: 1000.0
+                      nullable: true
+                      type: integer
                   type: object
                 orderly:
                   default: false

@@ -34,8 +34,9 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: auditor-secret
-stringData:
-  secretKey: change-me-before-you-use-this
+data:
+  # echo -n change-me-before-you-use-this | base64
+  secretKey: Y2hhbmdlLW1lLWJlZm9yZS15b3UtdXNlLXRoaXM=
 ---
 apiVersion: waybill.dev/v1alpha1
 kind: User

@@ -3,3 +3,5 @@ webhook:
   excludedNamespaces: [databases]
   timeoutSeconds: 3
   certManager: {enabled: true, issuerRef: {name: company, kind: ClusterIssuer}}
+operator: {hostNetwork: true}
+image: {pullSecrets: [{name: registry}]}

@@ -1,152 +1,3 @@
----
-# Source: waybill/templates/networkpolicies/operator.yaml
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  name: waybill-operator
-  namespace: waybill-system
-  labels:
-    app.kubernetes.io/name: waybill-operator
-    app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.1.0
-spec:
-  podSelector:
-    matchLabels:
-      app.kubernetes.io/name: waybill-operator
-      app.kubernetes.io/instance: waybill
-  policyTypes: [Ingress]
-  ingress:
-    # The API server, which is no pod and has no address that is known beforehand.
-    - ports:
-        - port: webhook
-    - ports:
-        - port: admin
-      from:
-        - namespaceSelector: {}
----
-# Source: waybill/templates/networkpolicies/pods.yaml
-# Whoever reaches the remoting port of a broker is trusted: sidecars, the operator, and whom the values name.
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  name: waybill-brokers
-  namespace: waybill-system
-  labels:
-    app.kubernetes.io/name: waybill-operator
-    app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.1.0
-spec:
-  podSelector:
-    matchLabels:
-      app.kubernetes.io/name: waybill-broker
-      app.kubernetes.io/managed-by: waybill-operator
-  # A broker makes no connections of its own.
-  policyTypes: [Ingress, Egress]
-  egress: []
-  ingress:
-    - ports:
-        - port: 10911
-      from:
-        - namespaceSelector:
-            matchLabels:
-              kubernetes.io/metadata.name: waybill-system
-          podSelector:
-            matchLabels:
-              app.kubernetes.io/name: waybill-operator
-        - namespaceSelector: {}
-          podSelector:
-            matchLabels:
-              app.kubernetes.io/name: waybill-proxy
-        - namespaceSelector: {}
-          podSelector:
-            matchExpressions:
-              - key: waybill.dev/inject
-                operator: Exists
-    - ports:
-        - port: 10915
-      from:
-        - namespaceSelector:
-            matchLabels:
-              kubernetes.io/metadata.name: waybill-system
-          podSelector:
-            matchLabels:
-              app.kubernetes.io/name: waybill-operator
-        - namespaceSelector: {}
----
-# Source: waybill/templates/networkpolicies/pods.yaml
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  name: waybill-proxies
-  namespace: waybill-system
-  labels:
-    app.kubernetes.io/name: waybill-operator
-    app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.1.0
-spec:
-  podSelector:
-    matchLabels:
-      app.kubernetes.io/name: waybill-proxy
-      app.kubernetes.io/managed-by: waybill-operator
-  policyTypes: [Ingress]
-  ingress:
-    - ports:
-        - port: 8081
-    - ports:
-        - port: 8082
-      from:
-        - namespaceSelector:
-            matchLabels:
-              kubernetes.io/metadata.name: waybill-system
-          podSelector:
-            matchLabels:
-              app.kubernetes.io/name: waybill-operator
-        - namespaceSelector: {}
----
-# Source: waybill/templates/operator/poddisruptionbudget.yaml
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: waybill-operator
-  namespace: waybill-system
-  labels:
-    app.kubernetes.io/name: waybill-operator
-    app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.1.0
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: waybill-operator
-      app.kubernetes.io/instance: waybill
----
-# Source: waybill/templates/operator/serviceaccount.yaml
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: waybill-operator
-  namespace: waybill-system
-  labels:
-    app.kubernetes.io/name: waybill-operator
-    app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.1.0
----
-# Source: waybill/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -154,96 +5,163 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: 0.1.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
     helm.sh/chart: waybill-0.1.0
 rules:
-  # Custom resources: read them, set finalizers, own what is made from them, tell their status.
-  - apiGroups: [waybill.dev]
-    resources: [brokers, proxies, topics, consumergroups, users]
-    verbs: [get, list, watch]
-  - apiGroups: [waybill.dev]
-    resources: [topics, consumergroups]
-    verbs: [patch]
-  - apiGroups: [waybill.dev]
-    resources: [brokers/status, proxies/status, topics/status, consumergroups/status, users/status]
-    verbs: [patch]
-  - apiGroups: [waybill.dev]
-    resources: [brokers/finalizers, proxies/finalizers, users/finalizers]
-    verbs: [update]
-  # What Brokers and Proxies are made of. It goes with them; only what stands for a part that is not wanted any more is deleted.
-  - apiGroups: [apps]
-    resources: [statefulsets, deployments]
-    verbs: [get, list, watch, create, patch]
-  - apiGroups: [""]
-    resources: [services, serviceaccounts]
-    verbs: [get, list, watch, create, patch]
-  - apiGroups: [policy]
-    resources: [poddisruptionbudgets]
-    verbs: [get, list, watch, create, patch]
-  - apiGroups: [""]
-    resources: [configmaps]
-    verbs: [get, list, watch, create, patch, delete]
-  - apiGroups: [autoscaling]
-    resources: [horizontalpodautoscalers]
-    verbs: [get, list, watch, create, patch, delete]
-  # Pods: tell them of a new configuration, and take away one of a rollout that did not come.
-  - apiGroups: [""]
-    resources: [pods]
-    verbs: [get, list, watch, patch, delete]
-  # Volumes of brokers that are to grow.
-  - apiGroups: [""]
-    resources: [persistentvolumeclaims]
-    verbs: [list, patch]
-  # Access keys of Users, and the authority of a Broker's certificate. No list: only those whose name is known.
-  - apiGroups: [""]
-    resources: [secrets]
-    verbs: [get, create, patch]
-  # What people are told.
-  - apiGroups: [events.k8s.io]
-    resources: [events]
-    verbs: [create, patch]
+- apiGroups:
+  - waybill.dev
+  resources:
+  - brokers
+  - proxies
+  - topics
+  - consumergroups
+  - users
+  verbs:
+  - get
+  - list
+  - watch
+- apiGroups:
+  - waybill.dev
+  resources:
+  - topics
+  - consumergroups
+  verbs:
+  - patch
+- apiGroups:
+  - waybill.dev
+  resources:
+  - brokers/status
+  - proxies/status
+  - topics/status
+  - consumergroups/status
+  - users/status
+  verbs:
+  - patch
+- apiGroups:
+  - waybill.dev
+  resources:
+  - brokers/finalizers
+  - proxies/finalizers
+  - users/finalizers
+  verbs:
+  - update
+- apiGroups:
+  - apps
+  resources:
+  - statefulsets
+  - deployments
+  verbs:
+  - get
+  - list
+  - watch
+  - create
+  - patch
+- apiGroups:
+  - ''
+  resources:
+  - services
+  - serviceaccounts
+  verbs:
+  - get
+  - list
+  - watch
+  - create
+  - patch
+- apiGroups:
+  - policy
+  resources:
+  - poddisruptionbudgets
+  verbs:
+  - get
+  - list
+  - watch
+  - create
+  - patch
+- apiGroups:
+  - networking.k8s.io
+  resources:
+  - networkpolicies
+  verbs:
+  - get
+  - list
+  - watch
+  - create
+  - patch
+  - delete
+- apiGroups:
+  - ''
+  resources:
+  - configmaps
+  verbs:
+  - get
+  - list
+  - watch
+  - create
+  - patch
+  - delete
+- apiGroups:
+  - autoscaling
+  resources:
+  - horizontalpodautoscalers
+  verbs:
+  - get
+  - list
+  - watch
+  - create
+  - patch
+  - delete
+- apiGroups:
+  - ''
+  resources:
+  - pods
+  verbs:
+  - get
+  - list
+  - watch
+  - patch
+  - delete
+- apiGroups:
+  - ''
+  resources:
+  - persistentvolumeclaims
+  verbs:
+  - list
+  - create
+  - patch
+- apiGroups:
+  - snapshot.storage.k8s.io
+  resources:
+  - volumesnapshots
+  verbs:
+  - list
+  - create
+  - delete
+- apiGroups:
+  - ''
+  resources:
+  - secrets
+  verbs:
+  - get
+  - create
+  - patch
+- apiGroups:
+  - events.k8s.io
+  resources:
+  - events
+  verbs:
+  - list
+  - create
+  - patch
+- apiGroups:
+  - ''
+  resources:
+  - limitranges
+  - resourcequotas
+  verbs:
+  - list
 ---
-# Source: waybill/templates/operator/rbac.yaml
-# The one object outside namespaces that it changes: the certificate of its own webhook.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata:
-  name: waybill-waybill-system-webhook
-  labels:
-    app.kubernetes.io/name: waybill-operator
-    app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.1.0
-rules:
-  - apiGroups: [admissionregistration.k8s.io]
-    resources: [mutatingwebhookconfigurations]
-    resourceNames: [waybill-waybill-system]
-    verbs: [get, update]
----
-# Source: waybill/templates/operator/rbac.yaml
-# Who may view or edit a namespace may view or edit Waybill's resources in it.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata:
-  name: waybill-waybill-system-view
-  labels:
-    app.kubernetes.io/name: waybill-operator
-    app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.1.0
-    rbac.authorization.k8s.io/aggregate-to-view: "true"
-rules:
-  - apiGroups: [waybill.dev]
-    resources: [brokers, proxies, topics, consumergroups, users]
-    verbs: [get, list, watch]
----
-# Source: waybill/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -251,21 +169,85 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: 0.1.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
     helm.sh/chart: waybill-0.1.0
-    rbac.authorization.k8s.io/aggregate-to-edit: "true"
-    rbac.authorization.k8s.io/aggregate-to-admin: "true"
+    rbac.authorization.k8s.io/aggregate-to-edit: 'true'
+    rbac.authorization.k8s.io/aggregate-to-admin: 'true'
 rules:
-  - apiGroups: [waybill.dev]
-    resources: [brokers, proxies, topics, consumergroups, users]
-    verbs: [create, update, patch, delete, deletecollection]
-  - apiGroups: [waybill.dev]
-    resources: [brokers/scale, proxies/scale]
-    verbs: [get, update, patch]
+- apiGroups:
+  - waybill.dev
+  resources:
+  - brokers
+  - proxies
+  - topics
+  - consumergroups
+  - users
+  verbs:
+  - create
+  - update
+  - patch
+  - delete
+  - deletecollection
+- apiGroups:
+  - waybill.dev
+  resources:
+  - brokers/scale
+  - proxies/scale
+  verbs:
+  - get
+  - update
+  - patch
 ---
-# Source: waybill/templates/operator/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: waybill-waybill-system-view
+  labels:
+    app.kubernetes.io/name: waybill-operator
+    app.kubernetes.io/instance: waybill
+    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: waybill
+    helm.sh/chart: waybill-0.1.0
+    rbac.authorization.k8s.io/aggregate-to-view: 'true'
+rules:
+- apiGroups:
+  - waybill.dev
+  resources:
+  - brokers
+  - proxies
+  - topics
+  - consumergroups
+  - users
+  verbs:
+  - get
+  - list
+  - watch
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: waybill-waybill-system-webhook
+  labels:
+    app.kubernetes.io/name: waybill-operator
+    app.kubernetes.io/instance: waybill
+    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: waybill
+    helm.sh/chart: waybill-0.1.0
+rules:
+- apiGroups:
+  - admissionregistration.k8s.io
+  resources:
+  - mutatingwebhookconfigurations
+  resourceNames:
+  - waybill-waybill-system
+  verbs:
+  - get
+  - update
+---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
@@ -273,7 +255,7 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: 0.1.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
     helm.sh/chart: waybill-0.1.0
@@ -282,11 +264,10 @@ roleRef:
   kind: ClusterRole
   name: waybill-waybill-system
 subjects:
-  - kind: ServiceAccount
-    name: waybill-operator
-    namespace: waybill-system
+- kind: ServiceAccount
+  name: waybill-operator
+  namespace: waybill-system
 ---
-# Source: waybill/templates/operator/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
@@ -294,7 +275,7 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: 0.1.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
     helm.sh/chart: waybill-0.1.0
@@ -303,90 +284,10 @@ roleRef:
   kind: ClusterRole
   name: waybill-waybill-system-webhook
 subjects:
-  - kind: ServiceAccount
-    name: waybill-operator
-    namespace: waybill-system
----
-# Source: waybill/templates/operator/rbac.yaml
-# In its own namespace: which of its replicas is at work, and the webhook's certificate.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
+- kind: ServiceAccount
   name: waybill-operator
   namespace: waybill-system
-  labels:
-    app.kubernetes.io/name: waybill-operator
-    app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.1.0
-rules:
-  # What does not exist yet has no name that a rule could be limited to.
-  - apiGroups: [coordination.k8s.io]
-    resources: [leases]
-    verbs: [create]
-  - apiGroups: [coordination.k8s.io]
-    resources: [leases]
-    resourceNames: [waybill-operator]
-    verbs: [get, patch]
-  - apiGroups: [""]
-    resources: [secrets]
-    verbs: [create]
-  - apiGroups: [""]
-    resources: [secrets]
-    resourceNames: [waybill-operator-webhook]
-    verbs: [get, update]
 ---
-# Source: waybill/templates/operator/rbac.yaml
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: waybill-operator
-  namespace: waybill-system
-  labels:
-    app.kubernetes.io/name: waybill-operator
-    app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.1.0
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: waybill-operator
-subjects:
-  - kind: ServiceAccount
-    name: waybill-operator
-    namespace: waybill-system
----
-# Source: waybill/templates/operator/service.yaml
-apiVersion: v1
-kind: Service
-metadata:
-  name: waybill-operator
-  namespace: waybill-system
-  labels:
-    app.kubernetes.io/name: waybill-operator
-    app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.1.0
-spec:
-  ipFamilyPolicy: PreferDualStack
-  selector:
-    app.kubernetes.io/name: waybill-operator
-    app.kubernetes.io/instance: waybill
-  ports:
-    - name: admin
-      port: 10925
-      targetPort: admin
-    - name: webhook
-      port: 443
-      targetPort: webhook
----
-# Source: waybill/templates/operator/deployment.yaml
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -395,7 +296,7 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: 0.1.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
     helm.sh/chart: waybill-0.1.0
@@ -415,7 +316,7 @@ spec:
       labels:
         app.kubernetes.io/name: waybill-operator
         app.kubernetes.io/instance: waybill
-        app.kubernetes.io/version: "0.1.0"
+        app.kubernetes.io/version: 0.1.0
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/part-of: waybill
         helm.sh/chart: waybill-0.1.0
@@ -424,83 +325,83 @@ spec:
       terminationGracePeriodSeconds: 20
       securityContext:
         runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         seccompProfile:
           type: RuntimeDefault
       containers:
-        - name: operator
-          image: "waybill-operator:0.1.0"
-          imagePullPolicy: IfNotPresent
-          args:
-            - --log-format=json
-            - run
-            - --admin-listen=[::]:10925
-            - --broker-image=waybill-broker:0.1.0
-            - --sidecar-image=waybill-sidecar:0.1.0
-            - --image-pull-policy=IfNotPresent
-            - --leader-election-namespace=waybill-system
-            - --webhook-listen=[::]:9443
-            - --webhook-service=waybill-system/waybill-operator
-            - --webhook-configuration=waybill-waybill-system
-          env:
-            - name: POD_NAME
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-            - name: POD_NAMESPACE
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.namespace
-            - name: RUST_LOG
-              value: "info"
-          ports:
-            - name: admin
-              containerPort: 10925
-            - name: webhook
-              containerPort: 9443
-          startupProbe:
-            httpGet:
-              path: /healthz
-              port: admin
-            periodSeconds: 1
-            failureThreshold: 60
-          livenessProbe:
-            httpGet:
-              path: /healthz
-              port: admin
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
-          readinessProbe:
-            httpGet:
-              path: /readyz
-              port: admin
-            periodSeconds: 5
-            timeoutSeconds: 5
-          resources:
-            limits:
-              memory: 256Mi
-            requests:
-              cpu: 10m
-              memory: 64Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+      - name: operator
+        image: waybill-operator:0.1.0
+        imagePullPolicy: IfNotPresent
+        args:
+        - --log-format=json
+        - run
+        - --admin-listen=[::]:10925
+        - --broker-image=waybill-broker:0.1.0
+        - --sidecar-image=waybill-sidecar:0.1.0
+        - --image-pull-policy=IfNotPresent
+        - --pod-users=auto
+        - --leader-election-namespace=waybill-system
+        - --network-policies={"brokersFrom":[],"monitoringFrom":[],"namespaces":[],"operatorNamespace":"waybill-system","proxiesFrom":[]}
+        - --webhook-listen=[::]:9443
+        - --webhook-service=waybill-system/waybill-operator
+        - --webhook-configuration=waybill-waybill-system
+        env:
+        - name: POD_NAME
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.name
+        - name: POD_NAMESPACE
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.namespace
+        - name: RUST_LOG
+          value: info
+        ports:
+        - name: admin
+          containerPort: 10925
+        - name: webhook
+          containerPort: 9443
+        startupProbe:
+          httpGet:
+            path: /healthz
+            port: admin
+          periodSeconds: 1
+          failureThreshold: 60
+        livenessProbe:
+          httpGet:
+            path: /healthz
+            port: admin
+          periodSeconds: 10
+          timeoutSeconds: 5
+          failureThreshold: 6
+        readinessProbe:
+          httpGet:
+            path: /readyz
+            port: admin
+          periodSeconds: 5
+          timeoutSeconds: 5
+        resources:
+          limits:
+            memory: 256Mi
+          requests:
+            cpu: 10m
+            memory: 64Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          capabilities:
+            drop:
+            - ALL
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels:
-                    app.kubernetes.io/name: waybill-operator
-                    app.kubernetes.io/instance: waybill
+          - weight: 100
+            podAffinityTerm:
+              topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: waybill-operator
+                  app.kubernetes.io/instance: waybill
 ---
-# Source: waybill/templates/webhook/configuration.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
@@ -508,81 +409,234 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: 0.1.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
     helm.sh/chart: waybill-0.1.0
 webhooks:
-  - name: inject.waybill.dev
-    admissionReviewVersions: [v1]
-    # No caBundle here, not even an empty one: who makes the certificate puts it in, and an upgrade must not take it out.
-    clientConfig:
-      service:
-        namespace: waybill-system
-        name: waybill-operator
-        port: 443
-        path: /inject
-    # A pod without a sidecar is better than no pod; the Proxy's status lists those that were missed.
-    failurePolicy: Ignore
-    # It keeps the sidecar's configuration in the pod's namespace.
-    sideEffects: NoneOnDryRun
-    reinvocationPolicy: IfNeeded
-    timeoutSeconds: 5
-    matchPolicy: Equivalent
-    objectSelector:
-      matchExpressions:
-        - key: waybill.dev/inject
-          operator: Exists
-    namespaceSelector:
-      matchExpressions:
-        - key: kubernetes.io/metadata.name
-          operator: NotIn
-          values:
-            - kube-system
-            - kube-public
-            - kube-node-lease
-            - waybill-system
-    rules:
-      - apiGroups: [""]
-        apiVersions: [v1]
-        resources: [pods]
-        operations: [CREATE]
-        scope: Namespaced
-  - name: inject-again.waybill.dev
-    admissionReviewVersions: [v1]
-    # No caBundle here, not even an empty one: who makes the certificate puts it in, and an upgrade must not take it out.
-    clientConfig:
-      service:
-        namespace: waybill-system
-        name: waybill-operator
-        port: 443
-        path: /inject
-    # A pod without a sidecar is better than no pod; the Proxy's status lists those that were missed.
-    failurePolicy: Ignore
-    # It keeps the sidecar's configuration in the pod's namespace.
-    sideEffects: NoneOnDryRun
-    reinvocationPolicy: IfNeeded
-    timeoutSeconds: 5
-    matchPolicy: Equivalent
-    objectSelector:
-      matchExpressions:
-        - key: waybill.dev/inject
-          operator: Exists
-    namespaceSelector:
-      matchExpressions:
-        - key: kubernetes.io/metadata.name
-          operator: NotIn
-          values:
-            - kube-system
-            - kube-public
-            - kube-node-lease
-            - waybill-system
-    rules:
-      - apiGroups: [""]
-        apiVersions: [v1]
-        resources: [pods]
-        operations: [CREATE]
-        scope: Namespaced
-    matchConditions:
-      - name: without-sidecar
-        expression: "!has(object.spec.initContainers) || !object.spec.initContainers.exists(one, one.name == 'waybill-sidecar')"
+- name: inject.waybill.dev
+  admissionReviewVersions:
+  - v1
+  clientConfig:
+    service:
+      namespace: waybill-system
+      name: waybill-operator
+      port: 443
+      path: /inject
+  failurePolicy: Ignore
+  sideEffects: NoneOnDryRun
+  reinvocationPolicy: IfNeeded
+  timeoutSeconds: 5
+  matchPolicy: Equivalent
+  objectSelector:
+    matchExpressions:
+    - key: waybill.dev/inject
+      operator: Exists
+  namespaceSelector:
+    matchExpressions:
+    - key: kubernetes.io/metadata.name
+      operator: NotIn
+      values:
+      - kube-system
+      - kube-public
+      - kube-node-lease
+      - waybill-system
+  rules:
+  - apiGroups:
+    - ''
+    apiVersions:
+    - v1
+    resources:
+    - pods
+    operations:
+    - CREATE
+    scope: Namespaced
+- name: inject-again.waybill.dev
+  admissionReviewVersions:
+  - v1
+  clientConfig:
+    service:
+      namespace: waybill-system
+      name: waybill-operator
+      port: 443
+      path: /inject
+  failurePolicy: Ignore
+  sideEffects: NoneOnDryRun
+  reinvocationPolicy: IfNeeded
+  timeoutSeconds: 5
+  matchPolicy: Equivalent
+  objectSelector:
+    matchExpressions:
+    - key: waybill.dev/inject
+      operator: Exists
+  namespaceSelector:
+    matchExpressions:
+    - key: kubernetes.io/metadata.name
+      operator: NotIn
+      values:
+      - kube-system
+      - kube-public
+      - kube-node-lease
+      - waybill-system
+  rules:
+  - apiGroups:
+    - ''
+    apiVersions:
+    - v1
+    resources:
+    - pods
+    operations:
+    - CREATE
+    scope: Namespaced
+  matchConditions:
+  - name: without-sidecar
+    expression: '!has(object.spec.initContainers) || !object.spec.initContainers.exists(one, one.name == ''waybill-sidecar'')'
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: waybill-operator
+  namespace: waybill-system
+  labels:
+    app.kubernetes.io/name: waybill-operator
+    app.kubernetes.io/instance: waybill
+    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: waybill
+    helm.sh/chart: waybill-0.1.0
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: waybill-operator
+      app.kubernetes.io/instance: waybill
+  policyTypes:
+  - Ingress
+  ingress:
+  - ports:
+    - port: webhook
+  - ports:
+    - port: admin
+    from:
+    - namespaceSelector: {}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: waybill-operator
+  namespace: waybill-system
+  labels:
+    app.kubernetes.io/name: waybill-operator
+    app.kubernetes.io/instance: waybill
+    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: waybill
+    helm.sh/chart: waybill-0.1.0
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: waybill-operator
+      app.kubernetes.io/instance: waybill
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: waybill-operator
+  namespace: waybill-system
+  labels:
+    app.kubernetes.io/name: waybill-operator
+    app.kubernetes.io/instance: waybill
+    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: waybill
+    helm.sh/chart: waybill-0.1.0
+rules:
+- apiGroups:
+  - coordination.k8s.io
+  resources:
+  - leases
+  verbs:
+  - create
+- apiGroups:
+  - coordination.k8s.io
+  resources:
+  - leases
+  resourceNames:
+  - waybill-operator
+  verbs:
+  - get
+  - patch
+- apiGroups:
+  - ''
+  resources:
+  - secrets
+  verbs:
+  - create
+- apiGroups:
+  - ''
+  resources:
+  - secrets
+  resourceNames:
+  - waybill-operator-webhook
+  verbs:
+  - get
+  - update
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: waybill-operator
+  namespace: waybill-system
+  labels:
+    app.kubernetes.io/name: waybill-operator
+    app.kubernetes.io/instance: waybill
+    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: waybill
+    helm.sh/chart: waybill-0.1.0
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: waybill-operator
+subjects:
+- kind: ServiceAccount
+  name: waybill-operator
+  namespace: waybill-system
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: waybill-operator
+  namespace: waybill-system
+  labels:
+    app.kubernetes.io/name: waybill-operator
+    app.kubernetes.io/instance: waybill
+    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: waybill
+    helm.sh/chart: waybill-0.1.0
+spec:
+  ipFamilyPolicy: PreferDualStack
+  selector:
+    app.kubernetes.io/name: waybill-operator
+    app.kubernetes.io/instance: waybill
+  ports:
+  - name: admin
+    port: 10925
+    targetPort: admin
+  - name: webhook
+    port: 443
+    targetPort: webhook
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: waybill-operator
+  namespace: waybill-system
+  labels:
+    app.kubernetes.io/name: waybill-operator
+    app.kubernetes.io/instance: waybill
+    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/part-of: waybill
+    helm.sh/chart: waybill-0.1.0

@@ -836,6 +836,20 @@ spec:
             summary: Leases ended at sidecar {{ $labels.pod }} before they were renewed
             description: Their messages are delivered again though a consumer still works on them.
             runbook_url: https://git.example/waybill/docs/alerts.md#waybillleaseslost
+        - alert: WaybillWorkTooLong
+          expr: increase(waybill_sidecar_receipts_outlived_total[10m]) > 0
+          labels: {severity: warning}
+          annotations:
+            summary: Consumers of sidecar {{ $labels.pod }} work on messages for longer than they may
+            description: Their leases were ended, and others get the messages. The sidecar's log names group, topic and message.
+            runbook_url: https://git.example/waybill/docs/alerts.md#waybillworktoolong
+        - alert: WaybillMessagesRefused
+          expr: increase(waybill_sidecar_messages_refused_total[10m]) > 0
+          labels: {severity: warning}
+          annotations:
+            summary: Clients of sidecar {{ $labels.pod }} do not read messages, which are probably larger than they take
+            description: Such a message ends as a dead letter. The sidecar's log names it, and its size.
+            runbook_url: https://git.example/waybill/docs/alerts.md#waybillmessagesrefused
         - alert: WaybillTooManyHeld
           expr: |-
             increase(waybill_sidecar_receipts_refused_total[10m]) > 0

@@ -8,7 +8,7 @@ image:
   tag: ""
   # When images are pulled: Always, IfNotPresent or Never; of the operator and of the pods that it makes
   pullPolicy: IfNotPresent
-  # Secrets with which the operator's image is pulled, such as [{name: registry}]
+  # Secrets with which images are pulled, such as [{name: registry}]: each must be in every namespace with pods of Waybill or an injected sidecar
   pullSecrets: []
 
 operator:
@@ -40,6 +40,8 @@ operator:
   affinity: {}
   # Priority class
   priorityClassName: ""
+  # Whether it uses the network of its node, where the API server reaches no pods: ports 10925 and webhook.port are the node's then
+  hostNetwork: false
   # Seconds until it is killed when it is told to stop
   terminationGracePeriodSeconds: 20
 
@@ -50,6 +52,9 @@ broker:
 sidecar:
   # Image of proxies and injected sidecars whose Proxy names none, if it is not REGISTRY/waybill-sidecar:TAG
   image: ""
+
+# Who chooses the users that pods of brokers run as: operator (65532), cluster, or auto: the cluster where it is OpenShift
+podUsers: auto
 
 # Namespaces whose resources the operator looks after; empty: all. With names, it gets rights in these namespaces only
 watchNamespaces: []
@@ -63,6 +68,8 @@ rbac:
 webhook:
   # Add sidecars to pods labelled waybill.dev/inject; without, no rights on admission webhooks are asked for
   enabled: true
+  # Port of the operator that the API server must reach
+  port: 9443
   # Seconds that the API server waits; then the pod is made without a sidecar
   timeoutSeconds: 5
   # Namespaces without injection, beside kube-system, kube-public, kube-node-lease and the operator's own
@@ -70,13 +77,13 @@ webhook:
   certManager:
     # Let cert-manager make the webhook's certificate; without, the operator makes and rotates one with a CA of its own
     enabled: false
-    # The issuer; without a name, the chart makes one that signs by itself
+    # The issuer; without a name, the chart makes one with an authority of its own
     issuerRef: {name: "", kind: Issuer, group: cert-manager.io}
 
 networkPolicies:
-  # Make network policies for the operator, and for brokers and proxies in the namespaces below
+  # Make network policies for the operator, and let it make one for each Broker and Proxy, which stays when the chart goes
   enabled: true
-  # Namespaces with brokers and proxies; empty: watchNamespaces, and without these the namespace of the release
+  # Only Brokers and Proxies of these namespaces get one; empty: all
   namespaces: []
   # Who else may reach the remoting port of brokers (10911), as in the from of a network policy. Whoever can is trusted
   brokersFrom: []

@@ -42,7 +42,7 @@ def start(cluster, name, work, environment, **options):
 
 @check("users", needs=["shop"])
 def users(cluster):
-    """A Proxy that asks for Users: strangers are refused; what a User may do, and whether there is one, counts within 30 s, without a restart"""
+    """A Proxy that asks for Users: strangers are refused; what a User may do, and whether there is one, counts within 30 s, without a restart, also when Secrets have lost their owners"""
     make_namespace(cluster, APPS)
     new_topic(cluster, "invoices")
     new_group(cluster, "clerks")
@@ -66,6 +66,8 @@ def users(cluster):
     cluster.api.patch("users", SHOP, "clerk", {"spec": {"permissions": ALL}})
     wait_for(lambda: f"the user may consume: {reader.failures()[-1:]}", LIMIT_S, lambda: reader.ids("acked"))
     more_s = time.monotonic() - changed
+    for name in ("guarded-proxy-users", "clerk-credentials"):  # as tools that restore backups leave them
+        cluster.api.patch("secrets", SHOP, name, {"metadata": {"ownerReferences": None}})
     deleted = time.time()
     cluster.kubectl("delete", "-n", SHOP, "user.waybill.dev/clerk")
     wait_for("who is no user any more may do nothing", LIMIT_S, lambda: sender.failures(deleted) and "unknown_access_key" in refused(cluster))

@@ -27,7 +27,7 @@ def files():
 
 @check("examples", needs=["install"])
 def examples(cluster):
-    """Every file of examples/ is taken and answered; what quickstart.yaml makes is Ready, the Job completes, the Deployment is up"""
+    """Every file of examples/ is taken and answered; what quickstart.yaml makes is Ready, applied again nothing changes, the Job completes, the Deployment is up"""
     make_namespace(cluster, EXAMPLES)
     applied = files()
     for path in applied:
@@ -43,6 +43,9 @@ def examples(cluster):
                 if one.get("status", {}).get("observedGeneration") != one["metadata"]["generation"]]
 
     wait_for(lambda: f"all are answered: {unanswered()}", 90, lambda: not unanswered())
+    for path in applied:  # tools that follow Git would find it out of sync for ever
+        again = cluster.kubectl("apply", "-n", EXAMPLES, "-f", path).splitlines()
+        expect(all(line.endswith("unchanged") for line in again), f"{path.name} is not as it was applied: {again}")
     cluster.kubectl("wait", "-n", EXAMPLES, "--for=condition=Complete", "job", "--all", "--timeout=60s")
     with_sidecars(cluster, EXAMPLES, "app=shop", 2, (EXAMPLES, "main"))
     cluster.kubectl("wait", "-n", EXAMPLES, "--for=condition=Available", "deployment/shop", "--timeout=60s")

@@ -39,15 +39,15 @@ def alive(pod, port):
 
 
 @contextlib.contextmanager
-def published_client(work, **options):
-    """The published Python client at work in the network of the cluster; what it saw. It ends with this. By the whole name: outside of pods, its
-    own way of looking up names ends at the first server that fails."""
-    words = [str(word) for name, value in options.items() for word in (f"--{name}", value)]
+def published_client(work, name=NAME, endpoint=f"{NAME}.{SHOP}.svc.cluster.local:8081", **options):
+    """The published Python client at work in the network of the cluster, with a topic of this name; what it saw. It ends with this. By the whole name:
+    outside of pods, its own way of looking up names ends at the first server that fails."""
+    words = [str(word) for option, value in options.items() for word in (f"--{option}", value)]
     RESULTS.mkdir(exist_ok=True)
-    client = subprocess.Popen([VENV / "bin" / "python", HERE / "client.py", work, "--out", RESULTS / f"{NAME}-{work}",
-                               "--endpoint", f"{NAME}.{SHOP}.svc.cluster.local:8081", "--topic", NAME, *words], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    client = subprocess.Popen([VENV / "bin" / "python", HERE / "client.py", work, "--out", RESULTS / f"{name}-{work}",
+                               "--endpoint", endpoint, "--topic", name, *words], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
-        yield Book(f"{NAME}-{work}")
+        yield Book(f"{name}-{work}")
     finally:
         client.kill()
         client.wait()

@@ -3,7 +3,9 @@
 use std::io;
 use std::path::Path;
 
-use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
+    CustomResourceDefinition, JSONSchemaProps, JSONSchemaPropsOrArray,
+};
 use kube::CustomResourceExt;
 
 use crate::api::{Broker, ConsumerGroup, Proxy, Topic, User};
@@ -25,7 +27,28 @@ pub enum CrdError {
 /// All definitions.
 #[must_use]
 pub fn all() -> Vec<CustomResourceDefinition> {
-    vec![Broker::crd(), ConsumerGroup::crd(), Proxy::crd(), Topic::crd(), User::crd()]
+    let all = [Broker::crd(), ConsumerGroup::crd(), Proxy::crd(), Topic::crd(), User::crd()];
+    all.into_iter().map(without_defaults_in_lists).collect()
+}
+
+/// The API server would write the defaults into the items of lists, which are compared as a whole: `kubectl apply` and tools that follow Git would find
+/// each such resource changed, for ever. The operator has the same defaults when it reads.
+fn without_defaults_in_lists(mut crd: CustomResourceDefinition) -> CustomResourceDefinition {
+    let schemas = crd.spec.versions.iter_mut().filter_map(|version| version.schema.as_mut()?.open_api_v3_schema.as_mut());
+    schemas.for_each(|schema| strip(schema, false));
+    crd
+}
+
+fn strip(schema: &mut JSONSchemaProps, in_list: bool) {
+    if in_list {
+        schema.default = None;
+    }
+    for property in schema.properties.iter_mut().flat_map(|properties| properties.values_mut()) {
+        strip(property, in_list);
+    }
+    if let Some(JSONSchemaPropsOrArray::Schema(items)) = &mut schema.items {
+        strip(items, true);
+    }
 }
 
 /// The files of all definitions: name and text.

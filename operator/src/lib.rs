@@ -31,6 +31,7 @@ pub mod reconcile;
 mod resync;
 mod run;
 pub mod term;
+mod triggers;
 mod users;
 
 pub use run::{Scope, run};

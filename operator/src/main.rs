@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use futures::FutureExt;
@@ -17,14 +18,14 @@ use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
-use tracing::error;
+use tracing::{error, warn};
 use waybill_operator::admin::{self, Hanging, Limits};
 use waybill_operator::api::ImagePullPolicy;
-use waybill_operator::build::Images;
+use waybill_operator::build::{Images, Policies};
 use waybill_operator::inject::{self, Source, Webhook};
 use waybill_operator::leader::{Election, Timing};
 use waybill_operator::metrics::Metrics;
-use waybill_operator::reconcile::{Context, Deleting, Events, Pace};
+use waybill_operator::reconcile::{Context, Deleting, Events, Pace, Rollouts, UnwrittenUsers};
 use waybill_operator::term::Term;
 use waybill_operator::{Scope, crds, place, run};
 use waybill_ops::admin::Admin;
@@ -33,6 +34,8 @@ use waybill_ops::listen::listen;
 use waybill_ops::logs::{self, LogFormat};
 use waybill_ops::signal;
 
+/// Pause between two questions which API groups there are.
+const DISCOVER_AGAIN: Duration = Duration::from_secs(2);
 /// Names that are looked up at once; more wait.
 const LOOKUPS: usize = 8;
 /// The stack of a thread that looks names up, bytes.
@@ -78,6 +81,16 @@ struct RunArgs {
     /// When images are pulled, where the resource does not say it: Always, IfNotPresent or Never
     #[arg(long, value_name = "POLICY", default_value = "IfNotPresent", value_parser = pull_policy)]
     image_pull_policy: ImagePullPolicy,
+    /// A Secret of the pods' namespaces with which images are pulled, where the resource names none; may be given several times
+    #[arg(long, value_name = "NAME")]
+    image_pull_secret: Vec<String>,
+    /// Who chooses the users that pods run as: operator (65532), cluster, or auto: the cluster where it is OpenShift
+    #[arg(long, value_name = "WHO", default_value = "auto")]
+    pod_users: PodUsers,
+    /// Who may reach brokers and proxies beside those that use them, as JSON: operatorNamespace, namespaces, brokersFrom, proxiesFrom, monitoringFrom. If
+    /// absent, no network policies are made
+    #[arg(long, value_name = "JSON", value_parser = policies)]
+    network_policies: Option<Policies>,
     /// Where the API server asks about new pods, by HTTPS; if absent, no pod gets a sidecar
     #[arg(long, value_name = "IP:PORT", requires = "webhook_service")]
     webhook_listen: Option<SocketAddr>,
@@ -98,9 +111,21 @@ struct RunArgs {
     leader_election_namespace: Option<String>,
 }
 
+/// Who chooses the users that pods run as.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum PodUsers {
+    Auto,
+    Operator,
+    Cluster,
+}
+
 fn service(text: &str) -> Result<(String, String), String> {
     let (namespace, name) = text.split_once('/').ok_or("it is NAMESPACE/NAME")?;
     Ok((namespace.to_owned(), name.to_owned()))
+}
+
+fn policies(text: &str) -> Result<Policies, String> {
+    serde_json::from_str(text).map_err(|error| error.to_string())
 }
 
 fn pull_policy(word: &str) -> Result<ImagePullPolicy, String> {
@@ -137,7 +162,7 @@ async fn start(args: RunArgs) -> Result<(), String> {
     let listener = listen(args.admin_listen).map_err(|error| error.to_string())?;
     let metrics = Metrics::default();
     let client = to_api_server(&metrics).await.map_err(|error| format!("no way to the API server: {error}"))?;
-    let asked_to_stop = signal::shutdown_requested();
+    let mut asked_to_stop = Box::pin(signal::shutdown_requested());
     // The admin port says that it is ready for as long as the webhook answers: a Service that has no other sends questions here.
     let (stop, closed) = (CancellationToken::new(), CancellationToken::new());
     let webhook = webhook(&args)?;
@@ -152,6 +177,10 @@ async fn start(args: RunArgs) -> Result<(), String> {
     let admin_port = Admin::new(Arc::new(Mutex::new(registry)), ready, || serde_json::Value::Null);
     let admin = tokio::spawn(admin_port.serve(listener, closed.clone()));
     let scope = if args.namespace.is_empty() { Scope::Cluster } else { Scope::Namespaces(args.namespace) };
+    let cluster_chooses_users = tokio::select! {
+        chooses = cluster_chooses_users(args.pod_users, &client) => chooses,
+        () = &mut asked_to_stop => return Ok(()),
+    };
     let context = Context {
         events: Events::new(client.clone()),
         client,
@@ -159,11 +188,21 @@ async fn start(args: RunArgs) -> Result<(), String> {
         limits: Limits::default(),
         hanging: Hanging::default(),
         deleting: Deleting::default(),
+        unwritten_users: UnwrittenUsers::default(),
+        rollouts: Rollouts::default(),
         term: Term::default(),
         address: Arc::new(place::remoting),
         configuration: Arc::new(|address| async move { admin::configuration(&address).await }.boxed()),
-        images: Images { broker: args.broker_image, sidecar: args.sidecar_image, pull_policy: args.image_pull_policy },
+        images: Images {
+            broker: args.broker_image,
+            sidecar: args.sidecar_image,
+            pull_policy: args.image_pull_policy,
+            pull_secrets: args.image_pull_secret,
+            cluster_chooses_users,
+        },
         metrics,
+        scope: scope.clone(),
+        policies: args.network_policies.map(Arc::new),
         pace: Pace::default(),
     };
     let namespace = args.leader_election_namespace.or_else(|| variable("POD_NAMESPACE"));
@@ -226,6 +265,21 @@ async fn start(args: RunArgs) -> Result<(), String> {
 async fn to_api_server(metrics: &Metrics) -> Result<Client, Box<dyn std::error::Error>> {
     let builder = ClientBuilder::try_from(Config::infer().await?)?;
     Ok(builder.with_layer(&metrics.requests()).build())
+}
+
+/// Waits for the API server if that is to tell it.
+async fn cluster_chooses_users(said: PodUsers, client: &Client) -> bool {
+    loop {
+        match said {
+            PodUsers::Operator => return false,
+            PodUsers::Cluster => return true,
+            PodUsers::Auto => match client.list_api_groups().await {
+                Ok(found) => return found.groups.iter().any(|group| group.name == "security.openshift.io"),
+                Err(error) => warn!(%error, "cannot list the API groups, retrying"),
+            },
+        }
+        tokio::time::sleep(DISCOVER_AGAIN).await;
+    }
 }
 
 /// The webhook that is asked for, and where it listens.

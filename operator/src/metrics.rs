@@ -195,15 +195,16 @@ impl Metrics {
     }
 }
 
-/// Which of its conditions holds, and why.
+/// Which of its conditions holds, the worst of several, and why.
 fn told(object: &impl Told) -> (&'static str, String) {
-    let holds = object.conditions().iter().find(|condition| condition.status == ConditionStatus::True);
+    let holding = object.conditions().iter().filter(|condition| condition.status == ConditionStatus::True);
+    let holds = holding.max_by_key(|condition| condition.kind);
     match holds {
         Some(condition) => {
             let state = match condition.kind {
                 ConditionType::Ready => "ready",
                 ConditionType::Progressing => "progressing",
-                ConditionType::Degraded => "degraded",
+                ConditionType::Degraded | ConditionType::Unrecognized => "degraded",
             };
             (state, format!("{:?}", condition.reason))
         }

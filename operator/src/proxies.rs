@@ -8,8 +8,9 @@ use futures::future;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service, ServiceAccount};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube::core::{NamespaceResourceScope, PartialObjectMeta};
+use kube::core::{DeserializeGuard, NamespaceResourceScope, PartialObjectMeta};
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::{Controller, watcher};
 use kube::{Api, Resource, ResourceExt};
@@ -18,10 +19,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::api::{Broker, FIELD_MANAGER, Proxy};
-use crate::build::{INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, PROXY, PROXY_NAMESPACE};
+use crate::build::{INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, PROXY, PROXY_NAMESPACE, proxy_of};
 use crate::noticed::{Noticed, those};
 use crate::reconcile::{Context, Proxies, on_proxy_error, reconcile_proxy, sweep};
 use crate::run::{Scope, controller_of, watch_over};
+use crate::triggers::{by_metadata, by_resource};
 
 /// How often ConfigMaps that nobody needs are looked for.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
@@ -29,9 +31,9 @@ const SWEEP_EVERY: Duration = Duration::from_secs(60);
 /// Looks after the Proxies of `scope` until `stop`.
 pub(crate) async fn look_after_proxies(scope: &Scope, context: &Context, stop: &CancellationToken) {
     let proxies = Arc::new(Proxies { context: context.clone(), scope: scope.clone() });
-    let apis = scope.apis::<Proxy>(&context.client).into_iter().enumerate();
+    let apis = scope.apis::<DeserializeGuard<Proxy>>(&context.client).into_iter().enumerate();
     let controllers = apis.map(|(number, api)| {
-        let controller = controller_of(api);
+        let controller = controller_of(api, context);
         let known = controller.store();
         context.metrics.look_at(known.clone());
         let watches = Watches { proxies: &proxies, number };
@@ -41,18 +43,22 @@ pub(crate) async fn look_after_proxies(scope: &Scope, context: &Context, stop: &
         let controller = watches.made::<PodDisruptionBudget>(controller);
         let controller = watches.made::<HorizontalPodAutoscaler>(controller);
         let controller = watches.made::<Deployment>(controller);
+        let controller = match &context.policies {
+            Some(_) => watches.made::<NetworkPolicy>(controller),
+            None => controller,
+        };
         let controller = watches.made::<Pod>(controller);
         let controller = watches.everywhere::<Pod>(controller, INJECT, of_injected);
-        let controller = match scope.apis::<Broker>(&context.client).into_iter().nth(number) {
+        let controller = match scope.apis::<DeserializeGuard<Broker>>(&context.client).into_iter().nth(number) {
             Some(brokers) => {
                 let noticed = Noticed::default();
-                controller.watches(brokers, watcher::Config::default(), move |broker| {
+                controller.reconcile_on(by_resource(brokers, move |broker: Broker| {
                     // One that has another number of brokers concerns the Proxies in front of it.
                     let there = broker.status.as_ref().map_or(0, |status| status.replicas);
                     let matters = (broker.metadata.generation, there);
                     let concerns = noticed.concerns_others(&broker, matters, broker.status.clone());
                     if concerns { of_broker(&known, &broker) } else { Vec::new() }
-                })
+                }))
             }
             None => controller,
         };
@@ -80,11 +86,11 @@ impl Watches<'_> {
             + Send
             + 'static,
     {
-        let apis: Vec<Api<PartialObjectMeta<K>>> = self.proxies.scope.apis(&self.proxies.context.client);
+        let apis: Vec<Api<K>> = self.proxies.scope.apis(&self.proxies.context.client);
         match apis.into_iter().nth(self.number) {
             Some(api) => {
                 let labels = watcher::Config::default().labels(&made_for_proxies());
-                controller.watches(api, labels, move |object| of_labels(&object))
+                controller.reconcile_on(by_metadata(api, labels, |object| of_labels(&object)))
             }
             None => controller,
         }
@@ -105,7 +111,7 @@ impl Watches<'_> {
             + Send
             + 'static,
     {
-        let apis: Vec<Api<PartialObjectMeta<K>>> = self.proxies.scope.apis(&self.proxies.context.client);
+        let apis: Vec<Api<K>> = self.proxies.scope.apis(&self.proxies.context.client);
         // Where each namespace has a controller of its own, it knows no other Proxies.
         let home = match &self.proxies.scope {
             Scope::Cluster => None,
@@ -113,9 +119,9 @@ impl Watches<'_> {
         };
         apis.into_iter().fold(controller, |controller, api| {
             let home = home.clone();
-            controller.watches(api, watcher::Config::default().labels(labels), move |object| {
+            controller.reconcile_on(by_metadata(api, watcher::Config::default().labels(labels), move |object| {
                 whose(&object).filter(|proxy| home.is_none() || proxy.namespace == home)
-            })
+            }))
         })
     }
 }
@@ -129,7 +135,7 @@ fn made_for_proxies() -> String {
 fn of_labels<K: Resource<DynamicType = ()>>(object: &PartialObjectMeta<K>) -> Option<ObjectRef<Proxy>> {
     let labels = object.metadata.labels.as_ref()?;
     let home = labels.get(PROXY_NAMESPACE).or(object.metadata.namespace.as_ref())?;
-    Some(ObjectRef::new(labels.get("app.kubernetes.io/instance")?).within(home))
+    Some(ObjectRef::new(proxy_of(labels)?).within(home))
 }
 
 /// The Proxy of which a pod asks for a sidecar.

@@ -1,11 +1,14 @@
 //! Watches, and one controller for each kind.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt, TryStreamExt, future};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Service, ServiceAccount};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube::core::{DeserializeGuard, NamespaceResourceScope, PartialObjectMeta};
 use kube::runtime::controller::{self, Config};
 use kube::runtime::reflector::{self, ObjectRef, Store, reflector};
 use kube::runtime::{Controller, WatchStreamExt, watcher};
@@ -15,12 +18,15 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::api::{Broker, ConsumerGroup, FIELD_MANAGER, Topic};
-use crate::build::MANAGED_BY;
+use crate::api::{Broker, ConsumerGroup, FIELD_MANAGER, Proxy, Topic};
+use crate::build::{INSTANCE, MANAGED_BY, uses};
 use crate::noticed::{Noticed, those};
 use crate::proxies::look_after_proxies;
-use crate::reconcile::{Context, Kind, OnBrokers, on_api_error, on_broker_error, reconcile, reconcile_broker};
+use crate::reconcile::{
+    Context, Kind, OnBrokers, Unreadable, on_api_error, on_broker_error, reconcile, reconcile_broker,
+};
 use crate::resync::resync;
+use crate::triggers::{by_metadata, by_resource};
 use crate::users::look_after_users;
 
 /// Resources of one kind and namespace that are worked on at once.
@@ -28,7 +34,7 @@ pub(crate) const AT_ONCE: u16 = 8;
 /// Resources that the API server tells in one answer when a watch begins.
 const PAGE: u32 = 25;
 /// The annotation in which kubectl keeps a copy of what was applied.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Which resources an operator looks after.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,25 +89,25 @@ pub async fn run(scope: Scope, context: Context, stop: CancellationToken) {
 
 /// A controller of the resources of one API, all of which are kept in memory: so without what only the API server needs, which is
 /// most of a small resource.
-pub(crate) fn controller_of<K>(api: Api<K>) -> Controller<K>
+pub(crate) fn controller_of<K>(api: Api<DeserializeGuard<K>>, context: &Context) -> Controller<K>
 where
-    K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + DeserializeOwned + Send + Sync + 'static,
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
 {
     let (known, writer) = reflector::store();
-    let objects = reflector(writer, lighter(api)).applied_objects();
+    let objects = reflector(writer, readable(api, known.clone(), context)).applied_objects();
     Controller::for_stream(objects, known).with_config(Config::default().concurrency(AT_ONCE))
 }
 
 /// The same of a kind of which there may be thousands: what is there when a watch begins is not all looked at at once. That all of it
 /// was listed is told, and [`resync`] goes through it.
-fn controller_of_many<K>(api: Api<K>) -> (Controller<K>, Arc<Notify>)
+fn controller_of_many<K>(api: Api<DeserializeGuard<K>>, context: &Context) -> (Controller<K>, Arc<Notify>)
 where
-    K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + DeserializeOwned + Send + Sync + 'static,
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
 {
     let (known, writer) = reflector::store();
     let listed = Arc::<Notify>::default();
     let tell = listed.clone();
-    let changed = reflector(writer, lighter(api)).try_filter_map(move |event| {
+    let changed = reflector(writer, readable(api, known.clone(), context)).try_filter_map(move |event| {
         let changed = match event {
             watcher::Event::Apply(object) => Some(object),
             watcher::Event::InitDone => {
@@ -116,20 +122,62 @@ where
     (controller.with_config(Config::default().concurrency(AT_ONCE)), listed)
 }
 
-/// Watches resources, without what is not needed of them.
-fn lighter<K>(api: Api<K>) -> impl Stream<Item = watcher::Result<watcher::Event<K>>> + Send + 'static
+/// Watches the resources that this version can read, without what is not needed of them. One that it cannot read says so, and is none of those in
+/// `known` any more.
+fn readable<K>(
+    api: Api<DeserializeGuard<K>>,
+    known: Store<K>,
+    context: &Context,
+) -> impl Stream<Item = watcher::Result<watcher::Event<K>>> + Send + 'static
 where
-    K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + DeserializeOwned + Send + Sync + 'static,
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
 {
-    watcher(api, watcher::Config::default().page_size(PAGE)).modify(|object: &mut K| {
+    let unreadable = Unreadable::new(context);
+    let lighter = |mut object: K| {
         object.managed_fields_mut().clear();
         object.annotations_mut().remove(LAST_APPLIED);
+        object
+    };
+    watcher(api, watcher::Config::default().page_size(PAGE)).try_filter_map(move |event| {
+        let (unreadable, known) = (unreadable.clone(), known.clone());
+        async move {
+            let (object, is_init) = match event {
+                watcher::Event::Init => return Ok(Some(watcher::Event::Init)),
+                watcher::Event::InitDone => return Ok(Some(watcher::Event::InitDone)),
+                watcher::Event::Delete(object) => return Ok(former(&known, &object).map(watcher::Event::Delete)),
+                watcher::Event::InitApply(object) => (object, true),
+                watcher::Event::Apply(object) => (object, false),
+            };
+            Ok(match object.0 {
+                Ok(object) if is_init => Some(watcher::Event::InitApply(lighter(object))),
+                Ok(object) => Some(watcher::Event::Apply(lighter(object))),
+                Err(invalid) => {
+                    let error = invalid.error.clone();
+                    let object = DeserializeGuard(Err(invalid));
+                    unreadable.report(&object, &error).await;
+                    // What is listed replaces all that was known.
+                    former(&known, &object).filter(|_| !is_init).map(watcher::Event::Delete)
+                }
+            })
+        }
     })
+}
+
+/// A resource as it was when it could be read last.
+fn former<K: Resource<DynamicType = ()> + Clone>(known: &Store<K>, object: &DeserializeGuard<K>) -> Option<K> {
+    let of = ObjectRef::new(&object.name_any()).within(&object.namespace().unwrap_or_default());
+    known.get(&of).map(Arc::unwrap_or_clone)
 }
 
 /// What the operator made for brokers. Of these objects only the metadata is watched, and nothing is kept.
 fn made_for_brokers() -> watcher::Config {
     watcher::Config::default().labels(&format!("{MANAGED_BY}={FIELD_MANAGER},app.kubernetes.io/component=broker"))
+}
+
+/// The Broker for which the operator made an object. By its labels, so that one that loses its owner is noticed.
+fn made_for<K: Resource<DynamicType = ()>>(object: &PartialObjectMeta<K>) -> Option<ObjectRef<Broker>> {
+    let name = object.metadata.labels.as_ref()?.get(INSTANCE)?;
+    Some(ObjectRef::new(name).within(object.metadata.namespace.as_ref()?))
 }
 
 async fn look_after_brokers(scope: &Scope, context: &Context, stop: &CancellationToken) {
@@ -138,14 +186,26 @@ async fn look_after_brokers(scope: &Scope, context: &Context, stop: &Cancellatio
     let mut services = scope.apis::<Service>(&context.client).into_iter();
     let mut accounts = scope.apis::<ServiceAccount>(&context.client).into_iter();
     let mut budgets = scope.apis::<PodDisruptionBudget>(&context.client).into_iter();
-    let controllers = scope.apis::<Broker>(&context.client).into_iter().map(|api| {
-        let mut controller = controller_of(api);
+    let mut policies = scope.apis::<NetworkPolicy>(&context.client).into_iter();
+    let controllers = scope.apis::<DeserializeGuard<Broker>>(&context.client).into_iter().map(|api| {
+        let mut controller = controller_of(api, context);
         context.metrics.look_at(controller.store());
         controller = owning(controller, sets.next());
         controller = owning(controller, configs.next());
         controller = owning(controller, services.next());
         controller = owning(controller, accounts.next());
         controller = owning(controller, budgets.next());
+        if context.policies.is_some() {
+            controller = owning(controller, policies.next());
+            for proxies in scope.apis::<DeserializeGuard<Proxy>>(&context.client) {
+                let (known, noticed) = (controller.store(), Noticed::default());
+                // Those that use its brokers may reach them.
+                controller = controller.reconcile_on(by_resource(proxies, move |proxy: Proxy| {
+                    let concerns = noticed.concerns_others(&proxy, proxy.metadata.generation, proxy.status.clone());
+                    if concerns { those(&known, |broker| uses(&proxy, broker)) } else { Vec::new() }
+                }));
+            }
+        }
         let controller = controller.graceful_shutdown_on(stop.clone().cancelled_owned());
         let reconcile = context.metrics.counted(Broker::kind(&()), reconcile_broker);
         watch_over(controller.run(reconcile, on_broker_error, Arc::new(context.clone())))
@@ -155,18 +215,19 @@ async fn look_after_brokers(scope: &Scope, context: &Context, stop: &Cancellatio
 
 fn owning<K>(controller: Controller<Broker>, api: Option<Api<K>>) -> Controller<Broker>
 where
-    K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + DeserializeOwned + Send + 'static,
+    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
 {
     match api {
-        Some(api) => controller.owns(api, made_for_brokers()),
+        Some(api) => controller.reconcile_on(by_metadata(api, made_for_brokers(), |object| made_for(&object))),
         None => controller,
     }
 }
 
 async fn look_after<K: OnBrokers>(scope: &Scope, context: &Context, stop: &CancellationToken) {
-    let pairs = scope.apis::<K>(&context.client).into_iter().zip(scope.apis::<Broker>(&context.client));
+    let pairs = scope.apis::<DeserializeGuard<K>>(&context.client);
+    let pairs = pairs.into_iter().zip(scope.apis::<DeserializeGuard<Broker>>(&context.client));
     future::join_all(pairs.map(|(api, brokers)| {
-        let (controller, listed) = controller_of_many(api);
+        let (controller, listed) = controller_of_many(api, context);
         let known = controller.store();
         context.metrics.look_at(known.clone());
         let affected = known.clone();
@@ -176,13 +237,13 @@ async fn look_after<K: OnBrokers>(scope: &Scope, context: &Context, stop: &Cance
         let beside = K::beside(kind.clone(), stop.clone());
         let controller = controller
             .reconcile_on(again)
-            .watches(brokers, watcher::Config::default(), move |broker| {
+            .reconcile_on(by_resource(brokers, move |broker: Broker| {
                 // One that changes its number, or has another number of brokers there or ready, concerns all that stands for something on it.
                 let there = broker.status.as_ref().map_or((0, 0), |status| (status.replicas, status.ready_replicas));
                 let matters = (broker.metadata.generation, there);
                 let concerns = noticed.concerns_others(&broker, matters, broker.status.clone());
                 if concerns { of_broker(&affected, &broker) } else { Vec::new() }
-            })
+            }))
             .graceful_shutdown_on(stop.clone().cancelled_owned());
         let reconcile = context.metrics.counted(K::kind(&()), reconcile::<K>);
         future::join(watch_over(controller.run(reconcile, on_api_error::<K>, kind)), beside)

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures::future;
+use kube::core::DeserializeGuard;
 use kube::runtime::reflector::{ObjectRef, Store};
-use kube::runtime::watcher;
 use kube::{Resource, ResourceExt};
 use tokio_util::sync::CancellationToken;
 
@@ -15,26 +15,28 @@ use crate::reconcile::{
     Context, Kind, Proxies, on_proxy_users_error, on_user_error, reconcile_proxy_users, reconcile_user,
 };
 use crate::run::{Scope, controller_of, watch_over};
+use crate::triggers::by_resource;
 
 /// Looks after the Users of `scope`, and the users of its Proxies, until `stop`. Secrets are not watched, so that no right to list
 /// them is needed: a given one that changes is read again at the next resync, or when its User changes.
 pub(crate) async fn look_after_users(scope: &Scope, context: &Context, stop: &CancellationToken) {
     let all = Arc::new(Proxies { context: context.clone(), scope: scope.clone() });
-    let pairs = scope.apis::<User>(&context.client).into_iter().zip(scope.apis::<Proxy>(&context.client));
+    let users = scope.apis::<DeserializeGuard<User>>(&context.client).into_iter();
+    let pairs = users.zip(scope.apis::<DeserializeGuard<Proxy>>(&context.client));
     let controllers = pairs.map(|(users, proxies)| {
-        let (telling, writing) = (controller_of(users.clone()), controller_of(proxies.clone()));
+        let (telling, writing) = (controller_of(users.clone(), context), controller_of(proxies.clone(), context));
         let (known_users, known_proxies) = (telling.store(), writing.store());
         context.metrics.look_at(known_users.clone());
         let kind = Arc::new(Kind { context: context.clone(), known: known_users.clone() });
         let noticed = Noticed::default();
         let telling = telling
-            .watches(proxies, watcher::Config::default(), move |proxy| {
+            .reconcile_on(by_resource(proxies, move |proxy: Proxy| {
                 let concerns = noticed.concerns_others(&proxy, proxy.metadata.generation, proxy.status.clone());
                 if concerns { users_of(&known_users, &proxy) } else { Vec::new() }
-            })
+            }))
             .graceful_shutdown_on(stop.clone().cancelled_owned());
         let writing = writing
-            .watches(users, watcher::Config::default(), move |user| proxies_of(&known_proxies, &user))
+            .reconcile_on(by_resource(users, move |user: User| proxies_of(&known_proxies, &user)))
             .graceful_shutdown_on(stop.clone().cancelled_owned());
         future::join(
             watch_over(telling.run(context.metrics.counted(User::kind(&()), reconcile_user), on_user_error, kind)),

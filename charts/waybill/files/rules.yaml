@@ -21,6 +21,9 @@
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
   verbs: [get, list, watch, create, patch]
+- apiGroups: [networking.k8s.io]
+  resources: [networkpolicies]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [""]
   resources: [configmaps]
   verbs: [get, list, watch, create, patch, delete]
@@ -31,15 +34,22 @@
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, patch, delete]
-# Volumes of brokers that are to grow.
+# Volumes of brokers that are to grow, their backups, and those that are made from one.
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
-  verbs: [list, patch]
+  verbs: [list, create, patch]
+- apiGroups: [snapshot.storage.k8s.io]
+  resources: [volumesnapshots]
+  verbs: [list, create, delete]
 # Access keys of Users, and the authority of a Broker's certificate. No list: only those whose name is known.
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, create, patch]
-# What people are told.
+# What people are told, and what Kubernetes tells of pods that do not come.
 - apiGroups: [events.k8s.io]
   resources: [events]
-  verbs: [create, patch]
+  verbs: [list, create, patch]
+# What containers of a namespace may and must ask for: what the operator makes keeps to it.
+- apiGroups: [""]
+  resources: [limitranges, resourcequotas]
+  verbs: [list]

@@ -19,7 +19,8 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 app.kubernetes.io/part-of: waybill
-helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+{{- /* Flux adds `+` and a number to the version, which no label may have. */}}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 | trimSuffix "-" }}
 {{- end }}
 
 {{/* An image: (list $ "operator" "waybill-operator"): what the values name, or the registry, the name and the tag. */}}
@@ -34,28 +35,9 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end -}}
 {{- end }}
 
-{{/* The namespaces with brokers and proxies that network policies are made for. */}}
-{{- define "waybill.policyNamespaces" -}}
-{{- $names := .Values.networkPolicies.namespaces | default .Values.watchNamespaces | default (list .Release.Namespace) -}}
-{{- if and .Values.quickstart.enabled (not .Values.networkPolicies.namespaces) (not .Values.watchNamespaces) -}}
-{{- $names = append $names .Values.quickstart.namespace -}}
-{{- end -}}
-{{- $names | uniq | toJson -}}
-{{- end }}
-
 {{/* Who may read metrics. */}}
 {{- define "waybill.monitoringFrom" -}}
 {{- .Values.networkPolicies.monitoringFrom | default (list (dict "namespaceSelector" dict)) | toYaml -}}
-{{- end }}
-
-{{/* The pods of this operator. */}}
-{{- define "waybill.operatorPeer" -}}
-namespaceSelector:
-  matchLabels:
-    kubernetes.io/metadata.name: {{ .Release.Namespace }}
-podSelector:
-  matchLabels:
-    app.kubernetes.io/name: waybill-operator
 {{- end }}
 
 {{/* What monitors and rules are labelled with. */}}

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use waybill_protocol::remoting::codes::{request, response};
-use waybill_protocol::remoting::overrides::{BATCH_MAX, INVISIBLE_TIME, RENEW};
+use waybill_protocol::remoting::overrides::{BATCH_MAX, INVISIBLE_TIME, RENEW, RENEW_MAX_TIME};
 use waybill_protocol::remoting::{
     Command, DeleteSubscriptionGroupRequestHeader, GetSubscriptionGroupConfigRequestHeader, GroupRetryPolicy,
     SubscriptionGroupConfig,
@@ -31,6 +31,8 @@ pub struct GroupSettings {
     pub renew: Option<bool>,
     /// `waybill.invisible.time`, milliseconds.
     pub invisible_ms: Option<i64>,
+    /// `waybill.renew.max.time`, milliseconds.
+    pub renew_max_ms: Option<i64>,
     /// `waybill.batch.max`.
     pub batch_max: Option<i64>,
 }
@@ -76,10 +78,11 @@ impl GroupSettings {
         self.attributes().into_iter().map(change).collect()
     }
 
-    fn attributes(&self) -> [(&'static str, Option<String>); 3] {
+    fn attributes(&self) -> [(&'static str, Option<String>); 4] {
         [
             (RENEW, self.renew.map(|renew| renew.to_string())),
             (INVISIBLE_TIME, self.invisible_ms.map(|ms| ms.to_string())),
+            (RENEW_MAX_TIME, self.renew_max_ms.map(|ms| ms.to_string())),
             (BATCH_MAX, self.batch_max.map(|entries| entries.to_string())),
         ]
     }

@@ -54,6 +54,9 @@ pub struct BrokerSpec {
     /// The volume of each broker.
     #[serde(default)]
     pub storage: Storage,
+    /// Snapshots of the volumes by schedule. If absent, none are made.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<Backup>,
     /// When a send, a lease or an acknowledgement is answered: flushDiskType.
     #[serde(default)]
     pub flush: Flush,
@@ -105,10 +108,43 @@ pub struct Storage {
     /// What becomes of a volume when its broker goes for good: the Broker is deleted, or has fewer replicas.
     #[serde(default)]
     pub reclaim: Reclaim,
+    /// The backup that the volumes of a new Broker are made from. Those that are there stay as they are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<Restore>,
     /// For trials: a directory of the node in place of a volume. What is in it goes with the pod. Cannot be changed.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self == oldSelf").message("ephemeral cannot be changed"))]
     pub ephemeral: bool,
+}
+
+/// Snapshots of the volumes of all brokers. They stay when the Broker goes, and need a storage that can make them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Backup {
+    /// Hours from one to the next.
+    #[serde(default = "every_hours")]
+    #[schemars(range(min = 1, max = 8_760))]
+    pub every_hours: i32,
+    /// How many are kept.
+    #[serde(default = "keep")]
+    #[schemars(range(min = 1, max = 1_000))]
+    pub keep: i32,
+    /// The VolumeSnapshotClass; if absent, the cluster's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub class_name: Option<String>,
+}
+
+/// Which backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Restore {
+    /// The name of the Broker that it was made of, in the same namespace; it may be gone.
+    #[schemars(length(min = 1, max = 40), regex(pattern = r"^[a-z]([a-z0-9-]*[a-z0-9])?$"))]
+    pub broker: String,
+    /// Its time, as the label `waybill.dev/backup` of the snapshots has it, such as 20270131-030000.
+    #[schemars(length(min = 1, max = 63), regex(pattern = r"^[0-9-]+$"))]
+    pub backup: String,
 }
 
 /// What becomes of the volume of a broker that goes for good.
@@ -187,7 +223,7 @@ pub struct BrokerStatus {
     pub updated_replicas: i32,
     /// The labels of the pods, as `kubectl get pods -l` takes them.
     pub selector: String,
-    /// The size that all volumes were asked for last.
+    /// The size that all volumes have, or were made with.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32), regex(pattern = r"^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|Ei|k|M|G|T|P|E)?$"))]
     pub volume_size: Option<String>,
@@ -207,13 +243,21 @@ fn replicas() -> i32 {
     1
 }
 
+fn every_hours() -> i32 {
+    24
+}
+
+fn keep() -> i32 {
+    7
+}
+
 fn size() -> String {
     "10Gi".to_owned()
 }
 
 impl Default for Storage {
     fn default() -> Self {
-        Self { size: size(), class_name: None, reclaim: Reclaim::default(), ephemeral: false }
+        Self { size: size(), class_name: None, reclaim: Reclaim::default(), restore: None, ephemeral: false }
     }
 }
 

@@ -12,6 +12,9 @@ pub enum ConditionType {
     Progressing,
     /// Somebody has to do something about it.
     Degraded,
+    /// One of another version, read from a status. Never written.
+    #[serde(other)]
+    Unrecognized,
 }
 
 /// Whether a condition holds.
@@ -65,6 +68,9 @@ pub enum Reason {
     ProxyNotFound,
     /// Pods that ask for a sidecar have none.
     InjectionMissed,
+    /// One of another version, read from a status. Never written.
+    #[serde(other)]
+    Unrecognized,
 }
 
 impl Reason {
@@ -110,7 +116,8 @@ impl Reason {
             | Self::ObjectRefused
             | Self::CredentialsMissing
             | Self::ProxyNotFound
-            | Self::InjectionMissed => ConditionType::Degraded,
+            | Self::InjectionMissed
+            | Self::Unrecognized => ConditionType::Degraded,
         };
         place == condition
     }
@@ -126,12 +133,14 @@ pub trait Told {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// What it is about.
+    /// What it is about: Ready, Progressing or Degraded.
     #[serde(rename = "type")]
+    #[schemars(with = "String", length(min = 1, max = 316))]
     pub kind: ConditionType,
     /// Whether it holds.
     pub status: ConditionStatus,
-    /// Why, for programs.
+    /// Why, for programs. The definition takes any word, so that operators and definitions of different versions go together.
+    #[schemars(with = "String", length(min = 1, max = 1024))]
     pub reason: Reason,
     /// Why, for people.
     pub message: String,

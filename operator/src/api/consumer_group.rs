@@ -127,6 +127,10 @@ pub struct Leases {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1_000, max = 86_400_000))]
     pub invisible_ms: Option<i64>,
+    /// How long a push consumer may work on a message whose lease is renewed, milliseconds. Before renewMaxTimeMillis.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1_000, max = 31_536_000_000i64))]
+    pub renew_max_ms: Option<i64>,
     /// The most acks or changes in one request to a broker. Before batchChangeInvisibleTimeMaxNum, where that is more.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 10_000))]

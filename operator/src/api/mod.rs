@@ -14,7 +14,9 @@ mod topic;
 mod user;
 
 pub use applied::{AppliedStatus, BrokerRef, DeletionPolicy};
-pub use broker::{Broker, BrokerSpec, BrokerStatus, BrokerTls, Flush, Reclaim, Retention, Storage, TlsMode};
+pub use broker::{
+    Backup, Broker, BrokerSpec, BrokerStatus, BrokerTls, Flush, Reclaim, Restore, Retention, Storage, TlsMode,
+};
 pub use condition::{Condition, ConditionStatus, ConditionType, Reason, Told};
 pub use consumer_group::{
     ConsumerGroup, ConsumerGroupSpec, GroupCounts, GroupDeletionPolicy, GroupStatus, Leases, Retry, RetryExponential,

@@ -72,9 +72,24 @@ pub struct PodOverrides {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub priority_class_name: Option<String>,
-    /// Names of Secrets with which the image is pulled.
+    /// Names of Secrets of the pod's namespace with which the image is pulled, that of injected sidecars as well; if absent, those of the operator's
+    /// option --image-pull-secret.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub image_pull_secrets: Vec<String>,
+    /// As in a pod, in place of the user and group that the operator says: `{}` leaves them to the cluster. That nothing runs as root and the seccomp
+    /// profile stay unless they are said here.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "super::schema::any_object")]
+    pub security_context: Option<Value>,
+    /// How many pods may be evicted at once, as when nodes are drained; if absent, one. With 0 nodes are drained only when somebody has deleted the pods there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 500))]
+    pub max_unavailable: Option<i32>,
+    /// Everything else: a pod's `metadata` and `spec` as Kubernetes has them. What the operator says stays; containers, variables and volumes are
+    /// joined by their names.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "super::schema::any_object")]
+    pub template: Option<Value>,
     /// Whether pods use the network of their node. Their ports are ports of the node then: a node has room for one of them, whoever reaches
     /// the node reaches them, network policies do not count, and a namespace that enforces a Pod Security Standard refuses them.
     pub host_network: bool,

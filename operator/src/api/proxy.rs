@@ -130,7 +130,7 @@ impl Proxy {
     }
 }
 
-/// The Service that clients connect to, port 8081.
+/// The Service that clients connect to.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ProxyService {
@@ -140,6 +140,23 @@ pub struct ProxyService {
     /// Annotations, for load balancers above all.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
+    /// The port that clients connect to; if absent, 8081.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 65_535))]
+    pub port: Option<i32>,
+    /// The port of each node; if absent, the cluster chooses one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 65_535))]
+    pub node_port: Option<i32>,
+    /// What is spoken there, for meshes and ingresses, such as `kubernetes.io/h2c`, or `tcp` where clients speak TLS.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub app_protocol: Option<String>,
+    /// Everything else: further fields of the Service's `spec`, such as loadBalancerClass, loadBalancerSourceRanges and externalTrafficPolicy. Selector and
+    /// ports are the operator's.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schemars(schema_with = "super::schema::any_object")]
+    pub spec: Map<String, Value>,
 }
 
 /// From where a Service can be reached.

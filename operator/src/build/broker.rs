@@ -1,7 +1,7 @@
 //! The objects of a Broker: a StatefulSet with a volume for each pod, a headless Service that gives pods names that stay, a
 //! ConfigMap, a ServiceAccount without rights, and a budget of disruptions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -11,7 +11,9 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::broker_keys::{self, SHUTDOWN_GRACE};
-use super::{IP_FAMILIES, Images, Invalid, Object, RESTART_CONFIGURATION, labels, metadata, object, pods};
+use super::{
+    IP_FAMILIES, Images, Invalid, OF_BROKER, Object, RESTART_CONFIGURATION, labels, labels_without_owner, metadata, object, pods,
+};
 use crate::api::{Broker, Flush, ImagePullPolicy, Reclaim, TlsMode};
 use crate::place::{BROKER_ADMIN_PORT, REMOTING_PORT, broker_host, broker_name, broker_set, cluster_name};
 use crate::{hash, quantity};
@@ -29,6 +31,8 @@ const CLOSING_SECONDS: i64 = 30;
 const GRACE_SECONDS: i64 = 10;
 /// A broker that reads its log again does not answer yet, and is not to be killed for it: a day of probes, one each second.
 const STARTUP_FAILURES: i32 = 86_400;
+/// What a broker has where only a quota wants it said.
+const RESOURCES: pods::Defaults = [("cpu", "100m", "1"), ("memory", "256Mi", "1Gi")];
 /// Bytes of a segment of the log, where the configuration does not say it.
 const SEGMENT_BYTES: i64 = 64 << 20;
 
@@ -50,6 +54,10 @@ pub struct Standing {
     pub pods: i32,
     /// The size in the StatefulSet's template of volumes, which cannot be changed. None: there is no StatefulSet.
     pub volume_size: Option<String>,
+    /// What the quotas of the namespace limit, such as `limits.cpu`.
+    pub quotas: BTreeSet<String>,
+    /// The labels in that template, which cannot be changed either.
+    pub volume_labels: Option<BTreeMap<String, String>>,
 }
 
 /// The names of the brokers that are to go, if there are so many pods.
@@ -80,7 +88,7 @@ pub fn broker(broker: &Broker, images: &Images, standing: &Standing, replicas: i
             { "name": "admin", "port": BROKER_ADMIN_PORT, "targetPort": "admin", "protocol": "TCP" },
         ],
     } });
-    let budget = json!({ "spec": { "maxUnavailable": 1, "selector": { "matchLabels": labels } } });
+    let budget = pods::budget(&labels, &broker.spec.pod, !broker.spec.storage.ephemeral);
     Ok(BrokerObjects {
         configuration: hash::of(&text),
         around: vec![
@@ -131,12 +139,23 @@ fn configuration(broker: &Broker, standing: &Standing) -> Result<BTreeMap<String
             set(key, json!(value));
         }
     }
+    if spec.storage.ephemeral && !all.contains_key("logBytesMax") {
+        all.insert("logBytesMax".to_owned(), json!(ephemeral_log_bytes(broker, &all)));
+    }
+    let mut set = |key: &str, value: Value| drop(all.insert(key.to_owned(), value));
     let leaving = leaving(broker, standing.pods);
     if !leaving.is_empty() {
         set("readOnlyBrokers", json!(leaving));
     }
     fits_together(&all)?;
     Ok(all)
+}
+
+/// Three quarters of the size: a broker sees the free space of its node and not the limit of its directory, and the kubelet evicts a pod that exceeds it, messages and all.
+fn ephemeral_log_bytes(broker: &Broker, all: &BTreeMap<String, Value>) -> i64 {
+    let segment = all.get("mappedFileSizeCommitLog").and_then(Value::as_i64).unwrap_or(SEGMENT_BYTES);
+    let bytes = quantity::parse(&broker.spec.storage.size).map_or(0, |thousandths| thousandths / 1_000 * 3 / 4);
+    i64::try_from(bytes).unwrap_or(i64::MAX).min(1 << 60).max(segment.saturating_mul(4))
 }
 
 /// What the broker would refuse of values that are allowed one by one.
@@ -188,10 +207,10 @@ fn stateful_set(
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "terminationGracePeriodSeconds": grace + CLOSING_SECONDS,
-            "securityContext": pods::pod_security(),
+            "securityContext": pods::pod_security_with_volumes(spec.pod.security_context.as_ref(), images),
             "affinity": pods::apart(&labels),
             "topologySpreadConstraints": pods::over_zones(&labels),
-            "containers": [container(broker, images)?],
+            "containers": [container(broker, images, standing)?],
             "volumes": [{ "name": "configuration", "configMap": { "name": set } }],
         },
     });
@@ -205,7 +224,7 @@ fn stateful_set(
     {
         volumes.push(json!({ "name": "tls", "secret": { "secretName": tls.secret_name } }));
     }
-    pods::override_pod(&mut template, &spec.pod);
+    pods::override_pod(&mut template, &spec.pod, images);
     let mut stateful_set = json!({
         "replicas": replicas,
         "serviceName": set,
@@ -222,6 +241,9 @@ fn stateful_set(
             Reclaim::Delete => "Delete",
         };
         stateful_set["persistentVolumeClaimRetentionPolicy"] = json!({ "whenDeleted": reclaim, "whenScaled": reclaim });
+        // Claims have no owner where volumes are retained.
+        let new = labels_without_owner("broker", OF_BROKER, &broker.name_any());
+        let labels = standing.volume_labels.as_ref().unwrap_or(&new);
         stateful_set["volumeClaimTemplates"] =
             json!([{ "metadata": { "name": "data", "labels": labels }, "spec": claim(broker, standing)? }]);
     }
@@ -245,7 +267,7 @@ fn claim(broker: &Broker, standing: &Standing) -> Result<Value, Invalid> {
     Ok(claim)
 }
 
-fn container(broker: &Broker, images: &Images) -> Result<Value, Invalid> {
+fn container(broker: &Broker, images: &Images, standing: &Standing) -> Result<Value, Invalid> {
     let spec = &broker.spec;
     let image = spec.image.as_ref().unwrap_or(&images.broker);
     if image.is_empty() {
@@ -293,7 +315,7 @@ fn container(broker: &Broker, images: &Images) -> Result<Value, Invalid> {
     {
         mounts.push(json!({ "name": "tls", "mountPath": TLS_DIR, "readOnly": true }));
     }
-    if let Some(resources) = pods::resources("spec.resources", &spec.resources)? {
+    if let Some(resources) = pods::resources("spec.resources", &pods::with_quotas(&spec.resources, &standing.quotas, &RESOURCES))? {
         container["resources"] = resources;
     }
     Ok(container)

@@ -1,5 +1,7 @@
 //! What injection brings into a pod and its namespace: a sidecar, and the ConfigMap that it reads.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
 use serde_json::{Value, json};
@@ -7,8 +9,8 @@ use serde_json::{Value, json};
 use super::proxy::{image, pull_policy};
 use super::proxy_configuration::configuration;
 use super::users::users_elsewhere;
-use super::{Configuration, Images, Invalid, Object, Role, Sources, labels, object, pods};
-use crate::api::Proxy;
+use super::{Configuration, INSTANCE, Images, Invalid, OF_PROXY, Object, Role, Sources, labels_without_owner, object, pods};
+use crate::api::{Proxy, Resources};
 use crate::place::{CONFIGURATION_DIR, SIDECAR_FILE, injected_configuration};
 
 /// The name of the sidecar in a pod, and of its volume.
@@ -26,6 +28,12 @@ pub const UNUSED_SINCE: &str = "waybill.dev/unused-since";
 /// Where clients find their sidecar, as the environment of RocketMQ's clients has it.
 pub const ENDPOINTS: &str = "ROCKETMQ_ENDPOINTS";
 
+/// The name of the Proxy whose sidecars read a ConfigMap with these labels. Those of older operators say it by [`INSTANCE`].
+#[must_use]
+pub fn proxy_of(labels: &BTreeMap<String, String>) -> Option<&str> {
+    labels.get(OF_PROXY).or_else(|| labels.get(INSTANCE)).map(String::as_str)
+}
+
 /// What a pod gets.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Sidecar {
@@ -35,13 +43,21 @@ pub struct Sidecar {
     pub volume: Value,
     /// What applications find in [`ENDPOINTS`].
     pub endpoints: String,
+    /// The Secrets of the pod's namespace with which its image is pulled.
+    pub pull_secrets: Vec<String>,
 }
 
-/// The sidecar of `proxy` for pods of `namespace`.
+/// The sidecar of `proxy` for a pod of `namespace` whose containers run as the user `pod_user`, if the pod says one.
 ///
 /// # Errors
 /// The resource asks for what cannot be.
-pub fn sidecar(proxy: &Proxy, namespace: &str, images: &Images) -> Result<Sidecar, Invalid> {
+pub fn sidecar(
+    proxy: &Proxy,
+    namespace: &str,
+    images: &Images,
+    resources: &Resources,
+    pod_user: Option<i64>,
+) -> Result<Sidecar, Invalid> {
     let injection = &proxy.spec.injection;
     // Names of ports are of this container alone; numbers, since an application may have a port of the same name.
     let probe = |period: i32, failures: i32| {
@@ -51,9 +67,10 @@ pub fn sidecar(proxy: &Proxy, namespace: &str, images: &Images) -> Result<Sideca
     };
     let mut security = pods::container_security();
     // The pod's own may say something else, or nothing.
-    if let (Value::Object(security), Value::Object(of_pod)) = (&mut security, pods::pod_security()) {
-        let of_container = ["runAsUser", "runAsGroup", "runAsNonRoot", "seccompProfile"];
-        security.extend(of_pod.into_iter().filter(|(name, _)| of_container.contains(&name.as_str())));
+    security["seccompProfile"] = json!({ "type": "RuntimeDefault" });
+    // Otherwise the user is that of the pod or of the image, or the cluster's choice: some let nobody say one.
+    if pod_user == Some(0) {
+        security["runAsUser"] = json!(pods::USER);
     }
     let mut container = json!({
         "name": SIDECAR,
@@ -69,7 +86,7 @@ pub fn sidecar(proxy: &Proxy, namespace: &str, images: &Images) -> Result<Sideca
         "livenessProbe": probe(10, 6),
         "volumeMounts": [{ "name": SIDECAR, "mountPath": CONFIGURATION_DIR, "readOnly": true }],
     });
-    if let Some(resources) = pods::resources("spec.injection.resources", &injection.resources)? {
+    if let Some(resources) = pods::resources("spec.injection.resources", resources)? {
         container["resources"] = resources;
     }
     let home = proxy.namespace().unwrap_or_default();
@@ -79,7 +96,12 @@ pub fn sidecar(proxy: &Proxy, namespace: &str, images: &Images) -> Result<Sideca
     let users = json!({ "name": users_elsewhere(proxy, namespace), "optional": !proxy.asks_for_users() });
     let sources = json!([{ "configMap": { "name": name } }, { "secret": users }]);
     let volume = json!({ "name": SIDECAR, "projected": { "sources": sources, "defaultMode": 0o444 } });
-    Ok(Sidecar { container, volume, endpoints: format!("127.0.0.1:{}", injection.port) })
+    Ok(Sidecar {
+        container,
+        volume,
+        endpoints: format!("127.0.0.1:{}", injection.port),
+        pull_secrets: pods::pull_secrets(&proxy.spec.pod, images),
+    })
 }
 
 /// The ConfigMap of the injected sidecars in `namespace`. It outlives the Proxy where running pods have it, so it does not belong
@@ -90,7 +112,7 @@ pub fn sidecar(proxy: &Proxy, namespace: &str, images: &Images) -> Result<Sideca
 pub fn injected(proxy: &Proxy, namespace: &str, sources: &Sources) -> Result<(Object, Configuration), Invalid> {
     let configuration = configuration(proxy, Role::Injected, sources)?;
     let home = proxy.namespace().unwrap_or_default();
-    let mut labels = labels(INJECTION, &proxy.name_any());
+    let mut labels = labels_without_owner(INJECTION, OF_PROXY, &proxy.name_any());
     labels.insert(PROXY_NAMESPACE.to_owned(), home.clone());
     let metadata = json!({
         "name": injected_configuration(&home, &proxy.name_any(), namespace),

@@ -1,8 +1,11 @@
 //! From valid resources to Kubernetes objects. Pure: the same resource always gives the same objects, and nobody is asked.
 
+pub mod backups;
 mod broker;
 mod broker_keys;
 mod injected;
+mod merge;
+mod policies;
 pub(crate) mod pods;
 mod proxy;
 mod proxy_configuration;
@@ -19,8 +22,9 @@ use crate::api::{FIELD_MANAGER, ImagePullPolicy};
 pub use broker::{BrokerObjects, Standing, broker, leaving};
 pub use broker_keys::{KEYS as BROKER_KEYS, Key as BrokerKey, Takes as BrokerKeyTakes};
 pub use injected::{
-    ENDPOINTS, INJECT, INJECT_NAMESPACE, INJECTION, PROXY_NAMESPACE, SIDECAR, Sidecar, UNUSED_SINCE, injected, sidecar,
+    ENDPOINTS, INJECT, INJECT_NAMESPACE, INJECTION, PROXY_NAMESPACE, SIDECAR, Sidecar, UNUSED_SINCE, injected, proxy_of, sidecar,
 };
+pub use policies::{Policies, uses};
 pub use proxy::{PROXY, ProxyObjects, proxy};
 pub use proxy_configuration::{Authorities, BROKER_AUTHORITIES, Configuration, Role, Sources, configuration};
 
@@ -30,6 +34,12 @@ pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 pub const CONFIGURATION: &str = "waybill.dev/configuration";
 /// The annotation of pod templates with the hash of the configuration that only counts at the start of a program.
 pub const RESTART_CONFIGURATION: &str = "waybill.dev/restart-configuration";
+/// The label with the name of the Broker that something is of.
+pub const OF_BROKER: &str = "waybill.dev/broker";
+/// The label with the name of the Proxy that something is of.
+pub const OF_PROXY: &str = "waybill.dev/proxy";
+/// The label of objects with an owner, and of their pods, that has the name of their resource.
+pub const INSTANCE: &str = "app.kubernetes.io/instance";
 /// Services have addresses of IPv6 and IPv4 where the cluster has both. Of which kinds they are, and which comes first, the cluster says.
 const IP_FAMILIES: &str = "PreferDualStack";
 
@@ -42,6 +52,10 @@ pub struct Images {
     pub sidecar: String,
     /// When they are pulled, where a resource does not say it.
     pub pull_policy: ImagePullPolicy,
+    /// The Secrets with which they are pulled, where a resource does not say it.
+    pub pull_secrets: Vec<String>,
+    /// Whether the cluster chooses the users that pods run as, and refuses pods that say one, as OpenShift does.
+    pub cluster_chooses_users: bool,
 }
 
 /// An object that the operator owns, with only the fields that it decides about.
@@ -81,6 +95,16 @@ pub fn labels(component: &str, instance: &str) -> BTreeMap<String, String> {
         label("component", component),
         label("managed-by", FIELD_MANAGER),
     ])
+}
+
+/// The labels of an object that has no owner and outlives its resource. Without [`INSTANCE`]: Argo CD 2 takes what has that label and no owner for a
+/// part of the application of that name, and deletes what is not in Git. `of` is [`OF_BROKER`] or [`OF_PROXY`].
+#[must_use]
+pub fn labels_without_owner(component: &str, of: &str, name: &str) -> BTreeMap<String, String> {
+    let mut labels = labels(component, name);
+    labels.remove(INSTANCE);
+    labels.insert(of.to_owned(), name.to_owned());
+    labels
 }
 
 /// [`labels`] as `kubectl get -l` and list requests take them.

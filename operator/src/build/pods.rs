@@ -1,26 +1,36 @@
 //! What all pods have in common.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-use super::Invalid;
+use super::merge::under;
+use super::{Images, Invalid};
 use crate::api::{PodOverrides, Resources};
 use crate::quantity;
 
 /// The user and group that everything runs as; nobody's on usual systems.
-const USER: i64 = 65_532;
+pub(super) const USER: i64 = 65_532;
 
-/// As the restricted Pod Security Standard wants it.
-pub(crate) fn pod_security() -> Value {
-    json!({
-        "runAsNonRoot": true,
-        "runAsUser": USER,
-        "runAsGroup": USER,
-        "fsGroup": USER,
-        "fsGroupChangePolicy": "OnRootMismatch",
-        "seccompProfile": { "type": "RuntimeDefault" },
-    })
+/// As the restricted Pod Security Standard wants it, with what is said beside. The user is that of the image, or the cluster's choice.
+pub(super) fn pod_security(said: Option<&Value>) -> Value {
+    let mut security = json!({ "runAsNonRoot": true, "seccompProfile": { "type": "RuntimeDefault" } });
+    for (name, value) in said.and_then(Value::as_object).into_iter().flatten() {
+        security[name] = value.clone();
+    }
+    security
+}
+
+/// The same for pods that write to volumes. Most volumes belong to root until they are given to a group.
+pub(super) fn pod_security_with_volumes(said: Option<&Value>, images: &Images) -> Value {
+    let fixed = json!({ "runAsUser": USER, "runAsGroup": USER, "fsGroup": USER, "fsGroupChangePolicy": "OnRootMismatch" });
+    pod_security(said.or((!images.cluster_chooses_users).then_some(&fixed)))
+}
+
+/// The Secrets with which the images of a resource are pulled.
+pub(super) fn pull_secrets(pod: &PodOverrides, images: &Images) -> Vec<String> {
+    let said = if pod.image_pull_secrets.is_empty() { &images.pull_secrets } else { &pod.image_pull_secrets };
+    said.clone()
 }
 
 /// As the restricted Pod Security Standard wants it, and nothing to write to but volumes.
@@ -67,6 +77,38 @@ pub(crate) fn resources(field: &str, resources: &Resources) -> Result<Option<Val
     Ok((!said.is_empty()).then_some(Value::Object(said)))
 }
 
+/// What a container asks for and may have where nobody says it and a quota wants it said: the resource, its request and its limit.
+pub(super) type Defaults = [(&'static str, &'static str, &'static str); 2];
+
+/// Returns `said` with what the quotas of the namespace want to be said: the API server refuses pods that do not. `quotas` are the names of what they limit, such
+/// as `limits.cpu`.
+pub(super) fn with_quotas(said: &Resources, quotas: &BTreeSet<String>, defaults: &Defaults) -> Resources {
+    let mut all = said.clone();
+    for (name, request, limit) in defaults {
+        let said_request = said.requests.get(*name);
+        if quotas.contains(&format!("limits.{name}")) && !said.limits.contains_key(*name) {
+            let least = said_request.filter(|least| quantity::parse(least) > quantity::parse(limit));
+            all.limits.insert((*name).to_owned(), least.map_or((*limit).to_owned(), Clone::clone));
+        }
+        let wanted = quotas.contains(&format!("requests.{name}")) || quotas.contains(*name);
+        // A limit that is said is the request as well.
+        if wanted && said_request.is_none() && !said.limits.contains_key(*name) {
+            all.requests.insert((*name).to_owned(), (*request).to_owned());
+        }
+    }
+    all
+}
+
+/// A budget that lets one pod go at a time, or as many as are said. `unready_may_go`: pods that are not ready never hold up the drain of a node; their data is elsewhere.
+pub(super) fn budget(labels: &BTreeMap<String, String>, pod: &PodOverrides, unready_may_go: bool) -> Value {
+    let policy = if unready_may_go { "AlwaysAllow" } else { "IfHealthyBudget" };
+    json!({ "spec": {
+        "maxUnavailable": pod.max_unavailable.unwrap_or(1),
+        "unhealthyPodEvictionPolicy": policy,
+        "selector": { "matchLabels": labels },
+    } })
+}
+
 /// Away from each other's nodes, where there are others.
 pub(crate) fn apart(labels: &BTreeMap<String, String>) -> Value {
     json!({ "podAntiAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [{
@@ -86,7 +128,7 @@ pub(crate) fn over_zones(labels: &BTreeMap<String, String>) -> Value {
 }
 
 /// Puts into a pod template (`metadata` and `spec`) what was said beside. Labels and annotations that are there already stay.
-pub(crate) fn override_pod(template: &mut Value, pod: &PodOverrides) {
+pub(crate) fn override_pod(template: &mut Value, pod: &PodOverrides, images: &Images) {
     for (part, said) in [("labels", &pod.labels), ("annotations", &pod.annotations)] {
         for (key, value) in said {
             let there = &mut template["metadata"][part];
@@ -111,13 +153,16 @@ pub(crate) fn override_pod(template: &mut Value, pod: &PodOverrides) {
     if let Some(class) = &pod.priority_class_name {
         spec["priorityClassName"] = json!(class);
     }
-    if !pod.image_pull_secrets.is_empty() {
-        let secrets: Vec<Value> = pod.image_pull_secrets.iter().map(|name| json!({ "name": name })).collect();
+    let secrets: Vec<Value> = pull_secrets(pod, images).iter().map(|name| json!({ "name": name })).collect();
+    if !secrets.is_empty() {
         spec["imagePullSecrets"] = json!(secrets);
     }
     if pod.host_network {
         spec["hostNetwork"] = json!(true);
         // Names of the cluster are to be known there, too.
         spec["dnsPolicy"] = json!("ClusterFirstWithHostNet");
+    }
+    if let Some(said) = &pod.template {
+        *template = under(template.take(), said);
     }
 }

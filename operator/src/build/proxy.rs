@@ -1,7 +1,7 @@
 //! The objects of a Proxy: a Deployment, the Service that clients connect to, a ConfigMap that running pods read again, a budget of
 //! disruptions, an account without rights, and a HorizontalPodAutoscaler where that is asked for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
@@ -27,6 +27,8 @@ const PROXY_CONTAINER: &str = "proxy";
 const ENDING_SECONDS: i64 = 7;
 /// A rollout of which no pod comes for so long has stopped.
 const PROGRESS_SECONDS: i64 = 120;
+/// What a proxy has where only a quota wants it said.
+const RESOURCES: pods::Defaults = [("cpu", "50m", "500m"), ("memory", "64Mi", "256Mi")];
 /// What is requested of CPU where the number of proxies follows its use and nothing is said.
 const CPU: &str = "100m";
 
@@ -41,11 +43,16 @@ pub struct ProxyObjects {
     pub unwanted: Option<Object>,
 }
 
-/// The objects of `proxy`.
+/// The objects of `proxy`. `quotas` are the names of what quotas of the namespace limit, such as `limits.cpu`.
 ///
 /// # Errors
 /// The resource asks for what cannot be.
-pub fn proxy(proxy: &Proxy, sources: &Sources, images: &Images) -> Result<ProxyObjects, Invalid> {
+pub fn proxy(
+    proxy: &Proxy,
+    sources: &Sources,
+    images: &Images,
+    quotas: &BTreeSet<String>,
+) -> Result<ProxyObjects, Invalid> {
     let name = proxy_name(&proxy.name_any());
     let labels = labels(PROXY, &proxy.name_any());
     let metadata = metadata(&name, &labels, proxy);
@@ -55,10 +62,7 @@ pub fn proxy(proxy: &Proxy, sources: &Sources, images: &Images) -> Result<ProxyO
         object::<ServiceAccount>(&metadata, json!({ "automountServiceAccountToken": false })),
         object::<ConfigMap>(&metadata, json!({ "data": configuration.data() })),
         service(proxy, &metadata, &labels),
-        object::<PodDisruptionBudget>(
-            &metadata,
-            json!({ "spec": { "maxUnavailable": 1, "selector": { "matchLabels": labels } } }),
-        ),
+        object::<PodDisruptionBudget>(&metadata, pods::budget(&labels, &proxy.spec.pod, true)),
     ];
     let unwanted = match proxy.spec.autoscaling {
         Some(_) => {
@@ -67,7 +71,7 @@ pub fn proxy(proxy: &Proxy, sources: &Sources, images: &Images) -> Result<ProxyO
         }
         None => Some(autoscaler),
     };
-    let deployment = deployment(proxy, &name, &labels, &configuration, images)?;
+    let deployment = deployment(proxy, &name, &labels, &configuration, images, quotas)?;
     objects.push(object::<Deployment>(&metadata, json!({ "spec": deployment })));
     Ok(ProxyObjects { configuration, objects, unwanted })
 }
@@ -95,16 +99,23 @@ fn service(proxy: &Proxy, metadata: &Value, labels: &BTreeMap<String, String>) -
     if !proxy.spec.service.annotations.is_empty() {
         metadata["annotations"] = json!(proxy.spec.service.annotations);
     }
-    let port = json!({ "name": "grpc", "port": SIDECAR_PORT, "targetPort": "grpc", "protocol": "TCP" });
-    object::<Service>(
-        &metadata,
-        json!({ "spec": {
-            "type": proxy.spec.service.kind,
-            "ipFamilyPolicy": IP_FAMILIES,
-            "selector": labels,
-            "ports": [port],
-        } }),
-    )
+    let said = &proxy.spec.service;
+    let port = said.port.unwrap_or(SIDECAR_PORT.into());
+    let mut port = json!({ "name": "grpc", "port": port, "targetPort": "grpc", "protocol": "TCP" });
+    if let Some(node_port) = said.node_port {
+        port["nodePort"] = json!(node_port);
+    }
+    if let Some(protocol) = &said.app_protocol {
+        port["appProtocol"] = json!(protocol);
+    }
+    let mut spec = json!({ "ipFamilyPolicy": IP_FAMILIES });
+    for (name, value) in &said.spec {
+        spec[name] = value.clone();
+    }
+    spec["type"] = json!(said.kind);
+    spec["selector"] = json!(labels);
+    spec["ports"] = json!([port]);
+    object::<Service>(&metadata, json!({ "spec": spec }))
 }
 
 fn autoscaler(proxy: &Proxy, name: &str) -> Value {
@@ -124,6 +135,7 @@ fn deployment(
     labels: &BTreeMap<String, String>,
     configuration: &Configuration,
     images: &Images,
+    quotas: &BTreeSet<String>,
 ) -> Result<Value, Invalid> {
     let mut volumes = vec![json!({ "name": "configuration", "configMap": { "name": name } })];
     let mut mounts = vec![json!({ "name": "configuration", "mountPath": CONFIGURATION_DIR, "readOnly": true })];
@@ -146,6 +158,8 @@ fn deployment(
             { "name": "admin", "containerPort": SIDECAR_ADMIN_PORT, "protocol": "TCP" },
         ],
         "securityContext": pods::container_security(),
+        // What a proxy says last, such as why it does not take its certificate, is in the status of its pod.
+        "terminationMessagePolicy": "FallbackToLogsOnError",
         "startupProbe": pods::probe("/healthz", 1, 60),
         "livenessProbe": pods::probe("/healthz", 10, 6),
         // Often, since a Service sends clients to a pod that is to go, when there is no other, for as long as it says that it is ready; who comes when it
@@ -153,7 +167,7 @@ fn deployment(
         "readinessProbe": pods::probe("/readyz", 1, 2),
         "volumeMounts": mounts,
     });
-    if let Some(resources) = pods::resources("spec.resources", &requested(proxy))? {
+    if let Some(resources) = pods::resources("spec.resources", &pods::with_quotas(&requested(proxy), quotas, &RESOURCES))? {
         container["resources"] = resources;
     }
     let mut template = json!({
@@ -163,14 +177,14 @@ fn deployment(
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "terminationGracePeriodSeconds": proxy.spec.shutdown.notice_seconds + proxy.spec.shutdown.grace_seconds + ENDING_SECONDS,
-            "securityContext": pods::pod_security(),
+            "securityContext": pods::pod_security(proxy.spec.pod.security_context.as_ref()),
             "affinity": pods::apart(labels),
             "topologySpreadConstraints": pods::over_zones(labels),
             "containers": [container],
             "volumes": volumes,
         },
     });
-    pods::override_pod(&mut template, &proxy.spec.pod);
+    pods::override_pod(&mut template, &proxy.spec.pod, images);
     // One pod at a time, and the next one only when the one before is ready. Where a node has room for one, the old one goes first.
     let (surge, unavailable) = if proxy.spec.pod.host_network { (0, 1) } else { (1, 0) };
     let mut deployment = json!({

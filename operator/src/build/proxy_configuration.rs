@@ -183,6 +183,10 @@ fn said(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap<String,
     }
     match role {
         Role::Shared => {
+            // Clients come through node ports, load balancers and ingresses too, and what they are told to use must lead there.
+            if !spec.configuration.contains_key("useEndpointPortFromRequest") {
+                set("useEndpointPortFromRequest", json!(true));
+            }
             set("shutdownNoticeSeconds", json!(spec.shutdown.notice_seconds));
             set("shutdownPolicy", json!(spec.shutdown.policy.word()));
             set("grpcServerPort", json!(SIDECAR_PORT));

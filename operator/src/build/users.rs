@@ -96,7 +96,7 @@ pub fn file(known: &[Known<'_>]) -> String {
     let named: Vec<_> = known.iter().map(|one| (one.user.uid(), one.user.metadata.generation)).collect();
     let file = File { revision: hash::of(&format!("{named:?}")), users };
     // Maps with text as keys can always be written.
-    serde_json::to_string_pretty(&file).unwrap_or_default()
+    serde_json::to_string(&file).unwrap_or_default()
 }
 
 /// Whether the file has this user as it is.

@@ -7,6 +7,7 @@ mod bounds;
 mod certificates;
 mod keeper;
 mod patch;
+mod resources;
 mod review;
 mod server;
 

@@ -4,7 +4,9 @@ use serde_json::{Value, json};
 
 use crate::build::{ENDPOINTS, SIDECAR, Sidecar};
 
-/// The changes (RFC 6902) that give `pod` its sidecar: the sidecar as the first init container, its volume, and where it is found in
+const PULL_SECRETS: &str = "/spec/imagePullSecrets";
+
+/// The changes (RFC 6902) that give `pod` its sidecar: the sidecar as the first init container, its volume, the Secrets that its image is pulled with, and where it is found in
 /// the environment of each application container that does not say it. Nothing, if the pod has all of it: it may be asked about
 /// several times.
 #[must_use]
@@ -17,6 +19,14 @@ pub fn patch(pod: &Value, sidecar: &Sidecar) -> Vec<Value> {
     }
     if !has(&spec["volumes"], SIDECAR) {
         add_to(&mut changes, "/spec/volumes", &spec["volumes"], "-", &sidecar.volume);
+    }
+    for secret in &sidecar.pull_secrets {
+        if !has(&spec["imagePullSecrets"], secret) {
+            // The list may have been made by the change before.
+            let made = changes.iter().any(|change| change["path"] == PULL_SECRETS);
+            let there = if made { &json!([]) } else { &spec["imagePullSecrets"] };
+            add_to(&mut changes, PULL_SECRETS, there, "-", &json!({ "name": secret }));
+        }
     }
     let variable = json!({ "name": ENDPOINTS, "value": sidecar.endpoints });
     for (number, container) in spec["containers"].as_array().into_iter().flatten().enumerate() {

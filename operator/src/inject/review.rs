@@ -2,11 +2,14 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use k8s_openapi::api::core::v1::LimitRange;
+use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use tracing::{info, warn};
 
 use super::patch::{has, patch};
+use super::resources::{ranged, resources};
 use crate::api::Proxy;
 use crate::build::{self, INJECT, INJECT_NAMESPACE, SIDECAR, Sidecar};
 use crate::metrics::Admission;
@@ -57,8 +60,9 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Ve
         return Err(format!("{none:?} is no name of a Proxy or a namespace"));
     }
     fits(pod)?;
-    let (proxy, sidecar) = sidecar(home, name, namespace, context, scope).await?;
+    let proxy = proxy(home, name, namespace, context, scope).await?;
     free(pod, &proxy)?;
+    let sidecar = sidecar(&proxy, namespace, pod, context).await?;
     let changes = patch(pod, &sidecar);
     // The sidecar could not start without its configuration, and the pod would wait.
     let is_new = |change: &Value| [&change["value"], &change["value"][0]].iter().any(|added| added["name"] == SIDECAR);
@@ -108,13 +112,13 @@ fn is_name(text: &str) -> bool {
     (1..=63).contains(&text.len()) && text.bytes().all(inner) && !text.starts_with('-') && !text.ends_with('-')
 }
 
-async fn sidecar(
+async fn proxy(
     home: &str,
     name: &str,
     namespace: &str,
     context: &Context,
     scope: &Scope,
-) -> Result<(Proxy, Sidecar), String> {
+) -> Result<Proxy, String> {
     if !scope.has(home) || !scope.has(namespace) {
         return Err("the operator does not look after this namespace".to_owned());
     }
@@ -131,7 +135,21 @@ async fn sidecar(
     if !injection.allows(home, namespace) {
         return Err(format!("spec.injection.namespaces of the Proxy {name} in {home} does not have {namespace}"));
     }
-    let sidecar = build::sidecar(&proxy, namespace, &context.images)
-        .map_err(|invalid| format!("the Proxy {} cannot be used: {invalid}", proxy.name_any()))?;
-    Ok((proxy, sidecar))
+    Ok(proxy)
+}
+
+/// The sidecar as it suits this pod and its namespace.
+async fn sidecar(proxy: &Proxy, namespace: &str, pod: &Value, context: &Context) -> Result<Sidecar, String> {
+    let ranges: Api<LimitRange> = Api::namespaced(context.client.clone(), namespace);
+    let ranges = match ranges.list(&ListParams::default()).await {
+        Ok(ranges) => ranges.items,
+        Err(error) => {
+            warn!(%error, namespace, "cannot list LimitRanges, injecting without");
+            Vec::new()
+        }
+    };
+    let resources = resources(&proxy.spec.injection.resources, pod, &ranged(&ranges));
+    let user = pod["spec"]["securityContext"]["runAsUser"].as_i64();
+    build::sidecar(proxy, namespace, &context.images, &resources, user)
+        .map_err(|invalid| format!("the Proxy {} cannot be used: {invalid}", proxy.name_any()))
 }

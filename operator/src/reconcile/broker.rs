@@ -1,5 +1,6 @@
 //! A Broker is a StatefulSet and what belongs to it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -9,11 +10,14 @@ use tracing::warn;
 
 use super::drain::{self, Drained};
 use super::objects::{self, Refusal};
+use super::obstacles::{newest_warning, with_advice};
+use super::pause::is_paused;
 use super::pods::{self, Seen};
+use super::rollouts::waits_for;
 use super::status::{self, Outcome};
-use super::{ApiError, Context, claims, key, while_doing};
-use crate::api::{Broker, BrokerStatus, Reason, Told};
-use crate::build::{self, Standing};
+use super::{ApiError, Context, backups, claims, key, list, policies, quotas, while_doing};
+use crate::api::{Broker, BrokerStatus, Proxy, Reason, Told};
+use crate::build::{self, Policies, Standing};
 use crate::place::{BROKER_ADMIN_PORT, broker_set};
 
 /// Makes the pods of a Broker as the resource says, and tells in its status how far they are.
@@ -23,6 +27,9 @@ use crate::place::{BROKER_ADMIN_PORT, broker_set};
 pub async fn reconcile_broker(broker: Arc<Broker>, context: Arc<Context>) -> Result<Action, ApiError> {
     if broker.metadata.deletion_timestamp.is_some() {
         // What it owns goes by itself.
+        return Ok(Action::await_change());
+    }
+    if is_paused(&*broker, &context).await? {
         return Ok(Action::await_change());
     }
     let set = read_set(&broker, &context).await?;
@@ -41,11 +48,16 @@ pub async fn reconcile_broker(broker: Arc<Broker>, context: Arc<Context>) -> Res
     tell(&broker, &context, &came).await?;
     let pace = context.pace;
     Ok(match came.outcome.reason {
+        // Its turn comes without an event.
+        Reason::PodsReady if came.waits || !came.grown => Action::requeue(pace.under_way * 5),
         Reason::PodsReady => pace.resync(&key(&*broker)),
-        Reason::RollingOut | Reason::PodsNotReady | Reason::ConfigurationPending | Reason::DrainingBroker => {
-            Action::requeue(pace.under_way)
+        Reason::DrainingBroker => Action::requeue(pace.under_way),
+        Reason::RollingOut | Reason::PodsNotReady | Reason::ConfigurationPending => {
+            Action::requeue(status::again(broker.conditions(), &context))
         }
-        Reason::RolloutStopped | Reason::ConfigurationRefused => Action::requeue(pace.under_way * 5),
+        Reason::RolloutStopped | Reason::ConfigurationRefused => {
+            Action::requeue(status::again(broker.conditions(), &context).max(pace.under_way * 5))
+        }
         _needs_somebody => Action::requeue(pace.retry_max),
     })
 }
@@ -75,14 +87,16 @@ struct Counts {
     /// The controller of StatefulSets has seen the newest one.
     seen: bool,
     volume_size: Option<String>,
+    volume_labels: Option<BTreeMap<String, String>>,
 }
 
 impl Counts {
     fn of(set: Option<&StatefulSet>) -> Self {
         let Some(set) = set else { return Self::default() };
         let (spec, status) = (set.spec.clone().unwrap_or_default(), set.status.clone().unwrap_or_default());
-        let claim = spec.volume_claim_templates.unwrap_or_default().into_iter().next().and_then(|claim| claim.spec);
-        let requests = claim.and_then(|claim| claim.resources?.requests);
+        let claim = spec.volume_claim_templates.unwrap_or_default().into_iter().next();
+        let volume_labels = claim.as_ref().map(|claim| claim.labels().clone());
+        let requests = claim.and_then(|claim| claim.spec?.resources?.requests);
         Self {
             asked: spec.replicas.unwrap_or(1),
             there: status.replicas,
@@ -91,11 +105,17 @@ impl Counts {
             revision: status.update_revision.unwrap_or_default(),
             seen: status.observed_generation >= set.metadata.generation,
             volume_size: requests.and_then(|mut requests| requests.remove("storage")).map(|size| size.0),
+            volume_labels,
         }
     }
 
     fn standing(&self) -> Standing {
-        Standing { pods: self.asked.max(self.there), volume_size: self.volume_size.clone() }
+        Standing {
+            pods: self.asked.max(self.there),
+            volume_size: self.volume_size.clone(),
+            volume_labels: self.volume_labels.clone(),
+            ..Standing::default()
+        }
     }
 }
 
@@ -126,18 +146,24 @@ struct Came {
     configuration: String,
     /// None: they were not looked at.
     pods: Option<Vec<Seen>>,
+    /// Its pods are to be replaced after those of another Broker.
+    waits: bool,
+    /// All volumes have the size of the resource.
+    grown: bool,
+    /// What is wrong with its backups.
+    backup: Option<Outcome>,
 }
 
 impl Came {
     fn stopped(counts: Counts, reason: Reason, message: String) -> Self {
-        Self { outcome: Outcome { reason, message }, counts, configuration: String::new(), pods: None }
+        Self { outcome: Outcome { reason, message }, counts, configuration: String::new(), pods: None, waits: false, grown: false, backup: None }
     }
 }
 
 /// Validate, build, apply; drain what is to go.
 async fn converge(broker: &Broker, context: &Context, before: &Counts) -> Result<Came, Stopped> {
-    let standing = before.standing();
     let namespace = broker.namespace().unwrap_or_default();
+    let standing = Standing { quotas: quotas(context, &namespace).await?, ..before.standing() };
     let build = |replicas| {
         build::broker(broker, &context.images, &standing, replicas)
             .map_err(|invalid| Stopped::Invalid(invalid.to_string()))
@@ -145,6 +171,7 @@ async fn converge(broker: &Broker, context: &Context, before: &Counts) -> Result
     let wanted = broker.spec.replicas;
     let objects = build(wanted.max(before.asked))?;
     objects::apply_all(broker, context, &objects.around).await?;
+    protect(broker, context).await?;
     let selector = build::selector("broker", &broker.name_any());
     let pods = pods::look_at(context, &namespace, &selector, BROKER_ADMIN_PORT).await?;
     pods::hurry(context, &pods, &objects.configuration).await?;
@@ -153,13 +180,46 @@ async fn converge(broker: &Broker, context: &Context, before: &Counts) -> Result
         replicas if replicas == wanted.max(before.asked) => objects.set,
         fewer => build(fewer)?.set,
     };
-    let live = objects::apply_all(broker, context, std::slice::from_ref(&set)).await?;
-    claims::grow(broker, context, before.volume_size.as_deref()).await?;
-    let live = live.into_iter().next().unwrap_or_default();
+    let live = objects::live(&context.client, &set).await?;
+    if live.is_none() {
+        backups::restore(broker, context).await?;
+    }
+    let waits = waits_for(broker, context, live.as_ref(), &set);
+    let live = match live {
+        Some(live) if waits.is_some() => live,
+        _it_is_its_turn => {
+            let applied = objects::apply_all(broker, context, std::slice::from_ref(&set)).await?;
+            applied.into_iter().next().unwrap_or_default()
+        }
+    };
+    let grown = claims::keep(broker, context).await?;
+    let backup = backups::keep(broker, before.there, context).await?;
     let counts = Counts::of(serde_json::from_value(live).ok().as_ref());
     clear_the_way(context, &namespace, &pods, &counts).await?;
-    let outcome = outcome(&pods, &counts, &drained, &objects.configuration);
-    Ok(Came { outcome, counts, configuration: objects.configuration, pods: Some(pods) })
+    let refused = match counts.there < counts.asked {
+        true => newest_warning(context, &namespace, "StatefulSet", &broker_set(&broker.name_any())).await,
+        false => None,
+    };
+    let mut outcome = outcome(&pods, &counts, &drained, &objects.configuration, refused.as_deref());
+    let done = waits.is_none() && outcome.reason == Reason::PodsReady;
+    context.rollouts.seen(&key(broker), done, context.clock.now_ms());
+    if let Some(other) = &waits {
+        outcome.message = format!("{}; they are replaced when those of Broker {other} are", outcome.message);
+    }
+    Ok(Came { outcome, counts, configuration: objects.configuration, pods: Some(pods), waits: waits.is_some(), grown, backup })
+}
+
+/// Makes the network policy follow the Proxies that use the brokers.
+async fn protect(broker: &Broker, context: &Context) -> Result<(), ApiError> {
+    let namespace = broker.namespace().unwrap_or_default();
+    let Some(wanted) = context.policies.as_ref().filter(|policies| policies.concern(&namespace)) else {
+        return policies::keep(broker, context, &Policies::default().of_broker(broker, &[]), false).await;
+    };
+    let mut proxies: Vec<Proxy> = Vec::new();
+    for api in context.scope.apis(&context.client) {
+        proxies.extend(list(api).await.map_err(while_doing("list Proxies"))?);
+    }
+    policies::keep(broker, context, &wanted.of_broker(broker, &proxies), true).await
 }
 
 /// A pod that fails and is not what is asked for any more is deleted, so that the correction of a mistake needs no hands: the
@@ -183,7 +243,14 @@ fn number_of(pod: &str) -> i32 {
     pod.rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(-1)
 }
 
-fn outcome(pods: &[Seen], counts: &Counts, drained: &Drained, configuration: &str) -> Outcome {
+/// What is most to be known. `refused`: why a pod that is missing cannot be made.
+fn outcome(
+    pods: &[Seen],
+    counts: &Counts,
+    drained: &Drained,
+    configuration: &str,
+    refused: Option<&str>,
+) -> Outcome {
     let Counts { asked, ready, updated, seen, .. } = *counts;
     let those = |is: &dyn Fn(&Seen) -> bool| -> Vec<String> {
         pods.iter().filter(|pod| !pod.ends() && is(pod)).map(Seen::name).collect()
@@ -196,6 +263,10 @@ fn outcome(pods: &[Seen], counts: &Counts, drained: &Drained, configuration: &st
         (Reason::ConfigurationRefused, refusal)
     } else if let Some(failure) = failure(&Seen::failure) {
         (Reason::RolloutStopped, failure)
+    } else if let Some(refused) = refused {
+        (Reason::RolloutStopped, format!("{counted}: {}", with_advice(refused)))
+    } else if let Some((pod, overdue)) = pods.iter().find_map(|pod| Some((pod.name(), pod.overdue()?))) {
+        (Reason::RolloutStopped, format!("{pod} {overdue}"))
     } else if let Some(waits) = &drained.waits {
         (Reason::DrainingBroker, waits.clone())
     } else if counts.there > asked {
@@ -243,10 +314,9 @@ async fn tell(broker: &Broker, context: &Context, came: &Came) -> Result<(), Api
             pods.iter().map(|pod| pod.state(told_of(&pod.name()), &configuration, generation)).collect()
         }
     };
-    // Pods are looked at when everything was applied.
-    let volume_size = match &came.pods {
-        Some(_) => Some(broker.spec.storage.size.clone()),
-        None => before.and_then(|before| before.volume_size.clone()),
+    let volume_size = match came.grown {
+        true => Some(broker.spec.storage.size.clone()),
+        false => before.and_then(|before| before.volume_size.clone()),
     };
     let now = BrokerStatus {
         observed_generation: generation,
@@ -258,7 +328,13 @@ async fn tell(broker: &Broker, context: &Context, came: &Came) -> Result<(), Api
         configuration,
         tls: speaks_tls(broker, came.outcome.reason),
         pods,
-        conditions: status::conditions(old, &came.outcome, generation, context.clock.now_ms()),
+        conditions: status::conditions_with(
+            old,
+            &came.outcome,
+            came.backup.as_ref(),
+            generation,
+            context.clock.now_ms(),
+        ),
     };
     if before != Some(&now) && status::write(broker, context, &now).await? {
         status::announce(broker, context, status::ready(old), &came.outcome).await;

@@ -55,6 +55,7 @@ impl OnBrokers for ConsumerGroup {
             consume_timeout_minutes: self.spec.consume_timeout_minutes,
             renew: self.spec.leases.renew,
             invisible_ms: self.spec.leases.invisible_ms,
+            renew_max_ms: self.spec.leases.renew_max_ms,
             batch_max: self.spec.leases.batch_max,
         })
     }

@@ -8,9 +8,11 @@ use kube::{Api, Resource, ResourceExt};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::json;
 
+use super::ownership::{Ownership, adopt, ownership};
 use super::status::Outcome;
 use super::{ApiError, Context, while_doing};
-use crate::api::{Reason, User};
+use crate::api::{FIELD_MANAGER, Reason, User};
+use crate::build::MANAGED_BY;
 
 const ACCESS_KEY: &str = "accessKey";
 const SECRET_KEY: &str = "secretKey";
@@ -53,7 +55,11 @@ pub(super) async fn credentials(user: &User, context: &Context) -> Result<Creden
     let found = api.get_opt(&name).await.map_err(read_error)?;
     let secret = match (found, &user.spec.secret_ref) {
         (Some(secret), Some(_given)) => secret,
-        (Some(secret), None) if belongs_to(&secret, user) => secret,
+        (Some(secret), None) if ownership(&secret, user) == Ownership::Current => secret,
+        // With an owner again it goes when the User does.
+        (Some(secret), None) if is_orphan(&secret, user) => {
+            adopt(&api, &secret, user.controller_owner_ref(&())).await.map_err(Without::Reading)?
+        }
         (Some(_other), None) => {
             let message = format!(
                 "the Secret {name} is there and belongs to somebody else: name it in spec.secretRef, or remove it"
@@ -91,8 +97,10 @@ fn missing(message: String) -> Without {
     Without::Any(Outcome { reason: Reason::CredentialsMissing, message })
 }
 
-fn belongs_to(secret: &Secret, user: &User) -> bool {
-    secret.owner_references().iter().any(|owner| Some(&owner.uid) == user.uid().as_ref())
+/// Whether the operator made it for a User of this name, and it has lost its owner.
+fn is_orphan(secret: &Secret, user: &User) -> bool {
+    let made = secret.labels().get(MANAGED_BY).is_some_and(|manager| manager == FIELD_MANAGER);
+    made && ownership(secret, user) == Ownership::Nobody
 }
 
 fn read(secret: &Secret) -> Option<Credentials> {
@@ -112,7 +120,7 @@ fn make(user: &User, name: &str) -> Option<Secret> {
         "metadata": {
             "name": name,
             "namespace": user.namespace(),
-            "labels": { crate::build::MANAGED_BY: crate::api::FIELD_MANAGER },
+            "labels": { MANAGED_BY: FIELD_MANAGER },
             "ownerReferences": [owner],
         },
         "type": "Opaque",

@@ -245,7 +245,7 @@ pub async fn sweep(context: &Context, scope: &Scope) -> Result<(), ApiError> {
 
 async fn sweep_one(context: &Context, config_map: &ConfigMap) -> Result<(), ApiError> {
     let label = |name: &str| config_map.labels().get(name).map(String::as_str).unwrap_or_default();
-    let (proxy, home) = (label("app.kubernetes.io/instance"), label(PROXY_NAMESPACE));
+    let (proxy, home) = (build::proxy_of(config_map.labels()).unwrap_or_default(), label(PROXY_NAMESPACE));
     let namespace = config_map.namespace().unwrap_or_default();
     let pods: Api<PartialObjectMeta<Pod>> = Api::namespaced(context.client.clone(), &namespace);
     let running = "status.phase!=Succeeded,status.phase!=Failed";
@@ -278,6 +278,7 @@ async fn mark(context: &Context, config_map: &ConfigMap, unused_since_ms: Option
 
 /// Deletes it, unless somebody has said meanwhile that it is used.
 async fn delete(context: &Context, config_map: &ConfigMap) -> Result<(), ApiError> {
+    shared_users::bind(config_map, context).await?;
     let preconditions = Preconditions {
         uid: config_map.metadata.uid.clone(),
         resource_version: config_map.metadata.resource_version.clone(),

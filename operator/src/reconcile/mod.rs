@@ -1,5 +1,6 @@
 //! From resources to what they ask for: dereference, validate, apply, tell. Nothing is written where nothing is to be changed.
 
+mod backups;
 mod broker;
 mod claims;
 mod compare;
@@ -12,31 +13,43 @@ mod finalizer;
 mod group_counts;
 mod injection;
 mod objects;
+mod obstacles;
 mod on_brokers;
+mod ownership;
+mod pause;
 mod pods;
+mod policies;
 mod proxy;
 mod proxy_users;
+mod rollouts;
 mod secured;
 mod shared_users;
 mod status;
 mod topic;
+mod unreadable;
 mod user;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use k8s_openapi::api::core::v1::ResourceQuota;
+use kube::api::ListParams;
+use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action;
 use kube::runtime::reflector::Store;
 use kube::{Api, Client, ResourceExt};
+use serde::de::DeserializeOwned;
 use waybill_ops::clock::Clock;
 
 use crate::admin::{Hanging, InForce, Limits};
 use crate::api::Broker;
-use crate::build::Images;
+use crate::build::{Images, Policies};
 use crate::metrics::Metrics;
+use crate::run::Scope;
 use crate::term::Term;
 
 pub use broker::{on_broker_error, reconcile_broker};
@@ -47,7 +60,9 @@ pub(crate) use injection::provide;
 pub use injection::sweep;
 pub use on_brokers::{OnBrokers, on_api_error, reconcile};
 pub use proxy::{Proxies, on_proxy_error, reconcile_proxy};
-pub use proxy_users::{on_proxy_users_error, reconcile_proxy_users};
+pub use rollouts::Rollouts;
+pub use proxy_users::{UnwrittenUsers, on_proxy_users_error, reconcile_proxy_users};
+pub(crate) use unreadable::Unreadable;
 pub use user::{on_user_error, reconcile_user};
 
 /// Tells the address (host:port) of the remoting port of a Broker's broker, by its number.
@@ -69,6 +84,10 @@ pub struct Context {
     pub hanging: Hanging,
     /// What is to go and cannot yet.
     pub deleting: Deleting,
+    /// Which Proxies have users that cannot be written.
+    pub unwritten_users: UnwrittenUsers,
+    /// Which Broker is being replaced by another version.
+    pub rollouts: Rollouts,
     /// For how long this operator certainly leads.
     pub term: Term,
     /// Where brokers are.
@@ -77,6 +96,10 @@ pub struct Context {
     pub configuration: AskConfiguration,
     /// Which images pods have where their resource does not say it.
     pub images: Images,
+    /// Which resources it looks after.
+    pub scope: Scope,
+    /// Who may reach brokers and proxies. None: no policies are made.
+    pub policies: Option<Arc<Policies>>,
     /// What people are told.
     pub events: Events,
     /// What is counted.
@@ -189,6 +212,26 @@ async fn broker_of(context: &Context, namespace: &str, name: &str) -> Result<Opt
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
         Err(error) => Err(while_doing("look up the Broker")(error)),
     }
+}
+
+/// All resources of an API that this version can read.
+async fn list<K>(api: Api<DeserializeGuard<K>>) -> Result<Vec<K>, kube::Error>
+where
+    K: kube::Resource + Clone + fmt::Debug + DeserializeOwned,
+{
+    Ok(api.list(&ListParams::default()).await?.items.into_iter().filter_map(|object| object.0.ok()).collect())
+}
+
+/// What the quotas of a namespace limit, such as `limits.cpu`. None, where the operator may not read them.
+async fn quotas(context: &Context, namespace: &str) -> Result<BTreeSet<String>, ApiError> {
+    let api: Api<ResourceQuota> = Api::namespaced(context.client.clone(), namespace);
+    let quotas = match api.list(&ListParams::default()).await.map_err(while_doing("list the quotas")) {
+        Ok(quotas) => quotas.items,
+        Err(error) if error.forbidden().is_some() => Vec::new(),
+        Err(error) => return Err(error),
+    };
+    let hard = quotas.into_iter().filter_map(|quota| quota.spec?.hard);
+    Ok(hard.flat_map(BTreeMap::into_keys).collect())
 }
 
 /// Names what failed.

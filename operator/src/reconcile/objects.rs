@@ -102,10 +102,12 @@ pub(super) async fn apply_over(client: &Client, object: &Object, live: Option<Va
     Ok(Written { live, drifted })
 }
 
-/// Whether it was made for a resource of this name that is gone, and was left behind without an owner: `--cascade=orphan`.
+/// Whether the operator made it for a resource of this name, and it has no owner: `--cascade=orphan` left it behind, or it comes from a backup.
 fn is_left_behind(live: &Value, wanted: &Value) -> bool {
     let owners = live.pointer("/metadata/ownerReferences").and_then(Value::as_array);
-    owners.is_none_or(Vec::is_empty) && covers(&live["metadata"]["labels"], &wanted["metadata"]["labels"])
+    let made = !live["metadata"]["annotations"][APPLIED].is_null()
+        || covers(&live["metadata"]["labels"], &wanted["metadata"]["labels"]);
+    owners.is_none_or(Vec::is_empty) && made
 }
 
 /// Makes all objects so, in their order, and tells people of what somebody else had changed. The answer: as they are now.

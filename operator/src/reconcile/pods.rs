@@ -7,6 +7,7 @@ use kube::{Api, ResourceExt};
 use serde_json::json;
 use waybill_ops::address::with_port;
 
+use super::obstacles::{newest_warning, with_advice};
 use super::{ApiError, Context, key, status, while_doing};
 use crate::admin::InForce;
 use crate::api::{FIELD_MANAGER, PodState};
@@ -18,6 +19,10 @@ const HURRIED: &str = "waybill.dev/configuration-hurried";
 const HURRY_AGAIN_MS: i64 = 5_000;
 /// A pod may wait so long for its volume and for a node before that is told as a failure, milliseconds.
 const SCHEDULING_MS: i64 = 30_000;
+/// A pod that was told to end may take so much longer than it was given, milliseconds.
+const ENDING_MS: i64 = 30_000;
+/// Pods whose events are looked at in one reconciliation.
+const EXPLAINED_MAX: usize = 3;
 /// Pods that are asked at once.
 const ASKED_AT_ONCE: usize = 8;
 /// The most characters of what a container said last.
@@ -31,6 +36,8 @@ pub(super) struct Seen {
     pub(super) configuration: Option<Result<InForce, String>>,
     /// When it was looked at, milliseconds since 1970.
     at_ms: i64,
+    /// Why its containers are not made, if it waits for that too long.
+    obstacle: Option<String>,
 }
 
 impl Seen {
@@ -57,9 +64,44 @@ impl Seen {
         self.configuration.as_ref()?.as_ref().ok()?.error.as_deref()
     }
 
+    /// Why a pod that was told to end is still there, if it should have ended: nobody but its node can say that it has.
+    pub(super) fn overdue(&self) -> Option<String> {
+        let due = self.pod.metadata.deletion_timestamp.as_ref()?.0;
+        if self.at_ms.saturating_sub(due.as_millisecond()) < ENDING_MS {
+            return None;
+        }
+        let held = self.pod.metadata.finalizers.iter().flatten().cloned().collect::<Vec<_>>().join(", ");
+        if !held.is_empty() {
+            return Some(format!("should have ended by {due}, and its finalizers hold it: {held}"));
+        }
+        let node = self.pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or("its node");
+        Some(format!(
+            "should have ended by {due}, and {node} does not say that it has. It goes on when the node is back. If the node is lost and certainly off: \
+             kubectl taint node {node} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
+        ))
+    }
+
+    /// Whether it has a node and waits for its containers to be made for longer than usual.
+    fn waits_too_long(&self) -> bool {
+        let Some(status) = &self.pod.status else { return false };
+        let scheduled = status.conditions.iter().flatten().find(|condition| condition.type_ == "PodScheduled");
+        let since = scheduled.filter(|condition| condition.status == "True").and_then(|it| it.last_transition_time.as_ref());
+        let waits = |container: &ContainerStatus| {
+            let waiting = container.state.as_ref().and_then(|state| state.waiting.as_ref());
+            waiting.is_some_and(|waiting| is_usual(waiting.reason.as_deref().unwrap_or_default()))
+        };
+        !self.ready()
+            && !self.ends()
+            && since.is_some_and(|since| self.at_ms.saturating_sub(since.0.as_millisecond()) >= SCHEDULING_MS)
+            && status.container_statuses.iter().flatten().any(waits)
+    }
+
     /// What is wrong with it and does not become right by waiting.
     pub(super) fn failure(&self) -> Option<String> {
         let status = self.pod.status.as_ref()?;
+        if let Some(obstacle) = &self.obstacle {
+            return Some(format!("its containers cannot be made: {}", with_advice(obstacle)));
+        }
         let conditions = status.conditions.iter().flatten();
         let unschedulable = conditions.into_iter().find(|condition| {
             let since = condition.last_transition_time.as_ref().map_or(0, |time| time.0.as_millisecond());
@@ -102,8 +144,7 @@ impl Seen {
 fn container_failure(container: &ContainerStatus) -> Option<String> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let reason = waiting.reason.as_deref().unwrap_or_default();
-    // Waiting for its image or its volumes is what every container does first.
-    if matches!(reason, "" | "ContainerCreating" | "PodInitializing") {
+    if is_usual(reason) {
         return None;
     }
     let last = container.last_state.as_ref().and_then(|last| last.terminated.as_ref());
@@ -118,6 +159,11 @@ fn container_failure(container: &ContainerStatus) -> Option<String> {
     Some(format!("{}: {reason}: {words}", container.name))
 }
 
+/// Waiting for its image or its volumes is what every container does first.
+fn is_usual(reason: &str) -> bool {
+    matches!(reason, "" | "ContainerCreating" | "PodInitializing")
+}
+
 /// The pods that `selector` tells, in the order of their names, each asked for its configuration at `port`.
 ///
 /// # Errors
@@ -130,7 +176,11 @@ pub(super) async fn look_at(
 ) -> Result<Vec<Seen>, ApiError> {
     let api: Api<Pod> = Api::namespaced(context.client.clone(), namespace);
     let listed = api.list(&ListParams::default().labels(selector)).await.map_err(while_doing("list the pods"))?;
-    Ok(ask(context, listed.items, |_pod| Some(port)).await)
+    let mut seen = ask(context, listed.items, |_pod| Some(port)).await;
+    for pod in seen.iter_mut().filter(|pod| pod.waits_too_long()).take(EXPLAINED_MAX) {
+        pod.obstacle = newest_warning(context, namespace, "Pod", &pod.name()).await;
+    }
+    Ok(seen)
 }
 
 /// Asks all pods for their configuration, each at the port that `port` tells, and sorts them by namespace and name.
@@ -140,7 +190,7 @@ pub(super) async fn ask(context: &Context, pods: Vec<Pod>, port: impl Fn(&Pod) -
             Some(address) => Some((context.configuration)(address).await),
             None => None,
         };
-        Seen { pod, configuration, at_ms: context.clock.now_ms() }
+        Seen { pod, configuration, at_ms: context.clock.now_ms(), obstacle: None }
     };
     let pods = pods.into_iter().map(|pod| {
         let port = port(&pod);

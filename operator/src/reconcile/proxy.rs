@@ -1,7 +1,6 @@
 //! A Proxy is a Deployment and what belongs to it, and sidecars in pods of others.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use kube::api::{Patch, PatchParams};
 use kube::runtime::controller::Action;
@@ -11,11 +10,13 @@ use tracing::warn;
 
 use super::injection::{self, Injected};
 use super::objects::{self, Refusal};
+use super::obstacles::with_advice;
+use super::pause::is_paused;
 use super::pods::{self, Seen};
 use super::status::{self, Outcome};
-use super::{ApiError, Context, key, secured, while_doing};
-use crate::api::{Condition, InjectedStatus, PodState, Proxy, ProxyStatus, Reason, Told};
-use crate::build::{self, Object, PROXY, ProxyObjects, Sources};
+use super::{ApiError, Context, key, policies, quotas, secured, while_doing};
+use crate::api::{InjectedStatus, PodState, Proxy, ProxyStatus, Reason, Told};
+use crate::build::{self, Object, PROXY, Policies, ProxyObjects, Sources};
 use crate::place;
 use crate::run::Scope;
 
@@ -45,6 +46,9 @@ pub async fn reconcile_proxy(proxy: Arc<Proxy>, proxies: Arc<Proxies>) -> Result
         return Ok(Action::await_change());
     }
     let context = &proxies.context;
+    if is_paused(&*proxy, context).await? {
+        return Ok(Action::await_change());
+    }
     let came = match converge(&proxy, &proxies).await {
         Ok(came) => came,
         Err(Refusal::Api(error)) => return Err(error),
@@ -52,13 +56,22 @@ pub async fn reconcile_proxy(proxy: Arc<Proxy>, proxies: Arc<Proxies>) -> Result
         Err(Refusal::Refused(message)) => Came::unmade(&proxy, Reason::ObjectRefused, message),
     };
     tell(&proxy, context, &came).await?;
+    let injected = came.injected.as_ref().map(|injected| injected.reason);
     Ok(match came.outcome.reason {
-        Reason::PodsReady | Reason::InjectionMissed => context.pace.resync(&key(&*proxy)),
+        // What is not its own may change without an event.
+        Reason::PodsReady if injected.is_some_and(|reason| reason != Reason::InjectionMissed) => {
+            Action::requeue(status::again(proxy.conditions(), context))
+        }
+        // Whether its users can be written is found out beside.
+        Reason::PodsReady if proxy.asks_for_users() => Action::requeue(context.pace.retry_max),
+        Reason::PodsReady => context.pace.resync(&key(&*proxy)),
         // How soon it gets there is seen only by asking.
         Reason::RollingOut | Reason::PodsNotReady | Reason::ConfigurationPending => {
-            Action::requeue(again(proxy.conditions(), context))
+            Action::requeue(status::again(proxy.conditions(), context))
         }
-        Reason::RolloutStopped | Reason::ConfigurationRefused => Action::requeue(context.pace.under_way * 5),
+        Reason::RolloutStopped | Reason::ConfigurationRefused => {
+            Action::requeue(status::again(proxy.conditions(), context).max(context.pace.under_way * 5))
+        }
         _somebody_has_to_act => Action::requeue(context.pace.retry_max),
     })
 }
@@ -72,13 +85,19 @@ pub fn on_proxy_error(proxy: Arc<Proxy>, error: &ApiError, proxies: Arc<Proxies>
 /// What came of it.
 struct Came {
     outcome: Outcome,
+    /// What is wrong with injected sidecars.
+    injected: Option<Outcome>,
     status: ProxyStatus,
 }
 
 impl Came {
     /// Nothing was made; what was told of pods is still so, as far as is known.
     fn unmade(proxy: &Proxy, reason: Reason, message: String) -> Self {
-        Self { outcome: Outcome { reason, message }, status: proxy.status.clone().unwrap_or_default() }
+        Self {
+            outcome: Outcome { reason, message },
+            injected: None,
+            status: proxy.status.clone().unwrap_or_default(),
+        }
     }
 }
 
@@ -90,11 +109,15 @@ async fn converge(proxy: &Proxy, proxies: &Proxies) -> Result<Came, Refusal> {
         let message = format!("there is no Broker {name} in this namespace");
         return Ok(Came::unmade(proxy, Reason::BrokerNotFound, message));
     };
-    let wanted = match build::proxy(proxy, &sources, &context.images) {
+    let quotas = quotas(context, &proxy.namespace().unwrap_or_default()).await?;
+    let wanted = match build::proxy(proxy, &sources, &context.images, &quotas) {
         Ok(wanted) => wanted,
         Err(invalid) => return Ok(Came::unmade(proxy, Reason::InvalidSpec, invalid.to_string())),
     };
     let deployment = apply(proxy, &wanted, context).await?;
+    let concerns = |policies: &Arc<Policies>| policies.concern(&proxy.namespace().unwrap_or_default());
+    let policy = context.policies.as_deref().unwrap_or(&Policies::default()).of_proxy(proxy);
+    policies::keep(proxy, context, &policy, context.policies.as_ref().is_some_and(concerns)).await?;
     let (namespace, selector) = (proxy.namespace().unwrap_or_default(), build::selector(PROXY, &proxy.name_any()));
     let mut pods = pods::look_at(context, &namespace, &selector, place::SIDECAR_ADMIN_PORT).await?;
     pods.retain(|pod| !pod.ends());
@@ -102,7 +125,13 @@ async fn converge(proxy: &Proxy, proxies: &Proxies) -> Result<Came, Refusal> {
     pods::hurry(context, &pods, hash).await?;
     let injected = injection::keep(proxy, proxies, &sources).await?;
     let counts = Counts::of(&deployment);
-    let outcome = outcome(&counts, &pods, hash, &injected);
+    let mut outcome = outcome(&counts, &pods, hash, injected.status.count);
+    let beside = of_injected(&injected);
+    if let Some(unwritten) = context.unwritten_users.of(proxy)
+        && !matches!(outcome.reason, Reason::ConfigurationRefused | Reason::RolloutStopped)
+    {
+        outcome = unwritten;
+    }
     let told = proxy.status.as_ref().map_or(&[][..], |status| &status.pods);
     let told_of = |name: &str| told.iter().find(|told| told.name == name);
     let generation = proxy.metadata.generation.unwrap_or(0);
@@ -119,7 +148,7 @@ async fn converge(proxy: &Proxy, proxies: &Proxies) -> Result<Came, Refusal> {
         injected: injected.status,
         ..ProxyStatus::default()
     };
-    Ok(Came { outcome, status })
+    Ok(Came { outcome, injected: beside, status })
 }
 
 /// Where the brokers of a Proxy are. None: there is no such Broker.
@@ -206,6 +235,8 @@ struct Counts {
     seen: bool,
     /// A new pod does not come.
     stopped: bool,
+    /// Why the API server refuses pods.
+    refused: Option<String>,
 }
 
 impl Counts {
@@ -214,6 +245,10 @@ impl Counts {
         let count = |pointer: &str| i32::try_from(number(pointer)).unwrap_or(0);
         let conditions = deployment.pointer("/status/conditions").and_then(Value::as_array);
         let stopped = |condition: &Value| condition["type"] == "Progressing" && condition["status"] == "False";
+        let refused = |condition: &Value| {
+            let refuses = condition["type"] == "ReplicaFailure" && condition["status"] == "True";
+            refuses.then(|| condition["message"].as_str().unwrap_or_default().to_owned())
+        };
         Self {
             wanted: count("/spec/replicas"),
             there: count("/status/replicas"),
@@ -221,24 +256,23 @@ impl Counts {
             updated: count("/status/updatedReplicas"),
             seen: number("/status/observedGeneration") >= number("/metadata/generation"),
             stopped: conditions.is_some_and(|conditions| conditions.iter().any(stopped)),
+            refused: conditions.into_iter().flatten().find_map(refused),
         }
     }
 }
 
-/// What is most to be known.
-fn outcome(counts: &Counts, seen: &[Seen], hash: &str, injected: &Injected) -> Outcome {
-    let Counts { wanted, there, ready, updated, seen: known, stopped } = counts.clone();
-    let InjectedStatus { count, missed, missed_pods, .. } = &injected.status;
+/// What is most to be known of the proxies. `injected`: how many pods have a sidecar.
+fn outcome(counts: &Counts, seen: &[Seen], hash: &str, injected: i32) -> Outcome {
+    let Counts { wanted, there, ready, updated, seen: known, stopped, refused: unmade } = counts.clone();
     let of_pods = |of: &dyn Fn(&Seen) -> Option<String>| -> Vec<String> {
         seen.iter().filter_map(|pod| Some(format!("{}: {}", pod.name(), of(pod)?))).collect()
     };
-    let failures = of_pods(&Seen::failure);
+    let mut failures = of_pods(&Seen::failure);
+    failures.extend(unmade.map(|words| with_advice(&words)));
     let why = if failures.is_empty() { String::new() } else { format!("; {}", in_words(&failures)) };
-    let mut refused = of_pods(&|pod| pod.refusal().map(str::to_owned));
-    refused.extend_from_slice(&injected.refused);
+    let refused = of_pods(&|pod| pod.refusal().map(str::to_owned));
     let behind = seen.iter().filter(|pod| pod.configuration.is_some() && pod.hash() != Some(hash));
-    let mut pending: Vec<String> = behind.map(Seen::name).collect();
-    pending.extend_from_slice(&injected.pending);
+    let pending: Vec<String> = behind.map(Seen::name).collect();
     let pods = format!("{ready} of {wanted} pods are ready");
     let (reason, message) = if !refused.is_empty() {
         (Reason::ConfigurationRefused, in_words(&refused))
@@ -248,21 +282,35 @@ fn outcome(counts: &Counts, seen: &[Seen], hash: &str, injected: &Injected) -> O
         (Reason::RollingOut, format!("{updated} of {wanted} pods are as they should be, {ready} are ready"))
     } else if ready < wanted {
         (Reason::PodsNotReady, pods)
-    } else if let Some((reason, _)) = injected.unmade.first() {
-        // The pods of these namespaces would be told as pending for ever.
-        let words: Vec<String> = injected.unmade.iter().map(|(_, words)| words.clone()).collect();
-        (*reason, format!("injected sidecars keep the configuration that they have: {}", in_words(&words)))
     } else if !pending.is_empty() {
         (Reason::ConfigurationPending, format!("not known to have the configuration yet: {}", in_words(&pending)))
-    } else if *missed > 0 {
-        let message = format!("{missed} pods came without their sidecar, make them anew: {}", in_words(missed_pods));
-        (Reason::InjectionMissed, message)
-    } else if *count > 0 {
-        (Reason::PodsReady, format!("{pods}; {count} pods have a sidecar"))
+    } else if injected > 0 {
+        (Reason::PodsReady, format!("{pods}; {injected} pods have a sidecar"))
     } else {
         (Reason::PodsReady, pods)
     };
     Outcome { reason, message }
+}
+
+/// What is most to be known of injected sidecars, if something is wrong with them. They are in pods of others, so the Proxy is `Ready` all the same.
+fn of_injected(injected: &Injected) -> Option<Outcome> {
+    let InjectedStatus { missed, missed_pods, .. } = &injected.status;
+    let (reason, message) = if !injected.refused.is_empty() {
+        (Reason::ConfigurationRefused, in_words(&injected.refused))
+    } else if let Some((reason, _)) = injected.unmade.first() {
+        // The pods of these namespaces would be told as pending for ever.
+        let words: Vec<String> = injected.unmade.iter().map(|(_, words)| words.clone()).collect();
+        (*reason, format!("injected sidecars keep the configuration that they have: {}", in_words(&words)))
+    } else if *missed > 0 {
+        let message = format!("{missed} pods came without their sidecar, make them anew: {}", in_words(missed_pods));
+        (Reason::InjectionMissed, message)
+    } else if !injected.pending.is_empty() {
+        let message = format!("not known to have the configuration yet: {}", in_words(&injected.pending));
+        (Reason::ConfigurationPending, message)
+    } else {
+        return None;
+    };
+    Some(Outcome { reason, message })
 }
 
 /// The first few, and how many more.
@@ -274,20 +322,18 @@ fn in_words(all: &[String]) -> String {
     }
 }
 
-/// Soon at first, and the rarer the longer it is not ready: a pod whose admin port cannot be reached is asked for ever.
-fn again(conditions: &[Condition], context: &Context) -> Duration {
-    let since = status::ready(conditions).and_then(|ready| status::millis(&ready.last_transition_time));
-    let waited = since.map_or(0, |since| context.clock.now_ms().saturating_sub(since));
-    let rarer = Duration::from_millis(u64::try_from(waited).unwrap_or(0)) / 8;
-    rarer.clamp(context.pace.under_way, context.pace.retry_max)
-}
-
 /// Writes the status if it says something new, and tells people what happened.
 async fn tell(proxy: &Proxy, context: &Context, came: &Came) -> Result<(), ApiError> {
     let (old, generation) = (proxy.conditions(), proxy.metadata.generation.unwrap_or(0));
     let now = ProxyStatus {
         observed_generation: generation,
-        conditions: status::conditions(old, &came.outcome, generation, context.clock.now_ms()),
+        conditions: status::conditions_with(
+            old,
+            &came.outcome,
+            came.injected.as_ref(),
+            generation,
+            context.clock.now_ms(),
+        ),
         ..came.status.clone()
     };
     if proxy.status.as_ref() == Some(&now) {
@@ -295,6 +341,10 @@ async fn tell(proxy: &Proxy, context: &Context, came: &Came) -> Result<(), ApiEr
     }
     if status::write(proxy, context, &now).await? {
         status::announce(proxy, context, status::ready(old), &came.outcome).await;
+        if let Some(injected) = &came.injected {
+            let was = old.iter().find(|was| was.reason == injected.reason);
+            status::announce(proxy, context, was, injected).await;
+        }
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! The Secret with the users of a Proxy: written whole, from all Users that are for it.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use k8s_openapi::ByteString;
@@ -7,52 +8,91 @@ use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::runtime::controller::Action;
 use kube::{Api, Resource, ResourceExt};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tracing::warn;
 
 use super::compare::covers;
 use super::credentials::{Credentials, Without, credentials};
+use super::ownership::{Ownership, adopt, ownership};
 use super::proxy::Proxies;
 use super::shared_users;
+use super::status::Outcome;
 use super::user::file_of;
-use super::{ApiError, Context, after_api_error, key, while_doing};
-use crate::api::{FIELD_MANAGER, Proxy, User};
+use super::{ApiError, Context, after_api_error, key, list, while_doing};
+use crate::api::{FIELD_MANAGER, Proxy, Reason, User};
 use crate::build::users::{self, Known, OWNERS_FILE, USERS_FILE};
-use crate::build::{self};
+use crate::build::{self, MANAGED_BY};
 
 /// The annotation of pods with the version of the Secret that they are to have.
 const USERS_VERSION: &str = "waybill.dev/users";
+
+/// Why the users of Proxies cannot be written, by `namespace/name`. Their sidecars go on with those from before, so the Proxies report it.
+#[derive(Debug, Clone, Default)]
+pub struct UnwrittenUsers(Arc<Mutex<HashMap<String, Outcome>>>);
+
+impl UnwrittenUsers {
+    /// Returns why those of this Proxy cannot be written.
+    pub(super) fn of(&self, proxy: &Proxy) -> Option<Outcome> {
+        self.0.lock().get(&key(proxy)).cloned()
+    }
+
+    fn set(&self, proxy: &Proxy, outcome: Option<Outcome>) {
+        let mut all = self.0.lock();
+        match outcome {
+            Some(outcome) => drop(all.insert(key(proxy), outcome)),
+            None => drop(all.remove(&key(proxy))),
+        }
+    }
+}
 
 /// Writes the users of a Proxy into its Secret, if it asks for users or did so before.
 ///
 /// # Errors
 /// The API server does not do its part. One Secret of a User that cannot be had holds up no other User.
 pub async fn reconcile_proxy_users(proxy: Arc<Proxy>, proxies: Arc<Proxies>) -> Result<Action, ApiError> {
+    let context = &proxies.context;
     if proxy.meta().deletion_timestamp.is_some() {
+        context.unwritten_users.set(&proxy, None);
         return Ok(Action::await_change());
     }
-    let context = &proxies.context;
     let namespace = proxy.namespace().unwrap_or_default();
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &namespace);
     let name = users::users_secret(&proxy.name_any());
-    let live = secrets.get_opt(&name).await.map_err(while_doing("read a Secret"))?;
+    let mut live = secrets.get_opt(&name).await.map_err(while_doing("read a Secret"))?;
     if live.is_none() && !proxy.asks_for_users() {
+        context.unwritten_users.set(&proxy, None);
         return Ok(Action::await_change());
     }
-    if live.as_ref().is_some_and(|live| !belongs_to(live, &proxy)) {
-        let note = format!("the Secret {name} is there and belongs to somebody else: users cannot be written");
-        warn!(resource = key(&*proxy), "{note}");
-        context.events.warning(&*proxy, "ObjectConflict", note).await;
-        return Ok(Action::requeue(context.pace.retry_max));
+    if let Some(found) = &live {
+        match ownership(found, &*proxy) {
+            Ownership::Current => {}
+            whose if whose == Ownership::Former || (whose == Ownership::Nobody && is_made(found)) => {
+                live = Some(adopt(&secrets, found, proxy.controller_owner_ref(&())).await?);
+            }
+            _others if !proxy.asks_for_users() => return Ok(Action::await_change()),
+            _others => {
+                let message = format!("the Secret {name} is there and belongs to somebody else: remove it");
+                return Ok(unwritten(&proxy, context, Reason::ObjectConflict, message).await);
+            }
+        }
     }
     let UsersFile { text: file, owners, unread } = file(&proxy, live.as_ref(), context).await?;
     let wanted = secret(&proxy, &name, &file, &owners);
     if !live.is_some_and(|live| covers(&json!(live), &wanted) && file_of(&live).as_ref() == Some(&file)) {
         let params = PatchParams::apply(FIELD_MANAGER).force();
-        let written = secrets.patch(&name, &params, &Patch::Apply(&wanted)).await;
-        let written = written.map_err(while_doing("write the users of a Proxy"))?;
+        let written = match secrets.patch(&name, &params, &Patch::Apply(&wanted)).await {
+            Ok(written) => written,
+            // Too many users for one Secret, or a rule about Secrets.
+            Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 413 | 422) => {
+                let message = format!("Secret {name}: {}", status.message);
+                return Ok(unwritten(&proxy, context, Reason::ObjectRefused, message).await);
+            }
+            Err(error) => return Err(while_doing("write the users of a Proxy")(error)),
+        };
         hurry(&proxy, context, &namespace, &written.resource_version().unwrap_or_default()).await;
     }
+    context.unwritten_users.set(&proxy, None);
     let (changed, done) = shared_users::spread(&proxy, &file, &proxies).await;
     for (namespace, version) in changed {
         hurry(&proxy, context, &namespace, &version).await;
@@ -110,8 +150,9 @@ pub(super) struct UsersFile {
 /// The file with the users of a Proxy, where `former` is the Secret with the one that there was.
 pub(super) async fn file(proxy: &Proxy, former: Option<&Secret>, context: &Context) -> Result<UsersFile, ApiError> {
     let namespace = proxy.namespace().unwrap_or_default();
-    let api: Api<User> = Api::namespaced(context.client.clone(), &namespace);
-    let mut all = api.list(&Default::default()).await.map_err(while_doing("list Users"))?.items;
+    // One that cannot be read is no user: what it may do is not known.
+    let mut all: Vec<User> =
+        list(Api::namespaced(context.client.clone(), &namespace)).await.map_err(while_doing("list Users"))?;
     all.retain(|user| user.meta().deletion_timestamp.is_none());
     let (mut found, mut unread) = (Vec::new(), None);
     for user in users::of_proxy(&all, proxy) {
@@ -137,8 +178,20 @@ fn former_key(user: &User, former: Option<&Secret>) -> Option<String> {
     users::is_of(&owners.0, user).then(|| users::secret_key(&file_of(former)?, &user.access_key())).flatten()
 }
 
-fn belongs_to(secret: &Secret, proxy: &Proxy) -> bool {
-    secret.owner_references().iter().any(|owner| Some(&owner.uid) == proxy.uid().as_ref())
+/// Whether the operator made a Secret that has no owner: it has the label, or the files.
+fn is_made(secret: &Secret) -> bool {
+    let labelled = secret.labels().get(MANAGED_BY).is_some_and(|manager| manager == FIELD_MANAGER);
+    let has = |file: &str| secret.data.as_ref().is_some_and(|data| data.contains_key(file));
+    labelled || (has(USERS_FILE) && has(OWNERS_FILE))
+}
+
+/// Reports that the users of a Proxy stay as they were.
+async fn unwritten(proxy: &Proxy, context: &Context, reason: Reason, message: String) -> Action {
+    let message = format!("changes of Users do not reach the proxies: {message}");
+    warn!(resource = key(proxy), "{message}");
+    context.events.warning(proxy, &format!("{reason:?}"), message.clone()).await;
+    context.unwritten_users.set(proxy, Some(Outcome { reason, message }));
+    Action::requeue(context.pace.retry_max)
 }
 
 fn secret(proxy: &Proxy, name: &str, file: &str, owners: &str) -> Value {

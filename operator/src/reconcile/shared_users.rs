@@ -2,6 +2,7 @@
 //! to that ConfigMap, so it goes with it, and nobody needs the right to list or delete Secrets.
 
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::core::PartialObjectMeta;
 use kube::{Api, ResourceExt};
@@ -10,13 +11,14 @@ use tracing::warn;
 
 use super::compare::covers;
 use super::objects::Refusal;
+use super::ownership::{Ownership, adopt, ownership};
 use super::proxy::Proxies;
 use super::proxy_users;
 use super::user::file_of;
 use super::{ApiError, Context, key, while_doing};
 use crate::api::{FIELD_MANAGER, Proxy};
 use crate::build::users::{USERS_FILE, users_elsewhere, users_secret};
-use crate::build::{self, INJECTION, MANAGED_BY, PROXY_NAMESPACE};
+use crate::build::{self, INJECTION, MANAGED_BY, OF_PROXY, PROXY_NAMESPACE};
 
 /// Brings the users of a Proxy, which are `file`, to all namespaces that may have them, and takes them from those that may not any more.
 /// Answers where something changed and what the Secret's version is now, and whether the API server did its part: one namespace where it
@@ -62,15 +64,16 @@ pub(super) async fn provide(proxy: &Proxy, map: &impl ResourceExt, context: &Con
 /// The ConfigMaps of the sidecars of a Proxy in namespaces other than its own.
 async fn elsewhere(proxy: &Proxy, proxies: &Proxies) -> Result<Vec<PartialObjectMeta<ConfigMap>>, ApiError> {
     let (home, name) = (proxy.namespace().unwrap_or_default(), proxy.name_any());
-    let selector = format!(
-        "app.kubernetes.io/component={INJECTION},app.kubernetes.io/instance={name},{PROXY_NAMESPACE}={home},{MANAGED_BY}={FIELD_MANAGER}"
-    );
+    let selector =
+        format!("app.kubernetes.io/component={INJECTION},{PROXY_NAMESPACE}={home},{MANAGED_BY}={FIELD_MANAGER}");
     let mut maps = Vec::new();
     for api in proxies.scope.apis::<ConfigMap>(&proxies.context.client) {
         let listed = api.list_metadata(&ListParams::default().labels(&selector)).await;
         maps.extend(listed.map_err(while_doing("list ConfigMaps"))?.items);
     }
-    maps.retain(|map| map.namespace().as_deref() != Some(home.as_str()));
+    maps.retain(|map| {
+        map.namespace().as_deref() != Some(home.as_str()) && build::proxy_of(map.labels()) == Some(name.as_str())
+    });
     Ok(maps)
 }
 
@@ -104,14 +107,38 @@ async fn put(
     }
 }
 
+/// The Secret goes with this ConfigMap. Without `blockOwnerDeletion`, which would need a further right.
+fn owner(map: &impl ResourceExt) -> OwnerReference {
+    OwnerReference {
+        api_version: "v1".to_owned(),
+        kind: "ConfigMap".to_owned(),
+        name: map.name_any(),
+        uid: map.uid().unwrap_or_default(),
+        ..OwnerReference::default()
+    }
+}
+
+/// Makes the users beside a ConfigMap that is about to be deleted go with it, also if their Secret has lost its owner.
+pub(super) async fn bind(map: &ConfigMap, context: &Context) -> Result<(), ApiError> {
+    let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &map.namespace().unwrap_or_default());
+    let found = secrets.get_opt(&map.name_any()).await.map_err(while_doing("read a Secret"))?;
+    let made = |secret: &Secret| secret.labels().get(MANAGED_BY).map(String::as_str) == Some(FIELD_MANAGER);
+    match found {
+        Some(secret) if made(&secret) && ownership(&secret, map) != Ownership::Current => {
+            adopt(&secrets, &secret, Some(owner(map))).await.map(drop)
+        }
+        _goes_with_it_or_is_of_others => Ok(()),
+    }
+}
+
 fn secret(proxy: &Proxy, map: &impl ResourceExt, name: &str, file: Option<&str>) -> Value {
-    let mut labels = build::labels(INJECTION, &proxy.name_any());
+    let mut labels = build::labels_without_owner(INJECTION, OF_PROXY, &proxy.name_any());
     labels.insert(PROXY_NAMESPACE.to_owned(), proxy.namespace().unwrap_or_default());
     let metadata = json!({
         "name": name,
         "namespace": map.namespace(),
         "labels": labels,
-        "ownerReferences": [{ "apiVersion": "v1", "kind": "ConfigMap", "name": map.name_any(), "uid": map.uid() }],
+        "ownerReferences": [owner(map)],
     });
     let data = file.map(|file| json!({ USERS_FILE: k8s_openapi::ByteString(file.as_bytes().to_vec()) }));
     build::object::<Secret>(&metadata, json!({ "type": "Opaque", "data": data.unwrap_or_else(|| json!({})) })).value

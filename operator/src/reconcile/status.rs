@@ -1,6 +1,7 @@
 //! What resources tell of themselves.
 
 use std::fmt::Debug;
+use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Patch, PatchParams};
@@ -22,15 +23,28 @@ pub(super) struct Outcome {
 
 /// The conditions that tell `outcome`; equal to `before` if nothing is new.
 pub(super) fn conditions(before: &[Condition], outcome: &Outcome, generation: i64, now_ms: i64) -> Vec<Condition> {
+    conditions_with(before, outcome, None, generation, now_ms)
+}
+
+/// The same, with one more that holds because of `beside`, about what is not the resource's own.
+pub(super) fn conditions_with(
+    before: &[Condition],
+    outcome: &Outcome,
+    beside: Option<&Outcome>,
+    generation: i64,
+    now_ms: i64,
+) -> Vec<Condition> {
     let now = time(now_ms);
     let condition = |kind: ConditionType| {
-        let status = if outcome.reason.holds(kind) { ConditionStatus::True } else { ConditionStatus::False };
+        let beside = beside.filter(|beside| beside.reason.holds(kind) && !outcome.reason.holds(kind));
+        let told = beside.unwrap_or(outcome);
+        let status = if told.reason.holds(kind) { ConditionStatus::True } else { ConditionStatus::False };
         let since = before.iter().find(|old| old.kind == kind && old.status == status);
         Condition {
             kind,
             status,
-            reason: outcome.reason,
-            message: outcome.message.clone(),
+            reason: told.reason,
+            message: told.message.clone(),
             last_transition_time: since.map_or_else(|| now.clone(), |old| old.last_transition_time.clone()),
             observed_generation: generation,
         }
@@ -41,6 +55,14 @@ pub(super) fn conditions(before: &[Condition], outcome: &Outcome, generation: i6
 /// The condition Ready.
 pub(super) fn ready(conditions: &[Condition]) -> Option<&Condition> {
     conditions.iter().find(|condition| condition.kind == ConditionType::Ready)
+}
+
+/// Soon at first, and the rarer the longer it is not ready: a pod whose admin port cannot be reached is asked for ever.
+pub(super) fn again(conditions: &[Condition], context: &Context) -> Duration {
+    let since = ready(conditions).and_then(|ready| millis(&ready.last_transition_time));
+    let waited = since.map_or(0, |since| context.clock.now_ms().saturating_sub(since));
+    let rarer = Duration::from_millis(u64::try_from(waited).unwrap_or(0)) / 8;
+    rarer.clamp(context.pace.under_way, context.pace.retry_max)
 }
 
 /// Writes a status. The answer: whether the resource is still there.

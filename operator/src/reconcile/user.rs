@@ -10,7 +10,7 @@ use tracing::warn;
 
 use super::credentials::{Without, credentials};
 use super::status::{self, Outcome};
-use super::{ApiError, Context, Kind, after_api_error, key, while_doing};
+use super::{ApiError, Context, Kind, after_api_error, key, list, while_doing};
 use crate::api::{Proxy, Reason, Told, User, UserStatus};
 use crate::build::users::{self, Known, USERS_FILE};
 
@@ -70,8 +70,8 @@ async fn look(user: &User, kind: &Kind<User>) -> Result<Came, ApiError> {
         },
     };
     let namespace = user.namespace().unwrap_or_default();
-    let proxies: Api<Proxy> = Api::namespaced(context.client.clone(), &namespace);
-    let proxies = proxies.list(&Default::default()).await.map_err(while_doing("list Proxies"))?.items;
+    let proxies: Vec<Proxy> =
+        list(Api::namespaced(context.client.clone(), &namespace)).await.map_err(while_doing("list Proxies"))?;
     let asking: Vec<Proxy> =
         proxies.into_iter().filter(|proxy| proxy.asks_for_users() && users::concerns(user, proxy)).collect();
     if asking.is_empty() {

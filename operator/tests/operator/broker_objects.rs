@@ -74,7 +74,13 @@ fn broker(spec: Value) -> Broker {
 }
 
 fn images() -> Images {
-    Images { broker: "waybill-broker:1".into(), sidecar: String::new(), pull_policy: ImagePullPolicy::IfNotPresent }
+    Images {
+        broker: "waybill-broker:1".into(),
+        sidecar: String::new(),
+        pull_policy: ImagePullPolicy::IfNotPresent,
+        pull_secrets: Vec::new(),
+        cluster_chooses_users: false,
+    }
 }
 
 fn built(spec: Value) -> BrokerObjects {

@@ -4,11 +4,12 @@ use proptest::test_runner::{Config, TestRunner};
 use serde_json::{Value, json};
 use waybill_operator::admin::InForce;
 use waybill_operator::api::{ConditionType, Reason};
+use waybill_operator::reconcile::reconcile_broker;
 
 use crate::broker_objects::specs;
 use crate::cluster::admin_of;
 use crate::fake_api::Fault;
-use crate::rig::{Rig, after};
+use crate::rig::{Rig, START_MS, after};
 
 const SET: &str = "main-broker";
 
@@ -192,6 +193,165 @@ async fn a_rollout_stops_at_the_first_pod_that_does_not_come_and_its_correction_
     assert_eq!((image(0), image(1), image(2)), ("right:2".into(), "right:2".into(), "right:2".into()));
 }
 
+/// An event of Kubernetes' own, so many seconds after the start.
+fn event(rig: &Rig, about: (&str, &str), kind: &str, note: &str, at_s: i64) {
+    let at = k8s_openapi::jiff::Timestamp::from_millisecond(START_MS + at_s * 1_000).expect("a time").to_string();
+    rig.api.put_whole(&json!({
+        "apiVersion": "events.k8s.io/v1", "kind": "Event", "metadata": { "name": format!("{}.{at_s}", about.1) }, "eventTime": null,
+        "type": kind, "reason": "FailedCreate", "note": note, "deprecatedLastTimestamp": at,
+        "regarding": { "kind": about.0, "name": about.1 },
+    }));
+}
+
+#[tokio::test]
+async fn a_pod_that_the_server_refuses_shows_its_words_and_what_helps() {
+    let rig = rig(&json!({}));
+    rig.sick.lock().refused = true;
+    rig.settle().await;
+    assert_eq!(told(&rig).0, Reason::RollingOut);
+    let words = "create Pod main-broker-0 in StatefulSet main-broker failed error: pods \"main-broker-0\" is forbidden: \
+                 failed quota: all: must specify limits.cpu for: broker";
+    event(&rig, ("StatefulSet", "other-broker"), "Warning", "of another one", 9);
+    event(&rig, ("StatefulSet", SET), "Normal", "create Pod main-broker-0 successful", 1);
+    event(&rig, ("StatefulSet", SET), "Warning", words, 2);
+    rig.broker().await;
+    let (condition, reason, message) = rig.told("brokers", "main");
+    assert_eq!((condition, reason), (ConditionType::Degraded, Reason::RolloutStopped));
+    assert!(message.contains(words) && message.contains("spec.resources"), "{message}");
+    let writes = rig.api.writes().len();
+    rig.broker().await;
+    assert_eq!(rig.api.writes().len(), writes);
+    // What went well after it was its end.
+    event(&rig, ("StatefulSet", SET), "Normal", "create Pod main-broker-0 successful", 3);
+    rig.broker().await;
+    assert_eq!(told(&rig).0, Reason::RollingOut);
+}
+
+#[tokio::test]
+async fn a_pod_that_waits_for_its_volumes_or_for_its_node_says_what_ends_that() {
+    let rig = rig(&json!({}));
+    rig.settle().await;
+    let since = k8s_openapi::jiff::Timestamp::from_millisecond(START_MS).expect("a time").to_string();
+    rig.api.edit("pods", "main-broker-0", |pod| {
+        pod["spec"]["nodeName"] = json!("worker-2");
+        let scheduled = json!({ "type": "PodScheduled", "status": "True", "lastTransitionTime": since });
+        pod["status"]["conditions"] = json!([{ "type": "Ready", "status": "False" }, scheduled]);
+        pod["status"]["containerStatuses"][0]["state"] = json!({ "waiting": { "reason": "ContainerCreating" } });
+    });
+    rig.cluster().acts();
+    event(&rig, ("Pod", "main-broker-0"), "Warning", "MountVolume.SetUp failed for volume \"tls\" : secret \"cert\" not found", 2);
+    rig.broker().await;
+    assert_eq!(told(&rig).0, Reason::PodsNotReady, "that takes a moment");
+    rig.clock.set(START_MS + 30_000);
+    rig.broker().await;
+    let (reason, message) = told(&rig);
+    assert_eq!(reason, Reason::RolloutStopped);
+    assert!(message.starts_with("main-broker-0: ") && message.contains("secret \"cert\" not found"), "{message}");
+
+    // Its node is lost: nobody says that it has ended.
+    rig.api.edit("pods", "main-broker-0", |pod| pod["metadata"]["finalizers"] = json!(["kept.example/here"]));
+    rig.api.delete("pods", "main-broker-0");
+    rig.broker().await;
+    rig.clock.set(START_MS + 61_000);
+    rig.broker().await;
+    let (reason, message) = told(&rig);
+    assert!(reason == Reason::RolloutStopped && message.contains("kept.example/here"), "{message}");
+    assert!(message.starts_with("main-broker-0 should have ended by"), "{message}");
+}
+
+#[tokio::test]
+async fn a_new_version_replaces_the_pods_of_one_broker_after_the_other() {
+    let mut rig = rig(&json!({}));
+    rig.settle().await;
+    // Another Broker, whose set nobody runs here: it is as if all of it were ready.
+    rig.api.put(&json!({ "apiVersion": "waybill.dev/v1alpha1", "kind": "Broker", "metadata": { "name": "other" }, "spec": {} }));
+    let other = async |rig: &Rig| {
+        let broker = std::sync::Arc::new(rig.api.typed("brokers", "other"));
+        reconcile_broker(broker, std::sync::Arc::new(rig.context())).await.expect("the API server is well")
+    };
+    let ready = |rig: &Rig| {
+        let set = rig.api.get("statefulsets", "other-broker").expect("it is there");
+        let status = json!({ "observedGeneration": set["metadata"]["generation"], "replicas": 1, "readyReplicas": 1, "updatedReplicas": 1 });
+        rig.api.edit("statefulsets", "other-broker", |set| set["status"] = status);
+    };
+    other(&rig).await;
+    ready(&rig);
+    other(&rig).await;
+    assert_eq!(rig.told("brokers", "other").1, Reason::PodsReady);
+
+    rig.broker_image = "waybill-broker:2".to_owned();
+    let image = |rig: &Rig, set: &str| rig.api.get("statefulsets", set).expect("it is there")["spec"]["template"]["spec"]["containers"][0]["image"].clone();
+    other(&rig).await;
+    assert_eq!(image(&rig, "other-broker"), "waybill-broker:2");
+    assert_eq!(rig.broker().await, after(10));
+    assert_eq!(image(&rig, SET), "waybill-broker:1");
+    assert!(told(&rig).1.contains("default/other"), "{:?}", told(&rig));
+    // What somebody asks for waits for nobody.
+    put(&rig, &json!({ "replicas": 2 }));
+    rig.settle().await;
+    assert_eq!(image(&rig, SET), "waybill-broker:2");
+    rig.broker_image = "waybill-broker:3".to_owned();
+    other(&rig).await;
+    rig.broker().await;
+    assert_eq!(image(&rig, SET), "waybill-broker:2");
+    ready(&rig);
+    other(&rig).await;
+    rig.settle().await;
+    assert_eq!((image(&rig, SET), told(&rig).0), (json!("waybill-broker:3"), Reason::PodsReady));
+}
+
+#[tokio::test]
+async fn backups_are_made_by_schedule_kept_for_a_while_and_become_volumes_again() {
+    const HOUR_MS: i64 = 3_600_000;
+    let rig = rig(&json!({ "replicas": 2, "backup": { "everyHours": 6, "keep": 2 } }));
+    rig.settle().await;
+    let names = |rig: &Rig| -> Vec<String> {
+        let snapshots = rig.api.all("volumesnapshots");
+        snapshots.iter().map(|it| it["metadata"]["name"].as_str().expect("a name").to_owned()).collect()
+    };
+    rig.broker().await;
+    let first = names(&rig);
+    assert_eq!(first.len(), 2, "{first:?}");
+    assert!(first[0].starts_with("data-main-broker-0-2027"), "{first:?}");
+    for round in 1..=4 {
+        for name in names(&rig) {
+            rig.api.edit("volumesnapshots", &name, |it| it["status"] = json!({ "readyToUse": true }));
+        }
+        rig.clock.set(START_MS + round * 6 * HOUR_MS + 600_000 * round);
+        rig.broker().await;
+        rig.broker().await;
+    }
+    let kept = names(&rig);
+    // The newest is not whole yet, and does not push a good one out.
+    assert_eq!(kept.len(), 6, "{kept:?}");
+    assert!(!kept.contains(&first[0]), "{kept:?}");
+    let newest = kept.last().expect("some").clone();
+    rig.api.edit("volumesnapshots", &newest, |it| it["status"] = json!({ "error": { "message": "no space" } }));
+    rig.broker().await;
+    let (condition, reason, message) = rig.told("brokers", "main");
+    assert_eq!((condition, reason), (ConditionType::Degraded, Reason::ObjectRefused));
+    assert!(message.contains("no space"), "{message}");
+    assert_eq!(status(&rig)["conditions"][0]["status"], "True", "the brokers are well");
+
+    let backup = kept[0].trim_start_matches("data-main-broker-0-").to_owned();
+    let again = async |backup: &str| {
+        rig.api.put(&json!({ "apiVersion": "waybill.dev/v1alpha1", "kind": "Broker", "metadata": { "name": "again" },
+                             "spec": { "replicas": 3, "storage": { "restore": { "broker": "main", "backup": backup } } } }));
+        let broker = std::sync::Arc::new(rig.api.typed("brokers", "again"));
+        reconcile_broker(broker, std::sync::Arc::new(rig.context())).await.expect("the API server is well");
+        rig.told("brokers", "again")
+    };
+    assert_eq!(again("20200101-000000").await.1, Reason::ObjectRefused);
+    assert!(rig.api.get("statefulsets", "again-broker").is_none(), "it would begin with nothing");
+    assert_eq!(again(&backup).await.1, Reason::RollingOut);
+    let source = |number: i32| {
+        let claim = rig.api.get("persistentvolumeclaims", &format!("data-again-broker-{number}"))?;
+        claim["spec"]["dataSource"]["name"].as_str().map(str::to_owned)
+    };
+    assert_eq!(source(1), Some(format!("data-main-broker-1-{backup}")));
+    assert_eq!(source(2), None, "there was none");
+}
+
 #[tokio::test]
 async fn a_bad_edit_is_named_and_changes_nothing_and_its_correction_is_applied() {
     let rig = rig(&json!({}));
@@ -278,6 +438,49 @@ async fn whatever_request_fails_the_next_try_does_it() {
         rig.settle().await;
         assert_eq!(told(&rig).0, Reason::PodsReady);
     }
+}
+
+#[tokio::test]
+async fn no_claim_looks_as_if_it_were_a_part_of_an_application_in_git() {
+    const INSTANCE: &str = "app.kubernetes.io/instance";
+    let rig = rig(&json!({ "replicas": 2 }));
+    rig.settle().await;
+    let labels = |rig: &Rig| {
+        let set = rig.api.get("statefulsets", SET).expect("it is there");
+        set["spec"]["volumeClaimTemplates"][0]["metadata"]["labels"].clone()
+    };
+    assert_eq!((&labels(&rig)[INSTANCE], &labels(&rig)["waybill.dev/broker"]), (&Value::Null, &json!("main")));
+    // As an older operator made them: the template cannot be changed, the claims can.
+    let older = json!(waybill_operator::build::labels("broker", "main"));
+    rig.api.edit("statefulsets", SET, |set| set["spec"]["volumeClaimTemplates"][0]["metadata"]["labels"] = older.clone());
+    let claim = |name: &str, annotations: Value| {
+        json!({ "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+                "metadata": { "name": name, "labels": older, "annotations": annotations },
+                "spec": { "resources": { "requests": { "storage": "10Gi" } } } })
+    };
+    let applied = json!({ "kubectl.kubernetes.io/last-applied-configuration": "{}" });
+    rig.api.put_whole(&claim("data-main-broker-0", json!({})));
+    rig.api.put_whole(&claim("data-main-broker-1", applied));
+    rig.api.put_whole(&claim("data-main-broker-7", json!({})));
+    rig.api.put_whole(&claim("data-other-broker-0", json!({})));
+    rig.settle().await;
+    assert_eq!(told(&rig).0, Reason::PodsReady);
+    assert_eq!(labels(&rig), older);
+    let of = |name: &str| {
+        let claim = rig.api.get("persistentvolumeclaims", name).expect("it is there");
+        (claim["metadata"]["labels"][INSTANCE].clone(), claim["metadata"]["labels"]["waybill.dev/broker"].clone())
+    };
+    for (name, instance, broker) in [
+        ("data-main-broker-0", Value::Null, json!("main")),
+        ("data-main-broker-1", json!("main"), json!("main")),
+        ("data-main-broker-7", Value::Null, json!("main")),
+        ("data-other-broker-0", json!("main"), Value::Null),
+    ] {
+        assert_eq!(of(name), (instance, broker), "{name}");
+    }
+    let writes = rig.api.writes().len();
+    rig.broker().await;
+    assert_eq!(rig.api.writes().len(), writes);
 }
 
 #[tokio::test]

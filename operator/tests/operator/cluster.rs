@@ -19,6 +19,8 @@ pub(crate) type Sick = Arc<Mutex<Illness>>;
 
 #[derive(Default)]
 pub(crate) struct Illness {
+    /// The API server refuses new pods.
+    pub(crate) refused: bool,
     /// Pods of these revisions, by the image, fail so.
     pub(crate) images: BTreeMap<String, Value>,
     /// What pods say of their configuration, by the address at which they are asked, where they do not have the newest.
@@ -65,7 +67,8 @@ impl Cluster {
             self.api.delete("pods", &format!("{SET}-{number}"));
             acted = true;
         }
-        for number in (0..wanted).filter(|number| !pods.contains_key(number)) {
+        let refused = self.sick.lock().refused;
+        for number in (0..wanted).filter(|number| !refused && !pods.contains_key(number)) {
             self.make(number, template, &revision);
             acted = true;
         }

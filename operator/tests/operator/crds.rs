@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use waybill_operator::api::Reason;
+use serde_json::{Value, json};
+use waybill_operator::api::{Condition, ConditionType, Reason};
 use waybill_operator::crds;
 
 fn root() -> PathBuf {
@@ -22,6 +23,27 @@ fn the_definitions_in_crds_are_those_of_the_types() {
         .collect();
     let made: BTreeMap<String, String> = crds::files().expect("definitions").into_iter().collect();
     assert!(there == made, "`make docs` writes them again: {:?}, {:?}", there.keys(), made.keys());
+}
+
+#[test]
+fn nothing_in_a_list_has_a_default_that_the_server_would_write_into_it() {
+    fn look(schema: &Value, in_list: bool) {
+        if let Some(fields) = schema.as_object() {
+            assert!(!in_list || !fields.contains_key("default"), "{schema}");
+            fields.iter().for_each(|(name, field)| look(field, in_list || name == "items"));
+        }
+    }
+    crds::all().iter().for_each(|crd| look(&json!(crd), false));
+}
+
+#[test]
+fn statuses_of_other_versions_can_be_read_and_written() {
+    let condition = json!({ "type": "Paused", "status": "True", "reason": "OfTomorrow", "message": "", "lastTransitionTime": "" });
+    let condition: Condition = serde_json::from_value(condition).expect("a condition");
+    assert_eq!((condition.kind, condition.reason), (ConditionType::Unrecognized, Reason::Unrecognized));
+    for (name, text) in crds::files().expect("definitions") {
+        assert!(!text.contains("PodsReady"), "{name} knows the reasons of this version only");
+    }
 }
 
 #[test]

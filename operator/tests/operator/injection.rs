@@ -122,6 +122,34 @@ async fn a_pod_gets_a_sidecar_that_starts_before_its_application_and_stops_after
 }
 
 #[tokio::test]
+async fn a_sidecar_has_what_quotas_autoscalers_registries_and_clusters_ask_for() {
+    let webhook = Webhook::new(json!({ "pod": { "imagePullSecrets": ["registry"] } }));
+    let (after, _) = webhook.ask("default", &plain()).await;
+    let sidecar = &after["spec"]["initContainers"][0];
+    assert_eq!(sidecar["resources"], json!({ "requests": { "cpu": "10m", "memory": "32Mi" } }));
+    assert_eq!(after["spec"]["imagePullSecrets"], json!([{ "name": "registry" }]));
+    assert_eq!(sidecar["securityContext"]["runAsUser"], Value::Null, "the cluster may choose it");
+
+    // As a quota on limits makes people write it.
+    let limits = json!({ "requests": { "cpu": "50m", "memory": "32Mi" }, "limits": { "cpu": "100m", "memory": "64Mi" } });
+    let spec = json!({
+        "securityContext": { "runAsUser": 0 }, "imagePullSecrets": [{ "name": "own" }],
+        "containers": [{ "name": "app", "image": "app:1", "resources": limits }],
+    });
+    let (after, _) = webhook.ask("default", &pod(wants(), spec)).await;
+    let sidecar = &after["spec"]["initContainers"][0];
+    assert_eq!(sidecar["resources"]["limits"], json!({ "cpu": "200m", "memory": "128Mi" }));
+    assert_eq!(after["spec"]["imagePullSecrets"], json!([{ "name": "own" }, { "name": "registry" }]));
+    assert_eq!(sidecar["securityContext"]["runAsUser"], 65_532, "it does not run as root because the application does");
+
+    // What a range decides is left to it.
+    webhook.rig.rig.api.put_whole(&json!({ "apiVersion": "v1", "kind": "LimitRange", "metadata": { "name": "range" },
+        "spec": { "limits": [{ "type": "Container", "min": { "cpu": "100m" } }] } }));
+    let (after, _) = webhook.ask("default", &plain()).await;
+    assert_eq!(after["spec"]["initContainers"][0]["resources"], json!({ "requests": { "memory": "32Mi" } }));
+}
+
+#[tokio::test]
 async fn what_a_pod_has_of_its_own_stays() {
     let webhook = Webhook::new(json!({ "injection": { "port": 9081, "adminPort": 9082 } }));
     let job = pod(
@@ -309,6 +337,8 @@ async fn pods_that_came_without_their_sidecar_are_told() {
     webhook.rig.reconcile().await;
     let (reason, message) = webhook.rig.told();
     assert_eq!(reason, "InjectionMissed");
+    let ready = &webhook.rig.status()["conditions"][0];
+    assert_eq!((&ready["status"], &ready["reason"]), (&json!("True"), &json!("PodsReady")), "its own are well");
     assert!(
         message.contains("default/app-1") && !message.contains("job-1") && !message.contains("not-mine"),
         "{message}"

@@ -17,6 +17,7 @@ mod injection;
 mod injection_hostile;
 mod leader;
 mod metrics;
+mod policies;
 mod proxies;
 mod proxy_rig;
 mod rig;

@@ -1,13 +1,16 @@
 //! Proxies: what is made of them, and how changes get to running pods.
 
+use std::sync::Arc;
+
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use serde_json::{Value, json};
+use waybill_operator::reconcile::{Proxies, reconcile_proxy_users};
 use waybill_ops::config::Validate;
 use waybill_sidecar::config::Config as SidecarConfig;
 
 use crate::fake_api::Fault;
-use crate::proxy_rig::ProxyRig;
+use crate::proxy_rig::{PROXIES, ProxyRig};
 use crate::rig::START_MS;
 
 #[tokio::test]
@@ -57,6 +60,128 @@ async fn a_proxy_is_a_deployment_with_all_that_belongs_to_it() {
     assert_eq!((&status["replicas"], &status["readyReplicas"]), (&json!(2), &json!(2)));
     assert!(status["selector"].as_str().expect("text").contains("app.kubernetes.io/instance=edge"));
     rig.silent().await;
+}
+
+#[tokio::test]
+async fn clients_are_told_the_port_that_they_came_through() {
+    let rig = ProxyRig::new();
+    for (configuration, says) in [(json!({}), true), (json!({ "useEndpointPortFromRequest": false }), false)] {
+        rig.put(json!({ "service": { "type": "NodePort" }, "configuration": configuration }));
+        rig.reconcile().await;
+        let config: SidecarConfig = serde_json::from_value(yaml(&rig.configuration())).expect("a sidecar understands it");
+        assert_eq!(config.use_endpoint_port_from_request, says);
+    }
+}
+
+#[tokio::test]
+async fn pods_that_are_not_ready_hold_up_no_drain() {
+    let rig = ProxyRig::new();
+    rig.put(json!({}));
+    rig.reconcile().await;
+    assert_eq!(rig.made("poddisruptionbudgets")["spec"]["unhealthyPodEvictionPolicy"], "AlwaysAllow");
+    let policy = async |ephemeral: bool| {
+        let rig = crate::rig::Rig::new([]);
+        rig.api.put(&json!({ "apiVersion": "waybill.dev/v1alpha1", "kind": "Broker", "metadata": { "name": "main" },
+                             "spec": { "storage": { "ephemeral": ephemeral } } }));
+        rig.broker().await;
+        rig.api.get("poddisruptionbudgets", "main-broker").expect("it is there")["spec"]["unhealthyPodEvictionPolicy"].clone()
+    };
+    assert_eq!(policy(false).await, "AlwaysAllow", "its messages are on its volume");
+    assert_eq!(policy(true).await, "IfHealthyBudget", "they would go with the pod");
+}
+
+#[tokio::test]
+async fn whatever_kubernetes_knows_can_be_said_of_pods_and_service() {
+    let rig = ProxyRig::new();
+    let service = json!({ "type": "LoadBalancer", "port": 443, "nodePort": 30443, "appProtocol": "tcp",
+                          "spec": { "loadBalancerClass": "internal", "selector": { "a": "b" }, "ipFamilyPolicy": "SingleStack" } });
+    let template = json!({ "spec": {
+        "runtimeClassName": "gvisor", "serviceAccountName": "other",
+        "containers": [{ "name": "proxy", "env": [{ "name": "RUST_LOG", "value": "debug" }] }],
+    } });
+    rig.put(json!({ "service": service, "pod": { "template": template, "maxUnavailable": 0 } }));
+    rig.reconcile().await;
+    let made = rig.made("services")["spec"].clone();
+    let port = json!({ "name": "grpc", "port": 443, "targetPort": "grpc", "protocol": "TCP", "nodePort": 30443, "appProtocol": "tcp" });
+    assert_eq!((&made["ports"][0], &made["loadBalancerClass"]), (&port, &json!("internal")));
+    assert_eq!((&made["selector"]["a"], &made["ipFamilyPolicy"]), (&Value::Null, &json!("SingleStack")));
+    let pod = rig.made("deployments")["spec"]["template"]["spec"].clone();
+    assert_eq!((&pod["runtimeClassName"], &pod["serviceAccountName"]), (&json!("gvisor"), &json!("edge-proxy")));
+    assert_eq!((&pod["containers"][0]["env"][0]["value"], &pod["containers"][0]["image"]), (&json!("debug"), &json!("waybill-sidecar:1")));
+    assert_eq!(rig.made("poddisruptionbudgets")["spec"]["maxUnavailable"], 0);
+    rig.silent().await;
+}
+
+#[tokio::test]
+async fn what_a_quota_wants_to_be_said_is_said() {
+    let rig = ProxyRig::new();
+    rig.put(json!({ "resources": { "requests": { "cpu": "700m" } } }));
+    rig.reconcile().await;
+    let resources = || rig.made("deployments")["spec"]["template"]["spec"]["containers"][0]["resources"].clone();
+    assert_eq!(resources(), json!({ "requests": { "cpu": "700m" } }));
+    rig.rig.api.put_whole(&json!({ "apiVersion": "v1", "kind": "ResourceQuota", "metadata": { "name": "all" },
+        "spec": { "hard": { "limits.cpu": "4", "limits.memory": "4Gi", "requests.memory": "2Gi", "pods": "9" } } }));
+    rig.reconcile().await;
+    let limits = json!({ "cpu": "700m", "memory": "256Mi" });
+    assert_eq!(resources(), json!({ "requests": { "cpu": "700m", "memory": "64Mi" }, "limits": limits }));
+    rig.silent().await;
+}
+
+#[tokio::test]
+async fn a_paused_resource_is_let_be() {
+    let rig = ProxyRig::new();
+    rig.put(json!({}));
+    rig.reconcile().await;
+    let pause = |said: Value| rig.rig.api.edit(PROXIES, "edge", |proxy| proxy["metadata"]["annotations"] = said);
+    pause(json!({ "waybill.dev/pause": "true" }));
+    rig.put(json!({ "replicas": 5 }));
+    rig.reconcile().await;
+    assert_eq!(rig.made("deployments")["spec"]["replicas"], 2);
+    assert!(rig.told().1.starts_with("paused"), "{:?}", rig.told());
+    rig.silent().await;
+    pause(json!({}));
+    rig.reconcile().await;
+    assert_eq!(rig.made("deployments")["spec"]["replicas"], 5);
+    assert!(!rig.told().1.starts_with("paused"), "{:?}", rig.told());
+}
+
+#[tokio::test]
+async fn pods_that_the_server_refuses_show_its_words() {
+    let rig = ProxyRig::new();
+    rig.put(json!({}));
+    rig.reconcile().await;
+    let words = "pods \"edge-proxy-1\" is forbidden: exceeded quota: all";
+    let generation = rig.made("deployments")["metadata"]["generation"].clone();
+    rig.rig.api.edit("deployments", "edge-proxy", |deployment| {
+        let refused = json!({ "type": "ReplicaFailure", "status": "True", "message": words });
+        deployment["status"] = json!({ "observedGeneration": generation, "conditions": [refused] });
+    });
+    rig.reconcile().await;
+    let (reason, message) = rig.told();
+    assert!(reason == "RolloutStopped" && message.contains(words) && message.contains("raise the quota"), "{message}");
+}
+
+#[tokio::test]
+async fn users_that_cannot_be_written_are_told_by_the_proxy() {
+    let rig = ProxyRig::new();
+    rig.put(json!({ "accessControl": { "authentication": true } }));
+    rig.reconcile().await;
+    rig.pods_run(&rig.configuration());
+    let write = async || {
+        let proxies = Proxies { context: rig.context(), scope: rig.scope.clone() };
+        let proxy = Arc::new(rig.rig.api.typed(PROXIES, "edge"));
+        reconcile_proxy_users(proxy, Arc::new(proxies)).await.expect("the API server is well");
+        rig.reconcile().await;
+        rig.told()
+    };
+    rig.rig.api.fail(Fault { method: "PATCH", path: "/secrets/edge-proxy-users", code: 422, times: 1 });
+    let (reason, message) = write().await;
+    assert_eq!(reason, "ObjectRefused");
+    assert!(message.contains("changes of Users do not reach") && message.contains("as the test says"), "{message}");
+    assert_eq!(write().await.0, "PodsReady");
+    rig.rig.api.delete("secrets", "edge-proxy-users");
+    rig.rig.api.put(&json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "edge-proxy-users" }, "data": {} }));
+    assert_eq!(write().await.0, "ObjectConflict");
 }
 
 #[tokio::test]

@@ -14,10 +14,11 @@ use tokio_util::sync::CancellationToken;
 use waybill_broker::{Broker, BrokerConfig, Peer};
 use waybill_operator::admin::{Hanging, Limits};
 use waybill_operator::api::{AppliedStatus, Condition, ConditionType, ConsumerGroup, ImagePullPolicy, Reason, Topic};
-use waybill_operator::build::Images;
+use waybill_operator::Scope;
+use waybill_operator::build::{Images, Policies};
 use waybill_operator::metrics::Metrics;
 use waybill_operator::reconcile::{
-    ApiError, Context, Deleting, Events, Kind, OnBrokers, Pace, count_groups, reconcile, reconcile_broker,
+    ApiError, Context, Deleting, Events, Kind, OnBrokers, Pace, Rollouts, UnwrittenUsers, count_groups, reconcile, reconcile_broker,
 };
 use waybill_operator::term::Term;
 use waybill_ops::clock::ManualClock;
@@ -170,6 +171,11 @@ pub(crate) struct Rig {
     pub(crate) addresses: Arc<Mutex<Vec<String>>>,
     pub(crate) sick: Sick,
     pub(crate) deleting: Deleting,
+    pub(crate) unwritten_users: UnwrittenUsers,
+    pub(crate) rollouts: Rollouts,
+    /// The image of brokers whose resource names none.
+    pub(crate) broker_image: String,
+    pub(crate) policies: Option<Arc<Policies>>,
 }
 
 impl Rig {
@@ -183,6 +189,10 @@ impl Rig {
             addresses: Arc::default(),
             sick: Sick::default(),
             deleting: Deleting::default(),
+            unwritten_users: UnwrittenUsers::default(),
+            rollouts: Rollouts::default(),
+            broker_image: "waybill-broker:1".to_owned(),
+            policies: None,
         };
         rig.scale(addresses.len());
         *rig.addresses.lock() = addresses;
@@ -204,6 +214,8 @@ impl Rig {
             limits: Limits::default(),
             hanging: Hanging::default(),
             deleting: self.deleting.clone(),
+            unwritten_users: self.unwritten_users.clone(),
+            rollouts: self.rollouts.clone(),
             term: Term::default(),
             address: Arc::new(move |_broker, number| {
                 let number = usize::try_from(number).expect("a number");
@@ -211,11 +223,15 @@ impl Rig {
             }),
             configuration: self.cluster().asked(),
             images: Images {
-                broker: "waybill-broker:1".to_owned(),
+                broker: self.broker_image.clone(),
                 sidecar: "waybill-sidecar:1".to_owned(),
                 pull_policy: ImagePullPolicy::IfNotPresent,
+                pull_secrets: Vec::new(),
+                cluster_chooses_users: false,
             },
             metrics: Metrics::default(),
+            scope: Scope::Cluster,
+            policies: self.policies.clone(),
             pace: Pace { settling: Duration::from_millis(1), leaving: Duration::ZERO, ..Pace::default() },
         }
     }
@@ -288,15 +304,14 @@ impl Rig {
         serde_json::from_value(self.api.get(plural, name).expect("it is there")["status"].clone()).expect("a status")
     }
 
-    /// Which condition holds, and why.
+    /// Which condition holds, and why. Of a Proxy or Broker another one may hold beside `Ready`, and is the one that is told.
     pub(crate) fn told(&self, plural: &str, name: &str) -> (ConditionType, Reason, String) {
         let status = &self.api.get(plural, name).expect("it is there")["status"];
         let conditions: Vec<Condition> = serde_json::from_value(status["conditions"].clone()).expect("conditions");
-        let holding: Vec<_> = conditions
-            .iter()
-            .filter(|condition| condition.status == waybill_operator::api::ConditionStatus::True)
-            .collect();
-        let [one] = holding.as_slice() else { panic!("not one condition that holds: {status:#?}") };
+        let holds = |condition: &&Condition| condition.status == waybill_operator::api::ConditionStatus::True;
+        let holding: Vec<_> = conditions.iter().filter(holds).collect();
+        let (1, Some(one)) | (2, Some(one)) = (holding.len(), holding.last()) else { panic!("{status:#?}") };
+        assert!(holding.len() == 1 || plural == "proxies" || plural == "brokers", "not one condition that holds: {status:#?}");
         (one.kind, one.reason, one.message.clone())
     }
 }

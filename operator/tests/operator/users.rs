@@ -248,6 +248,75 @@ async fn an_access_key_belongs_to_the_older_user() {
     assert_eq!(users.file("edge").expect("a file")["users"][0]["superUser"], json!(true));
 }
 
+/// What tools that restore backups do to an object, and `--cascade=orphan`.
+fn strip(users: &Users, secret: &str, labels: bool) {
+    users.rig.api.edit(SECRETS, secret, |object| {
+        object["metadata"].as_object_mut().expect("metadata").remove("ownerReferences");
+        if labels {
+            object["metadata"]["labels"] = json!({ "velero.io/restore-name": "monday" });
+        }
+    });
+}
+
+#[tokio::test]
+async fn who_is_deleted_is_out_also_if_the_secrets_have_lost_their_owners() {
+    for labels in [false, true] {
+        let users = Users::new();
+        users.put(&proxy("edge", true));
+        for name in ["shop", "audit"] {
+            users.put(&user(name, json!({})));
+        }
+        users.settle().await;
+        let secret_key = users.secret_key("shop-credentials");
+        strip(&users, "edge-proxy-users", labels);
+        strip(&users, "shop-credentials", false);
+        users.rig.api.delete(USERS, "audit");
+        users.proxy("edge").await;
+        assert_eq!(users.access_keys("edge"), ["shop"]);
+        users.settle().await;
+        assert_eq!(users.told("shop"), (ConditionType::Ready, Reason::Applied));
+        assert_eq!(users.secret_key("shop-credentials"), secret_key, "its clients go on");
+        for (secret, owner) in [("edge-proxy-users", "Proxy"), ("shop-credentials", "User")] {
+            let owners = users.rig.api.get(SECRETS, secret).expect("it is there")["metadata"]["ownerReferences"].clone();
+            assert_eq!(owners.as_array().map(Vec::len), Some(1), "{secret}");
+            assert_eq!(owners[0]["kind"], owner, "it goes with it again");
+        }
+        let writes = users.rig.api.writes().len();
+        users.settle().await;
+        assert_eq!(users.rig.api.writes().len(), writes);
+    }
+}
+
+#[tokio::test]
+async fn the_users_of_an_earlier_proxy_of_the_name_are_replaced() {
+    let users = Users::new();
+    users.put(&proxy("edge", true));
+    users.put(&user("shop", json!({})));
+    users.settle().await;
+    users.rig.api.delete(PROXIES, "edge");
+    users.rig.api.delete(USERS, "shop");
+    users.put(&proxy("edge", true));
+    users.settle().await;
+    assert_eq!(users.access_keys("edge"), Vec::<String>::new());
+    let proxy = users.rig.api.get(PROXIES, "edge").expect("it is there");
+    let owners = &users.rig.api.get(SECRETS, "edge-proxy-users").expect("it is there")["metadata"]["ownerReferences"];
+    assert_eq!((owners.as_array().map(Vec::len), &owners[0]["uid"]), (Some(1), &proxy["metadata"]["uid"]));
+}
+
+#[tokio::test]
+async fn a_user_that_this_version_cannot_read_holds_up_no_other() {
+    let users = Users::new();
+    users.put(&proxy("edge", true));
+    for name in ["shop", "gone"] {
+        users.put(&user(name, json!({})));
+    }
+    users.settle().await;
+    users.put(&user("newer", json!({ "permissions": [{ "topic": "a", "actions": ["PEEK"] }] })));
+    users.rig.api.delete(USERS, "gone");
+    users.proxy("edge").await;
+    assert_eq!(users.access_keys("edge"), ["shop"]);
+}
+
 #[tokio::test]
 async fn secrets_of_others_are_not_touched() {
     let users = Users::new();

@@ -83,6 +83,27 @@ async fn it_sees_what_happened_while_its_watches_were_lost() {
 }
 
 #[tokio::test]
+async fn a_resource_that_this_version_cannot_read_says_so_and_holds_up_no_other() {
+    let broker = TestBroker::start().await;
+    let rig = Rig::new([broker.address.as_str()]);
+    rig.api.put(&topic("newer", json!({ "messageType": "OF_TOMORROW" })));
+    let operator = Running::start(rig, Scope::Cluster);
+    operator.rig.api.put(&topic("one", json!({})));
+    operator.until_applied(TOPICS, "one", 1).await;
+    let says = |api: &FakeApi| api.get(TOPICS, "newer").is_some_and(|it| it["status"]["conditions"][2]["status"] == "True");
+    operator.rig.api.until("it says so", says).await;
+    let (_, reason, message) = operator.rig.told(TOPICS, "newer");
+    assert!(reason == Reason::InvalidSpec && message.contains("OF_TOMORROW"), "{message}");
+    // One that was read before is not deleted on the brokers because it cannot be read any more.
+    operator.rig.api.put(&topic("one", json!({ "messageType": "OF_TOMORROW", "deletionPolicy": "Delete" })));
+    operator.rig.api.until("it says so", |api| api.get(TOPICS, "one").is_some_and(|it| it["status"]["conditions"][2]["status"] == "True")).await;
+    operator.rig.api.put(&topic("two", json!({})));
+    operator.until_applied(TOPICS, "two", 1).await;
+    assert!(broker.topic("one").is_some());
+    operator.stop().await;
+}
+
+#[tokio::test]
 async fn it_ends_when_it_is_told_to_also_if_it_never_got_a_list() {
     let rig = Rig::new([]);
     rig.api.fail(Fault { method: "GET", path: "/topics", code: 500, times: 1_000_000 });

@@ -41,6 +41,14 @@ groups:
           summary: Broker {{ $labels.pod }} cannot drop old messages
           description: Messages in the oldest segments are held by a consumer, delayed, or half of a transaction. The disk fills meanwhile.
           runbook_url: docs/alerts.md#waybillretentionheldback
+      - alert: WaybillUnreadMessagesExpire
+        expr: sum by (namespace, pod, topic, consumer_group) (waybill_retention_unread_soon) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Unread messages of {{ $labels.topic }} are about to be dropped
+          description: Consumer group {{ $labels.consumer_group }} has not finished {{ $value }} messages that retention drops soon.
+          runbook_url: docs/alerts.md#waybillunreadmessagesexpire
       - alert: WaybillDelayedMessagesLate
         expr: waybill_timer_overdue_milliseconds > 30000
         for: 5m
@@ -126,6 +134,20 @@ groups:
           summary: Leases ended at sidecar {{ $labels.pod }} before they were renewed
           description: Their messages are delivered again though a consumer still works on them.
           runbook_url: docs/alerts.md#waybillleaseslost
+      - alert: WaybillWorkTooLong
+        expr: increase(waybill_sidecar_receipts_outlived_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Consumers of sidecar {{ $labels.pod }} work on messages for longer than they may
+          description: Their leases were ended, and others get the messages. The sidecar's log names group, topic and message.
+          runbook_url: docs/alerts.md#waybillworktoolong
+      - alert: WaybillMessagesRefused
+        expr: increase(waybill_sidecar_messages_refused_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Clients of sidecar {{ $labels.pod }} do not read messages, which are probably larger than they take
+          description: Such a message ends as a dead letter. The sidecar's log names it, and its size.
+          runbook_url: docs/alerts.md#waybillmessagesrefused
       - alert: WaybillTooManyHeld
         expr: |-
           increase(waybill_sidecar_receipts_refused_total[10m]) > 0
@@ -194,9 +216,25 @@ groups:
           summary: Operators run, and none of them works
           description: Changes of resources have no effect meanwhile. Messages flow.
           runbook_url: docs/alerts.md#waybillnooperatorleads
+      - alert: WaybillBrokerMissing
+        expr: sum by (namespace, reason) (waybill_operator_resources{kind="Broker",state="degraded"}) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} Brokers lack a pod, or cannot be as they are asked for: {{ $labels.reason }}"
+          description: Prometheus sees no pod that never started. The condition of the Broker has Kubernetes' words.
+          runbook_url: docs/alerts.md#waybillbrokermissing
+      - alert: WaybillResourceStuck
+        expr: sum by (namespace, kind, reason) (waybill_operator_resources{state="progressing",reason!="DrainingBroker"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} resources of kind {{ $labels.kind }} do not get further: {{ $labels.reason }}"
+          description: The operator goes on trying. The conditions of the resource say what it waits for.
+          runbook_url: docs/alerts.md#waybillresourcestuck
       - alert: WaybillResourceDegraded
-        expr: sum by (namespace, kind, reason) (waybill_operator_resources{state="degraded"}) > 0
-        for: 10m
+        expr: sum by (namespace, kind, reason) (waybill_operator_resources{state="degraded",kind!="Broker"}) > 0
+        for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} resources of kind {{ $labels.kind }} cannot be had as they are asked for: {{ $labels.reason }}"

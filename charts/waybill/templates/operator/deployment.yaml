@@ -36,11 +36,14 @@ spec:
       {{- with .Values.operator.priorityClassName }}
       priorityClassName: {{ . }}
       {{- end }}
+      {{- if .Values.operator.hostNetwork }}
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet
+      {{- end }}
       terminationGracePeriodSeconds: {{ .Values.operator.terminationGracePeriodSeconds }}
       securityContext:
+        # The user is that of the image, or the cluster's choice.
         runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         seccompProfile:
           type: RuntimeDefault
       containers:
@@ -54,12 +57,21 @@ spec:
             - --broker-image={{ include "waybill.image" (list . "broker" "waybill-broker") }}
             - --sidecar-image={{ include "waybill.image" (list . "sidecar" "waybill-sidecar") }}
             - --image-pull-policy={{ .Values.image.pullPolicy }}
+            {{- range .Values.image.pullSecrets }}
+            - --image-pull-secret={{ .name }}
+            {{- end }}
+            - --pod-users={{ .Values.podUsers }}
             - --leader-election-namespace={{ .Release.Namespace }}
+            {{- with .Values.networkPolicies }}
+            {{- if .enabled }}
+            - {{ dict "operatorNamespace" $.Release.Namespace "namespaces" .namespaces "brokersFrom" .brokersFrom "proxiesFrom" .proxiesFrom "monitoringFrom" .monitoringFrom | toJson | printf "--network-policies=%s" | quote }}
+            {{- end }}
+            {{- end }}
             {{- range .Values.watchNamespaces }}
             - --namespace={{ . }}
             {{- end }}
             {{- if .Values.webhook.enabled }}
-            - --webhook-listen=[::]:9443
+            - --webhook-listen=[::]:{{ .Values.webhook.port }}
             - --webhook-service={{ .Release.Namespace }}/{{ include "waybill.operator" . }}
             - --webhook-configuration={{ include "waybill.clusterName" . }}
             {{- if $certManager }}
@@ -85,7 +97,7 @@ spec:
               containerPort: 10925
             {{- if .Values.webhook.enabled }}
             - name: webhook
-              containerPort: 9443
+              containerPort: {{ .Values.webhook.port }}
             {{- end }}
           startupProbe:
             httpGet:

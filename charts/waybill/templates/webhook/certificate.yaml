@@ -5,12 +5,43 @@
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
-  name: {{ $name }}
+  name: {{ $name }}-root
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "waybill.labels" . | nindent 4 }}
 spec:
   selfSigned: {}
+---
+# An authority of its own: a certificate that signed itself would be trusted by the API server before the operators serve it.
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ $name }}-ca
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "waybill.labels" . | nindent 4 }}
+spec:
+  isCA: true
+  commonName: {{ $name }}-ca
+  secretName: {{ $name }}-ca
+  duration: 87600h
+  privateKey:
+    algorithm: ECDSA
+  issuerRef:
+    name: {{ $name }}-root
+    kind: Issuer
+    group: cert-manager.io
+---
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "waybill.labels" . | nindent 4 }}
+spec:
+  ca:
+    secretName: {{ $name }}-ca
 ---
 {{- end }}
 apiVersion: cert-manager.io/v1

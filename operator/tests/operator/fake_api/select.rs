@@ -8,8 +8,8 @@ use serde_json::Value;
 #[derive(Clone, Default)]
 pub(super) struct Selector {
     labels: Vec<Requirement>,
-    /// Fields that must not have a value.
-    not: Vec<(String, String)>,
+    /// Fields, what they are about, and whether they must be that or must not.
+    fields: Vec<(String, String, bool)>,
 }
 
 #[derive(Clone)]
@@ -22,11 +22,12 @@ impl Selector {
     pub(super) fn of(query: &BTreeMap<String, String>) -> Self {
         let text = |name: &str| query.get(name).map(|text| decoded(text)).unwrap_or_default();
         let fields = text("fieldSelector");
-        let not = fields.split(',').filter(|field| !field.is_empty()).map(|field| {
-            let (field, value) = field.split_once("!=").expect("only != is known");
-            (format!("/{}", field.replace('.', "/")), value.to_owned())
+        let fields = fields.split(',').filter(|field| !field.is_empty()).map(|field| {
+            let (field, value) = field.split_once('=').expect("= or !=");
+            let is = !field.ends_with('!');
+            (format!("/{}", field.trim_end_matches('!').replace('.', "/")), value.to_owned(), is)
         });
-        Self { labels: requirements(&text("labelSelector")), not: not.collect() }
+        Self { labels: requirements(&text("labelSelector")), fields: fields.collect() }
     }
 
     pub(super) fn takes(&self, object: &Value) -> bool {
@@ -35,7 +36,8 @@ impl Selector {
             Requirement::Has(name) => label(name).is_some(),
             Requirement::Is(name, values) => label(name).is_some_and(|is| values.iter().any(|value| value == is)),
         });
-        labels && self.not.iter().all(|(field, value)| object.pointer(field).and_then(Value::as_str) != Some(value))
+        let field = |field: &str| object.pointer(field).and_then(Value::as_str);
+        labels && self.fields.iter().all(|(name, value, is)| (field(name) == Some(value)) == *is)
     }
 }
 

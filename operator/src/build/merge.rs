@@ -1,0 +1,66 @@
+//! What somebody says of an object beside the operator.
+
+use serde_json::Value;
+
+/// By which field the items of lists are told apart, as Kubernetes does it: the first that all of them have.
+const KEYS: [&str; 4] = ["mountPath", "containerPort", "name", "topologyKey"];
+
+/// Returns `ours` with what `said` adds. What the operator says stays. Items of lists are joined where they have names; of other lists the operator's stays.
+pub(super) fn under(ours: Value, said: &Value) -> Value {
+    match (ours, said) {
+        (Value::Object(mut ours), Value::Object(said)) => {
+            for (name, said) in said {
+                let joined = match ours.remove(name) {
+                    Some(ours) => under(ours, said),
+                    None => said.clone(),
+                };
+                ours.insert(name.clone(), joined);
+            }
+            Value::Object(ours)
+        }
+        (Value::Array(ours), Value::Array(said)) => {
+            let Some(key) = KEYS.into_iter().find(|key| ours.iter().chain(said).all(|item| item.get(*key).is_some())) else {
+                return Value::Array(ours);
+            };
+            let same = |one: &Value, other: &Value| one.get(key) == other.get(key);
+            let further: Vec<Value> = said.iter().filter(|item| !ours.iter().any(|it| same(it, item))).cloned().collect();
+            let joined = ours.into_iter().map(|item| match said.iter().find(|it| same(it, &item)) {
+                Some(said) => under(item, said),
+                None => item,
+            });
+            Value::Array(joined.chain(further).collect())
+        }
+        (ours, _said) => ours,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::under;
+
+    #[test]
+    fn the_operator_keeps_what_it_says_and_lists_are_joined_by_name() {
+        let ours = json!({ "spec": { "a": 1, "containers": [{ "name": "broker", "args": ["--x"], "env": [{ "name": "A", "value": "1" }] }] } });
+        let said = json!({
+            "metadata": { "labels": { "team": "mq" } },
+            "spec": {
+                "a": 2, "runtimeClassName": "gvisor",
+                "containers": [
+                    { "name": "log", "image": "log:1" },
+                    { "name": "broker", "args": ["--y"], "env": [{ "name": "A", "value": "2" }, { "name": "B", "value": "3" }] },
+                ],
+            },
+        });
+        let env = json!([{ "name": "A", "value": "1" }, { "name": "B", "value": "3" }]);
+        let expected = json!({
+            "metadata": { "labels": { "team": "mq" } },
+            "spec": {
+                "a": 1, "runtimeClassName": "gvisor",
+                "containers": [{ "name": "broker", "args": ["--x"], "env": env }, { "name": "log", "image": "log:1" }],
+            },
+        });
+        assert_eq!(under(ours, &said), expected);
+    }
+}

@@ -1,0 +1,158 @@
+//! What the container of an injected sidecar asks for and may have. Pure.
+//!
+//! Without requests the application's autoscaler would stop, and without limits a quota refuses the whole pod. Limits follow those of the
+//! application: who may use so much there sends and receives no more than a sidecar with as much can carry.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::LimitRange;
+use serde_json::Value;
+
+use crate::api::Resources;
+use crate::quantity;
+
+/// Defaults for one resource. Amounts are in thousandths.
+struct Defaults {
+    name: &'static str,
+    request: &'static str,
+    /// Whether it is requested although the application does not request it.
+    always: bool,
+    /// The least and the most that a limit is.
+    limit: (i128, i128),
+}
+
+const MEBIBYTE: i128 = 1_000 << 20;
+const DEFAULTS: [Defaults; 3] = [
+    Defaults { name: "cpu", request: "10m", always: true, limit: (200, 1_000) },
+    Defaults { name: "memory", request: "32Mi", always: true, limit: (128 * MEBIBYTE, 512 * MEBIBYTE) },
+    // Its log.
+    Defaults {
+        name: "ephemeral-storage",
+        request: "32Mi",
+        always: false,
+        limit: (128 * MEBIBYTE, 128 * MEBIBYTE),
+    },
+];
+
+/// Returns the resources of the sidecar in `pod`: what the Proxy says, and defaults for the rest. `ranged` are the resources that a LimitRange of
+/// the namespace is about: what is not said of them the API server adds, as the range allows it.
+pub(super) fn resources(said: &Resources, pod: &Value, ranged: &BTreeSet<String>) -> Resources {
+    let mut all = said.clone();
+    // With amounts for the pod as a whole those of its containers must not exceed them, and need not be there.
+    if pod["spec"]["resources"].is_object() {
+        return all;
+    }
+    let guaranteed = DEFAULTS.iter().filter(|resource| resource.always).all(|resource| is_fixed(pod, resource.name));
+    for Defaults { name, request, always, limit: (least, most) } in DEFAULTS {
+        let is_said = said.requests.contains_key(name) || said.limits.contains_key(name);
+        if is_said || ranged.contains(name) {
+            continue;
+        }
+        let limit = sum(pod, "limits", name).map(|limit| limit.clamp(least, most));
+        if let Some(limit) = limit {
+            all.limits.insert(name.to_owned(), written(name, limit));
+        }
+        // A request that is absent is as high as the limit, and the pod stays guaranteed what it has.
+        if !(guaranteed && limit.is_some()) && (always || sum(pod, "requests", name).is_some()) {
+            all.requests.insert(name.to_owned(), request.to_owned());
+        }
+    }
+    all
+}
+
+/// Returns the resources that LimitRanges decide about for each container.
+pub(super) fn ranged(ranges: &[LimitRange]) -> BTreeSet<String> {
+    let items = ranges.iter().filter_map(|range| range.spec.as_ref()).flat_map(|spec| &spec.limits);
+    items
+        .filter(|item| item.type_ == "Container")
+        .flat_map(|item| [&item.default, &item.default_request, &item.min, &item.max])
+        .flat_map(|amounts| amounts.iter().flat_map(|amounts| amounts.keys().cloned()))
+        .collect()
+}
+
+/// The sum over the application's containers. None: one of them does not say it.
+fn sum(pod: &Value, which: &str, name: &str) -> Option<i128> {
+    let containers = pod["spec"]["containers"].as_array().filter(|containers| !containers.is_empty())?;
+    containers.iter().map(|container| amount(&container["resources"][which][name])).sum()
+}
+
+/// Whether each container has a limit that it also requests.
+fn is_fixed(pod: &Value, name: &str) -> bool {
+    let fixed = |container: &Value| {
+        let [request, limit] = ["requests", "limits"].map(|which| amount(&container["resources"][which][name]));
+        limit.is_some() && (request.is_none() || request == limit)
+    };
+    pod["spec"]["containers"].as_array().is_some_and(|containers| containers.iter().all(fixed))
+}
+
+/// Amounts may be written as numbers.
+fn amount(value: &Value) -> Option<i128> {
+    match value {
+        Value::String(text) => quantity::parse(text),
+        Value::Number(number) => quantity::parse(&number.to_string()),
+        _absent => None,
+    }
+}
+
+fn written(name: &str, thousandths: i128) -> String {
+    if name == "cpu" { format!("{thousandths}m") } else { format!("{}Mi", thousandths / MEBIBYTE) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn of(containers: Value, said: Value, ranged: &[&str]) -> Value {
+        let said: Resources = serde_json::from_value(said).expect("resources");
+        let ranged = ranged.iter().map(|&name| name.to_owned()).collect();
+        let pod = json!({ "spec": { "containers": containers } });
+        json!(resources(&said, &pod, &ranged))
+    }
+
+    #[test]
+    fn requests_are_always_there_and_limits_where_the_application_has_them() {
+        let plain = json!([{ "name": "app" }]);
+        let small = json!({ "cpu": "10m", "memory": "32Mi" });
+        assert_eq!(of(plain.clone(), json!({}), &[]), json!({ "requests": small }));
+        let limited = |cpu: &str, memory: &str| {
+            json!([{ "resources": { "requests": { "cpu": "50m" }, "limits": { "cpu": cpu, "memory": memory } } }])
+        };
+        let limits = |cpu: &str, memory: &str| json!({ "cpu": cpu, "memory": memory });
+        for (cpu, memory, limits) in [
+            ("100m", "64Mi", limits("200m", "128Mi")),
+            ("500m", "256Mi", limits("500m", "256Mi")),
+            ("8", "16Gi", limits("1000m", "512Mi")),
+        ] {
+            assert_eq!(of(limited(cpu, memory), json!({}), &[]), json!({ "requests": small, "limits": limits }));
+        }
+        // One container of two without a limit: no quota asks for one.
+        let one = json!([{ "resources": { "limits": { "cpu": "1" } } }, {}]);
+        assert_eq!(of(one, json!({}), &[]), json!({ "requests": small }));
+        let disk = json!([{ "resources": { "requests": { "ephemeral-storage": "1Gi" } } }]);
+        assert_eq!(of(disk, json!({}), &[])["requests"]["ephemeral-storage"], "32Mi");
+    }
+
+    #[test]
+    fn a_pod_that_is_guaranteed_what_it_has_stays_so() {
+        let fixed = json!([{ "resources": { "limits": { "cpu": 2, "memory": "1Gi" }, "requests": { "cpu": "2000m" } } }]);
+        assert_eq!(of(fixed, json!({}), &[]), json!({ "limits": { "cpu": "1000m", "memory": "512Mi" } }));
+    }
+
+    #[test]
+    fn what_the_proxy_or_a_range_says_counts() {
+        let plain = json!([{ "name": "app" }]);
+        let said = json!({ "limits": { "cpu": "300m" } });
+        let expected = json!({ "limits": { "cpu": "300m" }, "requests": { "memory": "32Mi" } });
+        assert_eq!(of(plain.clone(), said, &[]), expected);
+        assert_eq!(of(plain, json!({}), &["cpu", "memory"]), json!({}));
+        let range: LimitRange = serde_json::from_value(json!({ "spec": { "limits": [
+            { "type": "Container", "min": { "cpu": "50m" } }, { "type": "Pod", "max": { "memory": "1Gi" } },
+        ] } }))
+        .expect("a LimitRange");
+        assert_eq!(ranged(&[range]), BTreeSet::from(["cpu".to_owned()]));
+        let whole = json!({ "spec": { "resources": { "limits": { "cpu": "1" } }, "containers": [{}] } });
+        assert_eq!(json!(resources(&Resources::default(), &whole, &BTreeSet::new())), json!({}));
+    }
+}

@@ -1,0 +1,92 @@
+//! Makes and deletes the snapshots of a Broker, and volumes from them.
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::api::{DeleteParams, DynamicObject, ListParams, PostParams};
+use kube::{Api, ResourceExt};
+
+use super::objects::Refusal;
+use super::status::Outcome;
+use super::{ApiError, Context, while_doing};
+use crate::api::{Broker, Reason};
+use crate::build::backups::{claims, plan, selector, snapshots};
+
+/// Makes the backups that are due and deletes those that have had their time. Returns what is wrong with them; the brokers go on all the same.
+///
+/// # Errors
+/// The API server could not be asked.
+pub(super) async fn keep(broker: &Broker, brokers: i32, context: &Context) -> Result<Option<Outcome>, ApiError> {
+    let Some(backup) = broker.spec.backup.as_ref().filter(|_| !broker.spec.storage.ephemeral) else { return Ok(None) };
+    match follow(broker, backup, brokers, context).await {
+        Ok(failure) => Ok(failure.map(|message| failed(&message))),
+        Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 404 | 422) => Ok(Some(failed(&status.message))),
+        Err(error) => Err(while_doing("back a Broker up")(error)),
+    }
+}
+
+fn failed(why: &str) -> Outcome {
+    Outcome { reason: Reason::ObjectRefused, message: format!("no backup is made: {why}") }
+}
+
+async fn follow(
+    broker: &Broker,
+    backup: &crate::api::Backup,
+    brokers: i32,
+    context: &Context,
+) -> Result<Option<String>, kube::Error> {
+    let api = api(broker, context);
+    let there = api.list(&ListParams::default().labels(&selector(&broker.name_any()))).await?.items;
+    let plan = plan(broker, backup, brokers, &there, context.clock.now_ms());
+    for snapshot in plan.make {
+        let snapshot: DynamicObject = serde_json::from_value(snapshot).map_err(kube::Error::SerdeError)?;
+        match api.create(&PostParams::default(), &snapshot).await {
+            Ok(_made) => {}
+            // By an operator that ended in the middle of it.
+            Err(kube::Error::Api(status)) if status.code == 409 => {}
+            Err(error) => return Err(error),
+        }
+    }
+    for name in plan.delete {
+        match api.delete(&name, &DeleteParams::default()).await {
+            Ok(_deleted) => {}
+            Err(kube::Error::Api(status)) if status.code == 404 => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(plan.failure)
+}
+
+/// Makes the claims of a new Broker from the backup that it names.
+///
+/// # Errors
+/// See [`Refusal`].
+pub(super) async fn restore(broker: &Broker, context: &Context) -> Result<(), Refusal> {
+    let Some(restore) = &broker.spec.storage.restore else { return Ok(()) };
+    let list = ListParams::default().labels(&selector(&restore.broker));
+    let found = match api(broker, context).list(&list).await {
+        Ok(found) => found.items.iter().map(ResourceExt::name_any).collect(),
+        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => return Err(Refusal::Refused(status.message)),
+        Err(error) => return Err(while_doing("list the snapshots")(error).into()),
+    };
+    let api: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
+    let there = api.list_metadata(&ListParams::default()).await.map_err(while_doing("list the claims"))?;
+    let there = there.items.iter().map(ResourceExt::name_any).collect();
+    let made = claims(broker, &there, &found);
+    if made.is_empty() && !there.iter().any(|name| name.starts_with(&format!("data-{}-broker-", broker.name_any()))) {
+        let words = format!("there is no backup {} of the Broker {} in this namespace", restore.backup, restore.broker);
+        return Err(Refusal::Refused(words));
+    }
+    for claim in made {
+        let claim = serde_json::from_value(claim).unwrap_or_default();
+        match api.create(&PostParams::default(), &claim).await {
+            Ok(_made) => {}
+            Err(kube::Error::Api(status)) if status.code == 409 => {}
+            Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => return Err(Refusal::Refused(status.message)),
+            Err(error) => return Err(while_doing("make a claim from a snapshot")(error).into()),
+        }
+    }
+    Ok(())
+}
+
+fn api(broker: &Broker, context: &Context) -> Api<DynamicObject> {
+    Api::namespaced_with(context.client.clone(), &broker.namespace().unwrap_or_default(), &snapshots())
+}

@@ -1,0 +1,60 @@
+//! Why pods do not come, in the words of Kubernetes. Much of it is only in events: what the API server answers to the controller of StatefulSets, and
+//! what a kubelet finds wrong with volumes.
+
+use k8s_openapi::api::events::v1::Event;
+use k8s_openapi::jiff::Timestamp;
+use kube::Api;
+use kube::api::ListParams;
+use tracing::warn;
+
+use super::Context;
+
+/// Events of one object that are looked at.
+const EVENTS_MAX: u32 = 100;
+
+/// What helps, by what the words of Kubernetes have in them.
+const ADVICE: [(&str, &str); 8] = [
+    ("must specify", "a quota of the namespace wants all containers to say them: spec.resources"),
+    ("exceeded quota", "raise the quota, or lower spec.resources"),
+    ("violates PodSecurity", "spec.pod asks for more than the namespace lets pods have"),
+    ("runAsUser", "leave users to the cluster: spec.pod.securityContext: {}"),
+    ("fsGroup", "leave groups to the cluster: spec.pod.securityContext: {}"),
+    ("security context constraint", "leave users to the cluster: spec.pod.securityContext: {}"),
+    ("no PriorityClass", "make it, or name another in spec.pod.priorityClassName"),
+    ("secret \"", "make the Secret, or name another"),
+];
+
+/// What a controller hears when it is faster than the end of a pod of the same name.
+const PASSING: [&str; 2] = ["already exists", "object is being deleted"];
+
+/// Returns `words` with what to do about them, where that is known.
+pub(super) fn with_advice(words: &str) -> String {
+    let advice = ADVICE.iter().find(|(part, _)| words.contains(part));
+    advice.map_or_else(|| words.to_owned(), |(_, advice)| format!("{words} ({advice})"))
+}
+
+/// Returns the note of the newest event about an object if that is a warning: what went well after a failure was its end.
+pub(super) async fn newest_warning(context: &Context, namespace: &str, kind: &str, name: &str) -> Option<String> {
+    let api: Api<Event> = Api::namespaced(context.client.clone(), namespace);
+    let about = ListParams::default().fields(&format!("regarding.kind={kind},regarding.name={name}")).limit(EVENTS_MAX);
+    let events = match api.list(&about).await {
+        Ok(events) => events.items,
+        // Nothing depends on it; the right to list events is a new one.
+        Err(error) => {
+            warn!(%error, kind, name, "cannot list the events of an object");
+            return None;
+        }
+    };
+    let newest = events.into_iter().max_by_key(last_seen)?;
+    let note = newest.note.filter(|_| newest.type_.as_deref() == Some("Warning"))?;
+    let passes = PASSING.iter().any(|words| note.contains(words));
+    (!passes).then(|| note.trim().to_owned())
+}
+
+/// When an event happened last. Those of older clients have it in another field.
+fn last_seen(event: &Event) -> Option<Timestamp> {
+    let series = event.series.as_ref().map(|series| series.last_observed_time.0);
+    let last = event.deprecated_last_timestamp.as_ref().map(|time| time.0);
+    let first = event.event_time.as_ref().map(|time| time.0);
+    [series, last, first].into_iter().flatten().max()
+}

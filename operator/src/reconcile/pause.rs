@@ -1,0 +1,41 @@
+//! Resources that somebody wants to be left alone for a while.
+
+use std::fmt::Debug;
+
+use kube::api::{Patch, PatchParams};
+use kube::core::NamespaceResourceScope;
+use kube::{Api, Resource, ResourceExt};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use super::{ApiError, Context, while_doing};
+use crate::api::{Condition, FIELD_MANAGER, Told};
+
+/// The annotation that says it: `true`.
+const PAUSE: &str = "waybill.dev/pause";
+/// What messages of conditions begin with meanwhile.
+const PAUSED: &str = "paused by the annotation waybill.dev/pause; before: ";
+
+/// Whether nothing is to be changed for `object` now. Its conditions say so and stay as they are otherwise.
+///
+/// # Errors
+/// The API server does not do its part.
+pub(super) async fn is_paused<K>(object: &K, context: &Context) -> Result<bool, ApiError>
+where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Told + Clone + Debug + DeserializeOwned,
+{
+    if object.annotations().get(PAUSE).is_none_or(|said| said != "true") {
+        return Ok(false);
+    }
+    if object.conditions().iter().all(|condition| condition.message.starts_with(PAUSED)) {
+        return Ok(true);
+    }
+    let says = |condition: &Condition| Condition { message: format!("{PAUSED}{}", condition.message), ..condition.clone() };
+    let conditions: Vec<Condition> = object.conditions().iter().map(says).collect();
+    let api: Api<K> = Api::namespaced(context.client.clone(), &object.namespace().unwrap_or_default());
+    let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+    let patch = Patch::Merge(json!({ "status": { "conditions": conditions } }));
+    api.patch_status(&object.name_any(), &params, &patch).await.map_err(while_doing("write the status"))?;
+    context.events.normal(object, "Paused", "nothing is changed until the annotation is gone".to_owned()).await;
+    Ok(true)
+}

@@ -1,0 +1,38 @@
+//! Network policies of Brokers and Proxies. A cluster that does not let the operator make them goes on without, and is told.
+
+use kube::Resource;
+use tracing::warn;
+
+use super::objects::{self, Refusal};
+use super::{ApiError, Context, key};
+use crate::build::Object;
+
+/// Makes the policy of `owner` so, or takes it away where none is wanted.
+///
+/// # Errors
+/// The API server does not do its part.
+pub(super) async fn keep(
+    owner: &impl Resource<DynamicType = ()>,
+    context: &Context,
+    policy: &Object,
+    wanted: bool,
+) -> Result<(), ApiError> {
+    let done = match wanted {
+        true => objects::apply_all(owner, context, std::slice::from_ref(policy)).await.map(drop),
+        false => objects::remove(&context.client, policy).await.map(drop).map_err(Refusal::Api),
+    };
+    let why = match done {
+        Ok(()) => return Ok(()),
+        Err(Refusal::Taken(why) | Refusal::Refused(why)) => why,
+        Err(Refusal::Api(error)) => match error.forbidden() {
+            // It could not have made one either.
+            Some(_why) if !wanted => return Ok(()),
+            Some(why) => why.to_owned(),
+            None => return Err(error),
+        },
+    };
+    let note = format!("no network policy protects it: {why}");
+    warn!(resource = key(owner), "{note}");
+    context.events.warning(owner, "Unprotected", note).await;
+    Ok(())
+}

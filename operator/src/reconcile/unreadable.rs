@@ -1,0 +1,68 @@
+//! Resources that this version cannot read, because somebody uses what a newer one knows. They stay as they are, say so, and hold up no other.
+
+use std::collections::HashMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use kube::api::{Patch, PatchParams};
+use kube::core::{DeserializeGuard, NamespaceResourceScope};
+use kube::{Api, Resource, ResourceExt};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use tracing::warn;
+
+use super::status::{Outcome, conditions};
+use super::{Context, key};
+use crate::api::{FIELD_MANAGER, Reason};
+
+/// Resources that are remembered, at most; others are reported at each of their changes.
+const REMEMBERED_MAX: usize = 4096;
+
+/// Reports them, each generation once.
+#[derive(Clone)]
+pub(crate) struct Unreadable {
+    context: Context,
+    /// By uid.
+    reported: Arc<Mutex<HashMap<String, i64>>>,
+}
+
+impl Unreadable {
+    pub(crate) fn new(context: &Context) -> Self {
+        Self { context: context.clone(), reported: Arc::default() }
+    }
+
+    /// Says in the status of a resource why nothing is done about it.
+    pub(crate) async fn report<K>(&self, object: &DeserializeGuard<K>, error: &str)
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
+    {
+        let generation = object.meta().generation.unwrap_or(0);
+        if !self.is_new(object.uid().unwrap_or_default(), generation) {
+            return;
+        }
+        let message = format!("this version of the operator cannot read the resource: {error}");
+        warn!(kind = %K::kind(&()), resource = key(object), "{message}");
+        self.context.events.warning(object, "InvalidSpec", message.clone()).await;
+        let outcome = Outcome { reason: Reason::InvalidSpec, message };
+        let conditions = conditions(&[], &outcome, generation, self.context.clock.now_ms());
+        let patch = Patch::Merge(json!({ "status": { "observedGeneration": generation, "conditions": conditions } }));
+        let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+        let namespace = object.namespace().unwrap_or_default();
+        let api: Api<DeserializeGuard<K>> = Api::namespaced(self.context.client.clone(), &namespace);
+        if let Err(error) = api.patch_status(&object.name_any(), &params, &patch).await {
+            warn!(resource = key(object), %error, "cannot write the status");
+        }
+    }
+
+    fn is_new(&self, uid: String, generation: i64) -> bool {
+        let mut reported = self.reported.lock();
+        if reported.get(&uid) == Some(&generation) {
+            return false;
+        }
+        if reported.len() < REMEMBERED_MAX {
+            reported.insert(uid, generation);
+        }
+        true
+    }
+}

@@ -1,0 +1,53 @@
+//! Watches of other objects that make a controller look at its resources. Each has a back-off of its own: one that fails, say because its namespace is
+//! gone, delays no other.
+
+use std::fmt::Debug;
+
+use futures::{Stream, StreamExt, future, stream};
+use kube::core::{DeserializeGuard, PartialObjectMeta};
+use kube::runtime::reflector::ObjectRef;
+use kube::runtime::{WatchStreamExt, metadata_watcher, watcher};
+use kube::{Api, Resource};
+use serde::de::DeserializeOwned;
+use tracing::warn;
+
+/// Returns the resources that events of objects concern, of which only the metadata is watched.
+pub(crate) fn by_metadata<K, O, I>(
+    api: Api<O>,
+    config: watcher::Config,
+    concerned: impl Fn(PartialObjectMeta<O>) -> I + Send + 'static,
+) -> impl Stream<Item = ObjectRef<K>> + Send + 'static
+where
+    K: Resource<DynamicType = ()> + 'static,
+    O: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
+    I: IntoIterator<Item = ObjectRef<K>, IntoIter: Send> + 'static,
+{
+    heard::<O, _>(metadata_watcher(api, config)).flat_map(move |object| stream::iter(concerned(object)))
+}
+
+/// Returns the resources that events of other resources concern. One that this version cannot read concerns nobody.
+pub(crate) fn by_resource<K, O, I>(
+    api: Api<DeserializeGuard<O>>,
+    concerned: impl Fn(O) -> I + Send + 'static,
+) -> impl Stream<Item = ObjectRef<K>> + Send + 'static
+where
+    K: Resource<DynamicType = ()> + 'static,
+    O: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
+    I: IntoIterator<Item = ObjectRef<K>, IntoIter: Send> + 'static,
+{
+    heard::<O, _>(watcher(api, watcher::Config::default()))
+        .filter_map(|object| future::ready(object.0.ok()))
+        .flat_map(move |object| stream::iter(concerned(object)))
+}
+
+/// The objects of a watch, which is set up again when it fails.
+fn heard<O: Resource<DynamicType = ()>, T: Send + 'static>(
+    watch: impl Stream<Item = watcher::Result<watcher::Event<T>>> + Send + 'static,
+) -> impl Stream<Item = T> + Send + 'static {
+    watch.default_backoff().touched_objects().filter_map(|heard| {
+        if let Err(error) = &heard {
+            warn!(kind = %O::kind(&()), %error, "a watch failed, retrying");
+        }
+        future::ready(heard.ok())
+    })
+}

@@ -1,0 +1,81 @@
+//! Network policies: each Broker and Proxy has one, and who uses a Broker reaches it.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use waybill_operator::build::Policies;
+
+use crate::fake_api::Fault;
+use crate::proxy_rig::{PROXIES, ProxyRig};
+use crate::rig::Rig;
+
+const POLICIES: &str = "networkpolicies";
+
+fn protected() -> ProxyRig {
+    let mut rig = ProxyRig::new();
+    let said = json!({ "operatorNamespace": "waybill", "brokersFrom": [{ "ipBlock": { "cidr": "192.0.2.0/24" } }] });
+    rig.rig.policies = Some(Arc::new(serde_json::from_value::<Policies>(said).expect("policies")));
+    rig
+}
+
+/// Who may reach a port of what the policy is about. None: everybody.
+fn from(rig: &Rig, name: &str, port: u16) -> Option<Vec<Value>> {
+    let policy = rig.api.get(POLICIES, name).expect("a policy");
+    let rules = policy["spec"]["ingress"].as_array().expect("rules").clone();
+    let rule = rules.into_iter().find(|rule| rule["ports"][0]["port"] == port).expect("a rule");
+    rule["from"].as_array().cloned()
+}
+
+#[tokio::test]
+async fn those_that_use_a_broker_reach_it_and_nobody_else() {
+    let rig = protected();
+    rig.rig.broker().await;
+    let alone = from(&rig.rig, "main-broker", 10911).expect("not everybody");
+    assert_eq!(alone.len(), 2, "the operator, and whom the chart names: {alone:?}");
+    let pods = |from: &[Value]| -> Vec<String> {
+        let pods = from.iter().map(|peer| peer["podSelector"]["matchLabels"].clone());
+        pods.filter(|labels| !labels.is_null()).map(|labels| labels.to_string()).collect()
+    };
+
+    rig.put(json!({ "injection": { "namespaces": ["shop"] } }));
+    rig.reconcile().await;
+    let elsewhere = |name: &str, address: &str| {
+        json!({ "apiVersion": "waybill.dev/v1alpha1", "kind": "Proxy", "metadata": { "name": name, "namespace": "far" },
+                "spec": { "nameServers": [address] } })
+    };
+    rig.rig.api.put(&elsewhere("near", "main-broker-0.main-broker.default.svc:10911"));
+    rig.rig.api.put(&elsewhere("other", "main-broker-0.main-broker.default2.svc:10911"));
+    rig.rig.broker().await;
+    let from_all = from(&rig.rig, "main-broker", 10911).expect("not everybody");
+    let labels = pods(&from_all).concat();
+    for user in ["\"edge\"", "\"near\"", "waybill.dev/inject-namespace"] {
+        assert!(labels.contains(user), "{user}: {labels}");
+    }
+    assert!(!labels.contains("\"other\""), "{labels}");
+    assert!(from_all.contains(&json!({ "ipBlock": { "cidr": "192.0.2.0/24" } })));
+    assert_eq!(from(&rig.rig, "edge-proxy", 8081), None, "clients may be anywhere");
+    let owner = &rig.rig.api.get(POLICIES, "main-broker").expect("a policy")["metadata"]["ownerReferences"][0];
+    assert_eq!(owner["kind"], "Broker", "it stays as long as the Broker");
+    let writes = rig.rig.api.writes().len();
+    rig.rig.broker().await;
+    rig.reconcile().await;
+    assert_eq!(rig.rig.api.writes().len(), writes);
+
+    rig.rig.api.delete(PROXIES, "edge");
+    rig.rig.broker().await;
+    assert!(!pods(&from(&rig.rig, "main-broker", 10911).expect("some")).concat().contains("\"edge\""));
+}
+
+#[tokio::test]
+async fn a_cluster_that_takes_no_policies_gets_its_brokers_all_the_same() {
+    let mut rig = protected().rig;
+    rig.api.fail(Fault { method: "PATCH", path: "/networkpolicies", code: 403, times: 1 });
+    rig.broker().await;
+    assert!(rig.api.get("statefulsets", "main-broker").is_some());
+    assert!(rig.api.events().iter().any(|(reason, _)| reason == "Unprotected"), "{:?}", rig.api.events());
+    rig.broker().await;
+    assert!(rig.api.get(POLICIES, "main-broker").is_some());
+    rig.policies = None;
+    rig.broker().await;
+    assert!(rig.api.get(POLICIES, "main-broker").is_none(), "they are switched off");
+}
