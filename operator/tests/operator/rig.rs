@@ -310,7 +310,7 @@ impl Rig {
         let conditions: Vec<Condition> = serde_json::from_value(status["conditions"].clone()).expect("conditions");
         let holds = |condition: &&Condition| condition.status == waybill_operator::api::ConditionStatus::True;
         let holding: Vec<_> = conditions.iter().filter(holds).collect();
-        let (1, Some(one)) | (2, Some(one)) = (holding.len(), holding.last()) else { panic!("{status:#?}") };
+        let (1 | 2, Some(one)) = (holding.len(), holding.last()) else { panic!("{status:#?}") };
         assert!(holding.len() == 1 || plural == "proxies" || plural == "brokers", "not one condition that holds: {status:#?}");
         (one.kind, one.reason, one.message.clone())
     }
