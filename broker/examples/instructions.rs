@@ -14,7 +14,9 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use waybill_broker::lease::{Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Source, Verdict};
+use waybill_broker::lease::{
+    Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Source, Verdict,
+};
 use waybill_broker::{Broker, BrokerConfig, FlushDiskType, Peer};
 use waybill_ops::clock::ManualClock;
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
@@ -22,8 +24,9 @@ use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::pop_info::decode_msg_offsets;
 use waybill_protocol::remoting::{
-    self, AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, Command, CreateTopicRequestHeader, JsonBody,
-    PopMessageRequestHeader, PopMessageResponseHeader, SendMessageRequestHeader, SubscriptionGroupConfig,
+    self, AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, Command,
+    CreateTopicRequestHeader, JsonBody, PopMessageRequestHeader, PopMessageResponseHeader,
+    SendMessageRequestHeader, SubscriptionGroupConfig,
 };
 
 /// How often a path is taken.
@@ -94,7 +97,9 @@ fn send_header() -> SendMessageRequestHeader {
 }
 
 fn send_request() -> Command {
-    Command::request(request::SEND_MESSAGE_V2).with_header(&send_header()).with_body(vec![b'x'; BODY])
+    Command::request(request::SEND_MESSAGE_V2)
+        .with_header(&send_header())
+        .with_body(vec![b'x'; BODY])
 }
 
 /// The same, to be delivered later.
@@ -227,7 +232,11 @@ fn pops(ledger: &mut Ledger) -> Vec<LeaseRef> {
         changes.clear();
         let popped = ledger.pop(&args, &mut Endless, &mut changes);
         let pop_time_ms = popped.pop_time_ms;
-        taken.extend(popped.messages.iter().map(|m| LeaseRef { queue: m.queue, offset: m.offset, pop_time_ms }));
+        taken.extend(popped.messages.iter().map(|m| LeaseRef {
+            queue: m.queue,
+            offset: m.offset,
+            pop_time_ms,
+        }));
     }
     taken
 }
@@ -270,7 +279,10 @@ struct Rig {
 }
 
 /// Opens a broker, prepares handles in it, and counts what is done with them.
-fn broker(prepare: impl AsyncFn(&Rig) -> Vec<ReceiptHandle>, work: impl AsyncFn(&Rig, &[ReceiptHandle])) {
+fn broker(
+    prepare: impl AsyncFn(&Rig) -> Vec<ReceiptHandle>,
+    work: impl AsyncFn(&Rig, &[ReceiptHandle]),
+) {
     let dir = tempfile::tempdir().unwrap();
     let config = BrokerConfig {
         store_path_root_dir: dir.path().to_owned(),
@@ -284,7 +296,9 @@ fn broker(prepare: impl AsyncFn(&Rig) -> Vec<ReceiptHandle>, work: impl AsyncFn(
         let topic = CreateTopicRequestHeader::new("topic", QUEUES);
         rig.ok(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&topic)).await;
         let group = SubscriptionGroupConfig { group_name: "group".into(), ..Default::default() };
-        rig.ok(Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(group.to_json())).await;
+        rig.ok(Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
+            .with_body(group.to_json()))
+            .await;
         prepare(&rig).await
     });
     measured(&mut || runtime.block_on(work(&rig, &handles)));
@@ -321,7 +335,12 @@ impl Rig {
                 .await;
             let header: PopMessageResponseHeader = answer.header().unwrap();
             for queue in decode_msg_offsets(header.msg_offset_info.as_deref().unwrap()).unwrap() {
-                handles.extend(queue.offsets.iter().map(|offset| handle(queue.queue_id, *offset, header.pop_time)));
+                handles.extend(
+                    queue
+                        .offsets
+                        .iter()
+                        .map(|offset| handle(queue.queue_id, *offset, header.pop_time)),
+                );
             }
         }
         assert_eq!(handles.len(), CALLS, "every pop is full");

@@ -10,7 +10,9 @@
 use std::hint::black_box;
 
 use waybill_broker::lease::schema::{LEASE_VALUE_MAX, write_lease};
-use waybill_broker::lease::{Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Source, Verdict};
+use waybill_broker::lease::{
+    Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Source, Verdict,
+};
 
 const QUEUES: u32 = 8;
 const MINUTE: i64 = 60_000;
@@ -85,11 +87,18 @@ impl Bench {
         };
         let popped = self.ledger.pop(&args, &mut self.source, &mut self.changes);
         let pop_time_ms = popped.pop_time_ms;
-        popped.messages.iter().map(|m| LeaseRef { queue: m.queue, offset: m.offset, pop_time_ms }).collect()
+        popped
+            .messages
+            .iter()
+            .map(|m| LeaseRef { queue: m.queue, offset: m.offset, pop_time_ms })
+            .collect()
     }
 
     fn any(&mut self) -> usize {
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.random = self
+            .random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         (self.random >> 33) as usize % self.open.len()
     }
 
@@ -191,7 +200,12 @@ fn main() {
         for (i, name) in NAMES.iter().enumerate() {
             let mut ns: Vec<f64> = seen.iter().map(|round| round[i]).collect();
             ns.sort_by(f64::total_cmp);
-            println!("  {name:<26}{:>9.0} /{:>9.0} /{:>9.0}", ns[0], ns[rounds / 2], ns[rounds - 1]);
+            println!(
+                "  {name:<26}{:>9.0} /{:>9.0} /{:>9.0}",
+                ns[0],
+                ns[rounds / 2],
+                ns[rounds - 1]
+            );
         }
     }
 }

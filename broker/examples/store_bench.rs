@@ -34,7 +34,11 @@ struct Round {
 fn main() {
     let rounds: usize = std::env::args().nth(1).map_or(20, |rounds| rounds.parse().unwrap());
     let dir = tempfile::tempdir().unwrap();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_time().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_time()
+        .build()
+        .unwrap();
     let store = Store::open(Options::new(dir.path().join("store"))).unwrap();
 
     runtime.block_on(append(&store)); // warm-up
@@ -81,7 +85,12 @@ async fn append(store: &Store) -> Round {
                 let payload = [task as u8; PAYLOAD];
                 while !stop.load(Ordering::Relaxed) {
                     let mut batch = Batch::new();
-                    batch.append(queue, offset, EntryMeta { tag_hash: task, store_time_ms: offset as i64 }, &payload);
+                    batch.append(
+                        queue,
+                        offset,
+                        EntryMeta { tag_hash: task, store_time_ms: offset as i64 },
+                        &payload,
+                    );
                     store.submit(batch).await.unwrap();
                     offset += 1;
                 }
@@ -111,7 +120,8 @@ fn raw(dir: &Path, group_bytes: u64, groups: u64) -> f64 {
     let files: Vec<File> = (0..groups.div_ceil(per_file))
         .map(|number| {
             let path = dir.join(number.to_string());
-            let file = OpenOptions::new().create(true).truncate(true).write(true).open(path).unwrap();
+            let file =
+                OpenOptions::new().create(true).truncate(true).write(true).open(path).unwrap();
             RealDisk.allocate(&file, FILE_BYTES).unwrap();
             file.sync_all().unwrap();
             file

@@ -72,7 +72,10 @@ impl Broker {
     ///
     /// # Errors
     /// As [`Broker::open`].
-    pub fn open_with_clock(config: BrokerConfig, clock: Arc<dyn Clock>) -> Result<Arc<Self>, BrokerError> {
+    pub fn open_with_clock(
+        config: BrokerConfig,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Arc<Self>, BrokerError> {
         Self::open_with(config, clock, |_| {})
     }
 
@@ -85,10 +88,12 @@ impl Broker {
         clock: Arc<dyn Clock>,
         adjust: impl FnOnce(&mut Options),
     ) -> Result<Arc<Self>, BrokerError> {
-        config
-            .validate()
-            .map_err(|invalid| BrokerError::InvalidParameter(format!("{} {}", invalid.key, invalid.reason)))?;
-        let tls = config.tls().map_err(|error| BrokerError::InvalidParameter(format!("tlsServerCertPath: {error}")))?;
+        config.validate().map_err(|invalid| {
+            BrokerError::InvalidParameter(format!("{} {}", invalid.key, invalid.reason))
+        })?;
+        let tls = config.tls().map_err(|error| {
+            BrokerError::InvalidParameter(format!("tlsServerCertPath: {error}"))
+        })?;
         let config = Arc::new(config);
         let metrics = Arc::new(Metrics::default());
         let mut store_options = store_options(&config);
@@ -133,7 +138,8 @@ impl Broker {
         }
         let accepting = CancellationToken::new();
         let grace = Duration::from_secs(self.config.shutdown_grace_seconds);
-        let serving = tokio::spawn(server::serve(Arc::clone(self), listener, accepting.clone(), grace));
+        let serving =
+            tokio::spawn(server::serve(Arc::clone(self), listener, accepting.clone(), grace));
         stop.cancelled().await;
         // Long polls end first, so that the requests in hand are short ones.
         self.stop.cancel();
@@ -154,7 +160,9 @@ impl Broker {
         self.live(true);
         match self.core().store().close() {
             Ok(()) => info!("the store is closed"),
-            Err(error) => warn!(%error, "the store could not be closed cleanly; it recovers when it is opened"),
+            Err(error) => {
+                warn!(%error, "the store could not be closed cleanly; it recovers when it is opened")
+            }
         }
     }
 
@@ -278,9 +286,16 @@ impl Broker {
     ///
     /// # Errors
     /// The broker watches no clients.
-    pub(crate) fn vouch(&self, peer: &Peer, said: VouchBody, silent: bool) -> Result<Vec<String>, BrokerError> {
+    pub(crate) fn vouch(
+        &self,
+        peer: &Peer,
+        said: VouchBody,
+        silent: bool,
+    ) -> Result<Vec<String>, BrokerError> {
         let Some(liveness) = &self.liveness else {
-            return Err(BrokerError::NotSupported("clientGoneAfter is 0: the broker does not watch clients".into()));
+            return Err(BrokerError::NotSupported(
+                "clientGoneAfter is 0: the broker does not watch clients".into(),
+            ));
         };
         let now = self.now();
         let sidecar: Arc<str> = said.sidecar_id.into();
@@ -294,7 +309,11 @@ impl Broker {
         for client in &said.left {
             liveness.goodbye(now, &sidecar, client);
         }
-        Ok(said.gone.into_iter().filter(|client| liveness.leave(now, &sidecar, client, !silent)).collect())
+        Ok(said
+            .gone
+            .into_iter()
+            .filter(|client| liveness.leave(now, &sidecar, client, !silent))
+            .collect())
     }
 
     /// Releases what clients hold that nobody has vouched for long enough. Returns the number of leases released.
@@ -343,7 +362,9 @@ impl Broker {
             }
             let (mut asked, mut postponed) = (Vec::new(), Vec::new());
             // It may have been decided meanwhile.
-            for question in due.iter().filter(|question| core.open_half(question.position).is_some()) {
+            for question in
+                due.iter().filter(|question| core.open_half(question.position).is_some())
+            {
                 let list = if self.ask(question) { &mut asked } else { &mut postponed };
                 list.push(question.position);
             }
@@ -358,18 +379,29 @@ impl Broker {
     /// Asks a producer what became of a transaction. False if none can be told.
     fn ask(&self, question: &Question) -> bool {
         let producers = self.clients().producers(&question.producer_group);
-        let Some(request) = server::question(self, question).filter(|_| !producers.is_empty()) else { return false };
+        let Some(request) = server::question(self, question).filter(|_| !producers.is_empty())
+        else {
+            return false;
+        };
         // Another one each time, as far as there are others.
         let first = question.checks as usize % producers.len();
-        producers[first..].iter().chain(&producers[..first]).any(|producer| producer.tell(request.clone()))
+        producers[first..]
+            .iter()
+            .chain(&producers[..first])
+            .any(|producer| producer.tell(request.clone()))
     }
 
     /// Those of these clients that are watched, and when somebody last vouched for them, milliseconds since 1970.
-    pub(crate) fn vouched_for<'a>(&self, clients: impl Iterator<Item = &'a str>) -> BTreeMap<String, i64> {
+    pub(crate) fn vouched_for<'a>(
+        &self,
+        clients: impl Iterator<Item = &'a str>,
+    ) -> BTreeMap<String, i64> {
         let Some(liveness) = &self.liveness else { return BTreeMap::new() };
         let clients: BTreeSet<&str> = clients.collect();
         let liveness = liveness.lock();
-        let last = clients.into_iter().filter_map(|client| Some((client.to_owned(), liveness.last_ms(client)?)));
+        let last = clients
+            .into_iter()
+            .filter_map(|client| Some((client.to_owned(), liveness.last_ms(client)?)));
         last.collect()
     }
 
@@ -400,7 +432,12 @@ impl Broker {
     /// Delivers delayed messages when they are due, drops old ones, and looks after the store and after silent clients once a second,
     /// until the broker stops. [`Broker::serve`] does it; whoever only calls [`Broker::handle`] runs it beside.
     pub async fn keep_house(self: Arc<Self>) {
-        tokio::join!(self.deliver_delayed(), self.end_last_attempts(), self.keep_log_short(), self.look_after());
+        tokio::join!(
+            self.deliver_delayed(),
+            self.end_last_attempts(),
+            self.keep_log_short(),
+            self.look_after()
+        );
     }
 
     /// One batch after the other while messages are due, and other work between them.
@@ -472,7 +509,9 @@ impl Broker {
             match self.core().store().health() {
                 Health::Failed(reason) => self.reopen(&reason),
                 // What is written to files without a name is lost.
-                Health::Ok | Health::DiskFull if !self.store_options.is_there() => self.reopen("its directory is gone"),
+                Health::Ok | Health::DiskFull if !self.store_options.is_there() => {
+                    self.reopen("its directory is gone")
+                }
                 Health::Ok | Health::DiskFull => {}
             }
             if let Err(error) = self.release_gone_clients().await {
@@ -499,14 +538,21 @@ impl Broker {
             error!(dir = %options.dir.display(), "the store is not there any more; the next try is in a second");
             return;
         }
-        match Core::open(Arc::clone(&self.in_force), Arc::clone(&self.clock), Arc::clone(&self.metrics), port, options)
-        {
+        match Core::open(
+            Arc::clone(&self.in_force),
+            Arc::clone(&self.clock),
+            Arc::clone(&self.metrics),
+            port,
+            options,
+        ) {
             Ok(core) => {
                 self.core.store(Arc::new(core));
                 self.metrics.store_reopened();
                 info!("the store is open again");
             }
-            Err(error) => error!(%error, "the store could not be opened again; the next try is in a second"),
+            Err(error) => {
+                error!(%error, "the store could not be opened again; the next try is in a second")
+            }
         }
     }
 }

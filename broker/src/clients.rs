@@ -72,7 +72,12 @@ impl Clients {
     }
 
     /// Takes a client out of one consumer group and one producer group; with neither left it is forgotten.
-    pub(crate) fn unregister(&mut self, client_id: &str, consumer_group: Option<&str>, producer_group: Option<&str>) {
+    pub(crate) fn unregister(
+        &mut self,
+        client_id: &str,
+        consumer_group: Option<&str>,
+        producer_group: Option<&str>,
+    ) {
         let Some(client) = self.clients.get_mut(client_id) else { return };
         if let Some(group) = consumer_group {
             client.consumer_groups.remove(group);
@@ -109,8 +114,12 @@ impl Clients {
     }
 
     fn forget(&mut self, gone: impl Fn(&Client) -> bool) {
-        let ids: Vec<String> =
-            self.clients.iter().filter(|(_, client)| gone(client)).map(|(id, _)| id.clone()).collect();
+        let ids: Vec<String> = self
+            .clients
+            .iter()
+            .filter(|(_, client)| gone(client))
+            .map(|(id, _)| id.clone())
+            .collect();
         for id in ids {
             self.unlink(&id);
             self.clients.remove(&id);
@@ -159,7 +168,11 @@ mod tests {
         assert_eq!(clients.consumers("b"), ["c"]);
         clients.unregister("c", Some("b"), None);
         assert!(clients.consumers("b").is_empty());
-        assert_eq!((clients.clients.len(), clients.producers("p").len()), (1, 1), "it still produces");
+        assert_eq!(
+            (clients.clients.len(), clients.producers("p").len()),
+            (1, 1),
+            "it still produces"
+        );
         clients.unregister("c", None, Some("p"));
         assert!(clients.clients.is_empty() && clients.producers("p").is_empty());
     }

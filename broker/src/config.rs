@@ -215,14 +215,19 @@ impl BrokerConfig {
         let said = |path: &PathBuf| !path.as_os_str().is_empty();
         let both = "; set both or neither";
         match (said(&self.tls_server_cert_path), said(&self.tls_server_key_path)) {
-            (true, false) => {
-                Err(Invalid::new("tlsServerCertPath", format!("needs tlsServerKeyPath, which is not set{both}")))
-            }
-            (false, true) => {
-                Err(Invalid::new("tlsServerKeyPath", format!("needs tlsServerCertPath, which is not set{both}")))
-            }
+            (true, false) => Err(Invalid::new(
+                "tlsServerCertPath",
+                format!("needs tlsServerKeyPath, which is not set{both}"),
+            )),
+            (false, true) => Err(Invalid::new(
+                "tlsServerKeyPath",
+                format!("needs tlsServerCertPath, which is not set{both}"),
+            )),
             (false, false) if self.tls_server_mode == TlsServerMode::Enforcing => {
-                Err(Invalid::new("tlsServerMode", "is enforcing, which needs tlsServerCertPath and tlsServerKeyPath"))
+                Err(Invalid::new(
+                    "tlsServerMode",
+                    "is enforcing, which needs tlsServerCertPath and tlsServerKeyPath",
+                ))
             }
             _fits => Ok(()),
         }
@@ -245,7 +250,9 @@ impl BrokerConfig {
         let values = |config: &Self| serde_json::to_value(config).unwrap_or_default();
         let (here, there) = (values(&self.with_dynamic_keys_of(file)), values(file));
         let keys = there.as_object().into_iter().flatten();
-        keys.filter(|(key, value)| here.get(key.as_str()) != Some(value)).map(|(key, _)| key.clone()).collect()
+        keys.filter(|(key, value)| here.get(key.as_str()) != Some(value))
+            .map(|(key, _)| key.clone())
+            .collect()
     }
 }
 
@@ -260,10 +267,14 @@ impl Validate for BrokerConfig {
                 Err(Invalid::new(key, format!("is {value}, allowed are {low} to {high}")))
             }
         };
-        for (key, name) in [("brokerName", &self.broker_name), ("brokerClusterName", &self.broker_cluster_name)] {
+        for (key, name) in
+            [("brokerName", &self.broker_name), ("brokerClusterName", &self.broker_cluster_name)]
+        {
             let legal = !name.is_empty()
                 && name.len() <= 127
-                && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
+                && name
+                    .bytes()
+                    .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
             if !legal {
                 return Err(Invalid::new(
                     key,
@@ -284,7 +295,12 @@ impl Validate for BrokerConfig {
         within("fileReservedTime", self.file_reserved_time, 1, 876_000)?;
         within("diskMaxUsedSpaceRatio", self.disk_max_used_space_ratio, 10, 100)?;
         if self.log_bytes_max != 0 {
-            within("logBytesMax", self.log_bytes_max, 4 * self.mapped_file_size_commit_log, 1 << 60)?;
+            within(
+                "logBytesMax",
+                self.log_bytes_max,
+                4 * self.mapped_file_size_commit_log,
+                1 << 60,
+            )?;
         }
         within("defaultTopicQueueNums", u64::from(self.default_topic_queue_nums), 1, 1024)?;
         within(
@@ -308,12 +324,14 @@ impl Validate for BrokerConfig {
         within("transactionGiveUpAfter", self.transaction_give_up_after, 1_000, 30 * 86_400_000)?;
         within("shutdownGraceSeconds", self.shutdown_grace_seconds, 0, 3_600)?;
         if !matches!(self.broker_permission, 0 | 2 | 4 | 6) {
-            let reason = format!("is {}, allowed are 0, 2 (write), 4 (read) and 6", self.broker_permission);
+            let reason =
+                format!("is {}, allowed are 0, 2 (write), 4 (read) and 6", self.broker_permission);
             return Err(Invalid::new("brokerPermission", reason));
         }
         let kind = self.auto_create_topic_message_type.as_str();
         if !["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"].contains(&kind) {
-            let reason = format!("is {kind:?}, allowed are NORMAL, FIFO, DELAY, TRANSACTION and MIXED");
+            let reason =
+                format!("is {kind:?}, allowed are NORMAL, FIFO, DELAY, TRANSACTION and MIXED");
             return Err(Invalid::new("autoCreateTopicMessageType", reason));
         }
         Ok(())

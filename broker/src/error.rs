@@ -9,7 +9,9 @@ use crate::store::StoreError;
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum BrokerError {
     /// The topic does not exist here.
-    #[error("topic[{0}] not exist, create it first (waybill topic create {0}) or set autoCreateTopicEnable")]
+    #[error(
+        "topic[{0}] not exist, create it first (waybill topic create {0}) or set autoCreateTopicEnable"
+    )]
     TopicNotFound(String),
     /// The consumer group does not exist here.
     #[error(
@@ -90,7 +92,9 @@ impl BrokerError {
             Self::IllegalFilter(_) => response::SUBSCRIPTION_PARSE_FAILED,
             Self::PollingTimeout => response::POLLING_TIMEOUT,
             Self::PollingFull(_) => response::POLLING_FULL,
-            Self::DiskFull(_) | Self::Unavailable(_) | Self::Stopping => response::SERVICE_NOT_AVAILABLE,
+            Self::DiskFull(_) | Self::Unavailable(_) | Self::Stopping => {
+                response::SERVICE_NOT_AVAILABLE
+            }
             Self::Busy(_) => response::SYSTEM_BUSY,
             Self::NoConsumer(_) | Self::Internal(_) => response::SYSTEM_ERROR,
         }
@@ -109,15 +113,16 @@ impl From<StoreError> for BrokerError {
             StoreError::Busy => Self::Busy(error.to_string()),
             StoreError::NotFound(_) => Self::NotFound(error.to_string()),
             StoreError::TooLarge { .. } => Self::Illegal(error.to_string()),
-            StoreError::Corrupt { .. } | StoreError::OutOfOrder { .. } | StoreError::Options { .. } => {
-                Self::Internal(error.to_string())
-            }
-            StoreError::Locked(_) => {
-                Self::Internal(format!("{error}; stop the other process or choose another directory"))
-            }
-            StoreError::Failed(_) | StoreError::Closed | StoreError::Io { .. } | StoreError::Index(_) => {
-                Self::Unavailable(error.to_string())
-            }
+            StoreError::Corrupt { .. }
+            | StoreError::OutOfOrder { .. }
+            | StoreError::Options { .. } => Self::Internal(error.to_string()),
+            StoreError::Locked(_) => Self::Internal(format!(
+                "{error}; stop the other process or choose another directory"
+            )),
+            StoreError::Failed(_)
+            | StoreError::Closed
+            | StoreError::Io { .. }
+            | StoreError::Index(_) => Self::Unavailable(error.to_string()),
         }
     }
 }

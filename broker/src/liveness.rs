@@ -117,13 +117,17 @@ impl Liveness {
     /// somebody vouches for them from now on, or another sidecar does so already.
     pub(crate) fn connection_ended(&mut self, now_ms: i64, connection: u64, cut: bool) {
         let oldest_ms = now_ms.saturating_sub(self.gone_after_ms);
-        let ended: Vec<Arc<str>> =
-            self.sidecars.extract_if(|_, last| *last == connection).map(|(sidecar, _)| sidecar).collect();
+        let ended: Vec<Arc<str>> = self
+            .sidecars
+            .extract_if(|_, last| *last == connection)
+            .map(|(sidecar, _)| sidecar)
+            .collect();
         for sidecar in ended.iter().filter(|_| cut) {
             for client in self.clients.values_mut() {
                 let (its, others): (Vec<_>, Vec<_>) =
                     client.vouchers.iter().partition(|voucher| voucher.sidecar == *sidecar);
-                client.cut_off |= !its.is_empty() && !others.iter().any(|voucher| voucher.last_ms > oldest_ms);
+                client.cut_off |=
+                    !its.is_empty() && !others.iter().any(|voucher| voucher.last_ms > oldest_ms);
             }
         }
     }
@@ -135,12 +139,14 @@ impl Liveness {
         }
         let Some(known) = self.clients.get_mut(client) else { return false };
         known.moved |= known.first.get_or_insert_with(|| Arc::clone(sidecar)) != sidecar;
-        if let Some(voucher) = known.vouchers.iter_mut().find(|voucher| voucher.sidecar == *sidecar) {
+        if let Some(voucher) = known.vouchers.iter_mut().find(|voucher| voucher.sidecar == *sidecar)
+        {
             voucher.last_ms = voucher.last_ms.max(now_ms);
             return true;
         }
         if known.vouchers.len() >= limits::VOUCHERS_PER_CLIENT_MAX
-            && let Some(oldest) = known.vouchers.iter().enumerate().min_by_key(|(_, voucher)| voucher.last_ms)
+            && let Some(oldest) =
+                known.vouchers.iter().enumerate().min_by_key(|(_, voucher)| voucher.last_ms)
         {
             known.vouchers.swap_remove(oldest.0);
         }
@@ -154,7 +160,8 @@ impl Liveness {
     pub(crate) fn goodbye(&mut self, now_ms: i64, sidecar: &str, client: &str) {
         if self.clients.contains_key(client)
             && !self.leave(now_ms, sidecar, client, true)
-            && self.clients.get(client).is_some_and(|known| !known.moved) {
+            && self.clients.get(client).is_some_and(|known| !known.moved)
+        {
             self.clients.remove(client);
         }
     }
@@ -163,7 +170,13 @@ impl Liveness {
     /// gone with the next sweep: what it got elsewhere would otherwise wait for longer than what it got there.
     ///
     /// `cut_off`: its connection was closed or broken; else it is only silent.
-    pub(crate) fn leave(&mut self, now_ms: i64, sidecar: &str, client: &str, cut_off: bool) -> bool {
+    pub(crate) fn leave(
+        &mut self,
+        now_ms: i64,
+        sidecar: &str,
+        client: &str,
+        cut_off: bool,
+    ) -> bool {
         let oldest_ms = now_ms.saturating_sub(self.gone_after_ms);
         if cut_off && !self.clients.contains_key(client) {
             // It was taken for silent before, and may still hold what such a client keeps.
@@ -297,7 +310,11 @@ mod tests {
             let mut gone = all(liveness.sweep(1_000));
             gone.sort();
             assert_eq!(gone, ["moved".into(), "old".into()], "goodbye: {bye}");
-            assert_eq!(liveness.len(), usize::from(!bye), "who never moved: its sidecar gave back what it kept");
+            assert_eq!(
+                liveness.len(),
+                usize::from(!bye),
+                "who never moved: its sidecar gave back what it kept"
+            );
         }
     }
 
@@ -322,7 +339,10 @@ mod tests {
             liveness.vouch(0, &a, "c");
             assert!(swept(&mut liveness, gone_after - 2_000).is_empty());
             let awake = gone_after - 2_000 + still;
-            assert!(all(liveness.sweep(awake)).is_empty(), "what was said meanwhile is not read yet");
+            assert!(
+                all(liveness.sweep(awake)).is_empty(),
+                "what was said meanwhile is not read yet"
+            );
             assert!(swept(&mut liveness, awake + 999).is_empty());
             assert_eq!(swept(&mut liveness, awake + 1_000), ["c".into()], "{gone_after}, {still}");
         }
@@ -351,7 +371,11 @@ mod tests {
         let mut gone = liveness.sweep(GONE);
         gone.silent.sort();
         assert_eq!(gone.lost, ["cut".into()]);
-        assert_eq!(gone.silent, ["busy", "moved", "of-b", "reconnects"].map(Arc::from), "b was silent, and no more");
+        assert_eq!(
+            gone.silent,
+            ["busy", "moved", "of-b", "reconnects"].map(Arc::from),
+            "b was silent, and no more"
+        );
         assert!(!liveness.leave(GONE, "a", "busy", true), "a connection breaks in the end");
         assert_eq!(liveness.sweep(GONE).lost, ["busy".into()]);
         liveness.not_released(GONE, &gone);

@@ -184,8 +184,12 @@ async fn follow(file: Arc<Live<BrokerConfig>>, broker: Arc<Broker>) {
     let mut generations = file.subscribe();
     while generations.changed().await.is_ok() {
         match broker.reconfigure(&file.get()) {
-            Ok(waiting) => waiting.iter().for_each(|key| warn!(key, "the changed value counts after a restart")),
-            Err(invalid) => error!(key = invalid.key, "{}, with what counts at the start", invalid.reason),
+            Ok(waiting) => waiting
+                .iter()
+                .for_each(|key| warn!(key, "the changed value counts after a restart")),
+            Err(invalid) => {
+                error!(key = invalid.key, "{}, with what counts at the start", invalid.reason)
+            }
         }
     }
 }

@@ -148,9 +148,21 @@ impl Default for Metrics {
             metrics.requests.clone(),
         );
         registry.register("rocketmq_messages_in", "Messages stored", metrics.messages_in.clone());
-        registry.register("rocketmq_throughput_in", "Bytes of messages stored", metrics.bytes_in.clone());
-        registry.register("rocketmq_messages_out", "Messages delivered", metrics.messages_out.clone());
-        registry.register("rocketmq_throughput_out", "Bytes of messages delivered", metrics.bytes_out.clone());
+        registry.register(
+            "rocketmq_throughput_in",
+            "Bytes of messages stored",
+            metrics.bytes_in.clone(),
+        );
+        registry.register(
+            "rocketmq_messages_out",
+            "Messages delivered",
+            metrics.messages_out.clone(),
+        );
+        registry.register(
+            "rocketmq_throughput_out",
+            "Bytes of messages delivered",
+            metrics.bytes_out.clone(),
+        );
         registry.register(
             "waybill_consumer_inflight_limit_reached",
             "Receives that left messages in a queue because consumers hold as many of it as they may",
@@ -172,7 +184,11 @@ impl Default for Metrics {
             "Acknowledgements of a message that was done already, or with a handle that names no live delivery",
             metrics.acks_refused.clone(),
         );
-        registry.register("waybill_broker_lease_changes", "Invisible durations changed", metrics.changed.clone());
+        registry.register(
+            "waybill_broker_lease_changes",
+            "Invisible durations changed",
+            metrics.changed.clone(),
+        );
         registry.register(
             "waybill_broker_lease_changes_refused",
             "Changes of an invisible duration refused",
@@ -228,7 +244,11 @@ impl Default for Metrics {
             "Times a client was over the limit of clients whose life is watched",
             metrics.clients_not_watched.clone(),
         );
-        registry.register("rocketmq_commit_messages", "Transactions committed", metrics.committed.clone());
+        registry.register(
+            "rocketmq_commit_messages",
+            "Transactions committed",
+            metrics.committed.clone(),
+        );
         registry.register(
             "rocketmq_rollback_messages",
             "Transactions rolled back by producers",
@@ -259,7 +279,11 @@ impl Default for Metrics {
             "Delayed messages that went to their queues",
             metrics.timer_moved.clone(),
         );
-        registry.register("waybill_timer_recalled", "Delayed messages recalled", metrics.timer_recalled.clone());
+        registry.register(
+            "waybill_timer_recalled",
+            "Delayed messages recalled",
+            metrics.timer_recalled.clone(),
+        );
         registry.register(
             "waybill_timer_dropped",
             "Delayed messages dropped because their topic was deleted",
@@ -271,8 +295,16 @@ impl Default for Metrics {
                 "Segments of the log that retention dropped",
                 &metrics.segments_dropped,
             ),
-            ("waybill_retention_bytes_dropped", "Bytes of the log that retention dropped", &metrics.bytes_dropped),
-            ("waybill_retention_messages_dropped", "Messages that retention dropped", &metrics.messages_dropped),
+            (
+                "waybill_retention_bytes_dropped",
+                "Bytes of the log that retention dropped",
+                &metrics.bytes_dropped,
+            ),
+            (
+                "waybill_retention_messages_dropped",
+                "Messages that retention dropped",
+                &metrics.messages_dropped,
+            ),
         ] {
             registry.register(name, help, family.clone());
         }
@@ -299,7 +331,8 @@ impl Metrics {
 
     pub(crate) fn request(&self, request_code: i32, response_code: i32) {
         // A peer may invent request codes without end; they are told apart only if they have a name.
-        let known = codes::request::name(request_code).or_else(|| codes::own::name(request_code)).is_some();
+        let known =
+            codes::request::name(request_code).or_else(|| codes::own::name(request_code)).is_some();
         let request_code = if known { request_code } else { -1 };
         self.requests.get_or_create(&ByCode { request_code, response_code }).inc();
     }
@@ -313,7 +346,9 @@ impl Metrics {
     pub(crate) fn messages_out(&self, topic: &str, group: &str, messages: &[(Entry, Bytes)]) {
         let label = ByTopicAndGroup { topic: topic.to_owned(), consumer_group: group.to_owned() };
         self.messages_out.get_or_create(&label).inc_by(messages.len() as u64);
-        self.bytes_out.get_or_create(&label).inc_by(messages.iter().map(|(_, payload)| payload.len() as u64).sum());
+        self.bytes_out
+            .get_or_create(&label)
+            .inc_by(messages.iter().map(|(_, payload)| payload.len() as u64).sum());
     }
 
     /// What is gone is counted no more, so that names that come and go do not fill the memory.
@@ -351,7 +386,9 @@ impl Metrics {
     }
 
     pub(crate) fn dead_letters(&self, group: &str, count: u64) {
-        self.dead_letters.get_or_create(&ByGroup { consumer_group: group.to_owned() }).inc_by(count);
+        self.dead_letters
+            .get_or_create(&ByGroup { consumer_group: group.to_owned() })
+            .inc_by(count);
     }
 
     pub(crate) fn redriven(&self, group: &str, count: u64) {
@@ -472,12 +509,22 @@ fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
         .collect();
     type Value = fn(&Counts) -> u64;
     let gauges: [(&str, &str, Value); 6] = [
-        ("rocketmq_consumer_lag_messages", "Messages not done: never delivered, or delivered and open", |c| c.lag),
+        (
+            "rocketmq_consumer_lag_messages",
+            "Messages not done: never delivered, or delivered and open",
+            |c| c.lag,
+        ),
         ("rocketmq_consumer_inflight_messages", "Messages that a consumer holds", |c| c.in_flight),
-        ("rocketmq_consumer_ready_messages", "Messages that could be delivered now", Counts::takeable),
-        ("waybill_consumer_waiting_retry_messages", "Messages given back that are delivered again later", |c| {
-            c.waiting
-        }),
+        (
+            "rocketmq_consumer_ready_messages",
+            "Messages that could be delivered now",
+            Counts::takeable,
+        ),
+        (
+            "waybill_consumer_waiting_retry_messages",
+            "Messages given back that are delivered again later",
+            |c| c.waiting,
+        ),
         (
             "waybill_consumer_blocked_messages",
             "Messages that wait because somebody holds another one of their message group",
@@ -496,11 +543,15 @@ fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
             gauge.encode(family.encode_family(labels)?)?;
         }
     }
-    let (name, help) = ("waybill_consumer_dead_letters", "Messages in the dead-letter topic that were not redriven");
+    let (name, help) = (
+        "waybill_consumer_dead_letters",
+        "Messages in the dead-letter topic that were not redriven",
+    );
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     for group in broker.core().catalog().groups() {
         let consumer_group = group.config.group_name.clone();
-        let letters = i64::try_from(broker.core().dead_letters(&consumer_group)).unwrap_or(i64::MAX);
+        let letters =
+            i64::try_from(broker.core().dead_letters(&consumer_group)).unwrap_or(i64::MAX);
         ConstGauge::new(letters).encode(family.encode_family(&ByGroup { consumer_group })?)?;
     }
     Ok(())
@@ -510,14 +561,20 @@ fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
 fn encode_delays(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
     let core = broker.core();
     let help = "Delayed messages that wait for their time";
-    let mut family = encoder.encode_descriptor("rocketmq_timing_messages", help, None, MetricType::Gauge)?;
+    let mut family =
+        encoder.encode_descriptor("rocketmq_timing_messages", help, None, MetricType::Gauge)?;
     for (topic, count) in core.all_delayed() {
         let gauge = ConstGauge::new(i64::try_from(count).unwrap_or(i64::MAX));
         gauge.encode(family.encode_family(&ByTopic { topic })?)?;
     }
     let overdue = i64::try_from(core.overdue_ms()).unwrap_or(i64::MAX);
     let help = "For how long the first delayed message that is not in its queue yet has been due";
-    let metric = encoder.encode_descriptor("waybill_timer_overdue_milliseconds", help, None, MetricType::Gauge)?;
+    let metric = encoder.encode_descriptor(
+        "waybill_timer_overdue_milliseconds",
+        help,
+        None,
+        MetricType::Gauge,
+    )?;
     ConstGauge::new(overdue).encode(metric)
 }
 
@@ -528,22 +585,49 @@ fn encode_log(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<()
     let oldest = segments.iter().find_map(|segment| segment.first_ms);
     let age_ms = oldest.map_or(0, |oldest| broker.core().date().saturating_sub(oldest).max(0));
     for (name, help, value) in [
-        ("waybill_store_segments", "Segments of the log", i64::try_from(segments.len()).unwrap_or(i64::MAX)),
-        ("waybill_store_log_bytes", "Bytes of disk that the log takes", i64::try_from(bytes).unwrap_or(i64::MAX)),
-        ("waybill_store_oldest_message_seconds", "Age of the oldest message in the log", age_ms / 1000),
+        (
+            "waybill_store_segments",
+            "Segments of the log",
+            i64::try_from(segments.len()).unwrap_or(i64::MAX),
+        ),
+        (
+            "waybill_store_log_bytes",
+            "Bytes of disk that the log takes",
+            i64::try_from(bytes).unwrap_or(i64::MAX),
+        ),
+        (
+            "waybill_store_oldest_message_seconds",
+            "Age of the oldest message in the log",
+            age_ms / 1000,
+        ),
     ] {
-        ConstGauge::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
+        ConstGauge::new(value).encode(encoder.encode_descriptor(
+            name,
+            help,
+            None,
+            MetricType::Gauge,
+        )?)?;
     }
     let help = "Messages that retention drops soon though the group has not finished them";
-    let mut family = encoder.encode_descriptor("waybill_retention_unread_soon", help, None, MetricType::Gauge)?;
+    let mut family = encoder.encode_descriptor(
+        "waybill_retention_unread_soon",
+        help,
+        None,
+        MetricType::Gauge,
+    )?;
     for Unread { topic, group, messages } in broker.expiring() {
         let labels = ByTopicAndGroup { topic, consumer_group: group };
-        ConstGauge::new(i64::try_from(messages).unwrap_or(i64::MAX)).encode(family.encode_family(&labels)?)?;
+        ConstGauge::new(i64::try_from(messages).unwrap_or(i64::MAX))
+            .encode(family.encode_family(&labels)?)?;
     }
     let retained = broker.retained();
     let help = "Segments that stay only because messages in them, or before them, are promised";
-    let mut family =
-        encoder.encode_descriptor("waybill_retention_segments_held_back", help, None, MetricType::Gauge)?;
+    let mut family = encoder.encode_descriptor(
+        "waybill_retention_segments_held_back",
+        help,
+        None,
+        MetricType::Gauge,
+    )?;
     for by in By::ALL {
         let held_back = if retained.held_by == Some(by) { retained.held_back } else { 0 };
         let gauge = ConstGauge::new(i64::try_from(held_back).unwrap_or(i64::MAX));
@@ -571,15 +655,26 @@ impl Collector for StoreMetrics {
             ("waybill_store_syncs", "Syncs of the log", stats.syncs),
             ("waybill_store_groups", "Groups of batches committed together", stats.groups),
         ] {
-            ConstCounter::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
+            ConstCounter::new(value).encode(encoder.encode_descriptor(
+                name,
+                help,
+                None,
+                MetricType::Counter,
+            )?)?;
         }
         let full = i64::from(broker.core().store().health() == Health::DiskFull);
         let help = "1 while messages are refused because the disk is full";
-        let metric = encoder.encode_descriptor("waybill_store_disk_full", help, None, MetricType::Gauge)?;
+        let metric =
+            encoder.encode_descriptor("waybill_store_disk_full", help, None, MetricType::Gauge)?;
         ConstGauge::new(full).encode(metric)?;
         let watched = i64::try_from(broker.clients_watched()).unwrap_or(i64::MAX);
         let help = "Clients whose life is watched because they come through sidecars";
-        let metric = encoder.encode_descriptor("waybill_broker_clients_watched", help, None, MetricType::Gauge)?;
+        let metric = encoder.encode_descriptor(
+            "waybill_broker_clients_watched",
+            help,
+            None,
+            MetricType::Gauge,
+        )?;
         ConstGauge::new(watched).encode(metric)?;
         let mut halves: HashMap<u32, i64> = HashMap::new();
         for half in broker.core().open_halves() {
@@ -605,7 +700,8 @@ impl Collector for StoreMetrics {
         )?;
         for (topic, consumer_group, filters) in broker.core().differing_filters() {
             let labels = ByTopicAndGroup { topic, consumer_group };
-            ConstGauge::new(i64::try_from(filters).unwrap_or(i64::MAX)).encode(family.encode_family(&labels)?)?;
+            ConstGauge::new(i64::try_from(filters).unwrap_or(i64::MAX))
+                .encode(family.encode_family(&labels)?)?;
         }
         let mut family = encoder.encode_descriptor(
             "waybill_consumer_differing_topics",
@@ -615,7 +711,8 @@ impl Collector for StoreMetrics {
         )?;
         for (consumer_group, lists) in broker.core().differing_topics() {
             let labels = ByGroup { consumer_group };
-            ConstGauge::new(i64::try_from(lists).unwrap_or(i64::MAX)).encode(family.encode_family(&labels)?)?;
+            ConstGauge::new(i64::try_from(lists).unwrap_or(i64::MAX))
+                .encode(family.encode_family(&labels)?)?;
         }
         encode_log(&broker, &mut encoder)?;
         encode_groups(&broker, &mut encoder)?;

@@ -13,8 +13,9 @@ use support::{Got, LIMIT, Rig};
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    BatchAck, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry, BatchChangeInvisibleResult,
-    BatchChangeInvisibleTimeRequestHeader, BitSet, Command, JsonBody, QueueRequestHeader,
+    BatchAck, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry,
+    BatchChangeInvisibleResult, BatchChangeInvisibleTimeRequestHeader, BitSet, Command, JsonBody,
+    QueueRequestHeader,
 };
 
 #[tokio::test]
@@ -30,14 +31,29 @@ async fn bad_bodies_get_a_clear_code_and_the_connection_goes_on() {
     let client = Client::connect(address).await;
     let records = rig.broker.core().store().stats().records;
     let mut tried = 0;
-    for (kind, good) in [(Kind::Change, change_body(&got[0], 0, 1)), (Kind::Ack, ack_body(&got[0], 1))] {
+    for (kind, good) in
+        [(Kind::Change, change_body(&got[0], 0, 1)), (Kind::Ack, ack_body(&got[0], 1))]
+    {
         for (what, body) in broken(kind, std::str::from_utf8(&good).unwrap(), &got[0]) {
             let answer = ask(&client, kind.command(body)).await;
-            assert_eq!(answer.code, response::MESSAGE_ILLEGAL, "{kind:?} {what}: {:?}", answer.remark);
-            assert!(answer.remark.is_some_and(|remark| !remark.is_empty()), "{kind:?} {what} is explained");
+            assert_eq!(
+                answer.code,
+                response::MESSAGE_ILLEGAL,
+                "{kind:?} {what}: {:?}",
+                answer.remark
+            );
+            assert!(
+                answer.remark.is_some_and(|remark| !remark.is_empty()),
+                "{kind:?} {what} is explained"
+            );
             let header = QueueRequestHeader { topic: "t".into(), queue_id: 0 };
-            let answer = ask(&client, Command::request(request::GET_MAX_OFFSET).with_header(&header)).await;
-            assert_eq!((answer.code, answer.ext.get("offset")), (response::SUCCESS, Some("1")), "after {what}");
+            let answer =
+                ask(&client, Command::request(request::GET_MAX_OFFSET).with_header(&header)).await;
+            assert_eq!(
+                (answer.code, answer.ext.get("offset")),
+                (response::SUCCESS, Some("1")),
+                "after {what}"
+            );
             tried += 1;
         }
     }
@@ -59,7 +75,10 @@ async fn bad_bodies_get_a_clear_code_and_the_connection_goes_on() {
 }
 
 async fn ask(client: &Client, command: Command) -> Command {
-    tokio::time::timeout(LIMIT, client.call(command)).await.expect("in time").expect("the connection is there")
+    tokio::time::timeout(LIMIT, client.call(command))
+        .await
+        .expect("in time")
+        .expect("the connection is there")
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -70,9 +89,12 @@ enum Kind {
 
 impl Kind {
     fn command(self, body: Vec<u8>) -> Command {
-        let header = BatchChangeInvisibleTimeRequestHeader { consumer_group: "g".into(), topic: "t".into() };
+        let header =
+            BatchChangeInvisibleTimeRequestHeader { consumer_group: "g".into(), topic: "t".into() };
         match self {
-            Self::Change => Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME).with_header(&header),
+            Self::Change => {
+                Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME).with_header(&header)
+            }
             Self::Ack => Command::request(request::BATCH_ACK_MESSAGE),
         }
         .with_body(body)
@@ -142,7 +164,10 @@ fn broken(kind: Kind, good: &str, got: &Got) -> Vec<(&'static str, Vec<u8>)> {
         ("a list", b"[]".to_vec()),
         ("a number for the list", format!("{{\"{list}\":7}}").into_bytes()),
         ("only openings", vec![b'['; 100_000]),
-        ("openings where the list is", format!("{{\"{list}\":{}", "[".repeat(100_000)).into_bytes()),
+        (
+            "openings where the list is",
+            format!("{{\"{list}\":{}", "[".repeat(100_000)).into_bytes(),
+        ),
         ("nested deeply", format!("{{\"{list}\":{deep}}}").into_bytes()),
         ("no UTF-8", not_text),
         ("half a surrogate", set(text, "\"\\ud800\"")),

@@ -5,13 +5,20 @@ use waybill_broker::BrokerConfig;
 use waybill_ops::config::Live;
 
 fn rows() -> Vec<(String, String, String)> {
-    let page =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration-broker.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../docs/configuration-broker.md"
+    ))
+    .unwrap();
     page.lines()
         .filter(|line| line.starts_with("| `"))
         .map(|line| {
             let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-            (cells[1].trim_matches('`').to_owned(), cells[2].trim_matches('`').to_owned(), cells[4].to_owned())
+            (
+                cells[1].trim_matches('`').to_owned(),
+                cells[2].trim_matches('`').to_owned(),
+                cells[4].to_owned(),
+            )
         })
         .collect()
 }
@@ -23,7 +30,9 @@ fn every_key_is_documented_with_its_default_and_no_other() {
         .as_object()
         .unwrap()
         .iter()
-        .map(|(key, value)| (key.clone(), value.as_str().map_or_else(|| value.to_string(), str::to_owned)))
+        .map(|(key, value)| {
+            (key.clone(), value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+        })
         .collect();
     let mut in_page: Vec<_> = rows().into_iter().map(|(key, default, _)| (key, default)).collect();
     in_code.sort();
@@ -54,19 +63,35 @@ fn keys_take_effect_when_the_page_says_so() {
     let (started, file) = (BrokerConfig::default(), all_others());
     let at_start = started.needs_restart(&file);
     for (key, _, takes_effect) in rows() {
-        assert_eq!(takes_effect, if at_start.contains(&key) { "at start" } else { "at once" }, "{key}");
-        assert_eq!(waybill_broker::DYNAMIC.contains(&key.as_str()), takes_effect == "at once", "{key}");
+        assert_eq!(
+            takes_effect,
+            if at_start.contains(&key) { "at start" } else { "at once" },
+            "{key}"
+        );
+        assert_eq!(
+            waybill_broker::DYNAMIC.contains(&key.as_str()),
+            takes_effect == "at once",
+            "{key}"
+        );
     }
     let now = started.with_dynamic_keys_of(&file);
     assert_eq!(now.needs_restart(&file), at_start);
-    assert_eq!((now.batch_max_entries, now.listen_port), (file.batch_max_entries, started.listen_port));
+    assert_eq!(
+        (now.batch_max_entries, now.listen_port),
+        (file.batch_max_entries, started.listen_port)
+    );
 }
 
 #[test]
 fn a_broker_that_is_to_go_is_read_only() {
     let of = |permission, names: &[&str]| {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
-        BrokerConfig { broker_permission: permission, read_only_brokers: names, ..BrokerConfig::default() }.permission()
+        BrokerConfig {
+            broker_permission: permission,
+            read_only_brokers: names,
+            ..BrokerConfig::default()
+        }
+        .permission()
     };
     assert_eq!((of(6, &[]), of(6, &["broker-b"]), of(6, &["broker-b", "broker-a"])), (6, 6, 4));
     assert_eq!((of(2, &["broker-a"]), of(4, &["broker-a"])), (0, 4));
@@ -106,7 +131,10 @@ fn wrong_usage_ends_the_program_with_2_and_a_wrong_file_with_64() {
         (
             &["--config", path],
             64,
-            &["line 2, brokerNam: unknown key; did you mean brokerName?", "configuration-broker.md"],
+            &[
+                "line 2, brokerNam: unknown key; did you mean brokerName?",
+                "configuration-broker.md",
+            ],
         ),
     ] {
         let mut program = std::process::Command::new(env!("CARGO_BIN_EXE_waybill-broker"));

@@ -57,8 +57,9 @@ struct Model {
 
 impl Model {
     fn counts(&self, now: i64) -> [u64; 5] {
-        let count =
-            |is: fn(&Open) -> bool| self.open.values().filter(|open| open.until > now && is(open)).count() as u64;
+        let count = |is: fn(&Open) -> bool| {
+            self.open.values().filter(|open| open.until > now && is(open)).count() as u64
+        };
         let (held, waiting) = (count(|open| !open.given_back), count(|open| open.given_back));
         let lag = self.fresh + self.open.len() as u64;
         [lag, lag - held - waiting, held, waiting, self.dead]
@@ -73,14 +74,19 @@ async fn counted(rig: &Rig) -> [u64; 5] {
     let group = &body["groups"][0];
     let number = |value: &Value| value.as_u64().expect("a number that is not negative");
     let of_topic = |name: &str| group["topics"].get(0).map_or(0, |topic| number(&topic[name]));
-    let [lag, ready, in_flight, waiting] = ["lag", "ready", "inFlight", "waitingRetry"].map(of_topic);
+    let [lag, ready, in_flight, waiting] =
+        ["lag", "ready", "inFlight", "waitingRetry"].map(of_topic);
     [lag, ready, in_flight, waiting, number(&group["deadLetters"])]
 }
 
 async fn live(ops: Vec<Op>) {
     let mut rig = Rig::new();
     rig.topic("t", 3).await;
-    let group = SubscriptionGroupConfig { group_name: "g".into(), retry_max_times: ATTEMPTS - 1, ..Default::default() };
+    let group = SubscriptionGroupConfig {
+        group_name: "g".into(),
+        retry_max_times: ATTEMPTS - 1,
+        ..Default::default()
+    };
     rig.group_with(group).await;
     // From its first receive on it is a reader of the topic.
     assert!(rig.pop("g", "t", 1, 1_000).await.is_empty());
@@ -104,18 +110,27 @@ async fn live(ops: Vec<Op>) {
                     model.open.insert(got.id(), Open { got, until, given_back: false });
                 }
                 // Those whose attempts were used up may have gone to the dead letters with this pop.
-                let ready: Vec<String> =
-                    model.open.iter().filter(|(_, open)| open.until <= now).map(|(id, _)| id.clone()).collect();
+                let ready: Vec<String> = model
+                    .open
+                    .iter()
+                    .filter(|(_, open)| open.until <= now)
+                    .map(|(id, _)| id.clone())
+                    .collect();
                 for id in ready {
                     let open = model.open[&id].clone();
                     let key = &open.got.handle;
                     let leases = rig.broker.core().leases(&Default::default(), 1_000).unwrap();
                     let is_there = leases.iter().any(|lease| {
                         lease.topic == "t"
-                            && (i64::from(lease.queue_id), lease.offset as i64) == (i64::from(key.queue_id), key.offset)
+                            && (i64::from(lease.queue_id), lease.offset as i64)
+                                == (i64::from(key.queue_id), key.offset)
                     });
                     if !is_there {
-                        assert_eq!(open.got.attempt(), ATTEMPTS, "only what used up its attempts goes");
+                        assert_eq!(
+                            open.got.attempt(),
+                            ATTEMPTS,
+                            "only what used up its attempts goes"
+                        );
                         model.open.remove(&id);
                         model.dead += 1;
                     }
@@ -132,11 +147,13 @@ async fn live(ops: Vec<Op>) {
                 if let Some(open) = model.open.values_mut().nth(which)
                     && open.until > now
                 {
-                    let command = change(&open.got, ms, if given_back { "client" } else { "extension" });
+                    let command =
+                        change(&open.got, ms, if given_back { "client" } else { "extension" });
                     rig.ok(command).await;
                     // After its last failure it does not come again, so it does not wait either.
                     let is_dead = given_back && open.got.attempt() == ATTEMPTS;
-                    (open.until, open.given_back) = (if is_dead { now } else { now + ms }, given_back);
+                    (open.until, open.given_back) =
+                        (if is_dead { now } else { now + ms }, given_back);
                 }
             }
             Op::Wait(ms) => {
@@ -154,7 +171,11 @@ async fn live(ops: Vec<Op>) {
             }
             Op::Restart => rig = rig.reopen(),
         }
-        assert_eq!(counted(&rig).await, model.counts(rig.clock_now()), "lag, ready, in flight, waiting, dead");
+        assert_eq!(
+            counted(&rig).await,
+            model.counts(rig.clock_now()),
+            "lag, ready, in flight, waiting, dead"
+        );
     }
 }
 

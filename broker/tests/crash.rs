@@ -15,8 +15,9 @@ use process::{BrokerProcess, Client, ack_over, pop_over, prepare};
 use support::{Got, Rig};
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    BatchAck, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry, BatchChangeInvisibleResult,
-    BatchChangeInvisibleTimeRequestHeader, BitSet, ChangeInvisibleTimeRequestHeader, Command, EntryCodes,
+    BatchAck, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry,
+    BatchChangeInvisibleResult, BatchChangeInvisibleTimeRequestHeader, BitSet,
+    ChangeInvisibleTimeRequestHeader, Command, EntryCodes,
 };
 
 const CYCLES: u32 = 200;
@@ -61,9 +62,22 @@ async fn two_hundred_crashes_lose_nothing_and_bring_nothing_back() {
             prepare(&client, 4, &["g"]).await;
         }
         let load: Vec<_> = (0..8)
-            .map(|task| tokio::spawn(send_without_end(client.clone(), format!("{cycle}-{task}"), Arc::clone(&ledger))))
-            .chain((0..2).map(|_| tokio::spawn(consume_without_end(client.clone(), Arc::clone(&ledger)))))
-            .chain((0..2).map(|_| tokio::spawn(consume_in_batches(client.clone(), Arc::clone(&ledger)))))
+            .map(|task| {
+                tokio::spawn(send_without_end(
+                    client.clone(),
+                    format!("{cycle}-{task}"),
+                    Arc::clone(&ledger),
+                ))
+            })
+            .chain(
+                (0..2).map(|_| {
+                    tokio::spawn(consume_without_end(client.clone(), Arc::clone(&ledger)))
+                }),
+            )
+            .chain(
+                (0..2)
+                    .map(|_| tokio::spawn(consume_in_batches(client.clone(), Arc::clone(&ledger)))),
+            )
             .collect();
         // Another moment in each cycle, from the very start of the load to its middle.
         tokio::time::sleep(Duration::from_millis(5 + u64::from(cycle * 7 % 60))).await;
@@ -72,7 +86,11 @@ async fn two_hundred_crashes_lose_nothing_and_bring_nothing_back() {
             task.await.unwrap();
         }
         let seen = ledger.lock();
-        assert!(seen.returned.is_empty(), "acknowledged and delivered again in cycle {cycle}: {:?}", seen.returned);
+        assert!(
+            seen.returned.is_empty(),
+            "acknowledged and delivered again in cycle {cycle}: {:?}",
+            seen.returned
+        );
     }
     let broker = BrokerProcess::start(&store, &config);
     let client = Client::connect(broker.address).await;
@@ -80,8 +98,17 @@ async fn two_hundred_crashes_lose_nothing_and_bring_nothing_back() {
     let seen = ledger.lock();
     assert!(seen.returned.is_empty(), "acknowledged and delivered again: {:?}", seen.returned);
     let lost: Vec<_> = seen.sent.difference(&seen.acked).collect();
-    assert!(lost.is_empty(), "{} of {} messages answered OK are gone: {lost:?}", lost.len(), seen.sent.len());
-    assert!(seen.sent.len() > CYCLES as usize, "the load was no load: {} messages", seen.sent.len());
+    assert!(
+        lost.is_empty(),
+        "{} of {} messages answered OK are gone: {lost:?}",
+        lost.len(),
+        seen.sent.len()
+    );
+    assert!(
+        seen.sent.len() > CYCLES as usize,
+        "the load was no load: {} messages",
+        seen.sent.len()
+    );
     println!(
         "{CYCLES} cycles of kill -9: {} sends and {} acks answered OK, {} deliveries, slowest start {} ms",
         seen.sent.len(),
@@ -97,7 +124,9 @@ async fn two_hundred_crashes_lose_nothing_and_bring_nothing_back() {
 async fn send_without_end(client: Client, name: String, ledger: Arc<Mutex<Ledger>>) {
     for n in 0.. {
         let id = format!("{name}-{n}");
-        let Some(answer) = client.call(Rig::send_command("t", &id, None, &id)).await else { return };
+        let Some(answer) = client.call(Rig::send_command("t", &id, None, &id)).await else {
+            return;
+        };
         assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
         ledger.lock().sent.insert(id);
     }
@@ -124,7 +153,8 @@ async fn consume_in_batches(client: Client, ledger: Arc<Mutex<Ledger>>) {
         if !extended.is_empty() && extend_many(&client, &extended).await.is_none() {
             return;
         }
-        let done: Vec<&Got> = got.iter().enumerate().filter(|(n, _)| n % 4 != 3).map(|(_, got)| got).collect();
+        let done: Vec<&Got> =
+            got.iter().enumerate().filter(|(n, _)| n % 4 != 3).map(|(_, got)| got).collect();
         if !done.is_empty() && ack_many(&client, &done, &ledger).await.is_none() {
             return;
         }
@@ -132,7 +162,9 @@ async fn consume_in_batches(client: Client, ledger: Arc<Mutex<Ledger>>) {
 }
 
 async fn pop(client: &Client, ledger: &Mutex<Ledger>) -> Option<Vec<Got>> {
-    let Some(answer) = pop_over(client, "g", 16, INVISIBLE_MS, 200).await? else { return Some(Vec::new()) };
+    let Some(answer) = pop_over(client, "g", 16, INVISIBLE_MS, 200).await? else {
+        return Some(Vec::new());
+    };
     let got = support::got(&answer);
     let mut seen = ledger.lock();
     for message in &got {
@@ -200,7 +232,8 @@ async fn extend_many(client: &Client, got: &[&Got]) -> Option<()> {
         invisible_time: INVISIBLE_MS,
         ..Default::default()
     });
-    let header = BatchChangeInvisibleTimeRequestHeader { consumer_group: "g".into(), topic: "t".into() };
+    let header =
+        BatchChangeInvisibleTimeRequestHeader { consumer_group: "g".into(), topic: "t".into() };
     let command = Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
         .with_header(&header)
         .with_json(&BatchChangeInvisibleBody { entries: entries.collect() });
@@ -223,8 +256,15 @@ async fn extend(client: &Client, got: &Got) -> Option<()> {
         invisible_time: INVISIBLE_MS,
         ..Default::default()
     };
-    let answer = client.call(Command::request(request::CHANGE_MESSAGE_INVISIBLETIME).with_header(&header)).await?;
-    assert!(matches!(answer.code, response::SUCCESS | response::NO_MESSAGE), "{} {:?}", answer.code, answer.remark);
+    let answer = client
+        .call(Command::request(request::CHANGE_MESSAGE_INVISIBLETIME).with_header(&header))
+        .await?;
+    assert!(
+        matches!(answer.code, response::SUCCESS | response::NO_MESSAGE),
+        "{} {:?}",
+        answer.code,
+        answer.remark
+    );
     Some(())
 }
 
@@ -233,7 +273,9 @@ async fn drain(client: &Client, ledger: &Mutex<Ledger>) {
     let quiet = Duration::from_millis(2 * INVISIBLE_MS.unsigned_abs());
     let (began, mut last_seen) = (Instant::now(), Instant::now());
     // Something may still be held by those who were cut off; and a machine that stands still makes it quiet, too.
-    while last_seen.elapsed() < quiet || (began.elapsed() < PATIENCE && ledger.lock().is_missing_any()) {
+    while last_seen.elapsed() < quiet
+        || (began.elapsed() < PATIENCE && ledger.lock().is_missing_any())
+    {
         for got in pop(client, ledger).await.expect("an answer") {
             last_seen = Instant::now();
             ack(client, &got, ledger).await.expect("an answer");

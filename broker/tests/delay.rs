@@ -9,8 +9,9 @@ use waybill_protocol::message::properties;
 use waybill_protocol::recall::RecallHandle;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    Command, CreateTopicRequestHeader, DeleteTopicRequestHeader, PopMessageRequestHeader, RecallMessageRequestHeader,
-    RecallMessageResponseHeader, SendMessageRequestHeader, SendMessageResponseHeader,
+    Command, CreateTopicRequestHeader, DeleteTopicRequestHeader, PopMessageRequestHeader,
+    RecallMessageRequestHeader, RecallMessageResponseHeader, SendMessageRequestHeader,
+    SendMessageResponseHeader,
 };
 
 const SECOND: i64 = 1_000;
@@ -39,7 +40,10 @@ fn send_with(id: &str, more: &[(&str, &str)]) -> Command {
 }
 
 async fn send_at(rig: &Rig, id: &str, at_ms: i64) -> SendMessageResponseHeader {
-    rig.ok(send_with(id, &[(properties::TIMER_DELIVER_MS, &at_ms.to_string())])).await.header().unwrap()
+    rig.ok(send_with(id, &[(properties::TIMER_DELIVER_MS, &at_ms.to_string())]))
+        .await
+        .header()
+        .unwrap()
 }
 
 async fn arrived(rig: &Rig) -> Vec<String> {
@@ -87,11 +91,18 @@ async fn it_is_the_same_message_and_says_when_it_was_due() {
     let rig = rig().await;
     let at = START_MS + 5 * SECOND;
     let sent = send_at(&rig, "id-1", at).await;
-    let ordinary = rig.ok(send_with("now", &[])).await.header::<SendMessageResponseHeader>().unwrap();
+    let ordinary =
+        rig.ok(send_with("now", &[])).await.header::<SendMessageResponseHeader>().unwrap();
     assert_eq!(ordinary.recall_handle, None);
-    assert_eq!(ordinary.queue_offset, 0, "a delayed message takes no place in its queue before its time");
+    assert_eq!(
+        ordinary.queue_offset, 0,
+        "a delayed message takes no place in its queue before its time"
+    );
     let handle: RecallHandle = sent.recall_handle.as_deref().unwrap().parse().unwrap();
-    assert_eq!((handle.topic.as_str(), handle.broker_name.as_str(), handle.time_ms), ("t", "broker-a", at));
+    assert_eq!(
+        (handle.topic.as_str(), handle.broker_name.as_str(), handle.time_ms),
+        ("t", "broker-a", at)
+    );
     assert_eq!(handle.message_id, "id-1");
     assert_eq!(sent.transaction_id.as_deref(), Some("id-1"));
     rig.clock.advance(7 * SECOND);
@@ -120,7 +131,8 @@ async fn all_levels_and_all_properties() {
     };
     let mut expected: Vec<(i64, String)> = Vec::new();
     for (level, text) in (1..).zip(levels.split(' ')) {
-        rig.ok(send_with(&format!("level-{level}"), &[(properties::DELAY, &format!("{level}"))])).await;
+        rig.ok(send_with(&format!("level-{level}"), &[(properties::DELAY, &format!("{level}"))]))
+            .await;
         expected.push((unit(text), format!("level-{level}")));
     }
     for (id, name, value, seconds) in [
@@ -158,14 +170,16 @@ async fn a_deleted_topic_leaves_nothing_that_waits() {
     let plain = Rig::send_command("kept", "kept", None, "kept");
     let mut header = SendMessageRequestHeader::decode_v2(&plain.ext).unwrap();
     properties::set(header.properties.as_mut().unwrap(), properties::TIMER_DELAY_SEC, "86400");
-    rig.ok(Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body)).await;
+    rig.ok(Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body))
+        .await;
     let delete = DeleteTopicRequestHeader { topic: "t".into(), only_if_empty: None };
     rig.ok(Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&delete)).await;
     rig.topic("t", 1).await;
     let rig = rig.reopen();
     let rows = rig.broker.core().store().scan(Keyspace::Timer, &[]).unwrap();
     assert_eq!(rows.len(), 1, "that of the other topic");
-    let counted = |topic: &str| rig.broker.core().delayed(&rig.broker.core().catalog().topic(topic).unwrap());
+    let counted =
+        |topic: &str| rig.broker.core().delayed(&rig.broker.core().catalog().topic(topic).unwrap());
     assert_eq!((counted("t"), counted("kept")), (0, 1));
 }
 
@@ -173,16 +187,26 @@ async fn a_deleted_topic_leaves_nothing_that_waits() {
 async fn c20_limits() {
     let rig = rig().await;
     let max = 3 * DAY;
-    for (id, at) in [("past", START_MS - 1), ("now", START_MS), ("negative", -5), ("least", i64::MIN)] {
-        assert_eq!(send_at(&rig, id, at).await.recall_handle, None, "{id}: at once, so there is nothing to recall");
+    for (id, at) in
+        [("past", START_MS - 1), ("now", START_MS), ("negative", -5), ("least", i64::MIN)]
+    {
+        assert_eq!(
+            send_at(&rig, id, at).await.recall_handle,
+            None,
+            "{id}: at once, so there is nothing to recall"
+        );
         assert_eq!(rig.drain_in_order("g", "t").await, [id]);
     }
     send_at(&rig, "most", START_MS + max).await;
     for at in [START_MS + max + 1, 253_402_300_799_999, i64::MAX] {
-        let answer = rig.call(send_with("far", &[(properties::TIMER_DELIVER_MS, &at.to_string())])).await;
+        let answer =
+            rig.call(send_with("far", &[(properties::TIMER_DELIVER_MS, &at.to_string())])).await;
         assert_eq!(answer.code, response::MESSAGE_ILLEGAL);
         let remark = answer.remark.unwrap();
-        assert!(remark.contains("timerMaxDelaySec") && remark.contains(&max.to_string()), "{remark}");
+        assert!(
+            remark.contains("timerMaxDelaySec") && remark.contains(&max.to_string()),
+            "{remark}"
+        );
     }
     let odd = rig.call(send_with("odd", &[(properties::TIMER_DELAY_SEC, "soon")])).await;
     assert_eq!(odd.code, response::MESSAGE_ILLEGAL);
@@ -239,7 +263,10 @@ async fn c21_what_fell_due_while_the_broker_was_down_comes_in_order() {
     assert_eq!(delayed(&rig), 2_500);
     // One batch, and the broker stops.
     rig.clock.set(START_MS + DAY);
-    assert_eq!(rig.broker.core().deliver_due().await.unwrap(), waybill_broker::core::Step::Moved(1_024));
+    assert_eq!(
+        rig.broker.core().deliver_due().await.unwrap(),
+        waybill_broker::core::Step::Moved(1_024)
+    );
     rig = rig.reopen();
     rig.broker.deliver_due().await.unwrap();
     seen.extend(rig.drain_in_order("g", "t").await);
@@ -266,7 +293,8 @@ async fn what_fell_due_while_the_broker_was_down_does_not_hold_up_new_traffic() 
     let mut send_new = Rig::send_command("new", "due", None, "due");
     let mut header = SendMessageRequestHeader::decode_v2(&send_new.ext).unwrap();
     properties::set(header.properties.as_mut().unwrap(), properties::TIMER_DELAY_MS, "10");
-    send_new = Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(send_new.body);
+    send_new =
+        Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(send_new.body);
     let (mut seen, mut steps) = (Vec::new(), 0);
     while seen.len() < count as usize {
         // Between two batches of them, what is sent is there at once, and what fell due meanwhile with the next batch.
@@ -274,8 +302,16 @@ async fn what_fell_due_while_the_broker_was_down_does_not_hold_up_new_traffic() 
         rig.ok(send_new.clone()).await;
         rig.clock.advance(10);
         let step = rig.broker.core().deliver_due().await.unwrap();
-        assert!(matches!(step, waybill_broker::core::Step::Moved(_)), "after {} nothing more is due", seen.len());
-        assert_eq!(rig.drain_ids("g", "new").await, ["due".to_owned(), format!("now-{steps}")], "in step {steps}");
+        assert!(
+            matches!(step, waybill_broker::core::Step::Moved(_)),
+            "after {} nothing more is due",
+            seen.len()
+        );
+        assert_eq!(
+            rig.drain_ids("g", "new").await,
+            ["due".to_owned(), format!("now-{steps}")],
+            "in step {steps}"
+        );
         seen.extend(rig.drain_in_order("g", "t").await);
         steps += 1;
     }
@@ -308,7 +344,10 @@ async fn the_broker_does_it_by_itself() {
     rig.clock.advance(10);
     let mut got = Vec::new();
     while got.len() < 2 {
-        let header = PopMessageRequestHeader { poll_time: support::POLL_MS, ..rig.pop_command("g", "t", 1, 60_000) };
+        let header = PopMessageRequestHeader {
+            poll_time: support::POLL_MS,
+            ..rig.pop_command("g", "t", 1, 60_000)
+        };
         let answer = rig.woken(Command::request(request::POP_MESSAGE).with_header(&header)).await;
         got.extend(rig.got(&answer).iter().map(Got::id));
     }
@@ -324,10 +363,16 @@ async fn a_topic_that_was_deleted_gets_nothing_nor_does_its_namesake() {
     rig.ok(Command::request(request::DELETE_TOPIC_IN_BROKER)
         .with_header(&DeleteTopicRequestHeader { topic: "t".into(), only_if_empty: None }))
         .await;
-    assert_eq!(recall(&rig, sent.recall_handle.as_deref().unwrap()).await, response::TOPIC_NOT_EXIST);
+    assert_eq!(
+        recall(&rig, sent.recall_handle.as_deref().unwrap()).await,
+        response::TOPIC_NOT_EXIST
+    );
     rig.topic("t", 1).await;
     assert_eq!(delayed(&rig), 0, "the new topic has none");
-    assert_eq!(recall(&rig, sent.recall_handle.as_deref().unwrap()).await, response::QUERY_NOT_FOUND);
+    assert_eq!(
+        recall(&rig, sent.recall_handle.as_deref().unwrap()).await,
+        response::QUERY_NOT_FOUND
+    );
     send_at(&rig, "new", START_MS + SECOND).await;
     rig.clock.advance(SECOND);
     assert_eq!(arrived(&rig).await, ["new"]);
@@ -341,13 +386,18 @@ async fn a_topic_with_fewer_queues() {
         let command = send_with(&format!("q{queue}"), &[(properties::TIMER_DELAY_SEC, "10")]);
         let mut header = SendMessageRequestHeader::decode_v2(&command.ext).unwrap();
         header.queue_id = queue;
-        rig.ok(Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(command.body)).await;
+        rig.ok(Command::request(request::SEND_MESSAGE_V2)
+            .with_header(&header)
+            .with_body(command.body))
+            .await;
     }
     for (read, write) in [(4, 1), (1, 1)] {
-        rig.ok(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&CreateTopicRequestHeader {
-            write_queue_nums: write,
-            ..CreateTopicRequestHeader::new("t", read)
-        }))
+        rig.ok(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(
+            &CreateTopicRequestHeader {
+                write_queue_nums: write,
+                ..CreateTopicRequestHeader::new("t", read)
+            },
+        ))
         .await;
     }
     rig.clock.advance(10 * SECOND);
@@ -355,7 +405,11 @@ async fn a_topic_with_fewer_queues() {
     let got = rig.pop("g", "t", 32, 60_000).await;
     assert_eq!(got.iter().map(Got::id).collect::<Vec<_>>(), ["q0", "q1", "q2", "q3"]);
     for got in got {
-        assert_eq!((got.handle.queue_id, got.message.queue_id), (0, 0), "it says where it is, not where it was to go");
+        assert_eq!(
+            (got.handle.queue_id, got.message.queue_id),
+            (0, 0),
+            "it says where it is, not where it was to go"
+        );
         assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS);
     }
 }
@@ -404,8 +458,16 @@ async fn recalls_without_effect_are_refused() {
     };
     for (what, handle, code) in [
         ("no handle", "nonsense".to_owned(), response::ILLEGAL_OPERATION),
-        ("another topic", forged(&|handle| handle.topic = "other".into()), response::ILLEGAL_OPERATION),
-        ("another broker", forged(&|handle| handle.broker_name = "b".into()), response::ILLEGAL_OPERATION),
+        (
+            "another topic",
+            forged(&|handle| handle.topic = "other".into()),
+            response::ILLEGAL_OPERATION,
+        ),
+        (
+            "another broker",
+            forged(&|handle| handle.broker_name = "b".into()),
+            response::ILLEGAL_OPERATION,
+        ),
         ("past", forged(&|handle| handle.time_ms = START_MS), response::ILLEGAL_OPERATION),
         ("negative", forged(&|handle| handle.time_ms = -1), response::ILLEGAL_OPERATION),
         ("another id", forged(&|handle| handle.message_id = "x".into()), response::QUERY_NOT_FOUND),
@@ -450,7 +512,10 @@ async fn recalls_and_deliveries_at_the_same_time_agree() {
         let at = START_MS + 10;
         let mut handles = Vec::new();
         for n in 0..20 {
-            handles.push((format!("m{n}"), send_at(&rig, &format!("m{n}"), at + n % 3).await.recall_handle.unwrap()));
+            handles.push((
+                format!("m{n}"),
+                send_at(&rig, &format!("m{n}"), at + n % 3).await.recall_handle.unwrap(),
+            ));
         }
         rig.clock.set(at - 1 + round % 4);
         let recalls = futures::future::join_all(handles.iter().map(|(id, handle)| async {
@@ -465,10 +530,16 @@ async fn recalls_and_deliveries_at_the_same_time_agree() {
         let (codes, ()) = tokio::join!(recalls, clock);
         rig.broker.deliver_due().await.unwrap();
         let seen = rig.drain_ids("g", "t").await;
-        let mut told: Vec<String> =
-            codes.into_iter().filter(|(_, code)| *code != response::SUCCESS).map(|(id, _)| id).collect();
+        let mut told: Vec<String> = codes
+            .into_iter()
+            .filter(|(_, code)| *code != response::SUCCESS)
+            .map(|(id, _)| id)
+            .collect();
         told.sort();
-        assert_eq!(seen, told, "who was told that it is gone does not get it, and who was not does");
+        assert_eq!(
+            seen, told,
+            "who was told that it is gone does not get it, and who was not does"
+        );
     }
 }
 
@@ -479,14 +550,19 @@ async fn a_batch_may_hold_delayed_messages() {
     let items: Vec<BatchItem> = [("now", 0), ("later", 5), ("now too", 0)]
         .into_iter()
         .map(|(id, seconds)| {
-            let pairs = [(properties::UNIQ_KEY, id.to_owned()), (properties::TIMER_DELAY_SEC, seconds.to_string())];
+            let pairs = [
+                (properties::UNIQ_KEY, id.to_owned()),
+                (properties::TIMER_DELAY_SEC, seconds.to_string()),
+            ];
             BatchItem { flag: 0, body: id.into(), properties: properties::encode(pairs).unwrap() }
         })
         .collect();
-    let mut header = SendMessageRequestHeader::decode_v2(&Rig::send_command("t", "", None, "x").ext).unwrap();
+    let mut header =
+        SendMessageRequestHeader::decode_v2(&Rig::send_command("t", "", None, "x").ext).unwrap();
     header.batch = Some(true);
-    let command =
-        Command::request(request::SEND_BATCH_MESSAGE).with_header(&header).with_body(encode_batch(&items).unwrap());
+    let command = Command::request(request::SEND_BATCH_MESSAGE)
+        .with_header(&header)
+        .with_body(encode_batch(&items).unwrap());
     let sent: SendMessageResponseHeader = rig.ok(command).await.header().unwrap();
     assert_eq!(sent.msg_id.split(',').count(), 3);
     assert_eq!(rig.drain_in_order("g", "t").await, ["now", "now too"]);
@@ -503,7 +579,11 @@ async fn a_delayed_message_comes_when_the_date_is_there() {
     rig.clock.advance(HOUR - 1);
     rig.clock.step(-HOUR);
     rig.clock.advance(HOUR);
-    assert_eq!(arrived(&rig).await, [""; 0], "the clock was set back by an hour, and it is not one yet");
+    assert_eq!(
+        arrived(&rig).await,
+        [""; 0],
+        "the clock was set back by an hour, and it is not one yet"
+    );
     rig.clock.advance(1);
     assert_eq!(arrived(&rig).await, ["at one"]);
     rig.clock.step(HOUR);
@@ -520,7 +600,8 @@ async fn a_delayed_message_comes_when_the_date_is_there() {
 async fn a_recall_handle_cannot_be_made_by_hand() {
     let rig = rig().await;
     let at = START_MS + 10 * SECOND;
-    let handle: RecallHandle = send_at(&rig, "m", at).await.recall_handle.as_deref().unwrap().parse().unwrap();
+    let handle: RecallHandle =
+        send_at(&rig, "m", at).await.recall_handle.as_deref().unwrap().parse().unwrap();
     let other = send_at(&rig, "n", at).await.recall_handle.unwrap();
     let (_, signature) = RecallHandle::signature(&other).unwrap();
     for (what, forged) in [
@@ -543,7 +624,8 @@ async fn handles_from_before_there_were_signatures_stay_good() {
     let rig = rig().await;
     let at = START_MS + 10 * SECOND;
     let unsigned = async |rig: &Rig, id: &str| {
-        let handle: RecallHandle = send_at(rig, id, at).await.recall_handle.as_deref().unwrap().parse().unwrap();
+        let handle: RecallHandle =
+            send_at(rig, id, at).await.recall_handle.as_deref().unwrap().parse().unwrap();
         handle.to_string()
     };
     let old = [unsigned(&rig, "old").await, unsigned(&rig, "older").await];

@@ -43,7 +43,10 @@ struct Seen {
 impl Seen {
     /// Sent, to come, and not seen yet.
     fn missing(&self) -> Vec<&String> {
-        self.sent.iter().filter(|id| !self.recalled.contains(*id) && !self.places.contains_key(*id)).collect()
+        self.sent
+            .iter()
+            .filter(|id| !self.recalled.contains(*id) && !self.places.contains_key(*id))
+            .collect()
     }
 }
 
@@ -53,8 +56,7 @@ type Ledger = Arc<Mutex<Seen>>;
 async fn each_delayed_message_is_in_its_queue_once() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("broker.yaml");
-    let keys =
-        "mappedFileSizeCommitLog: 1048576\nindexCheckpointBytes: 65536\nmaxMessageSize: 65536\ntimerPrecisionMs: 1\n";
+    let keys = "mappedFileSizeCommitLog: 1048576\nindexCheckpointBytes: 65536\nmaxMessageSize: 65536\ntimerPrecisionMs: 1\n";
     std::fs::write(&config, keys).unwrap();
     let (store, config) = (dir.path().join("store"), ["--config", config.to_str().unwrap()]);
     let ledger = Ledger::default();
@@ -65,10 +67,19 @@ async fn each_delayed_message_is_in_its_queue_once() {
         if cycle == 0 {
             prepare(&client, 4, &["g"]).await;
         }
-        let load: Vec<_> = (0..6)
-            .map(|task| tokio::spawn(send_without_end(client.clone(), format!("{cycle}-{task}"), Arc::clone(&ledger))))
-            .chain((0..2).map(|_| tokio::spawn(consume_without_end(client.clone(), Arc::clone(&ledger)))))
-            .collect();
+        let load: Vec<_> =
+            (0..6)
+                .map(|task| {
+                    tokio::spawn(send_without_end(
+                        client.clone(),
+                        format!("{cycle}-{task}"),
+                        Arc::clone(&ledger),
+                    ))
+                })
+                .chain((0..2).map(|_| {
+                    tokio::spawn(consume_without_end(client.clone(), Arc::clone(&ledger)))
+                }))
+                .collect();
         tokio::time::sleep(Duration::from_millis(5 + u64::from(cycle * 7 % 60))).await;
         broker.kill();
         for task in load {
@@ -94,13 +105,22 @@ async fn each_delayed_message_is_in_its_queue_once() {
     let seen = ledger.lock();
     assert_eq!(seen.wrong, [""; 0]);
     let lost = seen.missing();
-    assert!(lost.is_empty(), "{} of {} answered OK never came: {lost:?}", lost.len(), seen.sent.len());
+    assert!(
+        lost.is_empty(),
+        "{} of {} answered OK never came: {lost:?}",
+        lost.len(),
+        seen.sent.len()
+    );
     let back: Vec<_> = seen.recalled.iter().filter(|id| seen.places.contains_key(*id)).collect();
     assert!(back.is_empty(), "recalled, and came all the same: {back:?}");
     let twice: Vec<_> = seen.places.iter().filter(|(_, places)| places.len() > 1).collect();
     assert!(twice.is_empty(), "{} came twice: {twice:?}", twice.len());
     assert!(seen.sent.len() > CYCLES as usize && seen.recalled.len() > 10, "the load was no load");
-    println!("{CYCLES} cycles of kill -9: {} sends and {} recalls answered OK", seen.sent.len(), seen.recalled.len());
+    println!(
+        "{CYCLES} cycles of kill -9: {} sends and {} recalls answered OK",
+        seen.sent.len(),
+        seen.recalled.len()
+    );
     broker.terminate();
 }
 
@@ -126,8 +146,13 @@ async fn send_without_end(client: Client, name: String, ledger: Ledger) {
         ledger.lock().due.insert(id.clone(), due);
         let plain = Rig::send_command("t", &id, None, &id);
         let mut header = SendMessageRequestHeader::decode_v2(&plain.ext).unwrap();
-        properties::set(header.properties.as_mut().unwrap(), properties::TIMER_DELIVER_MS, &due.to_string());
-        let command = Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body);
+        properties::set(
+            header.properties.as_mut().unwrap(),
+            properties::TIMER_DELIVER_MS,
+            &due.to_string(),
+        );
+        let command =
+            Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body);
         let Some(answer) = client.call(command).await else { return };
         assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
         ledger.lock().sent.insert(id.clone());
@@ -151,7 +176,8 @@ async fn recall(client: &Client, id: String, handle: String, ledger: &Ledger) ->
     match client.call(Command::request(request::RECALL_MESSAGE).with_header(&header)).await {
         Some(answer) if answer.code == response::SUCCESS => drop(ledger.lock().recalled.insert(id)),
         // It was due meanwhile.
-        Some(answer) if matches!(answer.code, response::ILLEGAL_OPERATION | response::QUERY_NOT_FOUND) => {}
+        Some(answer)
+            if matches!(answer.code, response::ILLEGAL_OPERATION | response::QUERY_NOT_FOUND) => {}
         Some(answer) => panic!("{} {:?}", answer.code, answer.remark),
         // It may have taken effect: then it never comes, and nothing is wrong with that.
         None => {

@@ -11,8 +11,8 @@ use waybill_broker::core::LeaseQuery;
 use waybill_protocol::message::{properties, sys_flag};
 use waybill_protocol::remoting::codes::{own_response, request, response};
 use waybill_protocol::remoting::{
-    Command, DeleteSubscriptionGroupRequestHeader, DeleteTopicRequestHeader, SendMessageRequestHeader,
-    SubscriptionGroupConfig,
+    Command, DeleteSubscriptionGroupRequestHeader, DeleteTopicRequestHeader,
+    SendMessageRequestHeader, SubscriptionGroupConfig,
 };
 
 const ROUNDS: usize = 60;
@@ -20,7 +20,11 @@ const ROUNDS: usize = 60;
 const LIMIT: Duration = Duration::from_secs(60);
 
 async fn one_attempt_only(rig: &Rig) {
-    let group = SubscriptionGroupConfig { group_name: "g".into(), retry_max_times: 0, ..Default::default() };
+    let group = SubscriptionGroupConfig {
+        group_name: "g".into(),
+        retry_max_times: 0,
+        ..Default::default()
+    };
     rig.group_with(group).await;
 }
 
@@ -40,19 +44,25 @@ async fn deleting_topics_and_groups_beside_dead_letters_hangs_nothing() {
             let pops: Vec<_> = (0..4)
                 .map(|_| {
                     let rig = Arc::clone(&rig);
-                    tokio::spawn(async move { rig.pop_raw(rig.pop_command("g", "t", 1, 1_000)).await.code })
+                    tokio::spawn(async move {
+                        rig.pop_raw(rig.pop_command("g", "t", 1, 1_000)).await.code
+                    })
                 })
                 .collect();
             let topic = DeleteTopicRequestHeader { topic: "t".into(), only_if_empty: None };
-            let group = DeleteSubscriptionGroupRequestHeader { group_name: "g".into(), clean_offset: None };
+            let group =
+                DeleteSubscriptionGroupRequestHeader { group_name: "g".into(), clean_offset: None };
             tokio::join!(
                 rig.ok(Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&topic)),
                 rig.ok(Command::request(request::DELETE_SUBSCRIPTIONGROUP).with_header(&group)),
             );
             for pop in pops {
                 let code = pop.await.unwrap();
-                let expected =
-                    [response::POLLING_TIMEOUT, response::TOPIC_NOT_EXIST, response::SUBSCRIPTION_GROUP_NOT_EXIST];
+                let expected = [
+                    response::POLLING_TIMEOUT,
+                    response::TOPIC_NOT_EXIST,
+                    response::SUBSCRIPTION_GROUP_NOT_EXIST,
+                ];
                 assert!(expected.contains(&code), "{code}");
             }
         }
@@ -62,7 +72,10 @@ async fn deleting_topics_and_groups_beside_dead_letters_hangs_nothing() {
     rig.topic("t", 2).await;
     one_attempt_only(&rig).await;
     rig.clock.advance(10_000);
-    assert!(rig.pop("g", "t", 32, 1_000).await.is_empty(), "nothing of the deleted topics is there");
+    assert!(
+        rig.pop("g", "t", 32, 1_000).await.is_empty(),
+        "nothing of the deleted topics is there"
+    );
 }
 
 /// A message that is sent while its topic is deleted as an empty one: the one or the other, never both. Plain, delayed, or half of a transaction.
@@ -74,7 +87,9 @@ async fn what_was_sent_keeps_a_topic_that_is_to_go_only_if_it_is_empty() {
     let (mut kept, mut went) = (0, 0);
     for round in 0..ROUNDS * 3 {
         rig.topic("t", 2).await;
-        let mut header = SendMessageRequestHeader::decode_v2(&Rig::send_command("t", "m", None, "m").ext).unwrap();
+        let mut header =
+            SendMessageRequestHeader::decode_v2(&Rig::send_command("t", "m", None, "m").ext)
+                .unwrap();
         let raw = header.properties.as_mut().unwrap();
         match round % 3 {
             0 => {}
@@ -99,7 +114,11 @@ async fn what_was_sent_keeps_a_topic_that_is_to_go_only_if_it_is_empty() {
             both => panic!("round {round}: {both:?}"),
         }
         if rig.broker.core().catalog().topic("t").is_some() {
-            assert_eq!(rig.call(delete.clone()).await.code, own_response::TOPIC_NOT_EMPTY, "it stays so");
+            assert_eq!(
+                rig.call(delete.clone()).await.code,
+                own_response::TOPIC_NOT_EMPTY,
+                "it stays so"
+            );
             let topic = DeleteTopicRequestHeader { topic: "t".into(), only_if_empty: None };
             rig.ok(Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&topic)).await;
         }
@@ -119,8 +138,11 @@ async fn a_holder_is_remembered_from_its_first_empty_poll_on() {
     rig.send("t", "m").await;
     assert_eq!(rig.pop("g", "t", 1, 60_000).await.len(), 1);
     let rig = rig.reopen();
-    let leases =
-        rig.broker.core().leases(&LeaseQuery { group: Some("g".into()), ..LeaseQuery::default() }, 10).unwrap();
+    let leases = rig
+        .broker
+        .core()
+        .leases(&LeaseQuery { group: Some("g".into()), ..LeaseQuery::default() }, 10)
+        .unwrap();
     assert_eq!(leases.iter().map(|lease| lease.holder.as_str()).collect::<Vec<_>>(), ["client-1"]);
 }
 

@@ -5,13 +5,16 @@ mod support;
 
 use serde_json::{Value, json};
 use support::{Got, Rig};
-use waybill_protocol::message::{BatchItem, StoredMessage, encode_batch, offset_of_msg_id, properties, sys_flag};
+use waybill_protocol::message::{
+    BatchItem, StoredMessage, encode_batch, offset_of_msg_id, properties, sys_flag,
+};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
-    BatchAck, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry, BatchChangeInvisibleTimeRequestHeader,
-    BitSet, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader, Command, ConsumerData,
-    ConsumerSendMsgBackRequestHeader, CreateTopicRequestHeader, EndTransactionRequestHeader, HeartbeatData,
-    MessageQueue, PopMessageResponseHeader, ProducerData, SendMessageRequestHeader, SendMessageResponseHeader,
+    BatchAck, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry,
+    BatchChangeInvisibleTimeRequestHeader, BitSet, ChangeInvisibleTimeRequestHeader,
+    ChangeInvisibleTimeResponseHeader, Command, ConsumerData, ConsumerSendMsgBackRequestHeader,
+    CreateTopicRequestHeader, EndTransactionRequestHeader, HeartbeatData, MessageQueue,
+    PopMessageResponseHeader, ProducerData, SendMessageRequestHeader, SendMessageResponseHeader,
     SubscriptionGroupConfig, UNIQUE_KEY_QUERY, VouchBody, queue_table,
 };
 
@@ -39,13 +42,18 @@ async fn row(code: i32) -> bool {
     let (rig, got) = Rig::with_messages(3).await;
     let ask = Command::request(code);
     match code {
-        request::SEND_MESSAGE | request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE => send(&rig, code).await,
+        request::SEND_MESSAGE | request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE => {
+            send(&rig, code).await
+        }
         request::CONSUMER_SEND_MSG_BACK => send_back(&rig, &got[0]).await,
         request::END_TRANSACTION => end_transaction(&rig).await,
         request::RECALL_MESSAGE => recall(&rig).await,
         request::POP_MESSAGE => pop(&rig).await,
         request::NOTIFICATION => {
-            let ask = with(ask, &[("consumerGroup", "g"), ("topic", "t"), ("queueId", "-1"), ("pollTime", "0")]);
+            let ask = with(
+                ask,
+                &[("consumerGroup", "g"), ("topic", "t"), ("queueId", "-1"), ("pollTime", "0")],
+            );
             assert_eq!(rig.ok(ask.clone()).await.ext.get("hasMsg"), Some("false"), "all are held");
             rig.send("t", "fresh").await;
             assert_eq!(rig.ok(ask).await.ext.get("hasMsg"), Some("true"));
@@ -101,8 +109,12 @@ async fn row(code: i32) -> bool {
         own::VOUCH_FOR_CLIENTS => {
             let vouch = |sidecar: &str, alive: &[&str], gone: &[&str]| {
                 let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-                let body =
-                    VouchBody { sidecar_id: sidecar.into(), alive: owned(alive), gone: owned(gone), left: vec![] };
+                let body = VouchBody {
+                    sidecar_id: sidecar.into(),
+                    alive: owned(alive),
+                    gone: owned(gone),
+                    left: vec![],
+                };
                 Command::request(code).with_json(&body)
             };
             rig.ok(vouch("here", &["client-1"], &[])).await;
@@ -110,7 +122,9 @@ async fn row(code: i32) -> bool {
             let answer = body(&rig.ok(vouch("here", &[], &["client-1"])).await);
             assert_eq!(answer, json!({"elsewhere": ["client-1"], "clientGoneAfter": 30_000}));
         }
-        request::QUERY_CONSUMER_OFFSET | request::UPDATE_CONSUMER_OFFSET => offsets(&rig, &got, code).await,
+        request::QUERY_CONSUMER_OFFSET | request::UPDATE_CONSUMER_OFFSET => {
+            offsets(&rig, &got, code).await
+        }
         request::GET_MAX_OFFSET | request::GET_MIN_OFFSET => {
             let answer = rig.ok(with(ask.clone(), &[("topic", "t"), ("queueId", "0")])).await;
             let expected = if code == request::GET_MAX_OFFSET { "3" } else { "0" };
@@ -130,22 +144,34 @@ async fn row(code: i32) -> bool {
             assert_eq!(answer.ext.get("timestamp"), Some(support::START_MS.to_string().as_str()));
         }
         request::INVOKE_BROKER_TO_RESET_OFFSET => {
-            let fields = [("topic", "t"), ("group", "g"), ("timestamp", "-1"), ("isForce", "true"), ("offset", "1")];
+            let fields = [
+                ("topic", "t"),
+                ("group", "g"),
+                ("timestamp", "-1"),
+                ("isForce", "true"),
+                ("offset", "1"),
+            ];
             let answer = rig.ok(with(ask, &fields)).await;
-            let expected = r#"{"offsetTable":{{"brokerName":"broker-a","queueId":0,"topic":"t"}:1}}"#;
+            let expected =
+                r#"{"offsetTable":{{"brokerName":"broker-a","queueId":0,"topic":"t"}:1}}"#;
             assert_eq!(answer.body, expected, "as upstream writes it, which is no JSON");
             assert_eq!(rig.drain_ids("g", "t").await, ["m001", "m002"]);
         }
         request::QUERY_MESSAGE => query(&rig, code).await,
         request::VIEW_MESSAGE_BY_ID => {
             let position = got[1].message.physical_offset.to_string();
-            let body = rig.ok(with(ask.clone(), &[("offset", position.as_str()), ("topic", "t")])).await.body;
+            let body = rig
+                .ok(with(ask.clone(), &[("offset", position.as_str()), ("topic", "t")]))
+                .await
+                .body;
             let message = StoredMessage::decode_all(body).unwrap().remove(0);
             assert_eq!(message, StoredMessage { reconsume_times: 0, ..got[1].message.clone() });
             assert_eq!(rig.call(with(ask, &[("offset", "1")])).await.code, response::SYSTEM_ERROR);
         }
         own::DESCRIBE_MESSAGE => {
-            let described = &body(&rig.ok(with(ask, &[("topic", "t"), ("messageId", "m001")])).await)["messages"][0];
+            let described = &body(
+                &rig.ok(with(ask, &[("topic", "t"), ("messageId", "m001")])).await,
+            )["messages"][0];
             assert_eq!(
                 (&described["queueId"], &described["offset"], &described["state"]),
                 (&json!(0), &json!(1), &json!("Stored"))
@@ -157,18 +183,27 @@ async fn row(code: i32) -> bool {
         request::GET_CONSUME_STATS => {
             rig.ack("g", "t", &got[0].handle).await;
             let stats = rig.ok(with(ask, &[("consumerGroup", "g"), ("topic", "t")])).await;
-            let numbers =
-                json!({"brokerOffset": 3, "consumerOffset": 1, "lastTimestamp": support::START_MS, "pullOffset": 3});
-            assert_eq!(queue_table::read::<Value>("offsetTable", &stats.body).unwrap(), [(queue_zero(), numbers)]);
+            let numbers = json!({"brokerOffset": 3, "consumerOffset": 1, "lastTimestamp": support::START_MS, "pullOffset": 3});
+            assert_eq!(
+                queue_table::read::<Value>("offsetTable", &stats.body).unwrap(),
+                [(queue_zero(), numbers)]
+            );
         }
         request::GET_TOPIC_STATS_INFO => {
             let stats = rig.ok(with(ask, &[("topic", "t")])).await;
-            let numbers = json!({"minOffset": 0, "maxOffset": 3, "lastUpdateTimestamp": support::START_MS});
-            assert_eq!(queue_table::read::<Value>("offsetTable", &stats.body).unwrap(), [(queue_zero(), numbers)]);
+            let numbers =
+                json!({"minOffset": 0, "maxOffset": 3, "lastUpdateTimestamp": support::START_MS});
+            assert_eq!(
+                queue_table::read::<Value>("offsetTable", &stats.body).unwrap(),
+                [(queue_zero(), numbers)]
+            );
         }
         request::QUERY_TOPIC_CONSUME_BY_WHO => {
             rig.group("never-read").await;
-            assert_eq!(body(&rig.ok(with(ask, &[("topic", "t")])).await)["groupList"], json!(["g"]));
+            assert_eq!(
+                body(&rig.ok(with(ask, &[("topic", "t")])).await)["groupList"],
+                json!(["g"])
+            );
         }
         own::COUNT_MESSAGES => {
             rig.ack("g", "t", &got[0].handle).await;
@@ -190,17 +225,25 @@ async fn row(code: i32) -> bool {
         own::REDRIVE_DEAD_LETTERS => {
             send_back(&rig, &got[0]).await;
             let answer = body(&rig.ok(with(ask, &[("consumerGroup", "g")])).await);
-            let letter =
-                json!({"messageId": got[0].id(), "topic": "t", "queueId": 0, "offset": 0, "diedAt": support::START_MS});
+            let letter = json!({"messageId": got[0].id(), "topic": "t", "queueId": 0, "offset": 0, "diedAt": support::START_MS});
             assert_eq!((&answer["moved"], &answer["refused"]), (&json!([letter]), &json!([])));
             assert_eq!(rig.drain_ids("g", "t").await, [got[0].id()]);
         }
         own::LIST_LEASES => {
             let list = body(&rig.ok(with(ask, &[("offset", "2")])).await);
-            assert_eq!((&list["truncated"], list["leases"].as_array().unwrap().len()), (&json!(false), 1));
+            assert_eq!(
+                (&list["truncated"], list["leases"].as_array().unwrap().len()),
+                (&json!(false), 1)
+            );
             let lease = &list["leases"][0];
-            assert_eq!((&lease["group"], &lease["topic"], &lease["offset"]), (&json!("g"), &json!("t"), &json!(2)));
-            assert_eq!((&lease["holder"], &lease["invisibleTime"]), (&json!("client-1"), &json!(60_000)));
+            assert_eq!(
+                (&lease["group"], &lease["topic"], &lease["offset"]),
+                (&json!("g"), &json!("t"), &json!(2))
+            );
+            assert_eq!(
+                (&lease["holder"], &lease["invisibleTime"]),
+                (&json!("client-1"), &json!(60_000))
+            );
         }
         _ => return false,
     }
@@ -219,7 +262,8 @@ fn body(answer: &Command) -> Value {
 }
 
 fn sorted(list: &Value) -> Vec<&str> {
-    let mut names: Vec<&str> = list.as_array().expect("a list").iter().filter_map(Value::as_str).collect();
+    let mut names: Vec<&str> =
+        list.as_array().expect("a list").iter().filter_map(Value::as_str).collect();
     names.sort_unstable();
     names
 }
@@ -241,7 +285,10 @@ async fn send(rig: &Rig, code: i32) {
     match code {
         request::SEND_MESSAGE => {
             header.encode_v1(&mut command.ext);
-            assert!(command.ext.get("producerGroup").is_some() && command.ext.get("a").is_none(), "long names");
+            assert!(
+                command.ext.get("producerGroup").is_some() && command.ext.get("a").is_none(),
+                "long names"
+            );
         }
         request::SEND_MESSAGE_V2 => command = command.with_header(&header),
         _ => {
@@ -251,21 +298,28 @@ async fn send(rig: &Rig, code: i32) {
                 .map(|id| BatchItem {
                     flag: 0,
                     body: template.body.clone(),
-                    properties: properties::encode([(properties::UNIQ_KEY, (*id).to_owned())]).unwrap(),
+                    properties: properties::encode([(properties::UNIQ_KEY, (*id).to_owned())])
+                        .unwrap(),
                 })
                 .collect();
             command = command.with_header(&header).with_body(encode_batch(&items).unwrap());
         }
     }
     let answer = rig.ok(command).await;
-    assert_eq!((answer.ext.get("MSG_REGION"), answer.ext.get("TRACE_ON")), (Some("DefaultRegion"), Some("true")));
+    assert_eq!(
+        (answer.ext.get("MSG_REGION"), answer.ext.get("TRACE_ON")),
+        (Some("DefaultRegion"), Some("true"))
+    );
     let stored: SendMessageResponseHeader = answer.header().unwrap();
     assert_eq!((stored.queue_id, stored.queue_offset), (0, 3));
     assert_eq!(stored.transaction_id.as_deref(), Some("fresh"));
     assert_eq!(stored.batch_uniq_id, (sent.len() > 1).then(|| sent.join(",")));
     let ids: Vec<&str> = stored.msg_id.split(',').collect();
     assert_eq!(ids.len(), sent.len());
-    assert!(ids.iter().all(|id| id.len() == 32 && id.bytes().all(|b| b"0123456789ABCDEF".contains(&b))), "{ids:?}");
+    assert!(
+        ids.iter().all(|id| id.len() == 32 && id.bytes().all(|b| b"0123456789ABCDEF".contains(&b))),
+        "{ids:?}"
+    );
     let got = rig.pop("g", "t", 32, 60_000).await;
     assert_eq!(got.iter().map(Got::id).collect::<Vec<_>>(), sent);
     assert!(got.iter().all(|got| got.message.body == template.body && got.message.topic == "t"));
@@ -277,16 +331,22 @@ async fn recall(rig: &Rig) {
     let plain = Rig::send_command("t", "later", None, "later");
     let mut header = SendMessageRequestHeader::decode_v2(&plain.ext).unwrap();
     properties::set(header.properties.as_mut().unwrap(), properties::TIMER_DELAY_SEC, "10");
-    let send = Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body);
+    let send =
+        Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body);
     let sent: SendMessageResponseHeader = rig.ok(send.clone()).await.header().unwrap();
     rig.ok(send).await;
     let handle = sent.recall_handle.unwrap();
     let ask = Command::request(request::RECALL_MESSAGE);
-    let ask = with(ask, &[("producerGroup", "p"), ("topic", "t"), ("recallHandle", handle.as_str())]);
+    let ask =
+        with(ask, &[("producerGroup", "p"), ("topic", "t"), ("recallHandle", handle.as_str())]);
     assert_eq!(rig.ok(ask.clone()).await.ext.get("msgId"), Some("later"));
     assert_eq!(rig.call(ask).await.code, response::QUERY_NOT_FOUND);
     rig.clock.advance(10_000);
-    assert_eq!(rig.broker.deliver_due().await.unwrap(), 0, "nor does the copy of a repeated send come");
+    assert_eq!(
+        rig.broker.deliver_due().await.unwrap(),
+        0,
+        "nor does the copy of a repeated send come"
+    );
 }
 
 fn queue_zero() -> MessageQueue {
@@ -295,15 +355,30 @@ fn queue_zero() -> MessageQueue {
 
 async fn query(rig: &Rig, code: i32) {
     let ask = |key: &str, by_id: &str| {
-        let fields =
-            [("topic", "t"), ("key", key), ("maxNum", "64"), ("beginTimestamp", "0"), (UNIQUE_KEY_QUERY, by_id)];
-        with(with(Command::request(code), &fields), &[("endTimestamp", i64::MAX.to_string().as_str())])
+        let fields = [
+            ("topic", "t"),
+            ("key", key),
+            ("maxNum", "64"),
+            ("beginTimestamp", "0"),
+            (UNIQUE_KEY_QUERY, by_id),
+        ];
+        with(
+            with(Command::request(code), &fields),
+            &[("endTimestamp", i64::MAX.to_string().as_str())],
+        )
     };
     let found = rig.ok(ask("m001", "true")).await;
-    assert_eq!(found.ext.get("indexLastUpdateTimestamp"), Some(support::START_MS.to_string().as_str()));
+    assert_eq!(
+        found.ext.get("indexLastUpdateTimestamp"),
+        Some(support::START_MS.to_string().as_str())
+    );
     let found = StoredMessage::decode_all(found.body).unwrap();
     assert_eq!((found.len(), found[0].queue_offset, &found[0].body[..]), (1, 1, &b"m001"[..]));
-    assert_eq!(rig.call(ask("m001", "false")).await.code, response::QUERY_NOT_FOUND, "it is no key");
+    assert_eq!(
+        rig.call(ask("m001", "false")).await.code,
+        response::QUERY_NOT_FOUND,
+        "it is no key"
+    );
 }
 
 async fn send_back(rig: &Rig, got: &Got) {
@@ -371,7 +446,8 @@ async fn change(rig: &Rig, got: &Got) {
         ..Default::default()
     };
     rig.clock.advance(20_000);
-    let answer = rig.ok(Command::request(request::CHANGE_MESSAGE_INVISIBLETIME).with_header(&header)).await;
+    let answer =
+        rig.ok(Command::request(request::CHANGE_MESSAGE_INVISIBLETIME).with_header(&header)).await;
     let changed: ChangeInvisibleTimeResponseHeader = answer.header().unwrap();
     assert_eq!((changed.pop_time, changed.revive_qid), (got.handle.pop_time, 0));
     assert_eq!(changed.pop_time + changed.invisible_time, support::START_MS + 20_000 + 90_000);
@@ -390,7 +466,8 @@ async fn batch_change(rig: &Rig, got: &[Got]) {
         ..Default::default()
     };
     let entries = vec![entry(&got[0], 90_000), entry(&got[1], -1)];
-    let header = BatchChangeInvisibleTimeRequestHeader { consumer_group: "g".into(), topic: "t".into() };
+    let header =
+        BatchChangeInvisibleTimeRequestHeader { consumer_group: "g".into(), topic: "t".into() };
     let command = Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
         .with_header(&header)
         .with_json(&BatchChangeInvisibleBody { entries });
@@ -407,8 +484,9 @@ async fn batch_change(rig: &Rig, got: &[Got]) {
 
 async fn topics(rig: &Rig, code: i32) {
     let ask = Command::request(code);
-    let config =
-        async |name: &str| rig.call(with(Command::request(request::GET_TOPIC_CONFIG), &[("topic", name)])).await;
+    let config = async |name: &str| {
+        rig.call(with(Command::request(request::GET_TOPIC_CONFIG), &[("topic", name)])).await
+    };
     match code {
         request::UPDATE_AND_CREATE_TOPIC => {
             let header = CreateTopicRequestHeader {
@@ -428,7 +506,10 @@ async fn topics(rig: &Rig, code: i32) {
         request::GET_TOPIC_CONFIG => {
             let kept = body(&config("t").await);
             assert_eq!((&kept["topicName"], &kept["readQueueNums"]), (&json!("t"), &json!(1)));
-            assert_eq!((&kept["topicFilterType"], &kept["order"]), (&json!("SINGLE_TAG"), &json!(false)));
+            assert_eq!(
+                (&kept["topicFilterType"], &kept["order"]),
+                (&json!("SINGLE_TAG"), &json!(false))
+            );
             assert_eq!(config("absent").await.code, response::TOPIC_NOT_EXIST);
         }
         request::GET_ALL_TOPIC_CONFIG => {
@@ -458,7 +539,8 @@ async fn topics(rig: &Rig, code: i32) {
 async fn groups(rig: &Rig, code: i32) {
     let ask = Command::request(code);
     let config = async |name: &str| {
-        rig.call(with(Command::request(request::GET_SUBSCRIPTIONGROUP_CONFIG), &[("group", name)])).await
+        rig.call(with(Command::request(request::GET_SUBSCRIPTIONGROUP_CONFIG), &[("group", name)]))
+            .await
     };
     match code {
         request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => {
@@ -477,7 +559,10 @@ async fn groups(rig: &Rig, code: i32) {
         request::GET_SUBSCRIPTIONGROUP_CONFIG => {
             let kept = body(&config("g").await);
             assert_eq!((&kept["groupName"], &kept["consumeEnable"]), (&json!("g"), &json!(true)));
-            assert_eq!((&kept["retryMaxTimes"], &kept["consumeTimeoutMinute"]), (&json!(16), &json!(15)));
+            assert_eq!(
+                (&kept["retryMaxTimes"], &kept["consumeTimeoutMinute"]),
+                (&json!(16), &json!(15))
+            );
             assert_eq!(kept["groupRetryPolicy"]["type"], json!("CUSTOMIZED"));
             assert_eq!(config("absent").await.code, response::SUBSCRIPTION_GROUP_NOT_EXIST);
         }
@@ -496,7 +581,8 @@ async fn end_transaction(rig: &Rig) {
     let plain = Rig::send_command("t", "half", None, "half");
     let header = SendMessageRequestHeader::decode_v2(&plain.ext).unwrap();
     let header = SendMessageRequestHeader { sys_flag: sys_flag::TRANSACTION_PREPARED, ..header };
-    let half = Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body);
+    let half =
+        Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body);
     let sent: SendMessageResponseHeader = rig.ok(half).await.header().unwrap();
     assert!(rig.pop("g", "t", 32, 60_000).await.is_empty(), "nobody sees it");
     let position = offset_of_msg_id(&sent.msg_id).unwrap();
@@ -512,12 +598,20 @@ async fn end_transaction(rig: &Rig) {
     };
     rig.ok(end(sys_flag::TRANSACTION_COMMIT)).await;
     assert_eq!(rig.pop("g", "t", 32, 60_000).await[0].id(), "half");
-    assert_eq!(rig.call(end(sys_flag::TRANSACTION_ROLLBACK)).await.code, response::ILLEGAL_OPERATION);
+    assert_eq!(
+        rig.call(end(sys_flag::TRANSACTION_ROLLBACK)).await.code,
+        response::ILLEGAL_OPERATION
+    );
 }
 
 async fn clients(rig: &Rig, code: i32) {
-    let list = || with(Command::request(request::GET_CONSUMER_LIST_BY_GROUP), &[("consumerGroup", "g")]);
-    assert_eq!(rig.call(list()).await.code, response::SYSTEM_ERROR, "upstream's answer where there is nobody");
+    let list =
+        || with(Command::request(request::GET_CONSUMER_LIST_BY_GROUP), &[("consumerGroup", "g")]);
+    assert_eq!(
+        rig.call(list()).await.code,
+        response::SYSTEM_ERROR,
+        "upstream's answer where there is nobody"
+    );
     for client in ["c1", "c2"] {
         let data = HeartbeatData {
             client_id: client.into(),
@@ -545,7 +639,8 @@ async fn offsets(rig: &Rig, got: &[Got], code: i32) {
     rig.group("never-read").await;
     assert_eq!(rig.call(query("never-read")).await.code, response::QUERY_NOT_FOUND);
     if code == request::UPDATE_CONSUMER_OFFSET {
-        let fields = [("consumerGroup", "g"), ("topic", "t"), ("queueId", "0"), ("commitOffset", "3")];
+        let fields =
+            [("consumerGroup", "g"), ("topic", "t"), ("queueId", "0"), ("commitOffset", "3")];
         rig.ok(with(Command::request(code), &fields)).await;
         assert_eq!(rig.ok(query("g")).await.ext.get("offset"), Some("3"));
     }

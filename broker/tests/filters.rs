@@ -6,7 +6,9 @@ mod support;
 use support::{Got, Rig};
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::{request, response};
-use waybill_protocol::remoting::{Command, PopMessageRequestHeader, SUBSCRIBED_TOPICS, SendMessageRequestHeader};
+use waybill_protocol::remoting::{
+    Command, PopMessageRequestHeader, SUBSCRIBED_TOPICS, SendMessageRequestHeader,
+};
 
 async fn rig() -> Rig {
     let rig = Rig::new();
@@ -21,10 +23,17 @@ async fn send_with(rig: &Rig, id: &str, pairs: &[(&str, &str)]) {
     for (name, value) in pairs {
         properties::set(header.properties.as_mut().unwrap(), name, value);
     }
-    rig.ok(Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body)).await;
+    rig.ok(Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body))
+        .await;
 }
 
-fn asked(rig: &Rig, group: &str, client: &str, kind: &str, expression: &str) -> PopMessageRequestHeader {
+fn asked(
+    rig: &Rig,
+    group: &str,
+    client: &str,
+    kind: &str,
+    expression: &str,
+) -> PopMessageRequestHeader {
     PopMessageRequestHeader {
         exp_type: Some(kind.into()),
         exp: Some(expression.into()),
@@ -54,7 +63,12 @@ fn metrics(rig: &Rig) -> String {
 async fn c27_odd_names_and_values() {
     let rig = rig().await;
     send_with(&rig, "1", &[("a/b/c", "x"), ("code", "007"), ("flag", "true"), ("n", "5")]).await;
-    send_with(&rig, "2", &[("a/b/c", "y"), ("颜色", "红"), ("colour", "红"), ("flag", "yes"), ("n", "50")]).await;
+    send_with(
+        &rig,
+        "2",
+        &[("a/b/c", "y"), ("颜色", "红"), ("colour", "红"), ("flag", "yes"), ("n", "50")],
+    )
+    .await;
     send_with(&rig, "3", &[("empty", ""), ("n", "five")]).await;
     let cases: [(&str, &[&str]); 12] = [
         ("colour = '红'", &["2"]),
@@ -73,9 +87,23 @@ async fn c27_odd_names_and_values() {
     for (at, (condition, wanted)) in cases.into_iter().enumerate() {
         let group = format!("g{at}");
         rig.group(&group).await;
-        assert_eq!(found(&rig, asked(&rig, &group, "c", "SQL92", condition)).await, wanted, "{condition}");
+        assert_eq!(
+            found(&rig, asked(&rig, &group, "c", "SQL92", condition)).await,
+            wanted,
+            "{condition}"
+        );
     }
-    for broken in ["a >>> 5", "a = ", "(a = 1", "a BETWEEN 1", "a IN ()", "'", "AND", "颜色 = '红'", "a/b/c = 'x'"] {
+    for broken in [
+        "a >>> 5",
+        "a = ",
+        "(a = 1",
+        "a BETWEEN 1",
+        "a IN ()",
+        "'",
+        "AND",
+        "颜色 = '红'",
+        "a/b/c = 'x'",
+    ] {
         let answer = rig.pop_raw(asked(&rig, "g", "c", "SQL92", broken)).await;
         assert_eq!(answer.code, response::SUBSCRIPTION_PARSE_FAILED, "{broken}");
     }
@@ -95,7 +123,10 @@ async fn c27_tags_with_equal_hashes() {
         assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS);
     }
     assert!(found(&rig, header).await.is_empty());
-    assert!(metrics(&rig).contains("rocketmq_consumer_lag_messages{topic=\"t\",consumer_group=\"g\"} 0"));
+    assert!(
+        metrics(&rig)
+            .contains("rocketmq_consumer_lag_messages{topic=\"t\",consumer_group=\"g\"} 0")
+    );
 }
 
 /// Members that subscribe to different topics are shown, whichever of them they ask for, for as long as they do.
@@ -105,8 +136,10 @@ async fn members_with_different_topics_are_reported() {
     rig.topic("u", 1).await;
     rig.group("other").await;
     let ask = async |client: &str, topic: &str, subscribed: Option<&str>| {
-        let header =
-            PopMessageRequestHeader { client_id: Some(client.into()), ..rig.pop_command("g", topic, 32, 60_000) };
+        let header = PopMessageRequestHeader {
+            client_id: Some(client.into()),
+            ..rig.pop_command("g", topic, 32, 60_000)
+        };
         let mut command = Command::request(request::POP_MESSAGE).with_header(&header);
         if let Some(topics) = subscribed {
             command.ext.set(SUBSCRIBED_TOPICS, topics);
@@ -118,7 +151,10 @@ async fn members_with_different_topics_are_reported() {
         ask(client, topic, Some("t,u")).await;
     }
     ask("three", "u", None).await;
-    assert!(!metrics(&rig).contains("waybill_consumer_differing_topics{"), "the same, as far as it is known");
+    assert!(
+        !metrics(&rig).contains("waybill_consumer_differing_topics{"),
+        "the same, as far as it is known"
+    );
     ask("two", "t", Some("t")).await;
     assert!(metrics(&rig).contains(line), "{}", metrics(&rig));
     let counts = rig.broker.core().counts(Some("g"), None).unwrap();
@@ -129,7 +165,10 @@ async fn members_with_different_topics_are_reported() {
     ask("one", "u", Some("t,u")).await;
     assert!(metrics(&rig).contains(line));
     rig.clock.advance(30_000);
-    assert!(!metrics(&rig).contains("waybill_consumer_differing_topics{"), "the second asks no more");
+    assert!(
+        !metrics(&rig).contains("waybill_consumer_differing_topics{"),
+        "the second asks no more"
+    );
 }
 
 /// C27: two members of a group with different filters are shown, for as long as both ask.
@@ -143,10 +182,17 @@ async fn c27_members_with_different_filters_are_reported() {
     found(&rig, asked(&rig, "g", "two", "TAG", "A")).await;
     assert!(metrics(&rig).contains(line), "{}", metrics(&rig));
     let counts = rig.broker.core().counts(Some("g"), None).unwrap();
-    assert_eq!(counts[0].topics[0].differing_filters, ["A||B", "A"], "as `waybill group describe` shows it");
+    assert_eq!(
+        counts[0].topics[0].differing_filters,
+        ["A||B", "A"],
+        "as `waybill group describe` shows it"
+    );
     rig.clock.advance(30_000);
     found(&rig, asked(&rig, "g", "one", "TAG", "A||B")).await;
     assert!(metrics(&rig).contains(line));
     rig.clock.advance(30_000);
-    assert!(!metrics(&rig).contains("waybill_consumer_differing_filters{"), "the second asks no more");
+    assert!(
+        !metrics(&rig).contains("waybill_consumer_differing_filters{"),
+        "the second asks no more"
+    );
 }

@@ -10,8 +10,10 @@ use waybill_protocol::remoting::{Command, PopMessageRequestHeader, VouchAnswer, 
 const LEASE_MS: i64 = 900_000;
 
 async fn held_by(rig: &Rig, client: Option<&str>, count: i32) -> Vec<support::Got> {
-    let header =
-        PopMessageRequestHeader { client_id: client.map(str::to_owned), ..rig.pop_command("g", "t", count, LEASE_MS) };
+    let header = PopMessageRequestHeader {
+        client_id: client.map(str::to_owned),
+        ..rig.pop_command("g", "t", count, LEASE_MS)
+    };
     got(&rig.pop_raw(header).await)
 }
 
@@ -27,7 +29,12 @@ async fn rig_with(count: usize) -> Rig {
 
 async fn vouch(rig: &Rig, sidecar: &str, alive: &[&str], gone: &[&str]) -> VouchAnswer {
     let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    let body = VouchBody { sidecar_id: sidecar.into(), alive: owned(alive), gone: owned(gone), left: Vec::new() };
+    let body = VouchBody {
+        sidecar_id: sidecar.into(),
+        alive: owned(alive),
+        gone: owned(gone),
+        left: Vec::new(),
+    };
     rig.ok(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await.json().unwrap()
 }
 
@@ -64,7 +71,11 @@ async fn what_a_client_held_is_given_back_in_one_record_when_nobody_vouches_for_
     );
     assert_eq!(rig.ack("g", "t", &alive[0].handle).await, response::SUCCESS);
     assert_eq!(rig.ack("g", "t", &stranger[0].handle).await, response::SUCCESS);
-    assert_eq!(rig.ack("g", "t", &dead[0].handle).await, response::NO_MESSAGE, "it is another delivery now");
+    assert_eq!(
+        rig.ack("g", "t", &dead[0].handle).await,
+        response::NO_MESSAGE,
+        "it is another delivery now"
+    );
     assert_eq!(pass(&rig, 16).await, 1, "then what `alive` kept");
     assert_eq!(pass(&rig, 14).await, 3, "and then what the new holder kept");
 }
@@ -102,11 +113,16 @@ async fn who_says_goodbye_keeps_its_leases() {
     let body = VouchBody { sidecar_id: "s".into(), left: vec!["c".into()], ..VouchBody::default() };
     rig.ok(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await;
     assert_eq!(pass(&rig, 600).await, 0);
-    assert_eq!(rig.ack("g", "t", &got[0].handle).await, response::SUCCESS, "whoever has the handle now");
+    assert_eq!(
+        rig.ack("g", "t", &got[0].handle).await,
+        response::SUCCESS,
+        "whoever has the handle now"
+    );
 }
 
 async fn says_goodbye(rig: &Rig, sidecar: &str, client: &str) {
-    let body = VouchBody { sidecar_id: sidecar.into(), left: vec![client.into()], ..VouchBody::default() };
+    let body =
+        VouchBody { sidecar_id: sidecar.into(), left: vec![client.into()], ..VouchBody::default() };
     rig.ok(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await;
 }
 
@@ -170,7 +186,8 @@ async fn switched_off_it_gives_nothing_back_and_says_so() {
     rig.group("g").await;
     rig.send("t", "m").await;
     held_by(&rig, Some("c"), 1).await;
-    let body = VouchBody { sidecar_id: "s".into(), alive: vec!["c".into()], ..VouchBody::default() };
+    let body =
+        VouchBody { sidecar_id: "s".into(), alive: vec!["c".into()], ..VouchBody::default() };
     let answer = rig.call(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await;
     assert_eq!(answer.code, response::REQUEST_CODE_NOT_SUPPORTED);
     assert_eq!(pass(&rig, 120).await, 0);
@@ -179,7 +196,11 @@ async fn switched_off_it_gives_nothing_back_and_says_so() {
 #[tokio::test]
 async fn a_request_out_of_bounds_is_refused() {
     let rig = rig_with(0).await;
-    let many = VouchBody { sidecar_id: "s".into(), alive: vec!["c".into(); 10_001], ..VouchBody::default() };
+    let many = VouchBody {
+        sidecar_id: "s".into(),
+        alive: vec!["c".into(); 10_001],
+        ..VouchBody::default()
+    };
     for body in [VouchBody::default(), many] {
         let answer = rig.call(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await;
         assert_eq!(answer.code, response::INVALID_PARAMETER);

@@ -18,7 +18,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    self, Command, CreateTopicRequestHeader, JsonBody, PopMessageRequestHeader, SubscriptionGroupConfig,
+    self, Command, CreateTopicRequestHeader, JsonBody, PopMessageRequestHeader,
+    SubscriptionGroupConfig,
 };
 
 const MALFORMED: u64 = 100_000;
@@ -54,13 +55,19 @@ async fn pop_and_ack(client: &Client, max: i32) -> usize {
         poll_time: 0,
         ..Default::default()
     };
-    let answer = client.call(Command::request(request::POP_MESSAGE).with_header(&header)).await.expect("an answer");
+    let answer = client
+        .call(Command::request(request::POP_MESSAGE).with_header(&header))
+        .await
+        .expect("an answer");
     if answer.code == response::POLLING_TIMEOUT {
         return 0;
     }
     let got = support::got(&answer);
     for message in &got {
-        assert_eq!(process::ack_over(client, "g", "t", &message.handle).await, Some(response::SUCCESS));
+        assert_eq!(
+            process::ack_over(client, "g", "t", &message.handle).await,
+            Some(response::SUCCESS)
+        );
     }
     got.len()
 }
@@ -83,7 +90,8 @@ impl Random {
 /// A frame that is well-formed as a frame, with fields that are missing, absurd or of the wrong kind.
 fn absurd_request(random: &mut Random) -> Command {
     const CODES: [i32; 17] = [
-        10, 310, 320, 36, 200_050, 200_051, 200_053, 200_054, 200_151, 200_153, 105, 17, 200, 34, 14, 200_901, 200_902,
+        10, 310, 320, 36, 200_050, 200_051, 200_053, 200_054, 200_151, 200_153, 105, 17, 200, 34,
+        14, 200_901, 200_902,
     ];
     const NAMES: [&str; 14] = [
         "consumerGroup",
@@ -121,7 +129,8 @@ fn absurd_request(random: &mut Random) -> Command {
         command.ext.set(name, VALUES[random.below(VALUES.len() as u64) as usize]);
     }
     let body: Vec<u8> = (0..random.below(200)).map(|_| random.next() as u8).collect();
-    let bodies: [&[u8]; 5] = [b"", b"{", b"{\"entries\":[null,{}]}", b"{\"acks\":[{\"b\":\"////\",\"so\":-5}]}", &body];
+    let bodies: [&[u8]; 5] =
+        [b"", b"{", b"{\"entries\":[null,{}]}", b"{\"acks\":[{\"b\":\"////\",\"so\":-5}]}", &body];
     command.with_body(bodies[random.below(5) as usize].to_vec())
 }
 
@@ -163,8 +172,8 @@ async fn attack(address: SocketAddr, seed: u64, frames: u64) -> u64 {
             if stream.read_buf(&mut answers).await.expect("it still answers") == 0 {
                 panic!("the connection was closed after {got} of {expected} answers");
             }
-            while let Some(answer) =
-                remoting::decode(&mut answers, remoting::DEFAULT_MAX_FRAME).expect("a well-formed answer")
+            while let Some(answer) = remoting::decode(&mut answers, remoting::DEFAULT_MAX_FRAME)
+                .expect("a well-formed answer")
             {
                 assert!(answer.is_response());
                 got += 1;
@@ -185,15 +194,22 @@ struct Attacked {
 }
 
 /// So many malformed frames over four connections, with a good client beside them.
-async fn attack_beside_a_good_client(address: SocketAddr, client: &Client, seed: u64, frames: u64) -> Attacked {
+async fn attack_beside_a_good_client(
+    address: SocketAddr,
+    client: &Client,
+    seed: u64,
+    frames: u64,
+) -> Attacked {
     let done = Arc::new(AtomicBool::new(false));
     let good = tokio::spawn({
         let (client, done) = (client.clone(), Arc::clone(&done));
         async move {
             let (mut sent, mut received) = (0, 0);
             while !done.load(Ordering::Relaxed) {
-                let answer =
-                    client.call(Rig::send_command("t", &format!("m{sent}"), None, "body")).await.expect("an answer");
+                let answer = client
+                    .call(Rig::send_command("t", &format!("m{sent}"), None, "body"))
+                    .await
+                    .expect("an answer");
                 assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
                 sent += 1;
                 received += pop_and_ack(&client, 32).await as u64;
@@ -201,7 +217,8 @@ async fn attack_beside_a_good_client(address: SocketAddr, client: &Client, seed:
             (sent, received)
         }
     });
-    let attackers: Vec<_> = (0..4).map(|n| tokio::spawn(attack(address, seed + n, frames / 4))).collect();
+    let attackers: Vec<_> =
+        (0..4).map(|n| tokio::spawn(attack(address, seed + n, frames / 4))).collect();
     let mut answered = 0;
     for attacker in attackers {
         answered += attacker.await.expect("the attack ends");
@@ -260,7 +277,10 @@ async fn a_full_disk_refuses_sends_and_heals_by_itself() {
     let body = "x".repeat(2_500);
     let mut stored = 0;
     for n in 0..64 {
-        let answer = client.call(Rig::send_command("t", &format!("m{n}"), None, &body)).await.expect("an answer");
+        let answer = client
+            .call(Rig::send_command("t", &format!("m{n}"), None, &body))
+            .await
+            .expect("an answer");
         assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
         stored += 1;
     }
@@ -269,7 +289,10 @@ async fn a_full_disk_refuses_sends_and_heals_by_itself() {
     while file.write_all(&[0; 65_536]).is_ok() {}
     // What was reserved for the log is still there; then comes the end.
     let refused = loop {
-        let answer = client.call(Rig::send_command("t", &format!("m{stored}"), None, &body)).await.expect("an answer");
+        let answer = client
+            .call(Rig::send_command("t", &format!("m{stored}"), None, &body))
+            .await
+            .expect("an answer");
         if answer.code != response::SUCCESS {
             break answer;
         }
@@ -277,7 +300,11 @@ async fn a_full_disk_refuses_sends_and_heals_by_itself() {
         assert!(stored < 10_000, "a full disk was never noticed");
     };
     assert_eq!(refused.code, response::SERVICE_NOT_AVAILABLE, "{:?}", refused.remark);
-    assert!(refused.remark.as_deref().unwrap_or("").contains("disk is full"), "{:?}", refused.remark);
+    assert!(
+        refused.remark.as_deref().unwrap_or("").contains("disk is full"),
+        "{:?}",
+        refused.remark
+    );
     let mut received = 0;
     while received < 200.min(stored) {
         let got = pop_and_ack(&client, 32).await;
@@ -288,11 +315,17 @@ async fn a_full_disk_refuses_sends_and_heals_by_itself() {
     std::fs::remove_file(&filler).unwrap();
     let freed = Instant::now();
     loop {
-        let answer = client.call(Rig::send_command("t", "after", None, &body)).await.expect("an answer");
+        let answer =
+            client.call(Rig::send_command("t", "after", None, &body)).await.expect("an answer");
         if answer.code == response::SUCCESS {
             break;
         }
-        assert!(freed.elapsed() < RESUME_WITHIN, "still refused after {:?}: {:?}", freed.elapsed(), answer.remark);
+        assert!(
+            freed.elapsed() < RESUME_WITHIN,
+            "still refused after {:?}: {:?}",
+            freed.elapsed(),
+            answer.remark
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     println!(
@@ -324,12 +357,20 @@ async fn sigterm_under_load_answers_what_is_in_hand_and_exits_cleanly() {
             let (client, stored) = (client.clone(), Arc::clone(&stored));
             tokio::spawn(async move {
                 for n in 0.. {
-                    match client.call(Rig::send_command("t", &format!("{task}-{n}"), None, "body")).await {
+                    match client
+                        .call(Rig::send_command("t", &format!("{task}-{n}"), None, "body"))
+                        .await
+                    {
                         Some(answer) if answer.code == response::SUCCESS => {
                             stored.fetch_add(1, Ordering::Relaxed);
                         }
                         // A retryable code, or the end of the connection.
-                        Some(answer) => assert_eq!(answer.code, response::SERVICE_NOT_AVAILABLE, "{:?}", answer.remark),
+                        Some(answer) => assert_eq!(
+                            answer.code,
+                            response::SERVICE_NOT_AVAILABLE,
+                            "{:?}",
+                            answer.remark
+                        ),
                         None => return,
                     }
                 }

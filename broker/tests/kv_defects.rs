@@ -22,8 +22,8 @@ use waybill_broker::{Broker, FlushDiskType};
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    Command, PopMessageRequestHeader, PopMessageResponseHeader, SendMessageRequestHeader, SubscriptionGroupConfig,
-    UpdateConsumerOffsetRequestHeader,
+    Command, PopMessageRequestHeader, PopMessageResponseHeader, SendMessageRequestHeader,
+    SubscriptionGroupConfig, UpdateConsumerOffsetRequestHeader,
 };
 
 async fn rig_with(count: usize) -> Rig {
@@ -40,8 +40,11 @@ async fn rig_with(count: usize) -> Rig {
 async fn ordered_with(count: usize) -> Rig {
     let rig = Rig::new();
     rig.topic("t", 1).await;
-    let config =
-        SubscriptionGroupConfig { group_name: "g".into(), consume_message_orderly: true, ..Default::default() };
+    let config = SubscriptionGroupConfig {
+        group_name: "g".into(),
+        consume_message_orderly: true,
+        ..Default::default()
+    };
     rig.group_with(config).await;
     for n in 0..count {
         rig.send_in_group("t", &format!("m{n}"), "one").await;
@@ -76,7 +79,11 @@ async fn an_ack_that_did_nothing_is_not_a_success() {
         assert_ne!(rig.ack("g", "t", &wrong).await, response::SUCCESS, "{wrong}");
     }
     rig.broker.core().store().close().unwrap();
-    assert_eq!(rig.ack("g", "t", &held.handle).await, response::SERVICE_NOT_AVAILABLE, "the store is gone");
+    assert_eq!(
+        rig.ack("g", "t", &held.handle).await,
+        response::SERVICE_NOT_AVAILABLE,
+        "the store is gone"
+    );
 }
 
 /// The cache deletes by offset: an old handle's ack removes the row of the newer delivery.
@@ -209,7 +216,10 @@ async fn names_that_are_not_ascii_are_refused_and_harm_nobody() {
     let group = SubscriptionGroupConfig { group_name: "größe".into(), ..Default::default() };
     let command = Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&group);
     assert_ne!(rig.call(command).await.code, response::SUCCESS);
-    let header = PopMessageRequestHeader { consumer_group: "größe".into(), ..rig.pop_command("g", "t", 1, 10_000) };
+    let header = PopMessageRequestHeader {
+        consumer_group: "größe".into(),
+        ..rig.pop_command("g", "t", 1, 10_000)
+    };
     assert_ne!(rig.pop_raw(header).await.code, response::SUCCESS);
     assert_eq!(rig.pop("g", "t", 1, 10_000).await.len(), 1);
 }
@@ -222,8 +232,12 @@ async fn a_message_is_delivered_again_from_where_it_lies_as_often_as_needed() {
     for attempt in 1..=6 {
         let mut got = rig.pop("g", "t", 3, 10_000).await;
         got.sort_by_key(Got::id);
-        let told: Vec<_> = got.iter().map(|got| (got.id(), got.attempt(), got.handle.offset)).collect();
-        assert_eq!(told, [("m0".into(), attempt, 0), ("m1".into(), attempt, 1), ("m2".into(), attempt, 2)]);
+        let told: Vec<_> =
+            got.iter().map(|got| (got.id(), got.attempt(), got.handle.offset)).collect();
+        assert_eq!(
+            told,
+            [("m0".into(), attempt, 0), ("m1".into(), attempt, 1), ("m2".into(), attempt, 2)]
+        );
         rig.clock.advance(10_000);
         rig = rig.reopen();
     }
@@ -239,7 +253,10 @@ async fn what_is_delivered_again_has_its_own_topic_and_start_offset() {
         let command = Rig::send_command("t", &format!("m{n}"), None, "x");
         let mut header = SendMessageRequestHeader::decode_v2(&command.ext).unwrap();
         header.queue_id = 7;
-        rig.ok(Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(command.body)).await;
+        rig.ok(Command::request(request::SEND_MESSAGE_V2)
+            .with_header(&header)
+            .with_body(command.body))
+            .await;
     }
     let first = rig.pop("g", "t", 3, 10_000).await;
     assert_eq!(rig.ack("g", "t", &first[0].handle).await, response::SUCCESS);
@@ -252,7 +269,10 @@ async fn what_is_delivered_again_has_its_own_topic_and_start_offset() {
     assert_eq!(got.len(), 2);
     for (got, before) in got.iter().zip(&first[1..]) {
         assert_eq!((got.id(), got.attempt()), (before.id(), 2));
-        assert_eq!((got.message.topic.as_str(), &got.message.properties), ("t", &before.message.properties));
+        assert_eq!(
+            (got.message.topic.as_str(), &got.message.properties),
+            ("t", &before.message.properties)
+        );
         assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS, "its handle is good");
     }
     rig.clock.advance(10_000);
@@ -280,18 +300,28 @@ async fn a_failed_write_of_a_redelivery_or_a_dead_letter_loses_nothing() {
         rig.broker.close();
         let disk = Arc::new(Failing::default());
         let options = |options: &mut Options| options.disk = disk.clone();
-        let broker = Broker::open_with(rig.broker.config().clone(), rig.clock.clone(), options).unwrap();
+        let broker =
+            Broker::open_with(rig.broker.config().clone(), rig.clock.clone(), options).unwrap();
         let rig = Rig { broker, ..rig };
         rig.topic("t", 1).await;
         let retry_max_times = if attempts_left { 16 } else { 0 };
-        rig.group_with(SubscriptionGroupConfig { group_name: "g".into(), retry_max_times, ..Default::default() }).await;
+        rig.group_with(SubscriptionGroupConfig {
+            group_name: "g".into(),
+            retry_max_times,
+            ..Default::default()
+        })
+        .await;
         rig.group("undertaker").await;
         rig.send("t", "m").await;
         assert_eq!(rig.pop("g", "t", 1, 10_000).await.len(), 1);
         rig.clock.advance(10_000);
         disk.0.store(true, Ordering::SeqCst);
         let failed = rig.pop_raw(rig.pop_command("g", "t", 1, 10_000)).await;
-        assert_eq!(failed.code, response::SERVICE_NOT_AVAILABLE, "what could not be written is not given out");
+        assert_eq!(
+            failed.code,
+            response::SERVICE_NOT_AVAILABLE,
+            "what could not be written is not given out"
+        );
         disk.0.store(false, Ordering::SeqCst);
         let housekeeping = tokio::spawn(Arc::clone(&rig.broker).keep_house());
         let healed = async {
@@ -303,7 +333,8 @@ async fn a_failed_write_of_a_redelivery_or_a_dead_letter_loses_nothing() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        let answer = tokio::time::timeout(support::LIMIT, healed).await.expect("the store is opened again");
+        let answer =
+            tokio::time::timeout(support::LIMIT, healed).await.expect("the store is opened again");
         housekeeping.abort();
         if attempts_left {
             assert_eq!(got(&answer)[0].id(), "m");
@@ -320,7 +351,10 @@ async fn an_ordered_group_gets_usable_handles_and_loses_nothing() {
     let rig = ordered_with(4).await;
     let got = rig.pop("g", "t", 2, 60_000).await;
     let changed = rig.change("g", "t", &got[0].handle, 90_000).await.unwrap();
-    assert_eq!((changed.pop_time, changed.next_visible_time()), (got[0].handle.pop_time, support::START_MS + 90_000));
+    assert_eq!(
+        (changed.pop_time, changed.next_visible_time()),
+        (got[0].handle.pop_time, support::START_MS + 90_000)
+    );
     assert_eq!(rig.ack("g", "t", &changed).await, response::SUCCESS);
     let rig = rig.reopen();
     rig.clock.advance(90_000);
@@ -369,8 +403,12 @@ async fn a_pull_consumers_offset_does_not_move_pops() {
 }
 
 async fn commit(rig: &Rig, commit_offset: i64) {
-    let header =
-        UpdateConsumerOffsetRequestHeader { consumer_group: "g".into(), topic: "t".into(), queue_id: 0, commit_offset };
+    let header = UpdateConsumerOffsetRequestHeader {
+        consumer_group: "g".into(),
+        topic: "t".into(),
+        queue_id: 0,
+        commit_offset,
+    };
     rig.ok(Command::request(request::UPDATE_CONSUMER_OFFSET).with_header(&header)).await;
 }
 
@@ -380,7 +418,10 @@ async fn commit(rig: &Rig, commit_offset: i64) {
 async fn clients_are_not_asked_to_move_a_group() {
     let rig = rig_with(1).await;
     for code in [request::RESET_CONSUMER_OFFSET_IN_BROKER, request::RESET_CONSUMER_CLIENT_OFFSET] {
-        assert_eq!(rig.call(Command::request(code)).await.code, response::REQUEST_CODE_NOT_SUPPORTED);
+        assert_eq!(
+            rig.call(Command::request(code)).await.code,
+            response::REQUEST_CODE_NOT_SUPPORTED
+        );
     }
 }
 
@@ -403,8 +444,13 @@ async fn a_new_group_begins_at_the_same_message_before_and_after_a_restart() {
         for restart in [false, true] {
             let rig = rig_with(3).await;
             let rig = if restart { rig.reopen() } else { rig };
-            let header = PopMessageRequestHeader { init_mode, ..rig.pop_command("g", "t", 1, 10_000) };
-            assert_eq!(got(&rig.pop_raw(header).await)[0].id(), "m0", "init mode {init_mode}, restart {restart}");
+            let header =
+                PopMessageRequestHeader { init_mode, ..rig.pop_command("g", "t", 1, 10_000) };
+            assert_eq!(
+                got(&rig.pop_raw(header).await)[0].id(),
+                "m0",
+                "init mode {init_mode}, restart {restart}"
+            );
         }
     }
 }

@@ -33,7 +33,10 @@ async fn an_ack_with_either_handle_of_a_changed_lease_is_final() {
         assert_eq!(got.len(), 10);
         let five = by_id(&got, "m5");
         let changed = rig.change("g", "t", &five.handle, 10_000).await.unwrap();
-        assert_eq!(changed.pop_time, five.handle.pop_time, "a change keeps the identity of the delivery");
+        assert_eq!(
+            changed.pop_time, five.handle.pop_time,
+            "a change keeps the identity of the delivery"
+        );
         let handle = if use_new_handle { &changed } else { &five.handle };
         assert_eq!(rig.ack("g", "t", handle).await, response::SUCCESS);
         rig.clock.advance(35_000);
@@ -43,7 +46,11 @@ async fn an_ack_with_either_handle_of_a_changed_lease_is_final() {
         ids.sort();
         assert_eq!(ids, ["m0", "m1", "m2", "m3", "m4", "m6", "m7", "m8", "m9"]);
         assert!(again.iter().all(|got| got.attempt() == 2), "the attempt is raised");
-        assert_eq!(rig.ack("g", "t", handle).await, response::SUCCESS, "a repeated ack is harmless");
+        assert_eq!(
+            rig.ack("g", "t", handle).await,
+            response::SUCCESS,
+            "a repeated ack is harmless"
+        );
     }
 }
 
@@ -53,7 +60,11 @@ async fn a_handle_of_a_past_delivery_is_refused() {
     ten(&rig).await;
     let first = rig.pop("g", "t", 1, 10_000).await.remove(0);
     rig.clock.advance(10_000);
-    assert_eq!(rig.change("g", "t", &first.handle, 10_000).await, Err(response::NO_MESSAGE), "its time is over");
+    assert_eq!(
+        rig.change("g", "t", &first.handle, 10_000).await,
+        Err(response::NO_MESSAGE),
+        "its time is over"
+    );
     let second = rig.pop("g", "t", 1, 10_000).await.remove(0);
     assert_eq!(second.id(), first.id());
     assert!(second.handle.pop_time > first.handle.pop_time);
@@ -73,7 +84,10 @@ async fn an_extended_lease_outlives_the_first_deadline_and_a_restart() {
     rig.change("g", "t", &got.handle, 60_000).await.unwrap();
     let rig = rig.reopen();
     rig.clock.advance(59_999);
-    assert!(rig.pop("g", "t", 1, 10_000).await.is_empty(), "honoured to the last millisecond, also after a restart");
+    assert!(
+        rig.pop("g", "t", 1, 10_000).await.is_empty(),
+        "honoured to the last millisecond, also after a restart"
+    );
     rig.clock.advance(1);
     let again = rig.pop("g", "t", 1, 10_000).await;
     assert_eq!(again.len(), 1);
@@ -126,7 +140,10 @@ async fn tags_are_compared_by_string() {
     let mut ids: Vec<String> = rig.got(&rig.pop_raw(header).await).iter().map(Got::id).collect();
     ids.sort();
     assert_eq!(ids, ["1", "3", "4"]);
-    assert!(rig.pop("g", "t", 32, 10_000).await.is_empty(), "what was filtered out is done for this group");
+    assert!(
+        rig.pop("g", "t", 32, 10_000).await.is_empty(),
+        "what was filtered out is done for this group"
+    );
 }
 
 #[tokio::test]
@@ -145,18 +162,29 @@ async fn a_condition_decides_by_properties() {
     let refused = rig.pop_raw(header("TAGS >>> 5")).await;
     assert_eq!(refused.code, response::SUBSCRIPTION_PARSE_FAILED);
     assert!(refused.remark.expect("says why").contains("character 7"), "where the mistake is");
-    let mut ids: Vec<String> =
-        rig.got(&rig.pop_raw(header("TAGS IN ('A', 'C') AND x IS NULL")).await).iter().map(Got::id).collect();
+    let mut ids: Vec<String> = rig
+        .got(&rig.pop_raw(header("TAGS IN ('A', 'C') AND x IS NULL")).await)
+        .iter()
+        .map(Got::id)
+        .collect();
     ids.sort();
     assert_eq!(ids, ["1", "3", "4"]);
-    assert!(rig.pop("g", "t", 32, 10_000).await.is_empty(), "what was filtered out is done for this group");
+    assert!(
+        rig.pop("g", "t", 32, 10_000).await.is_empty(),
+        "what was filtered out is done for this group"
+    );
 }
 
 #[tokio::test]
 async fn after_the_last_attempt_there_is_one_copy_in_the_dead_letter_topic() {
     let rig = Rig::new();
     rig.topic("t", 1).await;
-    rig.group_with(SubscriptionGroupConfig { group_name: "g".into(), retry_max_times: 1, ..Default::default() }).await;
+    rig.group_with(SubscriptionGroupConfig {
+        group_name: "g".into(),
+        retry_max_times: 1,
+        ..Default::default()
+    })
+    .await;
     rig.group("undertaker").await;
     rig.send("t", "m").await;
     for attempt in 1..=2 {
@@ -194,7 +222,10 @@ async fn a_deleted_and_recreated_topic_shows_nothing_of_the_old_one() {
     let rig = Rig::new();
     ten(&rig).await;
     rig.pop("g", "t", 4, 10_000).await;
-    let delete = waybill_protocol::remoting::DeleteTopicRequestHeader { topic: "t".into(), only_if_empty: None };
+    let delete = waybill_protocol::remoting::DeleteTopicRequestHeader {
+        topic: "t".into(),
+        only_if_empty: None,
+    };
     let code = waybill_protocol::remoting::codes::request::DELETE_TOPIC_IN_BROKER;
     rig.ok(waybill_protocol::remoting::Command::request(code).with_header(&delete)).await;
     let gone = rig.pop_raw(rig.pop_command("g", "t", 1, 10_000)).await;
@@ -210,7 +241,9 @@ async fn a_deleted_and_recreated_topic_shows_nothing_of_the_old_one() {
 /// A clock that is set wrong, and right again, ends no lease early or late, be it while the broker runs or while it is off.
 #[tokio::test]
 async fn setting_the_date_changes_no_lease() {
-    for (step, restarts) in [(HOUR, false), (-HOUR, false), (HOUR, true), (-HOUR, true), (3 * DAY, true)] {
+    for (step, restarts) in
+        [(HOUR, false), (-HOUR, false), (HOUR, true), (-HOUR, true), (3 * DAY, true)]
+    {
         let (mut rig, got) = Rig::with_messages(3).await;
         let told = format!("{step}, restarts: {restarts}");
         rig.clock.step(step);
@@ -227,7 +260,11 @@ async fn setting_the_date_changes_no_lease() {
         assert_eq!(rig.ack("g", "t", &got[0].handle).await, response::SUCCESS, "{told}");
         rig.clock.advance(1);
         let again = rig.pop("g", "t", 32, 60_000).await;
-        assert_eq!(again.iter().map(Got::id).collect::<Vec<_>>(), [got[2].id()], "{told}: late, or twice");
+        assert_eq!(
+            again.iter().map(Got::id).collect::<Vec<_>>(),
+            [got[2].id()],
+            "{told}: late, or twice"
+        );
         assert_eq!(rig.ack("g", "t", &extended).await, response::SUCCESS, "{told}");
     }
 }
@@ -240,5 +277,9 @@ async fn a_poll_waits_as_long_as_it_was_told_whatever_the_date_does() {
         rig.clock.step(HOUR);
         rig.send("t", "new").await;
     });
-    assert_eq!(rig.got(&answer)[0].id(), "new", "it did not end because the date went on by an hour");
+    assert_eq!(
+        rig.got(&answer)[0].id(),
+        "new",
+        "it did not end because the date went on by an hour"
+    );
 }

@@ -11,7 +11,12 @@ async fn rig(queues: i32) -> Rig {
     let rig = Rig::new();
     rig.topic("t", queues).await;
     let group_name = "g".into();
-    rig.group_with(SubscriptionGroupConfig { group_name, consume_message_orderly: true, ..Default::default() }).await;
+    rig.group_with(SubscriptionGroupConfig {
+        group_name,
+        consume_message_orderly: true,
+        ..Default::default()
+    })
+    .await;
     rig
 }
 
@@ -40,7 +45,10 @@ async fn c17_one_group_comes_in_order_through_twenty_cold_starts() {
         }
         let batch = rig.pop("g", "t", 7, 10_000).await;
         assert_eq!(ids(&batch), all[done.len()..(done.len() + 7).min(100)], "start {start}");
-        assert!(rig.pop("g", "t", 32, 10_000).await.is_empty(), "nothing while an earlier one is held");
+        assert!(
+            rig.pop("g", "t", 32, 10_000).await.is_empty(),
+            "nothing while an earlier one is held"
+        );
         for got in batch.iter().take(5) {
             assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS);
             done.push(got.id());
@@ -69,7 +77,10 @@ async fn c17_extending_the_first_keeps_the_later_ones_back() {
     assert!(rig.pop("g", "t", 3, 10_000).await.is_empty());
     rig.clock.advance(1);
     let again = rig.pop("g", "t", 3, 10_000).await;
-    assert_eq!((ids(&again), again[0].attempt()), (vec!["1".to_owned(), "2".to_owned(), "3".to_owned()], 2));
+    assert_eq!(
+        (ids(&again), again[0].attempt()),
+        (vec!["1".to_owned(), "2".to_owned(), "3".to_owned()], 2)
+    );
 }
 
 /// The head of one group is tried again and again; the other group of the same queue goes on, and its successors wait for it alone.
@@ -94,7 +105,10 @@ async fn the_retry_of_a_head_blocks_its_group_only() {
         rig.clock.advance(60_000);
     }
     assert_eq!(fast, (0..6).map(|n| format!("fast{n}")).collect::<Vec<_>>());
-    assert_eq!(rig.drain_in_order("g", "t").await, (0..6).map(|n| format!("slow{n}")).collect::<Vec<_>>());
+    assert_eq!(
+        rig.drain_in_order("g", "t").await,
+        (0..6).map(|n| format!("slow{n}")).collect::<Vec<_>>()
+    );
 }
 
 /// Fewer queues and more again: what is in them stays in order, and held back while an earlier one is held.
@@ -121,8 +135,11 @@ async fn a_repeated_receive_gets_the_same_batch() {
     for orderly in [true, false] {
         let mut rig = Rig::new();
         rig.topic("t", 1).await;
-        let config =
-            SubscriptionGroupConfig { group_name: "g".into(), consume_message_orderly: orderly, ..Default::default() };
+        let config = SubscriptionGroupConfig {
+            group_name: "g".into(),
+            consume_message_orderly: orderly,
+            ..Default::default()
+        };
         rig.group_with(config).await;
         for id in ["1", "2", "3"] {
             rig.send_in_group("t", id, "orders").await;
@@ -136,7 +153,10 @@ async fn a_repeated_receive_gets_the_same_batch() {
         rig.clock.advance(1_000);
         rig = rig.reopen();
         let again = got(&rig.pop_raw(ask(&rig, "attempt-1")).await);
-        assert_eq!((ids(&again), ids(&lost)), (vec!["1".to_owned(), "2".into()], vec!["1".to_owned(), "2".into()]));
+        assert_eq!(
+            (ids(&again), ids(&lost)),
+            (vec!["1".to_owned(), "2".into()], vec!["1".to_owned(), "2".into()])
+        );
         assert!(again.iter().all(|got| got.attempt() == 1), "not counted twice");
         for got in &again {
             assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS);

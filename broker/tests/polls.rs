@@ -7,7 +7,8 @@ use support::{POLL_MS, Rig};
 use waybill_broker::limits;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    Command, NotificationRequestHeader, NotificationResponseHeader, PopMessageRequestHeader, SendMessageRequestHeader,
+    Command, NotificationRequestHeader, NotificationResponseHeader, PopMessageRequestHeader,
+    SendMessageRequestHeader,
 };
 
 async fn one_message(rig: &Rig) {
@@ -20,7 +21,8 @@ async fn send_to(rig: &Rig, id: &str, queue: i32) {
     let command = Rig::send_command("t", id, None, id);
     let mut header = SendMessageRequestHeader::decode_v2(&command.ext).unwrap();
     header.queue_id = queue;
-    rig.ok(Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(command.body)).await;
+    rig.ok(Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(command.body))
+        .await;
 }
 
 fn assert_second_attempt(rig: &Rig, answer: &Command) {
@@ -63,7 +65,11 @@ async fn a_poll_of_one_queue_is_woken_although_another_queue_had_an_end_before()
     rig.topic("t", 2).await;
     rig.group("g").await;
     let of_queue = |queue_id, poll_time, lease_ms| {
-        let header = PopMessageRequestHeader { queue_id, poll_time, ..rig.pop_command("g", "t", 1, lease_ms) };
+        let header = PopMessageRequestHeader {
+            queue_id,
+            poll_time,
+            ..rig.pop_command("g", "t", 1, lease_ms)
+        };
         Command::request(request::POP_MESSAGE).with_header(&header)
     };
     send_to(&rig, "other", 0).await;
@@ -168,14 +174,19 @@ async fn an_end_that_comes_nearer_is_told_although_another_queue_has_one_before_
     let held = rig.pop("g", "t", 1, 3_600_000).await.remove(0);
     send_to(&rig, "n", 1).await;
     assert_eq!(rig.pop("g", "t", 1, 200).await.len(), 1);
-    let header = PopMessageRequestHeader { queue_id: 1, poll_time: POLL_MS, ..rig.pop_command("g", "t", 1, 10_000) };
+    let header = PopMessageRequestHeader {
+        queue_id: 1,
+        poll_time: POLL_MS,
+        ..rig.pop_command("g", "t", 1, 10_000)
+    };
     let poll = Command::request(request::POP_MESSAGE).with_header(&header);
-    let (answer, polled, ()) = tokio::join!(rig.woken(notification(0, POLL_MS)), rig.woken(poll), async {
-        rig.until_waiting("g", "t", 2).await;
-        rig.change("g", "t", &held.handle, 300).await.unwrap();
-        tokio::task::yield_now().await;
-        rig.clock.advance(300);
-    });
+    let (answer, polled, ()) =
+        tokio::join!(rig.woken(notification(0, POLL_MS)), rig.woken(poll), async {
+            rig.until_waiting("g", "t", 2).await;
+            rig.change("g", "t", &held.handle, 300).await.unwrap();
+            tokio::task::yield_now().await;
+            rig.clock.advance(300);
+        });
     assert_eq!(told(&answer), (true, Some(false)));
     assert_eq!(rig.got(&polled)[0].id(), "n");
 }
@@ -185,7 +196,8 @@ async fn those_who_wait_to_be_told_count_and_too_many_are_told_so() {
     let rig = Rig::with(|config| config.pop_polling_size = 3);
     rig.topic("t", 2).await;
     rig.group("g").await;
-    let info = Command::request(request::POLLING_INFO).with_header(&rig.pop_command("g", "t", 1, 10_000));
+    let info =
+        Command::request(request::POLLING_INFO).with_header(&rig.pop_command("g", "t", 1, 10_000));
     let (answers, polled, ()) = tokio::join!(
         futures::future::join_all((0..2).map(|_| rig.woken(notification(-1, POLL_MS)))),
         rig.poll("g", "t", 1),
@@ -194,7 +206,11 @@ async fn those_who_wait_to_be_told_count_and_too_many_are_told_so() {
             assert_eq!(rig.ok(info).await.ext.get("pollingNum"), Some("3"));
             assert_eq!(told(&rig.woken(notification(-1, POLL_MS)).await), (false, Some(true)));
             assert_eq!(rig.poll("g", "t", 1).await.code, response::POLLING_FULL);
-            assert_eq!(told(&rig.call(notification(-1, 0)).await), (false, Some(false)), "who does not wait may ask");
+            assert_eq!(
+                told(&rig.call(notification(-1, 0)).await),
+                (false, Some(false)),
+                "who does not wait may ask"
+            );
             rig.send("t", "a").await;
             rig.send("t", "b").await;
         }
@@ -209,7 +225,11 @@ async fn those_who_wait_to_be_told_count_and_too_many_are_told_so() {
     rig.group("h").await;
     let (answer, ()) = tokio::join!(rig.woken(notification(-1, POLL_MS)), async {
         rig.until_waiting("g", "t", 1).await;
-        assert_eq!(rig.poll("h", "t", 1).await.code, response::POLLING_FULL, "the limit is the whole broker's");
+        assert_eq!(
+            rig.poll("h", "t", 1).await.code,
+            response::POLLING_FULL,
+            "the limit is the whole broker's"
+        );
         rig.send("t", "a").await;
     });
     assert_eq!(told(&answer), (true, Some(false)));
@@ -224,13 +244,18 @@ async fn no_request_waits_longer_than_the_bound() {
             let rig = Rig::new();
             one_message(&rig).await;
             let held = rig.pop("g", "t", 1, 2 * HOUR_MS).await.remove(0);
-            let header = PopMessageRequestHeader { poll_time: i64::MAX, born_time, ..rig.pop_command("g", "t", 1, 1) };
-            let (answer, ()) = tokio::join!(rig.woken(Command::request(kind).with_header(&header)), async {
-                rig.until_waiting("g", "t", 1).await;
-                rig.clock.advance(limits::POLL_MS_MAX);
-                // Makes it look at the clock, for nobody moves the one that its timer goes by.
-                rig.change("g", "t", &held.handle, HOUR_MS).await.unwrap();
-            });
+            let header = PopMessageRequestHeader {
+                poll_time: i64::MAX,
+                born_time,
+                ..rig.pop_command("g", "t", 1, 1)
+            };
+            let (answer, ()) =
+                tokio::join!(rig.woken(Command::request(kind).with_header(&header)), async {
+                    rig.until_waiting("g", "t", 1).await;
+                    rig.clock.advance(limits::POLL_MS_MAX);
+                    // Makes it look at the clock, for nobody moves the one that its timer goes by.
+                    rig.change("g", "t", &held.handle, HOUR_MS).await.unwrap();
+                });
             match kind {
                 request::POP_MESSAGE => assert_eq!(answer.code, response::POLLING_TIMEOUT),
                 _ => assert_eq!(told(&answer), (false, Some(false))),

@@ -11,7 +11,8 @@ use waybill_broker::limits;
 use waybill_protocol::message::{BatchItem, encode_batch, properties};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
-    Command, DeleteTopicRequestHeader, SendMessageRequestHeader, SubscriptionGroupConfig, ViewMessageRequestHeader,
+    Command, DeleteTopicRequestHeader, SendMessageRequestHeader, SubscriptionGroupConfig,
+    ViewMessageRequestHeader,
 };
 
 fn for_key(key: &str) -> Query {
@@ -41,14 +42,20 @@ async fn send(rig: &Rig, id: &str, keys: &str, more: &[(&str, &str)]) -> String 
     for (name, value) in more {
         properties::set(raw, name, value);
     }
-    let command = Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body);
+    let command =
+        Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body);
     rig.ok(command).await.ext.get("msgId").unwrap().to_owned()
 }
 
 async fn rig() -> Rig {
     let rig = Rig::new();
     rig.topic("t", 3).await;
-    rig.group_with(SubscriptionGroupConfig { group_name: "g".into(), retry_max_times: 0, ..Default::default() }).await;
+    rig.group_with(SubscriptionGroupConfig {
+        group_name: "g".into(),
+        retry_max_times: 0,
+        ..Default::default()
+    })
+    .await;
     rig
 }
 
@@ -63,7 +70,8 @@ async fn keys_are_words_and_the_newest_comes_first() {
     assert_eq!(found(&rig, &Query { max: 2, ..for_key("even") }).await, ["m8", "m6"]);
     assert_eq!(found(&rig, &for_key("al")).await, [""; 0]);
     assert_eq!(found(&rig, &for_key("odd all")).await, [""; 0]);
-    let between = Query { since_ms: START_MS + 3_000, until_ms: START_MS + 5_000, ..for_key("all") };
+    let between =
+        Query { since_ms: START_MS + 3_000, until_ms: START_MS + 5_000, ..for_key("all") };
     assert_eq!(found(&rig, &between).await, ["m5", "m4", "m3"]);
     assert!(rig.broker.core().query(&Query { topic: "absent".into(), ..between }).await.is_err());
 }
@@ -97,7 +105,11 @@ async fn the_brokers_id_says_where_a_message_lies() {
         assert_eq!(found(&rig, &for_id(&id.to_lowercase())).await, [name]);
     }
     rig.topic("u", 1).await;
-    assert_eq!(found(&rig, &Query { topic: "u".into(), ..for_id(&ids[0]) }).await, [""; 0], "of another topic");
+    assert_eq!(
+        found(&rig, &Query { topic: "u".into(), ..for_id(&ids[0]) }).await,
+        [""; 0],
+        "of another topic"
+    );
     let forged = format!("{}{:016X}", &ids[0][..16], 7);
     assert_eq!(found(&rig, &for_id(&forged)).await, [""; 0]);
 }
@@ -150,7 +162,8 @@ async fn a_search_is_bounded_and_can_be_gone_on_with() {
     let first = rig.broker.core().query(&for_key("rare")).await.unwrap();
     assert_eq!((first.matches.len(), first.looked_at), (0, limits::QUERY_LOOK_MAX));
     let cut_at = first.cut_at.expect("it was cut");
-    let rest = rig.broker.core().query(&Query { until_ms: cut_at, ..for_key("rare") }).await.unwrap();
+    let rest =
+        rig.broker.core().query(&Query { until_ms: cut_at, ..for_key("rare") }).await.unwrap();
     assert_eq!((rest.matches.len(), rest.cut_at), (1, None));
 }
 
@@ -180,7 +193,11 @@ async fn a_message_is_described_through_its_life() {
         (&json!("t"), &json!("Stored"), &json!(1))
     );
     assert_eq!(message["properties"], json!({"UNIQ_KEY": "a", "KEYS": "k1 k2", "colour": "red"}));
-    assert_eq!((&message["storeTimestamp"], &message["groups"]), (&json!(START_MS), &json!([])), "nobody reads it");
+    assert_eq!(
+        (&message["storeTimestamp"], &message["groups"]),
+        (&json!(START_MS), &json!([])),
+        "nobody reads it"
+    );
     assert!(rig.pop("g", "t", 1, 1_000).await.len() == 1);
     assert_eq!(state(&rig).await, "Inflight");
     rig.clock.advance(1_000);
@@ -190,7 +207,9 @@ async fn a_message_is_described_through_its_life() {
     rig.group("other").await;
     let got = rig.pop("other", "t", 1, 60_000).await.remove(0);
     let mut give_back = Command::request(request::CHANGE_MESSAGE_INVISIBLETIME);
-    for (name, value) in [("consumerGroup", "other"), ("topic", "t"), ("changedBy", "client"), ("offset", "0")] {
+    for (name, value) in
+        [("consumerGroup", "other"), ("topic", "t"), ("changedBy", "client"), ("offset", "0")]
+    {
         give_back.ext.set(name, value);
     }
     give_back.ext.set_number("queueId", got.handle.queue_id);
@@ -201,7 +220,11 @@ async fn a_message_is_described_through_its_life() {
     assert_eq!(both, [("g".into(), "DLQ".into()), ("other".into(), "WaitingRetry".into())]);
     give_back.ext.set("changedBy", "extension");
     rig.ok(give_back).await;
-    assert_eq!(states(&describe(&rig, "a").await)[1].1, "Inflight", "a simple consumer holds it until then");
+    assert_eq!(
+        states(&describe(&rig, "a").await)[1].1,
+        "Inflight",
+        "a simple consumer holds it until then"
+    );
     rig.ack("other", "t", &got.handle).await;
     assert_eq!(states(&describe(&rig, "a").await)[1].1, "Commit");
     assert_eq!(describe(&rig, "absent").await["messages"], json!([]));
@@ -221,14 +244,18 @@ async fn what_waits_is_described_too() {
     // Many of another topic that are due before it.
     rig.topic("noise", 1).await;
     let sooner = format!("{}\u{1}{}", properties::TIMER_DELIVER_MS, START_MS + 1);
-    let noise: Vec<_> =
-        (0..1_024).map(|_| BatchItem { flag: 0, body: "x".into(), properties: sooner.clone() }).collect();
+    let noise: Vec<_> = (0..1_024)
+        .map(|_| BatchItem { flag: 0, body: "x".into(), properties: sooner.clone() })
+        .collect();
     let plain = Rig::send_command("noise", "n", None, "n");
-    let header =
-        SendMessageRequestHeader { batch: Some(true), ..SendMessageRequestHeader::decode_v2(&plain.ext).unwrap() };
+    let header = SendMessageRequestHeader {
+        batch: Some(true),
+        ..SendMessageRequestHeader::decode_v2(&plain.ext).unwrap()
+    };
     for _ in 0..3 {
         let body = encode_batch(&noise).unwrap();
-        rig.ok(Command::request(request::SEND_BATCH_MESSAGE).with_header(&header).with_body(body)).await;
+        rig.ok(Command::request(request::SEND_BATCH_MESSAGE).with_header(&header).with_body(body))
+            .await;
     }
     assert_eq!(describe(&rig, "later").await["messages"][0]["state"], "Timing");
 }

@@ -8,13 +8,17 @@ use std::sync::Arc;
 use support::{Got, Rig};
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    Command, CreateTopicRequestHeader, GetRouteInfoRequestHeader, GetTopicConfigRequestHeader, TopicConfig,
-    TopicRouteData,
+    Command, CreateTopicRequestHeader, GetRouteInfoRequestHeader, GetTopicConfigRequestHeader,
+    TopicConfig, TopicRouteData,
 };
 
 async fn set_queues(rig: &Rig, read: i32, write: i32) -> Result<(), String> {
-    let header = CreateTopicRequestHeader { write_queue_nums: write, ..CreateTopicRequestHeader::new("t", read) };
-    let answer = rig.call(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header)).await;
+    let header = CreateTopicRequestHeader {
+        write_queue_nums: write,
+        ..CreateTopicRequestHeader::new("t", read)
+    };
+    let answer =
+        rig.call(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header)).await;
     match answer.code {
         response::SUCCESS => Ok(()),
         response::INVALID_PARAMETER => Err(answer.remark.unwrap_or_default()),
@@ -50,7 +54,10 @@ async fn a_queue_that_holds_unread_messages_cannot_be_taken_away() {
     for (queue, id) in [(0, "a"), (3, "b"), (3, "c")] {
         rig.ok(send_to(queue, id)).await;
     }
-    says(&set_queues(&rig, 1, 1).await, &["queue 3", "2 messages", "no consumer group", "writeQueueNums to 1 first"]);
+    says(
+        &set_queues(&rig, 1, 1).await,
+        &["queue 3", "2 messages", "no consumer group", "writeQueueNums to 1 first"],
+    );
     assert_eq!(queues(&rig, "t").await, (4, 4), "nothing was changed");
     assert_eq!(set_queues(&rig, 4, 1).await, Ok(()), "fewer queues to write to hide nothing");
 
@@ -58,7 +65,10 @@ async fn a_queue_that_holds_unread_messages_cannot_be_taken_away() {
     let got = rig.pop("g", "t", 32, 60_000).await;
     assert_eq!(got.len(), 3);
     let rig = rig.reopen();
-    says(&set_queues(&rig, 1, 1).await, &["queue 3", "2 messages", "group g", "2 of them given out"]);
+    says(
+        &set_queues(&rig, 1, 1).await,
+        &["queue 3", "2 messages", "group g", "2 of them given out"],
+    );
     for message in got.iter().filter(|got| got.id() == "b") {
         rig.ack("g", "t", &message.handle).await;
     }
@@ -86,7 +96,10 @@ async fn every_group_that_reads_the_topic_counts() {
     rig.ok(send_to(1, "a")).await;
     let got = rig.pop("fast", "t", 1, 60_000).await;
     rig.ack("fast", "t", &got[0].handle).await;
-    says(&set_queues(&rig, 1, 1).await, &["queue 1", "1 messages", "group slow", "0 of them given out"]);
+    says(
+        &set_queues(&rig, 1, 1).await,
+        &["queue 1", "1 messages", "group slow", "0 of them given out"],
+    );
     let got = rig.pop("slow", "t", 1, 60_000).await;
     rig.ack("slow", "t", &got[0].handle).await;
     assert_eq!(set_queues(&rig, 1, 1).await, Ok(()));
@@ -105,7 +118,8 @@ async fn queues_that_are_written_to_go_on_being_read() {
 /// Senders beside the change: all that was answered OK could be read before the queue went away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_send_slips_into_a_queue_that_goes_away() {
-    let rig = Arc::new(Rig::with(|config| config.flush_disk_type = waybill_broker::FlushDiskType::Async));
+    let rig =
+        Arc::new(Rig::with(|config| config.flush_disk_type = waybill_broker::FlushDiskType::Async));
     rig.group("g").await;
     for round in 0..100 {
         set_queues(&rig, 2, 2).await.unwrap();
@@ -146,14 +160,19 @@ async fn no_send_slips_into_a_queue_that_goes_away() {
 #[tokio::test]
 async fn a_topic_made_by_its_first_send_has_at_most_the_default_number_of_queues() {
     let rig = Rig::with(|config| config.auto_create_topic_enable = true);
-    for (name, asked, expected) in [("four", 4, 4), ("many", 16, 8), ("all", 1024, 8), ("any", 0, 8), ("odd", -1, 8)] {
+    for (name, asked, expected) in
+        [("four", 4, 4), ("many", 16, 8), ("all", 1024, 8), ("any", 0, 8), ("odd", -1, 8)]
+    {
         let mut command = Rig::send_command(name, "m", None, "x");
         command.ext.set_number("d", asked);
         rig.ok(command).await;
         assert_eq!(queues(&rig, name).await, (expected, expected), "{name} asked for {asked}");
     }
     let header = GetRouteInfoRequestHeader { topic: "routed".into(), ..Default::default() };
-    let route: TopicRouteData =
-        rig.ok(Command::request(request::GET_ROUTEINFO_BY_TOPIC).with_header(&header)).await.json().unwrap();
+    let route: TopicRouteData = rig
+        .ok(Command::request(request::GET_ROUTEINFO_BY_TOPIC).with_header(&header))
+        .await
+        .json()
+        .unwrap();
     assert_eq!(route.queue_datas[0].read_queue_nums, 8);
 }

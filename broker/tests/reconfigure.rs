@@ -37,7 +37,8 @@ async fn a_broker_that_is_to_go_offers_no_queue_to_write_and_gives_out_what_it_h
     assert_eq!(rig.ack("g", "t", &got[0].handle).await, response::SUCCESS);
     rig.clock.advance(60_000);
     assert_eq!(rig.drain_ids("g", "t").await, ["m001", "m002"]);
-    let left: Value = serde_json::from_slice(&rig.ok(Command::request(own::COUNT_LEFT)).await.body).unwrap();
+    let left: Value =
+        serde_json::from_slice(&rig.ok(Command::request(own::COUNT_LEFT)).await.body).unwrap();
     assert_eq!((&left["permission"], &left["inFlight"]), (&4.into(), &2.into()));
 
     assert!(rig.broker.reconfigure(&file(&rig, |_| {})).unwrap().is_empty());

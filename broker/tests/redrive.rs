@@ -22,14 +22,24 @@ async fn ask(rig: &Rig, fields: &[(&str, &str)], ids: &[&str]) -> Value {
 }
 
 fn ids(answer: &Value, field: &str) -> Vec<String> {
-    answer[field].as_array().unwrap().iter().map(|letter| letter["messageId"].as_str().unwrap().to_owned()).collect()
+    answer[field]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|letter| letter["messageId"].as_str().unwrap().to_owned())
+        .collect()
 }
 
 /// Group "g" gives up after one attempt on these messages of topic "t".
 async fn dead(messages: &[&str]) -> Rig {
     let rig = Rig::new();
     rig.topic("t", 2).await;
-    rig.group_with(SubscriptionGroupConfig { group_name: "g".into(), retry_max_times: 0, ..Default::default() }).await;
+    rig.group_with(SubscriptionGroupConfig {
+        group_name: "g".into(),
+        retry_max_times: 0,
+        ..Default::default()
+    })
+    .await;
     for id in messages {
         rig.send_tagged("t", id, "tag").await;
     }
@@ -67,11 +77,16 @@ async fn a_letter_goes_back_as_the_message_that_it_was() {
     let got = rig.pop("g", "t", 32, 60_000).await;
     assert_eq!((got.len(), got[0].id(), got[0].attempt()), (1, "a".to_owned(), 1));
     let (was, is) = (&letter.message, &got[0].message);
-    assert_eq!((&is.body, is.born_timestamp, is.born_host), (&was.body, was.born_timestamp, was.born_host));
+    assert_eq!(
+        (&is.body, is.born_timestamp, is.born_host),
+        (&was.body, was.born_timestamp, was.born_host)
+    );
     assert_eq!(is.topic, "t");
     let property = |name| properties::get(&is.properties, name);
     assert_eq!(property(properties::TAGS), Some("tag"));
-    for name in [properties::DLQ_ORIGIN_TOPIC, properties::DLQ_ORIGIN_MESSAGE_ID, properties::REAL_TOPIC] {
+    for name in
+        [properties::DLQ_ORIGIN_TOPIC, properties::DLQ_ORIGIN_MESSAGE_ID, properties::REAL_TOPIC]
+    {
         assert_eq!(property(name), None, "{name}");
     }
     assert_eq!(ask(&rig, &[], &[]).await["moved"], json!([]), "not twice");
@@ -89,7 +104,11 @@ async fn only_the_group_that_gave_up_gets_it() {
     ask(&rig, &[], &[]).await;
     rig.group("late").await;
     assert!(rig.pop("other", "t", 32, 60_000).await.is_empty());
-    assert_eq!(rig.drain_ids("late", "t").await, ["a", "b"], "what was sent, and nothing that was redriven");
+    assert_eq!(
+        rig.drain_ids("late", "t").await,
+        ["a", "b"],
+        "what was sent, and nothing that was redriven"
+    );
     assert_eq!(rig.drain_ids("g", "t").await, ["a", "b"]);
 }
 
@@ -138,14 +157,24 @@ async fn what_dies_again_is_a_letter_for_everybody() {
     rig.group("undertaker").await;
     let read = rig.pop("undertaker", "%DLQ%g", 32, 60_000).await;
     assert_eq!(read.iter().map(Got::id).collect::<Vec<_>>(), ["a", "a"]);
-    let origin = |got: &Got| properties::get(&got.message.properties, properties::DLQ_ORIGIN_TOPIC).map(str::to_owned);
-    assert_eq!(read.iter().map(origin).collect::<Vec<_>>(), [Some("t".to_owned()), Some("t".to_owned())]);
+    let origin = |got: &Got| {
+        properties::get(&got.message.properties, properties::DLQ_ORIGIN_TOPIC).map(str::to_owned)
+    };
+    assert_eq!(
+        read.iter().map(origin).collect::<Vec<_>>(),
+        [Some("t".to_owned()), Some("t".to_owned())]
+    );
 }
 
 #[tokio::test]
 async fn what_cannot_go_back_is_told_and_stays() {
     let rig = dead(&["a"]).await;
-    rig.group_with(SubscriptionGroupConfig { group_name: "h".into(), retry_max_times: 0, ..Default::default() }).await;
+    rig.group_with(SubscriptionGroupConfig {
+        group_name: "h".into(),
+        retry_max_times: 0,
+        ..Default::default()
+    })
+    .await;
     assert_eq!(rig.pop("h", "%DLQ%g", 1, 1_000).await.len(), 1);
     rig.clock.advance(1_000);
     assert!(rig.pop("h", "%DLQ%g", 1, 1_000).await.is_empty());
@@ -162,7 +191,11 @@ async fn what_cannot_go_back_is_told_and_stays() {
     assert!(reason.contains("no topic t"), "{reason}");
     assert_eq!(letters(&rig).await, 1, "it is still there");
     rig.topic("t", 1).await;
-    assert_eq!(ids(&ask(&rig, &[], &[]).await, "moved"), ["a"], "and goes back once its topic is there again");
+    assert_eq!(
+        ids(&ask(&rig, &[], &[]).await, "moved"),
+        ["a"],
+        "and goes back once its topic is there again"
+    );
 }
 
 #[tokio::test]
@@ -220,5 +253,9 @@ async fn wrong_requests_are_refused() {
     assert_eq!(call(&[("consumerGroup", "g"), ("max", "many")], "").await.code, 29);
     assert_eq!(call(&[("consumerGroup", "g")], "[").await.code, 29);
     rig.group("h").await;
-    assert_eq!(ask(&rig, &[("consumerGroup", "h")], &[]).await["moved"], json!([]), "it has no dead letters");
+    assert_eq!(
+        ask(&rig, &[("consumerGroup", "h")], &[]).await["moved"],
+        json!([]),
+        "it has no dead letters"
+    );
 }

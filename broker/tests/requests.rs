@@ -13,13 +13,15 @@ use waybill_protocol::message::encode_batch;
 use waybill_protocol::message::{BatchItem, properties, sys_flag};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
-    BatchAck, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry, BatchChangeInvisibleTimeRequestHeader,
-    BitSet, ChangeInvisibleTimeRequestHeader, Command, ConsumerData, ConsumerList, ConsumerSendMsgBackRequestHeader,
-    EndTransactionRequestHeader, GetConsumerListByGroupRequestHeader, GetRouteInfoRequestHeader,
-    GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, Header, HeartbeatData, JsonBody,
-    NotificationRequestHeader, NotificationResponseHeader, OffsetResponseHeader, PopMessageRequestHeader,
-    QueryConsumerOffsetRequestHeader, QueueRequestHeader, SendMessageRequestHeader, SendMessageResponseHeader,
-    SubscriptionGroupConfig, TopicConfig, TopicRouteData, UpdateConsumerOffsetRequestHeader,
+    BatchAck, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry,
+    BatchChangeInvisibleTimeRequestHeader, BitSet, ChangeInvisibleTimeRequestHeader, Command,
+    ConsumerData, ConsumerList, ConsumerSendMsgBackRequestHeader, EndTransactionRequestHeader,
+    GetConsumerListByGroupRequestHeader, GetRouteInfoRequestHeader,
+    GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, Header, HeartbeatData,
+    JsonBody, NotificationRequestHeader, NotificationResponseHeader, OffsetResponseHeader,
+    PopMessageRequestHeader, QueryConsumerOffsetRequestHeader, QueueRequestHeader,
+    SendMessageRequestHeader, SendMessageResponseHeader, SubscriptionGroupConfig, TopicConfig,
+    TopicRouteData, UpdateConsumerOffsetRequestHeader,
 };
 
 /// Clients of the remoting protocol keep the handle of a delivery in the message's properties, and some send it on.
@@ -35,7 +37,8 @@ async fn a_message_that_is_sent_on_does_not_carry_the_handle_of_its_delivery() {
         properties::set(raw, properties::POP_CK, "0 1700000000000 60000 0 0 broker-a 0 7");
         properties::set(raw, "colour", "blue");
         header.sys_flag = if half { sys_flag::TRANSACTION_PREPARED } else { 0 };
-        let send = Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body);
+        let send =
+            Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body);
         let sent: SendMessageResponseHeader = rig.ok(send).await.header().unwrap();
         if half {
             let end = EndTransactionRequestHeader {
@@ -49,7 +52,11 @@ async fn a_message_that_is_sent_on_does_not_carry_the_handle_of_its_delivery() {
             rig.ok(Command::request(request::END_TRANSACTION).with_header(&end)).await;
         }
         let got = rig.pop("g", "t", 1, 60_000).await.remove(0);
-        assert_eq!(properties::get(&got.message.properties, properties::POP_CK), None, "half: {half}");
+        assert_eq!(
+            properties::get(&got.message.properties, properties::POP_CK),
+            None,
+            "half: {half}"
+        );
         assert_eq!(properties::get(&got.message.properties, "colour"), Some("blue"));
     }
 }
@@ -69,7 +76,8 @@ async fn a_batch_of_messages_lies_side_by_side_in_one_queue() {
     let template = Rig::send_command("t", "x", None, "x");
     let header = SendMessageRequestHeader::decode_v2(&template.ext).unwrap();
     let body = encode_batch(&items).unwrap();
-    let command = Command::request(request::SEND_BATCH_MESSAGE).with_header(&header).with_body(body);
+    let command =
+        Command::request(request::SEND_BATCH_MESSAGE).with_header(&header).with_body(body);
     let answer: SendMessageResponseHeader = rig.ok(command).await.header().unwrap();
     assert_eq!(answer.msg_id.split(',').count(), 3);
     assert_eq!(answer.batch_uniq_id.as_deref(), Some("id0,id1,id2"));
@@ -86,12 +94,18 @@ async fn what_is_too_large_or_empty_is_refused_and_not_stored() {
     rig.group("g").await;
     let large = "x".repeat((4 << 20) + 1);
     for body in [large.as_str(), ""] {
-        assert_eq!(rig.call(Rig::send_command("t", "m", None, body)).await.code, response::MESSAGE_ILLEGAL);
+        assert_eq!(
+            rig.call(Rig::send_command("t", "m", None, body)).await.code,
+            response::MESSAGE_ILLEGAL
+        );
     }
     let mut command = Rig::send_command("t", "m", None, "x");
     command.ext.set("i", format!("K\u{1}{}\u{2}", "v".repeat(32_800)));
     assert_eq!(rig.call(command).await.code, response::MESSAGE_ILLEGAL);
-    assert_eq!(rig.call(Rig::send_command("absent", "m", None, "x")).await.code, response::TOPIC_NOT_EXIST);
+    assert_eq!(
+        rig.call(Rig::send_command("absent", "m", None, "x")).await.code,
+        response::TOPIC_NOT_EXIST
+    );
     assert!(rig.drain_ids("g", "t").await.is_empty());
 }
 
@@ -135,13 +149,18 @@ async fn a_broker_answers_the_route_of_its_topics_and_of_its_own_name() {
     rig.topic("t", 3).await;
     for (name, queues) in [("t", 3), ("broker-a", 1), ("DefaultCluster", 1)] {
         let header = GetRouteInfoRequestHeader { topic: name.into(), ..Default::default() };
-        let answer = rig.ok(Command::request(request::GET_ROUTEINFO_BY_TOPIC).with_header(&header)).await;
+        let answer =
+            rig.ok(Command::request(request::GET_ROUTEINFO_BY_TOPIC).with_header(&header)).await;
         let route: TopicRouteData = answer.json().unwrap();
         assert_eq!((route.queue_datas[0].read_queue_nums, route.queue_datas[0].perm), (queues, 6));
-        assert_eq!(route.broker_datas[0].broker_addrs, BTreeMap::from([(0, "127.0.0.1:10911".to_owned())]));
+        assert_eq!(
+            route.broker_datas[0].broker_addrs,
+            BTreeMap::from([(0, "127.0.0.1:10911".to_owned())])
+        );
     }
     let header = GetRouteInfoRequestHeader { topic: "absent".into(), ..Default::default() };
-    let answer = rig.call(Command::request(request::GET_ROUTEINFO_BY_TOPIC).with_header(&header)).await;
+    let answer =
+        rig.call(Command::request(request::GET_ROUTEINFO_BY_TOPIC).with_header(&header)).await;
     assert_eq!(answer.code, response::TOPIC_NOT_EXIST);
 }
 
@@ -169,18 +188,33 @@ async fn topics_and_groups_come_into_being_on_first_use_only_if_told() {
         "who asks for a route may have misspelled it"
     );
     let of_proxies = GetTopicConfigRequestHeader { lo: Some(true), ..header.clone() };
-    let to_be: TopicConfig =
-        rig.ok(Command::request(request::GET_TOPIC_CONFIG).with_header(&of_proxies)).await.json().unwrap();
+    let to_be: TopicConfig = rig
+        .ok(Command::request(request::GET_TOPIC_CONFIG).with_header(&of_proxies))
+        .await
+        .json()
+        .unwrap();
     assert_eq!(to_be.attributes.get("message.type").map(String::as_str), Some("MIXED"));
     let nothing_yet = rig.pop_raw(rig.pop_command("new-group", "fresh", 1, 10_000)).await;
-    assert_eq!(nothing_yet.code, response::POLLING_TIMEOUT, "a topic without messages, to who receives");
-    assert_eq!(rig.call(described()).await.code, response::TOPIC_NOT_EXIST, "nor does a receive create it");
+    assert_eq!(
+        nothing_yet.code,
+        response::POLLING_TIMEOUT,
+        "a topic without messages, to who receives"
+    );
+    assert_eq!(
+        rig.call(described()).await.code,
+        response::TOPIC_NOT_EXIST,
+        "nor does a receive create it"
+    );
     rig.ok(Rig::send_command("fresh", "m", None, "x")).await;
     assert_eq!(rig.drain_ids("new-group", "fresh").await, ["m"]);
     let config: TopicConfig = rig.ok(described()).await.json().unwrap();
     assert_eq!(config.attributes.get("message.type").map(String::as_str), Some("MIXED"));
     assert_eq!(rig.call(route("not a name")).await.code, response::TOPIC_NOT_EXIST);
-    assert_eq!(rig.call(route("%DLQ%g")).await.code, response::TOPIC_NOT_EXIST, "only the broker makes those");
+    assert_eq!(
+        rig.call(route("%DLQ%g")).await.code,
+        response::TOPIC_NOT_EXIST,
+        "only the broker makes those"
+    );
 }
 
 #[tokio::test]
@@ -200,8 +234,11 @@ async fn group_settings_are_kept_over_a_restart() {
     let kept: SubscriptionGroupConfig = rig.ok(command).await.json().unwrap();
     assert_eq!(kept, config);
     let bad = SubscriptionGroupConfig { group_name: "no spaces here".into(), ..Default::default() };
-    let answer =
-        rig.call(Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(bad.to_json())).await;
+    let answer = rig
+        .call(
+            Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(bad.to_json()),
+        )
+        .await;
     assert_eq!(answer.code, response::INVALID_PARAMETER);
 }
 
@@ -247,8 +284,8 @@ async fn offsets_follow_what_is_done_and_what_a_pull_consumer_says() {
     assert_eq!(offset(rig.ok(query_offset()).await), 0, "an earlier one is still open");
     rig.ack("g", "t", &in_order(0).handle).await;
     assert_eq!(offset(rig.ok(query_offset()).await), 2);
-    let max =
-        Command::request(request::GET_MAX_OFFSET).with_header(&QueueRequestHeader { topic: "t".into(), queue_id: 0 });
+    let max = Command::request(request::GET_MAX_OFFSET)
+        .with_header(&QueueRequestHeader { topic: "t".into(), queue_id: 0 });
     assert_eq!(offset(rig.ok(max).await), 4);
     let header = UpdateConsumerOffsetRequestHeader {
         consumer_group: "g".into(),
@@ -289,7 +326,8 @@ async fn leases_say_by_whom_they_were_changed() {
             lite_topic: None,
             suspend: None,
         };
-        let mut command = Command::request(request::CHANGE_MESSAGE_INVISIBLETIME).with_header(&header);
+        let mut command =
+            Command::request(request::CHANGE_MESSAGE_INVISIBLETIME).with_header(&header);
         if let Some(by) = by {
             command.ext.set("changedBy", by);
         }
@@ -303,7 +341,8 @@ async fn leases_say_by_whom_they_were_changed() {
     }
     rig.ok(single(&got[2], None)).await;
     rig.ok(single(&got[3], Some("broker"))).await;
-    let header = BatchChangeInvisibleTimeRequestHeader { consumer_group: "g".into(), topic: "t".into() };
+    let header =
+        BatchChangeInvisibleTimeRequestHeader { consumer_group: "g".into(), topic: "t".into() };
     let entry = BatchChangeInvisibleEntry {
         queue_id: got[4].handle.queue_id,
         extra_info: got[4].handle.to_string(),
@@ -313,7 +352,9 @@ async fn leases_say_by_whom_they_were_changed() {
         ..Default::default()
     };
     let body = BatchChangeInvisibleBody { entries: vec![entry] };
-    let batch = Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME).with_header(&header).with_json(&body);
+    let batch = Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
+        .with_header(&header)
+        .with_json(&body);
     rig.ok(batch).await;
     let listed = async |rig: &Rig| {
         let answer = rig.ok(Command::request(own::LIST_LEASES)).await;
@@ -322,11 +363,17 @@ async fn leases_say_by_whom_they_were_changed() {
             .map(|got| {
                 let is = |lease: &&serde_json::Value| lease["offset"] == got.handle.offset;
                 let lease = list["leases"].as_array().unwrap().iter().find(is).unwrap();
-                (lease["changes"].clone(), lease["renewals"].clone(), lease.get("changedBy").cloned())
+                (
+                    lease["changes"].clone(),
+                    lease["renewals"].clone(),
+                    lease.get("changedBy").cloned(),
+                )
             })
             .collect::<Vec<_>>()
     };
-    let said = |changes: u32, renewals: u32, by: Option<&str>| (changes.into(), renewals.into(), by.map(Into::into));
+    let said = |changes: u32, renewals: u32, by: Option<&str>| {
+        (changes.into(), renewals.into(), by.map(Into::into))
+    };
     let wanted = [
         said(2, 2, Some("renewal")),
         said(2, 1, Some("client")),
@@ -358,7 +405,9 @@ async fn leases_are_found_by_what_is_said_of_them() {
         let mut got = 0;
         while got < 2 {
             let header = rig.pop_command(group, topic, 32, 60_000);
-            let answer = rig.pop_raw(PopMessageRequestHeader { client_id: Some(client.into()), ..header }).await;
+            let answer = rig
+                .pop_raw(PopMessageRequestHeader { client_id: Some(client.into()), ..header })
+                .await;
             got += rig.got(&answer).len();
         }
     }
@@ -370,7 +419,8 @@ async fn leases_are_found_by_what_is_said_of_them() {
         let answer = rig.ok(command).await;
         serde_json::from_slice::<serde_json::Value>(&answer.body).unwrap()
     };
-    let count = async |fields: &[(&str, &str)]| find(fields).await["leases"].as_array().unwrap().len();
+    let count =
+        async |fields: &[(&str, &str)]| find(fields).await["leases"].as_array().unwrap().len();
     assert_eq!(count(&[]).await, 6, "of all groups");
     assert_eq!(count(&[("consumerGroup", "g")]).await, 4);
     assert_eq!(count(&[("topic", "t")]).await, 4);
@@ -384,9 +434,15 @@ async fn leases_are_found_by_what_is_said_of_them() {
         let number = |key: &str| last[key].to_string();
         let (group, topic) = (last["group"].as_str().unwrap(), last["topic"].as_str().unwrap());
         let (queue, offset) = (number("queueId"), number("offset"));
-        let one = [("consumerGroup", group), ("topic", topic), ("queueId", &queue), ("offset", &offset)];
+        let one =
+            [("consumerGroup", group), ("topic", topic), ("queueId", &queue), ("offset", &offset)];
         assert_eq!(find(&one).await["leases"], serde_json::json!([last]));
-        let after = [("afterGroup", group), ("afterTopic", topic), ("afterQueueId", &queue), ("afterOffset", &offset)];
+        let after = [
+            ("afterGroup", group),
+            ("afterTopic", topic),
+            ("afterQueueId", &queue),
+            ("afterOffset", &offset),
+        ];
         assert_eq!(count(&after).await, 5 - position, "the list goes on behind each of them");
     }
     let mut wrong = Command::request(own::LIST_LEASES);
@@ -398,7 +454,8 @@ async fn leases_are_found_by_what_is_said_of_them() {
 #[tokio::test]
 async fn an_empty_name_does_not_stand_for_all() {
     let (rig, _got) = Rig::with_messages(1).await;
-    let names = ["consumerGroup", "topic", "clientId", "queueId", "offset", "afterGroup", "afterTopic"];
+    let names =
+        ["consumerGroup", "topic", "clientId", "queueId", "offset", "afterGroup", "afterTopic"];
     let of_leases = names.map(|name| (own::LIST_LEASES, name));
     let of_counts = ["consumerGroup", "topic"].map(|name| (own::COUNT_MESSAGES, name));
     for (code, name) in of_leases.into_iter().chain(of_counts) {
@@ -438,12 +495,21 @@ async fn unknown_codes_missing_fields_and_absurd_numbers_get_an_answer() {
         command.ext.set("queueId", absurd);
         command.opaque = 78;
         let answer = rig.call(command).await;
-        assert_eq!((answer.code, answer.opaque), (response::INVALID_PARAMETER, 78), "C29: queueId {absurd:?}");
+        assert_eq!(
+            (answer.code, answer.opaque),
+            (response::INVALID_PARAMETER, 78),
+            "C29: queueId {absurd:?}"
+        );
         assert!(answer.remark.unwrap().contains("queueId"));
     }
-    let late = PopMessageRequestHeader { born_time: support::START_MS - 10_000, poll_time: 1_000, ..good.clone() };
+    let late = PopMessageRequestHeader {
+        born_time: support::START_MS - 10_000,
+        poll_time: 1_000,
+        ..good.clone()
+    };
     assert_eq!(rig.pop_raw(late).await.code, response::POLLING_TIMEOUT);
-    let bad_filter = PopMessageRequestHeader { exp_type: Some("TAG".into()), exp: Some("||".into()), ..good };
+    let bad_filter =
+        PopMessageRequestHeader { exp_type: Some("TAG".into()), exp: Some("||".into()), ..good };
     assert_eq!(rig.pop_raw(bad_filter).await.code, response::SUBSCRIPTION_PARSE_FAILED);
 }
 
@@ -489,7 +555,9 @@ async fn the_metrics_say_what_each_group_has_before_it() {
     rig.send("t", "one-more").await;
     let text = metrics(&rig);
     for (name, value) in [("lag", 5), ("inflight", 3), ("ready", 2)] {
-        let line = format!("rocketmq_consumer_{name}_messages{{topic=\"t\",consumer_group=\"g\"}} {value}");
+        let line = format!(
+            "rocketmq_consumer_{name}_messages{{topic=\"t\",consumer_group=\"g\"}} {value}"
+        );
         assert!(text.contains(&line), "{line} is missing in\n{text}");
     }
     assert!(text.contains("waybill_store_disk_full 0"));
@@ -512,7 +580,8 @@ async fn the_metrics_count_a_batch_as_one_record_and_one_sync() {
         invisible_time: 120_000,
         ..Default::default()
     });
-    let header = BatchChangeInvisibleTimeRequestHeader { consumer_group: "g".into(), topic: "t".into() };
+    let header =
+        BatchChangeInvisibleTimeRequestHeader { consumer_group: "g".into(), topic: "t".into() };
     let change = Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
         .with_header(&header)
         .with_json(&BatchChangeInvisibleBody { entries: entries.collect() });
@@ -536,7 +605,11 @@ async fn the_metrics_count_a_batch_as_one_record_and_one_sync() {
         let before = both();
         rig.ok(command).await;
         let after = both();
-        assert_eq!((after.0 - before.0, after.1 - before.1), (1, 1), "request {code} of 100 entries");
+        assert_eq!(
+            (after.0 - before.0, after.1 - before.1),
+            (1, 1),
+            "request {code} of 100 entries"
+        );
     }
     rig.clock.advance(120_000);
     assert!(rig.drain_ids("g", "t").await.is_empty(), "all of them were changed and acknowledged");

@@ -8,14 +8,16 @@ use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{Command, MessageQueue, ResetOffsetRequestHeader, queue_table};
 
 fn ask(timestamp: i64, queue: Option<i32>, offset: Option<i64>) -> Command {
-    Command::request(request::INVOKE_BROKER_TO_RESET_OFFSET).with_header(&ResetOffsetRequestHeader {
-        topic: "t".into(),
-        group: "g".into(),
-        timestamp,
-        is_force: true,
-        queue_id: queue,
-        offset,
-    })
+    Command::request(request::INVOKE_BROKER_TO_RESET_OFFSET).with_header(
+        &ResetOffsetRequestHeader {
+            topic: "t".into(),
+            group: "g".into(),
+            timestamp,
+            is_force: true,
+            queue_id: queue,
+            offset,
+        },
+    )
 }
 
 /// The offsets that a reset answers, by queue.
@@ -157,9 +159,13 @@ async fn committed_offsets_follow() {
         command
     };
     let names = [("consumerGroup", "g"), ("topic", "t"), ("queueId", "0")];
-    rig.ok(with(request::UPDATE_CONSUMER_OFFSET, &[&names[..], &[("commitOffset", "3")]].concat())).await;
+    rig.ok(with(request::UPDATE_CONSUMER_OFFSET, &[&names[..], &[("commitOffset", "3")]].concat()))
+        .await;
     reset(&rig, ask(START_MS + 10_000, None, None)).await;
-    assert_eq!(rig.ok(with(request::QUERY_CONSUMER_OFFSET, &names)).await.ext.get("offset"), Some("1"));
+    assert_eq!(
+        rig.ok(with(request::QUERY_CONSUMER_OFFSET, &names)).await.ext.get("offset"),
+        Some("1")
+    );
 }
 
 /// Many store times, many probes: what the search finds is what a look at each message finds.
@@ -183,6 +189,9 @@ async fn offsets_by_time_are_exact() {
             rig.ok(command).await.ext.get("offset").unwrap().parse::<usize>().unwrap()
         };
         assert_eq!(search("lower").await, times.iter().take_while(|t| **t < time).count());
-        assert_eq!(search("upper").await, times.iter().take_while(|t| **t <= time).count().saturating_sub(1));
+        assert_eq!(
+            search("upper").await,
+            times.iter().take_while(|t| **t <= time).count().saturating_sub(1)
+        );
     }
 }

@@ -18,8 +18,9 @@ use waybill_ops::clock::ManualClock;
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    Command, CreateTopicRequestHeader, DeleteTopicRequestHeader, OffsetResponseHeader, QueueRequestHeader,
-    ResetOffsetRequestHeader, SendMessageRequestHeader, SubscriptionGroupConfig,
+    Command, CreateTopicRequestHeader, DeleteTopicRequestHeader, OffsetResponseHeader,
+    QueueRequestHeader, ResetOffsetRequestHeader, SendMessageRequestHeader,
+    SubscriptionGroupConfig,
 };
 
 const HOUR: i64 = 3_600_000;
@@ -48,11 +49,18 @@ async fn fill(rig: &Rig, topic: &str, from: usize, count: usize) {
 
 async fn offset(rig: &Rig, code: i32, topic: &str) -> i64 {
     let header = QueueRequestHeader { topic: topic.into(), queue_id: 0 };
-    rig.ok(Command::request(code).with_header(&header)).await.header::<OffsetResponseHeader>().unwrap().offset
+    rig.ok(Command::request(code).with_header(&header))
+        .await
+        .header::<OffsetResponseHeader>()
+        .unwrap()
+        .offset
 }
 
 async fn bounds(rig: &Rig, topic: &str) -> (i64, i64) {
-    (offset(rig, request::GET_MIN_OFFSET, topic).await, offset(rig, request::GET_MAX_OFFSET, topic).await)
+    (
+        offset(rig, request::GET_MIN_OFFSET, topic).await,
+        offset(rig, request::GET_MAX_OFFSET, topic).await,
+    )
 }
 
 /// What nobody has to wait for: segments that went.
@@ -66,8 +74,12 @@ fn counts(rig: &Rig, group: &str) -> Counts {
 
 fn metric(rig: &Rig, name: &str) -> i64 {
     let mut text = String::new();
-    prometheus_client::encoding::text::encode(&mut text, &rig.broker.metrics().registry().lock()).unwrap();
-    let line = text.lines().find(|line| line.starts_with(name)).unwrap_or_else(|| panic!("{name} in {text}"));
+    prometheus_client::encoding::text::encode(&mut text, &rig.broker.metrics().registry().lock())
+        .unwrap();
+    let line = text
+        .lines()
+        .find(|line| line.starts_with(name))
+        .unwrap_or_else(|| panic!("{name} in {text}"));
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
@@ -89,8 +101,14 @@ async fn messages_go_when_they_are_old_and_offsets_go_on() {
     let (min, next) = bounds(&rig, "t").await;
     assert!(min > 10 && min <= 30 && next == 40, "{min} {next}");
     assert_eq!(bounds(&rig, "quiet").await, (1, 1));
-    assert_eq!(metric(&rig, "waybill_retention_segments_dropped_total{cause=\"age\"}"), went as i64);
-    assert_eq!(metric(&rig, "waybill_retention_bytes_dropped_total{cause=\"age\"}"), went as i64 * SEGMENT as i64);
+    assert_eq!(
+        metric(&rig, "waybill_retention_segments_dropped_total{cause=\"age\"}"),
+        went as i64
+    );
+    assert_eq!(
+        metric(&rig, "waybill_retention_bytes_dropped_total{cause=\"age\"}"),
+        went as i64 * SEGMENT as i64
+    );
     assert_eq!(metric(&rig, "waybill_retention_messages_dropped_total{cause=\"age\"}"), min + 1);
     assert_eq!(dropped(&rig).await, 0, "what is young stays");
 
@@ -128,7 +146,10 @@ async fn what_is_held_by_a_consumer_stays_and_can_be_acknowledged() {
     let next = rig.pop("g", "t", 1, 1_000).await.remove(0).handle.offset;
     assert!(next > 25, "{next}");
     assert!(held_back >= 3);
-    assert_eq!(metric(&rig, "waybill_retention_segments_held_back{promised=\"lease\"}"), held_back as i64);
+    assert_eq!(
+        metric(&rig, "waybill_retention_segments_held_back{promised=\"lease\"}"),
+        held_back as i64
+    );
     assert_eq!(metric(&rig, "waybill_retention_segments_held_back{promised=\"timer\"}"), 0);
     assert_eq!(bounds(&rig, "t").await, (0, 45));
     let longer = rig.change("g", "t", &held.handle, 100 * HOUR).await.unwrap();
@@ -174,11 +195,17 @@ async fn on_what_is_to_go_no_group_begins() {
             queue_id: Some(0),
             offset,
         };
-        rig.call(Command::request(request::INVOKE_BROKER_TO_RESET_OFFSET).with_header(&header)).await.code
+        rig.call(Command::request(request::INVOKE_BROKER_TO_RESET_OFFSET).with_header(&header))
+            .await
+            .code
     };
     assert_eq!(reset(Some(0)).await, response::INVALID_PARAMETER);
     assert_eq!(reset(None).await, response::SUCCESS);
-    assert_eq!(rig.pop("moved", "t", 1, HOUR).await[0].handle.offset, first.handle.offset, "the earliest that stays");
+    assert_eq!(
+        rig.pop("moved", "t", 1, HOUR).await[0].handle.offset,
+        first.handle.offset,
+        "the earliest that stays"
+    );
     assert_eq!(bounds(&rig, "t").await, (0, 46), "it is still there");
     assert_eq!(rig.ack("holder", "t", &held.handle).await, response::SUCCESS);
     assert!(dropped(&rig).await >= 3, "none of them holds what is old");
@@ -218,8 +245,11 @@ async fn what_is_held_by_nobody_any_more_goes_and_groups_go_on_after_it() {
     for ordered in [false, true] {
         let rig = rig();
         rig.topic("t", 1).await;
-        let config =
-            SubscriptionGroupConfig { group_name: "g".into(), consume_message_orderly: ordered, ..Default::default() };
+        let config = SubscriptionGroupConfig {
+            group_name: "g".into(),
+            consume_message_orderly: ordered,
+            ..Default::default()
+        };
         rig.group_with(config).await;
         rig.group("behind").await;
         fill(&rig, "t", 0, 45).await;
@@ -230,7 +260,10 @@ async fn what_is_held_by_nobody_any_more_goes_and_groups_go_on_after_it() {
         assert!(dropped(&rig).await >= 3);
         let (min, next) = bounds(&rig, "t").await;
         for group in ["g", "behind"] {
-            assert_eq!(counts(&rig, group), Counts { lag: (next - min) as u64, ..Counts::default() });
+            assert_eq!(
+                counts(&rig, group),
+                Counts { lag: (next - min) as u64, ..Counts::default() }
+            );
         }
         // It is done, as is everything that is gone.
         assert_eq!(rig.ack("g", "t", &old[0].handle).await, response::SUCCESS);
@@ -284,8 +317,13 @@ async fn what_came_into_its_queue_late_can_be_received() {
     rig.group("g").await;
     let plain = Rig::send_command("t", "late", None, "late");
     let mut header = SendMessageRequestHeader::decode_v2(&plain.ext).unwrap();
-    properties::set(header.properties.as_mut().unwrap(), properties::TIMER_DELAY_MS, &HOUR.to_string());
-    rig.ok(Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body)).await;
+    properties::set(
+        header.properties.as_mut().unwrap(),
+        properties::TIMER_DELAY_MS,
+        &HOUR.to_string(),
+    );
+    rig.ok(Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body))
+        .await;
     fill(&rig, "t", 0, 60).await;
     rig.clock.advance(HOUR);
     assert_eq!(rig.broker.deliver_due().await.unwrap(), 1);
@@ -332,7 +370,9 @@ struct FakeDisk {
 
 impl Disk for FakeDisk {
     fn usage(&self, dir: &Path) -> std::io::Result<DiskUsage> {
-        let log: u64 = std::fs::read_dir(dir.join("log"))?.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+        let log: u64 = std::fs::read_dir(dir.join("log"))?
+            .map(|file| file.unwrap().metadata().unwrap().len())
+            .sum();
         Ok(DiskUsage { used: self.others.load(Ordering::SeqCst) + log, total: self.total })
     }
 }
@@ -346,7 +386,8 @@ async fn a_disk_that_fills_up_takes_the_oldest_and_not_what_is_promised() {
     small(&mut config);
     config.disk_max_used_space_ratio = 50;
     let fake = disk.clone();
-    let broker = Broker::open_with(config, clock.clone(), move |options| options.disk = fake).unwrap();
+    let broker =
+        Broker::open_with(config, clock.clone(), move |options| options.disk = fake).unwrap();
     let rig = Rig { dir, clock, broker, peer: Peer::local() };
     rig.topic("t", 1).await;
     rig.group("g").await;
@@ -356,7 +397,10 @@ async fn a_disk_that_fills_up_takes_the_oldest_and_not_what_is_promised() {
     fill(&rig, "t", 75, 40).await;
     let went = rig.broker.shorten_log().await.unwrap();
     assert!(went.dropped >= 2 && went.held_back == 0, "{went:?}");
-    assert_eq!(metric(&rig, "waybill_retention_segments_dropped_total{cause=\"disk\"}"), went.dropped as i64);
+    assert_eq!(
+        metric(&rig, "waybill_retention_segments_dropped_total{cause=\"disk\"}"),
+        went.dropped as i64
+    );
     let (min, next) = bounds(&rig, "t").await;
     assert!(min > 15 && min < 45 && next == 115, "{min} {next}");
     until_removed(&rig).await;
@@ -435,7 +479,10 @@ async fn the_first_of_many_leases_counts() {
     }
     rig.clock.advance(80 * HOUR);
     // The last of the small ones of one queue is left.
-    let kept = handles[&2].iter().filter(|got| got.message.body.len() < 100).max_by_key(|got| got.handle.offset);
+    let kept = handles[&2]
+        .iter()
+        .filter(|got| got.message.body.len() < 100)
+        .max_by_key(|got| got.handle.offset);
     let kept = kept.unwrap().handle.offset;
     for got in handles.values().flatten() {
         if (got.handle.queue_id, got.handle.offset) != (2, kept) {
@@ -453,10 +500,15 @@ async fn the_first_of_many_leases_counts() {
 async fn a_topic_can_keep_its_messages_for_a_shorter_time() {
     let rig = rig();
     for topic in ["short", "long"] {
-        rig.ok(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&CreateTopicRequestHeader {
-            attributes: Some(format!("+reserve.time={}", if topic == "short" { "3" } else { "-1" })),
-            ..CreateTopicRequestHeader::new(topic, 1)
-        }))
+        rig.ok(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(
+            &CreateTopicRequestHeader {
+                attributes: Some(format!(
+                    "+reserve.time={}",
+                    if topic == "short" { "3" } else { "-1" }
+                )),
+                ..CreateTopicRequestHeader::new(topic, 1)
+            },
+        ))
         .await;
     }
     rig.group("g").await;
@@ -509,7 +561,11 @@ async fn a_topic_cannot_keep_its_messages_longer_than_the_broker() {
     let refused = put(1, "+reserve.time=73").await;
     assert_eq!(refused.code, response::INVALID_PARAMETER);
     let why = refused.remark.unwrap_or_default();
-    assert!(why.contains("reserve.time is 73 hours") && why.contains("72 hours at most (fileReservedTime)"), "{why}");
+    assert!(
+        why.contains("reserve.time is 73 hours")
+            && why.contains("72 hours at most (fileReservedTime)"),
+        "{why}"
+    );
     assert!(rig.broker.core().catalog().topic("t").is_none());
     assert_eq!(put(1, "+reserve.time=72").await.code, response::SUCCESS);
     let mut shorter = rig.broker.in_force().as_ref().clone();
@@ -533,7 +589,12 @@ fn dead_letters(rig: &Rig) -> u64 {
 async fn time_off_and_clocks_set_forward_drop_nothing() {
     let mut rig = rig();
     rig.topic("t", 1).await;
-    rig.group_with(SubscriptionGroupConfig { group_name: "g".into(), retry_max_times: 0, ..Default::default() }).await;
+    rig.group_with(SubscriptionGroupConfig {
+        group_name: "g".into(),
+        retry_max_times: 0,
+        ..Default::default()
+    })
+    .await;
     fill(&rig, "t", 0, 3).await;
     assert_eq!(rig.pop("g", "t", 3, 1_000).await.len(), 3);
     rig.clock.advance(1_000);
@@ -551,7 +612,11 @@ async fn time_off_and_clocks_set_forward_drop_nothing() {
         fill(&rig, "t", 63, 10).await;
     }
     rig.clock.advance(61 * HOUR);
-    assert_eq!((dropped(&rig).await, dead_letters(&rig), counts(&rig, "g").lag), (0, 3, 80), "71 hours on");
+    assert_eq!(
+        (dropped(&rig).await, dead_letters(&rig), counts(&rig, "g").lag),
+        (0, 3, 80),
+        "71 hours on"
+    );
     rig.clock.advance(2 * HOUR);
     assert!(dropped(&rig).await >= 5, "73 hours on");
     rig.clock.advance(11 * HOUR);
@@ -578,15 +643,22 @@ async fn what_goes_unread_is_told_before_and_when_it_goes() {
     assert_eq!(rig.broker.tell_what_goes_soon().await.unwrap(), []);
     rig.clock.advance(2 * HOUR);
     let soon = rig.broker.tell_what_goes_soon().await.unwrap();
-    let names: Vec<_> = soon.iter().map(|unread| (unread.topic.as_str(), unread.group.as_str())).collect();
+    let names: Vec<_> =
+        soon.iter().map(|unread| (unread.topic.as_str(), unread.group.as_str())).collect();
     assert_eq!(names, [("nobody", ""), ("t", "sleeps")]);
     assert!(soon[1].messages > 20, "{soon:?}");
     let of_sleeper = "{topic=\"t\",consumer_group=\"sleeps\"}";
-    assert_eq!(metric(&rig, &format!("waybill_retention_unread_soon{of_sleeper}")), soon[1].messages as i64);
+    assert_eq!(
+        metric(&rig, &format!("waybill_retention_unread_soon{of_sleeper}")),
+        soon[1].messages as i64
+    );
     assert_eq!(dropped(&rig).await, 0);
     rig.clock.advance(12 * HOUR);
     assert!(dropped(&rig).await >= 3);
-    assert_eq!(metric(&rig, &format!("waybill_retention_unread_dropped_total{of_sleeper}")), soon[1].messages as i64);
+    assert_eq!(
+        metric(&rig, &format!("waybill_retention_unread_dropped_total{of_sleeper}")),
+        soon[1].messages as i64
+    );
     assert_eq!(rig.broker.tell_what_goes_soon().await.unwrap(), []);
 }
 

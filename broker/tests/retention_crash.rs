@@ -60,8 +60,17 @@ async fn crashes_while_messages_are_dropped_break_no_promise() {
             prepare(&client, 4, &["g", "holder"]).await;
         }
         let load: Vec<_> = (0..4)
-            .map(|task| tokio::spawn(send_many(client.clone(), format!("{cycle}-{task}"), Arc::clone(&seen))))
-            .chain((0..2).map(|_| tokio::spawn(consume_without_end(client.clone(), Arc::clone(&seen)))))
+            .map(|task| {
+                tokio::spawn(send_many(
+                    client.clone(),
+                    format!("{cycle}-{task}"),
+                    Arc::clone(&seen),
+                ))
+            })
+            .chain(
+                (0..2)
+                    .map(|_| tokio::spawn(consume_without_end(client.clone(), Arc::clone(&seen)))),
+            )
             .collect();
         // Long enough for the broker to look at its log, and different each time.
         tokio::time::sleep(Duration::from_millis(1_000 + u64::from(cycle * 13 % 200))).await;
@@ -105,7 +114,8 @@ async fn crashes_while_messages_are_dropped_break_no_promise() {
 /// Where the log starts.
 fn start_of_log(store: &Path) -> u64 {
     let files = std::fs::read_dir(store.join("log")).unwrap();
-    let bases = files.filter_map(|file| file.ok()?.path().file_stem()?.to_str()?.parse::<u64>().ok());
+    let bases =
+        files.filter_map(|file| file.ok()?.path().file_stem()?.to_str()?.parse::<u64>().ok());
     bases.min().unwrap()
 }
 
@@ -134,7 +144,9 @@ async fn send_many(client: Client, name: String, seen: Arc<Mutex<Seen>>) {
     let body = "x".repeat(20_000);
     for n in 0..SENDS {
         let id = format!("{name}-{n}");
-        let Some(answer) = client.call(Rig::send_command("t", &id, None, &body)).await else { return };
+        let Some(answer) = client.call(Rig::send_command("t", &id, None, &body)).await else {
+            return;
+        };
         if answer.code != response::SUCCESS {
             // While somebody holds the oldest, the log is too long; nothing else may refuse.
             seen.lock().wrong.push(format!("{} {:?}", answer.code, answer.remark));
@@ -143,7 +155,10 @@ async fn send_many(client: Client, name: String, seen: Arc<Mutex<Seen>>) {
         let at: SendMessageResponseHeader = answer.header().unwrap();
         let mut seen = seen.lock();
         if !seen.offsets.entry(at.queue_id).or_default().insert(at.queue_offset) {
-            seen.wrong.push(format!("offset {} of queue {} was given out twice", at.queue_offset, at.queue_id));
+            seen.wrong.push(format!(
+                "offset {} of queue {} was given out twice",
+                at.queue_offset, at.queue_id
+            ));
         }
     }
 }
@@ -154,8 +169,10 @@ async fn consume_without_end(client: Client, seen: Arc<Mutex<Seen>>) {
         {
             let mut seen = seen.lock();
             seen.deliveries += got.len() as u64;
-            let again: Vec<_> = got.iter().map(Got::id).filter(|id| seen.acked.contains(id)).collect();
-            seen.wrong.extend(again.iter().map(|id| format!("{id} was acknowledged and comes again")));
+            let again: Vec<_> =
+                got.iter().map(Got::id).filter(|id| seen.acked.contains(id)).collect();
+            seen.wrong
+                .extend(again.iter().map(|id| format!("{id} was acknowledged and comes again")));
         }
         for (n, got) in got.iter().enumerate() {
             if n % 4 == 3 {

@@ -9,8 +9,8 @@ use waybill_broker::core::Step;
 use waybill_protocol::message::{offset_of_msg_id, properties, sys_flag};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
-    Command, ConsumerSendMsgBackRequestHeader, EndTransactionRequestHeader, RetrySchedule, SendMessageRequestHeader,
-    SendMessageResponseHeader, SubscriptionGroupConfig, VouchBody,
+    Command, ConsumerSendMsgBackRequestHeader, EndTransactionRequestHeader, RetrySchedule,
+    SendMessageRequestHeader, SendMessageResponseHeader, SubscriptionGroupConfig, VouchBody,
 };
 
 const LEASE_MS: i64 = 30_000;
@@ -74,9 +74,15 @@ async fn the_ladder_of_sixteen_steps() {
         assert!(one(&rig).await.is_none(), "early after failure {failures}");
         rig.clock.advance(1);
         now = one(&rig).await.expect("it is back");
-        assert_eq!((identity(&now), now.attempt()), (identity(&first), i32::try_from(failures).unwrap() + 1));
+        assert_eq!(
+            (identity(&now), now.attempt()),
+            (identity(&first), i32::try_from(failures).unwrap() + 1)
+        );
     }
-    assert_eq!(waited_s, [10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1_200, 1_800, 3_600, 7_200]);
+    assert_eq!(
+        waited_s,
+        [10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1_200, 1_800, 3_600, 7_200]
+    );
     rig.change("g", "t", &now.handle, schedule.delay_ms(17)).await.expect("it is held");
     rig.clock.advance(schedule.delay_ms(17));
     assert!(one(&rig).await.is_none());
@@ -98,7 +104,12 @@ enum Failure {
 
 async fn vouch(rig: &Rig, alive: &[&str], gone: &[&str]) {
     let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    let body = VouchBody { sidecar_id: "s".into(), alive: owned(alive), gone: owned(gone), left: Vec::new() };
+    let body = VouchBody {
+        sidecar_id: "s".into(),
+        alive: owned(alive),
+        gone: owned(gone),
+        left: Vec::new(),
+    };
     rig.ok(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await;
 }
 
@@ -140,12 +151,14 @@ async fn fail(rig: &Rig, got: &Got, how: Failure) {
 async fn attempts_are_counted_the_same_however_they_fail() {
     use Failure::{Answer, DeadClient, DeadSidecar, TimeOut};
     let ways = [Answer, TimeOut, DeadClient, DeadSidecar];
-    let mixed = [[TimeOut, DeadSidecar, Answer, DeadClient], [DeadClient, Answer, DeadSidecar, TimeOut]];
+    let mixed =
+        [[TimeOut, DeadSidecar, Answer, DeadClient], [DeadClient, Answer, DeadSidecar, TimeOut]];
     for failures in ways.map(|way| [way; 4]).into_iter().chain(mixed) {
         let mut rig = rig(group(3)).await;
         rig.send_tagged("t", "m", "tag").await;
         for (failure, attempt) in failures.into_iter().zip(1..) {
-            let got = one(&rig).await.unwrap_or_else(|| panic!("delivery {attempt} of {failures:?}"));
+            let got =
+                one(&rig).await.unwrap_or_else(|| panic!("delivery {attempt} of {failures:?}"));
             assert_eq!(got.attempt(), attempt, "{failures:?}");
             fail(&rig, &got, failure).await;
             rig = rig.reopen();
@@ -154,10 +167,14 @@ async fn attempts_are_counted_the_same_however_they_fail() {
         rig.clock.advance(86_400_000);
         assert!(one(&rig).await.is_none(), "{failures:?}");
         let dead = the_only_dead_letter(&rig).await;
-        let property = |name: &str| properties::get(&dead.message.properties, name).map(str::to_owned);
+        let property =
+            |name: &str| properties::get(&dead.message.properties, name).map(str::to_owned);
         assert_eq!(property(properties::DLQ_ORIGIN_TOPIC).as_deref(), Some("t"));
         assert_eq!(property(properties::DLQ_ORIGIN_MESSAGE_ID).as_deref(), Some("m"));
-        assert_eq!((dead.id(), property(properties::TAGS).as_deref()), ("m".to_owned(), Some("tag")));
+        assert_eq!(
+            (dead.id(), property(properties::TAGS).as_deref()),
+            ("m".to_owned(), Some("tag"))
+        );
         assert_eq!(dead.message.body, "m");
     }
 }
@@ -172,8 +189,9 @@ async fn end_last_attempts(rig: &Rig) {
 #[tokio::test]
 async fn a_dead_letter_is_there_at_once_whether_anybody_polls_or_not() {
     use Failure::{Answer, DeadClient, DeadSidecar, TimeOut};
-    for (how, restart) in
-        [Answer, TimeOut, DeadClient, DeadSidecar].into_iter().flat_map(|how| [(how, false), (how, true)])
+    for (how, restart) in [Answer, TimeOut, DeadClient, DeadSidecar]
+        .into_iter()
+        .flat_map(|how| [(how, false), (how, true)])
     {
         let mut rig = rig(group(1)).await;
         rig.send("t", "m").await;
@@ -184,7 +202,9 @@ async fn a_dead_letter_is_there_at_once_whether_anybody_polls_or_not() {
         match how {
             Answer => {
                 let mut command = Command::request(request::CHANGE_MESSAGE_INVISIBLETIME);
-                for (name, value) in [("consumerGroup", "g"), ("topic", "t"), ("changedBy", "client")] {
+                for (name, value) in
+                    [("consumerGroup", "g"), ("topic", "t"), ("changedBy", "client")]
+                {
                     command.ext.set(name, value);
                 }
                 command.ext.set_number("queueId", got.handle.queue_id);
@@ -282,7 +302,10 @@ async fn what_is_sent_back_with_its_handle_comes_again_after_its_level() {
     rig.ok(send_back(&got, 1, true)).await;
     assert_eq!(the_only_dead_letter(&rig).await.id(), "m");
     rig.ok(send_back(&got, 1, true)).await;
-    assert!(rig.pop("undertaker", "%DLQ%g", 32, LEASE_MS).await.is_empty(), "what is done already is not done again");
+    assert!(
+        rig.pop("undertaker", "%DLQ%g", 32, LEASE_MS).await.is_empty(),
+        "what is done already is not done again"
+    );
 }
 
 /// Consumers of 4.x have no handles. A copy comes into the retry topic of their group, and knows how often it was tried.
@@ -314,19 +337,24 @@ async fn what_is_sent_back_without_a_handle_comes_again_in_the_retry_topic() {
     }
     rig.ok(send_back(&got, 0, false)).await;
     assert_eq!(the_only_dead_letter(&rig).await.id(), "m");
-    assert!(rig.broker.core().delayed(&rig.broker.core().catalog().topic("%RETRY%g").unwrap()) == 0);
+    assert!(
+        rig.broker.core().delayed(&rig.broker.core().catalog().topic("%RETRY%g").unwrap()) == 0
+    );
 }
 
 /// Nobody has it yet, whatever position a client names.
 #[tokio::test]
 async fn what_was_not_delivered_cannot_be_sent_back() {
     let rig = rig(group(16)).await;
-    let mut later = SendMessageRequestHeader::decode_v2(&Rig::send_command("t", "m", None, "m").ext).unwrap();
+    let mut later =
+        SendMessageRequestHeader::decode_v2(&Rig::send_command("t", "m", None, "m").ext).unwrap();
     properties::set(later.properties.as_mut().unwrap(), properties::TIMER_DELAY_SEC, "60");
-    let mut half = SendMessageRequestHeader::decode_v2(&Rig::send_command("t", "m", None, "m").ext).unwrap();
+    let mut half =
+        SendMessageRequestHeader::decode_v2(&Rig::send_command("t", "m", None, "m").ext).unwrap();
     half.sys_flag = sys_flag::TRANSACTION_PREPARED;
     for header in [later, half] {
-        let send = Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(&b"m"[..]);
+        let send =
+            Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(&b"m"[..]);
         let sent: SendMessageResponseHeader = rig.ok(send).await.header().unwrap();
         for delay_level in [-1, 3] {
             let back = ConsumerSendMsgBackRequestHeader {
@@ -336,7 +364,9 @@ async fn what_was_not_delivered_cannot_be_sent_back() {
                 origin_topic: Some("t".into()),
                 ..Default::default()
             };
-            let answer = rig.call(Command::request(request::CONSUMER_SEND_MSG_BACK).with_header(&back)).await;
+            let answer = rig
+                .call(Command::request(request::CONSUMER_SEND_MSG_BACK).with_header(&back))
+                .await;
             assert_eq!(answer.code, response::QUERY_NOT_FOUND, "{:?}", answer.remark);
         }
     }
@@ -359,7 +389,9 @@ async fn what_the_group_cannot_have_received_cannot_be_sent_back() {
                 origin_topic: Some("t".into()),
                 ..Default::default()
             };
-            let answer = rig.call(Command::request(request::CONSUMER_SEND_MSG_BACK).with_header(&back)).await;
+            let answer = rig
+                .call(Command::request(request::CONSUMER_SEND_MSG_BACK).with_header(&back))
+                .await;
             assert_eq!(answer.code, response::QUERY_NOT_FOUND, "{why}: {:?}", answer.remark);
         }
     };
@@ -370,7 +402,9 @@ async fn what_the_group_cannot_have_received_cannot_be_sent_back() {
     refused(place(&unread), "not read yet").await;
     refused(place(&unread) + 1, "no message").await;
 
-    let mut half = SendMessageRequestHeader::decode_v2(&Rig::send_command("t", "half", None, "half").ext).unwrap();
+    let mut half =
+        SendMessageRequestHeader::decode_v2(&Rig::send_command("t", "half", None, "half").ext)
+            .unwrap();
     half.sys_flag = sys_flag::TRANSACTION_PREPARED;
     let half_sent: SendMessageResponseHeader = rig
         .ok(Command::request(request::SEND_MESSAGE_V2).with_header(&half).with_body(&b"half"[..]))
@@ -449,10 +483,18 @@ async fn a_change_counts_from_the_call_and_ends_with_the_delivery() {
     let got = rig.change("g", "t", &got, 60_000).await.expect("it is held");
     rig.change("g", "t", &got, 1).await.expect("it is held");
     rig.clock.advance(1);
-    assert_eq!(rig.change("g", "t", &got, 60_000).await, Err(response::NO_MESSAGE), "its time is over");
+    assert_eq!(
+        rig.change("g", "t", &got, 60_000).await,
+        Err(response::NO_MESSAGE),
+        "its time is over"
+    );
     let again = one(&rig).await.expect("at once");
     assert_eq!(rig.ack("g", "t", &again.handle).await, response::SUCCESS);
-    assert_eq!(rig.change("g", "t", &again.handle, 60_000).await, Err(response::NO_MESSAGE), "it is done");
+    assert_eq!(
+        rig.change("g", "t", &again.handle, 60_000).await,
+        Err(response::NO_MESSAGE),
+        "it is done"
+    );
 }
 
 /// A message comes back when its own time is over, whatever the others of its queue do.
@@ -483,7 +525,8 @@ async fn a_dead_letter_of_a_message_without_an_id_names_its_place() {
     let plain = Rig::send_command("t", "", None, "body");
     let mut header = SendMessageRequestHeader::decode_v2(&plain.ext).unwrap();
     header.properties = Some(String::new());
-    let sent = Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body);
+    let sent =
+        Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body);
     let sent: SendMessageResponseHeader = rig.ok(sent).await.header().unwrap();
     one(&rig).await.expect("a message");
     rig.clock.advance(LEASE_MS);

@@ -92,7 +92,10 @@ async fn what_was_renewed_in_time_is_given_to_nobody_however_long_the_sync_takes
         })
         .collect();
     as_far_as_it_gets().await;
-    assert!(renewals.iter().all(|renewal| !renewal.is_finished()), "no answer before it is on the disk");
+    assert!(
+        renewals.iter().all(|renewal| !renewal.is_finished()),
+        "no answer before it is on the disk"
+    );
 
     // The leases as they were are over, and another consumer asks.
     rig.clock.advance(30_000);
@@ -102,7 +105,8 @@ async fn what_was_renewed_in_time_is_given_to_nobody_however_long_the_sync_takes
     };
     as_far_as_it_gets().await;
     disk.hold(false);
-    let renewed: Vec<_> = in_time(join_all(renewals)).await.into_iter().map(Result::unwrap).collect();
+    let renewed: Vec<_> =
+        in_time(join_all(renewals)).await.into_iter().map(Result::unwrap).collect();
     assert!(in_time(other).await.unwrap().is_empty(), "given to another");
     let after = rig.broker.core().store().stats();
     assert_eq!(after.records - before.records, 20);
@@ -125,7 +129,8 @@ async fn what_waits_is_bounded_and_what_was_answered_is_there_afterwards() {
     let count = 4 * usize::try_from(PENDING_MAX).unwrap() / body.len();
     let sends: Vec<_> = (0..count)
         .map(|n| {
-            let (rig, command) = (rig.clone(), Rig::send_command("t", &format!("s{n:03}"), None, &body));
+            let (rig, command) =
+                (rig.clone(), Rig::send_command("t", &format!("s{n:03}"), None, &body));
             tokio::spawn(async move { rig.call(command).await })
         })
         .collect();
@@ -133,10 +138,15 @@ async fn what_waits_is_bounded_and_what_was_answered_is_there_afterwards() {
     let refused = sends.iter().filter(|send| send.is_finished()).count();
     assert!(refused > count / 2, "{refused} of {count} are refused while the rest waits");
     disk.hold(false);
-    let answers: Vec<Command> = in_time(join_all(sends)).await.into_iter().map(Result::unwrap).collect();
-    let (stored, busy): (Vec<_>, Vec<_>) = (0..count).partition(|n| answers[*n].code == response::SUCCESS);
+    let answers: Vec<Command> =
+        in_time(join_all(sends)).await.into_iter().map(Result::unwrap).collect();
+    let (stored, busy): (Vec<_>, Vec<_>) =
+        (0..count).partition(|n| answers[*n].code == response::SUCCESS);
     assert_eq!(busy.len(), refused);
-    assert!(busy.iter().all(|n| answers[*n].code == response::SYSTEM_BUSY), "a code that clients try again");
+    assert!(
+        busy.iter().all(|n| answers[*n].code == response::SYSTEM_BUSY),
+        "a code that clients try again"
+    );
     assert!(!stored.is_empty());
     let stored: Vec<_> = stored.into_iter().map(|n| format!("s{n:03}")).collect();
     assert_eq!(rig.drain_ids("g", "t").await, stored);
@@ -163,7 +173,9 @@ async fn an_answer_that_nobody_waited_for_counts_all_the_same() {
         }),
         tokio::spawn({
             let rig = rig.clone();
-            async move { rig.call(Rig::send_command("t", "sent", None, "x")).await.code == response::SUCCESS }
+            async move {
+                rig.call(Rig::send_command("t", "sent", None, "x")).await.code == response::SUCCESS
+            }
         }),
         tokio::spawn({
             let (rig, handle) = (rig.clone(), held[1].handle.clone());
@@ -180,7 +192,8 @@ async fn an_answer_that_nobody_waited_for_counts_all_the_same() {
     in_time(rig.send("t", "later")).await;
     assert_eq!(in_time(rig.ack("g", "t", &held[0].handle)).await, response::SUCCESS);
     rig.clock.advance(LEASE_MS + 1);
-    let mut came: Vec<_> = rig.pop("g", "t", 10, LEASE_MS).await.iter().map(support::Got::id).collect();
+    let mut came: Vec<_> =
+        rig.pop("g", "t", 10, LEASE_MS).await.iter().map(support::Got::id).collect();
     came.sort();
     assert_eq!(came, ["later", "m002", "sent"], "not what was acknowledged, nor what was renewed");
 }

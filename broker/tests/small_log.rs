@@ -26,7 +26,12 @@ fn small(config: &mut BrokerConfig) {
 async fn rig() -> Rig {
     let rig = Rig::with(small);
     rig.topic("t", 1).await;
-    rig.group_with(SubscriptionGroupConfig { group_name: "g".into(), retry_max_times: 0, ..Default::default() }).await;
+    rig.group_with(SubscriptionGroupConfig {
+        group_name: "g".into(),
+        retry_max_times: 0,
+        ..Default::default()
+    })
+    .await;
     rig
 }
 
@@ -40,7 +45,8 @@ async fn counted(rig: &Rig) -> [u64; 2] {
     command.ext.set("consumerGroup", "g");
     let counts: Value = serde_json::from_slice(&rig.ok(command).await.body).unwrap();
     let group = &counts["groups"][0];
-    [&group["topics"][0]["lag"], &group["deadLetters"]].map(|number| number.as_u64().unwrap_or_default())
+    [&group["topics"][0]["lag"], &group["deadLetters"]]
+        .map(|number| number.as_u64().unwrap_or_default())
 }
 
 #[tokio::test]
@@ -49,11 +55,15 @@ async fn a_batch_that_does_not_fit_into_a_file_is_refused_and_leaves_no_gap() {
     assert!(rig.pop("g", "t", 1, 1_000).await.is_empty());
     let item = || BatchItem { flag: 0, body: vec![b'x'; BODY].into(), properties: String::new() };
     let one = Rig::send_command("t", "m", None, "x");
-    let header =
-        SendMessageRequestHeader { batch: Some(true), ..SendMessageRequestHeader::decode_v2(&one.ext).unwrap() };
+    let header = SendMessageRequestHeader {
+        batch: Some(true),
+        ..SendMessageRequestHeader::decode_v2(&one.ext).unwrap()
+    };
     let batch = |count: usize| {
         let items: Vec<_> = (0..count).map(|_| item()).collect();
-        Command::request(request::SEND_BATCH_MESSAGE).with_header(&header).with_body(encode_batch(&items).unwrap())
+        Command::request(request::SEND_BATCH_MESSAGE)
+            .with_header(&header)
+            .with_body(encode_batch(&items).unwrap())
     };
     let refused = rig.call(batch(3)).await;
     assert_eq!(refused.code, response::MESSAGE_ILLEGAL);
@@ -95,14 +105,18 @@ async fn letters_that_do_not_fit_into_a_file_together_die_and_go_back_one_after_
 /// Topic "t" has 6,000 messages, all of them held by group "g". Half of a file is room for some 5,400 rows.
 async fn with_many_leases() -> Rig {
     let rig = rig().await;
-    let items: Vec<_> =
-        (0..1_000).map(|_| BatchItem { flag: 0, body: "x".into(), properties: String::new() }).collect();
+    let items: Vec<_> = (0..1_000)
+        .map(|_| BatchItem { flag: 0, body: "x".into(), properties: String::new() })
+        .collect();
     let one = Rig::send_command("t", "m", None, "x");
-    let header =
-        SendMessageRequestHeader { batch: Some(true), ..SendMessageRequestHeader::decode_v2(&one.ext).unwrap() };
+    let header = SendMessageRequestHeader {
+        batch: Some(true),
+        ..SendMessageRequestHeader::decode_v2(&one.ext).unwrap()
+    };
     for _ in 0..6 {
         let body = encode_batch(&items).unwrap();
-        rig.ok(Command::request(request::SEND_BATCH_MESSAGE).with_header(&header).with_body(body)).await;
+        rig.ok(Command::request(request::SEND_BATCH_MESSAGE).with_header(&header).with_body(body))
+            .await;
     }
     let mut held = 0;
     while held < 6_000 {
@@ -113,7 +127,9 @@ async fn with_many_leases() -> Rig {
 
 fn reset(timestamp: &str) -> Command {
     let mut reset = Command::request(request::INVOKE_BROKER_TO_RESET_OFFSET);
-    for (name, value) in [("topic", "t"), ("group", "g"), ("timestamp", timestamp), ("isForce", "true")] {
+    for (name, value) in
+        [("topic", "t"), ("group", "g"), ("timestamp", timestamp), ("isForce", "true")]
+    {
         reset.ext.set(name, value);
     }
     reset
@@ -125,7 +141,8 @@ fn leases(rig: &Rig) -> usize {
 
 /// Messages of the group: all that are not done, and those that are held.
 fn lag_and_held(rig: &Rig) -> (u64, u64) {
-    let (_, _, counts) = rig.broker.core().group_counts().into_iter().find(|(topic, ..)| topic == "t").unwrap();
+    let (_, _, counts) =
+        rig.broker.core().group_counts().into_iter().find(|(topic, ..)| topic == "t").unwrap();
     (counts.lag, counts.in_flight)
 }
 
@@ -140,7 +157,11 @@ async fn many_leases_are_forgotten_in_more_than_one_step() {
     let got = rig.pop("g", "t", 1, 3_600_000).await.remove(0);
     assert_eq!((got.message.queue_offset, got.attempt()), (0, 1));
     let rig = rig.reopen();
-    assert_eq!((lag_and_held(&rig), leases(&rig)), ((6_000, 1), 1), "the new lease is none of those");
+    assert_eq!(
+        (lag_and_held(&rig), leases(&rig)),
+        ((6_000, 1), 1),
+        "the new lease is none of those"
+    );
     let mut delete = Command::request(request::DELETE_SUBSCRIPTIONGROUP);
     delete.ext.set("groupName", "g");
     rig.ok(delete).await;
@@ -166,7 +187,9 @@ async fn a_reset_in_steps_is_whole_after_a_crash() {
         let crashed = Rig::within(dir, small);
         let whole = lag_and_held(&crashed);
         match whole {
-            (6_000, 6_000) => assert_eq!((seen[1], leases(&crashed)), (0, 6_000), "{step}: nothing had begun"),
+            (6_000, 6_000) => {
+                assert_eq!((seen[1], leases(&crashed)), (0, 6_000), "{step}: nothing had begun")
+            }
             (0, 0) => assert!(step > 0),
             other => panic!("{step}: {other:?} is neither before nor after"),
         }
@@ -182,7 +205,10 @@ async fn a_reset_in_steps_is_whole_after_a_crash() {
 fn cut_log(dir: &Path, end: u64) {
     for file in std::fs::read_dir(dir.join("log")).unwrap() {
         let path = file.unwrap().path();
-        let Some(base) = path.file_stem().and_then(|name| name.to_str()?.parse::<u64>().ok()) else { continue };
+        let Some(base) = path.file_stem().and_then(|name| name.to_str()?.parse::<u64>().ok())
+        else {
+            continue;
+        };
         let mut bytes = std::fs::read(&path).unwrap();
         // The header was on the disk before the file was used.
         let keep = usize::try_from(end.saturating_sub(base)).unwrap().max(32);

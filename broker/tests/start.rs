@@ -66,7 +66,11 @@ async fn a_start_with_a_full_tail_and_a_hundred_thousand_leases_is_quick() {
     let began = Instant::now();
     let broker = Broker::open_with_clock(config, rig.clock.clone()).unwrap();
     let took = began.elapsed();
-    println!("start with {} KiB of log to read again and {LEASES} leases: {} ms", tail >> 10, took.as_millis());
+    println!(
+        "start with {} KiB of log to read again and {LEASES} leases: {} ms",
+        tail >> 10,
+        took.as_millis()
+    );
     assert!(took < START_MAX, "{took:?}");
     rig.broker.close();
     let rig = Rig { broker, dir: Arc::new(copy), ..rig };
@@ -83,12 +87,14 @@ async fn send_batch(rig: &Rig, number: usize, messages: usize, body: usize) {
         .map(|n| BatchItem {
             flag: 0,
             body: vec![b'x'; body].into(),
-            properties: properties::encode([(properties::UNIQ_KEY, format!("{number}-{n}"))]).unwrap(),
+            properties: properties::encode([(properties::UNIQ_KEY, format!("{number}-{n}"))])
+                .unwrap(),
         })
         .collect();
     let template = Rig::send_command("t", "x", None, "x");
     let mut header = SendMessageRequestHeader::decode_v2(&template.ext).unwrap();
     header.queue_id = i32::try_from(number % 4).unwrap();
     let body = encode_batch(&items).unwrap();
-    rig.ok(Command::request(request::SEND_BATCH_MESSAGE).with_header(&header).with_body(body)).await;
+    rig.ok(Command::request(request::SEND_BATCH_MESSAGE).with_header(&header).with_body(body))
+        .await;
 }

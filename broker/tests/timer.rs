@@ -70,7 +70,8 @@ impl Model {
                 let (time_ms, position) = (self.now + delay, self.sent);
                 self.sent += 1;
                 let queue = QueueKey { topic: 1, queue: 0 };
-                let row = HeldRow { time_ms, position, len: 1, tag_hash: 0, queue, store_time_ms: 0 };
+                let row =
+                    HeldRow { time_ms, position, len: 1, tag_hash: 0, queue, store_time_ms: 0 };
                 self.store.insert((time_ms, position), row);
                 self.untold.push((time_ms, position));
             }
@@ -84,7 +85,8 @@ impl Model {
             Event::Batch(max, fails) => drop(self.batch(max, fails)),
             Event::Recall(which) => {
                 if let Some(key) = self.store.keys().nth(which % self.store.len().max(1)).copied() {
-                    let expected = if self.recalling.contains(&key) { Err(Refusal::Recalled) } else { Ok(()) };
+                    let expected =
+                        if self.recalling.contains(&key) { Err(Refusal::Recalled) } else { Ok(()) };
                     assert_eq!(self.timer.recall(key.1), expected, "no batch is under way");
                     if expected.is_ok() {
                         self.recalling.push(key);
@@ -108,13 +110,20 @@ impl Model {
     fn batch(&mut self, max: usize, fails: bool) -> bool {
         let Look::Rows { from, until_ms, fresh } = self.timer.look(self.now) else { return false };
         assert!(until_ms <= self.now + 1, "nothing is early");
-        let found: Vec<HeldRow> = self.store.range(from..(until_ms, 0)).map(|(_, row)| *row).take(max).collect();
+        let found: Vec<HeldRow> =
+            self.store.range(from..(until_ms, 0)).map(|(_, row)| *row).take(max).collect();
         let done = found.len() < max;
         let batch = self.timer.found(&found, done.then_some(until_ms));
-        let fresh = fresh.filter(|fresh| !done && found.last().is_some_and(|row| (row.time_ms, row.position) < *fresh));
+        let fresh = fresh.filter(|fresh| {
+            !done && found.last().is_some_and(|row| (row.time_ms, row.position) < *fresh)
+        });
         let fresh = fresh.map_or(Vec::new(), |fresh| {
-            assert!(fresh.0 + self.precision >= until_ms, "only the last step comes before its turn");
-            let found: Vec<HeldRow> = self.store.range(fresh..(until_ms, 0)).map(|(_, row)| *row).take(FRESH).collect();
+            assert!(
+                fresh.0 + self.precision >= until_ms,
+                "only the last step comes before its turn"
+            );
+            let found: Vec<HeldRow> =
+                self.store.range(fresh..(until_ms, 0)).map(|(_, row)| *row).take(FRESH).collect();
             self.timer.found_fresh(&found, (found.len() < FRESH).then_some(until_ms))
         });
         if done {
@@ -139,7 +148,9 @@ impl Model {
         self.timer.moved();
         if let Some(last) = batch.last() {
             let passed_over = self.store.keys().find(|key| {
-                **key < (last.time_ms, last.position) && !self.untold.contains(key) && !self.recalling.contains(key)
+                **key < (last.time_ms, last.position)
+                    && !self.untold.contains(key)
+                    && !self.recalling.contains(key)
             });
             assert_eq!(passed_over, None, "an earlier one was passed over");
         }
@@ -149,14 +160,22 @@ impl Model {
     fn until_nothing_is_due(&mut self) {
         while self.batch(3, false) {}
         let step = self.now - self.now % self.precision;
-        let left =
-            self.store.keys().find(|key| key.0 <= step && !self.untold.contains(key) && !self.recalling.contains(key));
+        let left = self.store.keys().find(|key| {
+            key.0 <= step && !self.untold.contains(key) && !self.recalling.contains(key)
+        });
         assert_eq!(left, None, "late");
         // What it waits for is the first that is left, at a step that is not before it.
         let Look::Wait(at) = self.timer.look(self.now) else { panic!("there is nothing to do") };
-        if let Some(first) = self.store.keys().find(|key| !self.recalling.contains(key) && !self.untold.contains(key)) {
+        if let Some(first) = self
+            .store
+            .keys()
+            .find(|key| !self.recalling.contains(key) && !self.untold.contains(key))
+        {
             let at = at.expect("it waits for something");
-            assert!(at > self.now && at % self.precision == 0 && at < first.0 + self.precision, "{at} {first:?}");
+            assert!(
+                at > self.now && at % self.precision == 0 && at < first.0 + self.precision,
+                "{at} {first:?}"
+            );
         }
     }
 }
@@ -210,7 +229,8 @@ fn what_is_due_now_does_not_wait_for_a_backlog() {
     for _ in 0..40 {
         hold(&mut model, 5);
     }
-    let due_later: Vec<u64> = [2_500, 2_600, 2_700].into_iter().map(|delay| hold(&mut model, delay)).collect();
+    let due_later: Vec<u64> =
+        [2_500, 2_600, 2_700].into_iter().map(|delay| hold(&mut model, delay)).collect();
     model.apply(&Event::Advance(3_000));
     assert!(model.batch(4, false) && model.batch(4, false));
     assert!(

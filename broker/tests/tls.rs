@@ -70,8 +70,16 @@ impl Rig {
     /// The value of a metric, 0 if it is not shown.
     fn counted(&self, metric: &str) -> u64 {
         let mut text = String::new();
-        prometheus_client::encoding::text::encode(&mut text, &self.broker.metrics().registry().lock()).unwrap();
-        let line = text.lines().find_map(|line| line.strip_prefix(metric)?.strip_prefix(' ')).unwrap_or("0").to_owned();
+        prometheus_client::encoding::text::encode(
+            &mut text,
+            &self.broker.metrics().registry().lock(),
+        )
+        .unwrap();
+        let line = text
+            .lines()
+            .find_map(|line| line.strip_prefix(metric)?.strip_prefix(' '))
+            .unwrap_or("0")
+            .to_owned();
         line.parse().unwrap()
     }
 }
@@ -85,7 +93,9 @@ impl Drop for Rig {
 fn write_certificate(dir: &Path) {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     // The key first: a reader between the two sees a pair that does not fit, and keeps what it has.
-    for (name, text) in [("tls.key", made.signing_key.serialize_pem()), ("tls.crt", made.cert.pem())] {
+    for (name, text) in
+        [("tls.key", made.signing_key.serialize_pem()), ("tls.crt", made.cert.pem())]
+    {
         std::fs::write(dir.join("next"), text).unwrap();
         std::fs::rename(dir.join("next"), dir.join(name)).unwrap();
     }
@@ -114,7 +124,9 @@ impl Talk {
             self.write.write_all(&frame).await.ok()?;
             self.write.flush().await.ok()?;
             loop {
-                if let Some(answer) = remoting::decode(&mut self.buffer, remoting::DEFAULT_MAX_FRAME).unwrap() {
+                if let Some(answer) =
+                    remoting::decode(&mut self.buffer, remoting::DEFAULT_MAX_FRAME).unwrap()
+                {
                     return Some(answer);
                 }
                 if self.read.read_buf(&mut self.buffer).await.ok()? == 0 {
@@ -157,7 +169,8 @@ async fn what_may_come_in_follows_the_configuration_while_it_runs() {
     assert_eq!(rig.counted("waybill_broker_tls_refused_total{reason=\"plaintext\"}"), 1);
 
     let to = |tls_server_mode| {
-        let waiting = rig.broker.reconfigure(&BrokerConfig { tls_server_mode, ..rig.config.clone() });
+        let waiting =
+            rig.broker.reconfigure(&BrokerConfig { tls_server_mode, ..rig.config.clone() });
         assert_eq!(waiting, Ok(Vec::new()), "it needs no restart");
     };
     to(TlsServerMode::Permissive);
@@ -233,9 +246,20 @@ async fn without_a_certificate_it_does_not_start_and_without_being_told_it_is_pl
     assert!(BrokerConfig::default().tls().unwrap().is_none());
 
     let file = dir.path().join("broker.yaml");
-    std::fs::write(&file, "tlsServerCertPath: /nowhere/tls.crt\ntlsServerKeyPath: /nowhere/tls.key\n").unwrap();
+    std::fs::write(
+        &file,
+        "tlsServerCertPath: /nowhere/tls.crt\ntlsServerKeyPath: /nowhere/tls.key\n",
+    )
+    .unwrap();
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_waybill-broker"))
-        .args(["--config", file.to_str().unwrap(), "--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0"])
+        .args([
+            "--config",
+            file.to_str().unwrap(),
+            "--listen",
+            "127.0.0.1:0",
+            "--admin-listen",
+            "127.0.0.1:0",
+        ])
         .args(["--store", dir.path().join("store").to_str().unwrap()])
         .output()
         .unwrap();

@@ -34,7 +34,11 @@ pub struct Timing {
 
 impl Default for Timing {
     fn default() -> Self {
-        Self { lasts: Duration::from_secs(15), renew: Duration::from_secs(5), look: Duration::from_secs(2) }
+        Self {
+            lasts: Duration::from_secs(15),
+            renew: Duration::from_secs(5),
+            look: Duration::from_secs(2),
+        }
     }
 }
 
@@ -72,7 +76,13 @@ impl Election {
     /// A candidate of this name for the Lease in `namespace`. Two that run at once never have the same name; one that was started again
     /// in the same place should have the one from before, and goes on at once.
     #[must_use]
-    pub fn new(client: Client, namespace: &str, identity: String, clock: Arc<dyn Clock>, timing: Timing) -> Self {
+    pub fn new(
+        client: Client,
+        namespace: &str,
+        identity: String,
+        clock: Arc<dyn Clock>,
+        timing: Timing,
+    ) -> Self {
         let term = Term::of(timing.lasts, clock.clone());
         Self { api: Api::namespaced(client, namespace), identity, clock, timing, term }
     }
@@ -156,7 +166,13 @@ impl Election {
             let new = json!({ "metadata": { "name": LEASE }, "spec": self.spec(true, 0) });
             let new: Lease = serde_json::from_value(new).map_err(kube::Error::SerdeError)?;
             self.api
-                .create(&PostParams { field_manager: Some(FIELD_MANAGER.into()), ..PostParams::default() }, &new)
+                .create(
+                    &PostParams {
+                        field_manager: Some(FIELD_MANAGER.into()),
+                        ..PostParams::default()
+                    },
+                    &new,
+                )
                 .await?;
             return Ok(Taken::Ours);
         };
@@ -174,7 +190,8 @@ impl Election {
         let transitions = spec.lease_transitions.unwrap_or(0).saturating_add(i32::from(!ours));
         // The version makes sure that of two that take it only one succeeds.
         let patch = json!({ "metadata": { "resourceVersion": version }, "spec": self.spec(!ours, transitions) });
-        let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+        let params =
+            PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         self.api.patch(LEASE, &params, &Patch::Merge(patch)).await?;
         Ok(Taken::Ours)
     }
@@ -197,11 +214,16 @@ impl Election {
     async fn give_up(&self) {
         let release = async {
             let lease = self.api.get(LEASE).await?;
-            if lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_ref()) != Some(&self.identity) {
+            if lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_ref())
+                != Some(&self.identity)
+            {
                 return Ok(());
             }
             let patch = json!({ "metadata": { "resourceVersion": lease.resource_version() }, "spec": { "holderIdentity": "" } });
-            let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+            let params = PatchParams {
+                field_manager: Some(FIELD_MANAGER.to_owned()),
+                ..PatchParams::default()
+            };
             self.api.patch(LEASE, &params, &Patch::Merge(patch)).await.map(drop)
         };
         match timeout(self.timing.renew, release).await {

@@ -155,13 +155,19 @@ fn main() -> ExitCode {
 
 /// One thread for everything: it waits for others most of the time. What is looked up in DNS has a few threads of its own.
 fn runtime() -> std::io::Result<Runtime> {
-    Builder::new_current_thread().enable_all().max_blocking_threads(LOOKUPS).thread_stack_size(LOOKUP_STACK).build()
+    Builder::new_current_thread()
+        .enable_all()
+        .max_blocking_threads(LOOKUPS)
+        .thread_stack_size(LOOKUP_STACK)
+        .build()
 }
 
 async fn start(args: RunArgs) -> Result<(), String> {
     let listener = listen(args.admin_listen).map_err(|error| error.to_string())?;
     let metrics = Metrics::default();
-    let client = to_api_server(&metrics).await.map_err(|error| format!("no way to the API server: {error}"))?;
+    let client = to_api_server(&metrics)
+        .await
+        .map_err(|error| format!("no way to the API server: {error}"))?;
     let mut asked_to_stop = Box::pin(signal::shutdown_requested());
     // The admin port says that it is ready for as long as the webhook answers: a Service that has no other sends questions here.
     let (stop, closed) = (CancellationToken::new(), CancellationToken::new());
@@ -169,14 +175,17 @@ async fn start(args: RunArgs) -> Result<(), String> {
     let can_answer = webhook.as_ref().map(|_| Arc::<AtomicBool>::default());
     let ready = can_answer.clone();
     let ready = move || match &ready {
-        Some(ready) if !ready.load(Ordering::Relaxed) => Err("the webhook has no certificate yet".to_owned()),
+        Some(ready) if !ready.load(Ordering::Relaxed) => {
+            Err("the webhook has no certificate yet".to_owned())
+        }
         _ready => Ok(()),
     };
     let mut registry = Registry::default();
     metrics.register(&mut registry);
     let admin_port = Admin::new(Arc::new(Mutex::new(registry)), ready, || serde_json::Value::Null);
     let admin = tokio::spawn(admin_port.serve(listener, closed.clone()));
-    let scope = if args.namespace.is_empty() { Scope::Cluster } else { Scope::Namespaces(args.namespace) };
+    let scope =
+        if args.namespace.is_empty() { Scope::Cluster } else { Scope::Namespaces(args.namespace) };
     let cluster_chooses_users = tokio::select! {
         chooses = cluster_chooses_users(args.pod_users, &client) => chooses,
         () = &mut asked_to_stop => return Ok(()),
@@ -192,7 +201,9 @@ async fn start(args: RunArgs) -> Result<(), String> {
         rollouts: Rollouts::default(),
         term: Term::default(),
         address: Arc::new(place::remoting),
-        configuration: Arc::new(|address| async move { admin::configuration(&address).await }.boxed()),
+        configuration: Arc::new(|address| {
+            async move { admin::configuration(&address).await }.boxed()
+        }),
         images: Images {
             broker: args.broker_image,
             sidecar: args.sidecar_image,
@@ -214,10 +225,19 @@ async fn start(args: RunArgs) -> Result<(), String> {
         Timing::default(),
     );
     let (webhook, webhook_listener) = webhook.unzip();
-    let answering = webhook.clone().zip(webhook_listener).zip(can_answer).map(|((webhook, listener), ready)| {
-        let serving = inject::serve(listener, context.clone(), scope.clone(), webhook, ready, stop.clone());
-        tokio::spawn(serving)
-    });
+    let answering = webhook.clone().zip(webhook_listener).zip(can_answer).map(
+        |((webhook, listener), ready)| {
+            let serving = inject::serve(
+                listener,
+                context.clone(),
+                scope.clone(),
+                webhook,
+                ready,
+                stop.clone(),
+            );
+            tokio::spawn(serving)
+        },
+    );
     let leading = {
         let stop = stop.clone();
         let term = if args.leader_election { election.term() } else { Term::default() };
@@ -231,7 +251,8 @@ async fn start(args: RunArgs) -> Result<(), String> {
                         inject::keep_certificates(context.clone(), webhook, stop.clone()).await;
                     }
                 };
-                futures::future::join(run(scope, context.clone(), stop.clone()), certificates).await;
+                futures::future::join(run(scope, context.clone(), stop.clone()), certificates)
+                    .await;
                 context.metrics.leads_no_more();
             };
             if args.leader_election {
@@ -274,7 +295,9 @@ async fn cluster_chooses_users(said: PodUsers, client: &Client) -> bool {
             PodUsers::Operator => return false,
             PodUsers::Cluster => return true,
             PodUsers::Auto => match client.list_api_groups().await {
-                Ok(found) => return found.groups.iter().any(|group| group.name == "security.openshift.io"),
+                Ok(found) => {
+                    return found.groups.iter().any(|group| group.name == "security.openshift.io");
+                }
                 Err(error) => warn!(%error, "cannot list the API groups, retrying"),
             },
         }
@@ -284,7 +307,8 @@ async fn cluster_chooses_users(said: PodUsers, client: &Client) -> bool {
 
 /// The webhook that is asked for, and where it listens.
 fn webhook(args: &RunArgs) -> Result<Option<(Webhook, TcpListener)>, String> {
-    let (Some(address), Some((namespace, service))) = (args.webhook_listen, &args.webhook_service) else {
+    let (Some(address), Some((namespace, service))) = (args.webhook_listen, &args.webhook_service)
+    else {
         return Ok(None);
     };
     let listener = listen(address).map_err(|error| error.to_string())?;

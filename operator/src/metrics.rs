@@ -108,7 +108,11 @@ impl Metrics {
     /// Adds everything to `registry`.
     pub fn register(&self, registry: &mut Registry) {
         let Self { leading, reconciliations, took, requests, admissions, resources } = self.clone();
-        registry.register("waybill_operator_leading", "1 while this operator is the one that works", leading);
+        registry.register(
+            "waybill_operator_leading",
+            "1 while this operator is the one that works",
+            leading,
+        );
         registry.register(
             "waybill_operator_reconciliations",
             "Reconciliations, by whether the API server did its part",
@@ -156,14 +160,18 @@ impl Metrics {
     {
         let (reconciliations, took) = (self.reconciliations.clone(), self.took.clone());
         move |object, context| {
-            let (controller, reconciliations, took) = (controller.clone(), reconciliations.clone(), took.clone());
+            let (controller, reconciliations, took) =
+                (controller.clone(), reconciliations.clone(), took.clone());
             let work = reconcile(object, context);
             async move {
                 let began = Instant::now();
                 let result = work.await;
                 let outcome = if result.is_ok() { "done" } else { "failed" };
-                reconciliations.get_or_create(&Ended { controller: controller.clone(), outcome }).inc();
-                took.get_or_create(&OfController { controller }).observe(began.elapsed().as_secs_f64());
+                reconciliations
+                    .get_or_create(&Ended { controller: controller.clone(), outcome })
+                    .inc();
+                took.get_or_create(&OfController { controller })
+                    .observe(began.elapsed().as_secs_f64());
                 result
             }
             .boxed()
@@ -197,7 +205,8 @@ impl Metrics {
 
 /// Which of its conditions holds, the worst of several, and why.
 fn told(object: &impl Told) -> (&'static str, String) {
-    let holding = object.conditions().iter().filter(|condition| condition.status == ConditionStatus::True);
+    let holding =
+        object.conditions().iter().filter(|condition| condition.status == ConditionStatus::True);
     let holds = holding.max_by_key(|condition| condition.kind);
     match holds {
         Some(condition) => {
@@ -228,7 +237,12 @@ impl Collector for Resources {
             count(&mut numbers);
         }
         let help = "Resources that this operator looks after, by what they tell of themselves";
-        let mut family = encoder.encode_descriptor("waybill_operator_resources", help, None, MetricType::Gauge)?;
+        let mut family = encoder.encode_descriptor(
+            "waybill_operator_resources",
+            help,
+            None,
+            MetricType::Gauge,
+        )?;
         for (labels, number) in &numbers {
             ConstGauge::new(*number).encode(family.encode_family(labels)?)?;
         }
@@ -273,8 +287,10 @@ where
         let answer = self.inner.call(request);
         async move {
             let answer = answer.await;
-            let code =
-                answer.as_ref().map_or_else(|_| "none".to_owned(), |response| response.status().as_str().to_owned());
+            let code = answer.as_ref().map_or_else(
+                |_| "none".to_owned(),
+                |response| response.status().as_str().to_owned(),
+            );
             requests.get_or_create(&Asked { method, code }).inc();
             answer
         }

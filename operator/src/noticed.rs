@@ -21,10 +21,16 @@ impl<M, S> Default for Noticed<M, S> {
 impl<M: PartialEq, S: PartialEq> Noticed<M, S> {
     /// Whether this event concerns others: the resource is new, or what matters has changed. What else its status says, it may say
     /// often, and does not concern them. An event in which nothing is new is the resource's end, or tells of its metadata, and does.
-    pub(crate) fn concerns_others(&self, resource: &impl ResourceExt, matters: M, status: S) -> bool {
+    pub(crate) fn concerns_others(
+        &self,
+        resource: &impl ResourceExt,
+        matters: M,
+        status: S,
+    ) -> bool {
         let mut seen = self.0.lock();
         let key = key(resource);
-        let concerns = seen.get(&key).is_none_or(|(before, said)| *before != matters || *said == status);
+        let concerns =
+            seen.get(&key).is_none_or(|(before, said)| *before != matters || *said == status);
         seen.insert(key, (matters, status));
         concerns
     }
@@ -36,5 +42,9 @@ where
     K: Resource<DynamicType = ()> + Clone + 'static,
 {
     let known: Vec<Arc<K>> = known.state();
-    known.iter().filter(|object| concerned(object)).map(|object| ObjectRef::from_obj(&**object)).collect()
+    known
+        .iter()
+        .filter(|object| concerned(object))
+        .map(|object| ObjectRef::from_obj(&**object))
+        .collect()
 }

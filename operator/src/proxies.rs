@@ -19,7 +19,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::api::{Broker, FIELD_MANAGER, Proxy};
-use crate::build::{INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, PROXY, PROXY_NAMESPACE, proxy_of};
+use crate::build::{
+    INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, PROXY, PROXY_NAMESPACE, proxy_of,
+};
 use crate::noticed::{Noticed, those};
 use crate::reconcile::{Context, Proxies, on_proxy_error, reconcile_proxy, sweep};
 use crate::run::{Scope, controller_of, watch_over};
@@ -37,7 +39,8 @@ pub(crate) async fn look_after_proxies(scope: &Scope, context: &Context, stop: &
         let known = controller.store();
         context.metrics.look_at(known.clone());
         let watches = Watches { proxies: &proxies, number };
-        let controller = watches.everywhere::<ConfigMap>(controller, &made_for_proxies(), of_labels);
+        let controller =
+            watches.everywhere::<ConfigMap>(controller, &made_for_proxies(), of_labels);
         let controller = watches.made::<Service>(controller);
         let controller = watches.made::<ServiceAccount>(controller);
         let controller = watches.made::<PodDisruptionBudget>(controller);
@@ -49,19 +52,21 @@ pub(crate) async fn look_after_proxies(scope: &Scope, context: &Context, stop: &
         };
         let controller = watches.made::<Pod>(controller);
         let controller = watches.everywhere::<Pod>(controller, INJECT, of_injected);
-        let controller = match scope.apis::<DeserializeGuard<Broker>>(&context.client).into_iter().nth(number) {
-            Some(brokers) => {
-                let noticed = Noticed::default();
-                controller.reconcile_on(by_resource(brokers, move |broker: Broker| {
-                    // One that has another number of brokers concerns the Proxies in front of it.
-                    let there = broker.status.as_ref().map_or(0, |status| status.replicas);
-                    let matters = (broker.metadata.generation, there);
-                    let concerns = noticed.concerns_others(&broker, matters, broker.status.clone());
-                    if concerns { of_broker(&known, &broker) } else { Vec::new() }
-                }))
-            }
-            None => controller,
-        };
+        let controller =
+            match scope.apis::<DeserializeGuard<Broker>>(&context.client).into_iter().nth(number) {
+                Some(brokers) => {
+                    let noticed = Noticed::default();
+                    controller.reconcile_on(by_resource(brokers, move |broker: Broker| {
+                        // One that has another number of brokers concerns the Proxies in front of it.
+                        let there = broker.status.as_ref().map_or(0, |status| status.replicas);
+                        let matters = (broker.metadata.generation, there);
+                        let concerns =
+                            noticed.concerns_others(&broker, matters, broker.status.clone());
+                        if concerns { of_broker(&known, &broker) } else { Vec::new() }
+                    }))
+                }
+                None => controller,
+            };
         let controller = controller.graceful_shutdown_on(stop.clone().cancelled_owned());
         let reconcile = context.metrics.counted(Proxy::kind(&()), reconcile_proxy);
         watch_over(controller.run(reconcile, on_proxy_error, proxies.clone()))
@@ -119,9 +124,13 @@ impl Watches<'_> {
         };
         apis.into_iter().fold(controller, |controller, api| {
             let home = home.clone();
-            controller.reconcile_on(by_metadata(api, watcher::Config::default().labels(labels), move |object| {
-                whose(&object).filter(|proxy| home.is_none() || proxy.namespace == home)
-            }))
+            controller.reconcile_on(by_metadata(
+                api,
+                watcher::Config::default().labels(labels),
+                move |object| {
+                    whose(&object).filter(|proxy| home.is_none() || proxy.namespace == home)
+                },
+            ))
         })
     }
 }
@@ -132,7 +141,9 @@ fn made_for_proxies() -> String {
 }
 
 /// The Proxy for which the operator made an object.
-fn of_labels<K: Resource<DynamicType = ()>>(object: &PartialObjectMeta<K>) -> Option<ObjectRef<Proxy>> {
+fn of_labels<K: Resource<DynamicType = ()>>(
+    object: &PartialObjectMeta<K>,
+) -> Option<ObjectRef<Proxy>> {
     let labels = object.metadata.labels.as_ref()?;
     let home = labels.get(PROXY_NAMESPACE).or(object.metadata.namespace.as_ref())?;
     Some(ObjectRef::new(proxy_of(labels)?).within(home))
@@ -148,7 +159,8 @@ fn of_injected(pod: &PartialObjectMeta<Pod>) -> Option<ObjectRef<Proxy>> {
 /// The Proxies in front of a Broker.
 fn of_broker(known: &Store<Proxy>, broker: &Broker) -> Vec<ObjectRef<Proxy>> {
     those(known, |proxy| {
-        let named = proxy.spec.broker_ref.as_ref().is_some_and(|named| named.name == broker.name_any());
+        let named =
+            proxy.spec.broker_ref.as_ref().is_some_and(|named| named.name == broker.name_any());
         named && proxy.namespace() == broker.namespace()
     })
 }

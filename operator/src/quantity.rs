@@ -3,7 +3,9 @@
 /// The amount in thousandths. None: it is no amount, or one that nobody has.
 #[must_use]
 pub fn parse(text: &str) -> Option<i128> {
-    let split = text.find(|c: char| !c.is_ascii_digit() && !matches!(c, '.' | '-' | '+')).unwrap_or(text.len());
+    let split = text
+        .find(|c: char| !c.is_ascii_digit() && !matches!(c, '.' | '-' | '+'))
+        .unwrap_or(text.len());
     let (number, unit) = text.split_at_checked(split)?;
     let (sign, number) = match number.strip_prefix('-') {
         Some(number) => (-1, number),
@@ -43,7 +45,9 @@ fn factor(unit: &str) -> Option<i128> {
         "Ti" => Some(1 << 40),
         "Pi" => Some(1 << 50),
         "Ei" => Some(1 << 60),
-        exponent => decimal(exponent.strip_prefix(['e', 'E'])?.parse().ok().filter(|power| *power <= 18)?),
+        exponent => {
+            decimal(exponent.strip_prefix(['e', 'E'])?.parse().ok().filter(|power| *power <= 18)?)
+        }
     }
 }
 

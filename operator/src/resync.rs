@@ -40,7 +40,8 @@ where
             }
             let due = those(&known, |resource| part_of(&key(resource)) == part);
             soon = u32::saturating_sub(soon, 1);
-            let wait = if soon == 0 { pause } else { SOON * u32::try_from(due.len()).unwrap_or(PARTS) };
+            let wait =
+                if soon == 0 { pause } else { SOON * u32::try_from(due.len()).unwrap_or(PARTS) };
             Some((stream::iter(due), ((part + 1) % PARTS, soon, wait)))
         }
     })

@@ -23,7 +23,8 @@ use crate::build::{INSTANCE, MANAGED_BY, uses};
 use crate::noticed::{Noticed, those};
 use crate::proxies::look_after_proxies;
 use crate::reconcile::{
-    Context, Kind, OnBrokers, Unreadable, on_api_error, on_broker_error, reconcile, reconcile_broker,
+    Context, Kind, OnBrokers, Unreadable, on_api_error, on_broker_error, reconcile,
+    reconcile_broker,
 };
 use crate::resync::resync;
 use crate::triggers::{by_metadata, by_resource};
@@ -62,7 +63,9 @@ impl Scope {
     {
         match self {
             Self::Cluster => vec![Api::all(client.clone())],
-            Self::Namespaces(names) => names.iter().map(|name| Api::namespaced(client.clone(), name)).collect(),
+            Self::Namespaces(names) => {
+                names.iter().map(|name| Api::namespaced(client.clone(), name)).collect()
+            }
         }
     }
 }
@@ -91,7 +94,13 @@ pub async fn run(scope: Scope, context: Context, stop: CancellationToken) {
 /// most of a small resource.
 pub(crate) fn controller_of<K>(api: Api<DeserializeGuard<K>>, context: &Context) -> Controller<K>
 where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Clone
+        + Debug
+        + DeserializeOwned
+        + Send
+        + Sync
+        + 'static,
 {
     let (known, writer) = reflector::store();
     let objects = reflector(writer, readable(api, known.clone(), context)).applied_objects();
@@ -100,24 +109,36 @@ where
 
 /// The same of a kind of which there may be thousands: what is there when a watch begins is not all looked at at once. That all of it
 /// was listed is told, and [`resync`] goes through it.
-fn controller_of_many<K>(api: Api<DeserializeGuard<K>>, context: &Context) -> (Controller<K>, Arc<Notify>)
+fn controller_of_many<K>(
+    api: Api<DeserializeGuard<K>>,
+    context: &Context,
+) -> (Controller<K>, Arc<Notify>)
 where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Clone
+        + Debug
+        + DeserializeOwned
+        + Send
+        + Sync
+        + 'static,
 {
     let (known, writer) = reflector::store();
     let listed = Arc::<Notify>::default();
     let tell = listed.clone();
-    let changed = reflector(writer, readable(api, known.clone(), context)).try_filter_map(move |event| {
-        let changed = match event {
-            watcher::Event::Apply(object) => Some(object),
-            watcher::Event::InitDone => {
-                tell.notify_one();
-                None
-            }
-            watcher::Event::Init | watcher::Event::InitApply(_) | watcher::Event::Delete(_) => None,
-        };
-        future::ready(Ok(changed))
-    });
+    let changed =
+        reflector(writer, readable(api, known.clone(), context)).try_filter_map(move |event| {
+            let changed = match event {
+                watcher::Event::Apply(object) => Some(object),
+                watcher::Event::InitDone => {
+                    tell.notify_one();
+                    None
+                }
+                watcher::Event::Init | watcher::Event::InitApply(_) | watcher::Event::Delete(_) => {
+                    None
+                }
+            };
+            future::ready(Ok(changed))
+        });
     let controller = Controller::for_stream(changed, known);
     (controller.with_config(Config::default().concurrency(AT_ONCE)), listed)
 }
@@ -130,7 +151,13 @@ fn readable<K>(
     context: &Context,
 ) -> impl Stream<Item = watcher::Result<watcher::Event<K>>> + Send + 'static
 where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Clone
+        + Debug
+        + DeserializeOwned
+        + Send
+        + Sync
+        + 'static,
 {
     let unreadable = Unreadable::new(context);
     let lighter = |mut object: K| {
@@ -144,7 +171,9 @@ where
             let (object, is_init) = match event {
                 watcher::Event::Init => return Ok(Some(watcher::Event::Init)),
                 watcher::Event::InitDone => return Ok(Some(watcher::Event::InitDone)),
-                watcher::Event::Delete(object) => return Ok(former(&known, &object).map(watcher::Event::Delete)),
+                watcher::Event::Delete(object) => {
+                    return Ok(former(&known, &object).map(watcher::Event::Delete));
+                }
                 watcher::Event::InitApply(object) => (object, true),
                 watcher::Event::Apply(object) => (object, false),
             };
@@ -164,18 +193,24 @@ where
 }
 
 /// A resource as it was when it could be read last.
-fn former<K: Resource<DynamicType = ()> + Clone>(known: &Store<K>, object: &DeserializeGuard<K>) -> Option<K> {
+fn former<K: Resource<DynamicType = ()> + Clone>(
+    known: &Store<K>,
+    object: &DeserializeGuard<K>,
+) -> Option<K> {
     let of = ObjectRef::new(&object.name_any()).within(&object.namespace().unwrap_or_default());
     known.get(&of).map(Arc::unwrap_or_clone)
 }
 
 /// What the operator made for brokers. Of these objects only the metadata is watched, and nothing is kept.
 fn made_for_brokers() -> watcher::Config {
-    watcher::Config::default().labels(&format!("{MANAGED_BY}={FIELD_MANAGER},app.kubernetes.io/component=broker"))
+    watcher::Config::default()
+        .labels(&format!("{MANAGED_BY}={FIELD_MANAGER},app.kubernetes.io/component=broker"))
 }
 
 /// The Broker for which the operator made an object. By its labels, so that one that loses its owner is noticed.
-fn made_for<K: Resource<DynamicType = ()>>(object: &PartialObjectMeta<K>) -> Option<ObjectRef<Broker>> {
+fn made_for<K: Resource<DynamicType = ()>>(
+    object: &PartialObjectMeta<K>,
+) -> Option<ObjectRef<Broker>> {
     let name = object.metadata.labels.as_ref()?.get(INSTANCE)?;
     Some(ObjectRef::new(name).within(object.metadata.namespace.as_ref()?))
 }
@@ -187,29 +222,39 @@ async fn look_after_brokers(scope: &Scope, context: &Context, stop: &Cancellatio
     let mut accounts = scope.apis::<ServiceAccount>(&context.client).into_iter();
     let mut budgets = scope.apis::<PodDisruptionBudget>(&context.client).into_iter();
     let mut policies = scope.apis::<NetworkPolicy>(&context.client).into_iter();
-    let controllers = scope.apis::<DeserializeGuard<Broker>>(&context.client).into_iter().map(|api| {
-        let mut controller = controller_of(api, context);
-        context.metrics.look_at(controller.store());
-        controller = owning(controller, sets.next());
-        controller = owning(controller, configs.next());
-        controller = owning(controller, services.next());
-        controller = owning(controller, accounts.next());
-        controller = owning(controller, budgets.next());
-        if context.policies.is_some() {
-            controller = owning(controller, policies.next());
-            for proxies in scope.apis::<DeserializeGuard<Proxy>>(&context.client) {
-                let (known, noticed) = (controller.store(), Noticed::default());
-                // Those that use its brokers may reach them.
-                controller = controller.reconcile_on(by_resource(proxies, move |proxy: Proxy| {
-                    let concerns = noticed.concerns_others(&proxy, proxy.metadata.generation, proxy.status.clone());
-                    if concerns { those(&known, |broker| uses(&proxy, broker)) } else { Vec::new() }
-                }));
+    let controllers =
+        scope.apis::<DeserializeGuard<Broker>>(&context.client).into_iter().map(|api| {
+            let mut controller = controller_of(api, context);
+            context.metrics.look_at(controller.store());
+            controller = owning(controller, sets.next());
+            controller = owning(controller, configs.next());
+            controller = owning(controller, services.next());
+            controller = owning(controller, accounts.next());
+            controller = owning(controller, budgets.next());
+            if context.policies.is_some() {
+                controller = owning(controller, policies.next());
+                for proxies in scope.apis::<DeserializeGuard<Proxy>>(&context.client) {
+                    let (known, noticed) = (controller.store(), Noticed::default());
+                    // Those that use its brokers may reach them.
+                    controller =
+                        controller.reconcile_on(by_resource(proxies, move |proxy: Proxy| {
+                            let concerns = noticed.concerns_others(
+                                &proxy,
+                                proxy.metadata.generation,
+                                proxy.status.clone(),
+                            );
+                            if concerns {
+                                those(&known, |broker| uses(&proxy, broker))
+                            } else {
+                                Vec::new()
+                            }
+                        }));
+                }
             }
-        }
-        let controller = controller.graceful_shutdown_on(stop.clone().cancelled_owned());
-        let reconcile = context.metrics.counted(Broker::kind(&()), reconcile_broker);
-        watch_over(controller.run(reconcile, on_broker_error, Arc::new(context.clone())))
-    });
+            let controller = controller.graceful_shutdown_on(stop.clone().cancelled_owned());
+            let reconcile = context.metrics.counted(Broker::kind(&()), reconcile_broker);
+            watch_over(controller.run(reconcile, on_broker_error, Arc::new(context.clone())))
+        });
     future::join_all(controllers).await;
 }
 
@@ -218,7 +263,8 @@ where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
 {
     match api {
-        Some(api) => controller.reconcile_on(by_metadata(api, made_for_brokers(), |object| made_for(&object))),
+        Some(api) => controller
+            .reconcile_on(by_metadata(api, made_for_brokers(), |object| made_for(&object))),
         None => controller,
     }
 }
@@ -239,7 +285,10 @@ async fn look_after<K: OnBrokers>(scope: &Scope, context: &Context, stop: &Cance
             .reconcile_on(again)
             .reconcile_on(by_resource(brokers, move |broker: Broker| {
                 // One that changes its number, or has another number of brokers there or ready, concerns all that stands for something on it.
-                let there = broker.status.as_ref().map_or((0, 0), |status| (status.replicas, status.ready_replicas));
+                let there = broker
+                    .status
+                    .as_ref()
+                    .map_or((0, 0), |status| (status.replicas, status.ready_replicas));
                 let matters = (broker.metadata.generation, there);
                 let concerns = noticed.concerns_others(&broker, matters, broker.status.clone());
                 if concerns { of_broker(&affected, &broker) } else { Vec::new() }
@@ -252,12 +301,15 @@ async fn look_after<K: OnBrokers>(scope: &Scope, context: &Context, stop: &Cance
 }
 
 fn of_broker<K: OnBrokers>(known: &Store<K>, broker: &Broker) -> Vec<ObjectRef<K>> {
-    those(known, |object| object.namespace() == broker.namespace() && object.broker_ref().name == broker.name_any())
+    those(known, |object| {
+        object.namespace() == broker.namespace() && object.broker_ref().name == broker.name_any()
+    })
 }
 
 /// Reconciliations that fail are logged where they are tried again; here it is about the watches.
-pub(crate) async fn watch_over<T, E, Q>(results: impl Stream<Item = Result<T, controller::Error<E, Q>>>)
-where
+pub(crate) async fn watch_over<T, E, Q>(
+    results: impl Stream<Item = Result<T, controller::Error<E, Q>>>,
+) where
     E: std::error::Error + 'static,
     Q: std::error::Error + 'static,
 {

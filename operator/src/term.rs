@@ -83,7 +83,9 @@ impl Term {
             let (client, term) = (client.clone(), term.clone());
             async move {
                 if request.method() != Method::GET && !term.holds() {
-                    return Err(kube::Error::Service("another operator leads, or may lead, now".into()));
+                    return Err(kube::Error::Service(
+                        "another operator leads, or may lead, now".into(),
+                    ));
                 }
                 client.send(request).await
             }

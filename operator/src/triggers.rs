@@ -22,7 +22,8 @@ where
     O: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
     I: IntoIterator<Item = ObjectRef<K>, IntoIter: Send> + 'static,
 {
-    heard::<O, _>(metadata_watcher(api, config)).flat_map(move |object| stream::iter(concerned(object)))
+    heard::<O, _>(metadata_watcher(api, config))
+        .flat_map(move |object| stream::iter(concerned(object)))
 }
 
 /// Returns the resources that events of other resources concern. One that this version cannot read concerns nobody.

@@ -12,7 +12,8 @@ use crate::api::{Proxy, User};
 use crate::build::users::concerns;
 use crate::noticed::{Noticed, those};
 use crate::reconcile::{
-    Context, Kind, Proxies, on_proxy_users_error, on_user_error, reconcile_proxy_users, reconcile_user,
+    Context, Kind, Proxies, on_proxy_users_error, on_user_error, reconcile_proxy_users,
+    reconcile_user,
 };
 use crate::run::{Scope, controller_of, watch_over};
 use crate::triggers::by_resource;
@@ -24,14 +25,19 @@ pub(crate) async fn look_after_users(scope: &Scope, context: &Context, stop: &Ca
     let users = scope.apis::<DeserializeGuard<User>>(&context.client).into_iter();
     let pairs = users.zip(scope.apis::<DeserializeGuard<Proxy>>(&context.client));
     let controllers = pairs.map(|(users, proxies)| {
-        let (telling, writing) = (controller_of(users.clone(), context), controller_of(proxies.clone(), context));
+        let (telling, writing) =
+            (controller_of(users.clone(), context), controller_of(proxies.clone(), context));
         let (known_users, known_proxies) = (telling.store(), writing.store());
         context.metrics.look_at(known_users.clone());
         let kind = Arc::new(Kind { context: context.clone(), known: known_users.clone() });
         let noticed = Noticed::default();
         let telling = telling
             .reconcile_on(by_resource(proxies, move |proxy: Proxy| {
-                let concerns = noticed.concerns_others(&proxy, proxy.metadata.generation, proxy.status.clone());
+                let concerns = noticed.concerns_others(
+                    &proxy,
+                    proxy.metadata.generation,
+                    proxy.status.clone(),
+                );
                 if concerns { users_of(&known_users, &proxy) } else { Vec::new() }
             }))
             .graceful_shutdown_on(stop.clone().cancelled_owned());
@@ -39,7 +45,11 @@ pub(crate) async fn look_after_users(scope: &Scope, context: &Context, stop: &Ca
             .reconcile_on(by_resource(users, move |user: User| proxies_of(&known_proxies, &user)))
             .graceful_shutdown_on(stop.clone().cancelled_owned());
         future::join(
-            watch_over(telling.run(context.metrics.counted(User::kind(&()), reconcile_user), on_user_error, kind)),
+            watch_over(telling.run(
+                context.metrics.counted(User::kind(&()), reconcile_user),
+                on_user_error,
+                kind,
+            )),
             watch_over(writing.run(
                 context.metrics.counted("ProxyUsers".into(), reconcile_proxy_users),
                 on_proxy_users_error,

@@ -70,7 +70,8 @@ mod tests {
             ("", "[::]:8081"),
         ] {
             assert!(
-                to_listen_on(wrong).is_err_and(|said| said.contains("HOST:PORT") && said.contains(example)),
+                to_listen_on(wrong)
+                    .is_err_and(|said| said.contains("HOST:PORT") && said.contains(example)),
                 "{wrong}"
             );
         }

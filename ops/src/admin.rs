@@ -72,10 +72,13 @@ impl Admin {
                 Ok(exposition::joined(&texts.collect::<Result<Vec<_>, fmt::Error>>()?))
             }),
             ready: Arc::new(move || {
-                asked.iter().try_for_each(|(name, part)| part.ready().map_err(|reason| format!("{name}: {reason}")))
+                asked.iter().try_for_each(|(name, part)| {
+                    part.ready().map_err(|reason| format!("{name}: {reason}"))
+                })
             }),
             config: Arc::new(move || {
-                let views = configured.iter().map(|(name, part)| ((*name).to_owned(), (part.config)()));
+                let views =
+                    configured.iter().map(|(name, part)| ((*name).to_owned(), (part.config)()));
                 serde_json::Value::Object(views.collect())
             }),
         }
@@ -106,7 +109,8 @@ impl Admin {
             .route("/metrics", get(metrics))
             .route("/config", get(config))
             .with_state(self);
-        let server = axum::serve(listener, router).with_graceful_shutdown(stop.clone().cancelled_owned());
+        let server =
+            axum::serve(listener, router).with_graceful_shutdown(stop.clone().cancelled_owned());
         tokio::select! {
             // axum's server never ends with an error of its own: it goes on accepting after a failed accept.
             _ended = server.into_future() => {}
@@ -118,7 +122,9 @@ impl Admin {
 async fn readyz(State(admin): State<Admin>) -> Response {
     match admin.ready() {
         Ok(()) => "ready\n".into_response(),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")).into_response(),
+        Err(reason) => {
+            (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")).into_response()
+        }
     }
 }
 
@@ -126,7 +132,10 @@ async fn metrics(State(admin): State<Admin>) -> Response {
     const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     match admin.metrics_text() {
         Ok(body) => ([(header::CONTENT_TYPE, OPEN_METRICS)], body).into_response(),
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("cannot write metrics: {error}\n")).into_response(),
+        Err(error) => {
+            (StatusCode::INTERNAL_SERVER_ERROR, format!("cannot write metrics: {error}\n"))
+                .into_response()
+        }
     }
 }
 
@@ -159,17 +168,29 @@ mod tests {
             let mut registry = Registry::default();
             registry.register(name, "A test", Counter::<u64>::default());
             let ready = ready.clone();
-            let check = move || if ready.load(Ordering::SeqCst) { Ok(()) } else { Err("not yet".to_owned()) };
-            Admin::new(Arc::new(Mutex::new(registry)), check, move || serde_json::json!({ "is": name }))
+            let check = move || {
+                if ready.load(Ordering::SeqCst) { Ok(()) } else { Err("not yet".to_owned()) }
+            };
+            Admin::new(
+                Arc::new(Mutex::new(registry)),
+                check,
+                move || serde_json::json!({ "is": name }),
+            )
         };
         let ready = [Arc::new(AtomicBool::new(true)), Arc::new(AtomicBool::new(false))];
-        let admin = Admin::joined([("broker", part("one", &ready[0])), ("sidecar", part("two", &ready[1]))]);
+        let admin = Admin::joined([
+            ("broker", part("one", &ready[0])),
+            ("sidecar", part("two", &ready[1])),
+        ]);
         assert_eq!(admin.ready(), Err("sidecar: not yet".to_owned()));
         ready[1].store(true, Ordering::SeqCst);
         assert_eq!(admin.ready(), Ok(()));
         ready[0].store(false, Ordering::SeqCst);
         assert_eq!(admin.ready(), Err("broker: not yet".to_owned()));
-        assert_eq!((admin.config)(), serde_json::json!({"broker": {"is": "one"}, "sidecar": {"is": "two"}}));
+        assert_eq!(
+            (admin.config)(),
+            serde_json::json!({"broker": {"is": "one"}, "sidecar": {"is": "two"}})
+        );
         let metrics = admin.metrics_text().expect("text");
         for wanted in ["one_total{part=\"broker\"} 0\n", "two_total{part=\"sidecar\"} 0\n"] {
             assert!(metrics.contains(wanted), "{wanted} is missing in {metrics}");
@@ -186,7 +207,13 @@ mod tests {
         let seen = ready.clone();
         let admin = Admin::new(
             Arc::new(Mutex::new(registry)),
-            move || if seen.load(Ordering::SeqCst) { Ok(()) } else { Err("the store is being read".into()) },
+            move || {
+                if seen.load(Ordering::SeqCst) {
+                    Ok(())
+                } else {
+                    Err("the store is being read".into())
+                }
+            },
             || serde_json::json!({"flush": "sync"}),
         );
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
@@ -196,13 +223,18 @@ mod tests {
 
         assert!(get(address, "/healthz").await.starts_with("HTTP/1.1 200"));
         let answer = get(address, "/readyz").await;
-        assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("the store is being read"), "{answer}");
+        assert!(
+            answer.starts_with("HTTP/1.1 503") && answer.contains("the store is being read"),
+            "{answer}"
+        );
         ready.store(true, Ordering::SeqCst);
         assert!(get(address, "/readyz").await.starts_with("HTTP/1.1 200"));
 
         let metrics = get(address, "/metrics").await;
         assert!(metrics.contains("application/openmetrics-text"), "{metrics}");
-        for wanted in ["waybill_test_total 7", "process_resident_memory_bytes ", "process_cpu_seconds_total "] {
+        for wanted in
+            ["waybill_test_total 7", "process_resident_memory_bytes ", "process_cpu_seconds_total "]
+        {
             assert!(metrics.contains(wanted), "{wanted} is missing in {metrics}");
         }
         assert!(metrics.ends_with("# EOF\n"));

@@ -60,7 +60,8 @@ impl SystemClock {
     /// A clock that starts at the present wall time.
     #[must_use]
     pub fn new() -> Self {
-        let clock = Self { start: Instant::now(), boot: boot_id(), offset_us: AtomicI64::new(i64::MIN) };
+        let clock =
+            Self { start: Instant::now(), boot: boot_id(), offset_us: AtomicI64::new(i64::MIN) };
         clock.now_ms();
         clock
     }
@@ -100,7 +101,8 @@ impl Clock for SystemClock {
     }
 
     fn steady_ms(&self) -> i64 {
-        since_boot_ms().unwrap_or_else(|| i64::try_from(self.start.elapsed().as_millis()).unwrap_or(i64::MAX))
+        since_boot_ms()
+            .unwrap_or_else(|| i64::try_from(self.start.elapsed().as_millis()).unwrap_or(i64::MAX))
     }
 
     fn boot(&self) -> &str {
@@ -193,7 +195,11 @@ mod tests {
     use super::*;
 
     fn blank() -> SystemClock {
-        SystemClock { start: Instant::now(), boot: String::new(), offset_us: AtomicI64::new(i64::MIN) }
+        SystemClock {
+            start: Instant::now(),
+            boot: String::new(),
+            offset_us: AtomicI64::new(i64::MIN),
+        }
     }
 
     #[test]
@@ -207,8 +213,16 @@ mod tests {
     fn runs_on_when_the_wall_clock_is_set_back() {
         let clock = blank();
         assert_eq!(clock.read(0, 5_000_000), 5_000);
-        assert_eq!(clock.read(2_000_000, 1_000_000), 7_000, "two seconds passed, whatever the wall clock says");
-        assert_eq!(clock.read(3_000_000, 20_000_000), 20_000, "and it follows again once the wall clock is ahead");
+        assert_eq!(
+            clock.read(2_000_000, 1_000_000),
+            7_000,
+            "two seconds passed, whatever the wall clock says"
+        );
+        assert_eq!(
+            clock.read(3_000_000, 20_000_000),
+            20_000,
+            "and it follows again once the wall clock is ahead"
+        );
     }
 
     #[test]
@@ -238,7 +252,11 @@ mod tests {
             },
             monotonic,
         );
-        assert_eq!(first.look(wall, monotonic), 10_000, "what the first reading missed is made good by the next");
+        assert_eq!(
+            first.look(wall, monotonic),
+            10_000,
+            "what the first reading missed is made good by the next"
+        );
     }
 
     #[test]

@@ -18,7 +18,11 @@ pub async fn connect(address: &str, limit: Duration) -> io::Result<TcpStream> {
     first(&addresses, limit, TcpStream::connect).await
 }
 
-async fn first<T, F>(addresses: &[SocketAddr], limit: Duration, connect: impl Fn(SocketAddr) -> F) -> io::Result<T>
+async fn first<T, F>(
+    addresses: &[SocketAddr],
+    limit: Duration,
+    connect: impl Fn(SocketAddr) -> F,
+) -> io::Result<T>
 where
     F: Future<Output = io::Result<T>>,
 {
@@ -67,7 +71,10 @@ mod tests {
         assert_eq!(began.elapsed(), Duration::ZERO, "who refuses is not waited for");
         assert_eq!(reached(&[3, 3, 1]).await.ok(), Some(1));
         assert_eq!(began.elapsed(), LIMIT / 3 * 2);
-        assert_eq!(reached(&[3, 2]).await.map_err(|error| error.kind()), Err(ErrorKind::ConnectionRefused));
+        assert_eq!(
+            reached(&[3, 2]).await.map_err(|error| error.kind()),
+            Err(ErrorKind::ConnectionRefused)
+        );
         assert!(reached(&[]).await.is_err());
     }
 }

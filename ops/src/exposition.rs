@@ -29,7 +29,10 @@ pub(crate) fn joined(parts: &[(&str, String)]) -> String {
         for line in body.lines() {
             if let Some(description) = line.strip_prefix("# ") {
                 let name = description.split(' ').nth(1).unwrap_or_default();
-                current = families.iter().position(|family| family.name == name).unwrap_or(families.len());
+                current = families
+                    .iter()
+                    .position(|family| family.name == name)
+                    .unwrap_or(families.len());
                 if current == families.len() {
                     families.push(Family { name, about: Vec::new(), samples: Vec::new() });
                 }
@@ -52,7 +55,8 @@ pub(crate) fn joined(parts: &[(&str, String)]) -> String {
 
 /// The sample with the label `part` before its others. A name holds neither space nor brace.
 fn labelled(sample: &str, part: &str) -> String {
-    let Some((name, rest)) = sample.find(['{', ' ']).and_then(|end| sample.split_at_checked(end)) else {
+    let Some((name, rest)) = sample.find(['{', ' ']).and_then(|end| sample.split_at_checked(end))
+    else {
         return sample.to_owned();
     };
     match (rest.strip_prefix("{}"), rest.strip_prefix('{')) {

@@ -15,8 +15,9 @@ const BACKLOG: u32 = 1024;
 /// # Errors
 /// The operating system refuses: mostly because the port is taken. The text, for people, says where it was to be.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    listen_by(address, bind)
-        .map_err(|error| io::Error::new(error.kind(), format!("cannot listen on {address}: {error}")))
+    listen_by(address, bind).map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot listen on {address}: {error}"))
+    })
 }
 
 fn listen_by<T>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<T>) -> io::Result<T> {
@@ -64,7 +65,10 @@ mod tests {
     }
 
     /// What is tried for `asked` on a machine that answers IPv6 with `refusal`, and how it ends.
-    fn tried(asked: &str, refusal: impl Fn() -> io::Error) -> (Vec<String>, Result<String, ErrorKind>) {
+    fn tried(
+        asked: &str,
+        refusal: impl Fn() -> io::Error,
+    ) -> (Vec<String>, Result<String, ErrorKind>) {
         let tried = RefCell::new(Vec::new());
         let ended = listen_by(address(asked), |address| {
             tried.borrow_mut().push(address.to_string());
@@ -76,9 +80,16 @@ mod tests {
     #[test]
     fn without_ipv6_every_address_is_every_one_of_ipv4() {
         let (tries, ended) = tried("[::]:8081", || ErrorKind::Unsupported.into());
-        assert_eq!((tries, ended), (vec!["[::]:8081".into(), "0.0.0.0:8081".into()], Ok("0.0.0.0:8081".into())));
+        assert_eq!(
+            (tries, ended),
+            (vec!["[::]:8081".into(), "0.0.0.0:8081".into()], Ok("0.0.0.0:8081".into()))
+        );
         let (tries, ended) = tried("[::1]:8081", || ErrorKind::AddrNotAvailable.into());
-        assert_eq!((tries, ended), (vec!["[::1]:8081".into()], Err(ErrorKind::AddrNotAvailable)), "one is that one");
+        assert_eq!(
+            (tries, ended),
+            (vec!["[::1]:8081".into()], Err(ErrorKind::AddrNotAvailable)),
+            "one is that one"
+        );
         let (tries, ended) = tried("[::]:8081", || ErrorKind::AddrInUse.into());
         assert_eq!((tries, ended), (vec!["[::]:8081".into()], Err(ErrorKind::AddrInUse)));
         assert_eq!(tried("0.0.0.0:1", || ErrorKind::Other.into()).1, Ok("0.0.0.0:1".into()));
@@ -86,11 +97,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_that_is_taken_is_told() {
-        let taken = listen(address("127.0.0.1:0")).expect("a free port").local_addr().expect("an address");
+        let taken =
+            listen(address("127.0.0.1:0")).expect("a free port").local_addr().expect("an address");
         let first = listen(taken).expect("free again");
         let refusal = listen(taken).expect_err("taken");
         assert_eq!(refusal.kind(), ErrorKind::AddrInUse);
-        assert!(refusal.to_string().starts_with(&format!("cannot listen on {taken}: ")), "{refusal}");
+        assert!(
+            refusal.to_string().starts_with(&format!("cannot listen on {taken}: ")),
+            "{refusal}"
+        );
         drop(first);
     }
 

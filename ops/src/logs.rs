@@ -50,7 +50,9 @@ pub fn init(format: LogFormat, default_filter: &str) {
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     // A result of Err means that a subscriber is set already, as in tests: theirs stays.
     let _already_set = match format {
-        LogFormat::Text => builder.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).try_init(),
+        LogFormat::Text => {
+            builder.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).try_init()
+        }
         LogFormat::Json => builder.json().flatten_event(true).with_current_span(false).try_init(),
     };
     if let Some(complaint) = complaint {
@@ -62,9 +64,10 @@ pub fn init(format: LogFormat, default_filter: &str) {
 fn parse_filter(text: &str) -> (EnvFilter, Option<String>) {
     match EnvFilter::try_new(text) {
         Ok(filter) => (filter, None),
-        Err(error) => {
-            (EnvFilter::new("info"), Some(format!("log filter \"{text}\" cannot be read ({error}); using \"info\"")))
-        }
+        Err(error) => (
+            EnvFilter::new("info"),
+            Some(format!("log filter \"{text}\" cannot be read ({error}); using \"info\"")),
+        ),
     }
 }
 

@@ -19,16 +19,28 @@ impl Collector for ProcessMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), std::fmt::Error> {
         let used = usage(std::process::id()).ok();
         let mut gauge = |name: &str, help: &str, value: Option<i64>| match value {
-            Some(value) => {
-                ConstGauge::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)
-            }
+            Some(value) => ConstGauge::new(value).encode(encoder.encode_descriptor(
+                name,
+                help,
+                None,
+                MetricType::Gauge,
+            )?),
             None => Ok(()),
         };
-        gauge("process_resident_memory_bytes", "Resident memory in bytes", used.map(|used| used.resident_bytes))?;
+        gauge(
+            "process_resident_memory_bytes",
+            "Resident memory in bytes",
+            used.map(|used| used.resident_bytes),
+        )?;
         gauge("process_open_fds", "Open file descriptors", open_fds())?;
         if let Some(used) = used {
             let help = "User and system CPU time spent, in seconds";
-            let metric = encoder.encode_descriptor("process_cpu_seconds", help, None, MetricType::Counter)?;
+            let metric = encoder.encode_descriptor(
+                "process_cpu_seconds",
+                help,
+                None,
+                MetricType::Counter,
+            )?;
             ConstCounter::new(used.cpu_seconds).encode(metric)?;
         }
         Ok(())
@@ -86,7 +98,8 @@ mod tests {
 
     #[test]
     fn cpu_time_is_read_after_the_name() {
-        let line = "42 (a ) b (c) S 1 42 42 0 -1 4194560 100 0 0 0 250 150 0 0 20 0 3 0 100 1000 50";
+        let line =
+            "42 (a ) b (c) S 1 42 42 0 -1 4194560 100 0 0 0 250 150 0 0 20 0 3 0 100 1000 50";
         assert_eq!(cpu_seconds(line), Some(4.0));
         assert_eq!(cpu_seconds("42 (short) S 1"), None);
         assert_eq!(cpu_seconds(""), None);
@@ -94,7 +107,10 @@ mod tests {
 
     #[test]
     fn memory_is_read_in_bytes() {
-        assert_eq!(resident_bytes("Name:\ta\nVmRSS:\t    2048 kB\nThreads:\t1\n"), Some(2 * 1024 * 1024));
+        assert_eq!(
+            resident_bytes("Name:\ta\nVmRSS:\t    2048 kB\nThreads:\t1\n"),
+            Some(2 * 1024 * 1024)
+        );
         assert_eq!(resident_bytes("Name:\ta\nState:\tZ (zombie)\n"), None);
     }
 

@@ -8,7 +8,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// process is up. Where a handler cannot be installed, the fact is logged and that signal keeps its default effect.
 /// Must be called within a tokio runtime.
 pub fn shutdown_requested() -> impl Future<Output = ()> + Send {
-    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate()), listen(SignalKind::interrupt()));
+    let (mut terminate, mut interrupt) =
+        (listen(SignalKind::terminate()), listen(SignalKind::interrupt()));
     async move {
         tokio::select! {
             () = received(&mut terminate) => tracing::info!(signal = "SIGTERM", "asked to stop"),
@@ -18,7 +19,9 @@ pub fn shutdown_requested() -> impl Future<Output = ()> + Send {
 }
 
 fn listen(kind: SignalKind) -> Option<Signal> {
-    signal(kind).inspect_err(|error| tracing::error!(%error, ?kind, "cannot listen for the signal")).ok()
+    signal(kind)
+        .inspect_err(|error| tracing::error!(%error, ?kind, "cannot listen for the signal"))
+        .ok()
 }
 
 async fn received(signal: &mut Option<Signal>) {

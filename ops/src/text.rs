@@ -22,8 +22,14 @@ pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, String> {
     for (line, number) in bytes.split_inclusive(|byte| *byte == b'\n').zip(1..) {
         match std::str::from_utf8(line) {
             Ok(line) => text.push_str(line),
-            Err(_) if line.trim_ascii_start().starts_with(b"#") => text.push_str(&String::from_utf8_lossy(line)),
-            Err(_) => return Err(format!("is not text in UTF-8 (line {number}); save it in that encoding")),
+            Err(_) if line.trim_ascii_start().starts_with(b"#") => {
+                text.push_str(&String::from_utf8_lossy(line))
+            }
+            Err(_) => {
+                return Err(format!(
+                    "is not text in UTF-8 (line {number}); save it in that encoding"
+                ));
+            }
         }
     }
     Ok(text)
@@ -32,13 +38,19 @@ pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, String> {
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
-    text.ok().filter(|_| rest.is_empty()).ok_or_else(|| "is not whole: it begins as text in UTF-16".to_owned())
+    text.ok()
+        .filter(|_| rest.is_empty())
+        .ok_or_else(|| "is not whole: it begins as text in UTF-16".to_owned())
 }
 
 /// Without the mark at its beginning, and with the line ends of this system.
 pub(crate) fn plain(text: &str) -> Cow<'_, str> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n").into() } else { text.into() }
+    if text.contains('\r') {
+        text.replace("\r\n", "\n").replace('\r', "\n").into()
+    } else {
+        text.into()
+    }
 }
 
 /// JSON with blanks in place of `//` and `/* */` comments, so that each line keeps its number.
@@ -87,7 +99,8 @@ mod tests {
         assert_eq!(decode(b"\xff\xfea\0:\0".to_vec()).as_deref(), Ok("a:"));
         assert_eq!(decode(b"\xfe\xff\0a\0:".to_vec()).as_deref(), Ok("a:"));
         assert!(decode(b"\xff\xfea".to_vec()).is_err_and(|e| e.contains("UTF-16")));
-        let of_a_country = decode(b"  # \xd6\xd0\xce\xc4\na: 1\n".to_vec()).expect("only a comment");
+        let of_a_country =
+            decode(b"  # \xd6\xd0\xce\xc4\na: 1\n".to_vec()).expect("only a comment");
         assert!(of_a_country.ends_with("\na: 1\n"));
         assert!(decode(b"a: 1\nb: \xd6\xd0\n".to_vec()).is_err_and(|e| e.contains("line 2")));
         assert_eq!(plain("\u{feff}a\r\nb\rc\n"), "a\nb\nc\n");

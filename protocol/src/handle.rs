@@ -67,7 +67,8 @@ impl Serialize for TopicType {
 impl<'de> Deserialize<'de> for TopicType {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let marker = std::borrow::Cow::<str>::deserialize(from)?;
-        Self::from_marker(&marker).ok_or_else(|| serde::de::Error::custom("a topic type is 0, 1 or 2"))
+        Self::from_marker(&marker)
+            .ok_or_else(|| serde::de::Error::custom("a topic type is 0, 1 or 2"))
     }
 }
 

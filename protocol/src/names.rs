@@ -34,7 +34,8 @@ pub const NAMESPACE_SEPARATOR: char = '%';
 /// a group in front (`%RETRY%namespace%group`). A name that is in the namespace already stays as it is; the empty namespace is none.
 pub fn in_namespace(namespace: &str, name: &str) -> String {
     let (prefix, bare) = prefix_of(name);
-    let is_in = bare.strip_prefix(namespace).is_some_and(|rest| rest.starts_with(NAMESPACE_SEPARATOR));
+    let is_in =
+        bare.strip_prefix(namespace).is_some_and(|rest| rest.starts_with(NAMESPACE_SEPARATOR));
     if namespace.is_empty() || is_in {
         return name.to_owned();
     }
@@ -64,7 +65,9 @@ pub fn validate_namespace(namespace: &str) -> Result<(), NameError> {
     let allowed = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
     match namespace.chars().find(|c| !allowed(c)) {
         Some(c) => Err(NameError::IllegalCharacter(c)),
-        None if namespace.len() > MAX_GROUP => Err(NameError::TooLong { len: namespace.len(), max: MAX_GROUP }),
+        None if namespace.len() > MAX_GROUP => {
+            Err(NameError::TooLong { len: namespace.len(), max: MAX_GROUP })
+        }
         None => Ok(()),
     }
 }
@@ -167,12 +170,22 @@ mod tests {
 
     #[test]
     fn namespaces() {
-        for (bare, full) in
-            [("t", "ns%t"), ("a%b", "ns%a%b"), ("%RETRY%g", "%RETRY%ns%g"), ("%DLQ%g", "%DLQ%ns%g"), ("ns", "ns%ns")]
-        {
-            assert_eq!((in_namespace("ns", bare), without_namespace("ns", full)), (full.into(), bare.into()));
+        for (bare, full) in [
+            ("t", "ns%t"),
+            ("a%b", "ns%a%b"),
+            ("%RETRY%g", "%RETRY%ns%g"),
+            ("%DLQ%g", "%DLQ%ns%g"),
+            ("ns", "ns%ns"),
+        ] {
+            assert_eq!(
+                (in_namespace("ns", bare), without_namespace("ns", full)),
+                (full.into(), bare.into())
+            );
             assert_eq!(in_namespace("ns", full), full, "once is enough");
-            assert_eq!((in_namespace("", bare), without_namespace("", bare)), (bare.into(), bare.into()));
+            assert_eq!(
+                (in_namespace("", bare), without_namespace("", bare)),
+                (bare.into(), bare.into())
+            );
         }
         assert_eq!(dlq_topic(&in_namespace("ns", "g")), in_namespace("ns", &dlq_topic("g")));
         assert_ne!(in_namespace("a", "t"), in_namespace("b", "t"));
@@ -181,7 +194,10 @@ mod tests {
         assert_eq!(without_namespace("", "%t"), "%t");
         assert_eq!((validate_namespace("Team-1_x"), validate_namespace("")), (Ok(()), Ok(())));
         for bad in ["a%b", "%", "a b", "a|b", "ü", "a+b"] {
-            assert!(matches!(validate_namespace(bad), Err(NameError::IllegalCharacter(_))), "{bad}");
+            assert!(
+                matches!(validate_namespace(bad), Err(NameError::IllegalCharacter(_))),
+                "{bad}"
+            );
         }
         assert!(matches!(validate_namespace(&"n".repeat(121)), Err(NameError::TooLong { .. })));
     }
@@ -205,13 +221,19 @@ mod tests {
         for (name, reason) in bad {
             assert_eq!(validate_topic(name), Err(reason), "{name}");
         }
-        assert_eq!(validate_topic(&"x".repeat(128)), Err(NameError::TooLong { len: 128, max: 127 }));
+        assert_eq!(
+            validate_topic(&"x".repeat(128)),
+            Err(NameError::TooLong { len: 128, max: 127 })
+        );
     }
 
     #[test]
     fn groups() {
         assert_eq!(validate_group(&"g".repeat(120)), Ok(()));
-        assert_eq!(validate_group(&"g".repeat(121)), Err(NameError::TooLong { len: 121, max: 120 }));
+        assert_eq!(
+            validate_group(&"g".repeat(121)),
+            Err(NameError::TooLong { len: 121, max: 120 })
+        );
         assert_eq!(validate_group("TBW102"), Ok(()));
         assert_eq!(validate_group("CID_RMQ_SYS_x"), Err(NameError::System));
         assert_eq!(validate_group(""), Err(NameError::Blank));

@@ -64,15 +64,18 @@ impl FromStr for RecallHandle {
         if words.next() != Some(VERSION) {
             return Err(RecallHandleError::Version);
         }
-        let mut word = |name| words.next().filter(|word| !word.is_empty()).ok_or(RecallHandleError::Missing(name));
+        let mut word = |name| {
+            words.next().filter(|word| !word.is_empty()).ok_or(RecallHandleError::Missing(name))
+        };
         let (topic, broker_name) = (word("topic")?.to_owned(), word("broker")?.to_owned());
         let time_ms = word("time")?.parse().map_err(|_| RecallHandleError::Time)?;
         let rest = word("message id")?;
         // An id may hold spaces, a position does not.
-        let (message_id, position) = match rest.rsplit_once(' ').map(|(id, last)| (id, last.parse())) {
-            Some((id, Ok(position))) if !id.is_empty() => (id, Some(position)),
-            _ => (rest, None),
-        };
+        let (message_id, position) =
+            match rest.rsplit_once(' ').map(|(id, last)| (id, last.parse())) {
+                Some((id, Ok(position))) if !id.is_empty() => (id, Some(position)),
+                _ => (rest, None),
+            };
         Ok(Self { topic, broker_name, time_ms, message_id: message_id.to_owned(), position })
     }
 }
@@ -107,12 +110,25 @@ impl RecallHandle {
 
     /// The text of a handle of these words.
     #[must_use]
-    pub fn text(topic: &str, broker_name: &str, time_ms: i64, message_id: &str, position: Option<u64>) -> String {
+    pub fn text(
+        topic: &str,
+        broker_name: &str,
+        time_ms: i64,
+        message_id: &str,
+        position: Option<u64>,
+    ) -> String {
         URL_SAFE.encode(Self::plain(topic, broker_name, time_ms, message_id, position))
     }
 
-    fn plain(topic: &str, broker_name: &str, time_ms: i64, message_id: &str, position: Option<u64>) -> String {
-        let mut plain = String::with_capacity(64 + topic.len() + broker_name.len() + message_id.len());
+    fn plain(
+        topic: &str,
+        broker_name: &str,
+        time_ms: i64,
+        message_id: &str,
+        position: Option<u64>,
+    ) -> String {
+        let mut plain =
+            String::with_capacity(64 + topic.len() + broker_name.len() + message_id.len());
         for word in [VERSION, topic, broker_name, &time_ms.to_string(), message_id] {
             if !plain.is_empty() {
                 plain.push(' ');

@@ -59,11 +59,15 @@ impl FromStr for TransactionId {
             return Err(TransactionIdError::Version);
         }
         let words: Vec<&str> = words.collect();
-        let [position, place, broker_name, topic] = words[..] else { return Err(TransactionIdError::Words) };
+        let [position, place, broker_name, topic] = words[..] else {
+            return Err(TransactionIdError::Words);
+        };
         if broker_name.is_empty() || topic.is_empty() {
             return Err(TransactionIdError::Words);
         }
-        let number = |word: &str| word.parse().ok().filter(|number| *number >= 0).ok_or(TransactionIdError::Number);
+        let number = |word: &str| {
+            word.parse().ok().filter(|number| *number >= 0).ok_or(TransactionIdError::Number)
+        };
         Ok(Self {
             commit_log_offset: number(position)?,
             tran_state_table_offset: number(place)?,
@@ -76,7 +80,9 @@ impl FromStr for TransactionId {
 impl fmt::Display for TransactionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { commit_log_offset, tran_state_table_offset, broker_name, topic } = self;
-        let plain = format!("{VERSION} {commit_log_offset} {tran_state_table_offset} {broker_name} {topic}");
+        let plain = format!(
+            "{VERSION} {commit_log_offset} {tran_state_table_offset} {broker_name} {topic}"
+        );
         f.write_str(&URL_SAFE_NO_PAD.encode(plain))
     }
 }

@@ -1,7 +1,9 @@
 //! SQL92 filters as RocketMQ documents them.
 
 use proptest::prelude::*;
-use waybill_protocol::filter::{Condition, DEPTH_MAX, EXPRESSION_BYTES_MAX, FilterError, OPERANDS_MAX};
+use waybill_protocol::filter::{
+    Condition, DEPTH_MAX, EXPRESSION_BYTES_MAX, FilterError, OPERANDS_MAX,
+};
 
 /// Whether a message with these properties, written `name=value`, is wanted.
 fn wants(expression: &str, properties: &[&str]) -> bool {
@@ -149,9 +151,15 @@ fn size_and_depth_are_bounded() {
 fn what_a_message_costs_is_bounded() {
     let terms = |count: usize| vec!["a > 1"; count].join(" OR ");
     assert!(Condition::parse(&terms(OPERANDS_MAX / 2)).is_ok());
-    assert_eq!(Condition::parse(&terms(OPERANDS_MAX / 2 + 1)), Err(FilterError::TooMany(OPERANDS_MAX + 2)));
+    assert_eq!(
+        Condition::parse(&terms(OPERANDS_MAX / 2 + 1)),
+        Err(FilterError::TooMany(OPERANDS_MAX + 2))
+    );
     let texts = vec!["'x'"; OPERANDS_MAX].join(",");
-    assert_eq!(Condition::parse(&format!("a IN ({texts})")), Err(FilterError::TooMany(OPERANDS_MAX + 1)));
+    assert_eq!(
+        Condition::parse(&format!("a IN ({texts})")),
+        Err(FilterError::TooMany(OPERANDS_MAX + 1))
+    );
     // Properties are read once, whatever asks for them.
     let condition = Condition::parse(&terms(OPERANDS_MAX / 2)).expect("a condition");
     let reads = std::cell::Cell::new(0);
@@ -167,18 +175,36 @@ fn what_a_message_costs_is_bounded() {
 /// A condition as text, and what it is for a message that has a = `a` and lacks b.
 fn conditions() -> impl Strategy<Value = (String, i64, Option<bool>)> {
     let leaf = (any::<bool>(), -3..3_i64, -3..3_i64).prop_map(|(known, a, than)| {
-        if known { (format!("a < {than}"), a, Some(a < than)) } else { (format!("b < {than}"), a, None) }
+        if known {
+            (format!("a < {than}"), a, Some(a < than))
+        } else {
+            (format!("b < {than}"), a, None)
+        }
     });
     leaf.prop_recursive(6, 40, 2, |inner| {
         let of = |a: i64, text: String, value: Option<bool>| (text, a, value);
         prop_oneof![
-            inner.clone().prop_map(move |(text, a, value)| of(a, format!("NOT ({text})"), value.map(|v| !v))),
+            inner.clone().prop_map(move |(text, a, value)| of(
+                a,
+                format!("NOT ({text})"),
+                value.map(|v| !v)
+            )),
             (inner.clone(), inner, any::<bool>()).prop_filter_map(
                 "one message",
                 move |((left, a, l), (right, b, r), and)| {
                     let end = !and;
-                    let value = if l == Some(end) || r == Some(end) { Some(end) } else { l.and(r).map(|_| and) };
-                    (a == b).then(|| of(a, format!("({left}) {} ({right})", if and { "AND" } else { "oR" }), value))
+                    let value = if l == Some(end) || r == Some(end) {
+                        Some(end)
+                    } else {
+                        l.and(r).map(|_| and)
+                    };
+                    (a == b).then(|| {
+                        of(
+                            a,
+                            format!("({left}) {} ({right})", if and { "AND" } else { "oR" }),
+                            value,
+                        )
+                    })
                 }
             ),
         ]

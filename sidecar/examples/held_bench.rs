@@ -28,13 +28,16 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, transport::Channel};
 use waybill_ops::clock::now_ms;
 use waybill_protocol::{
-    grpc::v2::{self, messaging_service_client::MessagingServiceClient, settings::PubSub, telemetry_command},
+    grpc::v2::{
+        self, messaging_service_client::MessagingServiceClient, settings::PubSub, telemetry_command,
+    },
     handle::{ReceiptHandle, TopicType},
     message::StoredMessage,
     remoting::{
-        BatchChangeInvisibleBody, BatchChangeInvisibleResult, BatchChangeInvisibleResultEntry, BrokerData,
-        ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader, ClusterInfo, Command, JsonBody,
-        PopMessageResponseHeader, QueueData, SubscriptionGroupConfig, TopicConfig, TopicRouteData, VouchAnswer,
+        BatchChangeInvisibleBody, BatchChangeInvisibleResult, BatchChangeInvisibleResultEntry,
+        BrokerData, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
+        ClusterInfo, Command, JsonBody, PopMessageResponseHeader, QueueData,
+        SubscriptionGroupConfig, TopicConfig, TopicRouteData, VouchAnswer,
         codes::{own, request, response},
         decode, encode,
         pop_info::{MsgOffsets, StartOffset, encode_msg_offsets, encode_start_offsets},
@@ -90,10 +93,13 @@ impl Broker {
             request::GET_TOPIC_CONFIG => {
                 ok().with_json(&TopicConfig { topic_name: TOPIC.into(), ..Default::default() })
             }
-            request::GET_SUBSCRIPTIONGROUP_CONFIG => {
-                ok().with_json(&SubscriptionGroupConfig { group_name: GROUP.into(), ..Default::default() })
+            request::GET_SUBSCRIPTIONGROUP_CONFIG => ok().with_json(&SubscriptionGroupConfig {
+                group_name: GROUP.into(),
+                ..Default::default()
+            }),
+            own::VOUCH_FOR_CLIENTS => {
+                ok().with_json(&VouchAnswer { client_gone_after: 30_000, ..Default::default() })
             }
-            own::VOUCH_FOR_CLIENTS => ok().with_json(&VouchAnswer { client_gone_after: 30_000, ..Default::default() }),
             request::POP_MESSAGE => self.pop()?,
             request::BATCH_CHANGE_MESSAGE_INVISIBLETIME => self.change_many(command)?,
             request::CHANGE_MESSAGE_INVISIBLETIME => self.change(command)?,
@@ -115,7 +121,11 @@ impl Broker {
             perm: 6,
             ..Default::default()
         };
-        TopicRouteData { queue_datas: vec![queues], broker_datas: vec![self.data()], ..Default::default() }
+        TopicRouteData {
+            queue_datas: vec![queues],
+            broker_datas: vec![self.data()],
+            ..Default::default()
+        }
     }
 
     /// How long the messages from this number on are hidden, so that they are due in their turn.
@@ -158,14 +168,19 @@ impl Broker {
             message.encode(&mut body)?;
             offsets.push(offset);
         }
-        let start = StartOffset { kind: TopicType::Normal, queue_id, offset: i64::try_from(first)? };
+        let start =
+            StartOffset { kind: TopicType::Normal, queue_id, offset: i64::try_from(first)? };
         let header = PopMessageResponseHeader {
             pop_time: now,
             invisible_time: self.lease(first, now),
             revive_qid: 0,
             rest_num: 0,
             start_offset_info: Some(encode_start_offsets(&[start])),
-            msg_offset_info: Some(encode_msg_offsets(&[MsgOffsets { kind: TopicType::Normal, queue_id, offsets }])),
+            msg_offset_info: Some(encode_msg_offsets(&[MsgOffsets {
+                kind: TopicType::Normal,
+                queue_id,
+                offsets,
+            }])),
             order_count_info: None,
         };
         Ok(Command::response(response::SUCCESS, "").with_body(body.freeze()).with_header(&header))
@@ -195,7 +210,11 @@ impl Broker {
         let handle: ReceiptHandle = header.extra_info.parse()?;
         self.singly.fetch_add(1, Ordering::Relaxed);
         let invisible_time = now_ms() - handle.pop_time + header.invisible_time;
-        let answer = ChangeInvisibleTimeResponseHeader { pop_time: handle.pop_time, invisible_time, revive_qid: 0 };
+        let answer = ChangeInvisibleTimeResponseHeader {
+            pop_time: handle.pop_time,
+            invisible_time,
+            revive_qid: 0,
+        };
         Ok(Command::response(response::SUCCESS, "").with_header(&answer))
     }
 
@@ -233,8 +252,9 @@ async fn consume(mut rpc: Rpc, number: usize, broker: Arc<Broker>) -> Result<(),
     commands.send(v2::TelemetryCommand { status: None, command: Some(command) }).await?;
     let mut told = rpc.telemetry(with_id(ReceiverStream::new(outgoing), &id)?).await?.into_inner();
     told.message().await?;
-    let mut pace =
-        tokio::time::interval(Duration::from_secs((CLIENTS * BATCH) as u64) / u32::try_from(RECEIVED_PER_S)?);
+    let mut pace = tokio::time::interval(
+        Duration::from_secs((CLIENTS * BATCH) as u64) / u32::try_from(RECEIVED_PER_S)?,
+    );
     while broker.given.load(Ordering::Relaxed) < broker.handles {
         pace.tick().await;
         let receive = v2::ReceiveMessageRequest {
@@ -250,7 +270,10 @@ async fn consume(mut rpc: Rpc, number: usize, broker: Arc<Broker>) -> Result<(),
     }
     loop {
         sleep(Duration::from_secs(10)).await;
-        let beat = v2::HeartbeatRequest { group: resource(GROUP), client_type: v2::ClientType::PushConsumer.into() };
+        let beat = v2::HeartbeatRequest {
+            group: resource(GROUP),
+            client_type: v2::ClientType::PushConsumer.into(),
+        };
         rpc.heartbeat(with_id(beat, &id)?).await?;
         let _still_open = &commands;
     }
@@ -375,7 +398,9 @@ async fn measure(arguments: &[String]) -> Result<(), Failure> {
         sleep(Duration::from_millis(500)).await;
     };
     if Instant::now() >= first_due {
-        return Err(format!("it took {loaded:?} to hand all out: too long to measure in peace").into());
+        return Err(
+            format!("it took {loaded:?} to hand all out: too long to measure in peace").into()
+        );
     }
     tokio::time::sleep_until(first_due + REST).await;
     let (before, asked) = (look(admin, pid).await?, counts(&broker));
@@ -384,7 +409,8 @@ async fn measure(arguments: &[String]) -> Result<(), Failure> {
     if let Some(ended) = consumers.try_join_next() {
         ended??;
     }
-    let took = after.at.zip(before.at).map_or(0.0, |(after, before)| (after - before).as_secs_f64());
+    let took =
+        after.at.zip(before.at).map_or(0.0, |(after, before)| (after - before).as_secs_f64());
     let [requests, entries, singly] = std::array::from_fn(|n| answered[n] - asked[n]);
     println!(
         "{}",
@@ -408,7 +434,9 @@ fn counts(broker: &Broker) -> [u64; 3] {
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let Ok(runtime) = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() else {
+    let Ok(runtime) =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()
+    else {
         return ExitCode::FAILURE;
     };
     match runtime.block_on(measure(&arguments)) {

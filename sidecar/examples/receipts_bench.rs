@@ -26,7 +26,10 @@ fn main() {
     for order in [Order::AsReceived, Order::Scattered] {
         let few = ticks(FEW, FAR, order);
         let many = ticks(MANY, FAR, order);
-        println!("  with {MANY} held it costs {:.2} times as much", many.as_secs_f64() / few.as_secs_f64());
+        println!(
+            "  with {MANY} held it costs {:.2} times as much",
+            many.as_secs_f64() / few.as_secs_f64()
+        );
         ticks(MANY, MANY, order);
     }
     shedding();
@@ -73,13 +76,15 @@ impl Bench {
         let first_tick = AHEAD_MS / tick_ms;
         for first in (0..count).step_by(32) {
             let client = format!("app-7c9d8b6f5-x{:03}@1@0@a1b2c3d4e5", first / 32 % CLIENTS);
-            let holder = Holder { client: &client, group: "orders-consumer-group", topic: "orders-topic" };
+            let holder =
+                Holder { client: &client, group: "orders-consumer-group", topic: "orders-topic" };
             let received = (first..count.min(first + 32)).map(|n| {
                 let place = if order == Order::Scattered { n * 7_919 % count } else { n };
                 let tick = first_tick + 1 + place as i64 * ticks / count as i64;
                 received(n, tick * tick_ms + AHEAD_MS)
             });
-            let registered = bench.core.register(0, holder, ChannelKind::Grpc, &received.collect::<Vec<_>>());
+            let registered =
+                bench.core.register(0, holder, ChannelKind::Grpc, &received.collect::<Vec<_>>());
             assert!(registered.refused.is_empty());
         }
         for _ in 0..first_tick + ticks {
@@ -96,8 +101,15 @@ impl Bench {
         while let Some(batch) = self.core.next_batch(self.now) {
             renewed += batch.items.len();
             for item in batch.items {
-                let handle = ReceiptHandle { invisible_time: item.handle.invisible_time + 1, ..item.handle };
-                self.core.settle(self.now, item.flight, item.purpose, (batch.sent_at, self.lease_ms), Ok(handle));
+                let handle =
+                    ReceiptHandle { invisible_time: item.handle.invisible_time + 1, ..item.handle };
+                self.core.settle(
+                    self.now,
+                    item.flight,
+                    item.purpose,
+                    (batch.sent_at, self.lease_ms),
+                    Ok(handle),
+                );
             }
             self.core.end_request(batch.lane);
         }
@@ -117,7 +129,12 @@ fn received(n: usize, invisible_ms: i64) -> Received {
         offset: n as i64,
         commit_log_offset: Some(n as i64 * 1_024),
     };
-    Received { handle, message_id: format!("01A2B3C4D5E6F7A8B9C0{n:012X}"), reconsume_times: 0, mode: Mode::Renew }
+    Received {
+        handle,
+        message_id: format!("01A2B3C4D5E6F7A8B9C0{n:012X}"),
+        reconsume_times: 0,
+        mode: Mode::Renew,
+    }
 }
 
 fn memory(limit: usize) -> Bench {
@@ -125,7 +142,11 @@ fn memory(limit: usize) -> Bench {
     let bench = Bench::new(MANY, limit, 1_000_000, 1_000, Order::Scattered);
     let bytes = resident() - before;
     let held = bench.core.stats().held;
-    println!("memory: {} MiB for {held} handles of {limit} at most, {} bytes each", bytes >> 20, bytes / MANY);
+    println!(
+        "memory: {} MiB for {held} handles of {limit} at most, {} bytes each",
+        bytes >> 20,
+        bytes / MANY
+    );
     bench
 }
 
@@ -141,7 +162,9 @@ fn ticks(held: usize, limit: usize, order: Order) -> Duration {
     }
     took.sort_unstable();
     let (median, p99) = (took[TICKS / 2], took[TICKS * 99 / 100]);
-    println!("tick, {held} held of {limit} at most, {DUE} due, {order:?}: median {median:?}, p99 {p99:?}");
+    println!(
+        "tick, {held} held of {limit} at most, {DUE} due, {order:?}: median {median:?}, p99 {p99:?}"
+    );
     median
 }
 
@@ -150,7 +173,8 @@ fn shedding() {
     const EACH: usize = 10_000;
     for (what, most, most_of_client) in [("all", MANY, MANY), ("one client", FAR, MANY / CLIENTS)] {
         let mut bench = Bench::new(MANY, most, 1_000_000, 1_000, Order::Scattered);
-        let policy = Policy { max_handles_per_client: most_of_client as u32, ..bench.core.policy().clone() };
+        let policy =
+            Policy { max_handles_per_client: most_of_client as u32, ..bench.core.policy().clone() };
         bench.core.set_policy(policy);
         let client = "app-7c9d8b6f5-x000@1@0@a1b2c3d4e5";
         let holder = Holder { client, group: "orders-consumer-group", topic: "orders-topic" };
@@ -158,7 +182,12 @@ fn shedding() {
         for n in MANY..MANY + EACH {
             let item = received(n, (2 * MANY - n) as i64 / 10);
             let began = Instant::now();
-            let _held = bench.core.register(bench.now, holder, ChannelKind::Grpc, std::slice::from_ref(&item));
+            let _held = bench.core.register(
+                bench.now,
+                holder,
+                ChannelKind::Grpc,
+                std::slice::from_ref(&item),
+            );
             took.push(began.elapsed());
         }
         let mean = took.iter().sum::<Duration>() / EACH as u32;
@@ -180,11 +209,13 @@ fn rate() {
 fn acks() {
     const ROUNDS: usize = 200_000;
     let mut bench = Bench::new(MANY, FAR, 1_000_000, 1_000, Order::AsReceived);
-    let holder = Holder { client: "somebody", group: "orders-consumer-group", topic: "orders-topic" };
+    let holder =
+        Holder { client: "somebody", group: "orders-consumer-group", topic: "orders-topic" };
     let items: Vec<Received> = (MANY..MANY + ROUNDS).map(|n| received(n, 60_000)).collect();
     let began = Instant::now();
     for item in &items {
-        let _held = bench.core.register(bench.now, holder, ChannelKind::Grpc, std::slice::from_ref(item));
+        let _held =
+            bench.core.register(bench.now, holder, ChannelKind::Grpc, std::slice::from_ref(item));
         if let Some(begun) = bench.core.begin(holder, Find::Handle(&item.handle), Intent::Finish) {
             bench.core.end_ack(bench.now, begun.id, AckOutcome::Done);
         }

@@ -110,10 +110,17 @@ impl App {
         let tls = tls(&started_with)?;
         let access = Access::new(Arc::clone(&config))?;
         let backend_metrics = BackendMetrics::default();
-        let messages = MessageService::new(transport, Arc::clone(&config), Arc::clone(&clock), backend_metrics.clone());
-        let receipts = Receipts::start(policy(&started_with), Arc::new(messages.clone()), rest_stop.clone());
+        let messages = MessageService::new(
+            transport,
+            Arc::clone(&config),
+            Arc::clone(&clock),
+            backend_metrics.clone(),
+        );
+        let receipts =
+            Receipts::start(policy(&started_with), Arc::new(messages.clone()), rest_stop.clone());
         let voucher = Arc::new(Voucher::new(messages.clone()));
-        let sessions = Sessions::new(receipts.clone(), voucher, Arc::clone(&config), Arc::clone(&clock));
+        let sessions =
+            Sessions::new(receipts.clone(), voucher, Arc::clone(&config), Arc::clone(&clock));
         let grpc_metrics = grpc::Metrics::default();
         let messaging = Messaging::new(Parts {
             messages: messages.clone(),
@@ -176,7 +183,8 @@ impl App {
     #[must_use]
     pub fn admin(&self) -> Admin {
         let (started_with, live) = (Arc::clone(&self.started_with), Arc::clone(&self.config));
-        let (messages, access, readiness) = (self.messages.clone(), self.access.clone(), self.readiness.clone());
+        let (messages, access, readiness) =
+            (self.messages.clone(), self.access.clone(), self.readiness.clone());
         let config = move || {
             let mut shown = with_groups(effective(&started_with, &live), &live.get(), &messages);
             if let Some(shown) = shown.as_object_mut() {
@@ -204,9 +212,15 @@ impl App {
         );
         let mut background = tokio::task::JoinSet::new();
         background.spawn(Arc::clone(&config).watch(rest_stop.clone()));
-        background.spawn(report_changes(Arc::clone(&started_with), Arc::clone(&config), rest_stop.clone()));
+        background.spawn(report_changes(
+            Arc::clone(&started_with),
+            Arc::clone(&config),
+            rest_stop.clone(),
+        ));
         background.spawn(follow_policy(Arc::clone(&config), receipts.clone(), rest_stop.clone()));
-        background.spawn(self.tls.watch(millis(started_with.tls_cert_watch_interval_ms), rest_stop.clone()));
+        background.spawn(
+            self.tls.watch(millis(started_with.tls_cert_watch_interval_ms), rest_stop.clone()),
+        );
         // When their streams are cut, clients look gone from here, but are on their way to another sidecar.
         background.spawn(self.sessions.run(calls_stop.clone()));
         background.spawn(self.orphans.run(calls_stop.clone()));
@@ -251,7 +265,11 @@ impl App {
 }
 
 /// Serves until `stop`, then finishes the calls in progress.
-async fn serve(served: Served, connections: ReceiverStream<io::Result<ClientIo>>, stop: CancellationToken) {
+async fn serve(
+    served: Served,
+    connections: ReceiverStream<io::Result<ClientIo>>,
+    stop: CancellationToken,
+) {
     let Served { router, health } = served;
     let told = stop.clone();
     tokio::spawn(async move {
@@ -259,7 +277,9 @@ async fn serve(served: Served, connections: ReceiverStream<io::Result<ClientIo>>
         health.set_service_status("", tonic_health::ServingStatus::NotServing).await;
         health.set_service_status(grpc::SERVICE, tonic_health::ServingStatus::NotServing).await;
     });
-    if let Err(error) = router.serve_with_incoming_shutdown(connections, stop.cancelled_owned()).await {
+    if let Err(error) =
+        router.serve_with_incoming_shutdown(connections, stop.cancelled_owned()).await
+    {
         tracing::error!(%error, "the gRPC server ended");
     }
 }
@@ -293,10 +313,12 @@ fn policy(config: &Config) -> Policy {
         clear_invisible_ms: config.invisible_time_ms_when_clear,
         remember_gone_ms: config.grpc_client_consumer_max_long_polling_timeout_ms + POLL_MARGIN_MS,
         max_handles: u32::try_from(config.receipt_handle_max_num).unwrap_or(1),
-        max_handles_per_client: u32::try_from(config.receipt_handle_max_num_per_client).unwrap_or(1),
+        max_handles_per_client: u32::try_from(config.receipt_handle_max_num_per_client)
+            .unwrap_or(1),
         max_batch: usize::try_from(config.batch_change_invisible_time_max_num).unwrap_or(1),
         // A guard only: a request of the backend ends by itself before, and says what became of each handle.
-        request_timeout_ms: config.backend_connect_timeout_ms + 2 * config.backend_request_timeout_ms,
+        request_timeout_ms: config.backend_connect_timeout_ms
+            + 2 * config.backend_request_timeout_ms,
         ..Policy::default()
     }
 }

@@ -70,9 +70,12 @@ pub(crate) struct CommandLine {
 
 /// Checks `--namesrv-addr` as namesrvAddr in the file is checked.
 fn addresses(text: &str) -> Result<String, String> {
-    let allowed = Config::keys().into_iter().find(|key| key.name == "namesrvAddr").map(|key| key.allowed);
+    let allowed =
+        Config::keys().into_iter().find(|key| key.name == "namesrvAddr").map(|key| key.allowed);
     match allowed {
-        Some(allowed) if !allowed.accepts(&Value::Text(text.to_owned())) => Err(format!("use {allowed}")),
+        Some(allowed) if !allowed.accepts(&Value::Text(text.to_owned())) => {
+            Err(format!("use {allowed}"))
+        }
         _allowed => Ok(text.to_owned()),
     }
 }
@@ -90,13 +93,17 @@ pub(crate) async fn start(command_line: &CommandLine) -> Result<(), Failure> {
     let config = Arc::new(command_line.read_config()?);
     let now = config.get();
     let grpc = bind(&now.grpc_server_host, now.grpc_server_port, "grpcServerPort or --listen")?;
-    let admin = bind(&now.admin_server_host, now.admin_server_port, "adminServerPort or --admin-listen")?;
+    let admin =
+        bind(&now.admin_server_host, now.admin_server_port, "adminServerPort or --admin-listen")?;
     let stop = CancellationToken::new();
     let transport = transport(&config, &stop)?;
     let listeners = Listeners { grpc, admin: Some(admin) };
-    let app =
-        App::build(config, transport, Arc::new(SystemClock::new()), listeners).await.map_err(|error| match error {
-            BuildError::Certificate(error) => Failure::Config(format!("{error}; see tlsCertPath and tlsKeyPath")),
+    let app = App::build(config, transport, Arc::new(SystemClock::new()), listeners)
+        .await
+        .map_err(|error| match error {
+            BuildError::Certificate(error) => {
+                Failure::Config(format!("{error}; see tlsCertPath and tlsKeyPath"))
+            }
             BuildError::Users(error) => Failure::Config(format!("{error}; see usersFilePath")),
             error => Failure::Other(error.to_string()),
         })?;
@@ -109,7 +116,10 @@ pub(crate) async fn start(command_line: &CommandLine) -> Result<(), Failure> {
 }
 
 /// The way to the brokers.
-fn transport(live: &Arc<Live<Config>>, stop: &CancellationToken) -> Result<Arc<dyn Transport>, Failure> {
+fn transport(
+    live: &Arc<Live<Config>>,
+    stop: &CancellationToken,
+) -> Result<Arc<dyn Transport>, Failure> {
     let config = live.get();
     let tls = tls_of(Arc::clone(live));
     match tls() {
@@ -140,17 +150,22 @@ impl CommandLine {
             overrides(&mut config);
             return match config.validate() {
                 Ok(()) => Ok(Live::fixed(config)),
-                Err(invalid) => {
-                    Err(Failure::Config(format!("{}: {}{}", invalid.key, invalid.reason, hint(&invalid.key))))
-                }
+                Err(invalid) => Err(Failure::Config(format!(
+                    "{}: {}{}",
+                    invalid.key,
+                    invalid.reason,
+                    hint(&invalid.key)
+                ))),
             };
         };
-        Live::load_adjusted(path, overrides)
-            .map_err(|error| Failure::Config(format!("{error}{}", hint(error.key().unwrap_or_default()))))
+        Live::load_adjusted(path, overrides).map_err(|error| {
+            Failure::Config(format!("{error}{}", hint(error.key().unwrap_or_default())))
+        })
     }
 
     fn overrides(&self) -> impl Fn(&mut Config) + Send + Sync + 'static {
-        let (namesrv_addr, listen, admin) = (self.namesrv_addr.clone(), self.listen, self.admin_listen);
+        let (namesrv_addr, listen, admin) =
+            (self.namesrv_addr.clone(), self.listen, self.admin_listen);
         let from_environment = env::var(NAMESRV_ADDR).unwrap_or_default();
         move |config| {
             if let Some(addresses) = &namesrv_addr {
@@ -183,7 +198,8 @@ fn hint(key: &str) -> &'static str {
 fn bind(host: &str, port: i64, setting: &str) -> Result<TcpListener, Failure> {
     let ip: IpAddr = host.parse().map_err(|error| Failure::Config(format!("{host}: {error}")))?;
     let port = u16::try_from(port).map_err(|error| Failure::Config(format!("{port}: {error}")))?;
-    listen(SocketAddr::new(ip, port)).map_err(|error| Failure::Other(format!("{error}; choose another with {setting}")))
+    listen(SocketAddr::new(ip, port))
+        .map_err(|error| Failure::Other(format!("{error}; choose another with {setting}")))
 }
 
 /// Writes to standard output; a reader that goes away early is no failure.

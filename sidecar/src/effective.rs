@@ -46,16 +46,25 @@ impl OfGroup {
             renew,
             invisible_time_millis,
             renew_max_time_millis: own.renew_max_ms.unwrap_or(config.renew_max_time_ms),
-            batch_max_num: own.batch_max.and_then(|own| i64::try_from(own).ok()).map_or(most, |own| own.min(most)),
-            overrides: said.into_iter().filter_map(|(name, is_said)| is_said.then_some(name)).collect(),
+            batch_max_num: own
+                .batch_max
+                .and_then(|own| i64::try_from(own).ok())
+                .map_or(most, |own| own.min(most)),
+            overrides: said
+                .into_iter()
+                .filter_map(|(name, is_said)| is_said.then_some(name))
+                .collect(),
         }
     }
 }
 
 /// Adds the groups that this sidecar has dealt with, those with values of their own first if there are too many.
 pub(crate) fn with_groups(mut shown: Json, config: &Config, messages: &MessageService) -> Json {
-    let mut groups: Vec<(String, OfGroup)> =
-        messages.known_groups().into_iter().map(|(name, group)| (name, OfGroup::new(config, &group))).collect();
+    let mut groups: Vec<(String, OfGroup)> = messages
+        .known_groups()
+        .into_iter()
+        .map(|(name, group)| (name, OfGroup::new(config, &group)))
+        .collect();
     groups.sort_by_key(|(_, group)| group.overrides.is_empty());
     let left_out = groups.len().saturating_sub(limits::GROUPS_SHOWN);
     groups.truncate(limits::GROUPS_SHOWN);
@@ -72,13 +81,32 @@ mod tests {
     use super::*;
 
     fn group(attributes: &[(&str, &str)]) -> SubscriptionGroupConfig {
-        let attributes = attributes.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        SubscriptionGroupConfig { consume_timeout_minute: 7, attributes, ..SubscriptionGroupConfig::default() }
+        let attributes = attributes
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+            .collect();
+        SubscriptionGroupConfig {
+            consume_timeout_minute: 7,
+            attributes,
+            ..SubscriptionGroupConfig::default()
+        }
     }
 
-    fn of(renew: bool, invisible_time_millis: i64, batch_max_num: i64, said: &[&'static str]) -> OfGroup {
-        let renew_max_time_millis = if said.contains(&overrides::RENEW_MAX_TIME) { 60_000 } else { 10_800_000 };
-        OfGroup { renew, invisible_time_millis, renew_max_time_millis, batch_max_num, overrides: said.to_vec() }
+    fn of(
+        renew: bool,
+        invisible_time_millis: i64,
+        batch_max_num: i64,
+        said: &[&'static str],
+    ) -> OfGroup {
+        let renew_max_time_millis =
+            if said.contains(&overrides::RENEW_MAX_TIME) { 60_000 } else { 10_800_000 };
+        OfGroup {
+            renew,
+            invisible_time_millis,
+            renew_max_time_millis,
+            batch_max_num,
+            overrides: said.to_vec(),
+        }
     }
 
     #[test]
@@ -89,9 +117,16 @@ mod tests {
         assert_eq!(OfGroup::new(&off, &group(&[])), of(false, 420_000, 1_024, &[]));
         let never = [(overrides::RENEW, "false"), (overrides::INVISIBLE_TIME, "5000")];
         let said = [overrides::RENEW, overrides::INVISIBLE_TIME];
-        assert_eq!(OfGroup::new(&on, &group(&never)), of(false, 420_000, 1_024, &said), "one long lease");
+        assert_eq!(
+            OfGroup::new(&on, &group(&never)),
+            of(false, 420_000, 1_024, &said),
+            "one long lease"
+        );
         let long = [(overrides::RENEW_MAX_TIME, "60000")];
-        assert_eq!(OfGroup::new(&on, &group(&long)), of(true, 60_000, 1_024, &[overrides::RENEW_MAX_TIME]));
+        assert_eq!(
+            OfGroup::new(&on, &group(&long)),
+            of(true, 60_000, 1_024, &[overrides::RENEW_MAX_TIME])
+        );
         let always = [(overrides::RENEW, "true"), (overrides::INVISIBLE_TIME, "5000")];
         assert_eq!(OfGroup::new(&off, &group(&always)), of(true, 5_000, 1_024, &said));
     }
@@ -99,12 +134,23 @@ mod tests {
     #[test]
     fn the_sidecars_limits_hold_for_every_group() {
         let config = Config { max_invisible_time_ms: 3_000, ..Config::default() };
-        let large = [(overrides::RENEW, "true"), (overrides::INVISIBLE_TIME, "5000"), (overrides::BATCH_MAX, "2000")];
+        let large = [
+            (overrides::RENEW, "true"),
+            (overrides::INVISIBLE_TIME, "5000"),
+            (overrides::BATCH_MAX, "2000"),
+        ];
         let said = [overrides::RENEW, overrides::INVISIBLE_TIME, overrides::BATCH_MAX];
         assert_eq!(OfGroup::new(&config, &group(&large)), of(true, 3_000, 1_024, &said));
         let config = Config { enable_proxy_auto_renew: false, ..Config::default() };
-        assert_eq!(OfGroup::new(&config, &group(&large)), of(false, 420_000, 1_024, &said), "nothing is kept here");
+        assert_eq!(
+            OfGroup::new(&config, &group(&large)),
+            of(false, 420_000, 1_024, &said),
+            "nothing is kept here"
+        );
         let small = [(overrides::BATCH_MAX, "10")];
-        assert_eq!(OfGroup::new(&Config::default(), &group(&small)), of(true, 60_000, 10, &[overrides::BATCH_MAX]));
+        assert_eq!(
+            OfGroup::new(&Config::default(), &group(&small)),
+            of(true, 60_000, 10, &[overrides::BATCH_MAX])
+        );
     }
 }

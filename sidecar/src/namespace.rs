@@ -20,12 +20,17 @@ pub(crate) fn resolve(resource: &mut Resource) {
 /// The resource of a request that was resolved, as the client calls it.
 pub(crate) fn shown(resolved: &Resource) -> Resource {
     let Resource { resource_namespace, name } = resolved;
-    Resource { resource_namespace: resource_namespace.clone(), name: without_namespace(resource_namespace, name) }
+    Resource {
+        resource_namespace: resource_namespace.clone(),
+        name: without_namespace(resource_namespace, name),
+    }
 }
 
 /// Names in a message as a client of that namespace calls them. `topic` is what it asked for, as it calls it.
 pub(crate) fn show_message(message: &mut Message, topic: &Resource) {
-    if let Some(dead) = message.system_properties.as_mut().and_then(|system| system.dead_letter_queue.as_mut()) {
+    if let Some(dead) =
+        message.system_properties.as_mut().and_then(|system| system.dead_letter_queue.as_mut())
+    {
         dead.topic = without_namespace(&topic.resource_namespace, &dead.topic);
     }
     message.topic = Some(topic.clone());
@@ -43,7 +48,8 @@ pub(crate) fn names_of(settings: &mut Settings) -> Vec<&mut Resource> {
     match &mut settings.pub_sub {
         Some(PubSub::Publishing(publishing)) => publishing.topics.iter_mut().collect(),
         Some(PubSub::Subscription(subscription)) => {
-            let topics = subscription.subscriptions.iter_mut().filter_map(|entry| entry.topic.as_mut());
+            let topics =
+                subscription.subscriptions.iter_mut().filter_map(|entry| entry.topic.as_mut());
             subscription.group.iter_mut().chain(topics).collect()
         }
         None => Vec::new(),

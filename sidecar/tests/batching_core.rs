@@ -1,6 +1,11 @@
 //! The core of the batching room: which request goes next, told by events alone.
 
-#![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used, reason = "tests say what they expect")]
+#![allow(
+    clippy::expect_used,
+    clippy::panic,
+    clippy::unwrap_used,
+    reason = "tests say what they expect"
+)]
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -18,7 +23,12 @@ const ROOMY: Limits = Limits { of_broker: 1_000_000, of_all: 1_000_000 };
 const NEVER: i64 = i64::MAX;
 
 fn target(topic: &str) -> Target {
-    Target { kind: Kind::Change, group: "g".into(), topic: topic.into(), topic_type: TopicType::Normal }
+    Target {
+        kind: Kind::Change,
+        group: "g".into(),
+        topic: topic.into(),
+        topic_type: TopicType::Normal,
+    }
 }
 
 fn item(value: u32) -> Item<u32> {
@@ -48,11 +58,20 @@ struct World {
 
 impl World {
     fn new(limits: Limits) -> Self {
-        Self { core: Core::new(limits), broker: "a".into(), under_way: VecDeque::new(), late: Vec::new() }
+        Self {
+            core: Core::new(limits),
+            broker: "a".into(),
+            under_way: VecDeque::new(),
+            late: Vec::new(),
+        }
     }
 
     fn push(&mut self, topic: &str, items: Vec<Item<u32>>) -> Vec<u32> {
-        self.core.push(&self.broker, &target(topic), items).into_iter().map(|item| item.value).collect()
+        self.core
+            .push(&self.broker, &target(topic), items)
+            .into_iter()
+            .map(|item| item.value)
+            .collect()
     }
 
     /// The requests that are sent now.
@@ -94,7 +113,11 @@ fn nothing_waits_when_nothing_is_under_way_and_what_comes_meanwhile_goes_togethe
     assert_eq!(world.end(&plan), [vec![3, 4, 5, 6]]);
     assert!(world.end(&plan).is_empty());
     assert!(world.end(&plan).is_empty());
-    assert_eq!((world.core.waiting(), world.core.under_way(), world.core.brokers()), (0, 0, 0), "all is forgotten");
+    assert_eq!(
+        (world.core.waiting(), world.core.under_way(), world.core.brokers()),
+        (0, 0, 0),
+        "all is forgotten"
+    );
 }
 
 #[test]
@@ -109,11 +132,16 @@ fn requests_are_as_large_as_entries_bytes_and_each_entry_allow() {
     let large = Item { bytes: 1_000, ..item(13) };
     let all = [items(10..13), vec![large], items(14..15)].concat();
     assert!(world.push("t", all).is_empty());
-    assert_eq!(world.take(0, &plan), [vec![10, 11], vec![12], vec![13], vec![14]], "a large one goes alone");
+    assert_eq!(
+        world.take(0, &plan),
+        [vec![10, 11], vec![12], vec![13], vec![14]],
+        "a large one goes alone"
+    );
 
     let plan = Plan { batches_of_target: 100, batches: 100, ..batches(100) };
     let pairs = (21..24).map(|value| Item { most: 2, ..item(value) });
-    let all = [items(20..21), pairs.collect(), vec![Item { most: 1, ..item(24) }], items(25..27)].concat();
+    let all = [items(20..21), pairs.collect(), vec![Item { most: 1, ..item(24) }], items(25..27)]
+        .concat();
     assert!(world.push("t", all).is_empty());
     assert_eq!(world.take(0, &plan), [vec![20, 21], vec![22, 23], vec![24], vec![25, 26]]);
 }
@@ -126,7 +154,11 @@ fn targets_take_turns_and_none_takes_all_there_is() {
     assert!(world.push("x", items([100])).is_empty());
     assert!(world.push("y", items([101, 102, 103])).is_empty());
     let sent = world.take(0, &plan);
-    assert_eq!(sent, [vec![0, 1], vec![100], vec![101, 102], vec![2, 3], vec![103]], "two of a target, five of all");
+    assert_eq!(
+        sent,
+        [vec![0, 1], vec![100], vec![101, 102], vec![2, 3], vec![103]],
+        "two of a target, five of all"
+    );
     assert!(world.push("z", items([104])).is_empty());
     assert!(world.take(0, &plan).is_empty());
     assert_eq!(world.end(&plan), [vec![4, 5]]);
@@ -251,15 +283,18 @@ enum Event {
 fn plans() -> impl Strategy<Value = Plan> {
     let sending = prop_oneof![
         Just(Sending::Singly),
-        (1..6_usize, 50..900_usize).prop_map(|(entries, bytes)| Sending::Batches { entries, bytes }),
+        (1..6_usize, 50..900_usize)
+            .prop_map(|(entries, bytes)| Sending::Batches { entries, bytes }),
     ];
-    (sending, 1..4_usize, 1..3_usize, 1..5_usize).prop_map(|(changes, singly, batches_of_target, batches)| Plan {
-        acks: Sending::Singly,
-        changes,
-        singly,
-        batches_of_target,
-        batches,
-    })
+    (sending, 1..4_usize, 1..3_usize, 1..5_usize).prop_map(
+        |(changes, singly, batches_of_target, batches)| Plan {
+            acks: Sending::Singly,
+            changes,
+            singly,
+            batches_of_target,
+            batches,
+        },
+    )
 }
 
 fn events() -> impl Strategy<Value = Event> {
@@ -317,16 +352,25 @@ impl Model {
             }
             Sending::Batches { entries, bytes } => {
                 assert!(items.len() <= entries);
-                assert!(items.len() == 1 || items.iter().map(|item| item.bytes).sum::<usize>() <= bytes);
+                assert!(
+                    items.len() == 1 || items.iter().map(|item| item.bytes).sum::<usize>() <= bytes
+                );
                 true
             }
         };
         for item in &items {
             assert!(items.len() <= item.most && item.start_by >= self.now);
-            assert_eq!(self.books.open.get(&item.value), Some(&slot.target), "sent with others of its target only");
-            let same = |(_, sent, _): &(Slot, Vec<Item<u32>>, bool)| sent.iter().any(|other| other.value == item.value);
+            assert_eq!(
+                self.books.open.get(&item.value),
+                Some(&slot.target),
+                "sent with others of its target only"
+            );
+            let same = |(_, sent, _): &(Slot, Vec<Item<u32>>, bool)| {
+                sent.iter().any(|other| other.value == item.value)
+            };
             assert!(!self.under_way.iter().any(same), "sent twice");
-            let last = self.last.entry((Arc::clone(&slot.broker), slot.target.clone())).or_default();
+            let last =
+                self.last.entry((Arc::clone(&slot.broker), slot.target.clone())).or_default();
             *last = (*last).max(item.value);
         }
         assert!(items.windows(2).all(|pair| pair[0].value < pair[1].value), "in order");

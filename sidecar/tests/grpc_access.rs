@@ -40,7 +40,12 @@ impl Guarded {
         let file = dir.path().join("users.yaml");
         std::fs::write(&file, users).expect("written");
         let users_file_path = file.to_str().expect("text").to_owned();
-        let config = Config { authentication_enabled: true, authorization_enabled, users_file_path, ..config() };
+        let config = Config {
+            authentication_enabled: true,
+            authorization_enabled,
+            users_file_path,
+            ..config()
+        };
         let world = World::with(config).await;
         world.brokers.topic("other", "NORMAL", 1);
         world.brokers.group(group("other"));
@@ -64,7 +69,9 @@ impl Guarded {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).expect("metrics");
         let line = format!("waybill_access_refused_total{{reason=\"{reason}\"}} ");
-        text.lines().find_map(|found| found.strip_prefix(&line)).map_or(0, |count| count.parse().expect("a number"))
+        text.lines()
+            .find_map(|found| found.strip_prefix(&line))
+            .map_or(0, |count| count.parse().expect("a number"))
     }
 }
 
@@ -81,11 +88,18 @@ async fn every_call(peer: &mut Peer) -> Vec<(&'static str, Code)> {
     macro_rules! call {
         ($name:literal, $method:ident, $request:expr) => {{
             let request = peer.request($request);
-            codes.push(($name, code(peer.client.$method(request).await.expect("an answer").into_inner().status)));
+            codes.push((
+                $name,
+                code(peer.client.$method(request).await.expect("an answer").into_inner().status),
+            ));
         }};
     }
     let (endpoints, topics) = (Some(endpoints()), topic.clone());
-    call!("QueryRoute", query_route, v2::QueryRouteRequest { topic: topics, endpoints: endpoints.clone() });
+    call!(
+        "QueryRoute",
+        query_route,
+        v2::QueryRouteRequest { topic: topics, endpoints: endpoints.clone() }
+    );
     call!(
         "QueryAssignment",
         query_assignment,
@@ -107,7 +121,11 @@ async fn every_call(peer: &mut Peer) -> Vec<(&'static str, Code)> {
     call!(
         "EndTransaction",
         end_transaction,
-        v2::EndTransactionRequest { topic: topic.clone(), transaction_id: "x".into(), ..Default::default() }
+        v2::EndTransactionRequest {
+            topic: topic.clone(),
+            transaction_id: "x".into(),
+            ..Default::default()
+        }
     );
     call!(
         "RecallMessage",
@@ -125,7 +143,10 @@ async fn every_call(peer: &mut Peer) -> Vec<(&'static str, Code)> {
         sync_lite_subscription,
         v2::SyncLiteSubscriptionRequest { topic, group, ..Default::default() }
     );
-    codes.push(("ReceiveMessage", peer.receive(ReceiveMessageRequest { batch_size: -1, ..receive() }).await.code()));
+    codes.push((
+        "ReceiveMessage",
+        peer.receive(ReceiveMessageRequest { batch_size: -1, ..receive() }).await.code(),
+    ));
     codes
 }
 
@@ -148,9 +169,15 @@ async fn who_is_no_user_gets_nothing_and_brokers_hear_nothing() {
         let status = peer.open(simple()).await.expect_err("no settings for it");
         assert_eq!(status.code(), tonic::Code::Unauthenticated, "{id}: {status}");
     }
-    let heard = [codes::SEND_MESSAGE_V2, codes::SEND_MESSAGE, codes::POP_MESSAGE, codes::GET_ROUTEINFO_BY_TOPIC];
+    let heard = [
+        codes::SEND_MESSAGE_V2,
+        codes::SEND_MESSAGE,
+        codes::POP_MESSAGE,
+        codes::GET_ROUTEINFO_BY_TOPIC,
+    ];
     assert!(heard.iter().all(|code| guarded.world.brokers.seen(*code).is_empty()));
-    let counts = ["unsigned", "unknown_access_key", "wrong_signature"].map(|reason| guarded.refused(reason));
+    let counts =
+        ["unsigned", "unknown_access_key", "wrong_signature"].map(|reason| guarded.refused(reason));
     assert_eq!(counts, [26, 13, 13]);
 }
 
@@ -158,9 +185,10 @@ async fn who_is_no_user_gets_nothing_and_brokers_hear_nothing() {
 async fn who_does_not_say_which_client_it_is_gets_nothing() {
     let guarded = Guarded::new(USERS, true).await;
     let open = World::new().await;
-    for (mut peer, who) in
-        [(guarded.peer("", Some(("root", "root-secret"))).await, "a super user"), (open.peer("").await, "anybody")]
-    {
+    for (mut peer, who) in [
+        (guarded.peer("", Some(("root", "root-secret"))).await, "a super user"),
+        (open.peer("").await, "anybody"),
+    ] {
         let codes = every_call(&mut peer).await;
         assert_eq!(refused(&codes, Code::ClientIdRequired).len(), 12, "{who}: {codes:?}");
         let status = peer.open(simple()).await.expect_err("no settings for it");
@@ -169,7 +197,8 @@ async fn who_does_not_say_which_client_it_is_gets_nothing() {
     for world in [&guarded.world, &open] {
         assert!(world.sessions.is_empty());
         assert!(
-            world.brokers.seen(codes::SEND_MESSAGE_V2).is_empty() && world.brokers.seen(codes::POP_MESSAGE).is_empty()
+            world.brokers.seen(codes::SEND_MESSAGE_V2).is_empty()
+                && world.brokers.seen(codes::POP_MESSAGE).is_empty()
         );
     }
 }
@@ -199,14 +228,21 @@ async fn a_user_may_do_what_it_is_given_and_nothing_else() {
         let mut peer = guarded.peer(credentials.0, Some(credentials)).await;
         let codes = every_call(&mut peer).await;
         let forbidden = refused(&codes, Code::Forbidden);
-        let expected: Vec<_> = codes.iter().map(|(name, _)| *name).filter(|name| !may.contains(name)).collect();
+        let expected: Vec<_> =
+            codes.iter().map(|(name, _)| *name).filter(|name| !may.contains(name)).collect();
         assert_eq!(forbidden, expected, "{}: {codes:?}", credentials.0);
         assert_eq!(refused(&codes, Code::Unauthorized), Vec::<&str>::new());
     }
-    let refused = guarded.peer("other-2", Some(OTHER)).await.open(simple()).await.expect_err("not its topic");
+    let refused =
+        guarded.peer("other-2", Some(OTHER)).await.open(simple()).await.expect_err("not its topic");
     assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
     assert!(refused.message().contains("user other may not consume topic t"), "{refused}");
-    let refused = guarded.peer("worker-2", Some(WORKER)).await.open(producer(&["t"])).await.expect_err("sends nothing");
+    let refused = guarded
+        .peer("worker-2", Some(WORKER))
+        .await
+        .open(producer(&["t"]))
+        .await
+        .expect_err("sends nothing");
     assert!(refused.message().contains("user worker may not send to topic t"), "{refused}");
 }
 
@@ -239,11 +275,16 @@ async fn nobody_speaks_for_a_client_of_a_group_that_is_not_its_own() {
     let mut worker = guarded.peer("w", Some(WORKER)).await;
     worker.open(simple()).await.expect("settings");
     let mut other = guarded.peer("w", Some(OTHER)).await;
-    let request = other.request(v2::NotifyClientTerminationRequest { group: Some(resource("other")) });
-    let answer = other.client.notify_client_termination(request).await.expect("an answer").into_inner();
+    let request =
+        other.request(v2::NotifyClientTerminationRequest { group: Some(resource("other")) });
+    let answer =
+        other.client.notify_client_termination(request).await.expect("an answer").into_inner();
     assert_eq!(code(answer.status), Code::Forbidden);
     let settings = consumer("other", "other", v2::ClientType::SimpleConsumer);
-    assert_eq!(other.open(settings).await.expect_err("another's id").code(), tonic::Code::PermissionDenied);
+    assert_eq!(
+        other.open(settings).await.expect_err("another's id").code(),
+        tonic::Code::PermissionDenied
+    );
     assert_eq!(worker.heartbeat().await, Code::Ok, "it is still there");
 }
 
@@ -262,16 +303,22 @@ async fn nobody_keeps_the_dead_client_of_another_group_alive() {
     let (topic, group) = (Some(resource("other")), Some(resource("other")));
     let request = other.request(v2::HeartbeatRequest { group: group.clone(), client_type: 0 });
     let heartbeat = other.client.heartbeat(request).await.expect("an answer").into_inner();
-    let request = other.request(v2::QueryRouteRequest { topic: topic.clone(), endpoints: Some(endpoints()) });
+    let request =
+        other.request(v2::QueryRouteRequest { topic: topic.clone(), endpoints: Some(endpoints()) });
     let route = other.client.query_route(request).await.expect("an answer").into_inner();
     let send = other.send(vec![v2::Message { topic: topic.clone(), ..message("m") }]).await;
-    let queue = v2::MessageQueue { topic: topic.clone(), ..receive().message_queue.unwrap_or_default() };
-    let receive = ReceiveMessageRequest { group: group.clone(), message_queue: Some(queue), ..receive() };
+    let queue =
+        v2::MessageQueue { topic: topic.clone(), ..receive().message_queue.unwrap_or_default() };
+    let receive =
+        ReceiveMessageRequest { group: group.clone(), message_queue: Some(queue), ..receive() };
     let receive = other.receive(receive).await.code();
     let codes = [code(heartbeat.status), code(route.status), code(send.status), receive];
     assert_eq!(codes, [Code::Forbidden; 4]);
     commands.send(v2::TelemetryCommand::default()).await.expect("an open stream");
-    let end = tokio::time::timeout(PATIENCE, answers.message()).await.expect("in time").expect_err("the end");
+    let end = tokio::time::timeout(PATIENCE, answers.message())
+        .await
+        .expect("in time")
+        .expect_err("the end");
     assert_eq!(end.code(), tonic::Code::PermissionDenied, "{end}");
 
     guarded.world.clock.advance(1_000);
@@ -312,13 +359,19 @@ async fn who_is_no_user_any_more_is_sent_away_at_once() {
     let mut waiting = guarded.peer("w", Some(WORKER)).await;
     let long = ReceiveMessageRequest { long_polling_timeout: Some(duration(20_000)), ..receive() };
     let waiting = tokio::spawn(async move { waiting.receive(long).await.code() });
-    guarded.world.until("it waits", || guarded.world.metric("waybill_receives_waiting") > 0.0).await;
+    guarded
+        .world
+        .until("it waits", || guarded.world.metric("waybill_receives_waiting") > 0.0)
+        .await;
 
     let without: String = USERS.replace("accessKey: worker", "accessKey: worker-2");
     guarded.rewrite(&without, |shown| shown["generation"] == 2).await;
     assert_eq!(waiting.await.expect("it ran"), Code::Unauthorized);
     let answers = &mut worker.telemetry.as_mut().expect("a stream").answers;
-    let end = tokio::time::timeout(PATIENCE, answers.message()).await.expect("in time").expect_err("the end");
+    let end = tokio::time::timeout(PATIENCE, answers.message())
+        .await
+        .expect("in time")
+        .expect_err("the end");
     assert_eq!(end.code(), tonic::Code::Unauthenticated);
     assert_eq!(worker.heartbeat().await, Code::Unauthorized);
     assert_eq!(code(stays.send(messages(1)).await.status), Code::Ok, "others notice nothing");
@@ -331,14 +384,21 @@ async fn permissions_and_secrets_change_while_clients_are_there() {
     assert_eq!(code(sender.send(messages(1)).await.status), Code::Ok);
 
     // A file with a mistake changes nothing, and is told.
-    guarded.rewrite("users: [{ accessKey: sender, secretKey: '' }]", |shown| !shown["error"].is_null()).await;
+    guarded
+        .rewrite("users: [{ accessKey: sender, secretKey: '' }]", |shown| !shown["error"].is_null())
+        .await;
     let shown = guarded.world.access.shown();
-    assert!(shown["error"].as_str().expect("text").contains("users[0].secretKey: it is empty"), "{shown}");
+    assert!(
+        shown["error"].as_str().expect("text").contains("users[0].secretKey: it is empty"),
+        "{shown}"
+    );
     assert_eq!((&shown["generation"], &shown["count"]), (&1.into(), &4.into()));
     assert_eq!(code(sender.send(messages(1)).await.status), Code::Ok);
 
-    let narrower =
-        format!("revision: narrower\n{}", USERS.replace("topic: t, actions: [PUB]", "topic: u, actions: [PUB]"));
+    let narrower = format!(
+        "revision: narrower\n{}",
+        USERS.replace("topic: t, actions: [PUB]", "topic: u, actions: [PUB]")
+    );
     guarded.rewrite(&narrower, |shown| shown["revision"] == "narrower").await;
     assert!(guarded.world.access.shown()["error"].is_null());
     assert_eq!(code(sender.send(messages(1)).await.status), Code::Forbidden);

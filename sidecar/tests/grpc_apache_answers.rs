@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use grpc_common::broker::Fault;
 use grpc_common::*;
 use waybill_protocol::grpc::v2::{
-    self, Code, FilterExpression, FilterType, Message, MessageType, ReceiveMessageRequest, Status, SystemProperties,
+    self, Code, FilterExpression, FilterType, Message, MessageType, ReceiveMessageRequest, Status,
+    SystemProperties,
 };
 use waybill_protocol::remoting::codes::{request, response};
 
@@ -26,7 +27,11 @@ const DIFFERENT: [(&str, Code, &str); 16] = [
     ("ack.missing_topic", Code::TopicNotFound, "the precise code"),
     ("cid.garbage", Code::InvalidReceiptHandle, "the precise code"),
     ("cid.missing_topic", Code::TopicNotFound, "the precise code"),
-    ("send.missing_topic", Code::TopicNotFound, "what is missing is named, not taken for a conflict"),
+    (
+        "send.missing_topic",
+        Code::TopicNotFound,
+        "what is missing is named, not taken for a conflict",
+    ),
     ("cid.after_ack", Code::InvalidReceiptHandle, "no OK without effect"),
     ("cid.missing_group", Code::InvalidReceiptHandle, "no OK without effect"),
     ("dlq.forward_garbage", Code::InvalidReceiptHandle, "the precise code"),
@@ -54,12 +59,17 @@ fn apache() -> Answers {
     let mut answers = Answers::new();
     for line in include_str!("data/apache-answers.tsv").lines() {
         let Some((question, answer)) = line.split_once('\t') else { continue };
-        let Some(code) =
-            answer.get(..5).and_then(|digits| digits.parse::<i32>().ok()).and_then(|c| Code::try_from(c).ok())
+        let Some(code) = answer
+            .get(..5)
+            .and_then(|digits| digits.parse::<i32>().ok())
+            .and_then(|c| Code::try_from(c).ok())
         else {
             continue;
         };
-        let words = answer.split_once('\'').and_then(|(_, rest)| rest.rsplit_once('\'')).map_or("", |(words, _)| words);
+        let words = answer
+            .split_once('\'')
+            .and_then(|(_, rest)| rest.rsplit_once('\''))
+            .map_or("", |(words, _)| words);
         let words = words.split_once("' entry[").map_or(words, |(words, _)| words);
         let words = words.trim_start_matches("org.apache.rocketmq.proxy.common.ProxyException: ");
         answers.insert(question.to_owned(), (code, words.to_owned()));
@@ -81,19 +91,27 @@ impl Asker {
     }
 
     async fn route(&mut self, question: &str, topic: &str) {
-        let request = v2::QueryRouteRequest { topic: Some(resource(topic)), endpoints: Some(endpoints()) };
-        let answer = self.peer.client.query_route(self.peer.request(request)).await.expect("an answer");
+        let request =
+            v2::QueryRouteRequest { topic: Some(resource(topic)), endpoints: Some(endpoints()) };
+        let answer =
+            self.peer.client.query_route(self.peer.request(request)).await.expect("an answer");
         self.note(question, answer.into_inner().status);
     }
 
     async fn assignment(&mut self, question: &str, topic: &str, group: &str) {
-        let (topic, group, endpoints) = (Some(resource(topic)), Some(resource(group)), Some(endpoints()));
+        let (topic, group, endpoints) =
+            (Some(resource(topic)), Some(resource(group)), Some(endpoints()));
         let request = v2::QueryAssignmentRequest { topic, group, endpoints };
-        let answer = self.peer.client.query_assignment(self.peer.request(request)).await.expect("an answer");
+        let answer =
+            self.peer.client.query_assignment(self.peer.request(request)).await.expect("an answer");
         self.note(question, answer.into_inner().status);
     }
 
-    async fn send(&mut self, question: &str, change: impl FnOnce(&mut Message, &mut SystemProperties)) {
+    async fn send(
+        &mut self,
+        question: &str,
+        change: impl FnOnce(&mut Message, &mut SystemProperties),
+    ) {
         let mut message = message("ID");
         let mut system = message.system_properties.take().expect("system properties");
         change(&mut message, &mut system);
@@ -116,14 +134,28 @@ impl Asker {
         let handles = handles.iter().map(|handle| handle.to_string()).collect::<Vec<_>>();
         let request = self.peer.request(ack(topic, group, &handles));
         let answer = self.peer.client.ack_message(request).await.expect("an answer").into_inner();
-        let entries = answer.entries.iter().map(|entry| entry.receipt_handle.clone()).collect::<Vec<_>>();
+        let entries =
+            answer.entries.iter().map(|entry| entry.receipt_handle.clone()).collect::<Vec<_>>();
         assert!(entries == handles, "{question}: {entries:?}");
         self.note(question, answer.status);
     }
 
-    async fn change(&mut self, question: &str, topic: &str, group: &str, handle: &str, ms: i64) -> String {
+    async fn change(
+        &mut self,
+        question: &str,
+        topic: &str,
+        group: &str,
+        handle: &str,
+        ms: i64,
+    ) -> String {
         let request = self.peer.request(change(topic, group, handle, ms));
-        let answer = self.peer.client.change_invisible_duration(request).await.expect("an answer").into_inner();
+        let answer = self
+            .peer
+            .client
+            .change_invisible_duration(request)
+            .await
+            .expect("an answer")
+            .into_inner();
         self.note(question, answer.status);
         answer.receipt_handle
     }
@@ -137,7 +169,12 @@ impl Asker {
             ..Default::default()
         };
         let request = self.peer.request(request);
-        let answer = self.peer.client.forward_message_to_dead_letter_queue(request).await.expect("an answer");
+        let answer = self
+            .peer
+            .client
+            .forward_message_to_dead_letter_queue(request)
+            .await
+            .expect("an answer");
         self.note(question, answer.into_inner().status);
     }
 
@@ -152,7 +189,9 @@ impl Asker {
 #[tokio::test]
 async fn the_same_questions_get_the_same_answers() {
     let world = World::new().await;
-    for (topic, kind) in [("fifo", "FIFO"), ("delay", "DELAY"), ("trans", "TRANSACTION"), ("other", "NORMAL")] {
+    for (topic, kind) in
+        [("fifo", "FIFO"), ("delay", "DELAY"), ("trans", "TRANSACTION"), ("other", "NORMAL")]
+    {
         world.brokers.topic(topic, kind, 1);
     }
     let peer = world.client("asker", simple()).await;
@@ -168,12 +207,17 @@ async fn the_same_questions_get_the_same_answers() {
     let apache = apache();
     let mut wrong = Vec::new();
     for (question, (code, words)) in &asker.answers {
-        let Some((apache_code, apache_words)) = apache.get(question) else { panic!("Apache was not asked {question}") };
+        let Some((apache_code, apache_words)) = apache.get(question) else {
+            panic!("Apache was not asked {question}")
+        };
         let different = DIFFERENT.iter().find(|(name, ..)| name == question);
         let wanted = different.map_or(*apache_code, |(_, code, _)| *code);
-        let same_words = words == apache_words || different.is_some() || OWN_WORDS.contains(&question.as_str());
+        let same_words =
+            words == apache_words || different.is_some() || OWN_WORDS.contains(&question.as_str());
         if *code != wanted || !same_words {
-            wrong.push(format!("{question}: {code:?} '{words}', wanted {wanted:?} '{apache_words}'"));
+            wrong.push(format!(
+                "{question}: {code:?} '{words}', wanted {wanted:?} '{apache_words}'"
+            ));
         }
         if different.is_some() && wanted == *apache_code {
             wrong.push(format!("{question} is no different from Apache's answer"));
@@ -196,11 +240,22 @@ async fn ask_routes(asker: &mut Asker) {
     asker.route("route.system_topic2", "rmq_sys_x").await;
     asker.route("route.dlq_absent", "%DLQ%nosuch").await;
     let request = v2::QueryRouteRequest { topic: Some(resource("t")), endpoints: None };
-    let answer = asker.peer.client.query_route(asker.peer.request(request.clone())).await.expect("an answer");
+    let answer = asker
+        .peer
+        .client
+        .query_route(asker.peer.request(request.clone()))
+        .await
+        .expect("an answer");
     asker.note("route.no_endpoints", answer.into_inner().status);
     let nameless = asker.peer.client.query_route(request).await.expect("an answer").into_inner();
     asker.note("meta.no_client_id.route", nameless.status);
-    let nameless = asker.peer.client.heartbeat(v2::HeartbeatRequest::default()).await.expect("an answer").into_inner();
+    let nameless = asker
+        .peer
+        .client
+        .heartbeat(v2::HeartbeatRequest::default())
+        .await
+        .expect("an answer")
+        .into_inner();
     asker.note("meta.no_client_id.heartbeat", nameless.status);
     asker.assignment("assignment.ok", "t", "g").await;
     asker.assignment("assignment.missing_topic", "nosuch", "g").await;
@@ -231,7 +286,11 @@ async fn ask_sends(asker: &mut Asker) {
     asker.send("send.body_4M", |m, _| m.body = vec![7; MIB4].into()).await;
     asker.send("send.body_4M+1", |m, _| m.body = vec![7; MIB4 + 1].into()).await;
     let properties = (0..10).map(|n| (format!("k{n}"), "v".repeat(100))).collect();
-    asker.send("send.body_4M-props", |m, _| (m.body, m.user_properties) = (vec![7; MIB4].into(), properties)).await;
+    asker
+        .send("send.body_4M-props", |m, _| {
+            (m.body, m.user_properties) = (vec![7; MIB4].into(), properties)
+        })
+        .await;
     asker.send("send.body_empty", |m, _| m.body = Default::default()).await;
     let crc = v2::Digest { r#type: v2::DigestType::Crc32.into(), checksum: "0".into() };
     asker.send("send.bad_crc", |_, s| s.body_digest = Some(crc)).await;
@@ -242,7 +301,9 @@ async fn ask_sends(asker: &mut Asker) {
     asker.send("send.key_with_space", |_, s| s.keys = vec!["a b".into()]).await;
 
     let user = |pairs: Vec<(String, String)>| {
-        move |message: &mut Message, _: &mut SystemProperties| message.user_properties = pairs.into_iter().collect()
+        move |message: &mut Message, _: &mut SystemProperties| {
+            message.user_properties = pairs.into_iter().collect()
+        }
     };
     let many = (0..129).map(|n| (format!("k{n}"), String::new())).collect();
     asker.send("send.prop_reserved", user(vec![("TAGS".into(), "x".into())])).await;
@@ -259,7 +320,8 @@ async fn ask_sends(asker: &mut Asker) {
 }
 
 async fn ask_types(asker: &mut Asker) {
-    let later = |seconds: i64| Some(prost_types::Timestamp { seconds: START / 1_000 + seconds, nanos: 0 });
+    let later =
+        |seconds: i64| Some(prost_types::Timestamp { seconds: START / 1_000 + seconds, nanos: 0 });
     for (label, topic) in [("err", "t"), ("fifo", "fifo"), ("delay", "delay"), ("trans", "trans")] {
         for kind in ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "UNSPECIFIED"] {
             let question = format!("send.type.{kind}->{label}");
@@ -269,13 +331,18 @@ async fn ask_types(asker: &mut Asker) {
                     let kind = MessageType::from_str_name(kind).unwrap_or(MessageType::Unspecified);
                     system.set_message_type(kind);
                     system.message_group = (kind == MessageType::Fifo).then(|| "mg".to_owned());
-                    system.delivery_timestamp = (kind == MessageType::Delay).then(|| later(10)).flatten();
+                    system.delivery_timestamp =
+                        (kind == MessageType::Delay).then(|| later(10)).flatten();
                 })
                 .await;
         }
     }
     asker.send("send.fifo_no_group", |m, _| m.topic = Some(resource("fifo"))).await;
-    asker.send("send.delay_type_conflict(NORMAL+delivery ts)->err", |_, s| s.delivery_timestamp = later(10)).await;
+    asker
+        .send("send.delay_type_conflict(NORMAL+delivery ts)->err", |_, s| {
+            s.delivery_timestamp = later(10)
+        })
+        .await;
     let on_delay = |seconds: Option<i64>, group: Option<&'static str>| {
         move |message: &mut Message, system: &mut SystemProperties| {
             message.topic = Some(resource("delay"));
@@ -295,7 +362,8 @@ async fn ask_types(asker: &mut Asker) {
 async fn ask_receives(asker: &mut Asker) {
     // A topic without messages: what is asked is how the poll ends.
     let other = |request: &mut ReceiveMessageRequest| {
-        request.message_queue = Some(v2::MessageQueue { topic: Some(resource("other")), ..Default::default() });
+        request.message_queue =
+            Some(v2::MessageQueue { topic: Some(resource("other")), ..Default::default() });
     };
     for (question, ms) in [
         ("receive.inv_5s", 5_000),
@@ -307,21 +375,30 @@ async fn ask_receives(asker: &mut Asker) {
     ] {
         asker.receive(question, |r| (other(r), r.invisible_duration = Some(duration(ms))).0).await;
     }
-    for (question, size) in [("receive.batch_0", 0), ("receive.batch_33", 33), ("receive.batch_1000", 1_000)] {
+    for (question, size) in
+        [("receive.batch_0", 0), ("receive.batch_33", 33), ("receive.batch_1000", 1_000)]
+    {
         asker.receive(question, |r| (other(r), r.batch_size = size).0).await;
     }
-    for (question, ms) in [("receive.lp_none", None), ("receive.lp_0", Some(0)), ("receive.lp_1s", Some(1_000))] {
+    for (question, ms) in
+        [("receive.lp_none", None), ("receive.lp_0", Some(0)), ("receive.lp_1s", Some(1_000))]
+    {
         asker.receive(question, |r| (other(r), r.long_polling_timeout = ms.map(duration)).0).await;
     }
     for (question, id) in [("receive.queue_1", 1), ("receive.queue_99", 99)] {
         let set = |queue: &mut v2::MessageQueue| queue.id = id;
         asker.receive(question, |r| (other(r), r.message_queue.as_mut().map(set)).0).await;
     }
-    let expression = |kind: FilterType, text: &str| FilterExpression { r#type: kind.into(), expression: text.into() };
+    let expression = |kind: FilterType, text: &str| FilterExpression {
+        r#type: kind.into(),
+        expression: text.into(),
+    };
     let sql = expression(FilterType::Sql, "a >>> 5");
     asker.receive("receive.bad_sql", |r| (other(r), r.filter_expression = Some(sql)).0).await;
     let empty = expression(FilterType::Tag, "");
-    asker.receive("receive.empty_tag_expr", |r| (other(r), r.filter_expression = Some(empty)).0).await;
+    asker
+        .receive("receive.empty_tag_expr", |r| (other(r), r.filter_expression = Some(empty)).0)
+        .await;
     let topic = |name: &str| {
         let queue = v2::MessageQueue { topic: Some(resource(name)), ..Default::default() };
         move |request: &mut ReceiveMessageRequest| request.message_queue = Some(queue)
@@ -388,7 +465,13 @@ async fn ask_the_rest(asker: &mut Asker) {
         ("heartbeat.unspecified_type", heartbeat("g", v2::ClientType::Unspecified)),
         ("heartbeat.illegal_group", heartbeat("bad group!", v2::ClientType::SimpleConsumer)),
     ] {
-        let answer = asker.peer.client.heartbeat(asker.peer.request(request)).await.expect("an answer").into_inner();
+        let answer = asker
+            .peer
+            .client
+            .heartbeat(asker.peer.request(request))
+            .await
+            .expect("an answer")
+            .into_inner();
         asker.note(question, answer.status);
     }
     let mut producer = asker.world.client("producer", producer(&["t", "nosuch"])).await;
@@ -401,32 +484,77 @@ async fn ask_the_rest(asker: &mut Asker) {
 
     let mut half = message("ID");
     half.topic = Some(resource("trans"));
-    half.system_properties.as_mut().expect("system properties").set_message_type(MessageType::Transaction);
+    half.system_properties
+        .as_mut()
+        .expect("system properties")
+        .set_message_type(MessageType::Transaction);
     let sent = asker.peer.send(vec![half]).await.entries.remove(0).transaction_id;
     asker.world.brokers.fail(request::END_TRANSACTION, Fault::Code(response::SUCCESS));
-    for (question, transaction_id) in [("tx.end.commit", &*sent), ("tx.end.garbage_id", "x"), ("tx.end.empty_id", " ")]
+    for (question, transaction_id) in
+        [("tx.end.commit", &*sent), ("tx.end.garbage_id", "x"), ("tx.end.empty_id", " ")]
     {
-        let (topic, message_id, transaction_id) = (Some(resource("trans")), "ID".into(), transaction_id.into());
+        let (topic, message_id, transaction_id) =
+            (Some(resource("trans")), "ID".into(), transaction_id.into());
         let resolution = v2::TransactionResolution::Commit.into();
-        let request = v2::EndTransactionRequest { topic, message_id, transaction_id, resolution, ..Default::default() };
-        let answer = asker.peer.client.end_transaction(asker.peer.request(request)).await.expect("an answer");
+        let request = v2::EndTransactionRequest {
+            topic,
+            message_id,
+            transaction_id,
+            resolution,
+            ..Default::default()
+        };
+        let answer = asker
+            .peer
+            .client
+            .end_transaction(asker.peer.request(request))
+            .await
+            .expect("an answer");
         asker.note(question, answer.into_inner().status);
     }
-    let request = v2::RecallMessageRequest { topic: Some(resource("delay")), recall_handle: "garbage".into() };
-    let answer = asker.peer.client.recall_message(asker.peer.request(request)).await.expect("an answer").into_inner();
+    let request = v2::RecallMessageRequest {
+        topic: Some(resource("delay")),
+        recall_handle: "garbage".into(),
+    };
+    let answer = asker
+        .peer
+        .client
+        .recall_message(asker.peer.request(request))
+        .await
+        .expect("an answer")
+        .into_inner();
     asker.note("recall.garbage", answer.status);
-    let request = v2::RecallMessageRequest { topic: Some(resource("other")), recall_handle: "of another topic".into() };
-    let answer = asker.peer.client.recall_message(asker.peer.request(request)).await.expect("an answer").into_inner();
+    let request = v2::RecallMessageRequest {
+        topic: Some(resource("other")),
+        recall_handle: "of another topic".into(),
+    };
+    let answer = asker
+        .peer
+        .client
+        .recall_message(asker.peer.request(request))
+        .await
+        .expect("an answer")
+        .into_inner();
     asker.note("recall.wrong_topic", answer.status);
     let (topic, group) = (Some(resource("t")), Some(resource("g")));
     let request = v2::SyncLiteSubscriptionRequest { topic, group, ..Default::default() };
-    let answer = asker.peer.client.sync_lite_subscription(asker.peer.request(request)).await.expect("an answer");
+    let answer = asker
+        .peer
+        .client
+        .sync_lite_subscription(asker.peer.request(request))
+        .await
+        .expect("an answer");
     asker.note("sync_lite", answer.into_inner().status);
 
     let goodbye = v2::NotifyClientTerminationRequest { group: Some(resource("g")) };
     for (question, id) in [("terminate", "asker"), ("terminate.unknown", "asker")] {
         let request = request_of(id, goodbye.clone());
-        let answer = asker.peer.client.notify_client_termination(request).await.expect("an answer").into_inner();
+        let answer = asker
+            .peer
+            .client
+            .notify_client_termination(request)
+            .await
+            .expect("an answer")
+            .into_inner();
         asker.note(question, answer.status);
     }
 }

@@ -4,7 +4,9 @@
 mod grpc_common;
 
 use grpc_common::*;
-use waybill_protocol::grpc::v2::{self, Code, Digest, DigestType, Encoding, Message, SystemProperties};
+use waybill_protocol::grpc::v2::{
+    self, Code, Digest, DigestType, Encoding, Message, SystemProperties,
+};
 
 fn with(change: impl FnOnce(&mut SystemProperties)) -> Message {
     let mut message = message("ID");
@@ -61,7 +63,10 @@ async fn a_digest_of_a_producer_decides_nothing() {
     let mut peer = world.client("c", simple()).await;
     for (kind, checksum) in [(1, "00"), (2, "not hex"), (3, ""), (77, "00")] {
         let digest = Digest { r#type: kind, checksum: checksum.into() };
-        assert_eq!(code(peer.send(vec![with(|system| system.body_digest = Some(digest))]).await.status), Code::Ok);
+        assert_eq!(
+            code(peer.send(vec![with(|system| system.body_digest = Some(digest))]).await.status),
+            Code::Ok
+        );
     }
 }
 
@@ -70,7 +75,11 @@ async fn an_encoding_that_nobody_knows_is_refused() {
     let world = World::new().await;
     let mut peer = world.client("c", simple()).await;
     for encoding in [3, 99, -1] {
-        let status = peer.send(vec![with(|system| system.body_encoding = encoding)]).await.status.expect("a status");
+        let status = peer
+            .send(vec![with(|system| system.body_encoding = encoding)])
+            .await
+            .status
+            .expect("a status");
         assert_eq!(status.code(), Code::MessageCorrupted);
         assert!(status.message.contains(&encoding.to_string()), "{}", status.message);
     }
@@ -86,7 +95,8 @@ async fn lite_topics_and_priorities_are_not_implemented() {
     let mut peer = world.client("c", simple()).await;
     let lite = || with(|system| system.lite_topic = Some("l".into()));
     let priority = || with(|system| system.priority = Some(5));
-    let to = |topic: &str, message: Message| vec![Message { topic: Some(resource(topic)), ..message }];
+    let to =
+        |topic: &str, message: Message| vec![Message { topic: Some(resource(topic)), ..message }];
     for (messages, wanted) in [
         (to("lite", lite()), Code::NotImplemented),
         (to("priority", priority()), Code::NotImplemented),
@@ -103,9 +113,20 @@ async fn lite_topics_and_priorities_are_not_implemented() {
         lite_topic_set: vec!["l".into()],
         ..Default::default()
     };
-    let answer = peer.client.sync_lite_subscription(peer.request(request)).await.expect("an answer").into_inner();
+    let answer = peer
+        .client
+        .sync_lite_subscription(peer.request(request))
+        .await
+        .expect("an answer")
+        .into_inner();
     assert_eq!(code(answer.status), Code::NotImplemented);
-    let illegal = v2::SyncLiteSubscriptionRequest { topic: Some(resource("a b")), ..Default::default() };
-    let answer = peer.client.sync_lite_subscription(peer.request(illegal)).await.expect("an answer").into_inner();
+    let illegal =
+        v2::SyncLiteSubscriptionRequest { topic: Some(resource("a b")), ..Default::default() };
+    let answer = peer
+        .client
+        .sync_lite_subscription(peer.request(illegal))
+        .await
+        .expect("an answer")
+        .into_inner();
     assert_eq!(code(answer.status), Code::IllegalTopic, "what is wrong anyway is said first");
 }

@@ -76,7 +76,9 @@ impl Decoder for Raw {
 fn good_requests() -> Vec<Bytes> {
     let handle = format!("0 {START} 60000 0 0 broker-a 0 0 0");
     vec![
-        waybill_protocol::grpc::v2::SendMessageRequest { messages: messages(3) }.encode_to_vec().into(),
+        waybill_protocol::grpc::v2::SendMessageRequest { messages: messages(3) }
+            .encode_to_vec()
+            .into(),
         receive().encode_to_vec().into(),
         ack("t", "g", std::slice::from_ref(&handle)).encode_to_vec().into(),
         change("t", "g", &handle, 30_000).encode_to_vec().into(),
@@ -113,7 +115,8 @@ async fn bytes_without_meaning_harm_nobody() {
         let mut calls = tonic::client::Grpc::new(world.channel().await);
         for method in METHODS {
             calls.ready().await.expect("a connection");
-            let path = format!("/apache.rocketmq.v2.MessagingService/{method}").parse().expect("a path");
+            let path =
+                format!("/apache.rocketmq.v2.MessagingService/{method}").parse().expect("a path");
             let garbage = [garbage(&mut random, &requests), garbage(&mut random, &requests)];
             let call = calls.streaming(request_of("bad", tokio_stream::iter(garbage)), path, Raw);
             // Any answer will do, an error too; but there must be one.
@@ -126,12 +129,16 @@ async fn bytes_without_meaning_harm_nobody() {
             assert!(answered.await.is_ok(), "{method} gave no answer");
         }
         let mut socket =
-            tokio::net::TcpStream::connect(world.address.trim_start_matches("http://")).await.expect("a port");
+            tokio::net::TcpStream::connect(world.address.trim_start_matches("http://"))
+                .await
+                .expect("a port");
         let noise = (0..500).map(|_| random.random()).collect::<Vec<u8>>();
         socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("a write");
         let _closed = socket.write_all(&noise).await;
         let mut end = Vec::new();
-        let _reset = tokio::time::timeout(PATIENCE, socket.read_to_end(&mut end)).await.expect("it is closed");
+        let _reset = tokio::time::timeout(PATIENCE, socket.read_to_end(&mut end))
+            .await
+            .expect("it is closed");
         assert_eq!(good.heartbeat().await, Code::Ok);
     }
     assert_eq!(code(good.send(messages(1)).await.status), Code::Ok);

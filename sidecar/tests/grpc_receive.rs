@@ -6,7 +6,9 @@ mod grpc_common;
 
 use grpc_common::broker::Fault;
 use grpc_common::*;
-use waybill_protocol::grpc::v2::{self, Code, FilterExpression, FilterType, ReceiveMessageRequest, settings::PubSub};
+use waybill_protocol::grpc::v2::{
+    self, Code, FilterExpression, FilterType, ReceiveMessageRequest, settings::PubSub,
+};
 use waybill_protocol::remoting::{
     ChangeInvisibleTimeRequestHeader, PopMessageRequestHeader, SubscriptionGroupConfig,
     codes::{request, response},
@@ -29,9 +31,15 @@ async fn the_status_comes_first_and_the_time_last() {
     let received = peer.receive(receive()).await;
     assert_eq!(received.code(), Code::Ok);
     assert_eq!(received.order, ["status", "message", "delivery_timestamp"]);
-    let ids = received.messages.iter().filter_map(|m| m.system_properties.as_ref()).map(|s| s.message_id.as_str());
+    let ids = received
+        .messages
+        .iter()
+        .filter_map(|m| m.system_properties.as_ref())
+        .map(|s| s.message_id.as_str());
     assert_eq!(ids.collect::<Vec<_>>(), ["M0", "M1", "M2"]);
-    assert!(received.messages.iter().all(|m| m.topic.as_ref().is_some_and(|topic| topic.name == "t")));
+    assert!(
+        received.messages.iter().all(|m| m.topic.as_ref().is_some_and(|topic| topic.name == "t"))
+    );
     let pop = last_pop(&world);
     assert_eq!((pop.consumer_group.as_str(), pop.topic.as_str(), pop.queue_id), ("g", "t", -1));
     assert_eq!((pop.max_msg_nums, pop.invisible_time, pop.poll_time), (32, 30_000, 5_000));
@@ -81,7 +89,8 @@ async fn a_bad_duration_takes_no_message() {
     let mut peer = world.client("c", simple()).await;
     peer.send(messages(1)).await;
     for duration in [None, Some(duration(0)), Some(duration(1)), Some(duration(13 * 3_600_000))] {
-        let received = peer.receive(ReceiveMessageRequest { invisible_duration: duration, ..receive() }).await;
+        let received =
+            peer.receive(ReceiveMessageRequest { invisible_duration: duration, ..receive() }).await;
         assert_eq!(received.code(), Code::IllegalInvisibleTime);
     }
     assert_eq!(world.brokers.seen(request::POP_MESSAGE).len(), 0);
@@ -118,7 +127,11 @@ async fn how_a_brokers_answer_to_a_pop_reaches_the_client() {
     ] {
         world.brokers.fail(request::POP_MESSAGE, Fault::Code(answer));
         let received = peer.receive(receive()).await;
-        assert_eq!((received.code(), received.order), (wanted, vec!["status", "delivery_timestamp"]), "{answer}");
+        assert_eq!(
+            (received.code(), received.order),
+            (wanted, vec!["status", "delivery_timestamp"]),
+            "{answer}"
+        );
     }
     world.brokers.fail(request::POP_MESSAGE, Fault::Timeout);
     assert_eq!(peer.receive(receive()).await.code(), Code::ProxyTimeout);
@@ -138,7 +151,11 @@ async fn tags_with_equal_hashes_are_told_apart() {
     let expression = FilterExpression { r#type: FilterType::Tag.into(), expression: "AaAa".into() };
     let only = ReceiveMessageRequest { filter_expression: Some(expression), ..receive() };
     let received = peer.receive(only.clone()).await;
-    let ids = received.messages.iter().filter_map(|m| m.system_properties.as_ref()).map(|s| s.message_id.as_str());
+    let ids = received
+        .messages
+        .iter()
+        .filter_map(|m| m.system_properties.as_ref())
+        .map(|s| s.message_id.as_str());
     assert_eq!(ids.collect::<Vec<_>>(), ["A"]);
     world.until("the other is done with", || world.brokers.acked("g") == 1).await;
     assert_eq!(world.brokers.leased("g"), 1);
@@ -147,7 +164,10 @@ async fn tags_with_equal_hashes_are_told_apart() {
     message.system_properties.as_mut().expect("system properties").tag = Some("BBBB".into());
     peer.send(vec![message]).await;
     let received = peer.receive(only).await;
-    assert_eq!((received.code(), received.status.message.as_str()), (Code::MessageNotFound, "no match message"));
+    assert_eq!(
+        (received.code(), received.status.message.as_str()),
+        (Code::MessageNotFound, "no match message")
+    );
 }
 
 #[tokio::test]
@@ -163,14 +183,18 @@ async fn a_message_tried_too_often_is_buried() {
         world.clock.advance(31_000);
     }
     assert_eq!(peer.receive(receive()).await.code(), Code::MessageNotFound);
-    world.until("it is in the dead-letter topic", || world.brokers.stored("%DLQ%g").len() == 1).await;
+    world
+        .until("it is in the dead-letter topic", || world.brokers.stored("%DLQ%g").len() == 1)
+        .await;
     assert_eq!(world.brokers.stored("%DLQ%g")[0].body, "body of M0");
 }
 
 #[tokio::test]
 async fn an_ordered_group_is_popped_in_order() {
     let world = World::new().await;
-    world.brokers.group(SubscriptionGroupConfig { consume_message_orderly: true, ..group("ordered") });
+    world
+        .brokers
+        .group(SubscriptionGroupConfig { consume_message_orderly: true, ..group("ordered") });
     let mut peer = world.client("c", consumer("ordered", "t", v2::ClientType::PushConsumer)).await;
     let group = Some(resource("ordered"));
     let attempt_id = Some("attempt-1".to_owned());
@@ -186,7 +210,8 @@ async fn all_topics_that_a_client_subscribes_to_are_told_to_the_broker() {
     let mut settings = simple();
     if let Some(PubSub::Subscription(subscription)) = &mut settings.pub_sub {
         for topic in ["two", "one", "one"] {
-            let entry = v2::SubscriptionEntry { topic: Some(resource(topic)), ..Default::default() };
+            let entry =
+                v2::SubscriptionEntry { topic: Some(resource(topic)), ..Default::default() };
             subscription.subscriptions.push(entry);
         }
     }
@@ -205,11 +230,17 @@ async fn the_broker_that_is_asked_for_is_asked() {
     world.brokers.topic("two", "NORMAL", 2);
     let mut peer = world.client("c", simple()).await;
     for n in 0..8 {
-        peer.send(vec![v2::Message { topic: Some(resource("two")), ..message(&format!("M{n}")) }]).await;
+        peer.send(vec![v2::Message { topic: Some(resource("two")), ..message(&format!("M{n}")) }])
+            .await;
     }
     let broker = v2::Broker { name: "broker-b".into(), ..Default::default() };
-    let queue = v2::MessageQueue { topic: Some(resource("two")), broker: Some(broker), ..Default::default() };
-    let received = peer.receive(ReceiveMessageRequest { message_queue: Some(queue), ..receive() }).await;
+    let queue = v2::MessageQueue {
+        topic: Some(resource("two")),
+        broker: Some(broker),
+        ..Default::default()
+    };
+    let received =
+        peer.receive(ReceiveMessageRequest { message_queue: Some(queue), ..receive() }).await;
     assert!(!received.messages.is_empty());
     assert!(received.handles().iter().all(|handle| handle.contains("broker-b")));
 }
@@ -230,10 +261,16 @@ async fn messages_popped_for_a_client_that_went_away_are_given_back() {
         // Until the server has seen it, a message would rightly go to the first client.
         world.until("the server notices", || world.metric("waybill_receives_waiting") == 0.0).await;
         other.send(messages(1)).await;
-        world.until("it is given back", || !world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME).is_empty()).await;
+        world
+            .until("it is given back", || {
+                !world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME).is_empty()
+            })
+            .await;
         world.brokers.hold_polls(false);
         let change: ChangeInvisibleTimeRequestHeader =
-            world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME)[0].header().expect("a change header");
+            world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME)[0]
+                .header()
+                .expect("a change header");
         assert!(change.invisible_time <= 1_000, "{}", change.invisible_time);
         assert_eq!(change.suspend, Some(true), "nobody has tried it");
         world.clock.advance(1_001);
@@ -250,12 +287,20 @@ async fn messages_of_an_answer_that_is_not_read_are_given_back() {
         let world = World::new().await;
         let mut peer = world.client("c", simple()).await;
         // More than the windows of the connection take, so that the answer cannot have been written whole.
-        let large = |n: usize| v2::Message { body: vec![1; 1024 * 1024].into(), ..message(&format!("M{n}")) };
+        let large = |n: usize| v2::Message {
+            body: vec![1; 1024 * 1024].into(),
+            ..message(&format!("M{n}"))
+        };
         for n in 0..16 {
             peer.send(vec![large(n)]).await;
         }
         let mut lazy = world.client("lazy", simple()).await;
-        let stream = lazy.client.receive_message(lazy.request(request)).await.expect("a stream").into_inner();
+        let stream = lazy
+            .client
+            .receive_message(lazy.request(request))
+            .await
+            .expect("a stream")
+            .into_inner();
         world.until("the messages are leased", || world.brokers.leased("g") == 16).await;
         drop(stream);
         let given_back = || world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME).len() == 16;
@@ -274,13 +319,19 @@ async fn a_stop_ends_polls_at_once() {
     let waiting = tokio::spawn(async move { peer.receive(receive()).await });
     world.until("the poll waits", || world.brokers.seen(request::POP_MESSAGE).len() == 1).await;
     world.stop.cancel();
-    let received = tokio::time::timeout(PATIENCE, waiting).await.expect("it ends").expect("a receive");
-    assert_eq!((received.code(), received.order), (Code::MessageNotFound, vec!["status", "delivery_timestamp"]));
+    let received =
+        tokio::time::timeout(PATIENCE, waiting).await.expect("it ends").expect("a receive");
+    assert_eq!(
+        (received.code(), received.order),
+        (Code::MessageNotFound, vec!["status", "delivery_timestamp"])
+    );
 }
 
 #[tokio::test]
 async fn a_poll_that_waits_ends_when_its_messages_are_to_be_leased_in_another_way() {
-    let world = World::with(Config { subscription_group_config_cache_refresh_seconds: 1, ..config() }).await;
+    let world =
+        World::with(Config { subscription_group_config_cache_refresh_seconds: 1, ..config() })
+            .await;
     let mut peer = world.client("c", push()).await;
     world.brokers.hold_polls(true);
     let long = Some(duration(20_000));
@@ -292,8 +343,13 @@ async fn a_poll_that_waits_ends_when_its_messages_are_to_be_leased_in_another_wa
     let waiting = tokio::spawn(async move { (peer.receive(promised).await.code(), peer) });
     world.until("both wait", || world.brokers.seen(request::POP_MESSAGE).len() == 2).await;
     let attributes = [("waybill.renew".to_owned(), "false".to_owned())].into();
-    world.brokers.group(SubscriptionGroupConfig { consume_timeout_minute: 7, attributes, ..group("g") });
-    let ended = tokio::time::timeout(PATIENCE, waiting).await.expect("long before its time is over");
+    world.brokers.group(SubscriptionGroupConfig {
+        consume_timeout_minute: 7,
+        attributes,
+        ..group("g")
+    });
+    let ended =
+        tokio::time::timeout(PATIENCE, waiting).await.expect("long before its time is over");
     let (code, mut peer) = ended.expect("a receive");
     assert_eq!(code, Code::MessageNotFound);
     world.brokers.hold_polls(false);
@@ -308,7 +364,8 @@ async fn a_message_comes_as_it_was_sent() {
     let world = World::new().await;
     let mut peer = world.client("c", simple()).await;
     let mut sent = message("ID");
-    sent.user_properties = [("größe", "中 文"), ("a/b", "007")].map(|(k, v)| (k.to_owned(), v.to_owned())).into();
+    sent.user_properties =
+        [("größe", "中 文"), ("a/b", "007")].map(|(k, v)| (k.to_owned(), v.to_owned())).into();
     sent.body = vec![0, 1, 2, 255].into();
     let system = sent.system_properties.as_mut().expect("system properties");
     system.tag = Some("T".into());
@@ -317,8 +374,14 @@ async fn a_message_comes_as_it_was_sent() {
     let got = peer.receive(receive()).await.messages.remove(0);
     assert_eq!((&got.user_properties, &got.body), (&sent.user_properties, &sent.body));
     let system = got.system_properties.expect("system properties");
-    assert_eq!((system.tag(), system.keys.as_slice()), ("T", &["k1".to_owned(), "k2".to_owned()][..]));
+    assert_eq!(
+        (system.tag(), system.keys.as_slice()),
+        ("T", &["k1".to_owned(), "k2".to_owned()][..])
+    );
     assert_eq!((system.message_id.as_str(), system.born_host.as_str()), ("ID", "rawhost"));
     assert_eq!(system.delivery_attempt(), 1);
-    assert_eq!(system.body_digest.map(|digest| digest.checksum), Some("0416DAB819887333AF831F8C765AC2AE".into()));
+    assert_eq!(
+        system.body_digest.map(|digest| digest.checksum),
+        Some("0416DAB819887333AF831F8C765AC2AE".into())
+    );
 }

@@ -104,30 +104,44 @@ async fn a_swapped_configmap_flips_renewal_and_a_bad_one_changes_nothing() {
     brokers.topic("t", "NORMAL", 1);
     brokers.group(group("g"));
     let bind = || TcpListener::bind("127.0.0.1:0");
-    let listeners = Listeners { grpc: bind().await.expect("bind"), admin: Some(bind().await.expect("bind")) };
+    let listeners =
+        Listeners { grpc: bind().await.expect("bind"), admin: Some(bind().await.expect("bind")) };
     let live = Arc::new(Live::<Config>::load(map.path()).expect("valid"));
     let app = App::build(live, brokers.clone(), clock, listeners).await.expect("builds");
     let (grpc, admin) = (app.grpc_address(), app.admin_address().expect("an admin port"));
     let stop = CancellationToken::new();
     let running = tokio::spawn(app.run(stop.clone()));
-    let client = MessagingServiceClient::connect(format!("http://{grpc}")).await.expect("a connection");
+    let client =
+        MessagingServiceClient::connect(format!("http://{grpc}")).await.expect("a connection");
     let mut peer = Peer { client, id: "c".into(), credentials: None, telemetry: None };
     peer.open(push()).await.expect("settings");
 
     let first = config_that(admin, |_| true).await;
     assert_eq!((&first["config"][SWITCH], &first["file"]["generation"]), (&true.into(), &1.into()));
     assert_eq!(lease_ms(&mut peer, &brokers).await, 60_000, "a short lease, to be renewed");
-    has_metrics(admin, &["waybill_sidecar_receipts_held 1", "waybill_sidecar_receipts_kept 0"]).await;
+    has_metrics(admin, &["waybill_sidecar_receipts_held 1", "waybill_sidecar_receipts_kept 0"])
+        .await;
 
     map.swap(&text("false"));
     let second = config_that(admin, |config| config["file"]["generation"] == 2).await;
-    assert_eq!((&second["config"][SWITCH], &second["file"]["error"]), (&false.into(), &Value::Null));
+    assert_eq!(
+        (&second["config"][SWITCH], &second["file"]["error"]),
+        (&false.into(), &Value::Null)
+    );
     assert_ne!(second["file"]["hash"], first["file"]["hash"]);
-    assert_eq!(lease_ms(&mut peer, &brokers).await, 15 * 60_000, "the group's consume time-out, as one lease");
+    assert_eq!(
+        lease_ms(&mut peer, &brokers).await,
+        15 * 60_000,
+        "the group's consume time-out, as one lease"
+    );
     let hash = second["file"]["hash"].as_str().expect("a hash");
     let info = format!("waybill_config_info{{hash=\"{hash}\"}} 1");
     let kept = ["waybill_sidecar_receipts_held 2", "waybill_sidecar_receipts_kept 1"];
-    has_metrics(admin, &[&info, kept[0], kept[1], "waybill_config_generation 2", "waybill_config_in_force 1"]).await;
+    has_metrics(
+        admin,
+        &[&info, kept[0], kept[1], "waybill_config_generation 2", "waybill_config_in_force 1"],
+    )
+    .await;
 
     let misfit = format!("{}maxInvisibleTimeMills: 5000\n", text("true"));
     for (failures, (bad, said)) in (1..).zip([
@@ -135,7 +149,9 @@ async fn a_swapped_configmap_flips_renewal_and_a_bad_one_changes_nothing() {
         (misfit, "sidecar.yaml line 3, maxInvisibleTimeMills: 5000 is less than ".to_owned()),
     ]) {
         map.swap(&bad);
-        let is_told = |config: &Value| config["file"]["error"].as_str().is_some_and(|error| error.contains(&said));
+        let is_told = |config: &Value| {
+            config["file"]["error"].as_str().is_some_and(|error| error.contains(&said))
+        };
         let refused = config_that(admin, is_told).await;
         assert_eq!(refused["config"], second["config"], "the last good one stays");
         for what in ["generation", "hash"] {
@@ -143,7 +159,11 @@ async fn a_swapped_configmap_flips_renewal_and_a_bad_one_changes_nothing() {
         }
         assert_eq!(lease_ms(&mut peer, &brokers).await, 15 * 60_000);
         let count = format!("waybill_config_reload_failures_total {failures}");
-        has_metrics(admin, &[&info, &count, "waybill_config_generation 2", "waybill_config_in_force 0"]).await;
+        has_metrics(
+            admin,
+            &[&info, &count, "waybill_config_generation 2", "waybill_config_in_force 0"],
+        )
+        .await;
     }
 
     map.swap(&text("true"));
@@ -151,7 +171,8 @@ async fn a_swapped_configmap_flips_renewal_and_a_bad_one_changes_nothing() {
     assert_eq!((&third["config"][SWITCH], &third["file"]["error"]), (&true.into(), &Value::Null));
     assert_eq!(third["file"]["hash"], first["file"]["hash"], "the same bytes as at first");
     assert_eq!(lease_ms(&mut peer, &brokers).await, 60_000);
-    has_metrics(admin, &["waybill_sidecar_receipts_held 5", "waybill_sidecar_receipts_kept 3"]).await;
+    has_metrics(admin, &["waybill_sidecar_receipts_held 5", "waybill_sidecar_receipts_kept 3"])
+        .await;
     stop.cancel();
     // It would wait for the client, which holds something, until its grace time is over.
     running.abort();

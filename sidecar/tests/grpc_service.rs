@@ -14,7 +14,8 @@ use waybill_protocol::remoting::{
 use waybill_sidecar::config::Config;
 
 async fn route(peer: &mut Peer, topic: &str) -> v2::QueryRouteResponse {
-    let request = v2::QueryRouteRequest { topic: Some(resource(topic)), endpoints: Some(endpoints()) };
+    let request =
+        v2::QueryRouteRequest { topic: Some(resource(topic)), endpoints: Some(endpoints()) };
     peer.client.query_route(peer.request(request)).await.expect("an answer").into_inner()
 }
 
@@ -33,10 +34,16 @@ async fn a_route_names_the_queues_the_types_and_the_way_the_client_came() {
         assert_eq!((broker.name.as_str(), broker.id), (BROKERS[n / 4], 0));
         assert_eq!(broker.endpoints, Some(endpoints()));
         let types = queue.accept_message_types().collect::<Vec<_>>();
-        assert_eq!(types, [MessageType::Normal, MessageType::Fifo, MessageType::Delay, MessageType::Transaction]);
+        assert_eq!(
+            types,
+            [MessageType::Normal, MessageType::Fifo, MessageType::Delay, MessageType::Transaction]
+        );
     }
     let untyped = route(&mut peer, "untyped").await;
-    assert_eq!(untyped.message_queues[0].accept_message_types().collect::<Vec<_>>(), [MessageType::Normal]);
+    assert_eq!(
+        untyped.message_queues[0].accept_message_types().collect::<Vec<_>>(),
+        [MessageType::Normal]
+    );
 }
 
 #[tokio::test]
@@ -52,11 +59,20 @@ async fn assignments_are_brokers_or_for_ordered_groups_queues() {
         ("g", vec![("broker-a", -1), ("broker-b", -1)]),
         ("ordered", (0..8).map(|n| (BROKERS[n / 4], n as i32 % 4)).collect()),
     ] {
-        let (topic, group, endpoints) = (Some(resource("two")), Some(resource(group)), Some(endpoints()));
+        let (topic, group, endpoints) =
+            (Some(resource("two")), Some(resource(group)), Some(endpoints()));
         let request = v2::QueryAssignmentRequest { topic, group, endpoints };
-        let answer = peer.client.query_assignment(peer.request(request)).await.expect("an answer").into_inner();
-        let found = answer.assignments.iter().filter_map(|a| a.message_queue.as_ref()).collect::<Vec<_>>();
-        let show = |queue: &&v2::MessageQueue| (queue.broker.as_ref().map_or("", |b| &b.name).to_owned(), queue.id);
+        let answer = peer
+            .client
+            .query_assignment(peer.request(request))
+            .await
+            .expect("an answer")
+            .into_inner();
+        let found =
+            answer.assignments.iter().filter_map(|a| a.message_queue.as_ref()).collect::<Vec<_>>();
+        let show = |queue: &&v2::MessageQueue| {
+            (queue.broker.as_ref().map_or("", |b| &b.name).to_owned(), queue.id)
+        };
         let wanted = wanted.into_iter().map(|(name, id)| (name.to_owned(), id)).collect::<Vec<_>>();
         assert_eq!(found.iter().map(show).collect::<Vec<_>>(), wanted);
         assert!(found.iter().all(|queue| queue.accept_message_types.is_empty()));
@@ -73,9 +89,20 @@ async fn each_message_of_a_send_has_its_own_entry() {
     assert_eq!(ids, ["M0", "M1", "M2"]);
     let offsets = answer.entries.iter().map(|entry| entry.offset).collect::<Vec<_>>();
     assert_eq!(offsets, [0, 1, 2]);
-    assert!(answer.entries.iter().all(|e| e.transaction_id == e.message_id && code(e.status.clone()) == Code::Ok));
+    assert!(
+        answer
+            .entries
+            .iter()
+            .all(|e| e.transaction_id == e.message_id && code(e.status.clone()) == Code::Ok)
+    );
     assert_eq!(world.brokers.seen(request::SEND_BATCH_MESSAGE).len(), 1, "stored together");
-    assert!(world.brokers.stored("t").iter().all(|message| message.queue_id == world.brokers.stored("t")[0].queue_id));
+    assert!(
+        world
+            .brokers
+            .stored("t")
+            .iter()
+            .all(|message| message.queue_id == world.brokers.stored("t")[0].queue_id)
+    );
 }
 
 #[tokio::test]
@@ -87,7 +114,8 @@ async fn what_is_stored_with_a_message() {
     let system = sent.system_properties.as_mut().expect("system properties");
     system.tag = Some("T".into());
     system.keys = vec!["k1".into(), "k2".into()];
-    system.born_timestamp = Some(prost_types::Timestamp { seconds: 1_700_000_000, nanos: 5_000_000 });
+    system.born_timestamp =
+        Some(prost_types::Timestamp { seconds: 1_700_000_000, nanos: 5_000_000 });
     system.body_encoding = v2::Encoding::Gzip.into();
     assert_eq!(code(peer.send(vec![sent]).await.status), Code::Ok);
     let stored = world.brokers.stored("t").pop().expect("a message");
@@ -105,12 +133,19 @@ async fn what_is_stored_with_a_message() {
     assert_eq!((header.producer_group.as_str(), header.default_topic.as_str()), ("t", "TBW102"));
 
     let nameless = v2::Message {
-        system_properties: Some(v2::SystemProperties { message_id: "ID2".into(), ..Default::default() }),
+        system_properties: Some(v2::SystemProperties {
+            message_id: "ID2".into(),
+            ..Default::default()
+        }),
         ..message("ID2")
     };
     assert_eq!(code(peer.send(vec![nameless]).await.status), Code::Ok);
     let stored = world.brokers.stored("t").pop().expect("a message");
-    assert_eq!(properties::get(&stored.properties, "__BORNHOST"), Some("127.0.0.1"), "where the client is");
+    assert_eq!(
+        properties::get(&stored.properties, "__BORNHOST"),
+        Some("127.0.0.1"),
+        "where the client is"
+    );
     assert_eq!(stored.born_timestamp, START);
 }
 
@@ -122,23 +157,32 @@ async fn messages_of_a_group_go_to_one_queue_in_their_order() {
     let fifo = |id: &str, group: &str| {
         let mut message = message(id);
         message.topic = Some(resource("fifo"));
-        message.system_properties.as_mut().expect("system properties").message_group = Some(group.into());
+        message.system_properties.as_mut().expect("system properties").message_group =
+            Some(group.into());
         message
     };
-    let batch = (0..10).map(|n| fifo(&format!("M{n}"), if n % 2 == 0 { "even" } else { "odd" })).collect();
+    let batch =
+        (0..10).map(|n| fifo(&format!("M{n}"), if n % 2 == 0 { "even" } else { "odd" })).collect();
     let answer = peer.send(batch).await;
     assert_eq!(code(answer.status), Code::Ok);
     assert_eq!(answer.entries.len(), 10);
     for single in 10..20 {
         let group = if single % 2 == 0 { "even" } else { "odd" };
-        assert_eq!(code(peer.send(vec![fifo(&format!("M{single}"), group)]).await.status), Code::Ok);
+        assert_eq!(
+            code(peer.send(vec![fifo(&format!("M{single}"), group)]).await.status),
+            Code::Ok
+        );
     }
     for group in ["even", "odd"] {
         let of_group = world.brokers.stored("fifo").into_iter();
-        let of_group = of_group.filter(|m| properties::get(&m.properties, "__SHARDINGKEY") == Some(group));
+        let of_group =
+            of_group.filter(|m| properties::get(&m.properties, "__SHARDINGKEY") == Some(group));
         let places = of_group.map(|m| (m.queue_id, m.queue_offset)).collect::<Vec<_>>();
         assert_eq!(places.len(), 10);
-        assert!(places.windows(2).all(|two| two[0].0 == two[1].0 && two[0].1 < two[1].1), "{group}: {places:?}");
+        assert!(
+            places.windows(2).all(|two| two[0].0 == two[1].0 && two[0].1 < two[1].1),
+            "{group}: {places:?}"
+        );
     }
 }
 
@@ -188,7 +232,8 @@ async fn a_send_that_succeeds_in_part_says_which() {
     let fifo = |id: &str| {
         let mut message = message(id);
         message.topic = Some(resource("fifo"));
-        message.system_properties.as_mut().expect("system properties").message_group = Some("mg".into());
+        message.system_properties.as_mut().expect("system properties").message_group =
+            Some("mg".into());
         message
     };
     world.brokers.fail(request::SEND_MESSAGE_V2, Fault::Code(response::SYSTEM_BUSY));
@@ -203,7 +248,8 @@ async fn with_the_type_check_off_any_type_may_go_anywhere() {
     let world = World::with(Config { enable_topic_message_type_check: false, ..config() }).await;
     let mut peer = world.peer("c").await;
     let mut grouped = message("ID");
-    grouped.system_properties.as_mut().expect("system properties").message_group = Some("mg".into());
+    grouped.system_properties.as_mut().expect("system properties").message_group =
+        Some("mg".into());
     assert_eq!(code(peer.send(vec![grouped]).await.status), Code::Ok);
 }
 
@@ -213,10 +259,15 @@ async fn a_wrong_type_is_named() {
     let world = World::new().await;
     let mut peer = world.peer("c").await;
     let mut grouped = message("ID");
-    grouped.system_properties.as_mut().expect("system properties").message_group = Some("mg".into());
+    grouped.system_properties.as_mut().expect("system properties").message_group =
+        Some("mg".into());
     let status = peer.send(vec![message("A"), grouped]).await.status.expect("a status");
     assert_eq!(status.code(), Code::MessagePropertyConflictWithType);
-    assert!(status.message.contains("NORMAL") && status.message.contains("FIFO"), "{}", status.message);
+    assert!(
+        status.message.contains("NORMAL") && status.message.contains("FIFO"),
+        "{}",
+        status.message
+    );
     assert_eq!(world.brokers.stored("t").len(), 0, "nothing of it is stored");
 }
 
@@ -231,7 +282,10 @@ async fn entries_of_an_ack_are_judged_one_by_one_and_in_order() {
         assert_eq!(code(a.send(vec![message]).await.status), Code::Ok);
     }
     let request = v2::ReceiveMessageRequest {
-        message_queue: Some(v2::MessageQueue { topic: Some(resource("two")), ..Default::default() }),
+        message_queue: Some(v2::MessageQueue {
+            topic: Some(resource("two")),
+            ..Default::default()
+        }),
         ..receive()
     };
     let mut handles = Vec::new();
@@ -251,7 +305,10 @@ async fn entries_of_an_ack_are_judged_one_by_one_and_in_order() {
     world.brokers.group(group("g"));
     let keep = handles[..6].to_vec();
     for handle in &keep {
-        let answer = a.client.change_invisible_duration(request_of("a", change("two", "g", handle, 60_000))).await;
+        let answer = a
+            .client
+            .change_invisible_duration(request_of("a", change("two", "g", handle, 60_000)))
+            .await;
         assert_eq!(code(answer.expect("an answer").into_inner().status), Code::Ok);
     }
     world.clock.advance(31_000);
@@ -261,10 +318,15 @@ async fn entries_of_an_ack_are_judged_one_by_one_and_in_order() {
     }
     assert_eq!(again, 2);
 
-    let answer =
-        a.client.ack_message(request_of("a", ack("two", "g", &entries))).await.expect("an answer").into_inner();
+    let answer = a
+        .client
+        .ack_message(request_of("a", ack("two", "g", &entries)))
+        .await
+        .expect("an answer")
+        .into_inner();
     assert_eq!(code(answer.status), Code::MultipleResults);
-    let echoed = answer.entries.iter().map(|entry| entry.receipt_handle.clone()).collect::<Vec<_>>();
+    let echoed =
+        answer.entries.iter().map(|entry| entry.receipt_handle.clone()).collect::<Vec<_>>();
     assert_eq!(echoed, entries);
     let ids = answer.entries.iter().map(|entry| entry.message_id.clone()).collect::<Vec<_>>();
     assert_eq!(ids, (0..9).map(|n| format!("id{n}")).collect::<Vec<_>>());
@@ -298,7 +360,8 @@ async fn a_broker_that_is_busy_makes_an_ack_retryable() {
     let world = World::new().await;
     let mut peer = world.client("c", push()).await;
     peer.send(messages(1)).await;
-    let handles = peer.receive(v2::ReceiveMessageRequest { auto_renew: true, ..receive() }).await.handles();
+    let handles =
+        peer.receive(v2::ReceiveMessageRequest { auto_renew: true, ..receive() }).await.handles();
     for (fault, wanted) in [
         (Fault::Code(response::SYSTEM_BUSY), Code::TooManyRequests),
         (Fault::Timeout, Code::ProxyTimeout),
@@ -321,7 +384,8 @@ async fn an_extended_message_is_acked_with_the_new_or_the_old_handle() {
         for use_new in [true, false] {
             let mut peer = world.client(&format!("c-{auto_renew}-{use_new}"), simple()).await;
             peer.send(messages(1)).await;
-            let old = peer.receive(v2::ReceiveMessageRequest { auto_renew, ..receive() }).await.handles();
+            let old =
+                peer.receive(v2::ReceiveMessageRequest { auto_renew, ..receive() }).await.handles();
             let answer = peer.change(&old[0], 10_000).await;
             assert_eq!(code(answer.status), Code::Ok);
             let handle = if use_new { answer.receipt_handle } else { old[0].clone() };
@@ -339,8 +403,9 @@ async fn a_change_to_zero_makes_the_message_visible_and_suspend_does_not_count()
     let world = World::new().await;
     let mut peer = world.client("c", simple()).await;
     peer.send(messages(1)).await;
-    let attempt =
-        |received: &Received| received.messages[0].system_properties.as_ref().map(|system| system.delivery_attempt());
+    let attempt = |received: &Received| {
+        received.messages[0].system_properties.as_ref().map(|system| system.delivery_attempt())
+    };
     let first = peer.receive(receive()).await;
     assert_eq!(attempt(&first), Some(1));
     assert_eq!(code(peer.change(&first.handles()[0], 0).await.status), Code::Ok);
@@ -348,7 +413,8 @@ async fn a_change_to_zero_makes_the_message_visible_and_suspend_does_not_count()
     assert_eq!(attempt(&second), Some(2));
     let mut request = change("t", "g", &second.handles()[0], 0);
     request.suspend = Some(true);
-    let answer = peer.client.change_invisible_duration(request_of("c", request)).await.expect("an answer");
+    let answer =
+        peer.client.change_invisible_duration(request_of("c", request)).await.expect("an answer");
     assert_eq!(code(answer.into_inner().status), Code::Ok);
     assert_eq!(attempt(&peer.receive(receive()).await), Some(2));
 }
@@ -361,7 +427,10 @@ async fn a_change_under_load_keeps_the_clients_handle() {
     let handle = peer.receive(receive()).await.handles().remove(0);
     world.brokers.fail(request::CHANGE_MESSAGE_INVISIBLETIME, Fault::Code(response::SYSTEM_BUSY));
     let answer = peer.change(&handle, 20_000).await;
-    assert_eq!((code(answer.status), answer.receipt_handle), (Code::TooManyRequests, handle.clone()));
+    assert_eq!(
+        (code(answer.status), answer.receipt_handle),
+        (Code::TooManyRequests, handle.clone())
+    );
     world.brokers.fail(request::CHANGE_MESSAGE_INVISIBLETIME, Fault::Timeout);
     let answer = peer.change(&handle, 20_000).await;
     assert_eq!((code(answer.status), answer.receipt_handle.as_str()), (Code::ProxyTimeout, ""));
@@ -372,7 +441,11 @@ async fn a_forwarded_message_is_dead_once() {
     let world = World::new().await;
     let mut peer = world.client("c", push()).await;
     peer.send(messages(1)).await;
-    let handle = peer.receive(v2::ReceiveMessageRequest { auto_renew: true, ..receive() }).await.handles().remove(0);
+    let handle = peer
+        .receive(v2::ReceiveMessageRequest { auto_renew: true, ..receive() })
+        .await
+        .handles()
+        .remove(0);
     assert_eq!(world.receipts.stats().held, 1);
     let forward = v2::ForwardMessageToDeadLetterQueueRequest {
         group: Some(resource("g")),
@@ -382,7 +455,10 @@ async fn a_forwarded_message_is_dead_once() {
         ..Default::default()
     };
     for _ in 0..2 {
-        let answer = peer.client.forward_message_to_dead_letter_queue(request_of("c", forward.clone())).await;
+        let answer = peer
+            .client
+            .forward_message_to_dead_letter_queue(request_of("c", forward.clone()))
+            .await;
         assert_eq!(code(answer.expect("an answer").into_inner().status), Code::Ok);
     }
     let dead = world.brokers.stored("%DLQ%g");
@@ -400,10 +476,13 @@ async fn requests_name_the_group_the_topic_and_the_lease() {
     peer.change(&handle, 15_000).await;
     peer.ack(std::slice::from_ref(&handle)).await;
     let change: ChangeInvisibleTimeRequestHeader =
-        world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME)[0].header().expect("a change header");
+        world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME)[0]
+            .header()
+            .expect("a change header");
     assert_eq!((change.consumer_group.as_str(), change.topic.as_str()), ("g", "t"));
     assert_eq!((change.extra_info.as_str(), change.invisible_time), (handle.as_str(), 15_000));
-    let ack: AckMessageRequestHeader = world.brokers.seen(request::ACK_MESSAGE)[0].header().expect("an ack header");
+    let ack: AckMessageRequestHeader =
+        world.brokers.seen(request::ACK_MESSAGE)[0].header().expect("an ack header");
     assert_eq!((ack.consumer_group.as_str(), ack.topic.as_str()), ("g", "t"));
 }
 
@@ -411,21 +490,33 @@ async fn requests_name_the_group_the_topic_and_the_lease() {
 async fn calls_that_are_not_built_say_so() {
     let world = World::new().await;
     let mut peer = world.peer("c").await;
-    let pull = peer.client.pull_message(request_of("c", v2::PullMessageRequest::default())).await.err();
-    let update = peer.client.update_offset(request_of("c", v2::UpdateOffsetRequest::default())).await.err();
+    let pull =
+        peer.client.pull_message(request_of("c", v2::PullMessageRequest::default())).await.err();
+    let update =
+        peer.client.update_offset(request_of("c", v2::UpdateOffsetRequest::default())).await.err();
     let get = peer.client.get_offset(request_of("c", v2::GetOffsetRequest::default())).await.err();
-    let query = peer.client.query_offset(request_of("c", v2::QueryOffsetRequest::default())).await.err();
-    for (name, status) in [("PullMessage", pull), ("UpdateOffset", update), ("GetOffset", get), ("QueryOffset", query)]
-    {
+    let query =
+        peer.client.query_offset(request_of("c", v2::QueryOffsetRequest::default())).await.err();
+    for (name, status) in [
+        ("PullMessage", pull),
+        ("UpdateOffset", update),
+        ("GetOffset", get),
+        ("QueryOffset", query),
+    ] {
         let status = status.expect("an error");
         assert_eq!(status.code(), tonic::Code::Unimplemented);
-        assert_eq!(status.message(), format!("Method apache.rocketmq.v2.MessagingService/{name} is unimplemented"));
+        assert_eq!(
+            status.message(),
+            format!("Method apache.rocketmq.v2.MessagingService/{name} is unimplemented")
+        );
     }
 }
 
 #[tokio::test]
 async fn health_and_reflection_are_served() {
-    use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
+    use tonic_health::pb::{
+        HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
+    };
     use tonic_reflection::pb::v1::{
         ServerReflectionRequest, server_reflection_client::ServerReflectionClient,
         server_reflection_request::MessageRequest, server_reflection_response::MessageResponse,
@@ -433,15 +524,19 @@ async fn health_and_reflection_are_served() {
     let world = World::new().await;
     let mut health = HealthClient::new(world.channel().await);
     for service in ["", waybill_sidecar::grpc::SERVICE] {
-        let answer = health.check(HealthCheckRequest { service: service.into() }).await.expect("an answer");
+        let answer =
+            health.check(HealthCheckRequest { service: service.into() }).await.expect("an answer");
         assert_eq!(answer.into_inner().status(), ServingStatus::Serving);
     }
     let mut reflection = ServerReflectionClient::new(world.channel().await);
     let list = MessageRequest::ListServices(String::new());
     let request = ServerReflectionRequest { host: String::new(), message_request: Some(list) };
-    let answers = reflection.server_reflection_info(tokio_stream::once(request)).await.expect("a stream");
+    let answers =
+        reflection.server_reflection_info(tokio_stream::once(request)).await.expect("a stream");
     let answer = answers.into_inner().message().await.expect("an element").expect("an answer");
-    let Some(MessageResponse::ListServicesResponse(services)) = answer.message_response else { panic!("no services") };
+    let Some(MessageResponse::ListServicesResponse(services)) = answer.message_response else {
+        panic!("no services")
+    };
     let names = services.service.into_iter().map(|service| service.name).collect::<Vec<_>>();
     assert!(names.contains(&"apache.rocketmq.v2.MessagingService".to_owned()), "{names:?}");
     assert!(names.contains(&"grpc.health.v1.Health".to_owned()), "{names:?}");
@@ -457,34 +552,47 @@ async fn bad_input_is_answered() {
     let huge = prost_types::Duration { seconds: i64::MAX, nanos: i32::MAX };
 
     let empty = v2::SendMessageRequest { messages: vec![v2::Message::default()] };
-    let answer = peer.client.send_message(request_of("c", empty)).await.expect("an answer").into_inner();
+    let answer =
+        peer.client.send_message(request_of("c", empty)).await.expect("an answer").into_inner();
     assert_eq!(code(answer.status), Code::IllegalTopic);
     let bare = v2::Message { system_properties: None, ..message("ID") };
     assert_eq!(code(peer.send(vec![bare]).await.status), Code::BadRequest);
     assert_eq!(code(peer.send(messages(1_025)).await.status), Code::BadRequest);
-    let blown_up = (0..5).map(|_| v2::Message { body: vec![0; 1024 * 1024].into(), ..message("ID") }).collect();
+    let blown_up = (0..5)
+        .map(|_| v2::Message { body: vec![0; 1024 * 1024].into(), ..message("ID") })
+        .collect();
     assert_eq!(code(peer.send(blown_up).await.status), Code::PayloadTooLarge);
     let far = |at: prost_types::Timestamp| {
         let mut message = message("ID");
-        message.system_properties.as_mut().expect("system properties").delivery_timestamp = Some(at);
+        message.system_properties.as_mut().expect("system properties").delivery_timestamp =
+            Some(at);
         message
     };
     let never = prost_types::Timestamp { seconds: i64::MAX, nanos: i32::MAX };
     assert_eq!(code(peer.send(vec![far(never)]).await.status), Code::IllegalDeliveryTime);
     let longest_ago = prost_types::Timestamp { seconds: i64::MIN, nanos: i32::MIN };
     let answer = peer.send(vec![far(longest_ago)]).await;
-    assert_eq!(code(answer.status), Code::MessagePropertyConflictWithType, "a past time is still a delay");
+    assert_eq!(
+        code(answer.status),
+        Code::MessagePropertyConflictWithType,
+        "a past time is still a delay"
+    );
 
     let nothing = v2::ReceiveMessageRequest::default();
     assert_eq!(peer.receive(nothing).await.code(), Code::IllegalTopic);
     for duration in [extreme, huge] {
         let request = v2::ReceiveMessageRequest { invisible_duration: Some(duration), ..receive() };
         assert_eq!(peer.receive(request).await.code(), Code::IllegalInvisibleTime);
-        let request = v2::ReceiveMessageRequest { long_polling_timeout: Some(duration), ..receive() };
+        let request =
+            v2::ReceiveMessageRequest { long_polling_timeout: Some(duration), ..receive() };
         assert_eq!(peer.receive(request).await.code(), Code::MessageNotFound);
         let mut request = change("t", "g", "x", 0);
         request.invisible_duration = Some(duration);
-        let answer = peer.client.change_invisible_duration(request_of("c", request)).await.expect("an answer");
+        let answer = peer
+            .client
+            .change_invisible_duration(request_of("c", request))
+            .await
+            .expect("an answer");
         assert_eq!(code(answer.into_inner().status), Code::IllegalInvisibleTime);
     }
     let request = v2::ReceiveMessageRequest { batch_size: i32::MIN, ..receive() };
@@ -504,12 +612,19 @@ async fn bad_input_is_answered() {
     let addresses = vec![v2::Address { host: "h".into(), port: 1 }; 33];
     let endpoints = v2::Endpoints { scheme: 7, addresses };
     let request = v2::QueryRouteRequest { topic: Some(resource("t")), endpoints: Some(endpoints) };
-    let answer = peer.client.query_route(request_of("c", request)).await.expect("an answer").into_inner();
+    let answer =
+        peer.client.query_route(request_of("c", request)).await.expect("an answer").into_inner();
     assert_eq!(code(answer.status), Code::IllegalAccessPoint);
-    for (id, wanted) in
-        [("", Code::ClientIdRequired), (" ", Code::ClientIdRequired), (&"x".repeat(513), Code::ClientIdRequired)]
-    {
-        let answer = peer.client.heartbeat(request_of(id, v2::HeartbeatRequest::default())).await.expect("an answer");
+    for (id, wanted) in [
+        ("", Code::ClientIdRequired),
+        (" ", Code::ClientIdRequired),
+        (&"x".repeat(513), Code::ClientIdRequired),
+    ] {
+        let answer = peer
+            .client
+            .heartbeat(request_of(id, v2::HeartbeatRequest::default()))
+            .await
+            .expect("an answer");
         assert_eq!(code(answer.into_inner().status), wanted);
     }
 

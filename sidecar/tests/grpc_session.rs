@@ -5,7 +5,9 @@ mod grpc_common;
 
 use grpc_common::broker::Fault;
 use grpc_common::*;
-use waybill_protocol::grpc::v2::{self, Code, Settings, settings::PubSub, telemetry_command::Command};
+use waybill_protocol::grpc::v2::{
+    self, Code, Settings, settings::PubSub, telemetry_command::Command,
+};
 use waybill_protocol::remoting::{
     SubscriptionGroupConfig, VouchBody,
     codes::{own, request, response},
@@ -51,7 +53,10 @@ async fn the_first_answer_is_true() {
         let settings = settings_of(answer);
         assert_eq!(fifo(&settings), Some(true));
         assert_eq!(settings.backoff_policy.as_ref().map(|policy| policy.max_attempts), Some(4));
-        assert_eq!((settings.client_type, settings.access_point), (own.client_type, own.access_point));
+        assert_eq!(
+            (settings.client_type, settings.access_point),
+            (own.client_type, own.access_point)
+        );
         assert_eq!(settings.request_timeout, own.request_timeout);
     }
 }
@@ -87,7 +92,10 @@ async fn settings_that_are_refused_end_the_stream() {
     assert_eq!(world.sessions.len(), 0);
     let nameless = tokio_stream::iter([command(simple())]);
     let status = world.connect().await.telemetry(nameless).await.expect_err("refused");
-    assert_eq!((status.code(), status.message()), (tonic::Code::InvalidArgument, "client id cannot be empty"));
+    assert_eq!(
+        (status.code(), status.message()),
+        (tonic::Code::InvalidArgument, "client id cannot be empty")
+    );
 }
 
 #[tokio::test]
@@ -117,7 +125,11 @@ async fn told_at_a_heartbeat(peer: &mut Peer) -> Settings {
         loop {
             assert_eq!(peer.heartbeat().await, Code::Ok);
             // What is known of a group is remembered for a second.
-            let told = tokio::time::timeout(std::time::Duration::from_millis(100), telemetry.answers.message()).await;
+            let told = tokio::time::timeout(
+                std::time::Duration::from_millis(100),
+                telemetry.answers.message(),
+            )
+            .await;
             if let Ok(told) = told {
                 break told.expect("an element").expect("a command");
             }
@@ -131,7 +143,9 @@ async fn told_at_a_heartbeat(peer: &mut Peer) -> Settings {
 #[tokio::test]
 async fn a_group_that_cannot_be_asked_for_is_not_guessed() {
     let world = World::with(forgetful()).await;
-    world.brokers.group(SubscriptionGroupConfig { consume_message_orderly: true, ..group("ordered") });
+    world
+        .brokers
+        .group(SubscriptionGroupConfig { consume_message_orderly: true, ..group("ordered") });
     let own = consumer("ordered", "t", v2::ClientType::PushConsumer);
     world.brokers.fail(request::GET_SUBSCRIPTIONGROUP_CONFIG, Fault::Timeout);
     assert_eq!(refused(&world, own.clone()).await.code(), tonic::Code::Unavailable);
@@ -158,7 +172,8 @@ async fn a_client_that_does_not_read_hinders_nobody() {
     let mut deaf = world.client("deaf", simple()).await;
     let telemetry = deaf.telemetry.take().expect("a stream");
     let flood = telemetry.commands.clone();
-    let flooding = tokio::spawn(async move { while flood.send(command(simple())).await.is_ok() {} });
+    let flooding =
+        tokio::spawn(async move { while flood.send(command(simple())).await.is_ok() {} });
     for n in 0..50 {
         world.client(&format!("c{n}"), simple()).await;
     }
@@ -173,12 +188,21 @@ async fn answers_to_commands_that_were_not_sent_are_ignored() {
     let telemetry = peer.telemetry.as_mut().expect("a stream");
     let odd = [
         None,
-        Some(Command::ThreadStackTrace(v2::ThreadStackTrace { nonce: "1".into(), thread_stack_trace: None })),
+        Some(Command::ThreadStackTrace(v2::ThreadStackTrace {
+            nonce: "1".into(),
+            thread_stack_trace: None,
+        })),
         Some(Command::VerifyMessageResult(v2::VerifyMessageResult { nonce: "1".into() })),
-        Some(Command::ReconnectEndpointsCommand(v2::ReconnectEndpointsCommand { nonce: "1".into() })),
+        Some(Command::ReconnectEndpointsCommand(v2::ReconnectEndpointsCommand {
+            nonce: "1".into(),
+        })),
     ];
     for command in odd {
-        telemetry.commands.send(v2::TelemetryCommand { status: None, command }).await.expect("an open stream");
+        telemetry
+            .commands
+            .send(v2::TelemetryCommand { status: None, command })
+            .await
+            .expect("an open stream");
     }
     telemetry.commands.send(command(simple())).await.expect("an open stream");
     let answer = telemetry.answers.message().await.expect("an element").expect("an answer");
@@ -223,7 +247,8 @@ async fn heartbeats_are_for_producers_and_consumers() {
     assert_eq!(world.client("p", producer(&["t"])).await.heartbeat().await, Code::Ok);
     let mut peer = world.client("c", simple()).await;
     let groupless = v2::HeartbeatRequest { group: None, client_type: 0 };
-    let answer = peer.client.heartbeat(request_of("c", groupless)).await.expect("an answer").into_inner();
+    let answer =
+        peer.client.heartbeat(request_of("c", groupless)).await.expect("an answer").into_inner();
     assert_eq!(code(answer.status), Code::IllegalConsumerGroup);
 }
 
@@ -231,7 +256,11 @@ async fn heartbeats_are_for_producers_and_consumers() {
 async fn a_change_of_the_group_is_told_at_the_next_heartbeat() {
     let world = World::with(forgetful()).await;
     let mut peer = world.client("c", simple()).await;
-    world.brokers.group(SubscriptionGroupConfig { consume_message_orderly: true, retry_max_times: 2, ..group("g") });
+    world.brokers.group(SubscriptionGroupConfig {
+        consume_message_orderly: true,
+        retry_max_times: 2,
+        ..group("g")
+    });
     let settings = told_at_a_heartbeat(&mut peer).await;
     assert_eq!(fifo(&settings), Some(true));
     assert_eq!(settings.backoff_policy.map(|policy| policy.max_attempts), Some(3));
@@ -249,7 +278,11 @@ async fn a_heartbeat_waits_for_no_broker() {
     for _ in 0..3 {
         assert_eq!(tokio::time::timeout(PATIENCE, peer.heartbeat()).await, Ok(Code::Ok));
     }
-    assert_eq!(world.brokers.seen(request::GET_SUBSCRIPTIONGROUP_CONFIG).len(), 2, "it is asked behind the answer");
+    assert_eq!(
+        world.brokers.seen(request::GET_SUBSCRIPTIONGROUP_CONFIG).len(),
+        2,
+        "it is asked behind the answer"
+    );
 }
 
 /// What stands between may cut a stream that is silent for a minute.
@@ -269,7 +302,8 @@ async fn a_telemetry_stream_is_not_silent_for_long() {
 
 async fn hold(world: &World, peer: &mut Peer, count: usize) {
     peer.send(messages(count)).await;
-    let request = v2::ReceiveMessageRequest { auto_renew: true, invisible_duration: None, ..receive() };
+    let request =
+        v2::ReceiveMessageRequest { auto_renew: true, invisible_duration: None, ..receive() };
     assert_eq!(peer.receive(request).await.messages.len(), count);
     assert_eq!(world.brokers.leased("g"), count);
 }
@@ -281,9 +315,14 @@ async fn a_client_that_says_goodbye_gives_back_what_it_holds() {
     let mut a = world.client("a", push()).await;
     hold(&world, &mut a, 10).await;
     let goodbye = v2::NotifyClientTerminationRequest { group: Some(resource("g")) };
-    let answer = a.client.notify_client_termination(request_of("a", goodbye.clone())).await.expect("an answer");
+    let answer = a
+        .client
+        .notify_client_termination(request_of("a", goodbye.clone()))
+        .await
+        .expect("an answer");
     assert_eq!(code(answer.into_inner().status), Code::Ok);
-    let answer = a.client.notify_client_termination(request_of("a", goodbye)).await.expect("an answer");
+    let answer =
+        a.client.notify_client_termination(request_of("a", goodbye)).await.expect("an answer");
     assert_eq!(code(answer.into_inner().status), Code::UnrecognizedClientType);
     others_get_it(&world, 10).await;
 }
@@ -293,7 +332,8 @@ async fn others_get_it(world: &World, count: usize) {
     world.until("all is returned", returned).await;
     world.clock.advance(1_001);
     let mut b = world.client("b", push()).await;
-    let request = v2::ReceiveMessageRequest { auto_renew: true, invisible_duration: None, ..receive() };
+    let request =
+        v2::ReceiveMessageRequest { auto_renew: true, invisible_duration: None, ..receive() };
     assert_eq!(b.receive(request).await.messages.len(), count);
 }
 
@@ -333,10 +373,19 @@ async fn a_client_that_moved_to_another_sidecar_is_not_gone() {
         world.clock.advance(10_000);
         world.sessions.sweep().await;
     }
-    assert_eq!(world.receipts.stats().held, 3, "also when it was silent for so long that it is forgotten");
-    assert_eq!(world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME).len(), 0, "nothing was given back");
+    assert_eq!(
+        world.receipts.stats().held,
+        3,
+        "also when it was silent for so long that it is forgotten"
+    );
+    assert_eq!(
+        world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME).len(),
+        0,
+        "nothing was given back"
+    );
     let asked = world.brokers.seen(own::VOUCH_FOR_CLIENTS);
-    let gone: Vec<String> = asked.iter().flat_map(|asked| asked.json::<VouchBody>().expect("a body").gone).collect();
+    let gone: Vec<String> =
+        asked.iter().flat_map(|asked| asked.json::<VouchBody>().expect("a body").gone).collect();
     assert!(gone.contains(&"a".to_owned()) && gone.contains(&"b".to_owned()));
 }
 
@@ -369,7 +418,10 @@ async fn a_client_of_which_the_broker_did_not_say_where_it_is_is_asked_about_aga
         }
         world.sessions.ask_again().await;
         if moved {
-            assert_eq!((returned(), world.receipts.stats().returning, world.receipts.stats().held), (0, 0, 3));
+            assert_eq!(
+                (returned(), world.receipts.stats().returning, world.receipts.stats().held),
+                (0, 0, 3)
+            );
         } else {
             world.until("all is returned", || returned() == 3).await;
         }
@@ -393,7 +445,9 @@ async fn a_receive_that_overtook_the_settings_waits_for_them() {
     for n in 0..TRIES {
         let id = format!("early-{n}");
         let mut early = world.peer(&id).await;
-        let answer = async { early.receive(v2::ReceiveMessageRequest { auto_renew: false, ..receive() }).await };
+        let answer = async {
+            early.receive(v2::ReceiveMessageRequest { auto_renew: false, ..receive() }).await
+        };
         let settings = async {
             tokio::task::yield_now().await;
             world.client(&id, simple()).await
@@ -415,7 +469,8 @@ async fn a_consumer_that_goes_on_without_settings_counts_as_alive_and_is_served_
     let mut peer = world.peer("moved").await;
     peer.send(messages(1)).await;
     assert_eq!(world.brokers.seen(own::VOUCH_FOR_CLIENTS).len(), 0, "who sends holds nothing");
-    let request = || v2::ReceiveMessageRequest { auto_renew: true, invisible_duration: None, ..receive() };
+    let request =
+        || v2::ReceiveMessageRequest { auto_renew: true, invisible_duration: None, ..receive() };
     assert_eq!(peer.receive(request()).await.code(), Code::UnrecognizedClientType);
     let told = || world.brokers.seen(own::VOUCH_FOR_CLIENTS);
     world.until("brokers are told", || !told().is_empty()).await;
@@ -476,7 +531,8 @@ async fn a_poll_keeps_its_client_alive() {
     let world = World::new().await;
     let mut a = world.client("a", push()).await;
     world.brokers.hold_polls(true);
-    let mut poller = Peer { client: a.client.clone(), id: "a".into(), credentials: None, telemetry: None };
+    let mut poller =
+        Peer { client: a.client.clone(), id: "a".into(), credentials: None, telemetry: None };
     let waiting = tokio::spawn(async move { poller.receive(receive()).await });
     world.until("the poll waits", || world.brokers.seen(request::POP_MESSAGE).len() == 1).await;
     a.telemetry = None;

@@ -5,7 +5,9 @@ mod grpc_common;
 
 use grpc_common::broker::Fault;
 use grpc_common::*;
-use waybill_protocol::grpc::v2::{self, Code, MessageType, TransactionResolution, TransactionSource};
+use waybill_protocol::grpc::v2::{
+    self, Code, MessageType, TransactionResolution, TransactionSource,
+};
 use waybill_protocol::message::{properties, sys_flag};
 use waybill_protocol::remoting::{
     EndTransactionRequestHeader, SendMessageRequestHeader,
@@ -16,11 +18,19 @@ use waybill_protocol::transaction::TransactionId;
 fn half(id: &str) -> v2::Message {
     let mut message = message(id);
     message.topic = Some(resource("trans"));
-    message.system_properties.as_mut().expect("system properties").set_message_type(MessageType::Transaction);
+    message
+        .system_properties
+        .as_mut()
+        .expect("system properties")
+        .set_message_type(MessageType::Transaction);
     message
 }
 
-fn end(message_id: &str, transaction_id: &str, resolution: TransactionResolution) -> v2::EndTransactionRequest {
+fn end(
+    message_id: &str,
+    transaction_id: &str,
+    resolution: TransactionResolution,
+) -> v2::EndTransactionRequest {
     v2::EndTransactionRequest {
         topic: Some(resource("trans")),
         message_id: message_id.into(),
@@ -49,8 +59,11 @@ async fn ended(peer: &mut Peer, request: v2::EndTransactionRequest) -> (Code, St
 async fn a_half_says_that_it_is_one_and_its_id_says_where_it_is() {
     let (world, mut peer) = world().await;
     let mut first = half("M0");
-    first.system_properties.as_mut().expect("system properties").orphaned_transaction_recovery_duration =
-        Some(duration(1_500));
+    first
+        .system_properties
+        .as_mut()
+        .expect("system properties")
+        .orphaned_transaction_recovery_duration = Some(duration(1_500));
     let answer = peer.send(vec![first, half("M1")]).await;
     assert_eq!(code(answer.status), Code::Ok);
     let sent = world.brokers.seen(request::SEND_MESSAGE_V2);
@@ -61,7 +74,11 @@ async fn a_half_says_that_it_is_one_and_its_id_says_where_it_is() {
         let raw = header.properties.unwrap_or_default();
         let property = |name: &str| properties::get(&raw, name);
         assert_eq!((property("TRAN_MSG"), property("PGROUP")), (Some("true"), Some("trans")));
-        assert_eq!(property("CHECK_IMMUNITY_TIME_IN_SECONDS"), immunity, "whole seconds, none too early");
+        assert_eq!(
+            property("CHECK_IMMUNITY_TIME_IN_SECONDS"),
+            immunity,
+            "whole seconds, none too early"
+        );
     }
     let stored = world.brokers.stored("trans");
     for (entry, stored) in answer.entries.iter().zip(&stored) {
@@ -69,7 +86,10 @@ async fn a_half_says_that_it_is_one_and_its_id_says_where_it_is() {
         assert_eq!((id.topic.as_str(), id.tran_state_table_offset), ("trans", stored.queue_offset));
         assert!(["broker-a", "broker-b"].contains(&id.broker_name.as_str()));
     }
-    assert_eq!(answer.entries.iter().map(|entry| entry.message_id.as_str()).collect::<Vec<_>>(), ["M0", "M1"]);
+    assert_eq!(
+        answer.entries.iter().map(|entry| entry.message_id.as_str()).collect::<Vec<_>>(),
+        ["M0", "M1"]
+    );
 }
 
 #[tokio::test]
@@ -77,18 +97,31 @@ async fn an_end_goes_to_the_broker_that_the_id_names() {
     let (world, mut peer) = world().await;
     let entry = peer.send(vec![half("M")]).await.entries.remove(0);
     for (resolution, flag, source) in [
-        (TransactionResolution::Commit, sys_flag::TRANSACTION_COMMIT, TransactionSource::SourceClient),
-        (TransactionResolution::Rollback, sys_flag::TRANSACTION_ROLLBACK, TransactionSource::SourceServerCheck),
+        (
+            TransactionResolution::Commit,
+            sys_flag::TRANSACTION_COMMIT,
+            TransactionSource::SourceClient,
+        ),
+        (
+            TransactionResolution::Rollback,
+            sys_flag::TRANSACTION_ROLLBACK,
+            TransactionSource::SourceServerCheck,
+        ),
     ] {
         world.brokers.fail(request::END_TRANSACTION, Fault::Code(response::SUCCESS));
-        let request =
-            v2::EndTransactionRequest { source: source.into(), ..end("M", &entry.transaction_id, resolution) };
+        let request = v2::EndTransactionRequest {
+            source: source.into(),
+            ..end("M", &entry.transaction_id, resolution)
+        };
         assert_eq!(ended(&mut peer, request).await.0, Code::Ok);
         let command = world.brokers.seen(request::END_TRANSACTION).pop().expect("it was sent");
         let header: EndTransactionRequestHeader = command.header().expect("a header");
         let id: TransactionId = entry.transaction_id.parse().expect("an id of ours");
         assert_eq!(header.commit_or_rollback, flag);
-        assert_eq!(header.from_transaction_check, Some(source == TransactionSource::SourceServerCheck));
+        assert_eq!(
+            header.from_transaction_check,
+            Some(source == TransactionSource::SourceServerCheck)
+        );
         assert_eq!((header.producer_group.as_str(), header.msg_id.as_str()), ("trans", "M"));
         assert_eq!(header.commit_log_offset, id.commit_log_offset);
         assert_eq!(header.tran_state_table_offset, id.tran_state_table_offset);
@@ -96,7 +129,11 @@ async fn an_end_goes_to_the_broker_that_the_id_names() {
     }
     let unknown = end("M", &entry.transaction_id, TransactionResolution::Unspecified);
     assert_eq!(ended(&mut peer, unknown).await.0, Code::Ok);
-    assert_eq!(world.brokers.seen(request::END_TRANSACTION).len(), 2, "not known yet: the broker will ask");
+    assert_eq!(
+        world.brokers.seen(request::END_TRANSACTION).len(),
+        2,
+        "not known yet: the broker will ask"
+    );
 }
 
 #[tokio::test]
@@ -116,7 +153,9 @@ async fn every_refusal_has_its_code() {
         assert_eq!(ended(&mut peer, commit(id)).await.0, expected);
     }
     let before = world.brokers.seen(request::END_TRANSACTION).len();
-    let nowhere = TransactionId { broker_name: "gone".into(), ..id.parse().expect("an id of ours") }.to_string();
+    let nowhere =
+        TransactionId { broker_name: "gone".into(), ..id.parse().expect("an id of ours") }
+            .to_string();
     for bad in [" ", "M", "garbage", &nowhere] {
         assert_eq!(ended(&mut peer, commit(bad)).await.0, Code::InvalidTransactionId, "{bad}");
     }
@@ -136,7 +175,10 @@ async fn a_transaction_cannot_be_delayed_and_needs_its_topic() {
     let mut elsewhere = half("M");
     elsewhere.topic = Some(resource("t"));
     for message in [delayed, elsewhere] {
-        assert_eq!(code(peer.send(vec![message]).await.status), Code::MessagePropertyConflictWithType);
+        assert_eq!(
+            code(peer.send(vec![message]).await.status),
+            Code::MessagePropertyConflictWithType
+        );
     }
     assert_eq!(world.brokers.stored("trans").len() + world.brokers.stored("t").len(), 0);
 }

@@ -103,7 +103,11 @@ fn a_clean_up_that_failed_is_repeated_until_done() {
             for item in &batch.items {
                 assert_eq!(item.purpose, Purpose::Return);
                 let reachable = world.now - left >= 10_000;
-                let result = if reachable { Ok(extended(&item.handle, 1_000)) } else { Err(ChangeError::Unavailable) };
+                let result = if reachable {
+                    Ok(extended(&item.handle, 1_000))
+                } else {
+                    Err(ChangeError::Unavailable)
+                };
                 back += u64::from(result.is_ok());
                 world.settle(&batch, item, 1_000, result);
             }
@@ -130,5 +134,8 @@ fn a_cut_that_the_lease_outlives_costs_nothing() {
         }
         world.answer(&batch, &item, MINUTE, Err(ChangeError::Unavailable));
     }
-    assert_eq!((world.core.counters().renewed, world.held(), world.core.stats().gave_up), (1, 1, 0));
+    assert_eq!(
+        (world.core.counters().renewed, world.held(), world.core.stats().gave_up),
+        (1, 1, 0)
+    );
 }

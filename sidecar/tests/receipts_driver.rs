@@ -16,7 +16,8 @@ use tokio::time::{Instant, advance, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_sidecar::receipts::{
-    AckOutcome, Change, ChangeError, ChangeOutcome, Changer, ChannelKind, DrainPolicy, Holder, Mode, Policy, Receipts,
+    AckOutcome, Change, ChangeError, ChangeOutcome, Changer, ChannelKind, DrainPolicy, Holder,
+    Mode, Policy, Receipts,
 };
 
 /// How the made-up brokers behave.
@@ -115,7 +116,12 @@ impl Changer for Brokers {
         self.behaviour.lock().batch_limit
     }
 
-    async fn retry_delay_ms(&self, _group: &Arc<str>, _topic: &Arc<str>, _times: i32) -> Option<i64> {
+    async fn retry_delay_ms(
+        &self,
+        _group: &Arc<str>,
+        _topic: &Arc<str>,
+        _times: i32,
+    ) -> Option<i64> {
         *self.asked_back_off.lock() += 1;
         self.behaviour.lock().back_off
     }
@@ -141,7 +147,8 @@ impl World {
     }
 
     fn hold(&self, handle: &ReceiptHandle, mode: Mode) {
-        let registered = self.receipts.register(HOLDER, ChannelKind::Grpc, vec![received(handle.clone(), mode)]);
+        let registered =
+            self.receipts.register(HOLDER, ChannelKind::Grpc, vec![received(handle.clone(), mode)]);
         assert_eq!((registered.held, registered.client_gone), (1, false));
     }
 }
@@ -188,7 +195,9 @@ async fn an_earlier_deadline_wakes_the_sleeper() {
 
 #[tokio::test(start_paused = true)]
 async fn an_ack_waits_for_a_moving_handle_but_not_for_a_stable_one() {
-    for (shape, waits) in [(moved as fn(&ReceiptHandle, i64) -> ReceiptHandle, true), (extended, false)] {
+    for (shape, waits) in
+        [(moved as fn(&ReceiptHandle, i64) -> ReceiptHandle, true), (extended, false)]
+    {
         let world = World::new(Policy::default());
         world.brokers.behave(|b| b.shape = shape);
         let first = handle(1, 77);
@@ -202,7 +211,8 @@ async fn an_ack_waits_for_a_moving_handle_but_not_for_a_stable_one() {
         assert!(ticket.is_held());
         assert_eq!(began.elapsed() > Duration::ZERO, waits);
         assert!(began.elapsed() <= Duration::from_secs(1));
-        let expected = if waits { moved(&moved(&first, 60_000), 180_000) } else { extended(&first, 60_000) };
+        let expected =
+            if waits { moved(&moved(&first, 60_000), 180_000) } else { extended(&first, 60_000) };
         assert_eq!(*ticket.handle(), expected);
         ticket.done(AckOutcome::Done);
         pass(10_000).await;
@@ -286,7 +296,10 @@ async fn a_change_that_waits_for_an_ack_goes_on_when_the_message_is_acked() {
     pass(50_000).await;
     let ack = world.receipts.resolve_for_ack(HOLDER, first.clone()).await;
     let receipts = world.receipts.clone();
-    let waiting = tokio::spawn(async move { receipts.resolve_for_change(HOLDER, first, 1_000).await.is_held() });
+    let waiting =
+        tokio::spawn(
+            async move { receipts.resolve_for_change(HOLDER, first, 1_000).await.is_held() },
+        );
     settled().await;
     assert!(!waiting.is_finished());
     ack.done(AckOutcome::Done);
@@ -373,7 +386,8 @@ async fn a_panic_and_a_short_answer_are_failures_like_others() {
 
 #[tokio::test(start_paused = true)]
 async fn requests_per_broker_are_bounded_and_brokers_do_not_wait_for_each_other() {
-    let world = World::new(Policy { max_requests_per_broker: 3, max_batch: 2, ..Policy::default() });
+    let world =
+        World::new(Policy { max_requests_per_broker: 3, max_batch: 2, ..Policy::default() });
     world.brokers.behave(|b| {
         b.hung = ["broker-a".to_owned()].into();
         b.takes = Duration::from_millis(10);
@@ -387,7 +401,9 @@ async fn requests_per_broker_are_bounded_and_brokers_do_not_wait_for_each_other(
     }
     pass(50_100).await;
     let calls = world.brokers.calls();
-    let of = |broker: &str| calls.iter().filter(|call| call.changes[0].handle.broker_name == broker).count();
+    let of = |broker: &str| {
+        calls.iter().filter(|call| call.changes[0].handle.broker_name == broker).count()
+    };
     assert_eq!((of("broker-a"), of("broker-b")), (3, 25));
     assert_eq!(world.brokers.under_way.lock()["broker-b"], (0, 3));
     let stats = world.receipts.stats();
@@ -397,7 +413,9 @@ async fn requests_per_broker_are_bounded_and_brokers_do_not_wait_for_each_other(
     let waiting = (0..100).step_by(2).map(|offset| handle(offset, 77));
     let mut at_once = 0;
     for handle in waiting {
-        if let Ok(ticket) = timeout(Duration::from_millis(1), world.receipts.resolve_for_ack(HOLDER, handle)).await {
+        if let Ok(ticket) =
+            timeout(Duration::from_millis(1), world.receipts.resolve_for_ack(HOLDER, handle)).await
+        {
             at_once += 1;
             ticket.done(AckOutcome::Done);
         }
@@ -432,7 +450,14 @@ async fn a_client_that_left_gives_everything_back_after_an_outage() {
     world.brokers.behave(|b| b.error = None);
     pass(5_000).await;
     assert_eq!(world.receipts.stats().held, 0);
-    assert!(world.brokers.calls().iter().flat_map(|call| &call.changes).all(|change| change.invisible_ms == 1_000));
+    assert!(
+        world
+            .brokers
+            .calls()
+            .iter()
+            .flat_map(|call| &call.changes)
+            .all(|change| change.invisible_ms == 1_000)
+    );
     pass(600_000).await;
     let calls = world.brokers.calls().len();
     assert!(calls <= 7, "{calls}");
@@ -444,8 +469,10 @@ async fn thousands_of_clients_dropped_at_once() {
     world.brokers.behave(|b| b.takes = Duration::from_millis(5));
     let clients: Vec<String> = (0..3_000).map(|n| format!("client-{n}")).collect();
     for (n, client) in clients.iter().enumerate() {
-        let received = (0..5).map(|k| received(handle(n as i64 * 5 + k, 77), Mode::Renew)).collect();
-        let _held = world.receipts.register(Holder { client, ..HOLDER }, ChannelKind::Grpc, received);
+        let received =
+            (0..5).map(|k| received(handle(n as i64 * 5 + k, 77), Mode::Renew)).collect();
+        let _held =
+            world.receipts.register(Holder { client, ..HOLDER }, ChannelKind::Grpc, received);
     }
     for client in &clients {
         world.receipts.client_gone(client, None);
@@ -482,7 +509,11 @@ async fn outliving_the_longest_time_asks_for_the_groups_back_off() {
 async fn new_settings_count_at_once() {
     let world = World::new(Policy::default());
     world.hold(&handle(1, 77), Mode::Renew);
-    world.receipts.set_policy(Policy { renew_ahead_ms: 20_000, clear_invisible_ms: 7, ..Policy::default() });
+    world.receipts.set_policy(Policy {
+        renew_ahead_ms: 20_000,
+        clear_invisible_ms: 7,
+        ..Policy::default()
+    });
     world.hold(&handle(2, 77), Mode::Renew);
     pass(40_000).await;
     assert_eq!(world.brokers.changes(), 1);
@@ -500,7 +531,10 @@ async fn a_drain_that_releases_waits_for_acks_and_returns() {
     }
     let ticket = world.receipts.resolve_for_ack(HOLDER, handle(7, 77)).await;
     let receipts = world.receipts.clone();
-    let drain = tokio::spawn(async move { receipts.drain(DrainPolicy::Release, Duration::from_secs(30)).await });
+    let drain =
+        tokio::spawn(
+            async move { receipts.drain(DrainPolicy::Release, Duration::from_secs(30)).await },
+        );
     pass(2_000).await;
     assert!(!drain.is_finished());
     ticket.done(AckOutcome::Done);

@@ -20,7 +20,10 @@ fn what_a_client_held_is_returned_at_once_when_it_leaves() {
     let batches = world.batches();
     assert_eq!((batches.len(), batches[0].items.len()), (1, 10));
     for item in &batches[0].items {
-        assert_eq!((item.purpose, item.ask, item.suspend), (Purpose::Return, Ask::For(1_500), false));
+        assert_eq!(
+            (item.purpose, item.ask, item.suspend),
+            (Purpose::Return, Ask::For(1_500), false)
+        );
         assert_eq!(item.handle, handle(item.handle.offset, 77), "kept handles go back unchanged");
         world.settle(&batches[0], item, 1_500, Ok(extended(&item.handle, 1_500)));
     }
@@ -29,16 +32,26 @@ fn what_a_client_held_is_returned_at_once_when_it_leaves() {
 
 #[test]
 fn what_was_held_of_many_topics_goes_back_in_full_requests() {
-    let mut world = World::with(Policy { max_batch: 256, max_requests_per_broker: 2, ..Policy::default() });
+    let mut world =
+        World::with(Policy { max_batch: 256, max_requests_per_broker: 2, ..Policy::default() });
     // Eight targets, 500 of each, in turn; and somebody who holds one of each, due later.
-    let targets: Vec<_> = (0..8).map(|n| (format!("group-{}", n / 4), format!("topic-{}", n % 4))).collect();
+    let targets: Vec<_> =
+        (0..8).map(|n| (format!("group-{}", n / 4), format!("topic-{}", n % 4))).collect();
     for offset in 0..500 {
         for (group, topic) in &targets {
-            world.hold_for(Holder { client: "client-a", group, topic }, &handle(offset, 77), Mode::Renew);
+            world.hold_for(
+                Holder { client: "client-a", group, topic },
+                &handle(offset, 77),
+                Mode::Renew,
+            );
         }
     }
     for (group, topic) in &targets {
-        world.hold_for(Holder { client: "client-b", group, topic }, &handle(1_000, 77), Mode::Renew);
+        world.hold_for(
+            Holder { client: "client-b", group, topic },
+            &handle(1_000, 77),
+            Mode::Renew,
+        );
     }
     world.core.client_gone(world.now, "client-a", None);
     let mut sizes = Vec::new();
@@ -66,7 +79,11 @@ fn only_the_left_group_is_returned() {
     world.core.client_gone(world.now, HOLDER.client, Some("other"));
     assert_eq!(&*world.only_item().0.group, "other");
     assert!(!world.hold(&handle(2, 77), Mode::Renew).client_gone);
-    assert!(world.hold_for(Holder { group: "other", ..HOLDER }, &handle(2, 77), Mode::Renew).client_gone);
+    assert!(
+        world
+            .hold_for(Holder { group: "other", ..HOLDER }, &handle(2, 77), Mode::Renew)
+            .client_gone
+    );
 }
 
 #[test]
@@ -104,7 +121,10 @@ fn a_client_that_is_back_keeps_what_was_not_returned_yet() {
     world.settle(&batch, &batch.items[0], 1_000, Ok(extended(&batch.items[0].handle, 1_000)));
     world.settle(&batch, &batch.items[1], 1_000, Err(ChangeError::Timeout));
     world.answer(&batch, &batch.items[2].clone(), 1_000, Err(ChangeError::Gone));
-    assert_eq!((world.held(), world.dropped(Dropped::Returned), world.dropped(Dropped::Gone)), (1, 1, 1));
+    assert_eq!(
+        (world.held(), world.dropped(Dropped::Returned), world.dropped(Dropped::Gone)),
+        (1, 1, 1)
+    );
     let (_, item) = world.next_item();
     assert_eq!((item.purpose, &item.handle), (Purpose::Renew, &batch.items[1].handle));
     // And what it receives from now on is its own.
@@ -141,7 +161,12 @@ fn what_could_not_be_written_goes_back_whether_held_or_not() {
     let (held, unknown, older) = (handle(1, 77), handle(2, 77), handle(3, 60));
     world.hold(&held, Mode::Renew);
     world.hold(&handle(3, 77), Mode::Renew);
-    world.core.give_back(world.now, HOLDER, ChannelKind::Grpc, vec![held.clone(), unknown.clone(), older]);
+    world.core.give_back(
+        world.now,
+        HOLDER,
+        ChannelKind::Grpc,
+        vec![held.clone(), unknown.clone(), older],
+    );
     let batch = world.batches().remove(0);
     let mut handles: Vec<_> = batch.items.iter().map(|item| item.handle.clone()).collect();
     handles.sort_by_key(|handle| handle.offset);

@@ -11,7 +11,8 @@ use receipts_common::{HOLDER, SHAPES, World, extended, handle, received};
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_sidecar::receipts::{
-    AckOutcome, Change, ChangeError, ChangeOutcome, Changer, ChannelKind, Holder, MAX_HANDLES, Mode, Policy, Receipts,
+    AckOutcome, Change, ChangeError, ChangeOutcome, Changer, ChannelKind, Holder, MAX_HANDLES,
+    Mode, Policy, Receipts,
     core::{Core, Dropped, Intent, Limit, Purpose},
 };
 
@@ -29,7 +30,8 @@ fn world(max_handles: u32, max_handles_per_client: u32) -> World {
 /// (limit, of all, client, group, of that client)
 fn told(core: &mut Core) -> Vec<(Limit, u64, String, String, u64)> {
     let told = core.take_not_kept().into_iter();
-    told.map(|it| (it.limit, it.handles, it.client.to_string(), it.group.to_string(), it.of_client)).collect()
+    told.map(|it| (it.limit, it.handles, it.client.to_string(), it.group.to_string(), it.of_client))
+        .collect()
 }
 
 #[test]
@@ -43,7 +45,11 @@ fn one_clients_limit_sheds_its_own_latest_deadline() {
     assert!(!world.core.has_not_kept());
     let next = lease(5, 60_000);
     assert_eq!(world.hold(&next, Mode::Renew).held, 1, "there is room for what ends earlier");
-    assert_eq!((world.newest(&long), world.dropped(Dropped::Shed)), (None, 1), "its own latest, nobody else's");
+    assert_eq!(
+        (world.newest(&long), world.dropped(Dropped::Shed)),
+        (None, 1),
+        "its own latest, nobody else's"
+    );
     assert_eq!(
         world.hold(&lease(6, 90_000), Mode::Renew).refused,
         [0],
@@ -65,9 +71,16 @@ fn the_limit_of_all_sheds_the_latest_deadline_whoever_has_it() {
     // The end of the lease counts, not when there is something to do about it.
     world.hold_for(B, &lease(4, 60_500), Mode::Keep);
     assert_eq!(world.core.stats().clients, 2, "the last of client-c was shed");
-    assert_eq!(told(&mut world.core), [(Limit::OfAll, 1, "client-c".to_owned(), "other-group".to_owned(), 1)]);
+    assert_eq!(
+        told(&mut world.core),
+        [(Limit::OfAll, 1, "client-c".to_owned(), "other-group".to_owned(), 1)]
+    );
     assert_eq!(world.hold_for(C, &lease(5, 60_500), Mode::Renew).refused, [0]);
-    assert_eq!(world.core.stats().clients, 2, "nothing is remembered of a client that holds nothing");
+    assert_eq!(
+        world.core.stats().clients,
+        2,
+        "nothing is remembered of a client that holds nothing"
+    );
     // Room again.
     let begun = world.begin_ack(&lease(1, 60_000));
     world.end_ack(&begun, AckOutcome::Done);
@@ -88,7 +101,11 @@ fn deadlines_move() {
         assert!(world.newest(&second).is_some());
         // So does a change by the client.
         let change = world.begin(&lease(3, 15_000), Intent::Change).unwrap();
-        world.end_change(&change, 300_000, ChangeOutcome::Extended(extended(&lease(3, 15_000), 300_000)));
+        world.end_change(
+            &change,
+            300_000,
+            ChangeOutcome::Extended(extended(&lease(3, 15_000), 300_000)),
+        );
         world.hold(&lease(4, 5_000), Mode::Keep);
         assert_eq!(world.newest(&lease(3, 15_000)), None);
         assert!(world.newest(&second).is_some());
@@ -106,7 +123,11 @@ fn nothing_is_shed_in_the_middle_of_something() {
     let (batch, item) = world.next_item();
     world.hold_for(B, &lease(3, 900_000), Mode::Keep);
     world.core.client_gone(world.now, B.client, None);
-    world.core.set_policy(Policy { max_handles: 3, max_handles_per_client: 1, ..Policy::default() });
+    world.core.set_policy(Policy {
+        max_handles: 3,
+        max_handles_per_client: 1,
+        ..Policy::default()
+    });
     assert_eq!(world.hold(&lease(4, 1_000), Mode::Keep).refused, [0], "its own are both busy");
     world.core.set_policy(Policy { max_handles: 3, ..Policy::default() });
     assert_eq!(world.hold(&lease(4, 1_000), Mode::Keep).refused, [0], "all are busy or go back");
@@ -147,7 +168,10 @@ fn what_is_shed_is_left_to_its_lease() {
     let mut world = world(1, 1);
     world.hold(&lease(1, 60_000), Mode::Renew);
     world.hold(&lease(2, 30_000), Mode::Keep);
-    assert!(world.begin(&lease(1, 60_000), Intent::Finish).is_none(), "the handle goes to the broker as it is");
+    assert!(
+        world.begin(&lease(1, 60_000), Intent::Finish).is_none(),
+        "the handle goes to the broker as it is"
+    );
     world.pass(29_999);
     world.nothing_sent();
     world.core.client_gone(world.now, HOLDER.client, None);
@@ -178,7 +202,10 @@ fn a_flood_is_bounded_and_counted() {
     for offset in 0..2_000 {
         let client = format!("client-{}", offset % 7);
         let handle = lease(offset, 60_000 + offset * 7_919 % 20_000);
-        refused += world.hold_for(Holder { client: &client, ..HOLDER }, &handle, Mode::Renew).refused.len() as u64;
+        refused += world
+            .hold_for(Holder { client: &client, ..HOLDER }, &handle, Mode::Renew)
+            .refused
+            .len() as u64;
     }
     let shed = world.dropped(Dropped::Shed);
     let counters = *world.core.counters();
@@ -227,7 +254,11 @@ fn what_ends_last_goes_however_limits_are_neared_and_left() {
         if step % 5_000 == 4_999 {
             limits = [(400, 120), (200, 120), (400, 30), (90, 90)][roll(4)];
             let (max_handles, max_handles_per_client) = limits;
-            world.core.set_policy(Policy { max_handles, max_handles_per_client, ..Policy::default() });
+            world.core.set_policy(Policy {
+                max_handles,
+                max_handles_per_client,
+                ..Policy::default()
+            });
         }
         let ends = 1_000_000 + roll(1_000_000) as i64 * 100_000 + step;
         if roll(100) < grows || held.is_empty() {
@@ -238,7 +269,8 @@ fn what_ends_last_goes_however_limits_are_neared_and_left() {
                 let is_in = |it: &(usize, ReceiptHandle, i64)| scope == 1 || it.0 == client;
                 let mut shed = 0;
                 while room && held.iter().filter(|it| is_in(it)).count() >= limit as usize {
-                    let latest = (0..held.len()).filter(|&n| is_in(&held[n])).max_by_key(|&n| held[n].2);
+                    let latest =
+                        (0..held.len()).filter(|&n| is_in(&held[n])).max_by_key(|&n| held[n].2);
                     match latest.filter(|&n| held[n].2 > ends && shed < 2) {
                         Some(latest) => drop(held.swap_remove(latest)),
                         None => {
@@ -251,7 +283,11 @@ fn what_ends_last_goes_however_limits_are_neared_and_left() {
                 sheds[scope] += shed;
             }
             let holder = Holder { client: CLIENTS[client], ..HOLDER };
-            assert_eq!(world.hold_for(holder, &handle, Mode::Keep).held, usize::from(room), "step {step}");
+            assert_eq!(
+                world.hold_for(holder, &handle, Mode::Keep).held,
+                usize::from(room),
+                "step {step}"
+            );
             if room {
                 held.push((client, handle, ends));
             }
@@ -268,7 +304,10 @@ fn what_ends_last_goes_however_limits_are_neared_and_left() {
         }
         assert_eq!(world.held(), held.len() as u64, "step {step}");
         if step % 50 == 0 {
-            assert!(held.iter().all(|(_, handle, _)| world.newest(handle).is_some()), "step {step}");
+            assert!(
+                held.iter().all(|(_, handle, _)| world.newest(handle).is_some()),
+                "step {step}"
+            );
         }
     }
     assert!(sheds.iter().all(|sheds| *sheds > 500), "{sheds:?}");
@@ -313,7 +352,11 @@ fn the_lag_grows_while_every_request_is_taken() {
     let ack = world.begin_ack(&lease(2, 62_000));
     assert_eq!(world.core.lag(world.now), 0);
     world.end_ack(&ack, AckOutcome::Failed);
-    assert_eq!((world.core.lag(world.now), world.core.stats().due), (0, 0), "due again at half of what is left");
+    assert_eq!(
+        (world.core.lag(world.now), world.core.stats().due),
+        (0, 0),
+        "due again at half of what is left"
+    );
     world.answer(&batch, &item, 60_000, Ok(extended(&item.handle, 60_000)));
     world.pass(3_500);
     assert_eq!(world.only_item().1.handle.offset, 2);
@@ -333,7 +376,12 @@ impl Changer for Silent {
         std::future::pending().await
     }
 
-    async fn retry_delay_ms(&self, _group: &Arc<str>, _topic: &Arc<str>, _times: i32) -> Option<i64> {
+    async fn retry_delay_ms(
+        &self,
+        _group: &Arc<str>,
+        _topic: &Arc<str>,
+        _times: i32,
+    ) -> Option<i64> {
         None
     }
 }
@@ -373,7 +421,10 @@ impl Log {
     fn is_told_of<'a>(&self, wanted: impl IntoIterator<Item = &'a str>) -> usize {
         let lines = self.lines();
         for wanted in wanted {
-            assert!(lines.last().is_some_and(|line| line.contains(wanted)), "{wanted} is not in the last of {lines:?}");
+            assert!(
+                lines.last().is_some_and(|line| line.contains(wanted)),
+                "{wanted} is not in the last of {lines:?}"
+            );
         }
         lines.len()
     }
@@ -384,7 +435,9 @@ fn receipts(policy: Policy) -> Receipts {
 }
 
 fn hold(receipts: &Receipts, offset: i64) -> usize {
-    receipts.register(HOLDER, ChannelKind::Grpc, vec![received(lease(offset, 60_000), Mode::Renew)]).held
+    receipts
+        .register(HOLDER, ChannelKind::Grpc, vec![received(lease(offset, 60_000), Mode::Renew)])
+        .held
 }
 
 async fn pass(ms: u64) {
@@ -424,7 +477,8 @@ async fn the_log_says_at_once_what_is_not_kept_and_then_how_much_every_few_secon
 
 #[tokio::test(start_paused = true)]
 async fn the_metrics_say_how_late_it_is_while_no_broker_answers() {
-    let receipts = receipts(Policy { max_requests_per_broker: 1, max_batch: 1, ..Policy::default() });
+    let receipts =
+        receipts(Policy { max_requests_per_broker: 1, max_batch: 1, ..Policy::default() });
     let mut registry = Registry::default();
     receipts.register_metrics(&mut registry);
     assert_eq!((hold(&receipts, 1), hold(&receipts, 2)), (1, 1));

@@ -43,7 +43,10 @@ fn an_ack_waits_for_no_renewal_where_handles_stay_valid() {
             // The ack ends first; the renewal's answer finds nothing and does nothing.
             world.end_ack(&begun, AckOutcome::Done);
             assert_eq!(world.settle(&batch, &item, MINUTE, Ok(shape(&item.handle, MINUTE))), None);
-            assert_eq!((world.held(), world.core.counters().stale, world.core.stats().in_flight), (0, 1, 0));
+            assert_eq!(
+                (world.held(), world.core.counters().stale, world.core.stats().in_flight),
+                (0, 1, 0)
+            );
         }
     }
 }
@@ -60,7 +63,10 @@ fn renew_concurrent_with_change_cannot_overtake_it() {
         let begun = world.begin(&first, Intent::Change).unwrap();
         assert!(begun.wait);
         let renewed = shape(&item.handle, 3 * MINUTE);
-        assert_eq!(world.settle(&batch, &item, 3 * MINUTE, Ok(renewed.clone())), Some(renewed.clone()));
+        assert_eq!(
+            world.settle(&batch, &item, 3 * MINUTE, Ok(renewed.clone())),
+            Some(renewed.clone())
+        );
         world.core.end_request(batch.lane);
         world.nothing_sent();
         let changed = shape(&renewed, 30_000);
@@ -91,7 +97,10 @@ fn a_late_renewal_overwrites_nothing_newer() {
         assert_eq!(world.settle(&batch, &item, MINUTE, result), None);
         assert_eq!(world.newest(&first), Some(changed.clone()));
     }
-    assert_eq!((world.core.counters().stale, world.core.stats().in_flight, world.held()), (3, 0, 1));
+    assert_eq!(
+        (world.core.counters().stale, world.core.stats().in_flight, world.held()),
+        (3, 0, 1)
+    );
 }
 
 /// The same answer twice, or the answer to a request about an earlier entry of the same slot.
@@ -259,8 +268,8 @@ fn a_client_that_leaves_during_its_negative_ack_keeps_its_back_off() {
 fn normal_and_retry_topic_do_not_collide() {
     let mut world = World::new();
     let normal = handle(1, 77);
-    let kinds =
-        [TopicType::RetryV1, TopicType::RetryV2].map(|topic_type| ReceiptHandle { topic_type, ..handle(1, 88) });
+    let kinds = [TopicType::RetryV1, TopicType::RetryV2]
+        .map(|topic_type| ReceiptHandle { topic_type, ..handle(1, 88) });
     world.hold(&normal, Mode::Renew);
     for retry in &kinds {
         world.hold(retry, Mode::Renew);
@@ -382,7 +391,8 @@ fn a_change_goes_alone_where_handles_change() {
         let second = world.core.resume(second.id, Intent::Change).unwrap();
         assert_eq!((second.wait, &second.handle), (alone, &changed));
         world.end_ack(&ack, AckOutcome::Failed);
-        let second = if alone { world.core.resume(second.id, Intent::Change).unwrap() } else { second };
+        let second =
+            if alone { world.core.resume(second.id, Intent::Change).unwrap() } else { second };
         assert!(!second.wait);
         world.end_change(&second, 30_000, ChangeOutcome::Failed);
         world.renew(shape);
@@ -428,7 +438,9 @@ fn ordered_handles_grow_and_never_wait() {
     world.hold(&again, Mode::Renew);
     let batch = loop {
         let batches = world.batches();
-        if let Some(batch) = batches.into_iter().find(|b| b.items.iter().any(|item| item.handle.queue_id == 5)) {
+        if let Some(batch) =
+            batches.into_iter().find(|b| b.items.iter().any(|item| item.handle.queue_id == 5))
+        {
             break batch;
         }
         world.now = world.core.next_wake(world.now).unwrap();
@@ -462,7 +474,11 @@ fn handles_popped_together_are_renewed_in_few_requests() {
     }
     let mut batches = Vec::new();
     let mut wakes = 0;
-    while batches.iter().map(|batch: &waybill_sidecar::receipts::core::Batch| batch.items.len()).sum::<usize>() < 10_000
+    while batches
+        .iter()
+        .map(|batch: &waybill_sidecar::receipts::core::Batch| batch.items.len())
+        .sum::<usize>()
+        < 10_000
     {
         let next = world.core.next_wake(world.now).unwrap();
         world.now = world.now.max(next);

@@ -22,7 +22,10 @@ fn renews_ahead_of_the_deadline_along_the_policy() {
         world.nothing_sent();
         world.now = due;
         let (batch, item) = world.only_item();
-        assert_eq!((item.purpose, item.ask, item.suspend), (Purpose::Renew, Ask::For(minutes * MINUTE), false));
+        assert_eq!(
+            (item.purpose, item.ask, item.suspend),
+            (Purpose::Renew, Ask::For(minutes * MINUTE), false)
+        );
         lease_began = world.now;
         lease = minutes * MINUTE;
         world.pass(20);
@@ -50,7 +53,11 @@ fn lets_go_with_the_groups_back_off_after_the_longest_time() {
         world.renew(extended);
     }
     let (batch, item) = world.next_item();
-    assert_eq!(world.now - held_since, 5 * MINUTE, "not earlier, and not when a renewal would have been due");
+    assert_eq!(
+        world.now - held_since,
+        5 * MINUTE,
+        "not earlier, and not when a renewal would have been due"
+    );
     assert_eq!((item.purpose, item.ask), (Purpose::LetGo, Ask::Backoff(4)));
     let let_go = extended(&item.handle, 30_000);
     world.answer(&batch, &item, 30_000, Ok(let_go.clone()));
@@ -58,7 +65,10 @@ fn lets_go_with_the_groups_back_off_after_the_longest_time() {
     assert_eq!(world.newest(&first), Some(let_go));
     assert_eq!((world.core.stats().let_go, world.core.counters().outlived), (1, 1));
     let told = world.core.take_outlived();
-    assert_eq!(told.iter().map(|one| (&*one.group, &*one.client, one.limit_ms)).collect::<Vec<_>>(), [("group", "client-a", 5 * MINUTE)]);
+    assert_eq!(
+        told.iter().map(|one| (&*one.group, &*one.client, one.limit_ms)).collect::<Vec<_>>(),
+        [("group", "client-a", 5 * MINUTE)]
+    );
     world.pass(30_100);
     world.nothing_sent();
     assert_eq!((world.held(), world.dropped(Dropped::LetGo)), (0, 1));
@@ -69,14 +79,17 @@ fn lets_go_with_the_groups_back_off_after_the_longest_time() {
 fn time_in_the_clients_own_buffer_is_no_work() {
     let mut world = World::with(Policy { renew_max_time_ms: 3 * MINUTE, ..Policy::default() });
     let handles: Vec<_> = (0..5).map(|offset| handle(offset, 77)).collect();
-    let received: Vec<_> = handles.iter().map(|handle| received(handle.clone(), Mode::Renew)).collect();
+    let received: Vec<_> =
+        handles.iter().map(|handle| received(handle.clone(), Mode::Renew)).collect();
     world.core.register(world.now, HOLDER, ChannelKind::Grpc, &received);
     let begun = world.now;
     for (nth, handle) in (1..).zip(&handles) {
         while world.now < begun + nth * 2 * MINUTE {
             for batch in world.batches() {
                 for item in &batch.items {
-                    let Ask::For(ms) = item.ask else { panic!("{item:?} after {} ms", world.now - begun) };
+                    let Ask::For(ms) = item.ask else {
+                        panic!("{item:?} after {} ms", world.now - begun)
+                    };
                     world.settle(&batch, item, ms, Ok(extended(&item.handle, ms)));
                 }
                 world.core.end_request(batch.lane);
@@ -149,7 +162,10 @@ fn found_by_first_handle_by_any_later_one_and_by_message_id() {
     // Neither another group's nor another topic's.
     assert_eq!(world.core.newest(Holder { group: "other", ..HOLDER }, Find::Handle(&first)), None);
     assert_eq!(world.core.newest(Holder { topic: "other", ..HOLDER }, Find::Handle(&first)), None);
-    assert_eq!(world.core.newest(Holder { topic: "other", ..HOLDER }, Find::MessageId("id-1")), None);
+    assert_eq!(
+        world.core.newest(Holder { topic: "other", ..HOLDER }, Find::MessageId("id-1")),
+        None
+    );
     // A handle of a past or a future delivery of the same message is not this one's.
     assert_eq!(world.newest(&handle(1, 999)), None);
     assert_eq!(world.newest(&handle(1, 1_000_000)), None);
@@ -206,7 +222,9 @@ fn a_delivery_that_is_held_already_stays_as_it_is() {
 
 #[test]
 fn a_transient_failure_is_retried_within_the_lease_so_often_and_the_last_time_near_its_end() {
-    for error in [ChangeError::Busy, ChangeError::Timeout, ChangeError::Unavailable, ChangeError::Other] {
+    for error in
+        [ChangeError::Busy, ChangeError::Timeout, ChangeError::Unavailable, ChangeError::Other]
+    {
         let mut world = World::new();
         let first = handle(1, 77);
         world.hold(&first, Mode::Renew);
@@ -214,7 +232,10 @@ fn a_transient_failure_is_retried_within_the_lease_so_often_and_the_last_time_ne
         let mut tried = Vec::new();
         for _ in 0..4 {
             let (batch, item) = world.next_item();
-            assert_eq!((item.purpose, item.ask, &item.handle), (Purpose::Renew, Ask::For(MINUTE), &first));
+            assert_eq!(
+                (item.purpose, item.ask, &item.handle),
+                (Purpose::Renew, Ask::For(MINUTE), &first)
+            );
             tried.push(deadline - world.now);
             world.answer(&batch, &item, MINUTE, Err(error));
         }
@@ -293,10 +314,14 @@ fn each_entry_of_a_batch_has_its_own_result() {
 
 #[test]
 fn batches_are_per_group_topic_and_broker_and_no_larger_than_allowed() {
-    let mut world = World::with(Policy { max_batch: 4, max_requests_per_broker: 100, ..Policy::default() });
-    for (group, topic, broker, count) in
-        [("g1", "t1", "b1", 10), ("g1", "t1", "b2", 3), ("g1", "t2", "b1", 1), ("g2", "t1", "b1", 5)]
-    {
+    let mut world =
+        World::with(Policy { max_batch: 4, max_requests_per_broker: 100, ..Policy::default() });
+    for (group, topic, broker, count) in [
+        ("g1", "t1", "b1", 10),
+        ("g1", "t1", "b2", 3),
+        ("g1", "t2", "b1", 1),
+        ("g2", "t1", "b1", 5),
+    ] {
         for offset in 0..count {
             let mut handle = handle(offset, 77);
             handle.broker_name = broker.to_owned();
@@ -309,7 +334,12 @@ fn batches_are_per_group_topic_and_broker_and_no_larger_than_allowed() {
         .iter()
         .map(|batch| {
             assert!(batch.items.iter().all(|item| *item.handle.broker_name == *batch.broker));
-            (batch.group.to_string(), batch.topic.to_string(), batch.broker.to_string(), batch.items.len())
+            (
+                batch.group.to_string(),
+                batch.topic.to_string(),
+                batch.broker.to_string(),
+                batch.items.len(),
+            )
         })
         .collect();
     seen.sort();
@@ -341,7 +371,11 @@ fn a_broker_that_does_not_answer_delays_no_other_and_the_most_urgent_go_first() 
     world.pass(LEASE - 10_000);
     let batches = world.batches();
     let offsets: Vec<i64> = batches.iter().map(|batch| batch.items[0].handle.offset).collect();
-    assert_eq!(offsets, [5, 4, 100], "two for the first broker, the earliest deadlines; one for the other");
+    assert_eq!(
+        offsets,
+        [5, 4, 100],
+        "two for the first broker, the earliest deadlines; one for the other"
+    );
     assert_eq!((world.core.stats().due, world.core.requests()), (4, 3));
     assert_eq!(world.core.next_wake(world.now), None, "woken by the end of a request, not by time");
     world.answer(&batches[1], &batches[1].items[0].clone(), MINUTE, Ok(handle(4, 77)));
@@ -356,7 +390,9 @@ fn a_broker_that_does_not_answer_delays_no_other_and_the_most_urgent_go_first() 
 #[test]
 fn an_ack_forgets_the_handle_only_when_it_is_done_or_gone() {
     let mut world = World::new();
-    for (outcome, stays) in [(AckOutcome::Done, false), (AckOutcome::Gone, false), (AckOutcome::Failed, true)] {
+    for (outcome, stays) in
+        [(AckOutcome::Done, false), (AckOutcome::Gone, false), (AckOutcome::Failed, true)]
+    {
         let first = handle(1, 77);
         world.hold(&first, Mode::Renew);
         let begun = world.begin_ack(&first);
@@ -500,8 +536,14 @@ fn promises() {
     assert_eq!(promise(ChannelKind::Grpc, &off), (Mode::Keep, 15 * MINUTE));
     assert_eq!(promise(ChannelKind::Remoting, &off), (Mode::Renew, MINUTE));
     // The group's word counts before the sidecar's.
-    assert_eq!(promise(ChannelKind::Grpc, &PromiseSettings { group_renew: Some(false), ..base }).0, Mode::Keep);
-    assert_eq!(promise(ChannelKind::Grpc, &PromiseSettings { group_renew: Some(true), ..off }).0, Mode::Renew);
+    assert_eq!(
+        promise(ChannelKind::Grpc, &PromiseSettings { group_renew: Some(false), ..base }).0,
+        Mode::Keep
+    );
+    assert_eq!(
+        promise(ChannelKind::Grpc, &PromiseSettings { group_renew: Some(true), ..off }).0,
+        Mode::Renew
+    );
     // No longer than may be asked for, and something in any case.
     let odd = |minutes| PromiseSettings { consume_timeout_minutes: minutes, ..off };
     assert_eq!(promise(ChannelKind::Grpc, &odd(i64::MAX)).1, 720 * MINUTE);
@@ -511,6 +553,11 @@ fn promises() {
 #[test]
 fn remoting_clients_are_renewed_whatever_was_said() {
     let mut world = World::new();
-    world.core.register(world.now, HOLDER, ChannelKind::Remoting, &[received(handle(1, 77), Mode::Keep)]);
+    world.core.register(
+        world.now,
+        HOLDER,
+        ChannelKind::Remoting,
+        &[received(handle(1, 77), Mode::Keep)],
+    );
     world.renew(extended);
 }

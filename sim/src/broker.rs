@@ -13,8 +13,8 @@ use waybill_broker::{Broker, BrokerConfig, Peer};
 use waybill_ops::clock::Clock;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    Command, CreateTopicRequestHeader, ExponentialRetryPolicy, GroupRetryPolicy, GroupRetryPolicyType, JsonBody,
-    SubscriptionGroupConfig,
+    Command, CreateTopicRequestHeader, ExponentialRetryPolicy, GroupRetryPolicy,
+    GroupRetryPolicyType, JsonBody, SubscriptionGroupConfig,
 };
 
 use crate::clock::{ProcessClock, Wall};
@@ -105,7 +105,11 @@ impl BrokerNode {
             broker_name: self.name.clone(),
             broker_host: self.name.clone(),
             store_path_root_dir: self.dir.clone(),
-            client_gone_after: if self.moving.is_some() { 0 } else { self.sim.plan.gone_after_ms.cast_unsigned() },
+            client_gone_after: if self.moving.is_some() {
+                0
+            } else {
+                self.sim.plan.gone_after_ms.cast_unsigned()
+            },
             max_message_size: 4096,
             // The disk of the machine that simulates is none of the simulated ones.
             disk_max_used_space_ratio: 100,
@@ -147,7 +151,11 @@ impl BrokerNode {
     }
 
     /// Hands a request to the broker. The answer comes, unless the broker is killed before.
-    pub fn deliver(self: &Arc<Self>, peer: Peer, command: Command) -> Option<oneshot::Receiver<Command>> {
+    pub fn deliver(
+        self: &Arc<Self>,
+        peer: Peer,
+        command: Command,
+    ) -> Option<oneshot::Receiver<Command>> {
         let mut running = self.running.lock();
         let running = running.as_mut()?;
         let clock = running.clock.clone();
@@ -156,7 +164,10 @@ impl BrokerNode {
             None => asked_outside.clone(),
             Some(Entered::Ask(command)) => command,
             Some(Entered::Answered(answer)) => {
-                self.sim.say(&self.name, format_args!("{} -> {} here", asked_outside.code, answer.code));
+                self.sim.say(
+                    &self.name,
+                    format_args!("{} -> {} here", asked_outside.code, answer.code),
+                );
                 self.note_hollow(&asked_outside, answer.code);
                 let (sender, receiver) = oneshot::channel();
                 let _ = sender.send(answer);
@@ -168,7 +179,9 @@ impl BrokerNode {
         let (sender, answer) = oneshot::channel();
         let (node, broker) = (self.clone(), running.broker.clone());
         running.tasks.spawn(async move {
-            let Some(command) = node.exhibit.clone().handle(&broker, clock.now_ms(), &peer, command).await else {
+            let Some(command) =
+                node.exhibit.clone().handle(&broker, clock.now_ms(), &peer, command).await
+            else {
                 return;
             };
             let said = node.sim.audit().answered(&asked, clock.now_ms(), &command);
@@ -185,7 +198,9 @@ impl BrokerNode {
                         node.note_hollow(&asked_outside, response::SUCCESS);
                     }
                     let answer = moving.leave(clock.now_ms(), &asked_outside, command);
-                    if asked_outside.code == request::CHANGE_MESSAGE_INVISIBLETIME && answer.code == response::SUCCESS {
+                    if asked_outside.code == request::CHANGE_MESSAGE_INVISIBLETIME
+                        && answer.code == response::SUCCESS
+                    {
                         node.sim.audit().note("moved_handles");
                     }
                     answer
@@ -221,13 +236,18 @@ impl BrokerNode {
             attributes: self.in_order().then(|| "+message.type=FIFO".to_owned()),
             ..CreateTopicRequestHeader::new(TOPIC, self.sim.plan.queues)
         };
-        let promised = CreateTopicRequestHeader { topic: PROMISED.into(), attributes: None, ..topic.clone() };
+        let promised =
+            CreateTopicRequestHeader { topic: PROMISED.into(), attributes: None, ..topic.clone() };
         let mut commands: Vec<_> = [topic, promised]
             .iter()
             .map(|topic| Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(topic))
             .collect();
         for group in groups {
-            commands.push(make_group(group, self.sim.plan.attempts, self.in_order() && GROUPS.contains(group)));
+            commands.push(make_group(
+                group,
+                self.sim.plan.attempts,
+                self.in_order() && GROUPS.contains(group),
+            ));
         }
         for command in commands {
             let answer = self.ask(command).await.map(|answer| answer.code);
@@ -269,7 +289,11 @@ fn make_group(name: &str, attempts: i32, in_order: bool) -> Command {
         consume_timeout_minute: 1,
         group_retry_policy: GroupRetryPolicy {
             kind: GroupRetryPolicyType::Exponential,
-            exponential_retry_policy: Some(ExponentialRetryPolicy { initial: 500, max: 2_000, multiplier: 2 }),
+            exponential_retry_policy: Some(ExponentialRetryPolicy {
+                initial: 500,
+                max: 2_000,
+                multiplier: 2,
+            }),
             ..Default::default()
         },
         ..Default::default()

@@ -33,7 +33,8 @@ impl Dice {
 
     /// A number within a range.
     pub fn within(&mut self, range: RangeInclusive<i64>) -> i64 {
-        let width = range.end().saturating_sub(*range.start()).max(0).cast_unsigned().saturating_add(1);
+        let width =
+            range.end().saturating_sub(*range.start()).max(0).cast_unsigned().saturating_add(1);
         range.start() + (self.draw() % width).cast_signed()
     }
 

@@ -134,7 +134,9 @@ impl Disk for SimDisk {
         let mut state = self.state.lock();
         let (_, sectors) = match state.files.entry(file.metadata()?.ino()) {
             std::collections::btree_map::Entry::Occupied(known) => known.into_mut(),
-            std::collections::btree_map::Entry::Vacant(new) => new.insert((file.try_clone()?, BTreeMap::new())),
+            std::collections::btree_map::Entry::Vacant(new) => {
+                new.insert((file.try_clone()?, BTreeMap::new()))
+            }
         };
         let end = offset + bytes.len() as u64;
         for number in offset / SECTOR..end.div_ceil(SECTOR) {
@@ -173,7 +175,9 @@ impl Disk for SimDisk {
             return Err(io::Error::other("stopped"));
         }
         let fails = std::mem::take(&mut state.fail_next_sync);
-        let Some((_, sectors)) = state.files.get_mut(&file.metadata()?.ino()) else { return Ok(()) };
+        let Some((_, sectors)) = state.files.get_mut(&file.metadata()?.ino()) else {
+            return Ok(());
+        };
         if fails {
             for sector in sectors.values_mut() {
                 sector.dirty = false;

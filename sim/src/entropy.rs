@@ -2,7 +2,10 @@
 //!
 //! Hash maps of the standard library and the choices of `tokio::select!` begin with bytes from the system. The standard library
 //! asks for them through a weak symbol, so that they can be taken from elsewhere; here they are.
-#![allow(unsafe_code, reason = "a symbol of the C library is defined here, and it is given a pointer")]
+#![allow(
+    unsafe_code,
+    reason = "a symbol of the C library is defined here, and it is given a pointer"
+)]
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

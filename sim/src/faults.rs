@@ -164,7 +164,8 @@ impl World {
         self.sim.audit().trouble(&[from, to], long + AFTERMATH_MS);
         self.sim.audit().note("cuts");
         self.net.cut(from, to, Some(cut));
-        let (sim, net, from, to) = (self.sim.clone(), self.net.clone(), from.to_owned(), to.to_owned());
+        let (sim, net, from, to) =
+            (self.sim.clone(), self.net.clone(), from.to_owned(), to.to_owned());
         tokio::spawn(async move {
             sim.sleep(long).await;
             if !sim.is_healed() {
@@ -179,7 +180,9 @@ impl World {
     }
 
     fn cut_client_link(&self) {
-        let Some(client) = self.consumers.first().map(|consumer| consumer.id.clone()) else { return };
+        let Some(client) = self.consumers.first().map(|consumer| consumer.id.clone()) else {
+            return;
+        };
         let sidecar = self.sim.dice().pick(&self.sidecars).clone();
         self.cut_for_a_while(&client, &sidecar.name);
     }

@@ -135,7 +135,8 @@ fn child(program: &Path, seed: u64, args: &Args, seen: &Mutex<Seen>) -> bool {
     }
     std::fs::create_dir_all(&args.traces).expect("a directory for traces");
     let file = args.traces.join(format!("seed-{seed}.trace"));
-    std::fs::write(&file, [output.stdout.as_slice(), output.stderr.as_slice()].concat()).expect("a trace");
+    std::fs::write(&file, [output.stdout.as_slice(), output.stderr.as_slice()].concat())
+        .expect("a trace");
     let text = String::from_utf8_lossy(&output.stdout);
     println!("seed {seed} FAILED, see {}", file.display());
     for line in text.lines().filter(|line| line.starts_with("BROKEN")).take(5) {

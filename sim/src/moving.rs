@@ -8,8 +8,8 @@ use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::message::StoredMessage;
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
-    AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader, Command, Language,
-    PopMessageRequestHeader, PopMessageResponseHeader,
+    AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
+    Command, Language, PopMessageRequestHeader, PopMessageResponseHeader,
 };
 
 /// A message of a group: group, queue, offset.
@@ -40,14 +40,18 @@ impl Moving {
     /// Puts the handle that the real broker knows into a request.
     pub fn enter(&self, command: Command) -> Entered {
         let refuse = |command: &Command, code: i32| {
-            Entered::Answered(as_java(Command::response(code, "not by this handle").reply_to(command)))
+            Entered::Answered(as_java(
+                Command::response(code, "not by this handle").reply_to(command),
+            ))
         };
         match command.code {
-            own::VOUCH_FOR_CLIENTS | request::BATCH_CHANGE_MESSAGE_INVISIBLETIME | request::BATCH_ACK_MESSAGE => {
-                refuse(&command, response::REQUEST_CODE_NOT_SUPPORTED)
-            }
+            own::VOUCH_FOR_CLIENTS
+            | request::BATCH_CHANGE_MESSAGE_INVISIBLETIME
+            | request::BATCH_ACK_MESSAGE => refuse(&command, response::REQUEST_CODE_NOT_SUPPORTED),
             request::ACK_MESSAGE => {
-                let Ok(mut header) = command.header::<AckMessageRequestHeader>() else { return Entered::Ask(command) };
+                let Ok(mut header) = command.header::<AckMessageRequestHeader>() else {
+                    return Entered::Ask(command);
+                };
                 match self.inner(&header.consumer_group, &header.extra_info) {
                     Some(handle) => header.extra_info = handle,
                     None => return refuse(&command, response::SUCCESS),
@@ -73,7 +77,9 @@ impl Moving {
         let Ok(mut handle) = text.parse::<ReceiptHandle>() else { return Some(text.to_owned()) };
         let key = (group.to_owned(), handle.queue_id, handle.offset);
         // Of a delivery whose answer was never seen here nothing has moved.
-        let Some(moved) = self.moved.lock().get(&key).copied() else { return Some(text.to_owned()) };
+        let Some(moved) = self.moved.lock().get(&key).copied() else {
+            return Some(text.to_owned());
+        };
         if handle.pop_time != moved.outer {
             return None;
         }
@@ -85,7 +91,9 @@ impl Moving {
     pub fn leave(&self, now: i64, asked: &Command, answer: Command) -> Command {
         let answer = as_java(answer);
         match asked.code {
-            request::POP_MESSAGE if answer.code == response::SUCCESS => self.note_pop(asked, &answer),
+            request::POP_MESSAGE if answer.code == response::SUCCESS => {
+                self.note_pop(asked, &answer)
+            }
             request::CHANGE_MESSAGE_INVISIBLETIME if answer.code == response::SUCCESS => {
                 return self.move_on(now, asked, answer);
             }
@@ -98,9 +106,10 @@ impl Moving {
     }
 
     fn note_pop(&self, asked: &Command, answer: &Command) {
-        let (Ok(header), Ok(popped)) =
-            (asked.header::<PopMessageRequestHeader>(), answer.header::<PopMessageResponseHeader>())
-        else {
+        let (Ok(header), Ok(popped)) = (
+            asked.header::<PopMessageRequestHeader>(),
+            answer.header::<PopMessageResponseHeader>(),
+        ) else {
             return;
         };
         for message in StoredMessage::decode_all(answer.body.clone()).unwrap_or_default() {
@@ -114,9 +123,10 @@ impl Moving {
     }
 
     fn move_on(&self, now: i64, asked: &Command, answer: Command) -> Command {
-        let (Ok(header), Ok(mut told)) =
-            (asked.header::<ChangeInvisibleTimeRequestHeader>(), answer.header::<ChangeInvisibleTimeResponseHeader>())
-        else {
+        let (Ok(header), Ok(mut told)) = (
+            asked.header::<ChangeInvisibleTimeRequestHeader>(),
+            answer.header::<ChangeInvisibleTimeResponseHeader>(),
+        ) else {
             return answer;
         };
         let mut all = self.moved.lock();

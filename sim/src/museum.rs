@@ -120,12 +120,16 @@ impl Exhibit {
         let Some(bug) = self.bug else { return broker.handle(peer, command).await };
         match (bug, command.code) {
             (Bug::AckBuffered, request::ACK_MESSAGE | request::BATCH_ACK_MESSAGE) => {
-                let Some(early) = early_ack(&command) else { return broker.handle(peer, command).await };
+                let Some(early) = early_ack(&command) else {
+                    return broker.handle(peer, command).await;
+                };
                 self.later(broker, peer, command);
                 Some(early)
             }
             (Bug::RenewalBuffered, request::CHANGE_MESSAGE_INVISIBLETIME) => {
-                let Some(early) = self.early_change(now, &command) else { return broker.handle(peer, command).await };
+                let Some(early) = self.early_change(now, &command) else {
+                    return broker.handle(peer, command).await;
+                };
                 self.later(broker, peer, command);
                 Some(early)
             }
@@ -133,7 +137,9 @@ impl Exhibit {
                 let command = self.with_newest_handle(command);
                 broker.handle(peer, command).await
             }
-            (Bug::RenewalBringsLeaseBack, request::ACK_MESSAGE) if self.meets_change(&command, now) => {
+            (Bug::RenewalBringsLeaseBack, request::ACK_MESSAGE)
+                if self.meets_change(&command, now) =>
+            {
                 Some(Command::response(response::SUCCESS, "").reply_to(&command))
             }
             (Bug::PopLockDropped, request::POP_MESSAGE) => {
@@ -210,12 +216,15 @@ impl Exhibit {
         let header: PopMessageRequestHeader = command.header().ok()?;
         let mut memory = self.memory.lock();
         let (group, client, answer) = memory.latest_pop.take()?;
-        (group == header.consumer_group && client != header.client_id).then(|| answer.reply_to(command))
+        (group == header.consumer_group && client != header.client_id)
+            .then(|| answer.reply_to(command))
     }
 
     fn newest_of(&self, command: &Command) -> Option<(Message, (i64, i64))> {
-        let header: ChangeInvisibleTimeRequestHeader =
-            (command.code == request::CHANGE_MESSAGE_INVISIBLETIME).then(|| command.header().ok()).flatten()?;
+        let header: ChangeInvisibleTimeRequestHeader = (command.code
+            == request::CHANGE_MESSAGE_INVISIBLETIME)
+            .then(|| command.header().ok())
+            .flatten()?;
         let key = (header.consumer_group, header.queue_id, header.offset);
         let newest = *self.memory.lock().newest.get(&key)?;
         Some((key, newest))
@@ -224,8 +233,11 @@ impl Exhibit {
     /// Makes the answer wrong.
     fn tamper(&self, bug: Bug, command: &Command, answer: Command) -> Command {
         match (bug, command.code) {
-            (Bug::BatchOrderMixedUp, request::BATCH_CHANGE_MESSAGE_INVISIBLETIME) if !answer.body.is_empty() => {
-                let mut body = BatchChangeInvisibleResult::from_json(&answer.body).unwrap_or_default();
+            (Bug::BatchOrderMixedUp, request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
+                if !answer.body.is_empty() =>
+            {
+                let mut body =
+                    BatchChangeInvisibleResult::from_json(&answer.body).unwrap_or_default();
                 body.entries.reverse();
                 answer.with_json(&body)
             }
@@ -242,7 +254,9 @@ impl Exhibit {
                 }
                 answer.with_json(&body)
             }
-            (Bug::MovedClientReturned, own::VOUCH_FOR_CLIENTS) if answer.code == response::SUCCESS => {
+            (Bug::MovedClientReturned, own::VOUCH_FOR_CLIENTS)
+                if answer.code == response::SUCCESS =>
+            {
                 let said = VouchAnswer::from_json(&answer.body).unwrap_or_default();
                 answer.with_json(&VouchAnswer { elsewhere: Vec::new(), ..said })
             }
@@ -252,7 +266,9 @@ impl Exhibit {
                 let zeros = ChangeInvisibleTimeResponseHeader::default();
                 Command::response(response::SUCCESS, "").with_header(&zeros).reply_to(command)
             }
-            (Bug::CountResetByRenewal | Bug::CountLostInCrash, request::POP_MESSAGE) if !answer.body.is_empty() => {
+            (Bug::CountResetByRenewal | Bug::CountLostInCrash, request::POP_MESSAGE)
+                if !answer.body.is_empty() =>
+            {
                 self.miscount(bug, command, answer)
             }
             _ => answer,
@@ -260,9 +276,10 @@ impl Exhibit {
     }
 
     fn miscount(&self, bug: Bug, command: &Command, answer: Command) -> Command {
-        let (Ok(header), Ok(mut messages)) =
-            (command.header::<PopMessageRequestHeader>(), StoredMessage::decode_all(answer.body.clone()))
-        else {
+        let (Ok(header), Ok(mut messages)) = (
+            command.header::<PopMessageRequestHeader>(),
+            StoredMessage::decode_all(answer.body.clone()),
+        ) else {
             return answer;
         };
         let mut body = BytesMut::new();
@@ -270,9 +287,12 @@ impl Exhibit {
         for message in &mut messages {
             let key = (header.consumer_group.clone(), message.queue_id, message.queue_offset);
             match bug {
-                Bug::CountResetByRenewal if memory.renewed.contains(&key) => message.reconsume_times = 0,
+                Bug::CountResetByRenewal if memory.renewed.contains(&key) => {
+                    message.reconsume_times = 0
+                }
                 Bug::CountLostInCrash => {
-                    message.reconsume_times -= *memory.before_start.entry(key).or_insert(message.reconsume_times);
+                    message.reconsume_times -=
+                        *memory.before_start.entry(key).or_insert(message.reconsume_times);
                 }
                 _ => {}
             }
@@ -291,14 +311,18 @@ impl Exhibit {
         let mut memory = self.memory.lock();
         match command.code {
             request::POP_MESSAGE => {
-                let (Ok(asked), Ok(header)) =
-                    (command.header::<PopMessageRequestHeader>(), answer.header::<PopMessageResponseHeader>())
-                else {
+                let (Ok(asked), Ok(header)) = (
+                    command.header::<PopMessageRequestHeader>(),
+                    answer.header::<PopMessageResponseHeader>(),
+                ) else {
                     return;
                 };
                 for message in StoredMessage::decode_all(answer.body.clone()).unwrap_or_default() {
-                    let key = (asked.consumer_group.clone(), message.queue_id, message.queue_offset);
-                    memory.newest.insert(key, (header.pop_time, header.pop_time + header.invisible_time));
+                    let key =
+                        (asked.consumer_group.clone(), message.queue_id, message.queue_offset);
+                    memory
+                        .newest
+                        .insert(key, (header.pop_time, header.pop_time + header.invisible_time));
                 }
                 memory.latest_pop = Some((asked.consumer_group, asked.client_id, answer.clone()));
             }
@@ -312,7 +336,9 @@ impl Exhibit {
                 let key = (asked.consumer_group, asked.queue_id, asked.offset);
                 memory.changed.insert(key.clone(), now);
                 memory.renewed.insert(key.clone());
-                memory.newest.insert(key, (header.pop_time, header.pop_time + header.invisible_time));
+                memory
+                    .newest
+                    .insert(key, (header.pop_time, header.pop_time + header.invisible_time));
             }
             _ => {}
         }
@@ -321,7 +347,8 @@ impl Exhibit {
 
 /// OK to an ack that is not made yet.
 fn early_ack(command: &Command) -> Option<Command> {
-    (command.code == request::ACK_MESSAGE).then(|| Command::response(response::SUCCESS, "").reply_to(command))
+    (command.code == request::ACK_MESSAGE)
+        .then(|| Command::response(response::SUCCESS, "").reply_to(command))
 }
 
 /// The ack of the delivery that a change is about.
@@ -362,16 +389,25 @@ impl Changer for WrongChanger {
         let wanted = |change: &Change| renews || change.caller != Caller::Renewal;
         let sent: Vec<bool> = changes.iter().map(wanted).collect();
         let asked = changes.into_iter().filter(wanted).collect();
-        let mut results = Changer::change_invisible(&self.real, group, topic, asked).await.into_iter();
+        let mut results =
+            Changer::change_invisible(&self.real, group, topic, asked).await.into_iter();
         let answer = |sent| if sent { results.next() } else { None };
-        sent.into_iter().map(answer).map(|result| result.unwrap_or(Err(ChangeError::Refused))).collect()
+        sent.into_iter()
+            .map(answer)
+            .map(|result| result.unwrap_or(Err(ChangeError::Refused)))
+            .collect()
     }
 
     fn batch_limit(&self, broker: &str) -> usize {
         self.real.batch_limit(broker)
     }
 
-    async fn retry_delay_ms(&self, group: &Arc<str>, topic: &Arc<str>, reconsume_times: i32) -> Option<i64> {
+    async fn retry_delay_ms(
+        &self,
+        group: &Arc<str>,
+        topic: &Arc<str>,
+        reconsume_times: i32,
+    ) -> Option<i64> {
         self.real.retry_delay_ms(group, topic, reconsume_times).await
     }
 }

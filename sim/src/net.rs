@@ -47,7 +47,12 @@ impl Net {
     /// A network that works.
     #[must_use]
     pub fn new(sim: &Arc<Sim>, brokers: Vec<Arc<BrokerNode>>) -> Arc<Self> {
-        Arc::new(Self { sim: sim.clone(), brokers, cuts: Mutex::default(), numbers: AtomicU64::new(0) })
+        Arc::new(Self {
+            sim: sim.clone(),
+            brokers,
+            cuts: Mutex::default(),
+            numbers: AtomicU64::new(0),
+        })
     }
 
     /// All brokers.
@@ -104,13 +109,18 @@ impl SimTransport {
     fn connect(&self, broker: &BrokerNode) -> Option<Peer> {
         let process = broker.process()?;
         let mut connections = self.connections.lock();
-        if let Some(known) = connections.get(&broker.address).filter(|known| known.broker_process == process) {
+        if let Some(known) =
+            connections.get(&broker.address).filter(|known| known.broker_process == process)
+        {
             return Some(known.peer.clone());
         }
         let number = self.net.numbers.fetch_add(1, Ordering::SeqCst) + 1;
         let (address, gone) = (([10, 0, 0, 1], 40_000).into(), CancellationToken::new());
         let peer = Peer { address, connection: number, gone, channel: Channel::none() };
-        connections.insert(broker.address.clone(), Connection { number, broker_process: process, peer: peer.clone() });
+        connections.insert(
+            broker.address.clone(),
+            Connection { number, broker_process: process, peer: peer.clone() },
+        );
         Some(peer)
     }
 
@@ -128,7 +138,9 @@ impl SimTransport {
         patience: Duration,
     ) -> Result<oneshot::Receiver<Result<Command, TransportError>>, TransportError> {
         let sim = &self.net.sim;
-        let Some(broker) = self.net.brokers.iter().find(|broker| broker.address == address).cloned() else {
+        let Some(broker) =
+            self.net.brokers.iter().find(|broker| broker.address == address).cloned()
+        else {
             return Err(TransportError::Unreachable("no such host".into()));
         };
         match self.net.state(&self.sidecar, &broker.name) {
@@ -148,7 +160,15 @@ impl SimTransport {
             return Err(TransportError::Unreachable("refused".into()));
         };
         let (sender, arrival) = oneshot::channel();
-        tokio::spawn(fly(self.net.clone(), self.sidecar.clone(), broker, peer, request, patience, sender));
+        tokio::spawn(fly(
+            self.net.clone(),
+            self.sidecar.clone(),
+            broker,
+            peer,
+            request,
+            patience,
+            sender,
+        ));
         Ok(arrival)
     }
 }
@@ -209,7 +229,12 @@ impl Net {
 
 #[async_trait]
 impl Transport for SimTransport {
-    async fn call(&self, address: &str, request: Command, timeout: Duration) -> Result<Command, TransportError> {
+    async fn call(
+        &self,
+        address: &str,
+        request: Command,
+        timeout: Duration,
+    ) -> Result<Command, TransportError> {
         if self.dead.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
         }
@@ -219,14 +244,20 @@ impl Transport for SimTransport {
                 Err(_) => Err(TransportError::Timeout),
             }
         };
-        let result = tokio::time::timeout(timeout, flight).await.unwrap_or(Err(TransportError::Timeout));
+        let result =
+            tokio::time::timeout(timeout, flight).await.unwrap_or(Err(TransportError::Timeout));
         if self.dead.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
         }
         result
     }
 
-    async fn oneway(&self, address: &str, mut request: Command, timeout: Duration) -> Result<(), TransportError> {
+    async fn oneway(
+        &self,
+        address: &str,
+        mut request: Command,
+        timeout: Duration,
+    ) -> Result<(), TransportError> {
         if self.dead.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
         }

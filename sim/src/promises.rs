@@ -90,13 +90,19 @@ fn send(sim: &Sim, body: &str, more: &[(&str, &str)], flags: i32) -> Command {
         properties: Some(raw),
         ..Default::default()
     };
-    Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(body.to_owned().into_bytes())
+    Command::request(request::SEND_MESSAGE_V2)
+        .with_header(&header)
+        .with_body(body.to_owned().into_bytes())
 }
 
 /// The code of an answer, if there is one that says how it ended.
 fn decided(answer: Option<&Command>) -> Option<i32> {
-    const HOW_IT_ENDED: [i32; 4] =
-        [response::SUCCESS, response::ILLEGAL_OPERATION, response::QUERY_NOT_FOUND, response::TOPIC_NOT_EXIST];
+    const HOW_IT_ENDED: [i32; 4] = [
+        response::SUCCESS,
+        response::ILLEGAL_OPERATION,
+        response::QUERY_NOT_FOUND,
+        response::TOPIC_NOT_EXIST,
+    ];
     answer.map(|answer| answer.code).filter(|code| HOW_IT_ENDED.contains(code))
 }
 
@@ -133,7 +139,9 @@ async fn delayed(sim: &Sim, broker: &Arc<BrokerNode>, dice: &mut Dice, body: &st
 }
 
 async fn half(sim: &Sim, broker: &Arc<BrokerNode>, dice: &mut Dice, body: &str) -> Promise {
-    let answer = broker.ask(send(sim, body, &[(properties::TRAN_MSG, "true")], sys_flag::TRANSACTION_PREPARED)).await;
+    let answer = broker
+        .ask(send(sim, body, &[(properties::TRAN_MSG, "true")], sys_flag::TRANSACTION_PREPARED))
+        .await;
     let sent = answer
         .filter(|answer| answer.code == response::SUCCESS)
         .and_then(|answer| answer.header::<SendMessageResponseHeader>().ok());
@@ -142,7 +150,9 @@ async fn half(sim: &Sim, broker: &Arc<BrokerNode>, dice: &mut Dice, body: &str) 
         false => (sys_flag::TRANSACTION_ROLLBACK, sys_flag::TRANSACTION_COMMIT),
     };
     // Nobody decides about what nobody knows to be there, and now and then about what is.
-    let Some(sent) = sent.filter(|_| !dice.chance(150)) else { return Promise { comes: Comes::Never, due_ms: 0 } };
+    let Some(sent) = sent.filter(|_| !dice.chance(150)) else {
+        return Promise { comes: Comes::Never, due_ms: 0 };
+    };
     sim.audit().note("halves");
     let end = |decision| {
         let header = EndTransactionRequestHeader {
@@ -167,7 +177,9 @@ async fn half(sim: &Sim, broker: &Arc<BrokerNode>, dice: &mut Dice, body: &str) 
                 break;
             }
             Some(code) => {
-                sim.audit().violation(format!("{body}: its first decision, perhaps repeated, is answered {code}"));
+                sim.audit().violation(format!(
+                    "{body}: its first decision, perhaps repeated, is answered {code}"
+                ));
                 break;
             }
             None => {}
@@ -200,7 +212,9 @@ pub async fn keep(sim: &Arc<Sim>, brokers: &[Arc<BrokerNode>], promises: Promise
                 }
             }
         }
-        let missing = |(body, promise): &(&String, &Promise)| promise.comes == Comes::Once && !came.contains_key(*body);
+        let missing = |(body, promise): &(&String, &Promise)| {
+            promise.comes == Comes::Once && !came.contains_key(*body)
+        };
         if sim.now() >= end || !promises.iter().any(|promise| missing(&promise)) {
             break;
         }
@@ -233,5 +247,6 @@ async fn read(broker: &Arc<BrokerNode>) -> Option<Vec<StoredMessage>> {
         ..Default::default()
     };
     let answer = broker.ask(Command::request(request::POP_MESSAGE).with_header(&header)).await?;
-    (answer.code == response::SUCCESS).then(|| StoredMessage::decode_all(answer.body).unwrap_or_default())
+    (answer.code == response::SUCCESS)
+        .then(|| StoredMessage::decode_all(answer.body).unwrap_or_default())
 }

@@ -46,8 +46,11 @@ pub fn run(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     let dir = dir.to_owned();
     let thread = std::thread::spawn(move || {
         crate::entropy::seed(seed);
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build()
+            .expect("a runtime");
         let report = runtime.block_on(live(seed, bug, &dir));
         drop(runtime);
         // In memory; what cannot be removed now is removed with the machine.
@@ -63,18 +66,21 @@ async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     let plan = Plan { slow_disks: seed % 4 == 3, ..Plan::of(&mut dice) };
     let sim = Sim::new(plan.clone(), dice);
     sim.say("plan", format_args!("seed {seed} {bug:?} {plan:?}"));
-    let brokers: Vec<_> =
-        (0..plan.brokers).map(|number| BrokerNode::new(&sim, number, dir.join(number.to_string()), bug)).collect();
+    let brokers: Vec<_> = (0..plan.brokers)
+        .map(|number| BrokerNode::new(&sim, number, dir.join(number.to_string()), bug))
+        .collect();
     for broker in &brokers {
         broker.start().await;
         broker.prepare(&[GROUPS[0], GROUPS[1], AUDITORS, READERS]).await;
     }
     let net = Net::new(&sim, brokers);
-    let sidecars: Vec<_> = (0..plan.sidecars).map(|number| SidecarNode::new(&sim, &net, number, dir, bug)).collect();
+    let sidecars: Vec<_> =
+        (0..plan.sidecars).map(|number| SidecarNode::new(&sim, &net, number, dir, bug)).collect();
     for sidecar in &sidecars {
         sidecar.start().await;
     }
-    let mut world = World { sim: sim.clone(), net: net.clone(), sidecars, consumers: Vec::new(), born: 0 };
+    let mut world =
+        World { sim: sim.clone(), net: net.clone(), sidecars, consumers: Vec::new(), born: 0 };
     for _ in 0..plan.push {
         world.consumer(Kind::Push, GROUPS[0]);
     }
@@ -118,7 +124,9 @@ async fn settle(sim: &Arc<Sim>, net: &Arc<Net>) {
         }
         if sim.now() >= end {
             for message in undone {
-                sim.audit().violation(format!("{message}: neither delivered again nor among the dead letters"));
+                sim.audit().violation(format!(
+                    "{message}: neither delivered again nor among the dead letters"
+                ));
             }
             return;
         }
@@ -136,7 +144,11 @@ async fn read_dead_letters(sim: &Arc<Sim>, broker: &Arc<BrokerNode>, group: &str
         init_mode: 0,
         ..Default::default()
     };
-    let Some(answer) = broker.ask(Command::request(request::POP_MESSAGE).with_header(&header)).await else { return };
+    let Some(answer) =
+        broker.ask(Command::request(request::POP_MESSAGE).with_header(&header)).await
+    else {
+        return;
+    };
     if answer.code == response::SUCCESS {
         for message in StoredMessage::decode_all(answer.body).unwrap_or_default() {
             sim.audit().dead_letter(group, &String::from_utf8_lossy(&message.body));

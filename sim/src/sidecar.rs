@@ -74,7 +74,13 @@ impl SidecarNode {
     /// # Panics
     /// If there is no memory for the file.
     #[must_use]
-    pub fn new(sim: &Arc<Sim>, net: &Arc<Net>, number: usize, dir: &Path, bug: Option<Bug>) -> Arc<Self> {
+    pub fn new(
+        sim: &Arc<Sim>,
+        net: &Arc<Net>,
+        number: usize,
+        dir: &Path,
+        bug: Option<Bug>,
+    ) -> Arc<Self> {
         let name = format!("sidecar-{number}");
         let dir = dir.join(&name);
         std::fs::create_dir_all(&dir).expect("a directory in memory");
@@ -118,15 +124,19 @@ impl SidecarNode {
     /// # Panics
     /// If the run itself cannot be made.
     pub async fn start(&self) {
-        let addresses: Vec<_> = self.net.brokers().iter().map(|broker| broker.address.clone()).collect();
+        let addresses: Vec<_> =
+            self.net.brokers().iter().map(|broker| broker.address.clone()).collect();
         let fixed = (addresses.join(";"), self.sim.plan.clone());
-        let live = Live::load_adjusted(self.dir.join(FILE), move |config: &mut Config| adjust(config, &fixed));
+        let live = Live::load_adjusted(self.dir.join(FILE), move |config: &mut Config| {
+            adjust(config, &fixed)
+        });
         let live = Arc::new(live.expect("a good file"));
         let config = live.get();
         let policy = Policy {
             renew_ahead_ms: config.renew_ahead_time_ms,
             clear_invisible_ms: config.invisible_time_ms_when_clear,
-            request_timeout_ms: config.backend_connect_timeout_ms + 2 * config.backend_request_timeout_ms,
+            request_timeout_ms: config.backend_connect_timeout_ms
+                + 2 * config.backend_request_timeout_ms,
             // Short ones, so that a run sees many renewals.
             renew_steps_ms: vec![self.sim.plan.lease_ms, LONGEST_STEP_MS],
             renew_max_time_ms: RENEW_MAX_MS,
@@ -136,9 +146,16 @@ impl SidecarNode {
         let dead = Arc::new(AtomicBool::new(false));
         let [draining, calls_stop, stop] = std::array::from_fn(|_| CancellationToken::new());
         let transport = Arc::new(SimTransport::new(&self.net, &self.name, dead.clone()));
-        let messages = MessageService::new(transport.clone(), live.clone(), clock.clone(), BackendMetrics::default());
+        let messages = MessageService::new(
+            transport.clone(),
+            live.clone(),
+            clock.clone(),
+            BackendMetrics::default(),
+        );
         let changer: Arc<dyn Changer> = match self.bug {
-            Some(Bug::FlipStopsRenewal) => Arc::new(WrongChanger::new(messages.clone(), live.clone())),
+            Some(Bug::FlipStopsRenewal) => {
+                Arc::new(WrongChanger::new(messages.clone(), live.clone()))
+            }
             _ => Arc::new(messages.clone()),
         };
         let receipts = Receipts::start(policy, changer, stop.clone());
@@ -155,19 +172,36 @@ impl SidecarNode {
             draining: draining.clone(),
             stop: calls_stop.clone(),
         };
-        let served = router(Messaging::new(parts), &config).await.expect("the services are built in");
+        let served =
+            router(Messaging::new(parts), &config).await.expect("the services are built in");
         let (incoming, connections) = mpsc::channel::<Incoming>(64);
         let ends = calls_stop.clone().cancelled_owned();
         let serving = tokio::spawn(async move {
             // However it ends.
-            let _ = served.router.serve_with_incoming_shutdown(ReceiverStream::new(connections), ends).await;
+            let _ = served
+                .router
+                .serve_with_incoming_shutdown(ReceiverStream::new(connections), ends)
+                .await;
         });
         let watching = tokio::spawn(sessions.run(calls_stop.clone()));
         let following = tokio::spawn(follow(self.sim.clone(), self.name.clone(), live.clone()));
         let reading = tokio::spawn(live.watch(stop.clone()));
-        let tasks = [serving.abort_handle(), watching.abort_handle(), following.abort_handle(), reading.abort_handle()];
-        *self.running.lock() =
-            Some(Running { incoming, transport, dead, receipts, draining, calls_stop, stop, tasks: tasks.to_vec() });
+        let tasks = [
+            serving.abort_handle(),
+            watching.abort_handle(),
+            following.abort_handle(),
+            reading.abort_handle(),
+        ];
+        *self.running.lock() = Some(Running {
+            incoming,
+            transport,
+            dead,
+            receipts,
+            draining,
+            calls_stop,
+            stop,
+            tasks: tasks.to_vec(),
+        });
         let start = self.starts.fetch_add(1, Ordering::SeqCst) + 1;
         self.sim.say(&self.name, format_args!("STARTED {start}"));
     }
@@ -200,14 +234,17 @@ impl SidecarNode {
         }
         let calm = !self.sim.audit().anything_failed(began);
         self.sim.audit().drains(&self.name, false);
-        self.sim.audit().trouble(&[&self.name], GRACE.as_millis().try_into().unwrap_or(0) + AFTERMATH_MS);
+        self.sim
+            .audit()
+            .trouble(&[&self.name], GRACE.as_millis().try_into().unwrap_or(0) + AFTERMATH_MS);
         calls_stop.cancel();
         let cut = self.sim.now();
         // Streams end when their calls do; then what is held is looked at.
         let _ = timeout_at(deadline - Duration::from_secs(1), self.calls_ended()).await;
         // What clients held that were gone before goes on its way, whatever the policy.
         let on_the_way = receipts.stats().returning;
-        let report = receipts.drain(policy, deadline.saturating_duration_since(Instant::now())).await;
+        let report =
+            receipts.drain(policy, deadline.saturating_duration_since(Instant::now())).await;
         if !is_here() {
             return false;
         }
@@ -224,13 +261,20 @@ impl SidecarNode {
 
     /// Waits until the server has ended.
     async fn calls_ended(&self) {
-        let serving = self.running.lock().as_ref().and_then(|running| running.tasks.first().cloned());
+        let serving =
+            self.running.lock().as_ref().and_then(|running| running.tasks.first().cloned());
         while serving.as_ref().is_some_and(|serving| !serving.is_finished()) {
             self.sim.sleep(50).await;
         }
     }
 
-    fn judge(&self, policy: DrainPolicy, calm: bool, held: u64, (returned, on_the_way): (u64, u64)) {
+    fn judge(
+        &self,
+        policy: DrainPolicy,
+        calm: bool,
+        held: u64,
+        (returned, on_the_way): (u64, u64),
+    ) {
         let mut audit = self.sim.audit();
         let name = &self.name;
         if calm {
@@ -241,15 +285,18 @@ impl SidecarNode {
                 audit.note("drains_release");
                 (0..returned).for_each(|_| audit.note("returned_by_drain"));
                 if calm && held > 0 {
-                    audit.violation(format!("{name} ended with {held} messages that it was to return"));
+                    audit.violation(format!(
+                        "{name} ended with {held} messages that it was to return"
+                    ));
                 }
             }
             DrainPolicy::LeaveToLease => {
                 audit.note("drains_leave");
                 (0..held).for_each(|_| audit.note("left_by_drain"));
                 if returned > on_the_way {
-                    audit
-                        .violation(format!("{name} returned {returned} messages that it was to leave to their leases"));
+                    audit.violation(format!(
+                        "{name} returned {returned} messages that it was to leave to their leases"
+                    ));
                 }
             }
         }
@@ -258,7 +305,10 @@ impl SidecarNode {
     /// Takes a connection. False if nobody listens. `wire` ends with the sidecar.
     pub fn accept(&self, server_end: DuplexStream, wire: AbortHandle) -> bool {
         let mut running = self.running.lock();
-        let Some(running) = running.as_mut().filter(|running| !running.calls_stop.is_cancelled()) else { return false };
+        let Some(running) = running.as_mut().filter(|running| !running.calls_stop.is_cancelled())
+        else {
+            return false;
+        };
         running.tasks.push(wire);
         running.incoming.try_send(Ok(server_end)).is_ok()
     }

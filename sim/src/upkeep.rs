@@ -27,7 +27,8 @@ pub async fn upkeep(sim: Arc<Sim>, sidecars: Vec<Arc<SidecarNode>>) {
         match what {
             0..65 => sidecar.flip(),
             _ => {
-                let policy = if what < 83 { DrainPolicy::Release } else { DrainPolicy::LeaveToLease };
+                let policy =
+                    if what < 83 { DrainPolicy::Release } else { DrainPolicy::LeaveToLease };
                 if sidecar.drain(policy).await {
                     sim.sleep_within(0..=3_000).await;
                     sidecar.start().await;

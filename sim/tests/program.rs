@@ -5,7 +5,10 @@ use std::process::Command;
 
 /// Runs the program; its output, and whether every promise was kept.
 fn sim(args: &[&str]) -> (String, bool) {
-    let output = Command::new(env!("CARGO_BIN_EXE_waybill-sim")).args(args).output().expect("the program runs");
+    let output = Command::new(env!("CARGO_BIN_EXE_waybill-sim"))
+        .args(args)
+        .output()
+        .expect("the program runs");
     let code = output.status.code();
     assert!(matches!(code, Some(0 | 1)), "{code:?}: {}", String::from_utf8_lossy(&output.stderr));
     (String::from_utf8_lossy(&output.stdout).into_owned(), code == Some(0))

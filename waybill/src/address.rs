@@ -19,7 +19,10 @@ mod tests {
         assert_eq!(parse("[::1]:8081").as_deref(), Ok("[::1]:8081"));
         for wrong in ["foo", "::1:80"] {
             let said = parse(wrong).expect_err(wrong);
-            assert!(said.contains("127.0.0.1:8081") && said.contains("[::1]:8081"), "{wrong}: {said}");
+            assert!(
+                said.contains("127.0.0.1:8081") && said.contains("[::1]:8081"),
+                "{wrong}: {said}"
+            );
         }
     }
 }

@@ -28,7 +28,10 @@ impl Body {
     pub(crate) fn text(&self) -> String {
         match &self.body_base64 {
             None => self.body.clone(),
-            Some(_) => format!("{}\n           (not UTF-8: --output json has all its bytes, as bodyBase64)", self.body),
+            Some(_) => format!(
+                "{}\n           (not UTF-8: --output json has all its bytes, as bodyBase64)",
+                self.body
+            ),
         }
     }
 }
@@ -41,7 +44,10 @@ mod tests {
     fn what_is_no_text_is_told_and_kept() {
         let json = |bytes: &[u8]| serde_json::to_value(Body::from(bytes)).unwrap_or_default();
         assert_eq!(json("héllo".as_bytes()), serde_json::json!({"body": "héllo"}));
-        assert_eq!(json(b"a\xffb"), serde_json::json!({"body": "a\u{fffd}b", "bodyBase64": "Yf9i"}));
+        assert_eq!(
+            json(b"a\xffb"),
+            serde_json::json!({"body": "a\u{fffd}b", "bodyBase64": "Yf9i"})
+        );
         assert_eq!(Body::from(&b"plain"[..]).text(), "plain");
         assert!(Body::from(&b"a\xffb"[..]).text().contains("not UTF-8"));
     }

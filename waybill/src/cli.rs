@@ -86,8 +86,11 @@ mod tests {
         let name = command.get_bin_name().unwrap_or("waybill").to_owned();
         let help = command.render_long_help().to_string();
         let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
-        let _infallible = write!(page, "\n## {name}\n\n```text\n{}\n```\n", lines.join("\n").trim_end());
-        for subcommand in command.get_subcommands_mut().filter(|command| command.get_name() != "help") {
+        let _infallible =
+            write!(page, "\n## {name}\n\n```text\n{}\n```\n", lines.join("\n").trim_end());
+        for subcommand in
+            command.get_subcommands_mut().filter(|command| command.get_name() != "help")
+        {
             append(page, subcommand);
         }
     }
@@ -100,6 +103,9 @@ mod tests {
             std::fs::write(path, &page).expect("docs/cli.md");
         }
         let written = std::fs::read_to_string(path).unwrap_or_default();
-        assert!(written == page, "docs/cli.md is not what the program says of itself: run `make docs`");
+        assert!(
+            written == page,
+            "docs/cli.md is not what the program says of itself: run `make docs`"
+        );
     }
 }

@@ -107,7 +107,8 @@ impl Failure {
     fn render(&self, format: Format) -> String {
         match (format, &self.hint) {
             (Format::Json, hint) => {
-                let error = json!({"kind": self.kind.name(), "message": self.message, "hint": hint});
+                let error =
+                    json!({"kind": self.kind.name(), "message": self.message, "hint": hint});
                 format!("{}\n", json!({ "error": error }))
             }
             (Format::Text, Some(hint)) => format!("error: {}\n  try: {hint}\n", self.message),
@@ -123,8 +124,12 @@ mod tests {
     #[test]
     fn says_what_and_what_to_do() {
         let failure = Failure::unavailable("nobody answers").hint("waybill standalone");
-        assert_eq!(failure.render(Format::Text), "error: nobody answers\n  try: waybill standalone\n");
-        let json: serde_json::Value = serde_json::from_str(&failure.render(Format::Json)).expect("JSON");
+        assert_eq!(
+            failure.render(Format::Text),
+            "error: nobody answers\n  try: waybill standalone\n"
+        );
+        let json: serde_json::Value =
+            serde_json::from_str(&failure.render(Format::Json)).expect("JSON");
         assert_eq!(
             json,
             json!({"error": {"kind": "unavailable", "message": "nobody answers", "hint": "waybill standalone"}})

@@ -57,7 +57,9 @@ pub(crate) struct Receive {
 impl Client {
     /// Connects to `host:port`, in plain text.
     pub(crate) async fn connect(endpoint: &str, identity: Identity) -> Result<Self, Failure> {
-        let wrong = |error: tonic::transport::Error| Failure::usage(format!("\"{endpoint}\" is no endpoint: {error}"));
+        let wrong = |error: tonic::transport::Error| {
+            Failure::usage(format!("\"{endpoint}\" is no endpoint: {error}"))
+        };
         let channel = Endpoint::from_shared(format!("http://{endpoint}"))
             .map_err(wrong)?
             .connect_timeout(CONNECT_TIMEOUT)
@@ -86,13 +88,20 @@ impl Client {
 
     /// Asks where a topic lives, as every client does first. `TOPIC_NOT_FOUND` when it lives nowhere.
     pub(crate) async fn query_route(&self, topic: &str) -> Result<(), CallError> {
-        let body = v2::QueryRouteRequest { topic: resource(topic), endpoints: Some(self.endpoints.clone()) };
-        let answer = self.stub.clone().query_route(self.request(body, CALL_TIMEOUT)).await?.into_inner();
+        let body = v2::QueryRouteRequest {
+            topic: resource(topic),
+            endpoints: Some(self.endpoints.clone()),
+        };
+        let answer =
+            self.stub.clone().query_route(self.request(body, CALL_TIMEOUT)).await?.into_inner();
         error::check(answer.status)
     }
 
     /// Sends messages of one topic; one result for each.
-    pub(crate) async fn send(&self, messages: Vec<v2::Message>) -> Result<Vec<v2::SendResultEntry>, CallError> {
+    pub(crate) async fn send(
+        &self,
+        messages: Vec<v2::Message>,
+    ) -> Result<Vec<v2::SendResultEntry>, CallError> {
         let request = self.request(v2::SendMessageRequest { messages }, CALL_TIMEOUT);
         let answer = self.stub.clone().send_message(request).await?.into_inner();
         error::check(answer.status)?;
@@ -103,9 +112,17 @@ impl Client {
     }
 
     /// Takes a delayed message back; answers its id.
-    pub(crate) async fn recall(&self, topic: &str, recall_handle: &str) -> Result<String, CallError> {
-        let body = v2::RecallMessageRequest { topic: resource(topic), recall_handle: recall_handle.to_owned() };
-        let answer = self.stub.clone().recall_message(self.request(body, CALL_TIMEOUT)).await?.into_inner();
+    pub(crate) async fn recall(
+        &self,
+        topic: &str,
+        recall_handle: &str,
+    ) -> Result<String, CallError> {
+        let body = v2::RecallMessageRequest {
+            topic: resource(topic),
+            recall_handle: recall_handle.to_owned(),
+        };
+        let answer =
+            self.stub.clone().recall_message(self.request(body, CALL_TIMEOUT)).await?.into_inner();
         error::check(answer.status)?;
         Ok(answer.message_id)
     }
@@ -123,7 +140,10 @@ impl Client {
     ) -> Result<Vec<v2::Message>, CallError> {
         let body = v2::ReceiveMessageRequest {
             group: resource(&what.group),
-            message_queue: Some(v2::MessageQueue { topic: resource(&what.topic), ..Default::default() }),
+            message_queue: Some(v2::MessageQueue {
+                topic: resource(&what.topic),
+                ..Default::default()
+            }),
             filter_expression: Some(filter),
             batch_size: what.max,
             invisible_duration: Some(proto_duration(what.invisible)),
@@ -136,11 +156,15 @@ impl Client {
         let mut messages = Vec::new();
         while let Some(part) = stream.next().await {
             match part?.content {
-                Some(v2::receive_message_response::Content::Status(status)) => match error::check(Some(status)) {
-                    Err(error) if error.is(v2::Code::MessageNotFound) => {}
-                    other => other?,
-                },
-                Some(v2::receive_message_response::Content::Message(message)) => messages.push(message),
+                Some(v2::receive_message_response::Content::Status(status)) => {
+                    match error::check(Some(status)) {
+                        Err(error) if error.is(v2::Code::MessageNotFound) => {}
+                        other => other?,
+                    }
+                }
+                Some(v2::receive_message_response::Content::Message(message)) => {
+                    messages.push(message)
+                }
                 Some(v2::receive_message_response::Content::DeliveryTimestamp(_)) | None => {}
             }
         }
@@ -156,10 +180,16 @@ impl Client {
     ) -> Result<Vec<Result<(), CallError>>, CallError> {
         let entries = deliveries
             .into_iter()
-            .map(|(message_id, receipt_handle)| v2::AckMessageEntry { message_id, receipt_handle, lite_topic: None })
+            .map(|(message_id, receipt_handle)| v2::AckMessageEntry {
+                message_id,
+                receipt_handle,
+                lite_topic: None,
+            })
             .collect();
-        let body = v2::AckMessageRequest { group: resource(group), topic: resource(topic), entries };
-        let answer = self.stub.clone().ack_message(self.request(body, CALL_TIMEOUT)).await?.into_inner();
+        let body =
+            v2::AckMessageRequest { group: resource(group), topic: resource(topic), entries };
+        let answer =
+            self.stub.clone().ack_message(self.request(body, CALL_TIMEOUT)).await?.into_inner();
         if answer.entries.is_empty() {
             error::check(answer.status)?;
         }
@@ -235,10 +265,19 @@ mod tests {
         let told = |text| {
             let v2::Endpoints { scheme, addresses } = endpoints(text);
             let scheme = v2::AddressScheme::try_from(scheme).expect("known");
-            (scheme, addresses.into_iter().map(|address| (address.host, address.port)).collect::<Vec<_>>())
+            (
+                scheme,
+                addresses
+                    .into_iter()
+                    .map(|address| (address.host, address.port))
+                    .collect::<Vec<_>>(),
+            )
         };
         assert_eq!(told("127.0.0.1:81"), (v2::AddressScheme::IPv4, vec![("127.0.0.1".into(), 81)]));
         assert_eq!(told("[::1]:81"), (v2::AddressScheme::IPv6, vec![("::1".into(), 81)]));
-        assert_eq!(told("waybill.example:81"), (v2::AddressScheme::DomainName, vec![("waybill.example".into(), 81)]));
+        assert_eq!(
+            told("waybill.example:81"),
+            (v2::AddressScheme::DomainName, vec![("waybill.example".into(), 81)])
+        );
     }
 }

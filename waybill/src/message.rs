@@ -198,7 +198,11 @@ async fn send(args: SendArgs, format: Format) -> Result<(), Failure> {
     let client = Client::connect(&args.endpoint.endpoint, Identity::new("send", 0)).await?;
     let session = Session::producer(&client, &args.topic).await?;
     let message = message(&args, body);
-    let due_ms = message.system_properties.as_ref().and_then(|system| system.delivery_timestamp.as_ref()).map(millis);
+    let due_ms = message
+        .system_properties
+        .as_ref()
+        .and_then(|system| system.delivery_timestamp.as_ref())
+        .map(millis);
     let results = client.send(vec![message]).await?;
     session.close().await?;
     let Some(result) = results.into_iter().next() else {
@@ -206,11 +210,16 @@ async fn send(args: SendArgs, format: Format) -> Result<(), Failure> {
     };
     if !result.recall_handle.is_empty() {
         let v2::SendResultEntry { message_id, recall_handle, .. } = &result;
-        let printed =
-            serde_json::json!({"messageId": message_id, "recallHandle": recall_handle, "deliveryTimestamp": due_ms});
+        let printed = serde_json::json!({"messageId": message_id, "recallHandle": recall_handle, "deliveryTimestamp": due_ms});
         return output::print(format, &printed, |_json| {
-            let due = due_ms.map_or_else(|| "later".to_owned(), |due_ms| format!("at {}", moment::text(due_ms)));
-            format!("sent {message_id} to {}, to be delivered {due}\n  recall handle {recall_handle}", args.topic)
+            let due = due_ms.map_or_else(
+                || "later".to_owned(),
+                |due_ms| format!("at {}", moment::text(due_ms)),
+            );
+            format!(
+                "sent {message_id} to {}, to be delivered {due}\n  recall handle {recall_handle}",
+                args.topic
+            )
         });
     }
     let printed = serde_json::json!({"messageId": result.message_id, "queueOffset": result.offset});
@@ -230,9 +239,12 @@ fn body(args: &SendArgs) -> Result<Bytes, Failure> {
     }
     let mut bytes = Vec::new();
     let read = match &args.file {
-        Some(path) => std::fs::File::open(path).and_then(|file| file.take(BODY_BYTES_MAX + 1).read_to_end(&mut bytes)),
+        Some(path) => std::fs::File::open(path)
+            .and_then(|file| file.take(BODY_BYTES_MAX + 1).read_to_end(&mut bytes)),
         None if std::io::stdin().is_terminal() => {
-            return Err(Failure::usage("there is no body").hint("--body TEXT, --file PATH, or a pipe"));
+            return Err(
+                Failure::usage("there is no body").hint("--body TEXT, --file PATH, or a pipe")
+            );
         }
         None => std::io::stdin().take(BODY_BYTES_MAX + 1).read_to_end(&mut bytes),
     };
@@ -249,7 +261,10 @@ fn millis(timestamp: &prost_types::Timestamp) -> i64 {
 }
 
 fn message(args: &SendArgs, body: Bytes) -> v2::Message {
-    let timestamp = |ms: i64| prost_types::Timestamp { seconds: ms / 1000, nanos: ((ms % 1000) * 1_000_000) as i32 };
+    let timestamp = |ms: i64| prost_types::Timestamp {
+        seconds: ms / 1000,
+        nanos: ((ms % 1000) * 1_000_000) as i32,
+    };
     let now_ms = clock::now_ms();
     let delay_ms = args.delay.map(|delay| i64::try_from(delay.as_millis()).unwrap_or(i64::MAX));
     let message_type = match (&args.message_group, delay_ms) {
@@ -278,7 +293,8 @@ fn message(args: &SendArgs, body: Bytes) -> v2::Message {
 async fn receive(args: ReceiveArgs, format: Format) -> Result<(), Failure> {
     let client = Client::connect(&args.endpoint.endpoint, Identity::new("receive", 0)).await?;
     let filter = args.sql.as_deref().map_or_else(|| grpc::tags(&args.tags), grpc::sql);
-    let session = Session::consumer_where(&client, &args.topic, &args.group, filter.clone()).await?;
+    let session =
+        Session::consumer_where(&client, &args.topic, &args.group, filter.clone()).await?;
     output::progress(
         format,
         &format!("waiting up to {} for messages …", quantity::millis(args.wait.as_millis() as i64)),
@@ -296,7 +312,8 @@ async fn receive(args: ReceiveArgs, format: Format) -> Result<(), Failure> {
         client.receive_where(&what, filter).await?.into_iter().map(Received::from).collect();
     let mut refused = None;
     if args.ack && !received.is_empty() {
-        let deliveries = received.iter().map(|m| (m.message_id.clone(), m.receipt_handle.clone())).collect();
+        let deliveries =
+            received.iter().map(|m| (m.message_id.clone(), m.receipt_handle.clone())).collect();
         let results = client.ack(&args.topic, &args.group, deliveries).await?;
         for (message, result) in received.iter_mut().zip(results) {
             message.acked = result.is_ok();
@@ -312,7 +329,10 @@ async fn receive(args: ReceiveArgs, format: Format) -> Result<(), Failure> {
 fn text(received: &[Received], invisible: Duration) -> String {
     let mut out = String::new();
     for message in received {
-        out.push_str(&format!("message {}, delivery {}\n", message.message_id, message.delivery_attempt));
+        out.push_str(&format!(
+            "message {}, delivery {}\n",
+            message.message_id, message.delivery_attempt
+        ));
         if let Some(tag) = &message.tag {
             out.push_str(&format!("  tag      {tag}\n"));
         }
@@ -343,7 +363,8 @@ fn text(received: &[Received], invisible: Duration) -> String {
 async fn ack(args: AckArgs, format: Format) -> Result<(), Failure> {
     let client = Client::connect(&args.endpoint.endpoint, Identity::new("ack", 0)).await?;
     // Servers want a message id beside the handle, and go by the handle.
-    let deliveries = args.handles.iter().map(|handle| ("unknown".to_owned(), handle.clone())).collect();
+    let deliveries =
+        args.handles.iter().map(|handle| ("unknown".to_owned(), handle.clone())).collect();
     let results = client.ack(&args.topic, &args.group, deliveries).await?;
     let acked = results.iter().filter(|result| result.is_ok()).count();
     let printed = serde_json::json!({"acked": acked, "refused": results.len() - acked});

@@ -31,20 +31,27 @@ fn parse_at(text: &str, now_ms: i64) -> Result<i64, String> {
 }
 
 fn rfc3339(text: &str) -> Option<i64> {
-    let number = |range: std::ops::Range<usize>, allowed: std::ops::RangeInclusive<i64>| -> Option<i64> {
-        let digits = text.get(range).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
+    let number = |range: std::ops::Range<usize>,
+                  allowed: std::ops::RangeInclusive<i64>|
+     -> Option<i64> {
+        let digits =
+            text.get(range).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
         digits.parse().ok().filter(|number| allowed.contains(number))
     };
-    let is = |at: usize, wanted: &[u8]| text.as_bytes().get(at).is_some_and(|byte| wanted.contains(byte));
+    let is = |at: usize, wanted: &[u8]| {
+        text.as_bytes().get(at).is_some_and(|byte| wanted.contains(byte))
+    };
     let marks = is(4, b"-") && is(7, b"-") && is(10, b"Tt ") && is(13, b":") && is(16, b":");
     let (year, month) = (number(0..4, 1970..=9999)?, number(5..7, 1..=12)?);
     let day = number(8..10, 1..=days_of(year, month)).filter(|_| marks)?;
-    let (hour, minute, second) = (number(11..13, 0..=23)?, number(14..16, 0..=59)?, number(17..19, 0..=59)?);
+    let (hour, minute, second) =
+        (number(11..13, 0..=23)?, number(14..16, 0..=59)?, number(17..19, 0..=59)?);
     let mut rest = text.get(19..)?;
     let mut ms = 0;
     if let Some(fraction) = rest.strip_prefix('.') {
         let digits = fraction.bytes().take_while(u8::is_ascii_digit).count();
-        let (read, behind) = fraction.split_at_checked(digits).filter(|_| (1..=9).contains(&digits))?;
+        let (read, behind) =
+            fraction.split_at_checked(digits).filter(|_| (1..=9).contains(&digits))?;
         ms = format!("{read:0<3}").get(..3)?.parse().ok()?;
         rest = behind;
     }
@@ -52,8 +59,9 @@ fn rfc3339(text: &str) -> Option<i64> {
         "Z" | "z" => 0,
         _ => {
             let (sign, rest) = rest.split_at_checked(1)?;
-            let (hours, minutes) =
-                rest.split_once(':').filter(|(hours, minutes)| hours.len() == 2 && minutes.len() == 2)?;
+            let (hours, minutes) = rest
+                .split_once(':')
+                .filter(|(hours, minutes)| hours.len() == 2 && minutes.len() == 2)?;
             let (hours, minutes): (i64, i64) = (hours.parse().ok()?, minutes.parse().ok()?);
             match sign {
                 "+" => hours * 60 + minutes,
@@ -83,7 +91,11 @@ pub(crate) fn text(ms: i64) -> String {
         month += 1;
     }
     let (hour, minute, second) = (of_day / 3_600_000, of_day / 60_000 % 60, of_day / 1_000 % 60);
-    format!("{year:04}-{month:02}-{:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z", day + 1, of_day % 1_000)
+    format!(
+        "{year:04}-{month:02}-{:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z",
+        day + 1,
+        of_day % 1_000
+    )
 }
 
 fn is_leap(year: i64) -> bool {
@@ -143,7 +155,14 @@ mod tests {
 
     #[test]
     fn writes_what_it_reads() {
-        for ms in [0, 951_782_400_000, 1_709_164_800_000, 1_796_055_651_123, 4_107_542_399_999, 253_402_300_799_999] {
+        for ms in [
+            0,
+            951_782_400_000,
+            1_709_164_800_000,
+            1_796_055_651_123,
+            4_107_542_399_999,
+            253_402_300_799_999,
+        ] {
             assert_eq!(parse_at(&text(ms), 0), Ok(ms), "{}", text(ms));
         }
         assert_eq!(text(1_796_055_651_123), "2026-11-30T16:20:51.123Z");

@@ -1,6 +1,8 @@
 //! Names of topics and consumer groups, checked before anything is sent.
 
-use waybill_protocol::names::{DLQ_PREFIX, NameError, RETRY_PREFIX, validate_group, validate_topic};
+use waybill_protocol::names::{
+    DLQ_PREFIX, NameError, RETRY_PREFIX, validate_group, validate_topic,
+};
 
 /// A topic's name; also one that belongs to the system, or is made of a group's.
 ///
@@ -33,16 +35,28 @@ mod tests {
     #[test]
     fn says_what_is_wrong_with_a_name() {
         let long = "x".repeat(300);
-        for name in ["orders", "a-b_c%d|e", "%DLQ%billing", "%RETRY%billing", "SCHEDULE_TOPIC_XXXX", "rmq_sys_x"] {
+        for name in [
+            "orders",
+            "a-b_c%d|e",
+            "%DLQ%billing",
+            "%RETRY%billing",
+            "SCHEDULE_TOPIC_XXXX",
+            "rmq_sys_x",
+        ] {
             assert_eq!(topic(name).as_deref(), Ok(name));
         }
         assert_eq!(topic(&format!("%RETRY%{}", "x".repeat(120))).map(|name| name.len()), Ok(127));
         for name in ["billing", "CID_RMQ_SYS_x"] {
             assert_eq!(group(name).as_deref(), Ok(name));
         }
-        for (name, why) in [("", "blank"), ("a b", "' '"), ("ä", "'ä'"), ("a/b", "'/'"), (&long, "300 characters")] {
+        for (name, why) in
+            [("", "blank"), ("a b", "' '"), ("ä", "'ä'"), ("a/b", "'/'"), (&long, "300 characters")]
+        {
             for check in [topic, group] {
-                assert!(check(name).is_err_and(|said| said.contains(why) && said.contains("letters")), "{name}");
+                assert!(
+                    check(name).is_err_and(|said| said.contains(why) && said.contains("letters")),
+                    "{name}"
+                );
             }
         }
     }

@@ -17,10 +17,15 @@ pub(crate) enum Format {
 }
 
 /// Prints `value` as JSON, or `text` of it.
-pub(crate) fn print<T: Serialize>(format: Format, value: &T, text: impl FnOnce(&T) -> String) -> Result<(), Failure> {
+pub(crate) fn print<T: Serialize>(
+    format: Format,
+    value: &T,
+    text: impl FnOnce(&T) -> String,
+) -> Result<(), Failure> {
     let mut out = match format {
         Format::Text => text(value),
-        Format::Json => serde_json::to_string_pretty(value).map_err(|error| Failure::failed(error.to_string()))?,
+        Format::Json => serde_json::to_string_pretty(value)
+            .map_err(|error| Failure::failed(error.to_string()))?,
     };
     if !out.ends_with('\n') {
         out.push('\n');
@@ -53,13 +58,19 @@ pub(crate) fn counted(count: impl Into<i128>, one: &str, more: &str) -> String {
 }
 
 /// Rows in columns as wide as they need to be; the first row is the heading.
-pub(crate) fn table<const N: usize>(heading: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+pub(crate) fn table<const N: usize>(
+    heading: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
     let rows: Vec<[String; N]> = std::iter::once(heading.map(str::to_owned)).chain(rows).collect();
-    let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
+    let width = |column: usize| {
+        rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max()
+    };
     let widths: Vec<usize> = (0..N).map(|column| width(column).unwrap_or(0)).collect();
     let mut out = String::new();
     for row in &rows {
-        let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+        let cells: Vec<String> =
+            row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
         out.push_str(cells.join("  ").trim_end());
         out.push('\n');
     }
@@ -78,8 +89,12 @@ mod tests {
 
     #[test]
     fn columns_are_as_wide_as_needed() {
-        let rows = [["orders".to_owned(), "8".to_owned()], ["naïve-topic".to_owned(), "16".to_owned()]];
-        assert_eq!(table(["TOPIC", "QUEUES"], rows), "TOPIC        QUEUES\norders       8\nnaïve-topic  16\n");
+        let rows =
+            [["orders".to_owned(), "8".to_owned()], ["naïve-topic".to_owned(), "16".to_owned()]];
+        assert_eq!(
+            table(["TOPIC", "QUEUES"], rows),
+            "TOPIC        QUEUES\norders       8\nnaïve-topic  16\n"
+        );
         assert_eq!(table(["TOPIC"], []), "TOPIC\n");
     }
 }

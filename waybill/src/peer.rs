@@ -64,7 +64,8 @@ pub(crate) async fn explain(failure: Failure) -> Failure {
     match protocol_at(address).await {
         Some(found) if found != wanted => {
             let (what, hint) = wanted.wanted();
-            Failure::unavailable(format!("{} answers at {address}, not {what}", found.answers())).hint(hint)
+            Failure::unavailable(format!("{} answers at {address}, not {what}", found.answers()))
+                .hint(hint)
         }
         _nothing_new => failure,
     }

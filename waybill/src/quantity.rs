@@ -31,7 +31,9 @@ pub(crate) fn millis(ms: i64) -> String {
     match ms {
         ms if ms.unsigned_abs() < 1_000 => format!("{ms}ms"),
         ms if ms.unsigned_abs() < 120_000 => format!("{:.1}s", ms as f64 / 1e3).replace(".0s", "s"),
-        ms if ms.unsigned_abs() < 7_200_000 => format!("{:.1}m", ms as f64 / 6e4).replace(".0m", "m"),
+        ms if ms.unsigned_abs() < 7_200_000 => {
+            format!("{:.1}m", ms as f64 / 6e4).replace(".0m", "m")
+        }
         ms => format!("{:.1}h", ms as f64 / 3.6e6).replace(".0h", "h"),
     }
 }
@@ -46,7 +48,17 @@ mod tests {
         assert_eq!(duration("30s"), Ok(Duration::from_secs(30)));
         assert_eq!(duration("5m"), Ok(Duration::from_secs(300)));
         assert_eq!(duration("2h"), Ok(Duration::from_secs(7200)));
-        for wrong in ["", "s", "5", "-5s", "1.5s", "5 s", "5d", "99999999999999999999s", "18446744073709551615h"] {
+        for wrong in [
+            "",
+            "s",
+            "5",
+            "-5s",
+            "1.5s",
+            "5 s",
+            "5d",
+            "99999999999999999999s",
+            "18446744073709551615h",
+        ] {
             assert!(duration(wrong).is_err_and(|e| e.contains("30s")), "{wrong}");
         }
     }

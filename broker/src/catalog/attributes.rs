@@ -39,15 +39,19 @@ pub fn apply_attributes(
     let mut attributes = old.cloned().unwrap_or_default();
     let mut seen = BTreeSet::new();
     for change in text.split(',').map(str::trim).filter(|change| !change.is_empty()) {
-        let refuse = |why: &str| BrokerError::InvalidParameter(format!("attribute {change:?} {why}"));
+        let refuse =
+            |why: &str| BrokerError::InvalidParameter(format!("attribute {change:?} {why}"));
         let (key, value) = match change.split_at_checked(1) {
             Some(("+", setting)) => {
-                let (key, value) =
-                    setting.split_once('=').ok_or_else(|| refuse("has no value, expected +key=value"))?;
+                let (key, value) = setting
+                    .split_once('=')
+                    .ok_or_else(|| refuse("has no value, expected +key=value"))?;
                 (key.trim(), Some(value.trim()))
             }
             Some(("-", key)) if old.is_some() => (key.trim(), None),
-            Some(("-", _)) => return Err(refuse("cannot be removed from a topic that does not exist yet")),
+            Some(("-", _)) => {
+                return Err(refuse("cannot be removed from a topic that does not exist yet"));
+            }
             _ => return Err(refuse("is neither +key=value nor -key")),
         };
         if !seen.insert(key) {
@@ -70,7 +74,11 @@ pub(super) fn check(attributes: &BTreeMap<String, String>) -> Result<(), BrokerE
             "queue.type" => &["SimpleCQ"],
             "cleanup.policy" => &["DELETE"],
             RESERVE_TIME => &["-1", "1 to 876000 (hours)"],
-            other => return Err(BrokerError::InvalidParameter(format!("attribute {other:?} is not known"))),
+            other => {
+                return Err(BrokerError::InvalidParameter(format!(
+                    "attribute {other:?} is not known"
+                )));
+            }
         };
         if !allowed.contains(&value.as_str()) {
             return Err(BrokerError::InvalidParameter(format!(
@@ -92,10 +100,12 @@ mod tests {
 
     #[test]
     fn attributes_are_set_and_removed() {
-        let created = apply_attributes(None, "+message.type=FIFO, +queue.type = SimpleCQ,,").expect("understood");
+        let created = apply_attributes(None, "+message.type=FIFO, +queue.type = SimpleCQ,,")
+            .expect("understood");
         assert_eq!(created, map(&[("message.type", "FIFO"), ("queue.type", "SimpleCQ")]));
         let changed =
-            apply_attributes(Some(&created), "-queue.type,+message.type=DELAY, -reserve.time").expect("understood");
+            apply_attributes(Some(&created), "-queue.type,+message.type=DELAY, -reserve.time")
+                .expect("understood");
         assert_eq!(changed, map(&[("message.type", "DELAY")]));
         assert_eq!(apply_attributes(Some(&changed), " ").expect("nothing to do"), changed);
     }
@@ -115,8 +125,12 @@ mod tests {
         for kind in ["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"] {
             check(&map(&[(MESSAGE_TYPE, kind)])).expect("a message type");
         }
-        check(&map(&[("queue.type", "SimpleCQ"), ("cleanup.policy", "DELETE"), ("reserve.time", "-1")]))
-            .expect("the defaults");
+        check(&map(&[
+            ("queue.type", "SimpleCQ"),
+            ("cleanup.policy", "DELETE"),
+            ("reserve.time", "-1"),
+        ]))
+        .expect("the defaults");
         check(&map(&[("reserve.time", "72")])).expect("hours");
         for (key, value) in [
             (MESSAGE_TYPE, "SOMETIMES"),

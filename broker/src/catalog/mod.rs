@@ -95,17 +95,22 @@ impl Catalog {
         let mut next_id = match store.get(Keyspace::Meta, NEXT_ID)? {
             None => 1,
             Some(value) => u32::from_be_bytes(
-                value.as_ref().try_into().map_err(|_| BrokerError::Internal("row next-id is malformed".into()))?,
+                value
+                    .as_ref()
+                    .try_into()
+                    .map_err(|_| BrokerError::Internal("row next-id is malformed".into()))?,
             ),
         };
         for (key, value) in store.scan(Keyspace::Topic, &[])? {
-            let info: TopicInfo = parse(&key, &value, |info: &TopicInfo| info.config.topic_name.as_str())?;
+            let info: TopicInfo =
+                parse(&key, &value, |info: &TopicInfo| info.config.topic_name.as_str())?;
             next_id = next_id.max(info.id.saturating_add(1));
             catalog.topic_names.write().insert(info.id, info.config.topic_name.clone());
             catalog.topics.write().insert(info.config.topic_name.clone(), Arc::new(info));
         }
         for (key, value) in store.scan(Keyspace::Group, &[])? {
-            let info: GroupInfo = parse(&key, &value, |info: &GroupInfo| info.config.group_name.as_str())?;
+            let info: GroupInfo =
+                parse(&key, &value, |info: &GroupInfo| info.config.group_name.as_str())?;
             next_id = next_id.max(info.id.saturating_add(1));
             catalog.groups.write().insert(info.config.group_name.clone(), Arc::new(info));
         }
@@ -221,7 +226,9 @@ impl Writer<'_> {
 
     fn free_id(&self) -> Result<u32, BrokerError> {
         match *self.next_id {
-            u32::MAX => Err(BrokerError::Internal("all numbers for topics and groups are used up".into())),
+            u32::MAX => {
+                Err(BrokerError::Internal("all numbers for topics and groups are used up".into()))
+            }
             id => Ok(id),
         }
     }
@@ -239,14 +246,23 @@ fn to_row(info: &impl Serialize) -> Result<Vec<u8>, BrokerError> {
     let row = serde_json::to_vec(info).map_err(|error| BrokerError::Internal(error.to_string()))?;
     if row.len() > ROW_BYTES_MAX {
         let size = row.len();
-        return Err(BrokerError::InvalidParameter(format!("the settings have {size} bytes, limit {ROW_BYTES_MAX}")));
+        return Err(BrokerError::InvalidParameter(format!(
+            "the settings have {size} bytes, limit {ROW_BYTES_MAX}"
+        )));
     }
     Ok(row)
 }
 
-fn parse<T: DeserializeOwned>(key: &[u8], value: &[u8], name: impl Fn(&T) -> &str) -> Result<T, BrokerError> {
+fn parse<T: DeserializeOwned>(
+    key: &[u8],
+    value: &[u8],
+    name: impl Fn(&T) -> &str,
+) -> Result<T, BrokerError> {
     let damaged = |why: String| {
-        BrokerError::Internal(format!("the row of {:?} is not understood: {why}", String::from_utf8_lossy(key)))
+        BrokerError::Internal(format!(
+            "the row of {:?} is not understood: {why}",
+            String::from_utf8_lossy(key)
+        ))
     };
     let info = serde_json::from_slice(value).map_err(|error| damaged(error.to_string()))?;
     match name(&info) {

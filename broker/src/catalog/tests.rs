@@ -8,7 +8,12 @@ use super::*;
 use crate::store::Options;
 
 fn topic(name: &str, queues: i32) -> TopicConfig {
-    TopicConfig { topic_name: name.into(), read_queue_nums: queues, write_queue_nums: queues, ..TopicConfig::default() }
+    TopicConfig {
+        topic_name: name.into(),
+        read_queue_nums: queues,
+        write_queue_nums: queues,
+        ..TopicConfig::default()
+    }
 }
 
 fn group(name: &str) -> SubscriptionGroupConfig {
@@ -22,7 +27,11 @@ fn open(dir: &Path) -> (Store, Catalog) {
 }
 
 /// Makes changes and waits until they are durable.
-fn change<T>(store: &Store, catalog: &Catalog, f: impl FnOnce(&mut Writer<'_>, &mut Batch) -> T) -> T {
+fn change<T>(
+    store: &Store,
+    catalog: &Catalog,
+    f: impl FnOnce(&mut Writer<'_>, &mut Batch) -> T,
+) -> T {
     let mut batch = Batch::new();
     let mut writer = catalog.writer();
     let answer = f(&mut writer, &mut batch);
@@ -46,14 +55,23 @@ fn a_group_has_only_attributes_that_can_be() {
     let with = |key: &str, value: &str| {
         let mut workers = group("workers");
         workers.attributes.insert(key.into(), value.into());
-        change(&store, &catalog, |w, b| w.put_group(workers, 7, b).map(|info| info.config.attributes.clone()))
+        change(&store, &catalog, |w, b| {
+            w.put_group(workers, 7, b).map(|info| info.config.attributes.clone())
+        })
     };
-    for (key, value) in [("waybill.renew", "no"), ("waybill.invisible.time", "1"), ("waybill.renw", "true")] {
+    for (key, value) in
+        [("waybill.renew", "no"), ("waybill.invisible.time", "1"), ("waybill.renw", "true")]
+    {
         let refused = with(key, value).unwrap_err();
-        assert!(matches!(&refused, BrokerError::InvalidParameter(why) if why.contains(key)), "{refused}");
+        assert!(
+            matches!(&refused, BrokerError::InvalidParameter(why) if why.contains(key)),
+            "{refused}"
+        );
     }
     assert!(catalog.group("workers").is_none());
-    for (key, value) in [("waybill.renew", "false"), ("waybill.batch.max", "7"), ("upstreams.own", "anything")] {
+    for (key, value) in
+        [("waybill.renew", "false"), ("waybill.batch.max", "7"), ("upstreams.own", "anything")]
+    {
         assert_eq!(with(key, value).unwrap()[key], value);
     }
 }
@@ -71,7 +89,10 @@ fn what_was_put_is_there_after_a_restart() {
         change(&store, &catalog, |w, b| w.put_topic(topic("%DLQ%workers", 1), 6, b).unwrap());
         change(&store, &catalog, |w, b| w.put_group(workers, 7, b).unwrap());
         change(&store, &catalog, |w, b| w.put_topic(topic("gone", 1), 8, b).unwrap());
-        assert_eq!(change(&store, &catalog, |w, b| w.delete_topic("gone", b)).unwrap().config.topic_name, "gone");
+        assert_eq!(
+            change(&store, &catalog, |w, b| w.delete_topic("gone", b)).unwrap().config.topic_name,
+            "gone"
+        );
         store.close().unwrap();
         topics_and_groups(&catalog)
     };
@@ -148,7 +169,10 @@ fn topics_out_of_range_are_refused_and_leave_no_trace() {
     for (config, reason) in cases {
         let mut batch = Batch::new();
         let error = catalog.writer().put_topic(config, 0, &mut batch).unwrap_err();
-        assert!(matches!(&error, BrokerError::InvalidParameter(text) if text.contains(reason)), "{error}");
+        assert!(
+            matches!(&error, BrokerError::InvalidParameter(text) if text.contains(reason)),
+            "{error}"
+        );
         assert!(batch.is_empty() && catalog.topic("t").is_none());
     }
     for queues in [1, QUEUES_MAX] {
@@ -166,12 +190,16 @@ fn groups_out_of_range_are_refused_and_leave_no_trace() {
     };
     let computed = |initial, max, multiplier| {
         let mut config = group("g");
-        config.group_retry_policy.exponential_retry_policy = Some(ExponentialRetryPolicy { initial, max, multiplier });
+        config.group_retry_policy.exponential_retry_policy =
+            Some(ExponentialRetryPolicy { initial, max, multiplier });
         config
     };
     let cases = [
         (SubscriptionGroupConfig { retry_max_times: -1, ..group("g") }, "retryMaxTimes is -1"),
-        (SubscriptionGroupConfig { consume_timeout_minute: 0, ..group("g") }, "consumeTimeoutMinute is 0"),
+        (
+            SubscriptionGroupConfig { consume_timeout_minute: 0, ..group("g") },
+            "consumeTimeoutMinute is 0",
+        ),
         (SubscriptionGroupConfig { retry_queue_nums: -1, ..group("g") }, "retryQueueNums is -1"),
         (listed(vec![]), "length, is 0"),
         (listed(vec![1; 65]), "length, is 65"),
@@ -185,7 +213,10 @@ fn groups_out_of_range_are_refused_and_leave_no_trace() {
     for (config, reason) in cases {
         let mut batch = Batch::new();
         let error = catalog.writer().put_group(config, 0, &mut batch).unwrap_err();
-        assert!(matches!(&error, BrokerError::InvalidParameter(text) if text.contains(reason)), "{error}");
+        assert!(
+            matches!(&error, BrokerError::InvalidParameter(text) if text.contains(reason)),
+            "{error}"
+        );
         assert!(batch.is_empty() && catalog.group("g").is_none());
     }
     for config in [group("a"), listed(vec![0, 1000]), computed(5_000, 7_200_000, 2)] {
@@ -206,12 +237,16 @@ fn numbers_that_are_used_up_are_said_to_be() {
 
 #[test]
 fn a_row_that_is_not_understood_is_named() {
-    for (key, value) in
-        [("t", "{}"), ("t", "not json"), ("t", r#"{"id":1,"createdMs":0,"config":{"topicName":"other"}}"#)]
-    {
+    for (key, value) in [
+        ("t", "{}"),
+        ("t", "not json"),
+        ("t", r#"{"id":1,"createdMs":0,"config":{"topicName":"other"}}"#),
+    ] {
         let dir = tempfile::tempdir().unwrap();
         let (store, catalog) = open(dir.path());
-        change(&store, &catalog, |_, batch| batch.put(Keyspace::Topic, key.as_bytes(), value.as_bytes()));
+        change(&store, &catalog, |_, batch| {
+            batch.put(Keyspace::Topic, key.as_bytes(), value.as_bytes())
+        });
         let error = Catalog::load(&store).unwrap_err();
         assert!(error.to_string().contains("row of \"t\""), "{error}");
     }
@@ -228,7 +263,10 @@ fn the_row_of_a_topic_has_this_form() {
     change(&store, &catalog, |w, b| w.put_topic(topic("t", 4), 10, b).unwrap());
     let row = store.get(Keyspace::Topic, b"t").unwrap().unwrap();
     let row: serde_json::Value = serde_json::from_slice(&row).unwrap();
-    assert_eq!((&row["id"], &row["createdMs"], &row["config"]["writeQueueNums"]), (&1.into(), &10.into(), &4.into()));
+    assert_eq!(
+        (&row["id"], &row["createdMs"], &row["config"]["writeQueueNums"]),
+        (&1.into(), &10.into(), &4.into())
+    );
     assert_eq!(store.get(Keyspace::Meta, NEXT_ID).unwrap().unwrap().as_ref(), 2_u32.to_be_bytes());
 }
 
@@ -237,8 +275,14 @@ fn there_is_a_limit_but_never_for_dead_letters() {
     let catalog = Catalog::new();
     let topic_info = catalog.writer().put_topic(topic("t", 1), 0, &mut Batch::new()).unwrap();
     let group_info = catalog.writer().put_group(group("g"), 0, &mut Batch::new()).unwrap();
-    catalog.topics.write().extend((1..TOPICS_MAX).map(|n| (format!("t{n}"), Arc::clone(&topic_info))));
-    catalog.groups.write().extend((1..GROUPS_MAX).map(|n| (format!("g{n}"), Arc::clone(&group_info))));
+    catalog
+        .topics
+        .write()
+        .extend((1..TOPICS_MAX).map(|n| (format!("t{n}"), Arc::clone(&topic_info))));
+    catalog
+        .groups
+        .write()
+        .extend((1..GROUPS_MAX).map(|n| (format!("g{n}"), Arc::clone(&group_info))));
     let refused = catalog.writer().put_topic(topic("more", 1), 0, &mut Batch::new()).unwrap_err();
     assert!(refused.to_string().contains("100000 topics"), "{refused}");
     let refused = catalog.writer().put_group(group("more"), 0, &mut Batch::new()).unwrap_err();

@@ -26,11 +26,14 @@ pub(super) fn group(config: &SubscriptionGroupConfig) -> Result<(), BrokerError>
     within("retryMaxTimes", config.retry_max_times, 0, 10_000)?;
     within("consumeTimeoutMinute", config.consume_timeout_minute, 1, 10_080)?;
     within("retryQueueNums", config.retry_queue_nums, 0, QUEUES_MAX)?;
-    GroupOverrides::read(&config.attributes).map_err(|error| BrokerError::InvalidParameter(error.to_string()))?;
+    GroupOverrides::read(&config.attributes)
+        .map_err(|error| BrokerError::InvalidParameter(error.to_string()))?;
     let policy = &config.group_retry_policy;
     if let Some(list) = &policy.customized_retry_policy {
         within("customizedRetryPolicy.next, its length,", list.next.len(), 1, DELAYS_MAX)?;
-        list.next.iter().try_for_each(|delay| within("customizedRetryPolicy.next", *delay, 0, DELAY_MS_MAX))?;
+        list.next
+            .iter()
+            .try_for_each(|delay| within("customizedRetryPolicy.next", *delay, 0, DELAY_MS_MAX))?;
     }
     if let Some(formula) = &policy.exponential_retry_policy {
         within("exponentialRetryPolicy.initial", formula.initial, 0, DELAY_MS_MAX)?;
@@ -50,7 +53,12 @@ pub(super) fn count(what: &str, have: usize, max: usize) -> Result<(), BrokerErr
     )))
 }
 
-fn within<T: PartialOrd + std::fmt::Display>(key: &str, value: T, low: T, high: T) -> Result<(), BrokerError> {
+fn within<T: PartialOrd + std::fmt::Display>(
+    key: &str,
+    value: T,
+    low: T,
+    high: T,
+) -> Result<(), BrokerError> {
     if (&low..=&high).contains(&&value) {
         return Ok(());
     }

@@ -15,9 +15,23 @@ pub(super) static BROKER_CONF: Guide = Guide {
     spellings: &[("mapedFileSizeCommitLog", "mappedFileSizeCommitLog")],
     guards: &[("aclEnable", OPEN), ("authenticationEnabled", OPEN), ("authorizationEnabled", OPEN)],
     others: &[
-        (&["storePathCommitLog", "storePathConsumeQueue", "storePathIndex", "storePath*", "abortFile"], ROOT),
         (
-            &["namesrvAddr", "namesrvDomain", "rmqAddressServerDomain", "fetchNamesrvAddrByAddressServer"],
+            &[
+                "storePathCommitLog",
+                "storePathConsumeQueue",
+                "storePathIndex",
+                "storePath*",
+                "abortFile",
+            ],
+            ROOT,
+        ),
+        (
+            &[
+                "namesrvAddr",
+                "namesrvDomain",
+                "rmqAddressServerDomain",
+                "fetchNamesrvAddrByAddressServer",
+            ],
             NO_NAME_SERVER,
         ),
         (
@@ -38,7 +52,17 @@ pub(super) static BROKER_CONF: Guide = Guide {
             ],
             NO_NAME_SERVER,
         ),
-        (&["brokerId", "brokerRole", "brokerIP2", "haListenPort", "haMasterAddress", "slaveReadEnable"], NO_REPLICAS),
+        (
+            &[
+                "brokerId",
+                "brokerRole",
+                "brokerIP2",
+                "haListenPort",
+                "haMasterAddress",
+                "slaveReadEnable",
+            ],
+            NO_REPLICAS,
+        ),
         (
             &[
                 "ha*",
@@ -67,33 +91,73 @@ pub(super) static BROKER_CONF: Guide = Guide {
             ],
             NO_REPLICAS,
         ),
-        (&["deleteWhen"], "not needed: messages older than fileReservedTime go at any time of the day"),
         (
-            &["diskSpaceWarningLevelRatio", "diskSpaceCleanForciblyRatio", "cleanFileForciblyEnable"],
+            &["deleteWhen"],
+            "not needed: messages older than fileReservedTime go at any time of the day",
+        ),
+        (
+            &[
+                "diskSpaceWarningLevelRatio",
+                "diskSpaceCleanForciblyRatio",
+                "cleanFileForciblyEnable",
+            ],
             "diskMaxUsedSpaceRatio alone decides how full the disk may be",
         ),
-        (&["enablePropertyFilter"], "not needed: conditions on properties (SQL92) are always understood"),
-        (&["timerWheelEnable", "enableScheduleMessageStats"], "not needed: messages can always be delayed"),
+        (
+            &["enablePropertyFilter"],
+            "not needed: conditions on properties (SQL92) are always understood",
+        ),
+        (
+            &["timerWheelEnable", "enableScheduleMessageStats"],
+            "not needed: messages can always be delayed",
+        ),
         (&["recallMessageEnable"], "not needed: delayed messages can always be recalled"),
-        (&["messageDelayLevel"], "nothing replaces it: the 18 levels are RocketMQ's own; producers may name any time"),
-        (&["messageIndexEnable", "messageIndexSafe", "maxHashSlotNum", "maxIndexNum"], "not needed: there is no index"),
-        (&["traceTopicEnable", "msgTraceTopicName", "traceOn"], "nothing replaces it: traces are not kept"),
+        (
+            &["messageDelayLevel"],
+            "nothing replaces it: the 18 levels are RocketMQ's own; producers may name any time",
+        ),
+        (
+            &["messageIndexEnable", "messageIndexSafe", "maxHashSlotNum", "maxIndexNum"],
+            "not needed: there is no index",
+        ),
+        (
+            &["traceTopicEnable", "msgTraceTopicName", "traceOn"],
+            "nothing replaces it: traces are not kept",
+        ),
         (
             &["brokerTopicEnable", "clusterTopicEnable"],
             "not needed: topics named like broker and cluster answer always",
         ),
         (&["rejectTransactionMessage"], "the type of a topic says whether it takes transactions"),
         (&["enableMixedMessageType"], "not needed: a topic may have the type MIXED"),
-        (&["longPollingEnable", "shortPollingTimeMills"], "not needed: receives always wait for messages"),
-        (&["subscriptionExpiredTimeout"], "nothing replaces it: a consumer group stays until it is deleted"),
-        (&["messageStorePlugIn", "tieredStore*", "tieredBackend*"], "nothing replaces it: messages stay on the disk"),
-        (&["storeType", "rocks*", "*Rocks*", "*CQType*", "combineCQ*"], "not needed: there is one kind of store"),
+        (
+            &["longPollingEnable", "shortPollingTimeMills"],
+            "not needed: receives always wait for messages",
+        ),
+        (
+            &["subscriptionExpiredTimeout"],
+            "nothing replaces it: a consumer group stays until it is deleted",
+        ),
+        (
+            &["messageStorePlugIn", "tieredStore*", "tieredBackend*"],
+            "nothing replaces it: messages stay on the disk",
+        ),
+        (
+            &["storeType", "rocks*", "*Rocks*", "*CQType*", "combineCQ*"],
+            "not needed: there is one kind of store",
+        ),
         (
             &["transientStorePoolEnable", "warmMapedFileEnable"],
             "not needed: the log is written without being mapped into memory",
         ),
         (
-            &["flushCommitLogTimed", "flush*", "commitCommitLog*", "commitInterval*", "syncFlushTimeout"],
+            &[
+                "flushCommitLogTimed",
+                "flush*",
+                "commitCommitLog*",
+                "commitInterval*",
+                "syncFlushTimeout",
+            ],
             "flushDiskType alone says when it is on disk",
         ),
         (

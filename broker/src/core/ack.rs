@@ -34,7 +34,12 @@ impl Core {
     ///
     /// # Errors
     /// The whole request fails if the topic does not exist or the store takes no writes; nothing was changed then.
-    pub async fn ack(&self, group: &str, topic: &str, handles: &[HandleRef]) -> Result<Vec<AckOutcome>, BrokerError> {
+    pub async fn ack(
+        &self,
+        group: &str,
+        topic: &str,
+        handles: &[HandleRef],
+    ) -> Result<Vec<AckOutcome>, BrokerError> {
         let Some(consumer) = self.consumer(group, topic)? else {
             return Ok(vec![AckOutcome::Unknown; handles.len()]);
         };
@@ -59,7 +64,8 @@ impl Core {
         } else {
             woken.into_iter().for_each(|queue| consumer.waiters.ring(queue));
         }
-        let acked = outcomes.iter().filter(|outcome| matches!(outcome, AckOutcome::Acked { .. })).count();
+        let acked =
+            outcomes.iter().filter(|outcome| matches!(outcome, AckOutcome::Acked { .. })).count();
         self.metrics.acked(acked as u64, (outcomes.len() - acked) as u64);
         Ok(outcomes)
     }
@@ -80,7 +86,10 @@ impl Core {
         self.store.admit(Admit::State)?;
         let (outcomes, commit) = self.submit_changes(&consumer, entries);
         self.on_disk(commit, outcomes.contains(&ChangeOutcome::AlreadyDone)).await?;
-        let changed = outcomes.iter().filter(|outcome| matches!(outcome, ChangeOutcome::Changed { .. })).count();
+        let changed = outcomes
+            .iter()
+            .filter(|outcome| matches!(outcome, ChangeOutcome::Changed { .. }))
+            .count();
         self.metrics.changed(changed as u64, (outcomes.len() - changed) as u64);
         Ok(outcomes)
     }
@@ -130,10 +139,13 @@ impl Core {
         if entries.iter().any(|entry| entry.died_with.is_some()) {
             self.suspects.add(consumer.group);
         }
-        let gives_back = |entry: &ChangeEntry| !matches!(entry.by, ChangedBy::Renewal | ChangedBy::Extension);
+        let gives_back =
+            |entry: &ChangeEntry| !matches!(entry.by, ChangedBy::Renewal | ChangedBy::Extension);
         if entries.iter().any(gives_back) && self.suspects.has(consumer.group) {
             self.wake_group(consumer.group);
-        } else if earliest.is_some_and(|deadline| deadline < consumer.armed_ms.load(Ordering::Relaxed)) {
+        } else if earliest
+            .is_some_and(|deadline| deadline < consumer.armed_ms.load(Ordering::Relaxed))
+        {
             consumer.waiters.ring_all();
         } else if earliest.is_some() {
             consumer.waiters.tell();
@@ -143,7 +155,11 @@ impl Core {
 
     /// Submits changes of which each counts by itself: as one batch, unless they are too many for one. What is answered is the last of
     /// them; it is committed only if all are.
-    pub(super) fn submit_if_any(&self, consumer: &GroupTopic, changes: &[crate::lease::Change]) -> Option<Commit> {
+    pub(super) fn submit_if_any(
+        &self,
+        consumer: &GroupTopic,
+        changes: &[crate::lease::Change],
+    ) -> Option<Commit> {
         self.note_last_attempts(consumer, changes);
         let parts = changes.chunks(self.rows_at_once());
         let submit = |part| {
@@ -155,7 +171,11 @@ impl Core {
     }
 
     /// The ledger that handles of this group and topic belong to; `None` if the group never read the topic.
-    pub(super) fn consumer(&self, group: &str, topic: &str) -> Result<Option<Arc<GroupTopic>>, BrokerError> {
+    pub(super) fn consumer(
+        &self,
+        group: &str,
+        topic: &str,
+    ) -> Result<Option<Arc<GroupTopic>>, BrokerError> {
         let topic = self.topic(topic)?;
         let Some(group) = self.catalog.group(group) else { return Ok(None) };
         Ok(self.existing_ledger(group.id, topic.id))
@@ -164,7 +184,9 @@ impl Core {
 
 fn deadline(outcome: &ChangeOutcome) -> Option<i64> {
     match outcome {
-        ChangeOutcome::Changed { pop_time_ms, invisible_ms } => Some(pop_time_ms.saturating_add(*invisible_ms)),
+        ChangeOutcome::Changed { pop_time_ms, invisible_ms } => {
+            Some(pop_time_ms.saturating_add(*invisible_ms))
+        }
         _ => None,
     }
 }

@@ -12,12 +12,18 @@ impl Core {
     }
 
     /// The first offset of a queue whose message was not stored early; one past the highest if there is none.
-    pub(super) fn first_after(&self, key: QueueKey, is_early: impl Fn(i64) -> bool) -> Result<u64, StoreError> {
+    pub(super) fn first_after(
+        &self,
+        key: QueueKey,
+        is_early: impl Fn(i64) -> bool,
+    ) -> Result<u64, StoreError> {
         let (mut low, mut high) = self.store.bounds(key);
         while low < high {
             let middle = low + (high - low) / 2;
             match self.entry(key, middle)? {
-                Some(entry) if entry.offset < high && is_early(entry.store_time_ms) => low = entry.offset + 1,
+                Some(entry) if entry.offset < high && is_early(entry.store_time_ms) => {
+                    low = entry.offset + 1
+                }
                 _later => high = middle,
             }
         }
@@ -34,7 +40,13 @@ impl Core {
     ///
     /// # Errors
     /// [`BrokerError::TopicNotFound`], a store that cannot be read.
-    pub fn search_offset(&self, topic: &str, queue: u32, time_ms: i64, upper: bool) -> Result<u64, BrokerError> {
+    pub fn search_offset(
+        &self,
+        topic: &str,
+        queue: u32,
+        time_ms: i64,
+        upper: bool,
+    ) -> Result<u64, BrokerError> {
         let key = QueueKey { topic: self.topic(topic)?.id, queue };
         if !upper {
             return Ok(self.offset_at(key, time_ms)?);

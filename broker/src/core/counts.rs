@@ -71,7 +71,11 @@ impl Core {
     ///
     /// # Errors
     /// [`BrokerError::GroupNotFound`], [`BrokerError::TopicNotFound`].
-    pub fn counts(&self, group: Option<&str>, topic: Option<&str>) -> Result<Vec<GroupCounts>, BrokerError> {
+    pub fn counts(
+        &self,
+        group: Option<&str>,
+        topic: Option<&str>,
+    ) -> Result<Vec<GroupCounts>, BrokerError> {
         let groups = match group {
             Some(name) => vec![self.group(name)?],
             None => self.catalog.groups(),
@@ -142,11 +146,15 @@ impl Core {
         let consumers: Vec<Arc<GroupTopic>> = self.ledgers.read().values().cloned().collect();
         let mut all = Vec::new();
         for consumer in consumers {
-            let (Some(topic), Some(group)) = (topics.get(&consumer.topic), groups.get(&consumer.group)) else {
+            let (Some(topic), Some(group)) =
+                (topics.get(&consumer.topic), groups.get(&consumer.group))
+            else {
                 continue;
             };
             let Some(mut ledger) = consumer.open_ledger() else { continue };
-            let bounds = |queue| self.left_behind.bounds(QueueKey { topic: consumer.topic, queue }, &self.store);
+            let bounds = |queue| {
+                self.left_behind.bounds(QueueKey { topic: consumer.topic, queue }, &self.store)
+            };
             all.push((
                 Arc::clone(group),
                 Arc::clone(topic),
@@ -176,11 +184,15 @@ impl Core {
             for queue in 0..queues(&topic) {
                 let key = QueueKey { topic: topic.id, queue };
                 let (min, next) = self.store.bounds(key);
-                let progress = consumer.open_ledger().map(|ledger| (ledger.committed(queue), ledger.next(queue)));
+                let progress = consumer
+                    .open_ledger()
+                    .map(|ledger| (ledger.committed(queue), ledger.next(queue)));
                 let (done, given_out) = progress.unwrap_or_default();
                 let consumer_offset = done.unwrap_or(min);
                 let last = match consumer_offset.checked_sub(1) {
-                    Some(last) if last >= min => self.entry(key, last)?.map(|entry| entry.store_time_ms),
+                    Some(last) if last >= min => {
+                        self.entry(key, last)?.map(|entry| entry.store_time_ms)
+                    }
                     _nothing_done => None,
                 };
                 let stats = QueueStats {

@@ -33,7 +33,12 @@ pub(super) struct DeadLetter {
 pub(super) fn letters(source: &mut Messages<'_>, dead: &[Taken]) -> Vec<DeadLetter> {
     let letter = |taken: &Taken| {
         let (entry, payload) = source.take(taken.queue, taken.offset)?;
-        Some(DeadLetter { payload, position: entry.position, attempts: taken.attempts, deaths: taken.deaths })
+        Some(DeadLetter {
+            payload,
+            position: entry.position,
+            attempts: taken.attempts,
+            deaths: taken.deaths,
+        })
     };
     dead.iter().filter_map(letter).collect()
 }
@@ -80,14 +85,23 @@ impl Core {
         let Some(handle) = forward.handle else {
             let payload = self.read_received(&group, forward.position).await?;
             let letter = DeadLetter { payload, position: forward.position, attempts: 0, deaths: 0 };
-            self.bury_and_submit(&group.config.group_name, vec![letter], Batch::new()).done().await?;
+            self.bury_and_submit(&group.config.group_name, vec![letter], Batch::new())
+                .done()
+                .await?;
             return Ok(());
         };
         let Some(consumer) = self.consumer(&forward.group, &forward.topic)? else {
-            return Err(BrokerError::StaleHandle(format!("group {} never read {}", forward.group, forward.topic)));
+            return Err(BrokerError::StaleHandle(format!(
+                "group {} never read {}",
+                forward.group, forward.topic
+            )));
         };
         let key = QueueKey { topic: consumer.topic, queue: handle.queue };
-        let entry = self.store.entries(key, handle.offset, 1)?.into_iter().find(|entry| entry.offset == handle.offset);
+        let entry = self
+            .store
+            .entries(key, handle.offset, 1)?
+            .into_iter()
+            .find(|entry| entry.offset == handle.offset);
         let Some(entry) = entry else {
             return Err(BrokerError::NotFound(format!(
                 "queue {} has no message at offset {}",
@@ -98,7 +112,8 @@ impl Core {
         let (outcome, commit) = {
             let gone = || BrokerError::StaleHandle(format!("{} was deleted", forward.topic));
             let mut ledger = consumer.open_ledger().ok_or_else(gone)?;
-            let attempts = ledger.get(handle.queue, handle.offset).map_or(0, |lease| lease.attempts);
+            let attempts =
+                ledger.get(handle.queue, handle.offset).map_or(0, |lease| lease.attempts);
             let mut changes = Vec::with_capacity(1);
             let outcome = ledger.ack(self.now(), handle, &mut changes);
             let commit = matches!(outcome, AckOutcome::Acked { .. }).then(|| {
@@ -124,15 +139,21 @@ impl Core {
                 self.store.settled().await?;
                 Ok(())
             }
-            AckOutcome::Stale => Err(BrokerError::StaleHandle("the message was delivered again since".into())),
-            AckOutcome::Unknown => {
-                Err(BrokerError::StaleHandle("the message was never delivered to this group".into()))
+            AckOutcome::Stale => {
+                Err(BrokerError::StaleHandle("the message was delivered again since".into()))
             }
+            AckOutcome::Unknown => Err(BrokerError::StaleHandle(
+                "the message was never delivered to this group".into(),
+            )),
         }
     }
 
     /// The message at a position, if the group can have received it: it is in a queue, and the group has come past it.
-    pub(super) async fn read_received(&self, group: &GroupInfo, position: u64) -> Result<Bytes, BrokerError> {
+    pub(super) async fn read_received(
+        &self,
+        group: &GroupInfo,
+        position: u64,
+    ) -> Result<Bytes, BrokerError> {
         let found = self.at_position(position).await?.filter(|(topic, found)| {
             let consumer = self.existing_ledger(group.id, topic.id);
             let next = consumer.and_then(|consumer| consumer.open_ledger()?.next(found.queue));
@@ -140,13 +161,20 @@ impl Core {
         });
         found.map(|(_, found)| found.payload).ok_or_else(|| {
             let group = &group.config.group_name;
-            BrokerError::NotFound(format!("no message at position {position} was delivered to group {group}"))
+            BrokerError::NotFound(format!(
+                "no message at position {position} was delivered to group {group}"
+            ))
         })
     }
 
     /// Adds copies in the dead-letter topic to `batch`, creating the topic if need be, and submits it.
     /// The caller holds the ledger's lock, if the batch has changes of it.
-    pub(super) fn bury_and_submit(&self, group: &str, dead: Vec<DeadLetter>, mut batch: Batch) -> Buried {
+    pub(super) fn bury_and_submit(
+        &self,
+        group: &str,
+        dead: Vec<DeadLetter>,
+        mut batch: Batch,
+    ) -> Buried {
         if dead.is_empty() {
             return Buried { commit: self.store.submit(batch), dead_letters: None };
         }
@@ -161,7 +189,8 @@ impl Core {
                 return Buried { commit: self.store.submit(batch), dead_letters: None };
             }
         };
-        let encoded: Vec<Encoded> = dead.iter().filter_map(|letter| self.dead_letter(group, letter, now)).collect();
+        let encoded: Vec<Encoded> =
+            dead.iter().filter_map(|letter| self.dead_letter(group, letter, now)).collect();
         let queues = self.topic_queues(topic);
         let counter = queues.next_offset(0, &self.store);
         let commit = {
@@ -212,7 +241,8 @@ impl Core {
         message.queue_id = 0;
         message.store_timestamp = now;
         message.store_host = self.store_host;
-        message.reconsume_times = i32::try_from(letter.attempts.saturating_sub(1)).unwrap_or(i32::MAX);
+        message.reconsume_times =
+            i32::try_from(letter.attempts.saturating_sub(1)).unwrap_or(i32::MAX);
         encode(&message).ok()
     }
 }

@@ -75,13 +75,16 @@ impl Delays {
 impl Core {
     /// When each of these is to be delivered, milliseconds since 1970; `None`: at once. What they say of it becomes what they shall say
     /// when they are delivered.
-    pub(super) fn delays_of(&self, messages: &mut [OutgoingMessage]) -> Result<Vec<Option<u64>>, BrokerError> {
+    pub(super) fn delays_of(
+        &self,
+        messages: &mut [OutgoingMessage],
+    ) -> Result<Vec<Option<u64>>, BrokerError> {
         let max_ms = self.delay_max_ms();
         let now = self.date();
         let mut delays = Vec::with_capacity(messages.len());
         for message in messages {
-            let asked =
-                ask(&message.properties, now, max_ms).map_err(|refused| BrokerError::Illegal(refused.to_string()))?;
+            let asked = ask(&message.properties, now, max_ms)
+                .map_err(|refused| BrokerError::Illegal(refused.to_string()))?;
             delays.push(asked.map(|asked| {
                 message.properties = asked.properties;
                 asked.due_ms
@@ -92,7 +95,8 @@ impl Core {
 
     /// The longest delay that may be asked for, in milliseconds.
     pub(super) fn delay_max_ms(&self) -> i64 {
-        i64::try_from(self.config.load().timer_max_delay_sec.saturating_mul(1_000)).unwrap_or(i64::MAX)
+        i64::try_from(self.config.load().timer_max_delay_sec.saturating_mul(1_000))
+            .unwrap_or(i64::MAX)
     }
 
     /// Messages with these due times are committed.
@@ -131,7 +135,11 @@ impl Core {
                 Some(info) => self.metrics.timer_moved(&info.config.topic_name, count),
                 None => {
                     self.metrics.timer_dropped(count);
-                    warn!(topic, messages = count, "delayed messages of a topic that was deleted are dropped");
+                    warn!(
+                        topic,
+                        messages = count,
+                        "delayed messages of a topic that was deleted are dropped"
+                    );
                 }
             }
         }
@@ -158,10 +166,13 @@ impl Core {
         let found = self.store.range(Keyspace::Timer, &from, &until, limits::TIMER_BATCH)?;
         let is_full = found.len() == limits::TIMER_BATCH;
         let rows = readable(found, &mut damaged);
-        let fresh =
-            fresh.filter(|fresh| is_full && rows.last().is_some_and(|row| (row.time_ms, row.position) < *fresh));
+        let fresh = fresh.filter(|fresh| {
+            is_full && rows.last().is_some_and(|row| (row.time_ms, row.position) < *fresh)
+        });
         let fresh = match fresh.map(|fresh| HeldRow::key(fresh.0, fresh.1)) {
-            Some(from) => Some(self.store.range(Keyspace::Timer, &from, &until, limits::TIMER_FRESH)?),
+            Some(from) => {
+                Some(self.store.range(Keyspace::Timer, &from, &until, limits::TIMER_FRESH)?)
+            }
             None => None,
         };
         let next = match is_full {
@@ -185,7 +196,8 @@ impl Core {
     fn link(&self, due: &Due) -> Linked {
         let mut plan = self.plan(&due.rows);
         loop {
-            let mut queues: BTreeMap<QueueKey, (Arc<TopicQueues>, Arc<Mutex<u64>>)> = BTreeMap::new();
+            let mut queues: BTreeMap<QueueKey, (Arc<TopicQueues>, Arc<Mutex<u64>>)> =
+                BTreeMap::new();
             for queue in plan.iter().flatten() {
                 queues.entry(*queue).or_insert_with(|| {
                     let topic = self.topic_queues(queue.topic);
@@ -235,7 +247,10 @@ impl Core {
         rows.iter()
             .map(|row| {
                 let topic = row.queue.topic;
-                let info = topics.entry(topic).or_insert_with(|| self.catalog.topic_by_id(topic)).as_ref()?;
+                let info = topics
+                    .entry(topic)
+                    .or_insert_with(|| self.catalog.topic_by_id(topic))
+                    .as_ref()?;
                 Some(QueueKey { topic, queue: queue_now(info, row.queue.queue) })
             })
             .collect()
@@ -250,7 +265,9 @@ impl Core {
     pub(crate) fn all_delayed(&self) -> Vec<(String, u64)> {
         let waiting: HashMap<u32, u64> = self.store.all_waiting().into_iter().collect();
         let topics = self.catalog.topics().into_iter();
-        let counted = topics.map(|topic| (topic.config.topic_name.clone(), waiting.get(&topic.id).copied().unwrap_or(0)));
+        let counted = topics.map(|topic| {
+            (topic.config.topic_name.clone(), waiting.get(&topic.id).copied().unwrap_or(0))
+        });
         counted.filter(|(name, count)| *count > 0 || !name.starts_with('%')).collect()
     }
 

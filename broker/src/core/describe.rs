@@ -1,7 +1,9 @@
 //! Where a message is, and what each group has done with it.
 
 use serde::Serialize;
-use waybill_protocol::message::{StoredMessage, offset_msg_id, peek_properties, peek_sys_flag, properties, sys_flag};
+use waybill_protocol::message::{
+    StoredMessage, offset_msg_id, peek_properties, peek_sys_flag, properties, sys_flag,
+};
 use waybill_protocol::names::dlq_topic;
 
 use super::{Core, Match, Query, Wanted};
@@ -125,7 +127,9 @@ impl Core {
         let message = message.map_err(|error| BrokerError::Internal(error.to_string()))?;
         let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
         Ok(Described {
-            message_id: properties::get(&message.properties, properties::UNIQ_KEY).unwrap_or_default().to_owned(),
+            message_id: properties::get(&message.properties, properties::UNIQ_KEY)
+                .unwrap_or_default()
+                .to_owned(),
             offset_message_id: offset_msg_id(self.store_host, position.cast_signed()),
             state: "Stored",
             due: None,
@@ -153,7 +157,10 @@ impl Core {
             for row in self.first_held(keyspace, topic.id, answer).await? {
                 tokio::task::yield_now().await;
                 let Ok(payload) = self.store.read(row.position) else { continue };
-                if !query.wanted.names(&payload, || offset_msg_id(self.store_host, row.position.cast_signed())) {
+                if !query
+                    .wanted
+                    .names(&payload, || offset_msg_id(self.store_host, row.position.cast_signed()))
+                {
                     continue;
                 }
                 let mut described = self.described(&payload, row.position)?;
@@ -201,7 +208,11 @@ impl Core {
         Ok(of_topic)
     }
 
-    async fn group_states(&self, topic: &TopicInfo, found: &Match) -> Result<Vec<GroupState>, BrokerError> {
+    async fn group_states(
+        &self,
+        topic: &TopicInfo,
+        found: &Match,
+    ) -> Result<Vec<GroupState>, BrokerError> {
         let raw = peek_properties(&found.payload).unwrap_or_default();
         let only = (peek_sys_flag(&found.payload) & sys_flag::FOR_ONE_GROUP != 0)
             .then(|| properties::get(raw, properties::ORIGIN_GROUP).unwrap_or_default());
@@ -212,7 +223,9 @@ impl Core {
             if only.is_some_and(|only| only != name) {
                 continue;
             }
-            let Some(mut state) = self.group_state(name, group.id, topic.id, found) else { continue };
+            let Some(mut state) = self.group_state(name, group.id, topic.id, found) else {
+                continue;
+            };
             if state.state == "Commit" && !id.is_empty() {
                 let letter = self.dead_letter_of(name, id, found.entry.store_time_ms).await?;
                 if letter.is_some() {
@@ -255,13 +268,23 @@ impl Core {
     }
 
     /// The offset of the newest letter with this id among the first that died since the message was stored.
-    async fn dead_letter_of(&self, group: &str, id: &str, since_ms: i64) -> Result<Option<u64>, BrokerError> {
+    async fn dead_letter_of(
+        &self,
+        group: &str,
+        id: &str,
+        since_ms: i64,
+    ) -> Result<Option<u64>, BrokerError> {
         let name = dlq_topic(group);
         if self.catalog.topic(&name).is_none() {
             return Ok(None);
         }
-        let query =
-            Query { topic: name, wanted: Wanted::Id(id.to_owned()), since_ms, until_ms: i64::MAX - 1, max: usize::MAX };
+        let query = Query {
+            topic: name,
+            wanted: Wanted::Id(id.to_owned()),
+            since_ms,
+            until_ms: i64::MAX - 1,
+            max: usize::MAX,
+        };
         let found = self.search(&query, limits::QUERY_LETTERS_MAX).await?;
         Ok(found.matches.iter().map(|found| found.entry.offset).max())
     }

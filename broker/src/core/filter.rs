@@ -50,7 +50,9 @@ impl Filter {
             .map(|tag| (tag_hash(Some(tag)), tag.to_owned()))
             .collect();
         if tags.is_empty() {
-            return Err(BrokerError::IllegalFilter(format!("the expression {expression:?} names no tag")));
+            return Err(BrokerError::IllegalFilter(format!(
+                "the expression {expression:?} names no tag"
+            )));
         }
         if tags.len() > TAGS_MAX {
             return Err(BrokerError::IllegalFilter(format!(
@@ -123,7 +125,13 @@ mod tests {
         for expression in [None, Some(""), Some("*"), Some(" * "), Some("a||*")] {
             assert_eq!(Filter::parse(None, expression).expect("parses"), Filter::All);
         }
-        assert!(matches!(Filter::parse(Some("TAG"), Some("||")), Err(BrokerError::IllegalFilter(_))));
-        assert!(matches!(Filter::parse(Some("XPATH"), Some("a")), Err(BrokerError::IllegalFilter(_))));
+        assert!(matches!(
+            Filter::parse(Some("TAG"), Some("||")),
+            Err(BrokerError::IllegalFilter(_))
+        ));
+        assert!(matches!(
+            Filter::parse(Some("XPATH"), Some("a")),
+            Err(BrokerError::IllegalFilter(_))
+        ));
     }
 }

@@ -46,7 +46,9 @@ impl Core {
         for consumer in consumers {
             let mut changes = Vec::new();
             let Some(mut ledger) = consumer.open_ledger() else { continue };
-            let died_with = |lease: &Lease| is_over(lease).then(|| held.get(&lease.holder).copied().unwrap_or(1));
+            let died_with = |lease: &Lease| {
+                is_over(lease).then(|| held.get(&lease.holder).copied().unwrap_or(1))
+            };
             released += ledger.release_held_by(self.now(), died_with, 0, &mut changes);
             commits.extend(self.submit_if_any(&consumer, &changes));
             drop(ledger);

@@ -30,10 +30,15 @@ pub(crate) struct Holders {
 impl Holders {
     /// Loads the table, forgetting holders that no lease names any more.
     pub(crate) fn load(store: &Store, in_use: &HashSet<u32>) -> Result<Self, StoreError> {
-        let mut table = Table { next: in_use.iter().max().copied().unwrap_or(0).saturating_add(1), ..Table::default() };
+        let mut table = Table {
+            next: in_use.iter().max().copied().unwrap_or(0).saturating_add(1),
+            ..Table::default()
+        };
         let mut forgotten = Vec::new();
         for (key, value) in store.scan(Keyspace::Holder, &[])? {
-            let Ok(number) = <[u8; 4]>::try_from(key.as_ref()).map(u32::from_be_bytes) else { continue };
+            let Ok(number) = <[u8; 4]>::try_from(key.as_ref()).map(u32::from_be_bytes) else {
+                continue;
+            };
             table.next = table.next.max(number.saturating_add(1));
             match std::str::from_utf8(&value) {
                 Ok(name) if in_use.contains(&number) => {

@@ -81,14 +81,18 @@ impl Core {
             None => self.catalog.topics(),
         };
         let holder = match &query.client {
-            Some(client) => match self.holders.numbers(&[client.as_str().into()]).into_iter().next() {
-                Some(number) => Some(number),
-                None => return Ok(Vec::new()),
-            },
+            Some(client) => {
+                match self.holders.numbers(&[client.as_str().into()]).into_iter().next() {
+                    Some(number) => Some(number),
+                    None => return Ok(Vec::new()),
+                }
+            }
             None => None,
         };
         let mut views = Vec::new();
-        for (group, topic) in groups.iter().flat_map(|group| topics.iter().map(move |topic| (group, topic))) {
+        for (group, topic) in
+            groups.iter().flat_map(|group| topics.iter().map(move |topic| (group, topic)))
+        {
             let Some(consumer) = self.existing_ledger(group.id, topic.id) else { continue };
             let Some(ledger) = consumer.open_ledger() else { continue };
             let (group, topic) = (&group.config, &topic.config);
@@ -103,7 +107,11 @@ impl Core {
                     topic: topic.topic_name.clone(),
                     queue_id: queue,
                     offset,
-                    holder: self.holders.name(lease.holder).map(|name| name.to_string()).unwrap_or_default(),
+                    holder: self
+                        .holders
+                        .name(lease.holder)
+                        .map(|name| name.to_string())
+                        .unwrap_or_default(),
                     pop_time: lease.pop_time_ms,
                     invisible_time: lease.invisible_ms,
                     deadline: lease.deadline_ms(),
@@ -133,13 +141,21 @@ impl Core {
     ///
     /// # Errors
     /// [`BrokerError::TopicNotFound`], [`BrokerError::GroupNotFound`], a store that cannot be read.
-    pub fn consumer_offset(&self, group: &str, topic: &str, queue: u32) -> Result<Option<u64>, BrokerError> {
+    pub fn consumer_offset(
+        &self,
+        group: &str,
+        topic: &str,
+        queue: u32,
+    ) -> Result<Option<u64>, BrokerError> {
         let (group, topic) = (self.group(group)?, self.topic(topic)?);
-        let committed = self.store.get(Keyspace::Offset, &schema::progress_key(group.id, topic.id, queue))?;
+        let committed =
+            self.store.get(Keyspace::Offset, &schema::progress_key(group.id, topic.id, queue))?;
         if let Some(offset) = committed.and_then(|value| <[u8; 8]>::try_from(value.as_ref()).ok()) {
             return Ok(Some(u64::from_be_bytes(offset)));
         }
-        Ok(self.existing_ledger(group.id, topic.id).and_then(|consumer| consumer.open_ledger()?.committed(queue)))
+        Ok(self
+            .existing_ledger(group.id, topic.id)
+            .and_then(|consumer| consumer.open_ledger()?.committed(queue)))
     }
 
     /// Remembers the offset that a pull consumer commits. Key as of the group's progress; value: offset u64 big-endian.
@@ -155,11 +171,18 @@ impl Core {
     ) -> Result<(), BrokerError> {
         let (group, topic) = (self.group(group)?, self.topic(topic)?);
         if queue >= u32::try_from(topic.config.read_queue_nums).unwrap_or(0) {
-            return Err(BrokerError::InvalidParameter(format!("{} has no queue {queue}", topic.config.topic_name)));
+            return Err(BrokerError::InvalidParameter(format!(
+                "{} has no queue {queue}",
+                topic.config.topic_name
+            )));
         }
         self.store.admit(Admit::State)?;
         let mut batch = Batch::new();
-        batch.put(Keyspace::Offset, &schema::progress_key(group.id, topic.id, queue), &offset.to_be_bytes());
+        batch.put(
+            Keyspace::Offset,
+            &schema::progress_key(group.id, topic.id, queue),
+            &offset.to_be_bytes(),
+        );
         self.store.submit(batch).await?;
         Ok(())
     }

@@ -97,7 +97,9 @@ impl Core {
     pub(super) fn note_last_attempts(&self, consumer: &GroupTopic, changes: &[Change]) {
         let max_attempts = consumer.max_attempts.load(Ordering::Relaxed);
         let ends = changes.iter().filter_map(|change| match change {
-            Change::Put(_, _, lease) if lease.is_exhausted(max_attempts) => Some(lease.deadline_ms()),
+            Change::Put(_, _, lease) if lease.is_exhausted(max_attempts) => {
+                Some(lease.deadline_ms())
+            }
             _ => None,
         });
         if let Some(end_ms) = ends.min() {
@@ -118,7 +120,8 @@ impl Core {
     /// A store that takes no writes.
     pub async fn end_last_attempts(&self) -> Result<Step, BrokerError> {
         let now = self.now();
-        let wait = |until: Option<i64>| Step::Wait(until.map(|until| u64::try_from(until).unwrap_or(0)));
+        let wait =
+            |until: Option<i64>| Step::Wait(until.map(|until| u64::try_from(until).unwrap_or(0)));
         if self.store.admit(Admit::Append).is_err() {
             return Ok(wait(Some(now.saturating_add(FULL_MS))));
         }
@@ -127,10 +130,19 @@ impl Core {
             Err(until) => return Ok(wait(until)),
         };
         let Some(consumer) = self.existing_ledger(group, topic) else { return Ok(Step::Moved(0)) };
-        let group = self.catalog.group(&consumer.group_name).filter(|group| group.id == consumer.group);
-        let (Some(group), Some(topic)) = (group, self.catalog.topic_by_id(topic)) else { return Ok(Step::Moved(0)) };
+        let group =
+            self.catalog.group(&consumer.group_name).filter(|group| group.id == consumer.group);
+        let (Some(group), Some(topic)) = (group, self.catalog.topic_by_id(topic)) else {
+            return Ok(Step::Moved(0));
+        };
         // What was delivered once is wanted, whatever filters there are now.
-        let asked = Asked { group, topic, queues: 0..0, filter: Filter::All, consumer: Arc::clone(&consumer) };
+        let asked = Asked {
+            group,
+            topic,
+            queues: 0..0,
+            filter: Filter::All,
+            consumer: Arc::clone(&consumer),
+        };
         let Some((moved, commit)) = self.end_exhausted(&asked) else { return Ok(Step::Moved(0)) };
         commit.done().await?;
         // Successors in their message groups, and new messages under the in-flight limit.
@@ -146,9 +158,16 @@ impl Core {
         let mut changes = Vec::new();
         let mut ledger = asked.consumer.open_ledger()?;
         let now = self.now();
-        let ended = ledger.end_exhausted(now, max_attempts(&asked.group), LETTERS_MAX, &mut source, &mut changes);
+        let ended = ledger.end_exhausted(
+            now,
+            max_attempts(&asked.group),
+            LETTERS_MAX,
+            &mut source,
+            &mut changes,
+        );
         if let Some(next_ms) = ended.next_ms {
-            let together = if next_ms > now { next_ms.saturating_add(TOGETHER_MS) } else { next_ms };
+            let together =
+                if next_ms > now { next_ms.saturating_add(TOGETHER_MS) } else { next_ms };
             self.last_attempts.note((asked.group.id, asked.topic.id), together);
         }
         if changes.is_empty() {

@@ -81,7 +81,9 @@ impl LeaseClock {
 fn anchor(clock: &dyn Clock, row: Option<&Row>, latest_ms: i64, idle: bool) -> i64 {
     let (steady, wall) = (clock.steady_ms(), clock.wall_ms());
     let goes_on = match row {
-        Some(row) if !row.boot.is_empty() && row.boot == clock.boot() => steady.saturating_add(row.anchor_ms),
+        Some(row) if !row.boot.is_empty() && row.boot == clock.boot() => {
+            steady.saturating_add(row.anchor_ms)
+        }
         // Nobody counts on the distance to the wall clock any more.
         Some(row) if idle => row.seen_ms,
         Some(row) => wall.saturating_add(row.ahead_ms).max(row.seen_ms),
@@ -154,11 +156,23 @@ mod tests {
         clock.step(HOUR);
         let before = row(&clock, START, "another boot");
         clock.advance(7_000);
-        assert_eq!(starts(&clock, Some(&before), 0, false), START + 7_000, "the wall clock was an hour ahead, and is");
-        assert_eq!(starts(&clock, Some(&before), 0, true), START + HOUR + 7_000, "without leases it is the date again");
+        assert_eq!(
+            starts(&clock, Some(&before), 0, false),
+            START + 7_000,
+            "the wall clock was an hour ahead, and is"
+        );
+        assert_eq!(
+            starts(&clock, Some(&before), 0, true),
+            START + HOUR + 7_000,
+            "without leases it is the date again"
+        );
         clock.step(-2 * HOUR);
         assert_eq!(starts(&clock, Some(&before), 0, false), START, "never backwards");
         assert_eq!(starts(&clock, Some(&before), 0, true), START);
-        assert_eq!(starts(&clock, Some(&Row { boot: String::new(), ..before }), 0, false), START, "no boot is no boot");
+        assert_eq!(
+            starts(&clock, Some(&Row { boot: String::new(), ..before }), 0, false),
+            START,
+            "no boot is no boot"
+        );
     }
 }

@@ -14,7 +14,8 @@ impl Core {
     /// What is left here that somebody waits for; at most [`limits::LEFT_TOPICS_MAX`] topics are named.
     pub fn left(&self) -> LeftBody {
         // Before it is counted: what was taken until then is in the counts.
-        let mut left = LeftBody { permission: self.config.load().permission(), ..LeftBody::default() };
+        let mut left =
+            LeftBody { permission: self.config.load().permission(), ..LeftBody::default() };
         let mut topics: HashMap<String, u64> = HashMap::new();
         let mut add = |count: u64, topic: &str, of: &mut u64| {
             *of += count;

@@ -32,14 +32,17 @@ impl Core {
         let (info, commit) = {
             let mut batch = Batch::new();
             let queues = self.catalog.topic(name).map(|topic| self.topic_queues(topic.id));
-            let mut consumers = queues.as_ref().map(|queues| queues.consumers()).unwrap_or_default();
+            let mut consumers =
+                queues.as_ref().map(|queues| queues.consumers()).unwrap_or_default();
             consumers.sort_by_key(|consumer| consumer.group);
             let slots = lock_all(&consumers);
             let mut writer = self.catalog.writer();
             let old = self.catalog.topic(name);
             let wanted = make(old.as_ref().map(|old| &old.config))?;
             self.check_reserved(old.as_ref().map(|old| &old.config), &wanted)?;
-            let change = old.as_ref().and_then(|old| Some((old, ReadQueues::lowered(&old.config, &wanted)?)));
+            let change = old
+                .as_ref()
+                .and_then(|old| Some((old, ReadQueues::lowered(&old.config, &wanted)?)));
             // Held until the new settings can be seen: no send comes between the look and the change.
             let counters = match (&queues, &change) {
                 (Some(queues), Some((_, change))) => queues.counters(change.now, &self.store),
@@ -48,10 +51,15 @@ impl Core {
             let ends: Vec<_> = counters.iter().map(|counter| counter.lock()).collect();
             if let Some((old, change)) = change {
                 if queues.is_none_or(|queues| queues.id != old.id) {
-                    return Err(BrokerError::Busy(format!("{name} was replaced by another topic just now, try again")));
+                    return Err(BrokerError::Busy(format!(
+                        "{name} was replaced by another topic just now, try again"
+                    )));
                 }
-                let readers: Vec<_> =
-                    consumers.iter().zip(&slots).map(|(consumer, slot)| Reader { consumer, slot }).collect();
+                let readers: Vec<_> = consumers
+                    .iter()
+                    .zip(&slots)
+                    .map(|(consumer, slot)| Reader { consumer, slot })
+                    .collect();
                 let ends: Vec<u64> = ends.iter().map(|end| **end).collect();
                 self.check_emptied(old, change, &ends, &readers)?;
             }
@@ -60,17 +68,27 @@ impl Core {
         };
         if let Some(commit) = commit {
             commit.await?;
-            info!(topic = info.config.topic_name, queues = info.config.write_queue_nums, "topic created or changed");
+            info!(
+                topic = info.config.topic_name,
+                queues = info.config.write_queue_nums,
+                "topic created or changed"
+            );
         }
         Ok(info)
     }
 
     /// The log goes for all topics alike, so a longer time than that would be a promise that is not kept. What a topic has already is let
     /// be: the broker's time may have become shorter since, and other settings can still be changed.
-    fn check_reserved(&self, old: Option<&TopicConfig>, wanted: &TopicConfig) -> Result<(), BrokerError> {
+    fn check_reserved(
+        &self,
+        old: Option<&TopicConfig>,
+        wanted: &TopicConfig,
+    ) -> Result<(), BrokerError> {
         let all = self.config.load().file_reserved_time;
         match reserved_hours(wanted) {
-            Some(hours) if hours.unsigned_abs() > all && old.and_then(reserved_hours) != Some(hours) => {
+            Some(hours)
+                if hours.unsigned_abs() > all && old.and_then(reserved_hours) != Some(hours) =>
+            {
                 Err(BrokerError::InvalidParameter(format!(
                     "reserve.time is {hours} hours, but this broker keeps messages of all topics for {all} hours at most (fileReservedTime)"
                 )))
@@ -109,7 +127,9 @@ impl Core {
             let topic = match self.catalog.topic(name) {
                 Some(now) if now.id == topic.id => now,
                 Some(_another) => {
-                    return Err(BrokerError::Busy(format!("{name} was replaced by another topic just now, try again")));
+                    return Err(BrokerError::Busy(format!(
+                        "{name} was replaced by another topic just now, try again"
+                    )));
                 }
                 None => return Ok(()),
             };
@@ -136,14 +156,19 @@ impl Core {
             let held: usize = slots.iter().map(|slot| slot.ledger.live(self.now()).count()).sum();
             if held > 0 {
                 self.metrics.held_of_deleted(held as u64);
-                warn!(topic = name, messages = held, "the deleted topic had messages that consumers held");
+                warn!(
+                    topic = name,
+                    messages = held,
+                    "the deleted topic had messages that consumers held"
+                );
             }
             commit
         };
         self.forget_late(|consumer| consumer.topic == topic.id);
         self.topics.write().remove(&topic.id);
         let groups: Vec<_> = self.catalog.groups();
-        self.metrics.topic_deleted(name, groups.iter().map(|group| group.config.group_name.as_str()));
+        self.metrics
+            .topic_deleted(name, groups.iter().map(|group| group.config.group_name.as_str()));
         commit.await?;
         self.store.drop_topic(topic.id).await?;
         self.forget_delayed(topic.id).await?;
@@ -172,7 +197,9 @@ impl Core {
     pub async fn put_group(
         &self,
         name: &str,
-        make: impl FnOnce(Option<&SubscriptionGroupConfig>) -> Result<SubscriptionGroupConfig, BrokerError>,
+        make: impl FnOnce(
+            Option<&SubscriptionGroupConfig>,
+        ) -> Result<SubscriptionGroupConfig, BrokerError>,
     ) -> Result<Arc<GroupInfo>, BrokerError> {
         check_group_name(name)?;
         self.store.admit(Admit::State)?;
@@ -180,7 +207,11 @@ impl Core {
             let mut batch = Batch::new();
             let mut writer = self.catalog.writer();
             let old = self.catalog.group(name);
-            let info = writer.put_group(make(old.as_ref().map(|old| &old.config))?, self.date(), &mut batch)?;
+            let info = writer.put_group(
+                make(old.as_ref().map(|old| &old.config))?,
+                self.date(),
+                &mut batch,
+            )?;
             (old, info, self.submit_if_changed(batch))
         };
         let ordered = info.config.consume_message_orderly;
@@ -188,7 +219,9 @@ impl Core {
             self.reorder(info.id, ordered);
         }
         if old.is_some_and(|old| old.config.retry_max_times != info.config.retry_max_times) {
-            self.consumers_of(info.id).iter().for_each(|consumer| self.look_for_last_attempts(consumer, &info));
+            self.consumers_of(info.id)
+                .iter()
+                .for_each(|consumer| self.look_for_last_attempts(consumer, &info));
         }
         if let Some(commit) = commit {
             commit.await?;
@@ -223,7 +256,8 @@ impl Core {
         self.forget_late(|consumer| consumer.group == group.id);
         let topics: Vec<_> = self.catalog.topics();
         self.subscribed.lock().remove(&group.id);
-        self.metrics.group_deleted(name, topics.iter().map(|topic| topic.config.topic_name.as_str()));
+        self.metrics
+            .group_deleted(name, topics.iter().map(|topic| topic.config.topic_name.as_str()));
         commit.await?;
         info!(group = name, "consumer group deleted");
         Ok(())
@@ -234,7 +268,11 @@ impl Core {
     ///
     /// # Errors
     /// [`BrokerError::TopicNotFound`], or why it could not be created.
-    pub async fn topic_for_send(&self, name: &str, default_queues: i32) -> Result<Arc<TopicInfo>, BrokerError> {
+    pub async fn topic_for_send(
+        &self,
+        name: &str,
+        default_queues: i32,
+    ) -> Result<Arc<TopicInfo>, BrokerError> {
         let missing = match self.topic(name) {
             Err(missing) => missing,
             found => return found,
@@ -246,7 +284,10 @@ impl Core {
     /// What a topic that does not exist will be once a message is sent to it. None if the first message does not create it.
     pub(crate) fn topic_to_be(&self, name: &str, default_queues: i32) -> Option<TopicConfig> {
         let config = self.config.load();
-        if !config.auto_create_topic_enable || validate_topic(name).is_err() || name.starts_with('%') {
+        if !config.auto_create_topic_enable
+            || validate_topic(name).is_err()
+            || name.starts_with('%')
+        {
             return None;
         }
         let most = i32::try_from(config.default_topic_queue_nums).unwrap_or(1);
@@ -289,9 +330,14 @@ impl Core {
     /// [`BrokerError::GroupNotFound`], or why it could not be created.
     pub async fn group_for_pop(&self, name: &str) -> Result<Arc<GroupInfo>, BrokerError> {
         match self.group(name) {
-            Err(_) if self.config.load().auto_create_subscription_group && validate_group(name).is_ok() => {
-                let fresh =
-                    SubscriptionGroupConfig { group_name: name.to_owned(), ..SubscriptionGroupConfig::default() };
+            Err(_)
+                if self.config.load().auto_create_subscription_group
+                    && validate_group(name).is_ok() =>
+            {
+                let fresh = SubscriptionGroupConfig {
+                    group_name: name.to_owned(),
+                    ..SubscriptionGroupConfig::default()
+                };
                 self.put_group(name, |old| Ok(old.cloned().unwrap_or(fresh))).await
             }
             found => found,
@@ -309,13 +355,18 @@ impl Core {
         if let Some(topic) = self.catalog.topic(&name) {
             return Ok(topic.id);
         }
-        let topic = writer.put_topic(topic_config(&name, 1, BTreeMap::new()), self.date(), batch)?;
+        let topic =
+            writer.put_topic(topic_config(&name, 1, BTreeMap::new()), self.date(), batch)?;
         info!(topic = name, "dead-letter topic created");
         Ok(topic.id)
     }
 
     /// The number of the topic of messages whose transactions were given up; its rows go into `batch` if it is new.
-    pub(super) fn given_up_topic(&self, writer: &mut Writer<'_>, batch: &mut Batch) -> Result<u32, BrokerError> {
+    pub(super) fn given_up_topic(
+        &self,
+        writer: &mut Writer<'_>,
+        batch: &mut Batch,
+    ) -> Result<u32, BrokerError> {
         let name = super::transaction::GIVEN_UP_TOPIC;
         if let Some(topic) = self.catalog.topic(name) {
             return Ok(topic.id);
@@ -344,7 +395,8 @@ impl Core {
     /// A receive that came just before the deletion of its topic or group may have begun a ledger that the deletion did not see. None begins
     /// one afterwards.
     fn forget_late(&self, is_deleted: impl Fn(&GroupTopic) -> bool) {
-        let mut late: Vec<_> = self.ledgers.read().values().filter(|consumer| is_deleted(consumer)).cloned().collect();
+        let mut late: Vec<_> =
+            self.ledgers.read().values().filter(|consumer| is_deleted(consumer)).cloned().collect();
         late.sort_by_key(|consumer| (consumer.group, consumer.topic));
         let mut batch = Batch::new();
         let mut slots = lock_all(&late);
@@ -361,15 +413,22 @@ impl Core {
     /// the next start removes.
     fn forget_leases(&self, consumers: &[Arc<GroupTopic>], slots: &[MutexGuard<'_, Slot>]) {
         for (consumer, slot) in consumers.iter().zip(slots) {
-            let key = |(queue, offset, _)| schema::lease_key(consumer.group, consumer.topic, queue, offset);
+            let key = |(queue, offset, _)| {
+                schema::lease_key(consumer.group, consumer.topic, queue, offset)
+            };
             self.store.clean_up(Keyspace::Lease, slot.ledger.iter().map(key));
         }
     }
 
     /// The ledgers of a group, in the order of locks.
     pub(super) fn consumers_of(&self, group: u32) -> Vec<Arc<GroupTopic>> {
-        let mut consumers: Vec<_> =
-            self.ledgers.read().values().filter(|consumer| consumer.group == group).cloned().collect();
+        let mut consumers: Vec<_> = self
+            .ledgers
+            .read()
+            .values()
+            .filter(|consumer| consumer.group == group)
+            .cloned()
+            .collect();
         consumers.sort_by_key(|consumer| consumer.topic);
         consumers
     }
@@ -379,7 +438,8 @@ impl Core {
         for consumer in self.consumers_of(group) {
             let Some(mut ledger) = consumer.open_ledger() else { continue };
             let progress: Vec<_> = ledger.progress().collect();
-            let leases: Vec<_> = ledger.iter().map(|(queue, offset, lease)| (queue, offset, *lease)).collect();
+            let leases: Vec<_> =
+                ledger.iter().map(|(queue, offset, lease)| (queue, offset, *lease)).collect();
             *ledger = Ledger::restore(ordered, progress, leases);
             drop(ledger);
             consumer.waiters.ring_all();
@@ -393,7 +453,11 @@ fn lock_all(consumers: &[Arc<GroupTopic>]) -> Vec<MutexGuard<'_, Slot>> {
     consumers.iter().map(|consumer| consumer.ledger.lock()).collect()
 }
 
-pub(super) fn topic_config(name: &str, queues: i32, attributes: BTreeMap<String, String>) -> TopicConfig {
+pub(super) fn topic_config(
+    name: &str,
+    queues: i32,
+    attributes: BTreeMap<String, String>,
+) -> TopicConfig {
     TopicConfig {
         topic_name: name.to_owned(),
         read_queue_nums: queues,
@@ -405,7 +469,8 @@ pub(super) fn topic_config(name: &str, queues: i32, attributes: BTreeMap<String,
 
 fn check_topic_name(name: &str) -> Result<(), BrokerError> {
     // Names that the broker derives from a group's name are as long as the group's name makes them.
-    let derived = name.strip_prefix(names::DLQ_PREFIX).or_else(|| name.strip_prefix(names::RETRY_PREFIX));
+    let derived =
+        name.strip_prefix(names::DLQ_PREFIX).or_else(|| name.strip_prefix(names::RETRY_PREFIX));
     let checked = match derived {
         Some(group) => validate_group(group),
         None => validate_topic(name),
@@ -414,5 +479,6 @@ fn check_topic_name(name: &str) -> Result<(), BrokerError> {
 }
 
 fn check_group_name(name: &str) -> Result<(), BrokerError> {
-    validate_group(name).map_err(|error| BrokerError::InvalidParameter(format!("consumer group {name:?}: {error}")))
+    validate_group(name)
+        .map_err(|error| BrokerError::InvalidParameter(format!("consumer group {name:?}: {error}")))
 }

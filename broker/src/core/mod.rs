@@ -134,7 +134,8 @@ impl GroupTopic {
 impl GroupTopic {
     /// The ledger; `None` if its topic or group is gone.
     fn open_ledger(&self) -> Option<MappedMutexGuard<'_, Ledger>> {
-        MutexGuard::try_map(self.ledger.lock(), |slot| (!slot.closed).then_some(&mut slot.ledger)).ok()
+        MutexGuard::try_map(self.ledger.lock(), |slot| (!slot.closed).then_some(&mut slot.ledger))
+            .ok()
     }
 }
 

@@ -145,8 +145,10 @@ impl Core {
             return Err(BrokerError::PollingTimeout);
         }
         let _waiting = self.enter(&asked, For::Messages)?;
-        let bell =
-            asked.consumer.waiters.bell((asked.queues.len() == 1 && pop.queue_id >= 0).then_some(asked.queues.start));
+        let bell = asked
+            .consumer
+            .waiters
+            .bell((asked.queues.len() == 1 && pop.queue_id >= 0).then_some(asked.queues.start));
         loop {
             let rung = bell.notified();
             tokio::pin!(rung);
@@ -160,7 +162,8 @@ impl Core {
                 return Err(BrokerError::PollingTimeout);
             }
             let until = next_deadline.map_or(wait_end, |deadline| deadline.min(wait_end));
-            let pause = Duration::from_millis(u64::try_from(until - now).unwrap_or(0).saturating_add(1));
+            let pause =
+                Duration::from_millis(u64::try_from(until - now).unwrap_or(0).saturating_add(1));
             tokio::select! {
                 () = rung => {}
                 () = tokio::time::sleep(pause) => {}
@@ -183,14 +186,20 @@ impl Core {
     /// How many wait for a group on a topic, for messages or to be told of some.
     pub fn polling(&self, group: &str, topic: &str) -> Result<usize, BrokerError> {
         let (group, topic) = (self.group(group)?, self.topic(topic)?);
-        Ok(self.existing_ledger(group.id, topic.id).map_or(0, |consumer| consumer.waiters.waiting()))
+        Ok(self
+            .existing_ledger(group.id, topic.id)
+            .map_or(0, |consumer| consumer.waiters.waiting()))
     }
 
     /// A place among those who wait.
     fn enter(&self, asked: &Asked, what: For) -> Result<Waiting, BrokerError> {
         let config = self.config.load();
         let (here, everywhere) = (config.pop_polling_size, config.max_pop_polling_size);
-        asked.consumer.waiters.enter(what, &self.polls, here, everywhere).map_err(BrokerError::PollingFull)
+        asked
+            .consumer
+            .waiters
+            .enter(what, &self.polls, here, everywhere)
+            .map_err(BrokerError::PollingFull)
     }
 
     fn may_read(&self) -> Result<(), BrokerError> {
@@ -198,7 +207,10 @@ impl Core {
         if config.permission() & 4 != 0 {
             return Ok(());
         }
-        Err(BrokerError::NoPermission(format!("the broker[{}] pop message is forbidden", config.broker_name)))
+        Err(BrokerError::NoPermission(format!(
+            "the broker[{}] pop message is forbidden",
+            config.broker_name
+        )))
     }
 
     async fn resolve(&self, pop: &Pop) -> Result<Asked, BrokerError> {
@@ -219,7 +231,10 @@ impl Core {
         }
         let topic = self.topic(&pop.topic)?;
         if topic.config.perm & 4 == 0 {
-            return Err(BrokerError::NoPermission(format!("the topic[{}] peeking message is forbidden", pop.topic)));
+            return Err(BrokerError::NoPermission(format!(
+                "the topic[{}] peeking message is forbidden",
+                pop.topic
+            )));
         }
         let read_queues = u32::try_from(topic.config.read_queue_nums).unwrap_or(0);
         let queues = match u32::try_from(pop.queue_id) {
@@ -234,7 +249,10 @@ impl Core {
         };
         let group = self.group_for_pop(&pop.group).await?;
         if !group.config.consume_enable {
-            return Err(BrokerError::NoPermission(format!("subscription group no permission, {}", pop.group)));
+            return Err(BrokerError::NoPermission(format!(
+                "subscription group no permission, {}",
+                pop.group
+            )));
         }
         let filter = Filter::parse(pop.expression_type.as_deref(), pop.expression.as_deref())?;
         let consumer = self.ledger(&group, &topic)?;
@@ -254,7 +272,9 @@ impl Core {
         loop {
             match self.attempt(pop, asked)? {
                 Attempt::Nothing { next_deadline_ms } => return Ok((None, next_deadline_ms)),
-                Attempt::ScanOn if gone.is_cancelled() || self.stop.is_cancelled() || self.now() > scan_end => {
+                Attempt::ScanOn
+                    if gone.is_cancelled() || self.stop.is_cancelled() || self.now() > scan_end =>
+                {
                     return Err(BrokerError::PollingTimeout);
                 }
                 Attempt::ScanOn => tokio::task::yield_now().await,
@@ -270,7 +290,8 @@ impl Core {
                     }
                     // Who deletes the group or the topic closes the ledger before it forgets what was counted.
                     if let Ok(_open) = asked.open_ledger() {
-                        let (topic, group) = (&asked.topic.config.topic_name, &asked.group.config.group_name);
+                        let (topic, group) =
+                            (&asked.topic.config.topic_name, &asked.group.config.group_name);
                         self.metrics.messages_out(topic, group, &payloads);
                     }
                     return Ok((Some(answer(&pop.topic, popped, payloads)?), None));
@@ -293,7 +314,10 @@ impl Core {
             queues: asked.queues.clone(),
             max: pop.max,
             invisible_ms: pop.invisible_ms,
-            holder: pop.client_id.as_deref().map_or(0, |client| self.holders.number(client, &mut batch)),
+            holder: pop
+                .client_id
+                .as_deref()
+                .map_or(0, |client| self.holders.number(client, &mut batch)),
             attempt: pop.attempt_id.as_deref().filter(|id| !id.is_empty()).map_or(0, name_of),
             max_attempts: max_attempts(&asked.group),
             in_flight_max: self.in_flight_max(),
@@ -312,14 +336,21 @@ impl Core {
             let armed_ms = if pop.queue_id < 0 { next_deadline_ms } else { None };
             asked.consumer.armed_ms.store(armed_ms.unwrap_or(i64::MAX), Ordering::Relaxed);
         }
-        let payloads: Vec<_> =
-            popped.messages.iter().filter_map(|taken| source.take(taken.queue, taken.offset)).collect();
+        let payloads: Vec<_> = popped
+            .messages
+            .iter()
+            .filter_map(|taken| source.take(taken.queue, taken.offset))
+            .collect();
         if changes.is_empty() {
             if !batch.is_empty() {
                 // A holder seen for the first time: its number must not be known in memory only.
                 drop(self.store.submit(batch));
             }
-            return Ok(if popped.more { Attempt::ScanOn } else { Attempt::Nothing { next_deadline_ms } });
+            return Ok(if popped.more {
+                Attempt::ScanOn
+            } else {
+                Attempt::Nothing { next_deadline_ms }
+            });
         }
         schema::record(&mut batch, asked.group.id, asked.topic.id, &changes);
         self.note_last_attempts(&asked.consumer, &changes);
@@ -366,7 +397,11 @@ impl Core {
             .messages
             .iter()
             .map(|taken| super::ChangeEntry {
-                handle: super::HandleRef { queue: taken.queue, offset: taken.offset, pop_time_ms: popped.pop_time_ms },
+                handle: super::HandleRef {
+                    queue: taken.queue,
+                    offset: taken.offset,
+                    pop_time_ms: popped.pop_time_ms,
+                },
                 invisible_ms: 0,
                 by: crate::lease::ChangedBy::Return,
                 count: false,
@@ -385,7 +420,11 @@ fn name_of(attempt_id: &str) -> u32 {
 }
 
 /// Copies the messages into one body, each with its place and its attempt.
-fn answer(topic: &str, popped: Popped, payloads: Vec<(Entry, Bytes)>) -> Result<PopAnswer, BrokerError> {
+fn answer(
+    topic: &str,
+    popped: Popped,
+    payloads: Vec<(Entry, Bytes)>,
+) -> Result<PopAnswer, BrokerError> {
     // A copy there is one more attempt of the message that it is a copy of.
     let are_copies = topic.starts_with(RETRY_PREFIX);
     let size = payloads.iter().map(|(_, payload)| payload.len()).sum();
@@ -396,7 +435,8 @@ fn answer(topic: &str, popped: Popped, payloads: Vec<(Entry, Bytes)>) -> Result<
         body.extend_from_slice(payload);
         let mut message = body.split_off(start);
         let earlier = match are_copies {
-            true => StoredMessage::decode(&mut payload.clone()).map_or(0, |message| message.reconsume_times),
+            true => StoredMessage::decode(&mut payload.clone())
+                .map_or(0, |message| message.reconsume_times),
             false => 0,
         };
         let here = i32::try_from(taken.attempts.saturating_sub(1)).unwrap_or(i32::MAX);
@@ -408,7 +448,8 @@ fn answer(topic: &str, popped: Popped, payloads: Vec<(Entry, Bytes)>) -> Result<
             store_timestamp: entry.store_time_ms,
             reconsume_times,
         };
-        patch_delivery(&mut message, &delivery).map_err(|error| BrokerError::Internal(error.to_string()))?;
+        patch_delivery(&mut message, &delivery)
+            .map_err(|error| BrokerError::Internal(error.to_string()))?;
         body.unsplit(message);
         messages.push(Delivered { queue: taken.queue, offset: taken.offset });
     }

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use waybill_protocol::message::{
-    Delivery, StoredMessage, offset_msg_id, offset_of_msg_id, patch_delivery, peek_properties, properties,
+    Delivery, StoredMessage, offset_msg_id, offset_of_msg_id, patch_delivery, peek_properties,
+    properties,
 };
 
 use super::Core;
@@ -87,10 +88,15 @@ impl Core {
     }
 
     /// As [`Core::query`]; looks at `look_max` messages at most.
-    pub(super) async fn search(&self, query: &Query, look_max: usize) -> Result<QueryAnswer, BrokerError> {
+    pub(super) async fn search(
+        &self,
+        query: &Query,
+        look_max: usize,
+    ) -> Result<QueryAnswer, BrokerError> {
         let topic = self.topic(&query.topic)?;
         if let Wanted::Id(id) = &query.wanted
-            && let Some((_, found)) = self.by_message_id(id).await?.filter(|(found, _)| found.id == topic.id)
+            && let Some((_, found)) =
+                self.by_message_id(id).await?.filter(|(found, _)| found.id == topic.id)
         {
             return Ok(QueryAnswer {
                 matches: vec![found],
@@ -103,13 +109,27 @@ impl Core {
             Wanted::Id(id) => time_of_id(id),
             Wanted::Key(_) => None,
         };
-        let since_ms = made_ms.map_or(query.since_ms, |made_ms| query.since_ms.max(made_ms - CLOCKS_APART_MS));
-        let mut answer = QueryAnswer { oldest_first: made_ms.is_some(), since_ms, ..QueryAnswer::default() };
+        let since_ms =
+            made_ms.map_or(query.since_ms, |made_ms| query.since_ms.max(made_ms - CLOCKS_APART_MS));
+        let mut answer =
+            QueryAnswer { oldest_first: made_ms.is_some(), since_ms, ..QueryAnswer::default() };
         let mut cursors = Vec::new();
-        for queue in 0..u32::try_from(topic.config.read_queue_nums.max(topic.config.write_queue_nums)).unwrap_or(0) {
+        for queue in
+            0..u32::try_from(topic.config.read_queue_nums.max(topic.config.write_queue_nums))
+                .unwrap_or(0)
+        {
             let key = QueueKey { topic: topic.id, queue };
-            let (low, high) = (self.offset_at(key, since_ms)?, self.offset_at(key, query.until_ms.saturating_add(1))?);
-            cursors.push(Cursor { key, low, high, oldest_first: answer.oldest_first, chunk: Vec::new() });
+            let (low, high) = (
+                self.offset_at(key, since_ms)?,
+                self.offset_at(key, query.until_ms.saturating_add(1))?,
+            );
+            cursors.push(Cursor {
+                key,
+                low,
+                high,
+                oldest_first: answer.oldest_first,
+                chunk: Vec::new(),
+            });
         }
         let mut bytes = 0;
         while let Some((queue, entry)) = self.next_of(&mut cursors)? {
@@ -149,7 +169,10 @@ impl Core {
     }
 
     /// The message that an id of this broker names, with its topic; nothing if it names none that is in a queue.
-    async fn by_message_id(&self, id: &str) -> Result<Option<(Arc<TopicInfo>, Match)>, BrokerError> {
+    async fn by_message_id(
+        &self,
+        id: &str,
+    ) -> Result<Option<(Arc<TopicInfo>, Match)>, BrokerError> {
         let Some(position) = offset_of_msg_id(id) else { return Ok(None) };
         // An id of an old client has as many digits.
         if !offset_msg_id(self.store_host, position).eq_ignore_ascii_case(id) {
@@ -162,16 +185,22 @@ impl Core {
     ///
     /// # Errors
     /// A store that cannot be read.
-    pub async fn at_position(&self, position: u64) -> Result<Option<(Arc<TopicInfo>, Match)>, BrokerError> {
+    pub async fn at_position(
+        &self,
+        position: u64,
+    ) -> Result<Option<(Arc<TopicInfo>, Match)>, BrokerError> {
         let Ok(payload) = self.store.read(position) else { return Ok(None) };
         let Ok(message) = StoredMessage::decode(&mut payload.clone()) else { return Ok(None) };
         let Some(topic) = self.catalog.topic(&message.topic) else { return Ok(None) };
-        let queues = u32::try_from(topic.config.read_queue_nums.max(topic.config.write_queue_nums)).unwrap_or(0);
+        let queues = u32::try_from(topic.config.read_queue_nums.max(topic.config.write_queue_nums))
+            .unwrap_or(0);
         let sent_to = message.queue_id.cast_unsigned();
         // What was delayed is in its queue since it was due, which may be days and many other messages later.
-        let due_ms = properties::get(&message.properties, properties::TIMER_OUT_MS).and_then(|due| due.parse().ok());
+        let due_ms = properties::get(&message.properties, properties::TIMER_OUT_MS)
+            .and_then(|due| due.parse().ok());
         let due_ms = due_ms.filter(|due_ms| *due_ms <= self.date());
-        let since_ms = due_ms.map_or(message.store_timestamp, |due_ms| message.store_timestamp.max(due_ms));
+        let since_ms =
+            due_ms.map_or(message.store_timestamp, |due_ms| message.store_timestamp.max(due_ms));
         let mut budget = limits::QUERY_ENTRIES_MAX;
         for queue in std::iter::once(sent_to).chain((0..queues).filter(|queue| *queue != sent_to)) {
             let key = QueueKey { topic: topic.id, queue };
@@ -202,9 +231,8 @@ impl Wanted {
     fn is(&self, raw: &str) -> bool {
         match self {
             Self::Id(id) => properties::get(raw, properties::UNIQ_KEY) == Some(id),
-            Self::Key(key) => {
-                properties::get(raw, properties::KEYS).is_some_and(|keys| keys.split(' ').any(|word| word == key))
-            }
+            Self::Key(key) => properties::get(raw, properties::KEYS)
+                .is_some_and(|keys| keys.split(' ').any(|word| word == key)),
         }
     }
 }
@@ -215,8 +243,11 @@ impl Match {
     /// # Errors
     /// A stored message that is damaged.
     pub fn delivered(&self) -> Result<Bytes, BrokerError> {
-        let damaged = |error: waybill_protocol::message::MessageError| BrokerError::Internal(error.to_string());
-        let reconsume_times = StoredMessage::decode(&mut self.payload.clone()).map_err(damaged)?.reconsume_times;
+        let damaged = |error: waybill_protocol::message::MessageError| {
+            BrokerError::Internal(error.to_string())
+        };
+        let reconsume_times =
+            StoredMessage::decode(&mut self.payload.clone()).map_err(damaged)?.reconsume_times;
         let mut message = BytesMut::from(&self.payload[..]);
         let delivery = Delivery {
             queue_id: self.queue.cast_signed(),
@@ -266,7 +297,8 @@ impl Cursor {
 
 /// When an id of the official clients was made, milliseconds since 1970: `01`, address, process, seconds, sequence in hexadecimal digits.
 fn time_of_id(id: &str) -> Option<i64> {
-    let is_one = id.len() == 34 && id.starts_with("01") && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_one =
+        id.len() == 34 && id.starts_with("01") && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     let seconds = is_one.then(|| id.get(18..26)).flatten()?;
     Some(ID_EPOCH_MS + i64::from(u32::from_str_radix(seconds, 16).ok()?) * 1_000)
 }

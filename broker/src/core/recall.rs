@@ -24,9 +24,15 @@ impl Core {
     /// # Errors
     /// [`BrokerError::IllegalOperation`] for a handle of something else, or too late; [`BrokerError::NotFound`] if nothing waits under
     /// it: recalled before, or never there.
-    pub async fn recall(&self, topic: &str, handle: &RecallHandle, text: &str) -> Result<(), BrokerError> {
+    pub async fn recall(
+        &self,
+        topic: &str,
+        handle: &RecallHandle,
+        text: &str,
+    ) -> Result<(), BrokerError> {
         let info = self.topic(topic)?;
-        let illegal = |why: String| BrokerError::IllegalOperation(format!("the recall handle {why}"));
+        let illegal =
+            |why: String| BrokerError::IllegalOperation(format!("the recall handle {why}"));
         if handle.topic != topic {
             return Err(illegal(format!("is for topic {}, not for {topic}", handle.topic)));
         }
@@ -37,13 +43,18 @@ impl Core {
         let now = self.date();
         let due_ms = u64::try_from(handle.time_ms).unwrap_or(0);
         if handle.time_ms <= now {
-            return Err(illegal(format!("comes too late: the message was due at {}, it is {now}", handle.time_ms)));
+            return Err(illegal(format!(
+                "comes too late: the message was due at {}, it is {now}",
+                handle.time_ms
+            )));
         }
         self.store.admit(Admit::State)?;
         let copies = self.recall_key.allowed(text, self.copies(info.id, due_ms, handle).await?);
         let taken = match self.take_back(&copies)? {
             Ok(taken) => taken,
-            Err(Refusal::TooLate) => return Err(illegal("comes too late: the message is being delivered".into())),
+            Err(Refusal::TooLate) => {
+                return Err(illegal("comes too late: the message is being delivered".into()));
+            }
             Err(Refusal::Recalled) => {
                 let what = format!(
                     "no message {} waits in {topic} for {due_ms}: it was recalled, or never there",
@@ -63,13 +74,16 @@ impl Core {
         let mut timer = self.delays.timer.lock();
         let mut there = Vec::with_capacity(rows.len());
         for row in rows {
-            if self.store.get(Keyspace::Timer, &HeldRow::key(row.time_ms, row.position))?.is_some() {
+            if self.store.get(Keyspace::Timer, &HeldRow::key(row.time_ms, row.position))?.is_some()
+            {
                 there.push(*row);
             }
         }
         let gone = rows.iter().any(|row| row.time_ms <= self.now_unsigned());
         let mut refusal = if gone { Refusal::TooLate } else { Refusal::Recalled };
-        there.retain(|row| timer.recall(row.position).inspect_err(|refused| refusal = *refused).is_ok());
+        there.retain(|row| {
+            timer.recall(row.position).inspect_err(|refused| refusal = *refused).is_ok()
+        });
         Ok(if there.is_empty() { Err(refusal) } else { Ok(self.remove(there)) })
     }
 
@@ -92,9 +106,16 @@ impl Core {
     }
 
     /// The rows of a message that waits: the one that the handle names, and others of the same time, if they are among the first few.
-    async fn copies(&self, topic: u32, due_ms: u64, handle: &RecallHandle) -> Result<Vec<HeldRow>, BrokerError> {
+    async fn copies(
+        &self,
+        topic: u32,
+        due_ms: u64,
+        handle: &RecallHandle,
+    ) -> Result<Vec<HeldRow>, BrokerError> {
         let named = match handle.position.map(|position| HeldRow::key(due_ms, position)) {
-            Some(key) => self.store.get(Keyspace::Timer, &key)?.and_then(|value| HeldRow::read(&key, &value)),
+            Some(key) => {
+                self.store.get(Keyspace::Timer, &key)?.and_then(|value| HeldRow::read(&key, &value))
+            }
             None => None,
         };
         let (from, to) = (HeldRow::key(due_ms, 0), HeldRow::key(due_ms.saturating_add(1), 0));
@@ -102,11 +123,13 @@ impl Core {
         // A copy is as long as the message, and has its tag.
         let like = |row: &HeldRow| {
             named.is_none_or(|named| {
-                (named.len, named.tag_hash) == (row.len, row.tag_hash) && named.position != row.position
+                (named.len, named.tag_hash) == (row.len, row.tag_hash)
+                    && named.position != row.position
             })
         };
         let near = near.iter().filter_map(|(key, value)| HeldRow::read(key, value)).filter(like);
-        let rows: Vec<HeldRow> = named.into_iter().chain(near).filter(|row| row.queue.topic == topic).collect();
+        let rows: Vec<HeldRow> =
+            named.into_iter().chain(near).filter(|row| row.queue.topic == topic).collect();
         let mut bytes = 0;
         let mut copies = Vec::new();
         for row in rows {
@@ -128,7 +151,8 @@ impl Core {
             Err(StoreError::NotFound(_)) => return Ok(false),
             payload => payload?,
         };
-        let raw = peek_properties(&payload).map_err(|error| BrokerError::Internal(error.to_string()))?;
+        let raw =
+            peek_properties(&payload).map_err(|error| BrokerError::Internal(error.to_string()))?;
         Ok(properties::get(raw, properties::UNIQ_KEY) == Some(id))
     }
 
@@ -149,7 +173,8 @@ impl Core {
                 let mut timer = self.delays.timer.lock();
                 let Some(page) = pages.next() else { break };
                 let rows = readable(page?, &mut Vec::new());
-                let free = |row: &HeldRow| row.queue.topic == topic && timer.recall(row.position).is_ok();
+                let free =
+                    |row: &HeldRow| row.queue.topic == topic && timer.recall(row.position).is_ok();
                 self.remove(rows.into_iter().filter(free).collect())
             };
             dropped += self.gone(taken).await?;

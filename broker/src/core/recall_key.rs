@@ -27,7 +27,9 @@ impl RecallKey {
     pub(super) fn load(store: &Store) -> Result<Self, BrokerError> {
         let row = store.get(Keyspace::Meta, KEY)?;
         let known = row.as_deref().and_then(|row| row.split_first_chunk::<SECRET_BYTES>());
-        if let Some((secret, since)) = known.and_then(|(secret, since)| Some((secret, since.try_into().ok()?))) {
+        if let Some((secret, since)) =
+            known.and_then(|(secret, since)| Some((secret, since.try_into().ok()?)))
+        {
             return Ok(Self::new(secret, u64::from_be_bytes(since)));
         }
         let mut secret = [0; SECRET_BYTES];
@@ -55,7 +57,9 @@ impl RecallKey {
     /// The messages that the bearer of this text may take back.
     pub(super) fn allowed(&self, text: &str, mut rows: Vec<HeldRow>) -> Vec<HeldRow> {
         let signed = RecallHandle::signature(text);
-        if !signed.is_some_and(|(words, signature)| hmac::verify(&self.key, words.as_bytes(), &signature).is_ok()) {
+        if !signed.is_some_and(|(words, signature)| {
+            hmac::verify(&self.key, words.as_bytes(), &signature).is_ok()
+        }) {
             rows.retain(|row| row.position < self.since);
         }
         rows

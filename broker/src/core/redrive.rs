@@ -122,7 +122,8 @@ impl Core {
     ) -> Result<Vec<Ready>, BrokerError> {
         let (mut ready, mut bytes) = (Vec::new(), 0);
         let most = self.payload_bytes_max().min(limits::REDRIVE_BYTES_MAX);
-        let queues = u32::try_from(dead.config.read_queue_nums.max(dead.config.write_queue_nums)).unwrap_or(0);
+        let queues = u32::try_from(dead.config.read_queue_nums.max(dead.config.write_queue_nums))
+            .unwrap_or(0);
         for queue in redrive.from.0..queues {
             let key = QueueKey { topic: dead.id, queue };
             let (min, end) = self.store.bounds(key);
@@ -133,20 +134,26 @@ impl Core {
                     break;
                 }
                 for entry in entries {
-                    let full = ready.len() >= redrive.max || answer.looked_at >= limits::REDRIVE_LOOK_MAX;
+                    let full =
+                        ready.len() >= redrive.max || answer.looked_at >= limits::REDRIVE_LOOK_MAX;
                     if full || bytes > 0 && bytes + entry.len as usize > most {
                         answer.next = Some((queue, entry.offset));
                         return Ok(ready);
                     }
                     at = entry.offset + 1;
                     answer.looked_at += 1;
-                    let too_young = redrive.stored_until_ms.is_some_and(|until| entry.store_time_ms > until);
+                    let too_young =
+                        redrive.stored_until_ms.is_some_and(|until| entry.store_time_ms > until);
                     if too_young || marks.has(key, entry.offset) {
                         continue;
                     }
                     let payload = match self.store.read(entry.position) {
                         Err(gone @ (StoreError::NotFound(_) | StoreError::Corrupt { .. })) => {
-                            let letter = Letter { queue_id: queue, offset: entry.offset, ..Letter::default() };
+                            let letter = Letter {
+                                queue_id: queue,
+                                offset: entry.offset,
+                                ..Letter::default()
+                            };
                             let letter = letter.refuse(format!("it cannot be read: {gone}"));
                             if redrive.wants(&letter) {
                                 answer.refused.push(letter);
@@ -168,16 +175,27 @@ impl Core {
     }
 
     /// Whether a letter can go back, and where to.
-    fn judge_letter(&self, group: &str, queue: u32, entry: &Entry, mut payload: Bytes) -> Result<Ready, Letter> {
-        let mut letter =
-            Letter { queue_id: queue, offset: entry.offset, died_at: entry.store_time_ms, ..Letter::default() };
+    fn judge_letter(
+        &self,
+        group: &str,
+        queue: u32,
+        entry: &Entry,
+        mut payload: Bytes,
+    ) -> Result<Ready, Letter> {
+        let mut letter = Letter {
+            queue_id: queue,
+            offset: entry.offset,
+            died_at: entry.store_time_ms,
+            ..Letter::default()
+        };
         let message = match StoredMessage::decode(&mut payload) {
             Ok(message) => message,
             Err(error) => return Err(letter.refuse(format!("it is damaged: {error}"))),
         };
         let property = |name: &str| properties::get(&message.properties, name).map(str::to_owned);
         letter.message_id = property(properties::UNIQ_KEY).unwrap_or_default();
-        let origin = [properties::REAL_TOPIC, properties::DLQ_ORIGIN_TOPIC, properties::RETRY_TOPIC];
+        let origin =
+            [properties::REAL_TOPIC, properties::DLQ_ORIGIN_TOPIC, properties::RETRY_TOPIC];
         let Some(origin) = origin.into_iter().find_map(property) else {
             return Err(letter.refuse("it does not say where it came from".to_owned()));
         };
@@ -213,13 +231,17 @@ impl Core {
             message.store_timestamp = now;
             message.store_host = self.store_host;
             match encode(&message) {
-                Ok(encoded) => by_queue.entry((topic.id, queue)).or_default().push((letter, encoded)),
+                Ok(encoded) => {
+                    by_queue.entry((topic.id, queue)).or_default().push((letter, encoded))
+                }
                 Err(error) => answer.refused.push(letter.refuse(error.to_string())),
             }
             topics.insert(topic.id, topic);
         }
-        let counters: Vec<_> =
-            by_queue.keys().map(|(topic, queue)| self.topic_queues(*topic).next_offset(*queue, &self.store)).collect();
+        let counters: Vec<_> = by_queue
+            .keys()
+            .map(|(topic, queue)| self.topic_queues(*topic).next_offset(*queue, &self.store))
+            .collect();
         let mut batch = Batch::new();
         let mut arrivals = BTreeSet::new();
         let mut moved: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
@@ -228,7 +250,10 @@ impl Core {
         for (counter, ((topic, queue), letters)) in counters.iter().zip(by_queue) {
             let mut next = counter.lock();
             // The topic may be another one since the look, or have fewer queues.
-            let name = topics.get(&topic).map(|topic| topic.config.topic_name.as_str()).unwrap_or_default();
+            let name = topics
+                .get(&topic)
+                .map(|topic| topic.config.topic_name.as_str())
+                .unwrap_or_default();
             let now = self.catalog.topic(name).filter(|now| now.id == topic);
             for (letter, encoded) in letters {
                 let refusal = match &now {
@@ -257,7 +282,8 @@ impl Core {
     /// The queue that the message was in, if the topic has it still; else that of its message group, or any.
     fn queue_for(&self, message: &StoredMessage, topic: &TopicInfo) -> u32 {
         let queues = u32::try_from(topic.config.write_queue_nums).unwrap_or(0).max(1);
-        let was = properties::get(&message.properties, properties::REAL_QID).and_then(|queue| queue.parse().ok());
+        let was = properties::get(&message.properties, properties::REAL_QID)
+            .and_then(|queue| queue.parse().ok());
         let group = properties::get(&message.properties, properties::SHARDING_KEY);
         match (was.filter(|queue| *queue < queues), group) {
             (Some(queue), _) => queue,

@@ -48,15 +48,22 @@ impl Redriven {
 impl Marks {
     /// Whether the letter at this offset went back.
     pub(super) fn has(&self, queue: QueueKey, offset: u64) -> bool {
-        let bits = self.topics.get(&queue.topic).and_then(|blocks| blocks.get(&(queue.queue, offset / BLOCK)));
-        bits.is_some_and(|bits| bits.get(byte_of(offset)).is_some_and(|byte| byte & bit_of(offset) != 0))
+        let bits = self
+            .topics
+            .get(&queue.topic)
+            .and_then(|blocks| blocks.get(&(queue.queue, offset / BLOCK)));
+        bits.is_some_and(|bits| {
+            bits.get(byte_of(offset)).is_some_and(|byte| byte & bit_of(offset) != 0)
+        })
     }
 
     /// How many of the letters from `min` on went back.
     pub(super) fn count(&self, queue: QueueKey, min: u64) -> u64 {
         let Some(blocks) = self.topics.get(&queue.topic) else { return 0 };
         let all = blocks.range((queue.queue, min / BLOCK)..=(queue.queue, u64::MAX));
-        let ones: u64 = all.map(|(_, bits)| bits.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()).sum();
+        let ones: u64 = all
+            .map(|(_, bits)| bits.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>())
+            .sum();
         let before = (min / BLOCK * BLOCK..min).filter(|offset| self.has(queue, *offset)).count();
         ones.saturating_sub(before as u64)
     }
@@ -64,8 +71,10 @@ impl Marks {
     /// Marks letters of one queue, whose oldest is at `min`; what was marked before that is forgotten.
     pub(super) fn mark(&mut self, queue: QueueKey, min: u64, offsets: &[u64], batch: &mut Batch) {
         let blocks = self.topics.entry(queue.topic).or_default();
-        let old: Vec<_> =
-            blocks.range((queue.queue, 0)..(queue.queue, min / BLOCK)).map(|((_, block), _)| *block).collect();
+        let old: Vec<_> = blocks
+            .range((queue.queue, 0)..(queue.queue, min / BLOCK))
+            .map(|((_, block), _)| *block)
+            .collect();
         for block in old {
             blocks.remove(&(queue.queue, block));
             batch.delete(Keyspace::Redriven, &key(queue, block));

@@ -47,7 +47,10 @@ impl Core {
             None => 0..read_queues,
             Some(queue) if queue < read_queues => queue..queue + 1,
             Some(queue) => {
-                return Err(BrokerError::InvalidParameter(format!("{} has no queue {queue}", reset.topic)));
+                return Err(BrokerError::InvalidParameter(format!(
+                    "{} has no queue {queue}",
+                    reset.topic
+                )));
             }
         };
         self.store.admit(Admit::State)?;
@@ -56,8 +59,11 @@ impl Core {
             let gone = || BrokerError::TopicNotFound(reset.topic.clone());
             let mut ledger = consumer.open_ledger().ok_or_else(gone)?;
             // Under the lock: what retention decides later it makes this ledger leave behind, too.
-            let offset = |queue| Ok((queue, self.reset_offset(QueueKey { topic: topic.id, queue }, reset.to)?));
-            let offsets = queues.map(offset).collect::<Result<BTreeMap<u32, u64>, BrokerError>>()?;
+            let offset = |queue| {
+                Ok((queue, self.reset_offset(QueueKey { topic: topic.id, queue }, reset.to)?))
+            };
+            let offsets =
+                queues.map(offset).collect::<Result<BTreeMap<u32, u64>, BrokerError>>()?;
             let (mut changes, now) = (Vec::new(), self.now());
             for (queue, offset) in &offsets {
                 ledger.reset(now, *queue, *offset, &mut changes);
@@ -118,7 +124,8 @@ impl Core {
                 drop(self.store.submit(std::mem::take(&mut batch)));
             }
         }
-        let done: Vec<Change> = moved.iter().map(|(queue, progress)| Change::Progress(*queue, *progress)).collect();
+        let done: Vec<Change> =
+            moved.iter().map(|(queue, progress)| Change::Progress(*queue, *progress)).collect();
         schema::record(&mut batch, group, topic, &done);
         self.store.submit(batch)
     }

@@ -54,7 +54,8 @@ impl Core {
         let catalog = Catalog::load(&store)?;
         let mut rows: HashMap<(u32, u32), Rows> = HashMap::new();
         for (key, value) in store.scan(Keyspace::Progress, &[])? {
-            let row = schema::read_progress(&key, &value).map_err(|error| BrokerError::Internal(error.to_string()))?;
+            let row = schema::read_progress(&key, &value)
+                .map_err(|error| BrokerError::Internal(error.to_string()))?;
             let of_ledger = rows.entry((row.group, row.topic)).or_default();
             of_ledger.progress.push((row.queue, row.progress));
             if row.being_reset {
@@ -63,7 +64,8 @@ impl Core {
         }
         let mut holders = HashSet::new();
         for (key, value) in store.scan(Keyspace::Lease, &[])? {
-            let row = schema::read_lease(&key, &value).map_err(|error| BrokerError::Internal(error.to_string()))?;
+            let row = schema::read_lease(&key, &value)
+                .map_err(|error| BrokerError::Internal(error.to_string()))?;
             let of_ledger = rows.entry((row.group, row.topic)).or_default();
             if of_ledger.being_reset.iter().any(|(queue, _)| *queue == row.queue) {
                 of_ledger.void.push((row.queue, row.offset));
@@ -72,15 +74,19 @@ impl Core {
             holders.insert(row.lease.holder);
             of_ledger.leases.push((row.queue, row.offset, row.lease));
         }
-        let lease_clock = LeaseClock::restore(Arc::clone(&clock), &store, latest_ms(&rows), holders.is_empty())?;
+        let lease_clock =
+            LeaseClock::restore(Arc::clone(&clock), &store, latest_ms(&rows), holders.is_empty())?;
         let holders = Holders::load(&store, &holders)?;
         let recall_key = RecallKey::load(&store)?;
         let delays = Delays::new(config.timer_precision_ms);
-        let redriven = Redriven::load(&store, &catalog.topics().iter().map(|topic| topic.id).collect())?;
+        let redriven =
+            Redriven::load(&store, &catalog.topics().iter().map(|topic| topic.id).collect())?;
         let transactions = Mutex::new(super::transaction::restore(&config, &store)?);
         let core = Self {
             store_host: SocketAddr::new(
-                without_brackets(&config.broker_host).parse().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
+                without_brackets(&config.broker_host)
+                    .parse()
+                    .unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
                 port,
             ),
             config: in_force,
@@ -109,7 +115,8 @@ impl Core {
     }
 
     fn adopt(&self, rows: HashMap<(u32, u32), Rows>) {
-        let groups: HashMap<u32, _> = self.catalog.groups().into_iter().map(|group| (group.id, group)).collect();
+        let groups: HashMap<u32, _> =
+            self.catalog.groups().into_iter().map(|group| (group.id, group)).collect();
         let topics: HashSet<u32> = self.catalog.topics().iter().map(|topic| topic.id).collect();
         let (mut ledgers, mut leases) = (0, 0);
         for ((group, topic), rows) in rows {
@@ -120,15 +127,22 @@ impl Core {
             ledgers += 1;
             leases += rows.leases.len();
             if !rows.being_reset.is_empty() {
-                info!(group, topic, leases = rows.void.len(), "a reset that was not ended is ended");
+                info!(
+                    group,
+                    topic,
+                    leases = rows.void.len(),
+                    "a reset that was not ended is ended"
+                );
                 // Nothing is written of this ledger before it.
                 drop(self.end_reset(group, topic, rows.void.into_iter(), &rows.being_reset));
             }
-            let ledger = Ledger::restore(info.config.consume_message_orderly, rows.progress, rows.leases);
+            let ledger =
+                Ledger::restore(info.config.consume_message_orderly, rows.progress, rows.leases);
             if ledger.has_suspects() {
                 self.suspects.add(group);
             }
-            let consumer = Arc::new(GroupTopic::new(info, topic, ledger, self.subscribed_by(group)));
+            let consumer =
+                Arc::new(GroupTopic::new(info, topic, ledger, self.subscribed_by(group)));
             self.look_for_last_attempts(&consumer, info);
             self.topic_queues(topic).add_consumer(Arc::clone(&consumer));
             self.ledgers.write().insert((group, topic), consumer);
@@ -140,9 +154,15 @@ impl Core {
 impl Core {
     /// A pop that met the deletion of its topic or group may have written these rows after it; numbers are never reused.
     fn sweep(&self, group: u32, topic: u32, rows: &Rows) {
-        let progress = rows.progress.iter().map(|(queue, _)| schema::progress_key(group, topic, *queue));
-        let leases = rows.leases.iter().map(|(queue, offset, _)| (*queue, *offset)).chain(rows.void.iter().copied());
-        let leases: Vec<_> = leases.map(|(queue, offset)| schema::lease_key(group, topic, queue, offset)).collect();
+        let progress =
+            rows.progress.iter().map(|(queue, _)| schema::progress_key(group, topic, *queue));
+        let leases = rows
+            .leases
+            .iter()
+            .map(|(queue, offset, _)| (*queue, *offset))
+            .chain(rows.void.iter().copied());
+        let leases: Vec<_> =
+            leases.map(|(queue, offset)| schema::lease_key(group, topic, queue, offset)).collect();
         warn!(group, topic, leases = leases.len(), "rows of a deleted group or topic are removed");
         self.store.clean_up(Keyspace::Progress, progress);
         self.store.clean_up(Keyspace::Lease, leases);
@@ -152,7 +172,8 @@ impl Core {
 /// The latest lease time that these rows name.
 fn latest_ms(rows: &HashMap<(u32, u32), Rows>) -> i64 {
     let leases = rows.values().flat_map(|rows| &rows.leases).map(|(_, _, lease)| lease.pop_time_ms);
-    let floors = rows.values().flat_map(|rows| &rows.progress).map(|(_, progress)| progress.pop_floor_ms);
+    let floors =
+        rows.values().flat_map(|rows| &rows.progress).map(|(_, progress)| progress.pop_floor_ms);
     leases.chain(floors).max().unwrap_or(0)
 }
 

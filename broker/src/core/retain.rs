@@ -32,14 +32,20 @@ impl Core {
     }
 
     /// The lowest position of these messages (queue, offset) of one queue, in order.
-    async fn lowest_of_queue(&self, topic: u32, mut wanted: &[(u32, u64)]) -> Result<Option<u64>, StoreError> {
+    async fn lowest_of_queue(
+        &self,
+        topic: u32,
+        mut wanted: &[(u32, u64)],
+    ) -> Result<Option<u64>, StoreError> {
         let mut lowest = None;
         while let Some((queue, first)) = wanted.first() {
             let entries = self.store.entries(QueueKey { topic, queue: *queue }, *first, ENTRIES)?;
             let Some(last) = entries.last() else { break };
             let here = wanted.partition_point(|(_, offset)| *offset <= last.offset);
             let (of_chunk, rest) = wanted.split_at(here);
-            let held = entries.iter().filter(|entry| of_chunk.binary_search_by_key(&entry.offset, |row| row.1).is_ok());
+            let held = entries
+                .iter()
+                .filter(|entry| of_chunk.binary_search_by_key(&entry.offset, |row| row.1).is_ok());
             lowest = lowest.into_iter().chain(held.map(|entry| entry.position)).min();
             wanted = rest;
             tokio::task::yield_now().await;
@@ -50,7 +56,10 @@ impl Core {
     /// Has all groups leave behind what is below these offsets, because it is to go: but for what somebody holds, it is done for them, and
     /// for those that come later, too.
     /// `false` if somebody holds some of it; that must not go yet.
-    pub(crate) async fn leave_behind(&self, mins: &HashMap<QueueKey, u64>) -> Result<bool, BrokerError> {
+    pub(crate) async fn leave_behind(
+        &self,
+        mins: &HashMap<QueueKey, u64>,
+    ) -> Result<bool, BrokerError> {
         let mut of_topic: HashMap<u32, Vec<(u32, u64)>> = HashMap::new();
         for (key, min) in mins {
             of_topic.entry(key.topic).or_default().push((key.queue, *min));
@@ -72,7 +81,11 @@ impl Core {
         Ok(nothing_left)
     }
 
-    fn leave_behind_one(&self, consumer: &GroupTopic, mins: &[(u32, u64)]) -> (bool, Option<Commit>) {
+    fn leave_behind_one(
+        &self,
+        consumer: &GroupTopic,
+        mins: &[(u32, u64)],
+    ) -> (bool, Option<Commit>) {
         let Some(mut ledger) = consumer.open_ledger() else { return (true, None) };
         let mut changes = Vec::new();
         let done = ledger.leave_behind(self.now(), mins, &mut changes);
@@ -91,7 +104,12 @@ impl Core {
         Ok(messages)
     }
 
-    async fn drop_old_of_topic(&self, topic: &TopicInfo, hours: i64, lived: &Lived) -> Result<u64, BrokerError> {
+    async fn drop_old_of_topic(
+        &self,
+        topic: &TopicInfo,
+        hours: i64,
+        lived: &Lived,
+    ) -> Result<u64, BrokerError> {
         let is_old = |stored_ms| lived.age_ms(stored_ms) > hours.saturating_mul(3_600_000);
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
         let mut mins = HashMap::new();
@@ -115,13 +133,18 @@ impl Core {
                 }
             }
         }
-        let messages = mins.iter().map(|(key, min)| min.saturating_sub(self.store.bounds(*key).0)).sum();
+        let messages =
+            mins.iter().map(|(key, min)| min.saturating_sub(self.store.bounds(*key).0)).sum();
         self.store.trim(mins).await?;
         Ok(messages)
     }
 
     /// The offset of the first message of a queue that is not old.
-    async fn first_younger(&self, key: QueueKey, is_old: impl Fn(i64) -> bool) -> Result<u64, StoreError> {
+    async fn first_younger(
+        &self,
+        key: QueueKey,
+        is_old: impl Fn(i64) -> bool,
+    ) -> Result<u64, StoreError> {
         let (mut at, next) = self.store.bounds(key);
         while at < next {
             let entries = self.store.entries(key, at, ENTRIES)?;

@@ -101,7 +101,9 @@ impl Core {
             let mut batch = Batch::new();
             for (message, due_ms) in encoded.iter().zip(&delays) {
                 match due_ms {
-                    Some(due_ms) => batch.hold(Keyspace::Timer, *due_ms, key, message.meta, &message.payload),
+                    Some(due_ms) => {
+                        batch.hold(Keyspace::Timer, *due_ms, key, message.meta, &message.payload)
+                    }
                     None => {
                         batch.append(key, *next, message.meta, &message.payload);
                         *next += 1;
@@ -148,7 +150,10 @@ impl Core {
         self.store.admit(Admit::Append)?;
         let topic = self.topic_for_send(&send.topic, send.default_queues).await?;
         if topic.config.perm & 2 == 0 {
-            return Err(BrokerError::NoPermission(format!("the topic[{}] sending message is forbidden", send.topic)));
+            return Err(BrokerError::NoPermission(format!(
+                "the topic[{}] sending message is forbidden",
+                send.topic
+            )));
         }
         let write_queues = u32::try_from(topic.config.write_queue_nums).unwrap_or(0);
         let queues = self.topic_queues(topic.id);
@@ -166,7 +171,10 @@ impl Core {
         if config.permission() & 2 != 0 {
             return Ok(config.max_message_size);
         }
-        Err(BrokerError::NoPermission(format!("the broker[{}] sending message is forbidden", config.broker_name)))
+        Err(BrokerError::NoPermission(format!(
+            "the broker[{}] sending message is forbidden",
+            config.broker_name
+        )))
     }
 
     /// Whether messages of so many bytes fit into one batch. Asked before anything is changed: the store would refuse it too late.
@@ -231,11 +239,15 @@ pub(super) fn check_queue(topic: &TopicInfo, queue: u32) -> Result<(), BrokerErr
 
 /// Encodes a message for the store.
 pub(super) fn encode(message: &StoredMessage) -> Result<Encoded, BrokerError> {
-    let mut payload =
-        BytesMut::with_capacity(message.body.len() + message.properties.len() + message.topic.len() + 128);
+    let mut payload = BytesMut::with_capacity(
+        message.body.len() + message.properties.len() + message.topic.len() + 128,
+    );
     message.encode(&mut payload).map_err(|error| BrokerError::Illegal(error.to_string()))?;
     let tag = properties::get(&message.properties, properties::TAGS);
-    Ok(Encoded { meta: EntryMeta { tag_hash: tag_hash(tag), store_time_ms: message.store_timestamp }, payload })
+    Ok(Encoded {
+        meta: EntryMeta { tag_hash: tag_hash(tag), store_time_ms: message.store_timestamp },
+        payload,
+    })
 }
 
 fn check_message(message: &OutgoingMessage, body_max: usize) -> Result<(), BrokerError> {

@@ -35,7 +35,8 @@ impl Core {
     /// As [`Core::forward_to_dead_letters`]; a missing group; for a copy as [`Core::send`].
     pub async fn send_back(&self, back: &SendBack) -> Result<(), BrokerError> {
         let group = self.group(&back.forward.group)?;
-        let retries = u32::try_from(back.retries.unwrap_or(group.config.retry_max_times)).unwrap_or(0);
+        let retries =
+            u32::try_from(back.retries.unwrap_or(group.config.retry_max_times)).unwrap_or(0);
         let Some(level) = u32::try_from(back.delay_level).ok() else {
             return self.forward_to_dead_letters(&back.forward).await;
         };
@@ -47,14 +48,16 @@ impl Core {
             return self.retry_copy(back, &group, retries, delay_ms).await;
         };
         let consumer = self.consumer(&back.forward.group, &back.forward.topic)?;
-        let lease = consumer.and_then(|consumer| consumer.open_ledger()?.get(handle.queue, handle.offset).copied());
+        let lease = consumer
+            .and_then(|consumer| consumer.open_ledger()?.get(handle.queue, handle.offset).copied());
         let attempts = lease.map_or(1, |lease| lease.counted());
         if attempts > retries {
             return self.forward_to_dead_letters(&back.forward).await;
         }
         let invisible_ms = delay_ms(attempts);
         let by = ChangedBy::Client;
-        let entry = ChangeEntry { handle, invisible_ms, count: true, by, named: None, died_with: None };
+        let entry =
+            ChangeEntry { handle, invisible_ms, count: true, by, named: None, died_with: None };
         let outcomes = self.change(&back.forward.group, &back.forward.topic, &[entry]).await?;
         match outcomes.first() {
             Some(ChangeOutcome::Changed { .. } | ChangeOutcome::AlreadyDone) => Ok(()),
@@ -87,7 +90,11 @@ impl Core {
             self.put_topic(&name, |old| Ok(old.cloned().unwrap_or(fresh))).await?;
         }
         let id = offset_msg_id(self.store_host, position.cast_signed());
-        let raw = copy_properties(&message, &id, delay_ms(earlier.saturating_add(1)).min(self.delay_max_ms()));
+        let raw = copy_properties(
+            &message,
+            &id,
+            delay_ms(earlier.saturating_add(1)).min(self.delay_max_ms()),
+        );
         let copy = OutgoingMessage { flag: message.flag, body: message.body, properties: raw };
         let send = Send {
             topic: name,
@@ -115,9 +122,10 @@ fn copy_properties(message: &StoredMessage, message_id: &str, delay_ms: i64) -> 
     ] {
         properties::remove(&mut raw, name);
     }
-    for (name, value) in
-        [(properties::RETRY_TOPIC, message.topic.as_str()), (properties::ORIGIN_MESSAGE_ID, message_id)]
-    {
+    for (name, value) in [
+        (properties::RETRY_TOPIC, message.topic.as_str()),
+        (properties::ORIGIN_MESSAGE_ID, message_id),
+    ] {
         if properties::get(&raw, name).is_none() {
             properties::set(&mut raw, name, value);
         }

@@ -23,7 +23,11 @@ impl ReadQueues {
     pub(super) fn lowered(now: &TopicConfig, wanted: &TopicConfig) -> Option<Self> {
         let number = |number: i32| u32::try_from(number).unwrap_or(0);
         let write = number(wanted.write_queue_nums);
-        let change = Self { now: number(now.read_queue_nums), wanted: number(wanted.read_queue_nums), write };
+        let change = Self {
+            now: number(now.read_queue_nums),
+            wanted: number(wanted.read_queue_nums),
+            write,
+        };
         (change.wanted < change.now).then_some(change)
     }
 }
@@ -73,7 +77,9 @@ impl Core {
                     let groups = self.catalog.groups();
                     let group = groups.iter().find(|group| group.id == reader.group);
                     let name = group.map_or("?", |group| group.config.group_name.as_str());
-                    let whose = format!("that consumer group {name} has not finished ({open} of them given out)");
+                    let whose = format!(
+                        "that consumer group {name} has not finished ({open} of them given out)"
+                    );
                     return Err(holds(open + unread, &whose));
                 }
             }

@@ -39,7 +39,18 @@ impl<'a> Messages<'a> {
         let Asked { group, topic, filter, .. } = asked;
         let (topic, group) = (topic.id, group.config.group_name.as_str());
         let (chunks, found) = (HashMap::new(), HashMap::new());
-        Self { store, left_behind, metrics, topic, group, filter, chunks, found, bytes: 0, bytes_max }
+        Self {
+            store,
+            left_behind,
+            metrics,
+            topic,
+            group,
+            filter,
+            chunks,
+            found,
+            bytes: 0,
+            bytes_max,
+        }
     }
 
     /// The entry and the payload of a message that was found good; `None` for any other.
@@ -68,7 +79,8 @@ impl<'a> Messages<'a> {
         }
         // Read before the ledger decides: what it gives out is known to be readable and whole.
         let payload = self.store.read(entry.position)?;
-        if by_hash.is_none() && !peek_properties(&payload).is_ok_and(|raw| self.filter.matches(raw)) {
+        if by_hash.is_none() && !peek_properties(&payload).is_ok_and(|raw| self.filter.matches(raw))
+        {
             return Ok(Verdict::Filtered);
         }
         if peek_sys_flag(&payload) & sys_flag::FOR_ONE_GROUP != 0 && !is_for(self.group, &payload) {
@@ -82,7 +94,8 @@ impl<'a> Messages<'a> {
 
 /// Whether a message that is for one group is for this one.
 fn is_for(group: &str, payload: &Bytes) -> bool {
-    peek_properties(payload).is_ok_and(|raw| properties::get(raw, properties::ORIGIN_GROUP) == Some(group))
+    peek_properties(payload)
+        .is_ok_and(|raw| properties::get(raw, properties::ORIGIN_GROUP) == Some(group))
 }
 
 fn find(chunk: &[Entry], offset: u64) -> Option<Entry> {
@@ -120,7 +133,8 @@ impl Source for Messages<'_> {
     fn message_group(&mut self, queue: u32, offset: u64) -> Option<u32> {
         let group_of = |payload: &Bytes| {
             let raw = peek_properties(payload).ok()?;
-            properties::get(raw, properties::SHARDING_KEY).map(|group| java_hash(group).cast_unsigned())
+            properties::get(raw, properties::SHARDING_KEY)
+                .map(|group| java_hash(group).cast_unsigned())
         };
         if let Some((_, payload)) = self.found.get(&(queue, offset)) {
             return group_of(payload);

@@ -46,8 +46,8 @@ impl Seen {
             return;
         }
         if self.clients.len() >= CLIENTS_MAX
-            && let Some(oldest) =
-                (0..self.clients.len()).min_by_key(|at| self.clients.get(*at).map(|(_, at_ms)| *at_ms))
+            && let Some(oldest) = (0..self.clients.len())
+                .min_by_key(|at| self.clients.get(*at).map(|(_, at_ms)| *at_ms))
         {
             self.clients.swap_remove(oldest);
         }
@@ -67,14 +67,18 @@ impl Subscriptions {
         let state = &mut *state;
         for seen in &mut state.seen {
             // A client that asks for something else now is not two clients.
-            seen.clients
-                .retain(|(known, at_ms)| is_fresh(*at_ms, now_ms) && (known != client || seen.filter == filter));
+            seen.clients.retain(|(known, at_ms)| {
+                is_fresh(*at_ms, now_ms) && (known != client || seen.filter == filter)
+            });
         }
         state.seen.retain(|seen| !seen.clients.is_empty() || seen.filter == filter);
         if let Some(seen) = state.seen.iter_mut().find(|seen| seen.filter == filter) {
             seen.note(client, now_ms);
         } else if state.seen.len() < FILTERS_MAX {
-            state.seen.push(Seen { filter: filter.to_owned(), clients: vec![(client.to_owned(), now_ms)] });
+            state.seen.push(Seen {
+                filter: filter.to_owned(),
+                clients: vec![(client.to_owned(), now_ms)],
+            });
         }
         let differ = state.seen.len() > 1;
         if std::mem::replace(&mut state.differ, differ) == differ {
@@ -129,20 +133,29 @@ impl GroupTopic {
 impl Core {
     /// Notes what a client asks for. Said once when members begin to differ, and once when they are alike again.
     pub(super) fn note_subscription(&self, pop: &Pop, asked: &Asked) {
-        let Some(client) = pop.client_id.as_deref().filter(|client| !client.is_empty()) else { return };
+        let Some(client) = pop.client_id.as_deref().filter(|client| !client.is_empty()) else {
+            return;
+        };
         let group = &asked.group.config.group_name;
         asked.consumer.topics.note_member(self.now(), client);
         if let Some(topics) = &pop.subscribed_topics
             && let Some((differ, topics)) = asked.consumer.topics.asked(self.now(), client, topics)
         {
             if differ {
-                warn!(group, ?topics, "members of a group subscribe to different topics: not all of them work on each");
+                warn!(
+                    group,
+                    ?topics,
+                    "members of a group subscribe to different topics: not all of them work on each"
+                );
             } else {
                 info!(group, "all members of the group subscribe to the same topics again");
             }
         }
         let text = text(&asked.filter, pop.expression.as_deref());
-        let Some((differ, filters)) = asked.consumer.filters.asked(self.now(), client, &text) else { return };
+        let Some((differ, filters)) = asked.consumer.filters.asked(self.now(), client, &text)
+        else {
+            return;
+        };
         let topic = &asked.topic.config.topic_name;
         if differ {
             warn!(
@@ -160,13 +173,17 @@ impl Core {
     pub fn differing_filters(&self) -> Vec<(String, String, usize)> {
         let now = self.now();
         let consumers: Vec<_> = self.ledgers.read().values().cloned().collect();
-        let differing = consumers.into_iter().filter_map(|consumer| match consumer.differing_filters(now).len() {
-            0 => None,
-            filters => Some((consumer, filters)),
+        let differing = consumers.into_iter().filter_map(|consumer| {
+            match consumer.differing_filters(now).len() {
+                0 => None,
+                filters => Some((consumer, filters)),
+            }
         });
         let named = differing.filter_map(|(consumer, filters)| {
-            let topic = self.catalog.topics().into_iter().find(|topic| topic.id == consumer.topic)?;
-            let group = self.catalog.groups().into_iter().find(|group| group.id == consumer.group)?;
+            let topic =
+                self.catalog.topics().into_iter().find(|topic| topic.id == consumer.topic)?;
+            let group =
+                self.catalog.groups().into_iter().find(|group| group.id == consumer.group)?;
             Some((topic.config.topic_name.clone(), group.config.group_name.clone(), filters))
         });
         named.collect()
@@ -187,7 +204,8 @@ impl Core {
     /// Groups whose members subscribe to different topics: group, how many lists of topics there are.
     pub fn differing_topics(&self) -> Vec<(String, usize)> {
         let now = self.now();
-        let subscribed: Vec<_> = self.subscribed.lock().iter().map(|(group, of)| (*group, Arc::clone(of))).collect();
+        let subscribed: Vec<_> =
+            self.subscribed.lock().iter().map(|(group, of)| (*group, Arc::clone(of))).collect();
         let differing: Vec<_> = subscribed
             .iter()
             .map(|(group, of)| (*group, of.differing(now).len()))
@@ -290,7 +308,8 @@ mod tests {
     #[test]
     fn filters_that_take_the_same_are_the_same() {
         let of = |kind: &str, expression: &str| {
-            text(&Filter::parse(Some(kind), Some(expression)).expect("parses"), Some(expression)).into_owned()
+            text(&Filter::parse(Some(kind), Some(expression)).expect("parses"), Some(expression))
+                .into_owned()
         };
         assert_eq!(of("TAG", " B || A||B"), of("TAG", "A||B"));
         assert_eq!(of("TAG", ""), of("SQL92", "*"));

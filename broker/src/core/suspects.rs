@@ -39,7 +39,8 @@ impl Core {
         if !self.suspects.has(consumer.group) {
             return company;
         }
-        let holder = client.and_then(|client| self.holders.numbers(&[client.into()]).into_iter().next());
+        let holder =
+            client.and_then(|client| self.holders.numbers(&[client.into()]).into_iter().next());
         let mut suspects = false;
         for other in self.consumers_of(consumer.group) {
             let Some(ledger) = other.open_ledger() else { continue };
@@ -47,7 +48,11 @@ impl Core {
             if let Some(holder) = holder
                 && other.topic != consumer.topic
             {
-                let there = ledger.company_of(self.now(), holder, other.max_attempts.load(Ordering::Relaxed));
+                let there = ledger.company_of(
+                    self.now(),
+                    holder,
+                    other.max_attempts.load(Ordering::Relaxed),
+                );
                 company = company.and(there);
             }
         }
@@ -60,7 +65,9 @@ impl Core {
     fn forget_suspects(&self, group: u32) {
         let mut groups = self.suspects.groups.lock();
         // A holder may have died since; who adds the group then waits for this lock.
-        let has_suspects = |consumer: &GroupTopic| consumer.open_ledger().is_some_and(|ledger| ledger.has_suspects());
+        let has_suspects = |consumer: &GroupTopic| {
+            consumer.open_ledger().is_some_and(|ledger| ledger.has_suspects())
+        };
         if !self.consumers_of(group).iter().any(|consumer| has_suspects(consumer)) {
             groups.remove(&group);
             self.suspects.count.store(groups.len(), Ordering::Relaxed);

@@ -46,11 +46,17 @@ impl Core {
     ///
     /// # Errors
     /// As [`Core::send`]; more than one message; too many open transactions.
-    pub async fn send_half(&self, mut send: Send, producer_group: &str) -> Result<Sent, BrokerError> {
+    pub async fn send_half(
+        &self,
+        mut send: Send,
+        producer_group: &str,
+    ) -> Result<Sent, BrokerError> {
         forget_delivery(&mut send.messages);
         let [message] = send.messages.as_mut_slice() else {
             let count = send.messages.len();
-            return Err(BrokerError::Illegal(format!("a transaction has one message, this one has {count}")));
+            return Err(BrokerError::Illegal(format!(
+                "a transaction has one message, this one has {count}"
+            )));
         };
         if properties::get(&message.properties, properties::PGROUP).is_none() {
             properties::set(&mut message.properties, properties::PGROUP, producer_group);
@@ -61,14 +67,20 @@ impl Core {
             let transactions = self.transactions.lock();
             if !transactions.has_room() {
                 let most = transactions.rules().open_max;
-                return Err(BrokerError::Busy(format!("{most} transactions are open, no more are taken")));
+                return Err(BrokerError::Busy(format!(
+                    "{most} transactions are open, no more are taken"
+                )));
             }
-            let immunity = |raw: &str| properties::get(raw, properties::CHECK_IMMUNITY_TIME_IN_SECONDS)?.parse().ok();
+            let immunity = |raw: &str| {
+                properties::get(raw, properties::CHECK_IMMUNITY_TIME_IN_SECONDS)?.parse().ok()
+            };
             let said = send.messages.first().and_then(|message| immunity(&message.properties));
             transactions.rules().first_check_ms(now, said)
         };
         send.sys_flag = send.sys_flag & !sys_flag::TRANSACTION | sys_flag::TRANSACTION_COMMIT;
-        let Some(message) = send.messages.first() else { return Err(BrokerError::Illegal("no message".into())) };
+        let Some(message) = send.messages.first() else {
+            return Err(BrokerError::Illegal("no message".into()));
+        };
         let Encoded { meta, payload } = self.encode_message(&send, queue, message, now)?;
         let time_ms = u64::try_from(first_check_ms).unwrap_or_default();
         let queue = QueueKey { topic: topic.id, queue };
@@ -79,7 +91,8 @@ impl Core {
             return Err(BrokerError::Internal("the store does not say where the half is".into()));
         };
         let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-        let row = HeldRow { time_ms, position, len, tag_hash: meta.tag_hash, queue, store_time_ms: now };
+        let row =
+            HeldRow { time_ms, position, len, tag_hash: meta.tag_hash, queue, store_time_ms: now };
         let mut transactions = self.transactions.lock();
         transactions.accept(row);
         // Who deletes the topic if it is empty sees the half from here on.
@@ -106,7 +119,11 @@ impl Core {
             };
         }
         let gone = || BrokerError::TopicNotFound(message.topic.clone());
-        let topic = self.catalog.topic(&message.topic).filter(|topic| topic.id == row.queue.topic).ok_or_else(gone)?;
+        let topic = self
+            .catalog
+            .topic(&message.topic)
+            .filter(|topic| topic.id == row.queue.topic)
+            .ok_or_else(gone)?;
         let queues = self.topic_queues(topic.id);
         // A delivery says the queue that the message is in.
         let queue = queue_now(&topic, row.queue.queue);
@@ -114,7 +131,11 @@ impl Core {
         let commit = {
             let mut transactions = self.transactions.lock();
             let mut next = counter.lock();
-            let now = self.catalog.topic(&message.topic).filter(|now| now.id == topic.id).ok_or_else(gone)?;
+            let now = self
+                .catalog
+                .topic(&message.topic)
+                .filter(|now| now.id == topic.id)
+                .ok_or_else(gone)?;
             super::send::check_queue(&now, queue)?;
             let (mut changes, mut batch) = (Vec::new(), Batch::new());
             let ended = transactions.end(self.date(), row.position, Decision::Commit, &mut changes);
@@ -155,7 +176,12 @@ impl Core {
         let mut questions = Vec::new();
         for due in due {
             let (Due::Ask(row, checks) | Due::GiveUp(row, checks)) = due;
-            let message = match self.store.read(row.position).map_err(BrokerError::from).and_then(decode) {
+            let message = match self
+                .store
+                .read(row.position)
+                .map_err(BrokerError::from)
+                .and_then(decode)
+            {
                 Ok(message) => message,
                 Err(error @ (BrokerError::NotFound(_) | BrokerError::Internal(_))) => {
                     self.metrics.damaged_message();
@@ -171,8 +197,15 @@ impl Core {
             } else if matches!(due, Due::GiveUp(..)) {
                 self.give_up(row, checks, &message).await?;
             } else {
-                let group = properties::get(&message.properties, properties::PGROUP).unwrap_or_default().to_owned();
-                questions.push(Question { position: row.position, producer_group: group, checks, message });
+                let group = properties::get(&message.properties, properties::PGROUP)
+                    .unwrap_or_default()
+                    .to_owned();
+                questions.push(Question {
+                    position: row.position,
+                    producer_group: group,
+                    checks,
+                    message,
+                });
             }
         }
         Ok(questions)
@@ -184,7 +217,8 @@ impl Core {
     /// A store that takes no writes.
     pub async fn asked(&self, asked: &[u64], postponed: &[u64]) -> Result<(), BrokerError> {
         let commit = {
-            let (mut transactions, mut changes, mut batch) = (self.transactions.lock(), Vec::new(), Batch::new());
+            let (mut transactions, mut changes, mut batch) =
+                (self.transactions.lock(), Vec::new(), Batch::new());
             let now = self.date();
             for position in postponed {
                 transactions.postpone(now, *position);
@@ -202,7 +236,8 @@ impl Core {
     /// Ends a transaction whose message goes nowhere.
     async fn let_go(&self, row: HeldRow, decision: Decision) -> Result<Ended, BrokerError> {
         let (ended, commit) = {
-            let (mut transactions, mut changes, mut batch) = (self.transactions.lock(), Vec::new(), Batch::new());
+            let (mut transactions, mut changes, mut batch) =
+                (self.transactions.lock(), Vec::new(), Batch::new());
             let ended = transactions.end(self.date(), row.position, decision, &mut changes);
             schema::record(&mut batch, &changes);
             (ended, self.store.submit(batch))
@@ -215,7 +250,12 @@ impl Core {
     }
 
     /// Ends a transaction of which nobody says what became of it. The message can be looked at in a topic of its own.
-    async fn give_up(&self, row: HeldRow, checks: u32, message: &StoredMessage) -> Result<(), BrokerError> {
+    async fn give_up(
+        &self,
+        row: HeldRow,
+        checks: u32,
+        message: &StoredMessage,
+    ) -> Result<(), BrokerError> {
         let (ended, commit, queues) = {
             let mut batch = Batch::new();
             let mut writer = self.catalog.writer();
@@ -224,7 +264,8 @@ impl Core {
             let counter = queues.next_offset(0, &self.store);
             let (mut transactions, mut changes) = (self.transactions.lock(), Vec::new());
             let mut next = counter.lock();
-            let ended = transactions.end(self.date(), row.position, Decision::GivenUp, &mut changes);
+            let ended =
+                transactions.end(self.date(), row.position, Decision::GivenUp, &mut changes);
             if let Ended::Now(_) = ended {
                 schema::record(&mut batch, &changes);
                 link(&mut batch, &row, QueueKey { topic, queue: 0 }, &mut next, self.date());
@@ -258,7 +299,10 @@ impl Core {
             let first = transactions.decided(end.position);
             if let Some((decision, at_ms)) = first {
                 // The same row once more, behind the first in the log: on disk with it or after it.
-                schema::record(&mut batch, &[Change::Put(end.position, Row::Decided { decision, at_ms })]);
+                schema::record(
+                    &mut batch,
+                    &[Change::Put(end.position, Row::Decided { decision, at_ms })],
+                );
             }
             (first, self.store.submit(batch))
         };
@@ -275,7 +319,9 @@ impl Core {
                 )));
             }
         };
-        Err(BrokerError::Decided(format!("the transaction was {word} before, and the first decision holds")))
+        Err(BrokerError::Decided(format!(
+            "the transaction was {word} before, and the first decision holds"
+        )))
     }
 }
 
@@ -297,22 +343,30 @@ pub(super) fn rules(config: &BrokerConfig) -> Rules {
 }
 
 /// What the store knows of transactions.
-pub(super) fn restore(config: &BrokerConfig, store: &crate::store::Store) -> Result<Transactions, BrokerError> {
-    let damaged = |what: &str| BrokerError::Internal(format!("a row of {what} is damaged or of a newer version"));
+pub(super) fn restore(
+    config: &BrokerConfig,
+    store: &crate::store::Store,
+) -> Result<Transactions, BrokerError> {
+    let damaged = |what: &str| {
+        BrokerError::Internal(format!("a row of {what} is damaged or of a newer version"))
+    };
     let mut halves = Vec::new();
     for (key, value) in store.scan(Keyspace::Half, &[])? {
         halves.push(HeldRow::read(&key, &value).ok_or_else(|| damaged("halves of transactions"))?);
     }
     let mut rows = Vec::new();
     for (key, value) in store.scan(Keyspace::Decision, &[])? {
-        rows.push(schema::read(&key, &value).ok_or_else(|| damaged("decisions about transactions"))?);
+        rows.push(
+            schema::read(&key, &value).ok_or_else(|| damaged("decisions about transactions"))?,
+        );
     }
     Ok(Transactions::restore(rules(config), halves, rows))
 }
 
 /// A half as it was sent.
 fn decode(mut payload: Bytes) -> Result<StoredMessage, BrokerError> {
-    let mut message = StoredMessage::decode(&mut payload).map_err(|error| BrokerError::Internal(error.to_string()))?;
+    let mut message = StoredMessage::decode(&mut payload)
+        .map_err(|error| BrokerError::Internal(error.to_string()))?;
     message.sys_flag = message.sys_flag & !sys_flag::TRANSACTION | sys_flag::TRANSACTION_PREPARED;
     Ok(message)
 }

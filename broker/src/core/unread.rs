@@ -34,7 +34,9 @@ impl Core {
         for (topic, mut spans) in of_topic {
             spans.sort_unstable();
             let Some(topic) = self.catalog.topic_by_id(topic) else { continue };
-            all.extend(self.unread_of(&topic, &spans).into_iter().filter(|unread| unread.messages > 0));
+            all.extend(
+                self.unread_of(&topic, &spans).into_iter().filter(|unread| unread.messages > 0),
+            );
         }
         all
     }
@@ -42,7 +44,11 @@ impl Core {
     /// `spans`: queue, first offset, and one past the last; in order.
     fn unread_of(&self, topic: &TopicInfo, spans: &[(u32, u64, u64)]) -> Vec<Unread> {
         let name = &topic.config.topic_name;
-        let unread = |group: &str, messages| Unread { topic: name.clone(), group: group.to_owned(), messages };
+        let unread = |group: &str, messages| Unread {
+            topic: name.clone(),
+            group: group.to_owned(),
+            messages,
+        };
         let consumers = self.topic_queues(topic.id).consumers();
         if consumers.is_empty() {
             let messages = spans.iter().map(|(_, low, end)| end.saturating_sub(*low)).sum();
@@ -57,7 +63,11 @@ impl Core {
     }
 
     /// The same of topics with a time of their own: what is older than all but one `part` of it.
-    pub(crate) fn unread_of_topics(&self, lived: &Lived, part: i64) -> Result<Vec<Unread>, BrokerError> {
+    pub(crate) fn unread_of_topics(
+        &self,
+        lived: &Lived,
+        part: i64,
+    ) -> Result<Vec<Unread>, BrokerError> {
         let mut mins = HashMap::new();
         for topic in self.catalog.topics() {
             let Some(hours) = reserved_hours(&topic.config) else { continue };
@@ -86,9 +96,12 @@ impl Core {
 /// Messages within these spans that a group has not had or not finished; what it holds now stays. `None` if its topic is gone.
 fn unfinished(consumer: &GroupTopic, spans: &[(u32, u64, u64)]) -> Option<u64> {
     let ledger = consumer.open_ledger()?;
-    let fresh = spans.iter().map(|(queue, low, end)| end.saturating_sub(ledger.next(*queue).unwrap_or(0).max(*low)));
+    let fresh = spans
+        .iter()
+        .map(|(queue, low, end)| end.saturating_sub(ledger.next(*queue).unwrap_or(0).max(*low)));
     let open = ledger.iter().filter(|(queue, offset, _)| {
-        let span = spans.binary_search_by_key(queue, |span| span.0).ok().and_then(|at| spans.get(at));
+        let span =
+            spans.binary_search_by_key(queue, |span| span.0).ok().and_then(|at| spans.get(at));
         span.is_some_and(|(_, low, end)| (low..end).contains(&offset))
     });
     Some(fresh.sum::<u64>() + open.count() as u64)

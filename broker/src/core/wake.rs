@@ -115,7 +115,11 @@ impl Waiters {
 }
 
 fn count_in(counter: &AtomicUsize, most: usize) -> bool {
-    counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| (count < most).then_some(count + 1)).is_ok()
+    counter
+        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
+            (count < most).then_some(count + 1)
+        })
+        .is_ok()
 }
 
 /// One that waits. When a poll leaves, another poll looks again, since this one may have held the wake-up or the earliest timer.
@@ -209,7 +213,10 @@ mod tests {
         let elsewhere = Arc::new(Waiters::default());
         let _three = elsewhere.enter(For::Word, &total, 2, 3).expect("there is room");
         assert_eq!(elsewhere.enter(For::Messages, &total, 2, 3).err(), Some(3));
-        assert_eq!((waiters.waiting(), elsewhere.waiting(), total.load(Ordering::Relaxed)), (2, 1, 3));
+        assert_eq!(
+            (waiters.waiting(), elsewhere.waiting(), total.load(Ordering::Relaxed)),
+            (2, 1, 3)
+        );
         drop(one);
         assert!(elsewhere.enter(For::Messages, &total, 2, 3).is_ok());
     }

@@ -91,25 +91,34 @@ impl Ledger {
     #[must_use]
     pub fn company_of(&self, now_ms: i64, holder: u32, max_attempts: u32) -> Company {
         // Unknown clients are not one client.
-        let held = self.iter().filter(|(_, _, lease)| holder != 0 && lease.holder == holder && lease.is_held(now_ms));
+        let held = self
+            .iter()
+            .filter(|(_, _, lease)| holder != 0 && lease.holder == holder && lease.is_held(now_ms));
         held.fold(Company::ANY, |company, (_, _, lease)| {
-            company.and(Company { held: 1, max: lease.company(lease.attempts.saturating_sub(1), max_attempts) })
+            company.and(Company {
+                held: 1,
+                max: lease.company(lease.attempts.saturating_sub(1), max_attempts),
+            })
         })
     }
 
     /// Whether the holder gets nothing new, because a suspect has waited for too long and it is the one with the fewest messages.
     pub(super) fn is_kept_free(&mut self, now: i64, args: &PopArgs, company: Company) -> bool {
         let queues = args.queues.clone().filter_map(|id| self.queues.get(&id));
-        let oldest = queues.filter_map(|queue| Some((queue.next_suspect(None)?, queue))).min_by_key(|(row, _)| *row);
+        let oldest = queues
+            .filter_map(|queue| Some((queue.next_suspect(None)?, queue)))
+            .min_by_key(|(row, _)| *row);
         let Some(((deadline, offset), queue)) = oldest else { return false };
-        let fits = queue
-            .get(offset)
-            .is_none_or(|lease| company.held < company.max.min(lease.company(lease.counted(), args.max_attempts)));
+        let fits = queue.get(offset).is_none_or(|lease| {
+            company.held < company.max.min(lease.company(lease.counted(), args.max_attempts))
+        });
         if fits || args.holder == 0 || deadline > now - WAIT_MS {
             return false;
         }
         let better = |other: &KeptFree| {
-            other.holder != args.holder && other.held <= company.held && other.seen_ms > now - WAIT_MS
+            other.holder != args.holder
+                && other.held <= company.held
+                && other.seen_ms > now - WAIT_MS
         };
         if self.kept_free.as_ref().is_some_and(better) {
             return false;
@@ -137,7 +146,8 @@ impl Pop<'_> {
 
     /// … and whether it may have this one.
     pub(super) fn may_hold(&self, lease: &Lease) -> bool {
-        self.company.held + self.taken.len() < lease.company(lease.counted(), self.args.max_attempts)
+        self.company.held + self.taken.len()
+            < lease.company(lease.counted(), self.args.max_attempts)
     }
 
     /// Notes that the holder has a message that was in this state before.

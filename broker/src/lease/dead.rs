@@ -30,7 +30,8 @@ impl Ledger {
         let mut ended = Exhausted::default();
         for (id, queue) in &mut self.queues {
             queue.advance(now);
-            let exhausted = queue.by_deadline().filter(|(_, _, lease)| lease.is_exhausted(max_attempts));
+            let exhausted =
+                queue.by_deadline().filter(|(_, _, lease)| lease.is_exhausted(max_attempts));
             let mut due = Vec::new();
             for (deadline, offset, lease) in exhausted {
                 if deadline > now || due.len() + ended.dead.len() >= max {
@@ -47,7 +48,8 @@ impl Ledger {
                     Verdict::Stop => {
                         // The batch is full, or nothing can be read now.
                         let next = if ended.dead.is_empty() { now + AGAIN_MS } else { now };
-                        ended.next_ms = Some(ended.next_ms.map_or(next, |earlier| earlier.min(next)));
+                        ended.next_ms =
+                            Some(ended.next_ms.map_or(next, |earlier| earlier.min(next)));
                         return ended;
                     }
                     Verdict::Deliver => ended.dead.push(taken),

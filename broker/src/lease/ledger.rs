@@ -3,8 +3,8 @@
 use super::company::KeptFree;
 use super::queue::Queue;
 use super::types::{
-    AckOutcome, Change, ChangeArgs, ChangeOutcome, ChangedBy, Counts, Lease, LeaseRef, MAX_COUNT, MAX_MS, Progress,
-    Source,
+    AckOutcome, Change, ChangeArgs, ChangeOutcome, ChangedBy, Counts, Lease, LeaseRef, MAX_COUNT,
+    MAX_MS, Progress, Source,
 };
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -28,7 +28,15 @@ impl Ledger {
     #[must_use]
     pub fn new(ordered: bool) -> Self {
         let (queues, groupless) = (BTreeMap::new(), Vec::new());
-        Self { ordered, queues, pops: 0, cursors: [[0; 3]; 2], groupless, kept_free: None, clock_ms: 0 }
+        Self {
+            ordered,
+            queues,
+            pops: 0,
+            cursors: [[0; 3]; 2],
+            groupless,
+            kept_free: None,
+            clock_ms: 0,
+        }
     }
 
     /// The ledger that has written these rows: (queue, progress) and (queue, offset, lease). A change of `ordered` is made this way, too.
@@ -43,7 +51,8 @@ impl Ledger {
             ledger.queues.insert(id, Queue::new(progress, ordered));
         }
         for (id, offset, lease) in leases {
-            let queue = ledger.queues.entry(id).or_insert_with(|| Queue::new(Progress::default(), ordered));
+            let queue =
+                ledger.queues.entry(id).or_insert_with(|| Queue::new(Progress::default(), ordered));
             // A row never lies beyond the progress written with it; if the store says so all the same, the message must not be given out twice.
             queue.progress.next = queue.progress.next.max(offset.saturating_add(1));
             queue.last_pop_ms = queue.last_pop_ms.max(lease.pop_time_ms);
@@ -79,12 +88,22 @@ impl Ledger {
     }
 
     /// Acknowledges several: the same as single calls in order, one outcome each.
-    pub fn ack_many(&mut self, now_ms: i64, leases: &[LeaseRef], changes: &mut Vec<Change>) -> Vec<AckOutcome> {
+    pub fn ack_many(
+        &mut self,
+        now_ms: i64,
+        leases: &[LeaseRef],
+        changes: &mut Vec<Change>,
+    ) -> Vec<AckOutcome> {
         leases.iter().map(|lease| self.ack(now_ms, *lease, changes)).collect()
     }
 
     /// Sets the deadline of a live delivery to now + `invisible_ms`; the pop time stays, so all its handles stay valid.
-    pub fn change(&mut self, now_ms: i64, args: ChangeArgs, changes: &mut Vec<Change>) -> ChangeOutcome {
+    pub fn change(
+        &mut self,
+        now_ms: i64,
+        args: ChangeArgs,
+        changes: &mut Vec<Change>,
+    ) -> ChangeOutcome {
         let now = self.tick(now_ms);
         let LeaseRef { queue: id, offset, .. } = args.lease;
         let Some(queue) = self.queues.get_mut(&id) else { return ChangeOutcome::Unknown };
@@ -119,7 +138,12 @@ impl Ledger {
     }
 
     /// Changes several: the same as single calls in order (of equal entries the last one wins), one outcome each.
-    pub fn change_many(&mut self, now_ms: i64, args: &[ChangeArgs], changes: &mut Vec<Change>) -> Vec<ChangeOutcome> {
+    pub fn change_many(
+        &mut self,
+        now_ms: i64,
+        args: &[ChangeArgs],
+        changes: &mut Vec<Change>,
+    ) -> Vec<ChangeOutcome> {
         args.iter().map(|args| self.change(now_ms, *args, changes)).collect()
     }
 
@@ -169,7 +193,12 @@ impl Ledger {
 
     /// Retention is about to take what lies below these offsets (queue, offset): of that nothing is given out that was not yet, and what
     /// nobody holds is done. What somebody holds stays, and stays takeable when it is given back. Answers whether there is nothing left.
-    pub fn leave_behind(&mut self, now_ms: i64, mins: &[(u32, u64)], changes: &mut Vec<Change>) -> bool {
+    pub fn leave_behind(
+        &mut self,
+        now_ms: i64,
+        mins: &[(u32, u64)],
+        changes: &mut Vec<Change>,
+    ) -> bool {
         let now = self.tick(now_ms);
         let mut left = false;
         for (id, min) in mins {
@@ -202,7 +231,13 @@ impl Ledger {
     }
 
     /// How much a pop could take now at most: expired leases that are not held back, and offsets never considered.
-    pub fn rest(&mut self, now_ms: i64, queues: Range<u32>, in_flight_max: usize, source: &mut dyn Source) -> u64 {
+    pub fn rest(
+        &mut self,
+        now_ms: i64,
+        queues: Range<u32>,
+        in_flight_max: usize,
+        source: &mut dyn Source,
+    ) -> u64 {
         let now = self.tick(now_ms);
         self.find_groups(source);
         let mut rest = 0_u64;
@@ -240,12 +275,16 @@ impl Ledger {
 
     /// What somebody holds, as (queue, offset), in order.
     pub fn live(&self, now_ms: i64) -> impl Iterator<Item = (u32, u64)> {
-        self.queues.iter().flat_map(move |(id, queue)| queue.live(now_ms).map(|offset| (*id, offset)))
+        self.queues
+            .iter()
+            .flat_map(move |(id, queue)| queue.live(now_ms).map(|offset| (*id, offset)))
     }
 
     /// All open rows as (queue, offset, lease), in order.
     pub fn iter(&self) -> impl Iterator<Item = (u32, u64, &Lease)> {
-        self.queues.iter().flat_map(|(id, queue)| queue.iter().map(|(offset, lease)| (*id, offset, lease)))
+        self.queues
+            .iter()
+            .flat_map(|(id, queue)| queue.iter().map(|(offset, lease)| (*id, offset, lease)))
     }
 
     /// All queues ever read and their progress, in order.
@@ -267,7 +306,10 @@ impl Ledger {
         for (id, queue) in &mut self.queues {
             queue.advance(now);
             let blocked = queue.blocked_rows();
-            let waiting = queue.iter().filter(|(_, lease)| lease.is_live(now) && lease.is_given_back()).count();
+            let waiting = queue
+                .iter()
+                .filter(|(_, lease)| lease.is_live(now) && lease.is_given_back())
+                .count();
             let (min, end) = bounds(*id);
             counts.blocked += blocked as u64;
             counts.ready += queue.expired().saturating_sub(blocked) as u64;
@@ -276,7 +318,8 @@ impl Ledger {
             let unread = end.saturating_sub(queue.progress.next.max(min));
             counts.lag += queue.open_len() as u64 + unread;
             if queue.open_len() >= in_flight_max {
-                let again = if queue.in_flight() >= in_flight_max { queue.available_rows() } else { 0 };
+                let again =
+                    if queue.in_flight() >= in_flight_max { queue.available_rows() } else { 0 };
                 counts.limited += unread + again as u64;
                 counts.ready -= again as u64;
             }
@@ -304,7 +347,9 @@ impl Ledger {
 /// What a pop could take from the queue now at most, of which `unread` offsets were never considered.
 pub(super) fn takeable(queue: &Queue, unread: u64, in_flight_max: usize) -> u64 {
     let fresh = unread.min(in_flight_max.saturating_sub(queue.open_len()) as u64);
-    fresh.saturating_add(queue.available_rows() as u64).min(in_flight_max.saturating_sub(queue.in_flight()) as u64)
+    fresh
+        .saturating_add(queue.available_rows() as u64)
+        .min(in_flight_max.saturating_sub(queue.in_flight()) as u64)
 }
 
 enum Found {
@@ -317,7 +362,9 @@ enum Found {
 fn find(queue: &Queue, lease: LeaseRef) -> Found {
     match queue.get(lease.offset) {
         // A deferred row was never given out, whatever pop time a handle claims.
-        Some(open) if open.pop_time_ms == lease.pop_time_ms && !open.is_deferred() => Found::Open(*open),
+        Some(open) if open.pop_time_ms == lease.pop_time_ms && !open.is_deferred() => {
+            Found::Open(*open)
+        }
         Some(_) => Found::Stale,
         None if lease.offset < queue.progress.next => Found::Done,
         None => Found::Unknown,

@@ -31,7 +31,14 @@ pub(super) struct Order {
 
 impl Order {
     /// Adds a row, or notes that a row changed from `was_live` to `live`.
-    pub(super) fn put(&mut self, group: u32, offset: u64, was_live: bool, live: bool, now_ms: i64) -> bool {
+    pub(super) fn put(
+        &mut self,
+        group: u32,
+        offset: u64,
+        was_live: bool,
+        live: bool,
+        now_ms: i64,
+    ) -> bool {
         self.update(group, now_ms, |g| {
             g.rows.insert(offset);
             g.live = g.live.saturating_sub(usize::from(was_live)) + usize::from(live);
@@ -53,7 +60,8 @@ impl Order {
     /// Notes that pop number `pop` took one row of the group; `retry`: it had failed before.
     pub(super) fn mark_taken(&mut self, group: u32, pop: u64, retry: bool) {
         if let Some(g) = self.groups.get_mut(&group) {
-            (g.taken, g.retry) = if g.pop == pop { (g.taken + 1, g.retry || retry) } else { (1, retry) };
+            (g.taken, g.retry) =
+                if g.pop == pop { (g.taken + 1, g.retry || retry) } else { (1, retry) };
             g.pop = pop;
         }
     }

@@ -3,7 +3,8 @@
 use super::ledger::{Ledger, takeable};
 use super::queue::Queue;
 use super::types::{
-    Change, ChangedBy, Company, Lease, MAX_COUNT, MAX_MS, NO_GROUP, PopArgs, Popped, Progress, Source, Taken, Verdict,
+    Change, ChangedBy, Company, Lease, MAX_COUNT, MAX_MS, NO_GROUP, PopArgs, Popped, Progress,
+    Source, Taken, Verdict,
 };
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -38,7 +39,12 @@ pub(super) struct Pop<'a> {
 
 impl Ledger {
     /// Gives out at most `args.max` messages under one pop time.
-    pub fn pop(&mut self, args: &PopArgs, source: &mut dyn Source, changes: &mut Vec<Change>) -> Popped {
+    pub fn pop(
+        &mut self,
+        args: &PopArgs,
+        source: &mut dyn Source,
+        changes: &mut Vec<Change>,
+    ) -> Popped {
         let now = self.tick(args.now_ms);
         self.find_groups(source);
         self.look(now, args.queues.clone(), source);
@@ -111,7 +117,8 @@ impl Ledger {
             let (min, end) = source.bounds(id);
             let ordered = self.ordered;
             let queue = self.queues.entry(id).or_insert_with(|| {
-                let mut queue = Queue::new(Progress { next: source.start(id), pop_floor_ms: 0 }, ordered);
+                let mut queue =
+                    Queue::new(Progress { next: source.start(id), pop_floor_ms: 0 }, ordered);
                 queue.dirty = true;
                 queue
             });
@@ -129,7 +136,8 @@ impl Ledger {
         let count = end.saturating_sub(first);
         let mut start = 0;
         if count > 1
-            && let Some(cursor) = self.cursors.get_mut(kind as usize).and_then(|places| places.get_mut(place))
+            && let Some(cursor) =
+                self.cursors.get_mut(kind as usize).and_then(|places| places.get_mut(place))
         {
             start = *cursor % count;
             *cursor = start + 1;
@@ -198,9 +206,13 @@ impl Pop<'_> {
         let PopArgs { attempt, holder, .. } = *self.args;
         let by_client = |by: ChangedBy| matches!(by, ChangedBy::Client | ChangedBy::Extension);
         let heard = |queue: &Queue| {
-            queue.named(attempt).any(|(_, lease)| lease.holder == holder && by_client(lease.changed_by))
+            queue
+                .named(attempt)
+                .any(|(_, lease)| lease.holder == holder && by_client(lease.changed_by))
         };
-        attempt != 0 && holder != 0 && !self.args.queues.clone().filter_map(|id| queues.get(&id)).any(heard)
+        attempt != 0
+            && holder != 0
+            && !self.args.queues.clone().filter_map(|id| queues.get(&id)).any(heard)
     }
 
     /// What an earlier receive of the same name by the same client took: the same once more, as the same delivery but with handles
@@ -210,10 +222,15 @@ impl Pop<'_> {
         // A lost answer is asked for again soon. What ran out meanwhile comes again like anything that did and counts, or a client that
         // does not get beyond it would get it for ever.
         let same = |lease: &Lease| lease.holder == holder && lease.is_live(self.now);
-        let taken: Vec<(u64, Lease)> =
-            queue.named(attempt).filter(|(_, lease)| same(lease)).map(|(at, lease)| (at, *lease)).collect();
+        let taken: Vec<(u64, Lease)> = queue
+            .named(attempt)
+            .filter(|(_, lease)| same(lease))
+            .map(|(at, lease)| (at, *lease))
+            .collect();
         for (offset, lease) in taken {
-            let blocked = |group| queue.order().is_some_and(|order| order.blocks_row(group, self.number, offset));
+            let blocked = |group| {
+                queue.order().is_some_and(|order| order.blocks_row(group, self.number, offset))
+            };
             if lease.order_group.is_some_and(blocked) {
                 continue;
             }
@@ -240,7 +257,9 @@ impl Pop<'_> {
     fn take_groups(&mut self, id: u32, queue: &mut Queue) {
         let mut cursor = None;
         while self.has_room(queue) {
-            let Some(group) = queue.order().and_then(|order| order.next_available(cursor)) else { return };
+            let Some(group) = queue.order().and_then(|order| order.next_available(cursor)) else {
+                return;
+            };
             cursor = Some(group);
             let mut row = None;
             while self.has_room(queue) {

@@ -51,7 +51,8 @@ impl Queue {
         if now_ms <= self.clock_ms {
             return;
         }
-        let newly = (Bound::Excluded((self.clock_ms, u64::MAX)), Bound::Included((now_ms, u64::MAX)));
+        let newly =
+            (Bound::Excluded((self.clock_ms, u64::MAX)), Bound::Included((now_ms, u64::MAX)));
         for &(deadline, offset) in self.due.range(newly) {
             self.expired += 1;
             if let Some(order) = &mut self.order
@@ -181,7 +182,11 @@ impl Queue {
     /// The expired row that comes after `cursor`, the oldest deadline first.
     pub(super) fn next_expired(&self, cursor: Option<(i64, u64)>) -> Option<(i64, u64)> {
         let from = cursor.map_or(Bound::Unbounded, Bound::Excluded);
-        self.due.range((from, Bound::Unbounded)).next().copied().filter(|(deadline, _)| *deadline <= self.clock_ms)
+        self.due
+            .range((from, Bound::Unbounded))
+            .next()
+            .copied()
+            .filter(|(deadline, _)| *deadline <= self.clock_ms)
     }
 
     pub(super) fn has_suspects(&self) -> bool {
@@ -191,8 +196,10 @@ impl Queue {
     /// The suspect that can be delivered again and comes after `cursor`, the oldest deadline first.
     pub(super) fn next_suspect(&self, cursor: Option<(i64, u64)>) -> Option<(i64, u64)> {
         let from = cursor.map_or(Bound::Unbounded, Bound::Excluded);
-        let expired =
-            self.suspects.range((from, Bound::Unbounded)).take_while(|(deadline, _)| *deadline <= self.clock_ms);
+        let expired = self
+            .suspects
+            .range((from, Bound::Unbounded))
+            .take_while(|(deadline, _)| *deadline <= self.clock_ms);
         let is_next = |offset: &u64| {
             let Some(order) = &self.order else { return true };
             let group = self.open.get(offset).and_then(|lease| lease.order_group);
@@ -203,11 +210,16 @@ impl Queue {
 
     /// Rows by deadline, the earliest first.
     pub(super) fn by_deadline(&self) -> impl Iterator<Item = (i64, u64, &Lease)> {
-        self.due.iter().filter_map(|(deadline, offset)| Some((*deadline, *offset, self.open.get(offset)?)))
+        self.due
+            .iter()
+            .filter_map(|(deadline, offset)| Some((*deadline, *offset, self.open.get(offset)?)))
     }
 
     /// The earliest deadline later than `after_ms`.
     pub(super) fn next_deadline(&self, after_ms: i64) -> Option<i64> {
-        self.due.range((Bound::Excluded((after_ms, u64::MAX)), Bound::Unbounded)).next().map(|(deadline, _)| *deadline)
+        self.due
+            .range((Bound::Excluded((after_ms, u64::MAX)), Bound::Unbounded))
+            .next()
+            .map(|(deadline, _)| *deadline)
     }
 }

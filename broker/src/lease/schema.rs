@@ -102,7 +102,9 @@ pub fn record(batch: &mut Batch, group: u32, topic: u32, changes: &[Change]) {
                 write_lease(lease, &mut value);
                 batch.put(Keyspace::Lease, &lease_key(group, topic, *queue, *offset), &value);
             }
-            Change::Delete(queue, offset) => batch.delete(Keyspace::Lease, &lease_key(group, topic, *queue, *offset)),
+            Change::Delete(queue, offset) => {
+                batch.delete(Keyspace::Lease, &lease_key(group, topic, *queue, *offset))
+            }
             Change::Progress(queue, progress) => {
                 write_progress(progress, &mut value);
                 batch.put(Keyspace::Progress, &progress_key(group, topic, *queue), &value);
@@ -160,7 +162,9 @@ pub fn read_lease(key: &[u8], value: &[u8]) -> Result<LeaseRow, RowError> {
         VERSION_2 => value.u8()?,
         _ => return Err(RowError::Version(head)),
     };
-    if head & VERSION_2 != 0 && (further == 0 || further & !(FURTHER_NAMED | FURTHER_DEATHS | FURTHER_LETHAL) != 0) {
+    if head & VERSION_2 != 0
+        && (further == 0 || further & !(FURTHER_NAMED | FURTHER_DEATHS | FURTHER_LETHAL) != 0)
+    {
         return Err(RowError::Version(further));
     }
     let pop_time = value.varint(MAX_POP_MS)?;
@@ -217,7 +221,10 @@ pub fn read_progress(key: &[u8], value: &[u8]) -> Result<ProgressRow, RowError> 
     if head & !BEING_RESET != VERSION {
         return Err(RowError::Version(head));
     }
-    let progress = Progress { next: value.varint(u64::MAX)?, pop_floor_ms: value.varint(MAX_POP_MS)?.cast_signed() };
+    let progress = Progress {
+        next: value.varint(u64::MAX)?,
+        pop_floor_ms: value.varint(MAX_POP_MS)?.cast_signed(),
+    };
     value.end()?;
     Ok(ProgressRow { group, topic, queue, progress, being_reset: head & BEING_RESET != 0 })
 }
@@ -226,10 +233,13 @@ pub fn read_progress(key: &[u8], value: &[u8]) -> Result<ProgressRow, RowError> 
 pub fn write_lease(lease: &Lease, out: &mut Vec<u8>) {
     let flag = |set, flag| if set { flag } else { 0 };
     let known = is_change_known(lease);
-    let flags = flag(lease.uncounted, UNCOUNTED) | flag(lease.order_group.is_some(), GROUPED) | flag(known, CHANGED);
+    let flags = flag(lease.uncounted, UNCOUNTED)
+        | flag(lease.order_group.is_some(), GROUPED)
+        | flag(known, CHANGED);
     let flags = flags | flag(lease.attempt != 0, ATTEMPT);
-    let further =
-        flag(lease.named, FURTHER_NAMED) | flag(lease.deaths != 0, FURTHER_DEATHS) | flag(lease.lethal, FURTHER_LETHAL);
+    let further = flag(lease.named, FURTHER_NAMED)
+        | flag(lease.deaths != 0, FURTHER_DEATHS)
+        | flag(lease.lethal, FURTHER_LETHAL);
     match further {
         0 => out.push(VERSION | flags),
         further => out.extend_from_slice(&[VERSION_2 | flags, further]),
@@ -304,7 +314,11 @@ impl Reader<'_> {
             n |= bits << shift;
             if byte < 0x80 {
                 // A zero at the end would be a longer form of a shorter number.
-                return if n <= max && (byte != 0 || shift == 0) { Ok(n) } else { Err(RowError::Value) };
+                return if n <= max && (byte != 0 || shift == 0) {
+                    Ok(n)
+                } else {
+                    Err(RowError::Value)
+                };
             }
         }
         Err(RowError::Value)

@@ -82,7 +82,8 @@ impl Lease {
     #[must_use]
     pub fn is_exhausted(&self, max_attempts: u32) -> bool {
         let max_attempts = max_attempts.max(1);
-        self.counted() >= max_attempts || self.deaths >= max_attempts.saturating_mul(2).saturating_add(SHARED_DEATHS)
+        self.counted() >= max_attempts
+            || self.deaths >= max_attempts.saturating_mul(2).saturating_add(SHARED_DEATHS)
     }
 
     /// Whether an earlier delivery failed.

@@ -54,7 +54,9 @@ impl Lived {
     /// For how long the broker has lived, milliseconds; it means something only beside [`Lived::at`].
     #[must_use]
     pub fn now(&self) -> i64 {
-        self.spans.last().map_or(0, |last| last.lived_ms.saturating_add(self.seen_ms).saturating_sub(last.date_ms))
+        self.spans.last().map_or(0, |last| {
+            last.lived_ms.saturating_add(self.seen_ms).saturating_sub(last.date_ms)
+        })
     }
 
     /// For how long the broker had lived at a date, milliseconds; the latest such time, if it has lived through that date more than once.
@@ -89,7 +91,8 @@ impl Lived {
         }
         let jump = |index: usize| {
             let (before, after) = (self.spans.get(index - 1)?, self.spans.get(index)?);
-            let end_ms = before.date_ms.saturating_add(after.lived_ms.saturating_sub(before.lived_ms));
+            let end_ms =
+                before.date_ms.saturating_add(after.lived_ms.saturating_sub(before.lived_ms));
             // Behind a jump back they would look older.
             Some((after.date_ms < end_ms, after.date_ms.abs_diff(end_ms)))
         };
@@ -121,7 +124,11 @@ mod tests {
         lived.see(START + 4 * DAY + 2 * HOUR, 2 * HOUR);
         assert_eq!(lived.age_ms(START), 3 * HOUR);
         assert_eq!(lived.age_ms(START + 4 * DAY + HOUR), HOUR);
-        assert_eq!(lived.age_ms(START + HOUR + 5_000), 2 * HOUR, "stored after the last look before it went off");
+        assert_eq!(
+            lived.age_ms(START + HOUR + 5_000),
+            2 * HOUR,
+            "stored after the last look before it went off"
+        );
     }
 
     #[test]

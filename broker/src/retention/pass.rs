@@ -72,8 +72,11 @@ impl Memory {
         let row = core.store().get(Keyspace::Meta, LIVED)?;
         let lived = row.and_then(|row| serde_json::from_slice(&row).ok()).unwrap_or_else(|| {
             // An older version wrote nothing down. It was there when it took its last message.
-            let newest = core.store().segments().iter().filter_map(|segment| segment.newest_ms).max();
-            Lived::since(newest.filter(|newest_ms| *newest_ms < i64::MAX).unwrap_or_else(|| core.date()))
+            let newest =
+                core.store().segments().iter().filter_map(|segment| segment.newest_ms).max();
+            Lived::since(
+                newest.filter(|newest_ms| *newest_ms < i64::MAX).unwrap_or_else(|| core.date()),
+            )
         });
         let mut memory = Self {
             lived,
@@ -95,7 +98,9 @@ impl Memory {
         let passed_ms = now_ms.saturating_sub(self.seen_ms).clamp(0, longest_ms);
         self.seen_ms = now_ms;
         if self.lived.see(core.date(), passed_ms) {
-            info!("the date has jumped, or the broker stood still: messages do not grow older by that");
+            info!(
+                "the date has jumped, or the broker stood still: messages do not grow older by that"
+            );
             self.kept = Instant::now();
             self.keep(core);
         }
@@ -130,7 +135,11 @@ impl Broker {
     }
 
     /// The segments as retention sees them: what only has messages of deleted topics has none, and times are those that the broker had lived for.
-    pub(super) async fn segments_to_judge(&self, core: &Core, lived: &Lived) -> Result<Vec<SegmentInfo>, BrokerError> {
+    pub(super) async fn segments_to_judge(
+        &self,
+        core: &Core,
+        lived: &Lived,
+    ) -> Result<Vec<SegmentInfo>, BrokerError> {
         let living = self.first_living(core).await?;
         let at = |date_ms| if date_ms == i64::MAX { date_ms } else { lived.at(date_ms) };
         let judged = |info: SegmentInfo| SegmentInfo {
@@ -154,7 +163,8 @@ impl Broker {
             self.retention().lock().living = living;
             tokio::task::yield_now().await;
         }
-        let is_free = core.store().segments().first().is_some_and(|first| first.end <= living.position);
+        let is_free =
+            core.store().segments().first().is_some_and(|first| first.end <= living.position);
         let given_up = if is_free { core.lowest_given_up()? } else { None };
         Ok(given_up.map_or(living.position, |lowest| lowest.min(living.position)))
     }
@@ -239,7 +249,9 @@ impl Broker {
         };
         let free = plan(of_store);
         if is_little(&free) {
-            return Ok(self.remember(Retained { postponed: free.drop.len(), ..Retained::default() }));
+            return Ok(
+                self.remember(Retained { postponed: free.drop.len(), ..Retained::default() })
+            );
         }
         // No more leases are given on what is to go, else a group that is far behind would hold it for ever.
         let held = match free.start() {
@@ -250,7 +262,8 @@ impl Broker {
             }
             None => held,
         };
-        let leased = core.lowest_leased().await?.map(|position| Promise { position, by: By::Lease });
+        let leased =
+            core.lowest_leased().await?.map(|position| Promise { position, by: By::Lease });
         let promise = of_store.into_iter().chain(leased).min();
         let plan = plan(promise);
         let held_by = promise.map(|promise| promise.by).filter(|_| plan.held_back > 0);
@@ -273,11 +286,16 @@ impl Broker {
         let cut = store.cut(held, start).await?;
         if !core.leave_behind(cut.mins()).await? {
             let held_back = plan.held_back + plan.drop.len();
-            return Ok(self.remember(Retained { held_back, held_by: Some(By::Lease), ..Retained::default() }));
+            return Ok(self.remember(Retained {
+                held_back,
+                held_by: Some(By::Lease),
+                ..Retained::default()
+            }));
         }
         let done = store.shorten(cut).await?;
         self.retention().lock().restated_bytes = done.restated_bytes;
-        let gone: Vec<_> = plan.drop.iter().filter(|(segment, _)| segment.end <= done.start).copied().collect();
+        let gone: Vec<_> =
+            plan.drop.iter().filter(|(segment, _)| segment.end <= done.start).copied().collect();
         self.tell_what_went(&gone, done.restated_bytes, store);
         Ok(self.remember(Retained { dropped: gone.len(), ..nothing }))
     }
@@ -313,7 +331,11 @@ impl Broker {
         let mut messages = 0;
         for (segment, cause) in gone {
             messages += segment.messages;
-            self.metrics().dropped(*cause, segment.end.saturating_sub(segment.base), segment.messages);
+            self.metrics().dropped(
+                *cause,
+                segment.end.saturating_sub(segment.base),
+                segment.messages,
+            );
         }
         let by_age = gone.iter().filter(|(_, cause)| *cause == Cause::Age).count();
         let stats = store.stats();
@@ -374,7 +396,8 @@ fn pause(retained: Option<Retained>, disk_full: bool) -> Duration {
 /// How long messages are kept.
 pub(super) fn policy(config: &BrokerConfig) -> Policy {
     Policy {
-        age_ms: i64::try_from(config.file_reserved_time.saturating_mul(3_600_000)).unwrap_or(i64::MAX),
+        age_ms: i64::try_from(config.file_reserved_time.saturating_mul(3_600_000))
+            .unwrap_or(i64::MAX),
         disk_max_percent: config.disk_max_used_space_ratio,
         log_bytes_max: config.log_bytes_max,
     }

@@ -249,7 +249,8 @@ mod tests {
 
     #[test]
     fn the_log_has_a_length_of_its_own() {
-        let found = plan(0, Policy { log_bytes_max: 250, ..POLICY }, &segments(&[5, 4, 3, 2]), None, None);
+        let found =
+            plan(0, Policy { log_bytes_max: 250, ..POLICY }, &segments(&[5, 4, 3, 2]), None, None);
         assert_eq!((causes(&found), found.excess), (vec![Cause::Disk; 2], 0));
         let found = plan(0, Policy { log_bytes_max: 10, ..POLICY }, &segments(&[5, 4]), None, None);
         assert_eq!((found.drop.len(), found.excess), (1, 90));
@@ -258,7 +259,9 @@ mod tests {
     #[test]
     fn what_is_promised_stays_and_what_comes_after_it() {
         let old = segments(&[100, 99, 98, 97, 1]);
-        for (position, dropped) in [(0, 0), (99, 0), (100, 1), (250, 2), (399, 3), (400, 4), (480, 4)] {
+        for (position, dropped) in
+            [(0, 0), (99, 0), (100, 1), (250, 2), (399, 3), (400, 4), (480, 4)]
+        {
             let promise = Promise { position, by: By::Timer };
             let found = plan(0, POLICY, &old, None, Some(promise));
             assert_eq!((found.drop.len(), found.held_back), (dropped, 4 - dropped), "{position}");
@@ -277,9 +280,16 @@ mod tests {
         all[1].newest_ms = Some(now - MINUTE);
         all[2].newest_ms = Some(now - MINUTE);
         assert_eq!(arrival(now, false, &all), Some(Promise { position: 100, by: By::Arrival }));
-        assert_eq!(arrival(now + 9 * MINUTE - 1, false, &all).map(|promise| promise.position), Some(100));
+        assert_eq!(
+            arrival(now + 9 * MINUTE - 1, false, &all).map(|promise| promise.position),
+            Some(100)
+        );
         assert_eq!(arrival(now + 9 * MINUTE, false, &all), None, "its time is over");
-        assert_eq!(arrival(now, true, &all), None, "one minute, where nothing can be stored any more");
+        assert_eq!(
+            arrival(now, true, &all),
+            None,
+            "one minute, where nothing can be stored any more"
+        );
         assert_eq!(arrival(now - 1, true, &all).map(|promise| promise.position), Some(100));
         all[2].first_ms = None;
         assert_eq!(

@@ -39,8 +39,12 @@ impl Foreseen {
         let now = Instant::now();
         self.told.retain(|_, told| now.duration_since(*told) < AGAIN);
         let name = |unread: &Unread| (unread.topic.clone(), unread.group.clone());
-        let untold: Vec<Unread> =
-            self.unread.iter().filter(|unread| !self.told.contains_key(&name(unread))).cloned().collect();
+        let untold: Vec<Unread> = self
+            .unread
+            .iter()
+            .filter(|unread| !self.told.contains_key(&name(unread)))
+            .cloned()
+            .collect();
         self.told.extend(untold.iter().map(|unread| (name(unread), now)));
         untold
     }
@@ -116,7 +120,8 @@ impl Broker {
 /// What the policy comes to when the disk is a little fuller.
 fn sooner(policy: Policy) -> Policy {
     let most = |value: u64| value - value / SPACE;
-    let disk_max_percent = if policy.disk_max_percent < 100 { most(policy.disk_max_percent) } else { 100 };
+    let disk_max_percent =
+        if policy.disk_max_percent < 100 { most(policy.disk_max_percent) } else { 100 };
     Policy { disk_max_percent, log_bytes_max: most(policy.log_bytes_max), ..policy }
 }
 

@@ -7,9 +7,10 @@ use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{
     AckMessageRequestHeader, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry,
-    BatchChangeInvisibleResult, BatchChangeInvisibleResultEntry, BatchChangeInvisibleTimeRequestHeader, CHANGED_BY,
-    ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader, ChangedBy, Command, EntryCode, EntryCodes,
-    HOLDER_DIED_WITH, NAMED_BY_CLIENT,
+    BatchChangeInvisibleResult, BatchChangeInvisibleResultEntry,
+    BatchChangeInvisibleTimeRequestHeader, CHANGED_BY, ChangeInvisibleTimeRequestHeader,
+    ChangeInvisibleTimeResponseHeader, ChangedBy, Command, EntryCode, EntryCodes, HOLDER_DIED_WITH,
+    NAMED_BY_CLIENT,
 };
 
 use super::pop::number;
@@ -46,11 +47,13 @@ pub(super) async fn change(broker: &Broker, command: &Command) -> Answer {
     };
     let outcomes = broker.core().change(&header.consumer_group, &header.topic, &[entry]).await?;
     match outcomes.first() {
-        Some(ChangeOutcome::Changed { pop_time_ms, invisible_ms }) => Ok(ok_with(&ChangeInvisibleTimeResponseHeader {
-            pop_time: *pop_time_ms,
-            invisible_time: *invisible_ms,
-            revive_qid: 0,
-        })),
+        Some(ChangeOutcome::Changed { pop_time_ms, invisible_ms }) => {
+            Ok(ok_with(&ChangeInvisibleTimeResponseHeader {
+                pop_time: *pop_time_ms,
+                invisible_time: *invisible_ms,
+                revive_qid: 0,
+            }))
+        }
         Some(outcome) => Err(refused(outcome)),
         None => Err(BrokerError::Internal("a change without an outcome".into())),
     }
@@ -59,7 +62,9 @@ pub(super) async fn change(broker: &Broker, command: &Command) -> Answer {
 pub(super) async fn batch_change(broker: &Broker, command: &Command) -> Answer {
     let header: BatchChangeInvisibleTimeRequestHeader = command.header()?;
     if header.consumer_group.trim().is_empty() || header.topic.trim().is_empty() {
-        return Err(BrokerError::Illegal("consumerGroup and topic are needed in the header".into()));
+        return Err(BrokerError::Illegal(
+            "consumerGroup and topic are needed in the header".into(),
+        ));
     }
     if broker.core().catalog().group(&header.consumer_group).is_none() {
         return Err(BrokerError::GroupNotFound(header.consumer_group));
@@ -71,7 +76,8 @@ pub(super) async fn batch_change(broker: &Broker, command: &Command) -> Answer {
     }
     let parsed: Vec<Result<ChangeEntry, BrokerError>> =
         body.entries.iter().map(|entry| change_entry(broker, &header, entry)).collect();
-    let good: Vec<ChangeEntry> = parsed.iter().filter_map(|entry| entry.as_ref().ok()).copied().collect();
+    let good: Vec<ChangeEntry> =
+        parsed.iter().filter_map(|entry| entry.as_ref().ok()).copied().collect();
     let outcomes = broker.core().change(&header.consumer_group, &header.topic, &good).await?;
     let mut outcomes = outcomes.into_iter();
     let entries = parsed
@@ -79,12 +85,14 @@ pub(super) async fn batch_change(broker: &Broker, command: &Command) -> Answer {
         .map(|entry| match entry {
             Err(error) => failed(error),
             Ok(_) => match outcomes.next() {
-                Some(ChangeOutcome::Changed { pop_time_ms, invisible_ms }) => BatchChangeInvisibleResultEntry {
-                    code: response::SUCCESS,
-                    pop_time: pop_time_ms,
-                    invisible_time: invisible_ms,
-                    revive_qid: 0,
-                },
+                Some(ChangeOutcome::Changed { pop_time_ms, invisible_ms }) => {
+                    BatchChangeInvisibleResultEntry {
+                        code: response::SUCCESS,
+                        pop_time: pop_time_ms,
+                        invisible_time: invisible_ms,
+                        revive_qid: 0,
+                    }
+                }
                 Some(outcome) => failed(&refused(&outcome)),
                 None => failed(&BrokerError::Internal(String::new())),
             },
@@ -101,7 +109,8 @@ pub(super) async fn batch_ack(broker: &Broker, command: &Command) -> Answer {
     }
     // A part is one record in the log; the parts go side by side, so that they share the sync.
     let core = broker.core();
-    let outcomes = join_all(parts.iter().map(|part| core.ack(part.group, &part.topic, &part.handles))).await;
+    let outcomes =
+        join_all(parts.iter().map(|part| core.ack(part.group, &part.topic, &part.handles))).await;
     for (part, outcomes) in parts.iter().zip(&outcomes) {
         for (position, place) in part.places.iter().enumerate() {
             let code = match outcomes {
@@ -118,13 +127,18 @@ pub(super) async fn batch_ack(broker: &Broker, command: &Command) -> Answer {
         }
     }
     if command.ext.get(ENTRY_RESULTS) == Some("true") {
-        return Ok(ok_json(&EntryCodes { entries: codes.into_iter().map(|code| EntryCode { code }).collect() }));
+        return Ok(ok_json(&EntryCodes {
+            entries: codes.into_iter().map(|code| EntryCode { code }).collect(),
+        }));
     }
     // Upstream has no way to say which entry failed; what could not be stored must not be answered with success, though.
     let lost = |code: &&i32| {
         !matches!(
             **code,
-            response::SUCCESS | response::NO_MESSAGE | response::MESSAGE_ILLEGAL | response::TOPIC_NOT_EXIST
+            response::SUCCESS
+                | response::NO_MESSAGE
+                | response::MESSAGE_ILLEGAL
+                | response::TOPIC_NOT_EXIST
         )
     };
     match codes.iter().find(lost) {
@@ -143,16 +157,25 @@ struct Part<'a> {
 }
 
 /// Splits a batch by group and topic. Also answers a code for each of its messages, for those that are in no part for good.
-fn parts_by_ledger(body: &BatchAckBody, max: usize) -> Result<(Vec<Part<'_>>, Vec<i32>), BrokerError> {
+fn parts_by_ledger(
+    body: &BatchAckBody,
+    max: usize,
+) -> Result<(Vec<Part<'_>>, Vec<i32>), BrokerError> {
     let mut parts: Vec<Part<'_>> = Vec::new();
     let mut known: HashMap<(&str, &str, TopicType), usize> = HashMap::new();
     let mut codes = Vec::new();
     for ack in &body.acks {
-        let part = *known.entry((&ack.consumer_group, &ack.topic, ack.retry)).or_insert_with(|| {
-            let topic = ack.retry.real_topic(&ack.consumer_group, &ack.topic);
-            parts.push(Part { group: &ack.consumer_group, topic, handles: Vec::new(), places: Vec::new() });
-            parts.len() - 1
-        });
+        let part =
+            *known.entry((&ack.consumer_group, &ack.topic, ack.retry)).or_insert_with(|| {
+                let topic = ack.retry.real_topic(&ack.consumer_group, &ack.topic);
+                parts.push(Part {
+                    group: &ack.consumer_group,
+                    topic,
+                    handles: Vec::new(),
+                    places: Vec::new(),
+                });
+                parts.len() - 1
+            });
         let Some(part) = parts.get_mut(part) else { continue };
         for offset in ack.offsets() {
             if codes.len() >= max {
@@ -185,7 +208,9 @@ fn bounded<B: waybill_protocol::remoting::JsonBody>(command: &Command) -> Result
 }
 
 fn too_many(entries: usize, max: usize) -> BrokerError {
-    BrokerError::Illegal(format!("{entries} entries in one batch, allowed are {max} (batchMaxEntries)"))
+    BrokerError::Illegal(format!(
+        "{entries} entries in one batch, allowed are {max} (batchMaxEntries)"
+    ))
 }
 
 fn change_entry(
@@ -194,8 +219,12 @@ fn change_entry(
     entry: &BatchChangeInvisibleEntry,
 ) -> Result<ChangeEntry, BrokerError> {
     let foreign = |given: &str, wanted: &str| !given.trim().is_empty() && given != wanted;
-    if foreign(&entry.consumer_group, &header.consumer_group) || foreign(&entry.topic, &header.topic) {
-        return Err(BrokerError::Illegal("the entry names another group or topic than the header".into()));
+    if foreign(&entry.consumer_group, &header.consumer_group)
+        || foreign(&entry.topic, &header.topic)
+    {
+        return Err(BrokerError::Illegal(
+            "the entry names another group or topic than the header".into(),
+        ));
     }
     check_invisible(entry.invisible_time)?;
     let handle = parse(broker, &entry.extra_info, entry.queue_id, entry.offset)?;
@@ -213,7 +242,12 @@ fn check_invisible(ms: i64) -> Result<(), BrokerError> {
     Err(BrokerError::InvalidParameter(format!("invisibleTime is {ms} ms, allowed are 0 to {max}")))
 }
 
-fn parse(broker: &Broker, extra_info: &str, queue_id: i32, offset: i64) -> Result<HandleRef, BrokerError> {
+fn parse(
+    broker: &Broker,
+    extra_info: &str,
+    queue_id: i32,
+    offset: i64,
+) -> Result<HandleRef, BrokerError> {
     let handle: ReceiptHandle =
         extra_info.parse().map_err(|error| BrokerError::Illegal(format!("extraInfo: {error}")))?;
     handle_ref(broker, &handle, queue_id, offset)
@@ -234,7 +268,9 @@ pub(super) fn handle_ref(
         )));
     }
     if handle.queue_id != queue_id || handle.offset != offset {
-        return Err(BrokerError::Illegal("queueId or offset differ from those in extraInfo".into()));
+        return Err(BrokerError::Illegal(
+            "queueId or offset differ from those in extraInfo".into(),
+        ));
     }
     match (u32::try_from(queue_id), u64::try_from(offset)) {
         (Ok(queue), Ok(offset)) => Ok(HandleRef { queue, offset, pop_time_ms: handle.pop_time }),
@@ -245,8 +281,12 @@ pub(super) fn handle_ref(
 fn acked(outcome: &AckOutcome) -> Result<(), BrokerError> {
     match outcome {
         AckOutcome::Acked { .. } | AckOutcome::AlreadyDone => Ok(()),
-        AckOutcome::Stale => Err(BrokerError::StaleHandle("the message was delivered again since".into())),
-        AckOutcome::Unknown => Err(BrokerError::StaleHandle("the message was never delivered to this group".into())),
+        AckOutcome::Stale => {
+            Err(BrokerError::StaleHandle("the message was delivered again since".into()))
+        }
+        AckOutcome::Unknown => {
+            Err(BrokerError::StaleHandle("the message was never delivered to this group".into()))
+        }
     }
 }
 
@@ -256,12 +296,19 @@ fn refused(outcome: &ChangeOutcome) -> BrokerError {
             ChangeOutcome::Expired => "the invisible duration is over",
             ChangeOutcome::Stale => "the message was delivered again since",
             ChangeOutcome::AlreadyDone => "the message is acknowledged",
-            ChangeOutcome::Unknown | ChangeOutcome::Changed { .. } => "the message was never delivered to this group",
+            ChangeOutcome::Unknown | ChangeOutcome::Changed { .. } => {
+                "the message was never delivered to this group"
+            }
         }
         .into(),
     )
 }
 
 fn failed(error: &BrokerError) -> BatchChangeInvisibleResultEntry {
-    BatchChangeInvisibleResultEntry { code: error.code(), pop_time: 0, invisible_time: 0, revive_qid: 0 }
+    BatchChangeInvisibleResultEntry {
+        code: error.code(),
+        pop_time: 0,
+        invisible_time: 0,
+        revive_qid: 0,
+    }
 }

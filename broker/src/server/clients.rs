@@ -1,8 +1,8 @@
 //! HEART_BEAT, UNREGISTER_CLIENT, GET_CONSUMER_LIST_BY_GROUP and VOUCH_FOR_CLIENTS.
 
 use waybill_protocol::remoting::{
-    Command, ConsumerList, GetConsumerListByGroupRequestHeader, HeartbeatData, SILENT, UnregisterClientRequestHeader,
-    VouchAnswer, VouchBody,
+    Command, ConsumerList, GetConsumerListByGroupRequestHeader, HeartbeatData, SILENT,
+    UnregisterClientRequestHeader, VouchAnswer, VouchBody,
 };
 
 use super::{Answer, Peer, ok, ok_json};
@@ -18,8 +18,10 @@ pub(super) async fn heartbeat(broker: &Broker, peer: &Peer, command: &Command) -
             broker.core().group_for_pop(&consumer.group_name).await?;
         }
     }
-    let consumers = data.consumer_data_set.into_iter().map(|consumer| consumer.group_name).collect();
-    let producers = data.producer_data_set.into_iter().map(|producer| producer.group_name).collect();
+    let consumers =
+        data.consumer_data_set.into_iter().map(|consumer| consumer.group_name).collect();
+    let producers =
+        data.producer_data_set.into_iter().map(|producer| producer.group_name).collect();
     let way = Way { connection: peer.connection, channel: peer.channel.clone() };
     broker.clients().heartbeat(broker.now(), way, &data.client_id, consumers, producers)?;
     Ok(ok())
@@ -27,7 +29,11 @@ pub(super) async fn heartbeat(broker: &Broker, peer: &Peer, command: &Command) -
 
 pub(super) fn unregister(broker: &Broker, command: &Command) -> Answer {
     let header: UnregisterClientRequestHeader = command.header()?;
-    broker.clients().unregister(&header.client_id, header.consumer_group.as_deref(), header.producer_group.as_deref());
+    broker.clients().unregister(
+        &header.client_id,
+        header.consumer_group.as_deref(),
+        header.producer_group.as_deref(),
+    );
     Ok(ok())
 }
 
@@ -48,7 +54,9 @@ pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> Answer {
     let count = body.alive.len() + body.gone.len() + body.left.len();
     if count > limits::VOUCHES_PER_REQUEST_MAX {
         let max = limits::VOUCHES_PER_REQUEST_MAX;
-        return Err(BrokerError::InvalidParameter(format!("{count} clients in one request, allowed are {max}")));
+        return Err(BrokerError::InvalidParameter(format!(
+            "{count} clients in one request, allowed are {max}"
+        )));
     }
     let silent = command.ext.get(SILENT).is_some();
     let elsewhere = broker.vouch(peer, body, silent)?;

@@ -105,7 +105,9 @@ fn way_back(answers: &mpsc::Sender<Outgoing>, room: Arc<Semaphore>) -> Channel {
     let answers = answers.downgrade();
     Channel::new(move |command| {
         let Some(answers) = answers.upgrade() else { return false };
-        let Ok(permit) = Arc::clone(&room).try_acquire_many_owned(kib(command.body.len())) else { return false };
+        let Ok(permit) = Arc::clone(&room).try_acquire_many_owned(kib(command.body.len())) else {
+            return false;
+        };
         answers.try_send(Outgoing { command, _room: permit }).is_ok()
     })
 }
@@ -126,10 +128,20 @@ async fn read_requests(
             match remoting::decode(&mut buffer, remoting::DEFAULT_MAX_FRAME) {
                 Ok(Some(command)) => {
                     // A closed semaphore does not happen: nobody closes it.
-                    let Ok(turn) = Arc::clone(&requests).acquire_owned().await else { return false };
+                    let Ok(turn) = Arc::clone(&requests).acquire_owned().await else {
+                        return false;
+                    };
                     let in_order = command.code == own::VOUCH_FOR_CLIENTS;
-                    let (broker, answers, room) = (Arc::clone(broker), answers.clone(), Arc::clone(&room));
-                    let answering = tokio::spawn(answer_one(broker, peer.clone(), command, answers, room, turn));
+                    let (broker, answers, room) =
+                        (Arc::clone(broker), answers.clone(), Arc::clone(&room));
+                    let answering = tokio::spawn(answer_one(
+                        broker,
+                        peer.clone(),
+                        command,
+                        answers,
+                        room,
+                        turn,
+                    ));
                     if in_order {
                         // Of two words about a client the later one counts; it must not be heard first.
                         let _ended = answering.await;
@@ -199,7 +211,11 @@ async fn answer_one(
 }
 
 /// Returns whether the peer closed or broke the connection.
-async fn write_answers(mut writer: WriteHalf, mut to_write: mpsc::Receiver<Outgoing>, peer: Peer) -> bool {
+async fn write_answers(
+    mut writer: WriteHalf,
+    mut to_write: mpsc::Receiver<Outgoing>,
+    peer: Peer,
+) -> bool {
     let mut batch = Vec::with_capacity(WRITE_BATCH);
     let mut buffer = BytesMut::new();
     while to_write.recv_many(&mut batch, WRITE_BATCH).await > 0 {

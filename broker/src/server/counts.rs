@@ -3,7 +3,9 @@
 use serde::Serialize;
 use serde_json::json;
 use waybill_protocol::remoting::queue_table;
-use waybill_protocol::remoting::{Command, GetConsumeStatsRequestHeader, MessageQueue, TopicRequestHeader};
+use waybill_protocol::remoting::{
+    Command, GetConsumeStatsRequestHeader, MessageQueue, TopicRequestHeader,
+};
 
 use super::{Answer, ok, ok_json, wanted};
 use crate::Broker;
@@ -37,7 +39,8 @@ struct TopicOffset {
 
 /// Our own request, which `waybill group describe` and the operator ask.
 pub(super) fn messages(broker: &Broker, command: &Command) -> Answer {
-    let mut groups = broker.core().counts(wanted(command, "consumerGroup")?, wanted(command, "topic")?)?;
+    let mut groups =
+        broker.core().counts(wanted(command, "consumerGroup")?, wanted(command, "topic")?)?;
     let (mut rows, all) = (0, groups.len());
     groups.retain(|group| {
         rows += 1 + group.topics.len();
@@ -94,10 +97,15 @@ pub(super) fn groups_of(broker: &Broker, command: &Command) -> Answer {
 }
 
 fn queue_of(broker: &Broker, topic: &str, queue: u32) -> MessageQueue {
-    MessageQueue { broker_name: broker.name().to_owned(), queue_id: queue.cast_signed(), topic: topic.to_owned() }
+    MessageQueue {
+        broker_name: broker.name().to_owned(),
+        queue_id: queue.cast_signed(),
+        topic: topic.to_owned(),
+    }
 }
 
 pub(super) fn json_body(value: &impl Serialize) -> Answer {
-    let body = serde_json::to_vec(value).map_err(|error| BrokerError::Internal(error.to_string()))?;
+    let body =
+        serde_json::to_vec(value).map_err(|error| BrokerError::Internal(error.to_string()))?;
     Ok(ok().with_body(body))
 }

@@ -119,7 +119,13 @@ impl Door {
         None
     }
 
-    fn refuse(&self, refusal: Refusal, address: SocketAddr, metrics: &Metrics, why: &dyn fmt::Display) {
+    fn refuse(
+        &self,
+        refusal: Refusal,
+        address: SocketAddr,
+        metrics: &Metrics,
+        why: &dyn fmt::Display,
+    ) {
         let refusal = refusal.word();
         metrics.tls_refused(refusal);
         if let Some(unsaid) = self.said.lock().due(Instant::now()) {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use waybill_protocol::remoting::{
-    Command, DeleteSubscriptionGroupRequestHeader, GetSubscriptionGroupConfigRequestHeader, SubscriptionGroupConfig,
-    SubscriptionGroupTable,
+    Command, DeleteSubscriptionGroupRequestHeader, GetSubscriptionGroupConfigRequestHeader,
+    SubscriptionGroupConfig, SubscriptionGroupTable,
 };
 
 use super::{Answer, ok, ok_json};
@@ -50,5 +50,8 @@ pub(super) fn all(broker: &Broker) -> Command {
         .iter()
         .map(|group| (group.config.group_name.clone(), group.config.clone()))
         .collect();
-    ok_json(&SubscriptionGroupTable { subscription_group_table, ..SubscriptionGroupTable::default() })
+    ok_json(&SubscriptionGroupTable {
+        subscription_group_table,
+        ..SubscriptionGroupTable::default()
+    })
 }

@@ -74,14 +74,16 @@ pub(super) fn list(broker: &Broker, command: &Command) -> Answer {
         batch_max_entries: broker.in_force().batch_max_entries,
         groups,
     };
-    let body = serde_json::to_vec(&answer).map_err(|error| BrokerError::Internal(error.to_string()))?;
+    let body =
+        serde_json::to_vec(&answer).map_err(|error| BrokerError::Internal(error.to_string()))?;
     Ok(ok().with_body(body))
 }
 
 fn query(command: &Command) -> Result<LeaseQuery, BrokerError> {
     let after = match (text(command, "afterGroup")?, text(command, "afterTopic")?) {
         (Some(group), Some(topic)) => {
-            let (queue, offset) = (number(command, "afterQueueId")?, number(command, "afterOffset")?);
+            let (queue, offset) =
+                (number(command, "afterQueueId")?, number(command, "afterOffset")?);
             Some((group, topic, queue.unwrap_or(0), offset.unwrap_or(0)))
         }
         _ => None,
@@ -102,5 +104,7 @@ fn text(command: &Command, name: &str) -> Result<Option<String>, BrokerError> {
 
 fn number<N: FromStr>(command: &Command, name: &str) -> Result<Option<N>, BrokerError> {
     let Some(text) = wanted(command, name)? else { return Ok(None) };
-    text.parse().map(Some).map_err(|_| BrokerError::InvalidParameter(format!("{name} is {text:?}, expected a number")))
+    text.parse().map(Some).map_err(|_| {
+        BrokerError::InvalidParameter(format!("{name} is {text:?}, expected a number"))
+    })
 }

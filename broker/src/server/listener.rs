@@ -19,7 +19,12 @@ use crate::limits;
 static CONNECTIONS: AtomicU64 = AtomicU64::new(1);
 
 /// Serves remoting requests until `stop`, then lets requests in hand finish for at most `grace`.
-pub(crate) async fn serve(broker: Arc<Broker>, listener: TcpListener, stop: CancellationToken, grace: Duration) {
+pub(crate) async fn serve(
+    broker: Arc<Broker>,
+    listener: TcpListener,
+    stop: CancellationToken,
+    grace: Duration,
+) {
     let slots = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));
     let tasks = TaskTracker::new();
     let door = Arc::new(Door::new(broker.tls().cloned()));

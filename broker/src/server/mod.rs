@@ -50,7 +50,9 @@ impl From<BodyError> for BrokerError {
 pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) -> Command {
     let answer = match canonical(command.code) {
         request::SEND_MESSAGE => send::send(broker, peer, command, send::Form::LongNames).await,
-        request::SEND_MESSAGE_V2 => send::send(broker, peer, command, send::Form::SingleLetters).await,
+        request::SEND_MESSAGE_V2 => {
+            send::send(broker, peer, command, send::Form::SingleLetters).await
+        }
         request::SEND_BATCH_MESSAGE => send::send(broker, peer, command, send::Form::Batch).await,
         request::RECALL_MESSAGE => recall::recall(broker, command).await,
         request::CONSUMER_SEND_MSG_BACK => send::send_back(broker, command).await,
@@ -121,12 +123,15 @@ fn ok_json(body: &impl JsonBody) -> Command {
 /// A field that narrows down what is asked about. Left out it narrows nothing; empty it is a mistake, and must not stand for all.
 fn wanted<'a>(command: &'a Command, name: &str) -> Result<Option<&'a str>, BrokerError> {
     match command.ext.get(name) {
-        Some("") => Err(BrokerError::InvalidParameter(format!("{name} is empty; leave it out to ask about all"))),
+        Some("") => Err(BrokerError::InvalidParameter(format!(
+            "{name} is empty; leave it out to ask about all"
+        ))),
         text => Ok(text),
     }
 }
 
 /// A queue number from the wire.
 fn queue_number(queue_id: i32) -> Result<u32, BrokerError> {
-    u32::try_from(queue_id).map_err(|_| BrokerError::InvalidParameter(format!("queueId[{queue_id}] is illegal")))
+    u32::try_from(queue_id)
+        .map_err(|_| BrokerError::InvalidParameter(format!("queueId[{queue_id}] is illegal")))
 }

@@ -1,8 +1,8 @@
 //! Consumer offsets and the bounds of queues.
 
 use waybill_protocol::remoting::{
-    Command, OffsetResponseHeader, QueryConsumerOffsetRequestHeader, QueueRequestHeader, SearchOffsetRequestHeader,
-    UpdateConsumerOffsetRequestHeader,
+    Command, OffsetResponseHeader, QueryConsumerOffsetRequestHeader, QueueRequestHeader,
+    SearchOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
 };
 
 use super::{Answer, ok, ok_with, queue_number};
@@ -33,8 +33,9 @@ pub(super) fn query(broker: &Broker, command: &Command) -> Answer {
 pub(super) async fn update(broker: &Broker, command: &Command) -> Answer {
     let header: UpdateConsumerOffsetRequestHeader = command.header()?;
     let queue = queue_number(header.queue_id)?;
-    let offset = u64::try_from(header.commit_offset)
-        .map_err(|_| BrokerError::InvalidParameter(format!("commitOffset {} is below 0", header.commit_offset)))?;
+    let offset = u64::try_from(header.commit_offset).map_err(|_| {
+        BrokerError::InvalidParameter(format!("commitOffset {} is below 0", header.commit_offset))
+    })?;
     broker.core().set_consumer_offset(&header.consumer_group, &header.topic, queue, offset).await?;
     Ok(ok())
 }

@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 
 use waybill_protocol::handle::TopicType;
 use waybill_protocol::remoting::codes::response;
-use waybill_protocol::remoting::pop_info::{MsgOffsets, StartOffset, encode_msg_offsets, encode_start_offsets};
+use waybill_protocol::remoting::pop_info::{
+    MsgOffsets, StartOffset, encode_msg_offsets, encode_start_offsets,
+};
 use waybill_protocol::remoting::{
-    Command, HELD_ELSEWHERE, HELD_MAX, NAMED_BY_CLIENT, NotificationRequestHeader, NotificationResponseHeader,
-    PopMessageRequestHeader, PopMessageResponseHeader, QueueRequestHeader, SUBSCRIBED_TOPICS,
+    Command, HELD_ELSEWHERE, HELD_MAX, NAMED_BY_CLIENT, NotificationRequestHeader,
+    NotificationResponseHeader, PopMessageRequestHeader, PopMessageResponseHeader,
+    QueueRequestHeader, SUBSCRIBED_TOPICS,
 };
 
 use super::{Answer, Peer, ok_with};
@@ -36,7 +39,10 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Answ
     if let Some(client) = &pop.client_id {
         broker.client_seen(client);
     }
-    broker.core().topic_for_pop(&pop.topic, &pop.group, pop.born_ms.saturating_add(pop.poll_ms), &peer.gone).await?;
+    broker
+        .core()
+        .topic_for_pop(&pop.topic, &pop.group, pop.born_ms.saturating_add(pop.poll_ms), &peer.gone)
+        .await?;
     let answer = broker.core().pop(&pop, &peer.gone).await?;
     Ok(found(&answer))
 }
@@ -59,7 +65,10 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
         named: false,
         held_elsewhere: 0,
     };
-    broker.core().topic_for_pop(&pop.topic, &pop.group, pop.born_ms.saturating_add(pop.poll_ms), &peer.gone).await?;
+    broker
+        .core()
+        .topic_for_pop(&pop.topic, &pop.group, pop.born_ms.saturating_add(pop.poll_ms), &peer.gone)
+        .await?;
     let notice = broker.core().notice(&pop, &peer.gone).await?;
     Ok(ok_with(&NotificationResponseHeader {
         has_msg: notice == Notice::Messages,
@@ -92,7 +101,11 @@ fn found(answer: &PopAnswer) -> Command {
     for (queue, mut delivered) in by_queue {
         delivered.sort_unstable();
         let queue_id = queue.cast_signed();
-        starts.push(StartOffset { kind: TopicType::Normal, queue_id, offset: delivered.first().copied().unwrap_or(0) });
+        starts.push(StartOffset {
+            kind: TopicType::Normal,
+            queue_id,
+            offset: delivered.first().copied().unwrap_or(0),
+        });
         offsets.push(MsgOffsets { kind: TopicType::Normal, queue_id, offsets: delivered });
     }
     let header = PopMessageResponseHeader {
@@ -104,7 +117,9 @@ fn found(answer: &PopAnswer) -> Command {
         msg_offset_info: Some(encode_msg_offsets(&offsets)),
         order_count_info: None,
     };
-    let mut found = Command::response(response::SUCCESS, "FOUND").with_header(&header).with_body(answer.body.clone());
+    let mut found = Command::response(response::SUCCESS, "FOUND")
+        .with_header(&header)
+        .with_body(answer.body.clone());
     if let Some(max) = answer.held_max {
         found.ext.set(HELD_MAX, max.to_string());
     }

@@ -4,7 +4,8 @@ use std::str::FromStr;
 
 use bytes::BytesMut;
 use waybill_protocol::remoting::{
-    Command, Header, QueryMessageRequestHeader, QueryMessageResponseHeader, UNIQUE_KEY_QUERY, ViewMessageRequestHeader,
+    Command, Header, QueryMessageRequestHeader, QueryMessageResponseHeader, UNIQUE_KEY_QUERY,
+    ViewMessageRequestHeader,
 };
 
 use super::counts::json_body;
@@ -17,7 +18,8 @@ use crate::limits;
 /// QUERY_MESSAGE. That the search was cut is told in fields of ours: `cutAt` (a store time), `oldestFirst`.
 pub(super) async fn by_key(broker: &Broker, command: &Command) -> Answer {
     let header: QueryMessageRequestHeader = command.header()?;
-    let by_id = command.ext.get(UNIQUE_KEY_QUERY).is_some_and(|text| text.eq_ignore_ascii_case("true"));
+    let by_id =
+        command.ext.get(UNIQUE_KEY_QUERY).is_some_and(|text| text.eq_ignore_ascii_case("true"));
     let max = usize::try_from(header.max_num).unwrap_or(0).clamp(1, limits::QUERY_MESSAGES_MAX);
     let query = Query {
         topic: header.topic,
@@ -41,7 +43,8 @@ pub(super) async fn by_key(broker: &Broker, command: &Command) -> Answer {
         index_last_update_phyoffset: last.cast_signed(),
     };
     let mut answer = match body.is_empty() {
-        true => BrokerError::NotFound("can not find message, maybe time range not correct".into()).to_response(),
+        true => BrokerError::NotFound("can not find message, maybe time range not correct".into())
+            .to_response(),
         false => ok().with_body(body.freeze()),
     };
     seen.encode(&mut answer.ext);
@@ -55,10 +58,15 @@ pub(super) async fn by_key(broker: &Broker, command: &Command) -> Answer {
 /// VIEW_MESSAGE_BY_ID.
 pub(super) async fn by_position(broker: &Broker, command: &Command) -> Answer {
     let header: ViewMessageRequestHeader = command.header()?;
-    let none = || BrokerError::Internal(format!("can not find message by the offset, {}", header.offset));
+    let none =
+        || BrokerError::Internal(format!("can not find message by the offset, {}", header.offset));
     let position = u64::try_from(header.offset).map_err(|_| none())?;
     let (topic, found) = broker.core().at_position(position).await?.ok_or_else(none)?;
-    if header.topic.as_deref().is_some_and(|wanted| !wanted.is_empty() && wanted != topic.config.topic_name) {
+    if header
+        .topic
+        .as_deref()
+        .is_some_and(|wanted| !wanted.is_empty() && wanted != topic.config.topic_name)
+    {
         return Err(none());
     }
     Ok(ok().with_body(found.delivered()?))
@@ -66,7 +74,8 @@ pub(super) async fn by_position(broker: &Broker, command: &Command) -> Answer {
 
 /// Our own request, which `waybill message query` and `describe` ask.
 pub(super) async fn describe(broker: &Broker, command: &Command) -> Answer {
-    let text = |name: &str| command.ext.get(name).filter(|text| !text.is_empty()).map(str::to_owned);
+    let text =
+        |name: &str| command.ext.get(name).filter(|text| !text.is_empty()).map(str::to_owned);
     let missing = |what: &str| BrokerError::InvalidParameter(format!("{what} is missing"));
     let wanted = match (text("messageId"), text("key")) {
         (Some(id), _) => Wanted::Id(id),
@@ -86,5 +95,7 @@ pub(super) async fn describe(broker: &Broker, command: &Command) -> Answer {
 
 fn number<N: FromStr>(command: &Command, name: &str) -> Result<Option<N>, BrokerError> {
     let Some(text) = command.ext.get(name) else { return Ok(None) };
-    text.parse().map(Some).map_err(|_| BrokerError::InvalidParameter(format!("{name} is {text:?}, expected a number")))
+    text.parse().map(Some).map_err(|_| {
+        BrokerError::InvalidParameter(format!("{name} is {text:?}, expected a number"))
+    })
 }

@@ -21,15 +21,20 @@ struct Wanted {
 
 pub(super) async fn redrive(broker: &Broker, command: &Command) -> Answer {
     if command.body.len() > limits::BATCH_BODY_BYTES_MAX {
-        return Err(BrokerError::InvalidParameter(format!("more than {} bytes of ids", limits::BATCH_BODY_BYTES_MAX)));
+        return Err(BrokerError::InvalidParameter(format!(
+            "more than {} bytes of ids",
+            limits::BATCH_BODY_BYTES_MAX
+        )));
     }
     let wanted: Wanted = match command.body.is_empty() {
         true => Wanted::default(),
-        false => serde_json::from_slice(&command.body)
-            .map_err(|error| BrokerError::InvalidParameter(format!("the body is no list of ids: {error}")))?,
+        false => serde_json::from_slice(&command.body).map_err(|error| {
+            BrokerError::InvalidParameter(format!("the body is no list of ids: {error}"))
+        })?,
     };
     let group = command.ext.get("consumerGroup").filter(|group| !group.is_empty());
-    let group = group.ok_or_else(|| BrokerError::InvalidParameter("consumerGroup is missing".into()))?;
+    let group =
+        group.ok_or_else(|| BrokerError::InvalidParameter("consumerGroup is missing".into()))?;
     let redrive = Redrive {
         group: group.to_owned(),
         ids: wanted.ids,
@@ -43,5 +48,7 @@ pub(super) async fn redrive(broker: &Broker, command: &Command) -> Answer {
 
 fn number<N: FromStr>(command: &Command, name: &str) -> Result<Option<N>, BrokerError> {
     let Some(text) = command.ext.get(name) else { return Ok(None) };
-    text.parse().map(Some).map_err(|_| BrokerError::InvalidParameter(format!("{name} is {text:?}, expected a number")))
+    text.parse().map(Some).map_err(|_| {
+        BrokerError::InvalidParameter(format!("{name} is {text:?}, expected a number"))
+    })
 }

@@ -22,7 +22,14 @@ pub(super) async fn reset(broker: &Broker, command: &Command) -> Answer {
         .into_iter()
         .map(|(queue, offset)| {
             let queue_id = queue.cast_signed();
-            (MessageQueue { broker_name: broker.name().to_owned(), queue_id, topic: reset.topic.clone() }, offset)
+            (
+                MessageQueue {
+                    broker_name: broker.name().to_owned(),
+                    queue_id,
+                    topic: reset.topic.clone(),
+                },
+                offset,
+            )
         })
         .collect();
     Ok(ok().with_body(queue_table::write("offsetTable", &rows, &[])?))

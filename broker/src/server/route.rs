@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use waybill_protocol::remoting::{
-    BrokerData, ClusterInfo, Command, GetRouteInfoRequestHeader, QueueData, TopicConfig, TopicRouteData,
+    BrokerData, ClusterInfo, Command, GetRouteInfoRequestHeader, QueueData, TopicConfig,
+    TopicRouteData,
 };
 
 use super::{Answer, ok_json};
@@ -15,19 +16,22 @@ use crate::error::BrokerError;
 pub(super) fn topic(broker: &Broker, name: &str) -> Result<TopicConfig, BrokerError> {
     let core = broker.core();
     let known = core.catalog().topic(name).map(|topic| topic.config.clone());
-    known.or_else(|| core.topic_to_be(name, 0)).ok_or_else(|| BrokerError::TopicNotFound(name.to_owned()))
+    known
+        .or_else(|| core.topic_to_be(name, 0))
+        .ok_or_else(|| BrokerError::TopicNotFound(name.to_owned()))
 }
 
 pub(super) fn route(broker: &Broker, command: &Command) -> Answer {
     let header: GetRouteInfoRequestHeader = command.header()?;
     let config = broker.in_force();
     // Proxies find brokers by asking for the topic that is named like the broker or the cluster.
-    let (read, write, perm) = if header.topic == config.broker_name || header.topic == config.broker_cluster_name {
-        (1, 1, config.permission())
-    } else {
-        let topic = topic(broker, &header.topic)?;
-        (topic.read_queue_nums, topic.write_queue_nums, topic.perm & config.permission())
-    };
+    let (read, write, perm) =
+        if header.topic == config.broker_name || header.topic == config.broker_cluster_name {
+            (1, 1, config.permission())
+        } else {
+            let topic = topic(broker, &header.topic)?;
+            (topic.read_queue_nums, topic.write_queue_nums, topic.perm & config.permission())
+        };
     let queue_data = QueueData {
         broker_name: config.broker_name.clone(),
         read_queue_nums: read,
@@ -46,7 +50,10 @@ pub(super) fn cluster_info(broker: &Broker) -> Command {
     let config = broker.config();
     ok_json(&ClusterInfo {
         broker_addr_table: BTreeMap::from([(config.broker_name.clone(), broker_data(broker))]),
-        cluster_addr_table: BTreeMap::from([(config.broker_cluster_name.clone(), vec![config.broker_name.clone()])]),
+        cluster_addr_table: BTreeMap::from([(
+            config.broker_cluster_name.clone(),
+            vec![config.broker_name.clone()],
+        )]),
     })
 }
 

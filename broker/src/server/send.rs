@@ -35,14 +35,21 @@ pub(super) async fn send(broker: &Broker, peer: &Peer, command: &Command, form: 
         decode_batch(command.body.clone())
             .map_err(|error| BrokerError::Illegal(error.to_string()))?
             .into_iter()
-            .map(|item| OutgoingMessage { flag: item.flag, body: item.body, properties: item.properties })
+            .map(|item| OutgoingMessage {
+                flag: item.flag,
+                body: item.body,
+                properties: item.properties,
+            })
             .collect()
     } else {
         let properties = header.properties.unwrap_or_default();
         vec![OutgoingMessage { flag: header.flag, body: command.body.clone(), properties }]
     };
-    if half && let Some(name) = messages.iter().find_map(|message| delayed_by(&message.properties)) {
-        return Err(BrokerError::Illegal(format!("the message of a transaction cannot be delayed ({name} is set)")));
+    if half && let Some(name) = messages.iter().find_map(|message| delayed_by(&message.properties))
+    {
+        return Err(BrokerError::Illegal(format!(
+            "the message of a transaction cannot be delayed ({name} is set)"
+        )));
     }
     let ids: Vec<String> = messages.iter().map(|message| unique_key(&message.properties)).collect();
     let topic = header.topic.clone();
@@ -60,8 +67,11 @@ pub(super) async fn send(broker: &Broker, peer: &Peer, command: &Command, form: 
         true => broker.core().send_half(send, &header.producer_group).await?,
         false => broker.core().send(send).await?,
     };
-    let offset_ids: Vec<String> =
-        sent.positions.iter().map(|position| offset_msg_id(broker.store_host(), position.cast_signed())).collect();
+    let offset_ids: Vec<String> = sent
+        .positions
+        .iter()
+        .map(|position| offset_msg_id(broker.store_host(), position.cast_signed()))
+        .collect();
     let mut answer = ok_with(&SendMessageResponseHeader {
         msg_id: offset_ids.join(","),
         queue_id: sent.queue_id.cast_signed(),
@@ -92,12 +102,15 @@ fn recall_handle(broker: &Broker, topic: &str, sent: &Sent, ids: &[String]) -> O
 /// A client gives a message back, for later or for good.
 pub(super) async fn send_back(broker: &Broker, command: &Command) -> Answer {
     let header: ConsumerSendMsgBackRequestHeader = command.header()?;
-    let position = u64::try_from(header.offset)
-        .map_err(|_| BrokerError::InvalidParameter(format!("offset {} is below 0", header.offset)))?;
+    let position = u64::try_from(header.offset).map_err(|_| {
+        BrokerError::InvalidParameter(format!("offset {} is below 0", header.offset))
+    })?;
     let handle = match &header.extra_info {
         None => None,
         Some(text) => {
-            let handle = text.parse().map_err(|error| BrokerError::Illegal(format!("extraInfo: {error}")))?;
+            let handle = text
+                .parse()
+                .map_err(|error| BrokerError::Illegal(format!("extraInfo: {error}")))?;
             Some(handle_ref(broker, &handle, handle.queue_id, handle.offset)?)
         }
     };
@@ -105,7 +118,10 @@ pub(super) async fn send_back(broker: &Broker, command: &Command) -> Answer {
     let forward = Forward { group: header.group, topic, handle, position };
     // Older clients send a number that means nothing.
     let retries = header.max_reconsume_times.filter(|_| command.version >= V3_4_9);
-    broker.core().send_back(&SendBack { forward, delay_level: header.delay_level, retries }).await?;
+    broker
+        .core()
+        .send_back(&SendBack { forward, delay_level: header.delay_level, retries })
+        .await?;
     Ok(ok())
 }
 
@@ -115,7 +131,12 @@ fn unique_key(raw: &str) -> String {
 
 /// The property that asks for a delay, if any does.
 fn delayed_by(raw: &str) -> Option<&'static str> {
-    let timed = [properties::TIMER_DELIVER_MS, properties::TIMER_DELAY_MS, properties::TIMER_DELAY_SEC];
+    let timed =
+        [properties::TIMER_DELIVER_MS, properties::TIMER_DELAY_MS, properties::TIMER_DELAY_SEC];
     let leveled = properties::get(raw, properties::DELAY).is_some_and(|level| level != "0");
-    if leveled { Some(properties::DELAY) } else { timed.into_iter().find(|name| properties::get(raw, name).is_some()) }
+    if leveled {
+        Some(properties::DELAY)
+    } else {
+        timed.into_iter().find(|name| properties::get(raw, name).is_some())
+    }
 }

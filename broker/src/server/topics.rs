@@ -1,8 +1,8 @@
 //! Topics: create, change, delete, look up.
 
 use waybill_protocol::remoting::{
-    Command, CreateTopicRequestHeader, DELAYED_MESSAGES, DeleteTopicRequestHeader, GetTopicConfigRequestHeader,
-    TopicConfig, TopicConfigTable, TopicList,
+    Command, CreateTopicRequestHeader, DELAYED_MESSAGES, DeleteTopicRequestHeader,
+    GetTopicConfigRequestHeader, TopicConfig, TopicConfigTable, TopicList,
 };
 
 use super::{Answer, ok, ok_json, route};
@@ -60,14 +60,23 @@ pub(super) fn get(broker: &Broker, command: &Command) -> Answer {
 pub(super) fn all(broker: &Broker) -> Command {
     let topics = broker.core().catalog().topics();
     let total = topics.len();
-    let topic_config_table =
-        topics.iter().map(|topic| (topic.config.topic_name.clone(), topic.config.clone())).collect();
-    let mut answer = ok_json(&TopicConfigTable { topic_config_table, ..TopicConfigTable::default() });
+    let topic_config_table = topics
+        .iter()
+        .map(|topic| (topic.config.topic_name.clone(), topic.config.clone()))
+        .collect();
+    let mut answer =
+        ok_json(&TopicConfigTable { topic_config_table, ..TopicConfigTable::default() });
     answer.ext.set("totalTopicNum", total.to_string());
     answer
 }
 
 pub(super) fn names(broker: &Broker) -> Command {
-    let topic_list = broker.core().catalog().topics().iter().map(|topic| topic.config.topic_name.clone()).collect();
+    let topic_list = broker
+        .core()
+        .catalog()
+        .topics()
+        .iter()
+        .map(|topic| topic.config.topic_name.clone())
+        .collect();
     ok_json(&TopicList { topic_list, ..TopicList::default() })
 }

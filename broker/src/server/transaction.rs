@@ -3,7 +3,9 @@
 use bytes::BytesMut;
 use waybill_protocol::message::{StoredMessage, offset_msg_id, properties, sys_flag};
 use waybill_protocol::remoting::codes::request;
-use waybill_protocol::remoting::{CheckTransactionStateRequestHeader, Command, EndTransactionRequestHeader};
+use waybill_protocol::remoting::{
+    CheckTransactionStateRequestHeader, Command, EndTransactionRequestHeader,
+};
 
 use super::{Answer, ok};
 use crate::Broker;
@@ -35,7 +37,12 @@ pub(super) async fn end(broker: &Broker, command: &Command) -> Answer {
             "tranStateTableOffset {place} and commitLogOffset {position} name no transaction"
         ))
     })?;
-    let end = End { position, producer_group: header.producer_group, message_id: header.msg_id, decision };
+    let end = End {
+        position,
+        producer_group: header.producer_group,
+        message_id: header.msg_id,
+        decision,
+    };
     broker.core().end_transaction(&end).await?;
     Ok(ok())
 }
@@ -43,7 +50,11 @@ pub(super) async fn end(broker: &Broker, command: &Command) -> Answer {
 /// The request that asks a producer. `None` for a message that cannot be written.
 pub(crate) fn question(broker: &Broker, question: &Question) -> Option<Command> {
     let position = question.position.cast_signed();
-    let message = StoredMessage { queue_offset: position, physical_offset: position, ..question.message.clone() };
+    let message = StoredMessage {
+        queue_offset: position,
+        physical_offset: position,
+        ..question.message.clone()
+    };
     let mut body = BytesMut::new();
     message.encode(&mut body).ok()?;
     let id = properties::get(&message.properties, properties::UNIQ_KEY).map(str::to_owned);
@@ -56,5 +67,9 @@ pub(crate) fn question(broker: &Broker, question: &Question) -> Option<Command> 
         offset_msg_id: Some(offset_msg_id(broker.store_host(), position)),
         broker_name: Some(broker.name().to_owned()),
     };
-    Some(Command::request(request::CHECK_TRANSACTION_STATE).with_header(&header).with_body(body.freeze()))
+    Some(
+        Command::request(request::CHECK_TRANSACTION_STATE)
+            .with_header(&header)
+            .with_body(body.freeze()),
+    )
 }

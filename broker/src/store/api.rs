@@ -71,7 +71,9 @@ impl Store {
             space: spawn("store-space", &shared, |shared| shared.space.run())?,
             flusher: match shared.options.flush {
                 Flush::Sync => None,
-                Flush::Async => Some(spawn("store-flusher", &shared, |shared| shared.flusher.run(shared))?),
+                Flush::Async => {
+                    Some(spawn("store-flusher", &shared, |shared| shared.flusher.run(shared))?)
+                }
             },
             checkpoints: spawn("store-index", &shared, checkpoint::run)?,
             lock,
@@ -113,7 +115,9 @@ impl Store {
     /// [`StoreError::Io`].
     pub fn disk_usage(&self) -> Result<DiskUsage, StoreError> {
         let options = &self.shared().options;
-        let asking = |error| StoreError::io(format!("asking about the disk of {}", options.dir.display()), error);
+        let asking = |error| {
+            StoreError::io(format!("asking about the disk of {}", options.dir.display()), error)
+        };
         options.disk.usage(&options.dir).map_err(asking)
     }
 
@@ -188,7 +192,11 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Index`], [`StoreError::Closed`].
-    pub fn scan(&self, keyspace: Keyspace, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    pub fn scan(
+        &self,
+        keyspace: Keyspace,
+        prefix: &[u8],
+    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         self.check_open()?;
         // Held until the end: the index must not get what is changed meanwhile.
         let state = self.shared().state.read();
@@ -201,7 +209,9 @@ impl Store {
             rows.into_iter().map(|(key, value)| (key.slice(1..), value)).collect();
         for (key, change) in changes {
             match change {
-                Some(value) => merged.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)),
+                Some(value) => {
+                    merged.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))
+                }
                 None => merged.remove(key),
             };
         }
@@ -222,7 +232,13 @@ impl Store {
         max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         self.check_open()?;
-        self.indexed(range::read(&self.shared().state, &self.shared().index, keyspace, (from, to), max))
+        self.indexed(range::read(
+            &self.shared().state,
+            &self.shared().index,
+            keyspace,
+            (from, to),
+            max,
+        ))
     }
 
     /// All committed rows of a keyspace in order, so many at a time. Each time it goes on behind the last row before, and shows what is there
@@ -249,17 +265,26 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Index`], [`StoreError::Closed`].
-    pub fn entries(&self, queue: QueueKey, from: u64, max: usize) -> Result<Vec<Entry>, StoreError> {
+    pub fn entries(
+        &self,
+        queue: QueueKey,
+        from: u64,
+        max: usize,
+    ) -> Result<Vec<Entry>, StoreError> {
         self.check_open()?;
         let sought = self.shared().state.read().queues.seek(queue, from, max);
         let Some(range) = sought.indexed.filter(|_| max > 0) else { return Ok(sought.tail) };
         let mut entries = Vec::new();
         let prefix = schema::block_prefix(queue);
-        let visited = self.shared().index.visit(&prefix, &schema::block_key(queue, range.start), |key, block| {
-            let block = blocks::decode(schema::block_first(key)?, block)?;
-            entries.extend(block.into_iter().filter(|entry| range.contains(&entry.offset)));
-            Some(entries.len() < max)
-        });
+        let visited = self.shared().index.visit(
+            &prefix,
+            &schema::block_key(queue, range.start),
+            |key, block| {
+                let block = blocks::decode(schema::block_first(key)?, block)?;
+                entries.extend(block.into_iter().filter(|entry| range.contains(&entry.offset)));
+                Some(entries.len() < max)
+            },
+        );
         self.indexed(visited)?;
         entries.extend(sought.tail);
         entries.truncate(max);
@@ -421,5 +446,8 @@ fn spawn<T: Send + 'static>(
             resume_unwind(panic)
         })
     };
-    thread::Builder::new().name(name.to_owned()).spawn(run).map_err(|error| StoreError::io("starting a thread", error))
+    thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(run)
+        .map_err(|error| StoreError::io("starting a thread", error))
 }

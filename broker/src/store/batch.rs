@@ -26,7 +26,10 @@ impl Batch {
 
     /// Sets `key` to `value`. A key may have 65,535 bytes.
     pub fn put(&mut self, keyspace: Keyspace, key: &[u8], value: &[u8]) {
-        let (Some(key_len), Some(value_len)) = (self.limited(key), self.limited::<u32>(value)) else { return };
+        let (Some(key_len), Some(value_len)) = (self.limited(key), self.limited::<u32>(value))
+        else {
+            return;
+        };
         let start = self.begin(record::PUT, 12 + key.len() + value.len());
         self.record.push(keyspace as u8);
         self.record.extend_from_slice(&u16::to_le_bytes(key_len));
@@ -61,7 +64,14 @@ impl Batch {
 
     /// Writes a message that is in no queue yet, and its [`HeldRow`] in `keyspace`, which is Timer or Half. `queue` is where it is to
     /// go. Its position is among [`super::Committed::positions`], like that of an append.
-    pub fn hold(&mut self, keyspace: Keyspace, time_ms: u64, queue: QueueKey, meta: EntryMeta, payload: &[u8]) {
+    pub fn hold(
+        &mut self,
+        keyspace: Keyspace,
+        time_ms: u64,
+        queue: QueueKey,
+        meta: EntryMeta,
+        payload: &[u8],
+    ) {
         self.payload(record::HOLD, keyspace as u8, queue, time_ms, meta, payload);
     }
 
@@ -80,7 +90,15 @@ impl Batch {
         self.end(start);
     }
 
-    fn payload(&mut self, kind: u8, keyspace: u8, queue: QueueKey, number: u64, meta: EntryMeta, payload: &[u8]) {
+    fn payload(
+        &mut self,
+        kind: u8,
+        keyspace: u8,
+        queue: QueueKey,
+        number: u64,
+        meta: EntryMeta,
+        payload: &[u8],
+    ) {
         let Some(len) = self.limited::<u32>(payload) else { return };
         let start = self.begin(kind, record::APPEND_HEAD + payload.len());
         self.appends.push(start as u64);
@@ -140,7 +158,8 @@ impl Batch {
         }
         let len = self.record.len().max(HEADER);
         let bytes = record::padded(len);
-        let body_len = u32::try_from(len - HEADER).ok().filter(|_| bytes as u64 <= max).ok_or(bytes as u64)?;
+        let body_len =
+            u32::try_from(len - HEADER).ok().filter(|_| bytes as u64 <= max).ok_or(bytes as u64)?;
         self.record.resize(bytes, 0);
         Ok(Record {
             bytes: self.record,
@@ -174,7 +193,8 @@ impl Batch {
 
     /// Ends the operation that starts here: its checksum.
     fn end(&mut self, start: usize) {
-        let Some((checksum, covered)) = self.record.get_mut(start..).and_then(|bytes| bytes.split_first_chunk_mut())
+        let Some((checksum, covered)) =
+            self.record.get_mut(start..).and_then(|bytes| bytes.split_first_chunk_mut())
         else {
             return;
         };
@@ -231,8 +251,11 @@ impl Record {
         self.position = place.position;
         for start in &mut self.appends {
             let position = place.position + *start;
-            if let Some(stored) = self.bytes.get_mut(*start as usize..).and_then(<[u8]>::first_chunk_mut) {
-                *stored = (u32::from_le_bytes(*stored) ^ record::seal(place.seed, position)).to_le_bytes();
+            if let Some(stored) =
+                self.bytes.get_mut(*start as usize..).and_then(<[u8]>::first_chunk_mut)
+            {
+                *stored = (u32::from_le_bytes(*stored) ^ record::seal(place.seed, position))
+                    .to_le_bytes();
             }
             *start = position;
         }

@@ -43,7 +43,8 @@ pub(super) fn decode(first: u64, mut block: &[u8]) -> Option<Vec<Entry>> {
             tag_hash = u32_at(block, 0)?;
             block = block.get(4..)?;
         }
-        let entry = Entry { offset, position, len: u32::try_from(len >> 1).ok()?, tag_hash, store_time_ms };
+        let entry =
+            Entry { offset, position, len: u32::try_from(len >> 1).ok()?, tag_hash, store_time_ms };
         last.follow(&entry);
         entries.push(entry);
     }

@@ -66,7 +66,10 @@ pub(super) fn run(shared: &Shared) -> Result<(), IndexError> {
         };
         last = Instant::now();
         remove_old_segments(shared);
-        shared.alarm.full.store(matches!(&result, Err(error) if error.is_full()), Ordering::Relaxed);
+        shared
+            .alarm
+            .full
+            .store(matches!(&result, Err(error) if error.is_full()), Ordering::Relaxed);
         if closing && (result.is_err() || !shared.is_changed()) {
             return result;
         }
@@ -82,7 +85,9 @@ pub(super) fn run(shared: &Shared) -> Result<(), IndexError> {
 /// Takes a checkpoint if there is anything to write; for a store without threads.
 pub(super) fn take(shared: &Shared) -> Result<(), IndexError> {
     remove_old_segments(shared);
-    if !shared.is_changed() || shared.inbox.refuses().is_some_and(|refusal| matches!(refusal, StoreError::Failed(_))) {
+    if !shared.is_changed()
+        || shared.inbox.refuses().is_some_and(|refusal| matches!(refusal, StoreError::Failed(_)))
+    {
         return Ok(());
     }
     let snapshot = shared.state.write().freeze();
@@ -94,9 +99,13 @@ pub(super) fn take(shared: &Shared) -> Result<(), IndexError> {
 
 /// Removes the segments from before where the log starts. The index says so, too, and needs nothing of them.
 fn remove_old_segments(shared: &Shared) {
-    while let Some(removed) = shared.segments.remove_first(shared.indexed_start(), &*shared.options.disk) {
+    while let Some(removed) =
+        shared.segments.remove_first(shared.indexed_start(), &*shared.options.disk)
+    {
         match removed {
-            Ok(segment) => info!(base = segment.base, bytes = segment.size, "a segment of the log is removed"),
+            Ok(segment) => {
+                info!(base = segment.base, bytes = segment.size, "a segment of the log is removed")
+            }
             Err(error) => {
                 warn!(%error, "a segment of the log could not be removed; it will be tried again");
                 return;
@@ -113,7 +122,8 @@ fn wait_until_due(shared: &Shared, failed: bool, last: Instant) -> bool {
         if *closing || (!failed && shared.checkpoint_is_due()) {
             return *closing;
         }
-        let wait = if failed { options.space_retry_interval } else { options.index_checkpoint_interval };
+        let wait =
+            if failed { options.space_retry_interval } else { options.index_checkpoint_interval };
         if shared.alarm.rung.wait_until(&mut closing, last + wait).timed_out() {
             return *closing;
         }
@@ -168,7 +178,9 @@ pub(super) fn write(index: &Index, snapshot: &Snapshot, disk: &dyn Disk) -> Resu
             match change {
                 Some(value) => Some(Ok((key, Some(value.to_vec())))),
                 // Most of these were in the index; to look costs more than to say it once too often.
-                None if matches!(keyspace, Keyspace::Timer | Keyspace::Half) => Some(Ok((key, None))),
+                None if matches!(keyspace, Keyspace::Timer | Keyspace::Half) => {
+                    Some(Ok((key, None)))
+                }
                 // What never reached the index need not be removed from it.
                 None => match index.contains(&key) {
                     Ok(true) => Some(Ok((key, None))),
@@ -178,12 +190,18 @@ pub(super) fn write(index: &Index, snapshot: &Snapshot, disk: &dyn Disk) -> Resu
             }
         })
     });
-    let applied = (schema::APPLIED_KEY.to_vec(), Some(schema::applied_value(snapshot.applied, snapshot.start)));
+    let applied = (
+        schema::APPLIED_KEY.to_vec(),
+        Some(schema::applied_value(snapshot.applied, snapshot.start)),
+    );
     index.write(user_rows.chain(queue_rows.into_iter().map(Ok)).chain([Ok(applied)]))
 }
 
 /// The rows about queues, segments and counts, in order.
-fn queue_rows(index: &Index, snapshot: &Snapshot) -> Result<BTreeMap<Vec<u8>, Option<Vec<u8>>>, IndexError> {
+fn queue_rows(
+    index: &Index,
+    snapshot: &Snapshot,
+) -> Result<BTreeMap<Vec<u8>, Option<Vec<u8>>>, IndexError> {
     let mut rows = BTreeMap::new();
     for topic in snapshot.overlay.dropped_topics() {
         for prefix in schema::topic_prefixes(topic) {
@@ -191,7 +209,11 @@ fn queue_rows(index: &Index, snapshot: &Snapshot) -> Result<BTreeMap<Vec<u8>, Op
         }
     }
     if snapshot.start > 0 {
-        let old = index.between(&schema::all_segments(), &schema::segment_key(snapshot.start), usize::MAX)?;
+        let old = index.between(
+            &schema::all_segments(),
+            &schema::segment_key(snapshot.start),
+            usize::MAX,
+        )?;
         rows.extend(old.into_iter().map(|(key, _)| (key.to_vec(), None)));
     }
     for (base, facts) in &snapshot.facts {
@@ -205,10 +227,16 @@ fn queue_rows(index: &Index, snapshot: &Snapshot) -> Result<BTreeMap<Vec<u8>, Op
     }
     for change in &snapshot.queues {
         rows.extend(trimmed_blocks(index, change)?.into_iter().map(|key| (key, None)));
-        rows.insert(schema::bounds_key(change.queue), Some(schema::bounds_value(change.min, change.next)));
+        rows.insert(
+            schema::bounds_key(change.queue),
+            Some(schema::bounds_value(change.min, change.next)),
+        );
         for block in change.entries.chunks(BLOCK_ENTRIES) {
             if let Some(first) = block.first() {
-                rows.insert(schema::block_key(change.queue, first.offset), Some(blocks::encode(block)));
+                rows.insert(
+                    schema::block_key(change.queue, first.offset),
+                    Some(blocks::encode(block)),
+                );
             }
         }
     }
@@ -217,9 +245,12 @@ fn queue_rows(index: &Index, snapshot: &Snapshot) -> Result<BTreeMap<Vec<u8>, Op
 
 /// The blocks of a queue in the index of which nothing is left.
 fn trimmed_blocks(index: &Index, change: &QueueChange) -> Result<Vec<Vec<u8>>, IndexError> {
-    let Some(before) = change.written_min.filter(|before| *before < change.min) else { return Ok(Vec::new()) };
+    let Some(before) = change.written_min.filter(|before| *before < change.min) else {
+        return Ok(Vec::new());
+    };
     let mut blocks = Vec::new();
-    let (prefix, from) = (schema::block_prefix(change.queue), schema::block_key(change.queue, before));
+    let (prefix, from) =
+        (schema::block_prefix(change.queue), schema::block_key(change.queue, before));
     index.visit(&prefix, &from, |key, _| {
         let begins_below = schema::block_first(key)? <= change.min;
         if begins_below {

@@ -55,7 +55,10 @@ impl Committer {
                 self.refuse(vec![submission], &error);
             }
             if self.has_failed() {
-                self.refuse(std::mem::take(arrived), &StoreError::Failed("a change before it was refused".into()));
+                self.refuse(
+                    std::mem::take(arrived),
+                    &StoreError::Failed("a change before it was refused".into()),
+                );
             }
         }
         if !settled.is_empty() {
@@ -94,7 +97,9 @@ impl Committer {
         let max = shared.record_max();
         let made = match make(&shared) {
             Ok(batch) if batch.is_empty() => Err(Ok(Committed::default())),
-            Ok(batch) => batch.finish(max).map_err(|bytes| Err(StoreError::TooLarge { bytes, max })),
+            Ok(batch) => {
+                batch.finish(max).map_err(|bytes| Err(StoreError::TooLarge { bytes, max }))
+            }
             Err(error) => Err(Err(error)),
         };
         match made {
@@ -145,7 +150,8 @@ impl Committer {
         let shared = self.shared.clone();
         let started = Instant::now();
         let records = self.group.iter_mut().map(|submission| &mut submission.record);
-        let written = self.writer.write(records, &shared.space, &shared.segments, &shared.flusher)?;
+        let written =
+            self.writer.write(records, &shared.space, &shared.segments, &shared.flusher)?;
         if shared.options.flush == Flush::Sync {
             shared.flusher.sync()?;
         }
@@ -159,7 +165,9 @@ impl Committer {
         shared.counters.groups.add(1);
         shared.counters.largest_group.raise(written as u64);
         for submission in self.group.drain(..) {
-            answer(&shared, submission, |record| Ok(Committed { positions: record.into_positions() }));
+            answer(&shared, submission, |record| {
+                Ok(Committed { positions: record.into_positions() })
+            });
         }
         if !without_room.is_empty() {
             // The offsets they had claimed are free again.
@@ -192,7 +200,12 @@ impl Committer {
         shared.flusher.sync()?;
         let room = self.writer.segment_end().saturating_sub(self.writer.end());
         if let Ok(mut last) = Batch::new().finish(room) {
-            self.writer.write([&mut last].into_iter(), &shared.space, &shared.segments, &shared.flusher)?;
+            self.writer.write(
+                [&mut last].into_iter(),
+                &shared.space,
+                &shared.segments,
+                &shared.flusher,
+            )?;
             shared.flusher.sync()?;
             shared.segments.set_committed(self.writer.end());
             let base = shared.segments.base_of(last.position());
@@ -212,15 +225,22 @@ impl Committer {
 }
 
 /// Checks that a batch's appends are above all earlier ones, and that what it links is there, and reserves their offsets.
-fn claim(next: &mut HashMap<QueueKey, u64>, log_start: u64, record: &Record) -> Result<(), StoreError> {
+fn claim(
+    next: &mut HashMap<QueueKey, u64>,
+    log_start: u64,
+    record: &Record,
+) -> Result<(), StoreError> {
     let mut claimed = Vec::new();
     for located in Operations::new(record.body()) {
         match located.operation {
-            Operation::Append { queue, offset, .. } | Operation::Link { queue, entry: Entry { offset, .. } } => {
+            Operation::Append { queue, offset, .. }
+            | Operation::Link { queue, entry: Entry { offset, .. } } => {
                 let before = next.get(&queue).copied();
                 let free = before.unwrap_or(0);
                 let gone = match located.operation {
-                    Operation::Link { entry, .. } if entry.position < log_start => Some(entry.position),
+                    Operation::Link { entry, .. } if entry.position < log_start => {
+                        Some(entry.position)
+                    }
                     _ => None,
                 };
                 // The last offset of all has none after it.
@@ -231,8 +251,12 @@ fn claim(next: &mut HashMap<QueueKey, u64>, log_start: u64, record: &Record) -> 
                             None => next.remove(&queue),
                         };
                     }
-                    let out_of_order =
-                        StoreError::OutOfOrder { topic: queue.topic, queue: queue.queue, offset, next: free };
+                    let out_of_order = StoreError::OutOfOrder {
+                        topic: queue.topic,
+                        queue: queue.queue,
+                        offset,
+                        next: free,
+                    };
                     return Err(gone.map_or(out_of_order, StoreError::NotFound));
                 }
                 next.insert(queue, offset + 1);
@@ -251,7 +275,11 @@ fn claim(next: &mut HashMap<QueueKey, u64>, log_start: u64, record: &Record) -> 
     Ok(())
 }
 
-fn answer(shared: &Shared, submission: Submission, say: impl FnOnce(Record) -> Result<Committed, StoreError>) {
+fn answer(
+    shared: &Shared,
+    submission: Submission,
+    say: impl FnOnce(Record) -> Result<Committed, StoreError>,
+) {
     shared.inbox.answered(submission.record.len());
     // Nobody needs to be interested any longer.
     let _ = submission.answer.send(say(submission.record));

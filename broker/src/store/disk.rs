@@ -40,9 +40,13 @@ pub trait Disk: Debug + Send + Sync {
     /// # Errors
     /// The operating system's, `StorageFull` when there is no space.
     fn allocate(&self, file: &File, size: u64) -> io::Result<()> {
-        match rustix::io::retry_on_intr(|| rustix::fs::fallocate(file, FallocateFlags::empty(), 0, size)) {
+        match rustix::io::retry_on_intr(|| {
+            rustix::fs::fallocate(file, FallocateFlags::empty(), 0, size)
+        }) {
             Ok(()) => Ok(()),
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(self, file, file.metadata()?.len(), size),
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
+                write_zeros(self, file, file.metadata()?.len(), size)
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -112,7 +116,12 @@ pub(super) fn write_all<D: Disk + ?Sized>(
 }
 
 /// Writes zeros from `from` up to `to`.
-pub(super) fn write_zeros<D: Disk + ?Sized>(disk: &D, file: &File, from: u64, to: u64) -> io::Result<()> {
+pub(super) fn write_zeros<D: Disk + ?Sized>(
+    disk: &D,
+    file: &File,
+    from: u64,
+    to: u64,
+) -> io::Result<()> {
     let zeros = vec![0; 256 * 1024];
     let mut at = from;
     while at < to {

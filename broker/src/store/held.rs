@@ -62,7 +62,9 @@ impl HeldRow {
     /// The position from which on the log is needed for this row, if it is that of a held message: where the payload is. The row was
     /// written with the payload or later. Of a row in another form nothing is known, so all of the log is needed.
     pub(super) fn needs(keyspace: Keyspace, key: &[u8], value: &[u8]) -> Option<u64> {
-        Self::KEYSPACES.contains(&keyspace).then(|| Self::read(key, value).map_or(0, |row| row.position))
+        Self::KEYSPACES
+            .contains(&keyspace)
+            .then(|| Self::read(key, value).map_or(0, |row| row.position))
     }
 
     /// The value of the row.
@@ -80,7 +82,13 @@ impl HeldRow {
     /// The entry of a queue that points at the message, as taken at `store_time_ms`.
     #[must_use]
     pub fn entry(&self, offset: u64, store_time_ms: i64) -> Entry {
-        Entry { offset, position: self.position, len: self.len, tag_hash: self.tag_hash, store_time_ms }
+        Entry {
+            offset,
+            position: self.position,
+            len: self.len,
+            tag_hash: self.tag_hash,
+            store_time_ms,
+        }
     }
 }
 

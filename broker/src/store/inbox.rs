@@ -107,7 +107,9 @@ impl Inbox {
         match &waiting.phase {
             Phase::Open => {}
             Phase::Closing => return Commit::answered(Err(StoreError::Closed)),
-            Phase::Failed(reason) => return Commit::answered(Err(StoreError::Failed(reason.clone()))),
+            Phase::Failed(reason) => {
+                return Commit::answered(Err(StoreError::Failed(reason.clone())));
+            }
         }
         let (answer, commit) = Commit::pending();
         put(&mut waiting, answer);

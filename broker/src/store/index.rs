@@ -12,7 +12,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use lsm_tree::compaction::Leveled;
 use lsm_tree::config::PartitioningPolicy;
-use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter};
+use lsm_tree::{
+    AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter,
+};
 use parking_lot::RwLock;
 
 use super::disk::is_full;
@@ -60,7 +62,10 @@ impl From<lsm_tree::Error> for IndexError {
         match error {
             // A file that is missing or too short is as bad as one with other bytes.
             lsm_tree::Error::Io(error)
-                if matches!(error.kind(), NotFound | UnexpectedEof | InvalidData | InvalidInput) =>
+                if matches!(
+                    error.kind(),
+                    NotFound | UnexpectedEof | InvalidData | InvalidInput
+                ) =>
             {
                 Self::Damaged(error.to_string())
             }
@@ -95,7 +100,11 @@ impl Index {
             return Err(IndexError::Damaged("it was found damaged before".into()));
         }
         let tree = guarded(|| Tree::open(&dir.join(DIR)))?;
-        Ok(Self { dir: dir.to_owned(), tree: RwLock::new(Some(tree)), damaged: AtomicBool::new(false) })
+        Ok(Self {
+            dir: dir.to_owned(),
+            tree: RwLock::new(Some(tree)),
+            damaged: AtomicBool::new(false),
+        })
     }
 
     /// Removes the index below `dir`, and with it the note that it is damaged.
@@ -130,7 +139,9 @@ impl Index {
 
     /// The value of a key.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, IndexError> {
-        self.with(|tree| Ok(tree.tree.get(key, SeqNo::MAX)?.map(|value| Bytes::copy_from_slice(&value))))
+        self.with(|tree| {
+            Ok(tree.tree.get(key, SeqNo::MAX)?.map(|value| Bytes::copy_from_slice(&value)))
+        })
     }
 
     /// True if the key has a value.
@@ -144,7 +155,12 @@ impl Index {
     }
 
     /// At most `max` rows from `from` on to before `to`, in order.
-    pub(super) fn between(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<(Bytes, Bytes)>, IndexError> {
+    pub(super) fn between(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        max: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, IndexError> {
         if from >= to {
             return Ok(Vec::new());
         }
@@ -159,7 +175,11 @@ impl Index {
         mut each: impl FnMut(&[u8], &[u8]) -> Option<bool>,
     ) -> Result<(), IndexError> {
         self.with(|tree| {
-            let before = tree.tree.range(prefix..=from, SeqNo::MAX, None).next_back().map(|guard| guard.key());
+            let before = tree
+                .tree
+                .range(prefix..=from, SeqNo::MAX, None)
+                .next_back()
+                .map(|guard| guard.key());
             let start = before.transpose()?.unwrap_or_else(|| from.into());
             for guard in tree.tree.range(&*start.., SeqNo::MAX, None) {
                 let (key, value) = guard.into_inner()?;
@@ -169,7 +189,9 @@ impl Index {
                 match each(&key, &value) {
                     Some(true) => {}
                     Some(false) => break,
-                    None => return Err(IndexError::Damaged(format!("the row {key:?} is not readable"))),
+                    None => {
+                        return Err(IndexError::Damaged(format!("the row {key:?} is not readable")));
+                    }
                 }
             }
             Ok(())
@@ -195,8 +217,9 @@ impl Index {
 
     /// Merges tables where there are many.
     pub(super) fn compact(&self) -> Result<(), IndexError> {
-        let strategy =
-            Arc::new(Leveled::default().with_l0_threshold(LEVEL0_TABLES).with_table_target_size(TABLE_BYTES));
+        let strategy = Arc::new(
+            Leveled::default().with_l0_threshold(LEVEL0_TABLES).with_table_target_size(TABLE_BYTES),
+        );
         self.with(|tree| {
             for _ in 0..COMPACTION_STEPS {
                 tree.tree.compact(strategy.clone(), tree.sequence.get())?;
@@ -210,7 +233,9 @@ impl Index {
         let tree = self.tree.read_recursive();
         let tree = tree.as_ref().ok_or(IndexError::Closed)?;
         guarded(|| work(tree)).inspect_err(|error| {
-            if matches!(error, IndexError::Damaged(_)) && !self.damaged.swap(true, Ordering::Relaxed) {
+            if matches!(error, IndexError::Damaged(_))
+                && !self.damaged.swap(true, Ordering::Relaxed)
+            {
                 // Best effort: without the note the damage is found again.
                 let _ = fs::write(self.dir.join(DAMAGED), []);
             }
@@ -220,7 +245,8 @@ impl Index {
 
 impl Tree {
     fn open(dir: &Path) -> Result<Self, IndexError> {
-        let (sequence, visible) = (SequenceNumberCounter::default(), SequenceNumberCounter::default());
+        let (sequence, visible) =
+            (SequenceNumberCounter::default(), SequenceNumberCounter::default());
         let tree = Config::new(dir, sequence.clone(), visible.clone())
             .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
             .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_TABLES))))
@@ -243,7 +269,10 @@ fn row(guard: impl Guard) -> Result<(Bytes, Bytes), IndexError> {
 /// The library panics on some damage; that must not take the store with it.
 fn guarded<T>(work: impl FnOnce() -> Result<T, IndexError>) -> Result<T, IndexError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
-        let said = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+        let said = panic
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or_else(|| panic.downcast_ref::<&str>().copied());
         Err(IndexError::Damaged(said.unwrap_or("the index panicked").to_owned()))
     })
 }

@@ -20,11 +20,20 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Io`].
-    pub fn living(&self, position: u64, bytes: u64, is_there: impl Fn(u32) -> bool) -> Result<Living, StoreError> {
+    pub fn living(
+        &self,
+        position: u64,
+        bytes: u64,
+        is_there: impl Fn(u32) -> bool,
+    ) -> Result<Living, StoreError> {
         let segments = self.shared().segments.all();
-        let Some((last, closed)) = segments.split_last() else { return Ok(Living { position, topic: None }) };
+        let Some((last, closed)) = segments.split_last() else {
+            return Ok(Living { position, topic: None });
+        };
         let number = closed.partition_point(|segment| segment.end() <= position);
-        let Some(segment) = closed.get(number) else { return Ok(Living { position: last.base, topic: None }) };
+        let Some(segment) = closed.get(number) else {
+            return Ok(Living { position: last.base, topic: None });
+        };
         let mut position = position.max(segment.first());
         let reading = |error| StoreError::io("looking for messages of deleted topics", error);
         let mut scanner = Scanner::new(closed, number, position).map_err(reading)?;
@@ -32,16 +41,21 @@ impl Store {
         while position < until {
             match scanner.next().map_err(reading)? {
                 Step::Record { header, body } => {
-                    let mut topics = Operations::new(body).filter_map(|located| match located.operation {
-                        Operation::Append { queue, .. } | Operation::Hold { queue, .. } => Some(queue.topic),
-                        _ => None,
-                    });
+                    let mut topics =
+                        Operations::new(body).filter_map(|located| match located.operation {
+                            Operation::Append { queue, .. } | Operation::Hold { queue, .. } => {
+                                Some(queue.topic)
+                            }
+                            _ => None,
+                        });
                     if let Some(topic) = topics.find(|topic| is_there(*topic)) {
                         return Ok(Living { position: header.position, topic: Some(topic) });
                     }
                     position = header.position + header.record_len();
                 }
-                Step::End(end) if end.segment + 1 == closed.len() && end.reason == NOTHING_WRITTEN => {
+                Step::End(end)
+                    if end.segment + 1 == closed.len() && end.reason == NOTHING_WRITTEN =>
+                {
                     return Ok(Living { position: last.base, topic: None });
                 }
                 // What cannot be read stays for its time.

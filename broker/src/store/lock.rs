@@ -15,7 +15,12 @@ impl DirLock {
     pub(super) fn acquire(dir: &Path) -> Result<Self, StoreError> {
         let path = dir.join("lock");
         let failed = |error| StoreError::io(format!("locking {}", path.display()), error);
-        let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path).map_err(failed)?;
+        let file = OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(&path)
+            .map_err(failed)?;
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Self(file)),
             Err(rustix::io::Errno::WOULDBLOCK) => Err(StoreError::Locked(dir.to_owned())),

@@ -58,7 +58,9 @@ impl Overlay {
     ) -> impl Iterator<Item = (&'a [u8], &'a Change)> {
         let keys = self.keyspaces.get(keyspace as usize);
         keys.into_iter()
-            .flat_map(move |keys| keys.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded)))
+            .flat_map(move |keys| {
+                keys.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded))
+            })
             .map(|(key, change)| (&**key, change))
             .take_while(move |(key, _)| key.starts_with(prefix))
     }

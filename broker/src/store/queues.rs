@@ -54,7 +54,10 @@ impl Queues {
     /// A queue whose entries are all in the index.
     pub(super) fn restore(&mut self, key: QueueKey, min: u64, next: u64) {
         let written = Some((min, next));
-        self.queues.insert(key, Queue { born: 0, min, next, indexed: next, tail: VecDeque::new(), written });
+        self.queues.insert(
+            key,
+            Queue { born: 0, min, next, indexed: next, tail: VecDeque::new(), written },
+        );
     }
 
     /// Adds an entry that is above all others of its queue.
@@ -78,7 +81,14 @@ impl Queues {
     /// Makes a queue known, if it is not, raises its lower bound and, if they lie higher, its next offset. `position` is where the
     /// log says so.
     pub(super) fn trim(&mut self, key: QueueKey, position: u64, min: u64, next: u64) {
-        let unknown = Queue { born: position, min, next, indexed: next, tail: VecDeque::new(), written: None };
+        let unknown = Queue {
+            born: position,
+            min,
+            next,
+            indexed: next,
+            tail: VecDeque::new(),
+            written: None,
+        };
         let queue = self.queues.entry(key).or_insert(unknown);
         queue.min = queue.min.max(min);
         queue.next = queue.next.max(next);
@@ -131,10 +141,9 @@ impl Queues {
 
     /// What a checkpoint has to write.
     pub(super) fn changes(&self) -> Vec<QueueChange> {
-        let changed = self
-            .queues
-            .iter()
-            .filter(|(_, queue)| !queue.tail.is_empty() || queue.written != Some((queue.min, queue.next)));
+        let changed = self.queues.iter().filter(|(_, queue)| {
+            !queue.tail.is_empty() || queue.written != Some((queue.min, queue.next))
+        });
         changed
             .map(|(key, queue)| QueueChange {
                 queue: *key,

@@ -78,7 +78,8 @@ fn merge(
     };
     let frozen = changes.frozen.iter().flat_map(|frozen| frozen.between(keyspace, from, to));
     let mut frozen = frozen.map(|(key, change)| (key, change.as_deref())).peekable();
-    let mut active = changes.active.iter().map(|(key, change)| (&**key, change.as_deref())).peekable();
+    let mut active =
+        changes.active.iter().map(|(key, change)| (&**key, change.as_deref())).peekable();
     let mut row = indexed.next()?;
     while rows.len() < max {
         let heads = [
@@ -86,14 +87,17 @@ fn merge(
             frozen.peek().map(|(key, _)| *key),
             active.peek().map(|(key, _)| *key),
         ];
-        let Some(key) = heads.into_iter().flatten().min().map(Bytes::copy_from_slice) else { break };
+        let Some(key) = heads.into_iter().flatten().min().map(Bytes::copy_from_slice) else {
+            break;
+        };
         // The newest that is known of a key holds.
         let mut value = None;
         if row.as_ref().is_some_and(|(head, _)| *head == key) {
             value = row.take().map(|(_, value)| value);
             row = indexed.next()?;
         }
-        let changes = [frozen.next_if(|(head, _)| *head == key), active.next_if(|(head, _)| *head == key)];
+        let changes =
+            [frozen.next_if(|(head, _)| *head == key), active.next_if(|(head, _)| *head == key)];
         for (_, change) in changes.into_iter().flatten() {
             value = change.map(Bytes::copy_from_slice);
         }

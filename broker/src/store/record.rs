@@ -80,7 +80,8 @@ impl Header {
             durable: u64_at(bytes, 24)?,
             gap: u32_at(bytes, 32)?,
         };
-        let valid = u32_at(bytes, 0)? == MAGIC && u32_at(bytes, 36)? == crc32c::crc32c_append(seed, bytes.get(..36)?);
+        let valid = u32_at(bytes, 0)? == MAGIC
+            && u32_at(bytes, 36)? == crc32c::crc32c_append(seed, bytes.get(..36)?);
         valid.then_some(header)
     }
 
@@ -185,7 +186,12 @@ impl<'a> Iterator for Operations<'a> {
     fn next(&mut self) -> Option<Located<'a>> {
         let bytes = self.body.get(self.at..)?;
         let (operation, len) = decode(bytes)?;
-        let located = Located { at: self.at, stored: u32_at(bytes, 0)?, covered: bytes.get(4..len)?, operation };
+        let located = Located {
+            at: self.at,
+            stored: u32_at(bytes, 0)?,
+            covered: bytes.get(4..len)?,
+            operation,
+        };
         self.at += len;
         Some(located)
     }
@@ -209,7 +215,10 @@ fn decode(bytes: &[u8]) -> Option<(Operation<'_>, usize)> {
         kind @ (APPEND | HOLD) => {
             let len = payload_len(bytes)? as usize;
             let queue = QueueKey { topic: u32_at(bytes, 16)?, queue: u32_at(bytes, 20)? };
-            let meta = EntryMeta { tag_hash: u32_at(bytes, 12)?, store_time_ms: u64_at(bytes, 32)?.cast_signed() };
+            let meta = EntryMeta {
+                tag_hash: u32_at(bytes, 12)?,
+                store_time_ms: u64_at(bytes, 32)?.cast_signed(),
+            };
             let (number, payload) = (u64_at(bytes, 24)?, part(APPEND_HEAD, len)?);
             let operation = match kind {
                 APPEND => Operation::Append { queue, offset: number, meta, payload },

@@ -63,8 +63,16 @@ pub(super) fn recover(options: Options) -> Result<Recovered, StoreError> {
     let Checked { end, durable, torn, log_start } = check(&log_dir, &segments, start)?;
     let indexed_start = usable.as_ref().map_or(0, |usable| usable.log_start);
     check_beginning(&segments, log_start.max(indexed_start))?;
-    let tail = repair::repair(&log_dir, &mut segments, end, durable, &torn, options.segment_bytes, &*options.disk)
-        .map_err(|error| io_error("repairing", &log_dir, error))?;
+    let tail = repair::repair(
+        &log_dir,
+        &mut segments,
+        end,
+        durable,
+        &torn,
+        options.segment_bytes,
+        &*options.disk,
+    )
+    .map_err(|error| io_error("repairing", &log_dir, error))?;
     if end.position > start.applied.position {
         info!(from = start.applied.position, to = end.position, "replaying the log");
     }
@@ -98,12 +106,23 @@ fn list_segments(log_dir: &Path) -> Result<Vec<Arc<Segment>>, StoreError> {
     let found = segment::list(log_dir).map_err(|error| io_error("listing", log_dir, error))?;
     for found in found {
         let position = found.base;
-        let corrupt = |file: PathBuf, reason: &str| StoreError::Corrupt { file, position, reason: reason.into() };
-        if let Some(expected) = segments.last().map(|segment| segment.end()).filter(|end| *end != found.base) {
-            return Err(corrupt(found.path, &format!("the segment at {expected} is missing before it")));
+        let corrupt = |file: PathBuf, reason: &str| StoreError::Corrupt {
+            file,
+            position,
+            reason: reason.into(),
+        };
+        if let Some(expected) =
+            segments.last().map(|segment| segment.end()).filter(|end| *end != found.base)
+        {
+            return Err(corrupt(
+                found.path,
+                &format!("the segment at {expected} is missing before it"),
+            ));
         }
         // A segment gets its name after its header is on the disk.
-        let segment = found.segment.ok_or_else(|| corrupt(found.path, "the header of the segment is damaged"))?;
+        let segment = found
+            .segment
+            .ok_or_else(|| corrupt(found.path, "the header of the segment is damaged"))?;
         segments.push(Arc::new(segment));
     }
     Ok(segments)
@@ -165,7 +184,9 @@ fn open_index(dir: &Path, segments: &[Arc<Segment>]) -> Result<Option<Usable>, S
     };
     let start = match applied {
         None => Some(Start { applied: beginning(segments), segment: 0 }),
-        Some((applied, _)) => find(segments, applied).map_err(|error| io_error("reading the log in", dir, error))?,
+        Some((applied, _)) => {
+            find(segments, applied).map_err(|error| io_error("reading the log in", dir, error))?
+        }
     };
     if start.is_none() {
         warn!(
@@ -196,8 +217,9 @@ fn load_queues(index: &Index) -> Result<Queues, IndexError> {
 fn load_facts(index: &Index) -> Result<AllFacts, IndexError> {
     let mut all = AllFacts::default();
     for (key, value) in index.scan(&schema::all_segments())? {
-        let (base, facts) = schema::decode_segment(&key, &value)
-            .ok_or_else(|| IndexError::Damaged("what is known about a segment is not readable".into()))?;
+        let (base, facts) = schema::decode_segment(&key, &value).ok_or_else(|| {
+            IndexError::Damaged("what is known about a segment is not readable".into())
+        })?;
         all.restore(base, facts);
     }
     Ok(all)
@@ -227,8 +249,10 @@ fn count_waiting(state: &RwLock<State>, index: &Index) -> Result<(), StoreError>
 
 /// The place in the log that an index has come to, if this log has it.
 fn find(segments: &[Arc<Segment>], applied: Applied) -> std::io::Result<Option<Start>> {
-    let number = segments.partition_point(|segment| segment.base <= applied.last_record).checked_sub(1);
-    let Some((number, segment)) = number.and_then(|number| Some((number, segments.get(number)?))) else {
+    let number =
+        segments.partition_point(|segment| segment.base <= applied.last_record).checked_sub(1);
+    let Some((number, segment)) = number.and_then(|number| Some((number, segments.get(number)?)))
+    else {
         return Ok(None);
     };
     let header = scan::header_at(segment, applied.last_record)?;
@@ -256,7 +280,8 @@ struct Checked {
 /// Reads all records. An error if durable ones are lost.
 fn check(log_dir: &Path, segments: &[Arc<Segment>], start: Start) -> Result<Checked, StoreError> {
     let read_error = |error| io_error("reading the log in", log_dir, error);
-    let mut scanner = Scanner::new(segments, start.segment, start.applied.position).map_err(read_error)?;
+    let mut scanner =
+        Scanner::new(segments, start.segment, start.applied.position).map_err(read_error)?;
     let (mut durable, mut log_start) = (start.applied.position, 0);
     let end = loop {
         match scanner.next().map_err(read_error)? {
@@ -273,12 +298,25 @@ fn check(log_dir: &Path, segments: &[Arc<Segment>], start: Start) -> Result<Chec
     };
     let survey = scan::survey(segments, end).map_err(read_error)?;
     if let Some((file, position)) = survey.proof_of_loss {
-        let damaged = segments.get(end.segment).map_or(file.clone(), |segment| segment.path.clone());
-        let reason = format!("{}, and {} says at {position} that it had been on the disk", end.reason, file.display());
-        return Err(StoreError::Corrupt { file: damaged, position: end.position, reason: reason.into() });
+        let damaged =
+            segments.get(end.segment).map_or(file.clone(), |segment| segment.path.clone());
+        let reason = format!(
+            "{}, and {} says at {position} that it had been on the disk",
+            end.reason,
+            file.display()
+        );
+        return Err(StoreError::Corrupt {
+            file: damaged,
+            position: end.position,
+            reason: reason.into(),
+        });
     }
     if !survey.written.is_empty() {
-        info!(position = end.position, reason = end.reason, "what follows was never answered and is removed");
+        info!(
+            position = end.position,
+            reason = end.reason,
+            "what follows was never answered and is removed"
+        );
     }
     Ok(Checked { end, durable, torn: survey.written, log_start })
 }
@@ -294,7 +332,8 @@ fn replay(
     options: &Options,
 ) -> Result<Indexed, StoreError> {
     let read_error = |error| io_error("reading the log in", log_dir, error);
-    let mut scanner = Scanner::new(segments, start.segment, start.applied.position).map_err(read_error)?;
+    let mut scanner =
+        Scanner::new(segments, start.segment, start.applied.position).map_err(read_error)?;
     let mut indexed = Indexed { position: start.applied.position, start: state.read().start() };
     while let Step::Record { header, body } = scanner.next().map_err(read_error)? {
         let base = segments::base_of(segments, header.position);

@@ -32,7 +32,9 @@ pub(super) fn repair(
     disk: &dyn Disk,
 ) -> io::Result<Tail> {
     let next = remove_after(dir, segments, end.segment, torn, segment_bytes)?;
-    let Some(current) = segments.last().cloned() else { return Err(io::ErrorKind::NotFound.into()) };
+    let Some(current) = segments.last().cloned() else {
+        return Err(io::ErrorKind::NotFound.into());
+    };
     let file = open(&current)?;
     if file.metadata()?.len() < current.size {
         disk.allocate(&file, current.size)?;

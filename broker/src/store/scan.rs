@@ -52,14 +52,22 @@ impl<'a> Scanner<'a> {
     /// Starts after a record that ends at `position` in segment number `at`.
     pub(super) fn new(segments: &'a [Arc<Segment>], at: usize, position: u64) -> io::Result<Self> {
         let segment = segments.get(at).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Self { segments, window: Window::open(segment.clone())?, at, position, end: (position, at) })
+        Ok(Self {
+            segments,
+            window: Window::open(segment.clone())?,
+            at,
+            position,
+            end: (position, at),
+        })
     }
 
     /// The next record.
     pub(super) fn next(&mut self) -> io::Result<Step<'_>> {
         let (seed, header) = match self.find_header()? {
             Ok(found) => found,
-            Err(reason) => return Ok(Step::End(End { position: self.end.0, segment: self.end.1, reason })),
+            Err(reason) => {
+                return Ok(Step::End(End { position: self.end.0, segment: self.end.1, reason }));
+            }
         };
         let body_start = self.position + HEADER as u64;
         let body = self.window.bytes(body_start, header.body_len as usize)?;
@@ -77,11 +85,19 @@ impl<'a> Scanner<'a> {
         loop {
             let seed = self.window.segment.seed;
             let room = self.window.segment.end().saturating_sub(self.position);
-            let bytes = if room < HEADER as u64 { &[] } else { self.window.bytes(self.position, HEADER)? };
+            let bytes = if room < HEADER as u64 {
+                &[]
+            } else {
+                self.window.bytes(self.position, HEADER)?
+            };
             let blank = bytes.iter().all(|byte| *byte == 0);
             return Ok(match Header::decode(bytes, seed) {
-                Some(header) if header.position != self.position => Err("the record belongs elsewhere"),
-                Some(header) if header.record_len() > room => Err("the record is longer than the segment"),
+                Some(header) if header.position != self.position => {
+                    Err("the record belongs elsewhere")
+                }
+                Some(header) if header.record_len() > room => {
+                    Err("the record is longer than the segment")
+                }
                 Some(header) => Ok((seed, header)),
                 None if !blank => Err("the header is damaged"),
                 // The writer leaves the rest of a segment when a record does not fit into it.
@@ -96,8 +112,9 @@ impl<'a> Scanner<'a> {
         let Some(next) = self.segments.get(self.at + 1) else { return Ok(false) };
         let mut window = Window::open(next.clone())?;
         let header = Header::decode(window.bytes(next.first(), HEADER)?, next.seed);
-        let continued =
-            header.is_some_and(|header| header.position == next.first() && header.previous_end() == Some(self.end.0));
+        let continued = header.is_some_and(|header| {
+            header.position == next.first() && header.previous_end() == Some(self.end.0)
+        });
         if continued {
             self.at += 1;
             self.position = next.first();
@@ -143,11 +160,14 @@ pub(super) fn survey(segments: &[Arc<Segment>], end: End) -> io::Result<Survey> 
 
 /// The position of a header in a chunk that starts at log position `at` that says that more than `position` is on the disk.
 fn find_durable_beyond(position: u64, segment: &Segment, at: u64, chunk: &[u8]) -> Option<u64> {
-    let offsets = (0..chunk.len()).step_by(ALIGN).filter(|offset| u32_at(chunk, *offset) == Some(MAGIC));
-    offsets.map(|offset| (at + offset as u64, chunk.get(offset..).unwrap_or_default())).find_map(|(here, bytes)| {
-        let header = Header::decode(bytes, segment.seed)?;
-        (header.position == here && header.durable > position).then_some(here)
-    })
+    let offsets =
+        (0..chunk.len()).step_by(ALIGN).filter(|offset| u32_at(chunk, *offset) == Some(MAGIC));
+    offsets.map(|offset| (at + offset as u64, chunk.get(offset..).unwrap_or_default())).find_map(
+        |(here, bytes)| {
+            let header = Header::decode(bytes, segment.seed)?;
+            (header.position == here && header.durable > position).then_some(here)
+        },
+    )
 }
 
 /// Shows what is in the file from log position `start` on, in chunks that overlap by a header, until `each` says false.
@@ -170,7 +190,9 @@ pub(super) fn for_each_chunk(
         };
         let hole = rustix::fs::seek(&file, SeekFrom::Hole(data))?.min(len);
         let size = hole.saturating_sub(data).min(CHUNK as u64) as usize;
-        let Some(bytes) = chunk.get_mut(..size).filter(|bytes| !bytes.is_empty()) else { return Ok(()) };
+        let Some(bytes) = chunk.get_mut(..size).filter(|bytes| !bytes.is_empty()) else {
+            return Ok(());
+        };
         file.read_exact_at(bytes, data)?;
         if !each(segment.base + data, bytes)? {
             return Ok(());
@@ -201,7 +223,8 @@ impl Window {
 
     /// The bytes at a log position.
     fn bytes(&mut self, position: u64, len: usize) -> io::Result<&[u8]> {
-        let inside = position >= self.start && position + len as u64 <= self.start + self.bytes.len() as u64;
+        let inside =
+            position >= self.start && position + len as u64 <= self.start + self.bytes.len() as u64;
         if !inside {
             self.bytes.clear();
             self.bytes.resize(len.max(CHUNK), 0);

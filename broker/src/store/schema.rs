@@ -68,7 +68,10 @@ pub(super) fn bounds_value(min: u64, next: u64) -> Vec<u8> {
 
 pub(super) fn decode_bounds(key: &[u8], value: &[u8]) -> Option<(QueueKey, u64, u64)> {
     let (topic, rest) = key.strip_prefix(&[BOUNDS])?.split_first_chunk()?;
-    let queue = QueueKey { topic: u32::from_be_bytes(*topic), queue: u32::from_be_bytes(rest.try_into().ok()?) };
+    let queue = QueueKey {
+        topic: u32::from_be_bytes(*topic),
+        queue: u32::from_be_bytes(rest.try_into().ok()?),
+    };
     Some((queue, u64_at(value, 0)?, u64_at(value, 8)?))
 }
 
@@ -98,7 +101,8 @@ pub(super) fn segment_key(base: u64) -> Vec<u8> {
 }
 
 pub(super) fn segment_value(facts: Facts) -> Vec<u8> {
-    [facts.first_ms.to_le_bytes(), facts.newest_ms.to_le_bytes(), facts.messages.to_le_bytes()].concat()
+    [facts.first_ms.to_le_bytes(), facts.newest_ms.to_le_bytes(), facts.messages.to_le_bytes()]
+        .concat()
 }
 
 pub(super) fn decode_segment(key: &[u8], value: &[u8]) -> Option<(u64, Facts)> {
@@ -131,10 +135,13 @@ pub(super) fn decode_waiting(value: &[u8], position: u64) -> Option<HashMap<u32,
 
 /// `start` is where the log starts.
 pub(super) fn applied_value(applied: Applied, start: u64) -> Vec<u8> {
-    let (position, last_record) = (applied.position.to_le_bytes(), applied.last_record.to_le_bytes());
+    let (position, last_record) =
+        (applied.position.to_le_bytes(), applied.last_record.to_le_bytes());
     match start {
         0 => [&[VERSION], &position[..], &last_record].concat(),
-        start => [&[VERSION_WITH_START], &position[..], &last_record, &start.to_le_bytes()].concat(),
+        start => {
+            [&[VERSION_WITH_START], &position[..], &last_record, &start.to_le_bytes()].concat()
+        }
     }
 }
 

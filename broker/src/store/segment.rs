@@ -45,7 +45,12 @@ impl Segment {
     }
 
     /// Creates a segment, on the disk when this returns; nothing is left behind if it fails.
-    pub(super) fn create(dir: &Path, base: u64, size: u64, disk: &dyn Disk) -> io::Result<(Self, File)> {
+    pub(super) fn create(
+        dir: &Path,
+        base: u64,
+        size: u64,
+        disk: &dyn Disk,
+    ) -> io::Result<(Self, File)> {
         let unfinished = dir.join(UNFINISHED);
         let segment = Self {
             path: dir.join(format!("{base:020}.{EXTENSION}")),
@@ -54,7 +59,12 @@ impl Segment {
             seed: RandomState::new().hash_one(base) as u32,
         };
         let create = || {
-            let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&unfinished)?;
+            let file = OpenOptions::new()
+                .read(true)
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .open(&unfinished)?;
             disk.allocate(&file, size)?;
             write_all(disk, &file, &mut [IoSlice::new(&segment.header())], 0)?;
             disk.sync(&file)?;
@@ -92,7 +102,8 @@ impl Segment {
             other => other?,
         }
         let read = || {
-            let segment = Self { path, base, size: u64_at(&header, 16)?, seed: u32_at(&header, 24)? };
+            let segment =
+                Self { path, base, size: u64_at(&header, 16)?, seed: u32_at(&header, 24)? };
             let valid = segment.header() == header && segment.size > SEGMENT_HEADER;
             valid.then_some(segment)
         };
@@ -114,8 +125,11 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<Found>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        let base = path.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| stem.parse().ok());
-        if let (Some(base), Some(EXTENSION)) = (base, path.extension().and_then(|extension| extension.to_str())) {
+        let base =
+            path.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| stem.parse().ok());
+        if let (Some(base), Some(EXTENSION)) =
+            (base, path.extension().and_then(|extension| extension.to_str()))
+        {
             found.push(Found { segment: Segment::open(path.clone(), base)?, path, base });
         }
     }

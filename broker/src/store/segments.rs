@@ -61,10 +61,15 @@ impl Segments {
 
     /// Removes the first segment if it ends at or before `until`: readers find nothing there from now on, and its file is gone from the
     /// disk when this returns. `None` if there is nothing to remove.
-    pub(super) fn remove_first(&self, until: u64, disk: &dyn Disk) -> Option<io::Result<Arc<Segment>>> {
+    pub(super) fn remove_first(
+        &self,
+        until: u64,
+        disk: &dyn Disk,
+    ) -> Option<io::Result<Arc<Segment>>> {
         let first = {
             let mut list = self.list.write();
-            let first = list.first().filter(|segment| segment.end() <= until && list.len() > 1)?.clone();
+            let first =
+                list.first().filter(|segment| segment.end() <= until && list.len() > 1)?.clone();
             list.remove(0);
             first
         };
@@ -97,16 +102,21 @@ impl Segments {
         let offset = position - segment.base;
 
         let mut first = [0; FIRST_READ];
-        let read = read_up_to(&file, &mut first, offset).map_err(|error| read_error(&segment, error))?;
+        let read =
+            read_up_to(&file, &mut first, offset).map_err(|error| read_error(&segment, error))?;
         let first = first.get(..read).unwrap_or_default();
         let payload_len = record::payload_len(first).ok_or_else(none)? as usize;
         let len = APPEND_HEAD + payload_len;
         if position.saturating_add(len as u64) > segment.end().min(self.committed()) {
             return Err(none());
         }
-        let stored = record::u32_at(first, 0).ok_or_else(none)? ^ record::seal(segment.seed, position);
-        let corrupt =
-            |reason: &str| StoreError::Corrupt { file: segment.path.clone(), position, reason: reason.into() };
+        let stored =
+            record::u32_at(first, 0).ok_or_else(none)? ^ record::seal(segment.seed, position);
+        let corrupt = |reason: &str| StoreError::Corrupt {
+            file: segment.path.clone(),
+            position,
+            reason: reason.into(),
+        };
         let head = first.get(4..APPEND_HEAD).ok_or_else(|| corrupt("the file is too short"))?;
 
         let mut payload = BytesMut::with_capacity(payload_len);
@@ -115,9 +125,11 @@ impl Segments {
         if had < payload_len {
             payload.resize(payload_len, 0);
             let rest = payload.get_mut(had..).unwrap_or_default();
-            file.read_exact_at(rest, offset + (APPEND_HEAD + had) as u64).map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => corrupt("the file is too short"),
-                _ => read_error(&segment, error),
+            file.read_exact_at(rest, offset + (APPEND_HEAD + had) as u64).map_err(|error| {
+                match error.kind() {
+                    io::ErrorKind::UnexpectedEof => corrupt("the file is too short"),
+                    _ => read_error(&segment, error),
+                }
             })?;
         }
         if crc32c::crc32c_append(crc32c::crc32c(head), &payload) != stored {
@@ -130,7 +142,9 @@ impl Segments {
     fn find(&self, position: u64) -> Option<Arc<Segment>> {
         let list = self.list.read();
         let after = list.partition_point(|segment| segment.base <= position);
-        list.get(after.checked_sub(1)?).filter(|segment| (segment.first()..segment.end()).contains(&position)).cloned()
+        list.get(after.checked_sub(1)?)
+            .filter(|segment| (segment.first()..segment.end()).contains(&position))
+            .cloned()
     }
 
     fn has(&self, segment: &Segment) -> bool {

@@ -109,9 +109,13 @@ impl Shared {
         let crowded = self.overlay_bytes.get() > OVERLAY_LIMIT * self.options.index_overlay_bytes;
         let is_full = self.space.is_full();
         match kind {
-            Admit::Append if is_full || (crowded && self.alarm.is_full()) => Err(StoreError::DiskFull),
+            Admit::Append if is_full || (crowded && self.alarm.is_full()) => {
+                Err(StoreError::DiskFull)
+            }
             Admit::Append if crowded => Err(StoreError::Busy),
-            Admit::State if is_full && self.room() < pending + self.options.segment_bytes / RESERVE => {
+            Admit::State
+                if is_full && self.room() < pending + self.options.segment_bytes / RESERVE =>
+            {
                 Err(StoreError::DiskFull)
             }
             _ if pending > self.options.max_pending_bytes => Err(StoreError::Busy),

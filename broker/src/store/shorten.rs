@@ -159,7 +159,10 @@ impl Store {
             let mut from = Vec::new();
             loop {
                 let rows = self.range(keyspace, &from, &[], ROWS)?;
-                let needed = rows.iter().filter_map(|(key, value)| HeldRow::needs(keyspace, key, value)).min();
+                let needed = rows
+                    .iter()
+                    .filter_map(|(key, value)| HeldRow::needs(keyspace, key, value))
+                    .min();
                 lowest = earlier(lowest, needed.map(|position| (position, keyspace)));
                 let Some((last, _)) = rows.last() else { break };
                 from = after(last);
@@ -167,7 +170,11 @@ impl Store {
             }
         }
         let state = shared.state.read();
-        Ok(Held { _turn: turn, lowest: earlier(lowest, state.lowest_held()), end: state.applied().position })
+        Ok(Held {
+            _turn: turn,
+            lowest: earlier(lowest, state.lowest_held()),
+            end: state.applied().position,
+        })
     }
 
     /// Finds out what it takes to have the log start at the segment in which `to` lies, or earlier if a held message lies before it.
@@ -223,11 +230,18 @@ impl Store {
         self.bounds_again(mins.keys().copied().collect(), mins).await
     }
 
-    async fn bounds_again(&self, queues: Vec<QueueKey>, mins: HashMap<QueueKey, u64>) -> Result<(), StoreError> {
+    async fn bounds_again(
+        &self,
+        queues: Vec<QueueKey>,
+        mins: HashMap<QueueKey, u64>,
+    ) -> Result<(), StoreError> {
         let mins = Arc::new(mins);
         for queues in queues.chunks(QUEUES) {
             let (queues, mins) = (queues.to_vec(), mins.clone());
-            self.shared().inbox.submit_late(move |shared| Ok(bounds_again(shared, &queues, &mins))).await?;
+            self.shared()
+                .inbox
+                .submit_late(move |shared| Ok(bounds_again(shared, &queues, &mins)))
+                .await?;
         }
         Ok(())
     }
@@ -246,7 +260,9 @@ impl Store {
             return Ok(Shortened { start: now, restated_bytes: 0 });
         }
         let mut restated_bytes = 0;
-        for keyspace in Keyspace::ALL.into_iter().filter(|keyspace| !HeldRow::KEYSPACES.contains(keyspace)) {
+        for keyspace in
+            Keyspace::ALL.into_iter().filter(|keyspace| !HeldRow::KEYSPACES.contains(keyspace))
+        {
             let mut next = Some(Vec::new());
             while let Some(from) = next {
                 let made = Arc::new(Mutex::new(Made::default()));
@@ -279,7 +295,9 @@ impl Store {
     /// What is said again fills the memory of what is not in the index yet; there must be room for the changes of others.
     async fn let_checkpoints_follow(&self) {
         let shared = self.shared();
-        while shared.overlay_bytes() > 2 * shared.options.index_overlay_bytes && shared.inbox.refuses().is_none() {
+        while shared.overlay_bytes() > 2 * shared.options.index_overlay_bytes
+            && shared.inbox.refuses().is_none()
+        {
             tokio::time::sleep(CHECKPOINT_WAIT).await;
         }
     }
@@ -293,7 +311,11 @@ struct Made {
 }
 
 /// A batch that puts again the rows from `from` on, and where the next one begins.
-fn rows_again(shared: &Shared, keyspace: Keyspace, from: &[u8]) -> Result<(Batch, Option<Vec<u8>>), StoreError> {
+fn rows_again(
+    shared: &Shared,
+    keyspace: Keyspace,
+    from: &[u8],
+) -> Result<(Batch, Option<Vec<u8>>), StoreError> {
     let rows = range::read(&shared.state, &shared.index, keyspace, (from, &[]), ROWS)?;
     let limit = BATCH_BYTES.min(shared.options.segment_bytes / 16);
     let mut batch = Batch::new();
@@ -320,6 +342,9 @@ fn bounds_again(shared: &Shared, queues: &[QueueKey], mins: &HashMap<QueueKey, u
     batch
 }
 
-fn earlier(one: Option<(u64, Keyspace)>, other: Option<(u64, Keyspace)>) -> Option<(u64, Keyspace)> {
+fn earlier(
+    one: Option<(u64, Keyspace)>,
+    other: Option<(u64, Keyspace)>,
+) -> Option<(u64, Keyspace)> {
     one.into_iter().chain(other).min()
 }

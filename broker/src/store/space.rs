@@ -72,7 +72,9 @@ impl Space {
             match &*next {
                 Next::Ready((segment, _)) => {
                     let wanted = Next::Wanted(segment.end());
-                    let Next::Ready(taken) = std::mem::replace(&mut *next, wanted) else { return None };
+                    let Next::Ready(taken) = std::mem::replace(&mut *next, wanted) else {
+                        return None;
+                    };
                     self.changed.notify_all();
                     return Some(taken);
                 }

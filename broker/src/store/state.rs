@@ -61,7 +61,13 @@ pub(super) struct Changes {
 
 impl State {
     /// An empty state on top of an index that goes this far.
-    pub(super) fn new(queues: Queues, facts: AllFacts, waiting: Waiting, start: u64, applied: Applied) -> Self {
+    pub(super) fn new(
+        queues: Queues,
+        facts: AllFacts,
+        waiting: Waiting,
+        start: u64,
+        applied: Applied,
+    ) -> Self {
         Self { queues, facts, waiting, start, applied, ..Self::default() }
     }
 
@@ -116,7 +122,9 @@ impl State {
                     self.queues.append(queue, entry);
                     self.facts.linked(entry.position, entry.store_time_ms);
                 }
-                Operation::Trim { queue, min, next } => self.queues.trim(queue, position, min, next),
+                Operation::Trim { queue, min, next } => {
+                    self.queues.trim(queue, position, min, next)
+                }
                 Operation::Start { position } => {
                     self.start = self.start.max(position);
                     self.facts.forget_before(self.start);
@@ -142,7 +150,10 @@ impl State {
         {
             return self.waiting.went(topic);
         }
-        match self.get(COUNTED, key).map(|change| change.as_deref().map(|value| HeldRow::read(key, value))) {
+        match self
+            .get(COUNTED, key)
+            .map(|change| change.as_deref().map(|value| HeldRow::read(key, value)))
+        {
             Some(Some(Some(row))) => self.waiting.went(row.queue.topic),
             // It was not counted.
             Some(Some(None) | None) => {}
@@ -167,7 +178,12 @@ impl State {
     }
 
     /// The changes of keys from `from` on to before `to`, to make to what the index has; of the newest at most so many.
-    pub(super) fn changes_between(&self, keyspace: Keyspace, (from, to): (&[u8], &[u8]), max: usize) -> Changes {
+    pub(super) fn changes_between(
+        &self,
+        keyspace: Keyspace,
+        (from, to): (&[u8], &[u8]),
+        max: usize,
+    ) -> Changes {
         let copy = |(key, change): (&[u8], &Change)| (Box::from(key), change.clone());
         let active: Vec<_> = self.active.between(keyspace, from, to).take(max).map(copy).collect();
         let end = active.last().filter(|_| active.len() == max).map(|(key, _)| after(key));

@@ -133,7 +133,10 @@ mod tests {
         assert_eq!(numbers, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 11]);
         for number in 0..=u8::MAX {
             let known = Keyspace::from_number(number);
-            assert_eq!(known.map(|keyspace| keyspace as u8), Some(number).filter(|number| numbers.contains(number)));
+            assert_eq!(
+                known.map(|keyspace| keyspace as u8),
+                Some(number).filter(|number| numbers.contains(number))
+            );
             assert!(known.is_none_or(|keyspace| (keyspace as usize) < Keyspace::NUMBERS));
         }
     }

@@ -104,7 +104,8 @@ mod tests {
 
     fn open(dir: &Path) -> Store {
         let drive = Drive::ByHand { bell: Arc::default() };
-        Store::open(Options { segment_bytes: 64 * 1024, drive, ..Options::new(dir) }).expect("it opens")
+        Store::open(Options { segment_bytes: 64 * 1024, drive, ..Options::new(dir) })
+            .expect("it opens")
     }
 
     fn commit(store: &Store, batch: Batch) -> Vec<u64> {
@@ -137,7 +138,8 @@ mod tests {
     /// What the index says of it; `None` if that is of another position or not there.
     fn written(dir: &Path) -> Option<HashMap<u32, u64>> {
         let index = Index::open(dir).expect("the index opens");
-        let (applied, _) = schema::decode_applied(&index.get(schema::APPLIED_KEY).unwrap().unwrap()).unwrap();
+        let (applied, _) =
+            schema::decode_applied(&index.get(schema::APPLIED_KEY).unwrap().unwrap()).unwrap();
         schema::decode_waiting(&index.get(schema::WAITING_KEY).unwrap()?, applied.position)
     }
 
@@ -154,7 +156,9 @@ mod tests {
         // That version would have left no such row, or one of an earlier position.
         for left in [None, Some(schema::waiting_value(7, &[(9, 9)]))] {
             let index = Index::open(dir.path()).expect("the index opens");
-            index.write([Ok((schema::WAITING_KEY.to_vec(), left))].into_iter()).expect("it is written");
+            index
+                .write([Ok((schema::WAITING_KEY.to_vec(), left))].into_iter())
+                .expect("it is written");
             drop(index);
             assert_eq!(written(dir.path()), None);
             let store = open(dir.path());
@@ -192,7 +196,8 @@ mod tests {
         assert_eq!(waiting(&store), [(1, 2)]);
         // Of those that are known from before the checkpoint, nothing has to be counted.
         let mut batch = Batch::new();
-        let row = store.get(COUNTED, &HeldRow::key(5, positions[1])).expect("rows").expect("it is there");
+        let row =
+            store.get(COUNTED, &HeldRow::key(5, positions[1])).expect("rows").expect("it is there");
         let row = HeldRow::read(&HeldRow::key(5, positions[1]), &row).expect("a good row");
         batch.let_go(COUNTED, &row);
         commit(&store, batch);

@@ -113,8 +113,10 @@ pub fn ask(raw: &str, now_ms: i64, max_delay_ms: i64) -> Result<Option<Ask>, Ask
 }
 
 fn leveled(raw: &str, level: u32, due_ms: i64) -> Ask {
-    let names = [DELAY, TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS, TIMER_DELAY_LEVEL, TIMER_OUT_MS];
-    let properties = delivered(raw, &names, &[(TIMER_DELAY_LEVEL, level.into()), (TIMER_OUT_MS, due_ms)]);
+    let names =
+        [DELAY, TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS, TIMER_DELAY_LEVEL, TIMER_OUT_MS];
+    let properties =
+        delivered(raw, &names, &[(TIMER_DELAY_LEVEL, level.into()), (TIMER_OUT_MS, due_ms)]);
     Ask { due_ms: due_ms.max(0).unsigned_abs(), properties }
 }
 
@@ -182,7 +184,9 @@ mod tests {
     }
 
     fn due(pairs: &[(&str, &str)]) -> Option<i64> {
-        ask(&raw(pairs), NOW, MAX).expect("it may be asked").map(|ask| ask.due_ms.cast_signed() - NOW)
+        ask(&raw(pairs), NOW, MAX)
+            .expect("it may be asked")
+            .map(|ask| ask.due_ms.cast_signed() - NOW)
     }
 
     #[test]
@@ -195,12 +199,16 @@ mod tests {
             .collect();
         assert_eq!(expected.len(), 18);
         for (level, expected) in (1..).zip(expected) {
-            let asked =
-                ask(&raw(&[("a", "b"), ("DELAY", &level.to_string())]), NOW, 1).expect("any level may be asked");
+            let asked = ask(&raw(&[("a", "b"), ("DELAY", &level.to_string())]), NOW, 1)
+                .expect("any level may be asked");
             let asked = asked.expect("it is delayed");
             assert_eq!(asked.due_ms.cast_signed() - NOW, expected, "level {level}");
             let due = asked.due_ms.to_string();
-            let delivered = raw(&[("a", "b"), ("TIMER_DELAY_LEVEL", &level.to_string()), ("TIMER_OUT_MS", &due)]);
+            let delivered = raw(&[
+                ("a", "b"),
+                ("TIMER_DELAY_LEVEL", &level.to_string()),
+                ("TIMER_OUT_MS", &due),
+            ]);
             assert_eq!(asked.properties, delivered);
         }
         assert_eq!(due(&[("DELAY", "19")]), Some(2 * HOUR));
@@ -221,38 +229,60 @@ mod tests {
         assert_eq!(due(&[("TIMER_DELAY_SEC", "1"), ("DELAY", "2")]), Some(5_000));
         assert_eq!(due(&[("TIMER_DELAY_SEC", "1"), ("DELAY", "0")]), Some(1_000));
         assert_eq!(due(&[]), None);
-        let asked = ask(&raw(&[("TIMER_DELIVER_MS", &at), ("x", "y")]), NOW, MAX).expect("allowed").expect("delayed");
-        assert_eq!(asked.properties, raw(&[("TIMER_DELIVER_MS", &at), ("x", "y"), ("TIMER_OUT_MS", &at)]));
+        let asked = ask(&raw(&[("TIMER_DELIVER_MS", &at), ("x", "y")]), NOW, MAX)
+            .expect("allowed")
+            .expect("delayed");
+        assert_eq!(
+            asked.properties,
+            raw(&[("TIMER_DELIVER_MS", &at), ("x", "y"), ("TIMER_OUT_MS", &at)])
+        );
         for (name, value) in [("TIMER_DELAY_MS", "3000"), ("TIMER_DELAY_SEC", "3")] {
-            let asked = ask(&raw(&[(name, value), ("x", "y")]), NOW, MAX).expect("allowed").expect("delayed");
+            let asked = ask(&raw(&[(name, value), ("x", "y")]), NOW, MAX)
+                .expect("allowed")
+                .expect("delayed");
             assert_eq!(asked.properties, raw(&[("x", "y"), ("TIMER_OUT_MS", &at)]));
-            assert_eq!(ask(&asked.properties, NOW + 3_000, MAX), Ok(None), "sent again as it was received");
+            assert_eq!(
+                ask(&asked.properties, NOW + 3_000, MAX),
+                Ok(None),
+                "sent again as it was received"
+            );
         }
     }
 
     #[test]
     fn limits() {
-        let ask =
-            |name: &str, value: i64| ask(&raw(&[(name, &value.to_string())]), NOW, MAX).map(|asked| asked.is_some());
+        let ask = |name: &str, value: i64| {
+            ask(&raw(&[(name, &value.to_string())]), NOW, MAX).map(|asked| asked.is_some())
+        };
         for (name, now) in [("TIMER_DELIVER_MS", NOW), ("TIMER_DELAY_MS", 0)] {
             assert_eq!(ask(name, now), Ok(false), "now");
             assert_eq!(ask(name, now - 1), Ok(false), "past");
             assert_eq!(ask(name, i64::MIN), Ok(false), "long past");
             assert_eq!(ask(name, now + 1), Ok(true));
             assert_eq!(ask(name, now + MAX), Ok(true), "the most");
-            assert_eq!(ask(name, now + MAX + 1), Err(AskError::TooLate { delay_ms: MAX + 1, max_ms: MAX }));
+            assert_eq!(
+                ask(name, now + MAX + 1),
+                Err(AskError::TooLate { delay_ms: MAX + 1, max_ms: MAX })
+            );
             assert!(ask(name, i64::MAX).is_err(), "no overflow");
         }
         assert_eq!(ask("TIMER_DELAY_SEC", i64::MAX).map_err(|_| ()), Err(()));
         assert_eq!(ask("TIMER_DELAY_SEC", i64::MIN), Ok(false));
-        assert_eq!(ask("TIMER_DELIVER_MS", 253_402_300_799_999).map_err(|_| ()), Err(()), "the year 9999");
+        assert_eq!(
+            ask("TIMER_DELIVER_MS", 253_402_300_799_999).map_err(|_| ()),
+            Err(()),
+            "the year 9999"
+        );
     }
 
     #[test]
     fn what_is_no_number() {
         for name in ["DELAY", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS"] {
             let refused = ask(&raw(&[(name, "soon")]), NOW, MAX);
-            assert!(matches!(refused, Err(AskError::NoNumber { name: said, .. }) if said == name), "{refused:?}");
+            assert!(
+                matches!(refused, Err(AskError::NoNumber { name: said, .. }) if said == name),
+                "{refused:?}"
+            );
         }
     }
 }

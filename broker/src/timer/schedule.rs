@@ -120,7 +120,8 @@ impl Timer {
 
     /// Those that are nobody else's are being moved from now on.
     fn free(&mut self, rows: &[HeldRow]) -> Vec<HeldRow> {
-        let free: Vec<_> = rows.iter().filter(|row| !self.recalling.contains(&row.position)).copied().collect();
+        let free: Vec<_> =
+            rows.iter().filter(|row| !self.recalling.contains(&row.position)).copied().collect();
         self.moving.extend(free.iter().map(|row| row.position));
         free
     }

@@ -189,10 +189,17 @@ impl Transactions {
     }
 
     /// Somebody decides about the half at this position.
-    pub fn end(&mut self, now_ms: i64, position: u64, decision: Decision, changes: &mut Vec<Change>) -> Ended {
+    pub fn end(
+        &mut self,
+        now_ms: i64,
+        position: u64,
+        decision: Decision,
+        changes: &mut Vec<Change>,
+    ) -> Ended {
         let Some(half) = self.open.remove(&position) else {
             let before = self.decided(position);
-            return before.map_or(Ended::Unknown, |(decision, at_ms)| Ended::Before(decision, at_ms));
+            return before
+                .map_or(Ended::Unknown, |(decision, at_ms)| Ended::Before(decision, at_ms));
         };
         self.due.remove(&(half.next_check_ms, position));
         self.decided.insert(position, (decision, now_ms));
@@ -223,7 +230,8 @@ impl Transactions {
     /// The producer is about to be asked. False if there is no need any more.
     pub fn asked(&mut self, now_ms: i64, position: u64, changes: &mut Vec<Change>) -> bool {
         let Some(half) = self.open.get(&position) else { return false };
-        let (checks, next_check_ms) = (half.checks.saturating_add(1), now_ms.saturating_add(self.rules.interval_ms));
+        let (checks, next_check_ms) =
+            (half.checks.saturating_add(1), now_ms.saturating_add(self.rules.interval_ms));
         self.set(position, checks, next_check_ms);
         changes.push(Change::Put(position, Row::Asked { checks, next_check_ms }));
         true

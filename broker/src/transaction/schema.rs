@@ -15,8 +15,12 @@ use crate::store::{Batch, HeldRow, Keyspace};
 pub fn record(batch: &mut Batch, changes: &[Change]) {
     for change in changes {
         match change {
-            Change::Release(row) => batch.delete(Keyspace::Half, &HeldRow::key(row.time_ms, row.position)),
-            Change::Put(position, row) => batch.put(Keyspace::Decision, &position.to_be_bytes(), &value(*row)),
+            Change::Release(row) => {
+                batch.delete(Keyspace::Half, &HeldRow::key(row.time_ms, row.position))
+            }
+            Change::Put(position, row) => {
+                batch.put(Keyspace::Decision, &position.to_be_bytes(), &value(*row))
+            }
             Change::Forget(position) => batch.delete(Keyspace::Decision, &position.to_be_bytes()),
         }
     }
@@ -30,7 +34,10 @@ pub fn read(key: &[u8], value: &[u8]) -> Option<(u64, Row)> {
     let row = match kind {
         0 => {
             let (checks, next) = rest.split_first_chunk()?;
-            Row::Asked { checks: u32::from_le_bytes(*checks), next_check_ms: i64::from_le_bytes(next.try_into().ok()?) }
+            Row::Asked {
+                checks: u32::from_le_bytes(*checks),
+                next_check_ms: i64::from_le_bytes(next.try_into().ok()?),
+            }
         }
         kind => {
             let decision = match kind {

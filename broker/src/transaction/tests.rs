@@ -42,9 +42,16 @@ fn the_first_decision_holds() {
     assert_eq!(changes, [Change::Release(row), Change::Put(7, decided)]);
     changes.clear();
     assert_eq!(all.end(2, 7, Decision::Commit, &mut changes), Ended::Before(Decision::Rollback, 1));
-    assert_eq!(all.end(2, 7, Decision::Rollback, &mut changes), Ended::Before(Decision::Rollback, 1));
+    assert_eq!(
+        all.end(2, 7, Decision::Rollback, &mut changes),
+        Ended::Before(Decision::Rollback, 1)
+    );
     assert_eq!(all.end(2, 8, Decision::Commit, &mut changes), Ended::Unknown);
-    assert_eq!((changes, all.due(i64::MAX, 9)), (vec![], vec![]), "nothing is written, nobody is asked");
+    assert_eq!(
+        (changes, all.due(i64::MAX, 9)),
+        (vec![], vec![]),
+        "nothing is written, nobody is asked"
+    );
 }
 
 #[test]
@@ -83,7 +90,11 @@ fn what_nobody_can_be_asked_about_is_given_up_by_its_age() {
         None => false,
     });
     assert!(asked > RULES.checks_max, "{asked}");
-    assert_eq!(end, Some(6 + 34 * RULES.interval_ms), "the first time after its age that it is looked at");
+    assert_eq!(
+        end,
+        Some(6 + 34 * RULES.interval_ms),
+        "the first time after its age that it is looked at"
+    );
 }
 
 #[test]
@@ -100,7 +111,10 @@ fn decisions_are_remembered_for_a_while_and_so_many() {
         all.end(i64::try_from(position).unwrap(), position, Decision::Commit, &mut changes);
     }
     let forgotten = |changes: &[Change]| {
-        changes.iter().filter_map(|c| if let Change::Forget(at) = c { Some(*at) } else { None }).collect::<Vec<_>>()
+        changes
+            .iter()
+            .filter_map(|c| if let Change::Forget(at) = c { Some(*at) } else { None })
+            .collect::<Vec<_>>()
     };
     assert_eq!(forgotten(&changes), [0, 1]);
     assert_eq!(all.end(6, 1, Decision::Commit, &mut changes), Ended::Unknown);
@@ -165,7 +179,8 @@ impl Written {
 
     fn restored(&self) -> Transactions {
         let rows = self.rows.iter().map(|(position, row)| {
-            schema::read(&position.to_be_bytes(), &schema::value(*row)).filter(|read| *read == (*position, *row))
+            schema::read(&position.to_be_bytes(), &schema::value(*row))
+                .filter(|read| *read == (*position, *row))
         });
         Transactions::restore(RULES, self.halves.values().copied(), rows.map(Option::unwrap))
     }

@@ -114,8 +114,9 @@ fn change() -> impl Strategy<Value = Change> {
         1 => Just(-1_i64),
         1 => Just(i64::MAX),
     ];
-    (which(), naming(), invisible, proptest::bool::weighted(0.2))
-        .prop_map(|(which, naming, invisible_ms, suspend)| Change { which, naming, invisible_ms, suspend })
+    (which(), naming(), invisible, proptest::bool::weighted(0.2)).prop_map(
+        |(which, naming, invisible_ms, suspend)| Change { which, naming, invisible_ms, suspend },
+    )
 }
 
 /// Some entries; now and then, some of them twice, with `again` instead of what they were.
@@ -183,10 +184,15 @@ impl Twins {
                 let handle = back(*n);
                 ReceiptHandle { pop_time: handle.pop_time - 1, ..handle }
             }
-            Which::Unread(offset) => ReceiptHandle { offset: *offset, start_offset: *offset, ..template() },
-            Which::OutOfRange { queue_id, offset } => {
-                ReceiptHandle { queue_id: *queue_id, offset: *offset, start_offset: *offset, ..template() }
+            Which::Unread(offset) => {
+                ReceiptHandle { offset: *offset, start_offset: *offset, ..template() }
             }
+            Which::OutOfRange { queue_id, offset } => ReceiptHandle {
+                queue_id: *queue_id,
+                offset: *offset,
+                start_offset: *offset,
+                ..template()
+            },
             Which::OtherBroker(n) => ReceiptHandle { broker_name: "broker-b".into(), ..back(*n) },
         }
     }
@@ -195,7 +201,8 @@ impl Twins {
         match op {
             Op::Send(count) => {
                 for _ in 0..*count {
-                    let (id, group) = (format!("m{}", self.sent), format!("group-{}", self.sent % 3));
+                    let (id, group) =
+                        (format!("m{}", self.sent), format!("group-{}", self.sent % 3));
                     self.sent += 1;
                     for rig in [&self.batched, &self.single] {
                         rig.send_in_group("t", &id, &group).await;
@@ -229,13 +236,19 @@ impl Twins {
             }
         }
         for group in ["g", "other"] {
-            assert_eq!(leases(&self.batched, group).await, leases(&self.single, group).await, "of {group}");
+            assert_eq!(
+                leases(&self.batched, group).await,
+                leases(&self.single, group).await,
+                "of {group}"
+            );
         }
     }
 
     async fn change(&self, changes: &[Change]) {
-        let entries: Vec<BatchChangeInvisibleEntry> = changes.iter().map(|change| self.entry(change)).collect();
-        let answer: BatchChangeInvisibleResult = self.batched.ok(batch_change(entries.clone())).await.json().unwrap();
+        let entries: Vec<BatchChangeInvisibleEntry> =
+            changes.iter().map(|change| self.entry(change)).collect();
+        let answer: BatchChangeInvisibleResult =
+            self.batched.ok(batch_change(entries.clone())).await.json().unwrap();
         assert_eq!(answer.entries.len(), entries.len());
         for ((change, entry), result) in changes.iter().zip(entries).zip(&answer.entries) {
             if change.naming != Naming::Own {
@@ -253,12 +266,17 @@ impl Twins {
                 lite_topic: None,
                 suspend: Some(entry.suspend),
             };
-            let single =
-                self.single.call(Command::request(request::CHANGE_MESSAGE_INVISIBLETIME).with_header(&header)).await;
+            let single = self
+                .single
+                .call(Command::request(request::CHANGE_MESSAGE_INVISIBLETIME).with_header(&header))
+                .await;
             assert_eq!(result.code, single.code, "{header:?}");
             if single.code == response::SUCCESS {
                 let single: ChangeInvisibleTimeResponseHeader = single.header().unwrap();
-                assert_eq!((result.pop_time, result.invisible_time), (single.pop_time, single.invisible_time));
+                assert_eq!(
+                    (result.pop_time, result.invisible_time),
+                    (single.pop_time, single.invisible_time)
+                );
             }
         }
     }
@@ -291,7 +309,11 @@ impl Twins {
         assert_eq!(answer.entries.len(), entries.len());
         for ((handle, naming), entry) in entries.iter().zip(&answer.entries) {
             let (group, topic) = naming.group_and_topic();
-            assert_eq!(entry.code, self.single.ack(group, topic, handle).await, "{handle} {naming:?}");
+            assert_eq!(
+                entry.code,
+                self.single.ack(group, topic, handle).await,
+                "{handle} {naming:?}"
+            );
         }
     }
 
@@ -299,7 +321,12 @@ impl Twins {
     async fn too_many(&self, ack: bool) {
         let handles: Vec<_> = (0..=ENTRIES_MAX).map(|n| self.handle(&Which::Given(n))).collect();
         let command = if ack {
-            batch_ack(handles.iter().map(|handle| ack_entry("g", "t", handle, &[handle.offset])).collect())
+            batch_ack(
+                handles
+                    .iter()
+                    .map(|handle| ack_entry("g", "t", handle, &[handle.offset]))
+                    .collect(),
+            )
         } else {
             batch_change(handles.iter().map(|handle| entry(handle, 99)).collect())
         };
@@ -324,7 +351,9 @@ fn template() -> ReceiptHandle {
 
 fn told(got: &[Got]) -> Vec<(String, i32, String)> {
     // Where a message lies in the log differs: a batch takes less of it.
-    let place = |handle: &ReceiptHandle| ReceiptHandle { commit_log_offset: None, ..handle.clone() }.to_string();
+    let place = |handle: &ReceiptHandle| {
+        ReceiptHandle { commit_log_offset: None, ..handle.clone() }.to_string()
+    };
     got.iter().map(|got| (got.id(), got.attempt(), place(&got.handle))).collect()
 }
 
@@ -343,7 +372,12 @@ fn crash(rig: &Rig) -> Rig {
     config.store_path_root_dir = dir.path().to_owned();
     let broker = waybill_broker::Broker::open_with_clock(config, rig.clock.clone()).unwrap();
     rig.broker.close();
-    Rig { dir: Arc::new(dir), clock: rig.clock.clone(), broker, peer: waybill_broker::Peer::local() }
+    Rig {
+        dir: Arc::new(dir),
+        clock: rig.clock.clone(),
+        broker,
+        peer: waybill_broker::Peer::local(),
+    }
 }
 
 fn live(ordered: bool, ops: &[Op]) {

@@ -3,7 +3,9 @@
 use super::support::Rig;
 use super::{ack_entry, batch_ack, batch_change, entry, upstream_batch_ack};
 use waybill_protocol::remoting::codes::response;
-use waybill_protocol::remoting::{BatchChangeInvisibleResult, BatchChangeInvisibleTimeRequestHeader, Command};
+use waybill_protocol::remoting::{
+    BatchChangeInvisibleResult, BatchChangeInvisibleTimeRequestHeader, Command,
+};
 
 #[tokio::test]
 async fn a_batch_over_a_limit_changes_nothing() {
@@ -31,15 +33,22 @@ async fn a_broken_body_changes_nothing_and_says_so() {
     let good = batch_change(vec![entry(&got[0].handle, 0)]).body;
     let good = std::str::from_utf8(&good).unwrap();
     let before = rig.broker.core().store().stats().records;
-    let mut bodies: Vec<Vec<u8>> = (0..good.len()).map(|end| good.as_bytes()[..end].to_vec()).collect();
+    let mut bodies: Vec<Vec<u8>> =
+        (0..good.len()).map(|end| good.as_bytes()[..end].to_vec()).collect();
     bodies.push(format!("{good}]").into_bytes());
     bodies.push(vec![b'['; 100_000]);
     bodies.push([&b"{\"entries\":"[..], &vec![b'['; 100_000]].concat());
-    bodies.push(format!("{{\"entries\":{}1{}}}", "{\"a\":".repeat(50_000), "}".repeat(50_000)).into_bytes());
+    bodies.push(
+        format!("{{\"entries\":{}1{}}}", "{\"a\":".repeat(50_000), "}".repeat(50_000)).into_bytes(),
+    );
     bodies.push(good.replace("extraInfo\":\"", "extraInfo\":\"\u{0}\\ud800").into_bytes());
-    bodies.push(good.as_bytes().iter().map(|byte| if *byte == b' ' { 0xff } else { *byte }).collect());
+    bodies.push(
+        good.as_bytes().iter().map(|byte| if *byte == b' ' { 0xff } else { *byte }).collect(),
+    );
     bodies.push(good.replace("\"invisibleTime\":0", "\"invisibleTime\":1e99").into_bytes());
-    bodies.push(good.replace("\"invisibleTime\":0", "\"invisibleTime\":9223372036854775808").into_bytes());
+    bodies.push(
+        good.replace("\"invisibleTime\":0", "\"invisibleTime\":9223372036854775808").into_bytes(),
+    );
     bodies.push(good.replace("\"queueId\":0", "\"queueId\":2147483648").into_bytes());
     bodies.push(good.replace("\"offset\":0", "\"offset\":{}").into_bytes());
     for body in bodies {
@@ -84,7 +93,10 @@ async fn absurd_entries_fail_alone() {
 async fn a_missing_topic_or_group_is_named() {
     let (rig, got) = Rig::with_messages(1).await;
     let with = |group: &str, topic: &str| {
-        let header = BatchChangeInvisibleTimeRequestHeader { consumer_group: group.into(), topic: topic.into() };
+        let header = BatchChangeInvisibleTimeRequestHeader {
+            consumer_group: group.into(),
+            topic: topic.into(),
+        };
         let entries = vec![entry(&got[0].handle, 0)];
         let body = batch_change(entries).body;
         Command::request(batch_change(Vec::new()).code).with_header(&header).with_body(body)

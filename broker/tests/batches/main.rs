@@ -12,8 +12,8 @@ mod support;
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::{
-    BatchAck, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry, BatchChangeInvisibleTimeRequestHeader,
-    BitSet, Command,
+    BatchAck, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry,
+    BatchChangeInvisibleTimeRequestHeader, BitSet, Command,
 };
 
 /// The ack of some offsets of a pop.
@@ -43,7 +43,8 @@ fn batch_ack(acks: Vec<BatchAck>) -> Command {
 }
 
 fn upstream_batch_ack(acks: Vec<BatchAck>) -> Command {
-    Command::request(request::BATCH_ACK_MESSAGE).with_json(&BatchAckBody { broker_name: "broker-a".into(), acks })
+    Command::request(request::BATCH_ACK_MESSAGE)
+        .with_json(&BatchAckBody { broker_name: "broker-a".into(), acks })
 }
 
 fn entry(handle: &ReceiptHandle, invisible_time: i64) -> BatchChangeInvisibleEntry {
@@ -58,6 +59,9 @@ fn entry(handle: &ReceiptHandle, invisible_time: i64) -> BatchChangeInvisibleEnt
 
 fn batch_change(entries: Vec<BatchChangeInvisibleEntry>) -> Command {
     Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
-        .with_header(&BatchChangeInvisibleTimeRequestHeader { consumer_group: "g".into(), topic: "t".into() })
+        .with_header(&BatchChangeInvisibleTimeRequestHeader {
+            consumer_group: "g".into(),
+            topic: "t".into(),
+        })
         .with_json(&BatchChangeInvisibleBody { entries })
 }

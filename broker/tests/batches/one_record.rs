@@ -22,7 +22,11 @@ async fn a_batch_ack_says_which_entry_failed_if_it_is_asked() {
     let answer: EntryCodes = rig.ok(command).await.json().unwrap();
     let codes: Vec<i32> = answer.entries.iter().map(|entry| entry.code).collect();
     let (ok, no) = (response::SUCCESS, response::NO_MESSAGE);
-    assert_eq!(codes, [ok, ok, ok, no, ok, no], "a repetition is harmless, a stale or unknown one fails alone");
+    assert_eq!(
+        codes,
+        [ok, ok, ok, no, ok, no],
+        "a repetition is harmless, a stale or unknown one fails alone"
+    );
     rig.clock.advance(60_000);
     assert_eq!(rig.drain_ids("g", "t").await, ["m003", "m004", "m005", "m006", "m007"]);
 }
@@ -30,7 +34,8 @@ async fn a_batch_ack_says_which_entry_failed_if_it_is_asked() {
 #[tokio::test]
 async fn a_batch_ack_of_an_upstream_peer_gets_the_upstream_answer() {
     let (rig, got) = Rig::with_messages(3).await;
-    let answer = rig.ok(upstream_batch_ack(vec![ack_entry("g", "t", &got[0].handle, &[0, 1, 77])])).await;
+    let answer =
+        rig.ok(upstream_batch_ack(vec![ack_entry("g", "t", &got[0].handle, &[0, 1, 77])])).await;
     assert!(answer.body.is_empty());
     assert_eq!(rig.call(upstream_batch_ack(Vec::new())).await.code, response::NO_MESSAGE);
     rig.clock.advance(60_000);
@@ -70,7 +75,11 @@ async fn a_batch_change_is_one_record_and_bad_entries_fail_alone() {
         "those that failed kept their old lease"
     );
     rig.clock.advance(30_000);
-    assert_eq!(rig.drain_ids("g", "t").await, ["m000"], "of two changes of one message the last one holds");
+    assert_eq!(
+        rig.drain_ids("g", "t").await,
+        ["m000"],
+        "of two changes of one message the last one holds"
+    );
     rig.clock.advance(30_000);
     assert_eq!(rig.drain_ids("g", "t").await.len(), 95);
 }
@@ -190,7 +199,11 @@ async fn an_ordered_group_gets_its_messages_in_order_after_a_batch_gave_them_bac
     rig.ok(batch_change(vec![suspended])).await;
     let again = rig.pop("g", "t", 3, 60_000).await;
     let order: Vec<(String, i32)> = again.iter().map(|got| (got.id(), got.attempt())).collect();
-    assert_eq!(order, [("m0".into(), 1), ("m1".into(), 2), ("m2".into(), 2)], "only what was suspended is not counted");
+    assert_eq!(
+        order,
+        [("m0".into(), 1), ("m1".into(), 2), ("m2".into(), 2)],
+        "only what was suspended is not counted"
+    );
 }
 
 #[tokio::test]

@@ -43,7 +43,14 @@ fn live(w: &mut World, cache: usize, threads: usize, killers: &[(u32, u64)]) -> 
         }
         outcome.killed += 1;
         let all = held.len() as u32;
-        w.with(|w, changes| w.ledger.release_held_by(w.now, |lease| (lease.holder == client).then_some(all), 0, changes));
+        w.with(|w, changes| {
+            w.ledger.release_held_by(
+                w.now,
+                |lease| (lease.holder == client).then_some(all),
+                0,
+                changes,
+            )
+        });
         w.now += 1;
         if client % 3 == 0 {
             w.restart(w.ledger.is_ordered());
@@ -125,7 +132,14 @@ fn a_suspect_does_not_wait_for_ever_for_a_client_with_free_hands() {
             }
         }
         if w.now == start {
-            w.with(|w, changes| w.ledger.release_held_by(w.now, |lease| (lease.holder == 3).then_some(2), 0, changes));
+            w.with(|w, changes| {
+                w.ledger.release_held_by(
+                    w.now,
+                    |lease| (lease.holder == 3).then_some(2),
+                    0,
+                    changes,
+                )
+            });
         }
         w.now += 1_000;
         assert!(w.now <= start + 90_000, "{suspects} of 2 were delivered");

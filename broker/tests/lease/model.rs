@@ -128,7 +128,10 @@ impl Life {
     /// What only the ledger knows: its next offset, and whether it keeps the message as deferred.
     fn place(&self, lease: LeaseRef) -> (Option<u64>, bool) {
         let ledger = &self.world.ledger;
-        (ledger.next(lease.queue), ledger.get(lease.queue, lease.offset).is_some_and(|open| open.is_deferred()))
+        (
+            ledger.next(lease.queue),
+            ledger.get(lease.queue, lease.offset).is_some_and(|open| open.is_deferred()),
+        )
     }
 
     fn step(&mut self, op: &Op) {
@@ -141,12 +144,23 @@ impl Life {
                     self.world.topic.send(queue, *verdict, (group > 0).then(|| u32::from(group)));
                 }
             }
-            Op::Pop { queue, max, invisible, attempts, in_flight, scan, dead_letter, holder, attempt } => {
+            Op::Pop {
+                queue,
+                max,
+                invisible,
+                attempts,
+                in_flight,
+                scan,
+                dead_letter,
+                holder,
+                attempt,
+            } => {
                 let count = self.world.topic.queues.len() as u32;
                 let args = &mut self.world.args;
                 args.queues = queue.map_or(0..count, |queue| queue % count..queue % count + 1);
                 (args.max, args.invisible_ms, args.max_attempts) = (*max, *invisible, *attempts);
-                (args.in_flight_max, args.scan_max, args.dead_letter) = (*in_flight, *scan, *dead_letter);
+                (args.in_flight_max, args.scan_max, args.dead_letter) =
+                    (*in_flight, *scan, *dead_letter);
                 (args.holder, args.attempt) = (*holder, *attempt);
                 self.pop();
             }
@@ -173,7 +187,10 @@ impl Life {
                     let died_with = |lease: &Lease| (lease.holder == *holder).then_some(*with);
                     w.ledger.release_held_by(w.now, died_with, *invisible, changes)
                 });
-                assert_eq!(changed, self.oracle.release(self.world.now, *holder, *with, *invisible));
+                assert_eq!(
+                    changed,
+                    self.oracle.release(self.world.now, *holder, *with, *invisible)
+                );
             }
             Op::Judge { queue, offset, verdict } => {
                 let queue = self.queue(*queue);
@@ -217,8 +234,10 @@ impl Life {
             let (next, deferred) = self.place(*lease);
             let expected = self.oracle.ack(*lease, next, deferred);
             assert!(
-                matches!((*outcome, expected), (AckOutcome::Acked { .. }, AckOutcome::Acked { .. }))
-                    || *outcome == expected
+                matches!(
+                    (*outcome, expected),
+                    (AckOutcome::Acked { .. }, AckOutcome::Acked { .. })
+                ) || *outcome == expected
             );
             assert_eq!(copy.ack(*lease), *outcome);
         }
@@ -242,7 +261,11 @@ impl Life {
     /// Whatever happened: after the longest lease has run out, everything undone comes, and once acked, nothing does.
     fn end(&mut self) {
         for queue in &mut self.world.topic.queues {
-            queue.all.iter_mut().filter(|m| m.verdict == Verdict::Stop).for_each(|m| m.verdict = Verdict::Deliver);
+            queue
+                .all
+                .iter_mut()
+                .filter(|m| m.verdict == Verdict::Stop)
+                .for_each(|m| m.verdict = Verdict::Deliver);
         }
         let args = &mut self.world.args;
         args.queues = 0..self.world.topic.queues.len() as u32;
@@ -260,7 +283,12 @@ impl Life {
             let given = self.oracle.given.clone();
             self.ack(&given[given.len().saturating_sub(7)..]);
         }
-        assert_eq!(self.oracle.undone(&self.world.topic), 0, "left behind: {:?}", self.oracle.states);
+        assert_eq!(
+            self.oracle.undone(&self.world.topic),
+            0,
+            "left behind: {:?}",
+            self.oracle.states
+        );
         assert_eq!(self.world.ledger.iter().count(), 0);
     }
 }

@@ -6,7 +6,8 @@
 use crate::support::{Topic, lease_ref};
 use std::collections::{BTreeMap, BTreeSet};
 use waybill_broker::lease::{
-    AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, LeaseRef, Ledger, MAX_MS, PopArgs, Popped, Verdict,
+    AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, LeaseRef, Ledger, MAX_MS, PopArgs, Popped,
+    Verdict,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -80,7 +81,13 @@ impl Oracle {
     }
 
     /// What a change must answer.
-    pub(crate) fn change(&mut self, now: i64, args: ChangeArgs, next: Option<u64>, deferred: bool) -> ChangeOutcome {
+    pub(crate) fn change(
+        &mut self,
+        now: i64,
+        args: ChangeArgs,
+        next: Option<u64>,
+        deferred: bool,
+    ) -> ChangeOutcome {
         let id = (args.lease.queue, args.lease.offset);
         match self.held(id.0, id.1) {
             Some(held) if held.pop_time != args.lease.pop_time_ms => ChangeOutcome::Stale,
@@ -88,9 +95,13 @@ impl Oracle {
             Some(held) => {
                 let deadline = now + args.invisible_ms.clamp(0, MAX_MS);
                 let heard = args.by == ChangedBy::Extension;
-                let changed = Held { deadline, uncounted: !args.count, heard, released: false, ..held };
+                let changed =
+                    Held { deadline, uncounted: !args.count, heard, released: false, ..held };
                 self.states.insert(id, State::Open(changed));
-                ChangeOutcome::Changed { pop_time_ms: held.pop_time, invisible_ms: deadline - held.pop_time }
+                ChangeOutcome::Changed {
+                    pop_time_ms: held.pop_time,
+                    invisible_ms: deadline - held.pop_time,
+                }
             }
             None if deferred => ChangeOutcome::Stale,
             None if next.is_some_and(|next| args.lease.offset < next) => ChangeOutcome::AlreadyDone,
@@ -147,17 +158,30 @@ impl Oracle {
         let again = !lost.is_empty();
         if again {
             let given: Vec<Id> = popped.messages.iter().map(|m| (m.queue, m.offset)).collect();
-            assert_eq!((given, popped.dead.len()), (lost.clone(), 0), "the same again and nothing else");
+            assert_eq!(
+                (given, popped.dead.len()),
+                (lost.clone(), 0),
+                "the same again and nothing else"
+            );
         }
         let busy = before.busy_groups(topic, now, |held| again && is_of(held, args));
-        let ids: BTreeSet<Id> = popped.messages.iter().chain(&popped.dead).map(|m| (m.queue, m.offset)).collect();
-        assert_eq!(ids.len(), popped.messages.len() + popped.dead.len(), "one message twice in a pop");
+        let ids: BTreeSet<Id> =
+            popped.messages.iter().chain(&popped.dead).map(|m| (m.queue, m.offset)).collect();
+        assert_eq!(
+            ids.len(),
+            popped.messages.len() + popped.dead.len(),
+            "one message twice in a pop"
+        );
         assert!(ids.iter().all(|id| args.queues.contains(&id.0)), "a queue not asked for");
 
         for dead in &popped.dead {
-            let held = before.held(dead.queue, dead.offset).expect("only what was given out can be dead");
+            let held =
+                before.held(dead.queue, dead.offset).expect("only what was given out can be dead");
             assert!(args.dead_letter && held.deadline <= now && is_exhausted(&held, args));
-            assert_eq!((verdict(topic, dead.queue, dead.offset), dead.attempts), (Verdict::Deliver, held.attempts));
+            assert_eq!(
+                (verdict(topic, dead.queue, dead.offset), dead.attempts),
+                (Verdict::Deliver, held.attempts)
+            );
             self.states.insert((dead.queue, dead.offset), State::Done);
         }
         self.note_skipped(now, topic, ledger, &ids);
@@ -182,19 +206,32 @@ impl Oracle {
                 assert!(!busy.contains(&(id.0, group)), "{id:?}: its group is held by somebody");
                 // Predecessors that this pop took are live by now, so what is left undone and not live was jumped.
                 assert!(
-                    self.waiting(topic, id.0, now).all(|(offset, of)| of != group || offset >= id.1),
+                    self.waiting(topic, id.0, now)
+                        .all(|(offset, of)| of != group || offset >= id.1),
                     "{id:?} before its predecessor"
                 );
             }
             if ledger.is_ordered() && !again && before.has_not_failed(id) {
                 let group = |offset: u64| topic.queues[id.0 as usize].all[offset as usize].group;
-                let earlier = before.states.range((id.0, 0)..id).filter(|(other, _)| group(other.1) == group(id.1));
-                let failed = earlier.filter(|(other, _)| ids.contains(other) && !before.has_not_failed(**other));
-                let taken = failed.filter(|(other, _)| matches!(self.states[other], State::Open(_)));
-                assert_eq!(taken.count(), 0, "{id:?} came for the first time before a failed one was done");
+                let earlier = before
+                    .states
+                    .range((id.0, 0)..id)
+                    .filter(|(other, _)| group(other.1) == group(id.1));
+                let failed = earlier
+                    .filter(|(other, _)| ids.contains(other) && !before.has_not_failed(**other));
+                let taken =
+                    failed.filter(|(other, _)| matches!(self.states[other], State::Open(_)));
+                assert_eq!(
+                    taken.count(),
+                    0,
+                    "{id:?} came for the first time before a failed one was done"
+                );
             }
             let latest = self.popped.insert(id, popped.pop_time_ms);
-            assert!(latest.is_none_or(|latest| latest < popped.pop_time_ms), "pop time not later than before");
+            assert!(
+                latest.is_none_or(|latest| latest < popped.pop_time_ms),
+                "pop time not later than before"
+            );
             self.given.push(lease_ref(taken, popped.pop_time_ms));
             let held = Held {
                 pop_time: popped.pop_time_ms,
@@ -216,8 +253,8 @@ impl Oracle {
             assert!(self.in_flight(queue, now) <= limit, "in-flight limit");
         }
         // With how many others a message may be held whose holder died is another test's business.
-        let suspects =
-            ledger.has_suspects() || before.states.values().any(|s| matches!(s, State::Open(h) if h.deaths > 0));
+        let suspects = ledger.has_suspects()
+            || before.states.values().any(|s| matches!(s, State::Open(h) if h.deaths > 0));
         let full = popped.messages.len() + popped.dead.len() >= args.max;
         if !full && !popped.more && !topic.stopped.get() && !again && !suspects {
             self.check_complete(args, popped, topic, ledger, &busy);
@@ -252,7 +289,10 @@ impl Oracle {
                     && (busy.contains(&(queue, group))
                         || busy_now.contains(&(queue, group))
                         || self.behind_exhausted(args, topic, queue, offset));
-                assert!(blocked || (exhausted && !args.dead_letter), "({queue}, {offset}) could have been taken");
+                assert!(
+                    blocked || (exhausted && !args.dead_letter),
+                    "({queue}, {offset}) could have been taken"
+                );
                 rest += u64::from(!unread && !blocked);
             }
         }
@@ -265,17 +305,23 @@ impl Oracle {
     fn behind_exhausted(&self, args: &PopArgs, topic: &Topic, queue: u32, offset: u64) -> bool {
         let of = |offset: u64| topic.queues[queue as usize].all[offset as usize].group;
         !args.dead_letter
-            && (0..offset)
-                .any(|o| of(o) == of(offset) && self.held(queue, o).is_some_and(|held| is_exhausted(&held, args)))
+            && (0..offset).any(|o| {
+                of(o) == of(offset)
+                    && self.held(queue, o).is_some_and(|held| is_exhausted(&held, args))
+            })
     }
 
     /// Messages that a pop passed for good: filtered out or gone.
     fn note_skipped(&mut self, now: i64, topic: &Topic, ledger: &Ledger, answered: &BTreeSet<Id>) {
         for (id, state) in &mut self.states {
-            let passed = ledger.next(id.0).is_some_and(|next| id.1 < next) && ledger.get(id.0, id.1).is_none();
+            let passed = ledger.next(id.0).is_some_and(|next| id.1 < next)
+                && ledger.get(id.0, id.1).is_none();
             if passed && !matches!(state, State::Done) && !answered.contains(id) {
                 assert_ne!(verdict(topic, id.0, id.1), Verdict::Deliver, "{id:?} is lost");
-                assert!(!matches!(state, State::Open(held) if held.deadline > now), "{id:?} was taken from its holder");
+                assert!(
+                    !matches!(state, State::Open(held) if held.deadline > now),
+                    "{id:?} was taken from its holder"
+                );
                 *state = State::Done;
             }
         }
@@ -286,10 +332,12 @@ impl Oracle {
     fn lost_answer(&self, args: &PopArgs, topic: &Topic, ordered: bool) -> Vec<Id> {
         let mut lost = Vec::new();
         let open = |queue: u32| {
-            self.states.range((queue, 0)..=(queue, u64::MAX)).filter_map(|(id, state)| match state {
-                State::Open(held) => Some((*id, *held)),
-                _ => None,
-            })
+            self.states.range((queue, 0)..=(queue, u64::MAX)).filter_map(
+                |(id, state)| match state {
+                    State::Open(held) => Some((*id, *held)),
+                    _ => None,
+                },
+            )
         };
         if args.queues.clone().flat_map(open).any(|(_, held)| is_of(&held, args) && held.heard) {
             return lost;
@@ -297,8 +345,12 @@ impl Oracle {
         let group = |id: Id| topic.queues[id.0 as usize].all[id.1 as usize].group;
         let mut examined = 0;
         for queue in args.queues.clone() {
-            for (id, _) in open(queue).filter(|(_, held)| is_of(held, args) && held.deadline > args.now_ms) {
-                let jumps = |other: Id| other.1 < id.1 && group(other) == group(id) && !lost.contains(&other);
+            for (id, _) in
+                open(queue).filter(|(_, held)| is_of(held, args) && held.deadline > args.now_ms)
+            {
+                let jumps = |other: Id| {
+                    other.1 < id.1 && group(other) == group(id) && !lost.contains(&other)
+                };
                 if ordered && open(queue).any(|(other, _)| jumps(other)) {
                     continue;
                 }
@@ -322,16 +374,31 @@ impl Oracle {
     }
 
     /// (queue, group) of which somebody holds a message, some left out.
-    fn busy_groups(&self, topic: &Topic, now: i64, but: impl Fn(&Held) -> bool) -> BTreeSet<(u32, Option<u32>)> {
-        let live = self.states.iter().filter(|(_, s)| matches!(s, State::Open(h) if h.deadline > now && !but(h)));
+    fn busy_groups(
+        &self,
+        topic: &Topic,
+        now: i64,
+        but: impl Fn(&Held) -> bool,
+    ) -> BTreeSet<(u32, Option<u32>)> {
+        let live = self
+            .states
+            .iter()
+            .filter(|(_, s)| matches!(s, State::Open(h) if h.deadline > now && !but(h)));
         live.map(|(id, _)| (id.0, topic.queues[id.0 as usize].all[id.1 as usize].group)).collect()
     }
 
     /// (offset, group) of all messages of the queue that are wanted, not done, and held by nobody.
-    fn waiting(&self, topic: &Topic, queue: u32, now: i64) -> impl Iterator<Item = (u64, Option<u32>)> {
+    fn waiting(
+        &self,
+        topic: &Topic,
+        queue: u32,
+        now: i64,
+    ) -> impl Iterator<Item = (u64, Option<u32>)> {
         self.states
             .range((queue, 0)..=(queue, u64::MAX))
-            .filter(move |(_, s)| !matches!(s, State::Done) && !matches!(s, State::Open(h) if h.deadline > now))
+            .filter(move |(_, s)| {
+                !matches!(s, State::Done) && !matches!(s, State::Open(h) if h.deadline > now)
+            })
             .filter(move |(id, _)| verdict(topic, id.0, id.1) == Verdict::Deliver)
             .map(move |(id, _)| (id.1, topic.queues[queue as usize].all[id.1 as usize].group))
     }
@@ -340,14 +407,18 @@ impl Oracle {
     pub(crate) fn undone(&self, topic: &Topic) -> usize {
         self.states
             .iter()
-            .filter(|(id, s)| !matches!(s, State::Done) && verdict(topic, id.0, id.1) == Verdict::Deliver)
+            .filter(|(id, s)| {
+                !matches!(s, State::Done) && verdict(topic, id.0, id.1) == Verdict::Deliver
+            })
             .count()
     }
 }
 
 /// Whether a receive of this name by this client took it.
 fn is_of(held: &Held, args: &PopArgs) -> bool {
-    args.attempt != 0 && args.holder != 0 && (held.attempt, held.holder) == (args.attempt, args.holder)
+    args.attempt != 0
+        && args.holder != 0
+        && (held.attempt, held.holder) == (args.attempt, args.holder)
 }
 
 fn is_exhausted(held: &Held, args: &PopArgs) -> bool {

@@ -1,7 +1,9 @@
 //! One test per rule of ordered consumption.
 
 use crate::support::{Topic, World, attempts, offsets, refs};
-use waybill_broker::lease::{AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, Counts, LeaseRef, Verdict};
+use waybill_broker::lease::{
+    AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, Counts, LeaseRef, Verdict,
+};
 
 const A: u32 = 11;
 const B: u32 = 12;
@@ -56,7 +58,10 @@ fn extending_the_first_keeps_the_later_ones_back() {
     let mut w = world(&[A, A, A]);
     w.args.invisible_ms = 10_000;
     let handles = refs(&w.pop());
-    assert_eq!(w.change(handles[0], 20_000), ChangeOutcome::Changed { pop_time_ms: 1000, invisible_ms: 20_000 });
+    assert_eq!(
+        w.change(handles[0], 20_000),
+        ChangeOutcome::Changed { pop_time_ms: 1000, invisible_ms: 20_000 }
+    );
     w.now = 13_000;
     assert!(w.pop().messages.is_empty());
     w.restart(true);
@@ -75,7 +80,11 @@ fn a_batch_cut_short_continues_only_when_it_is_done() {
     let second = w.pop_max(1);
     assert_eq!(attempts(&second), [(0, 2)]);
     assert!(w.pop().messages.is_empty(), "1 has run out, but 0 is open");
-    assert_eq!(w.ack(refs(&first)[1]), AckOutcome::Acked { wake: false }, "late, but not given out again");
+    assert_eq!(
+        w.ack(refs(&first)[1]),
+        AckOutcome::Acked { wake: false },
+        "late, but not given out again"
+    );
     w.ack(refs(&second)[0]);
     assert_eq!(attempts(&w.pop()), [(2, 1)]);
 }
@@ -226,9 +235,17 @@ fn an_answer_that_was_lost_is_given_again() {
     w.now += 10;
     w.restart(true);
     let again = w.pop_max(32);
-    assert_eq!(attempts(&again), [(0, 1), (1, 1), (2, 1)], "the same, not counted twice, and nothing else");
+    assert_eq!(
+        attempts(&again),
+        [(0, 1), (1, 1), (2, 1)],
+        "the same, not counted twice, and nothing else"
+    );
     assert_eq!(again.pop_time_ms + again.invisible_ms, w.now + 100, "for the full time");
-    assert_eq!(w.ack(refs(&lost)[0]), AckOutcome::Stale, "what was under way with the lost handles does nothing");
+    assert_eq!(
+        w.ack(refs(&lost)[0]),
+        AckOutcome::Stale,
+        "what was under way with the lost handles does nothing"
+    );
     assert_eq!(w.ack(refs(&again)[0]), AckOutcome::Acked { wake: false });
     assert_eq!(attempts(&w.pop()), [(1, 1), (2, 1)], "what is left of it");
     w.args.attempt = 8;

@@ -2,7 +2,8 @@
 
 use proptest::prelude::*;
 use waybill_broker::lease::schema::{
-    LEASE_VALUE_MAX, RowError, lease_key, prefix, progress_key, read_lease, read_progress, write_lease, write_progress,
+    LEASE_VALUE_MAX, RowError, lease_key, prefix, progress_key, read_lease, read_progress,
+    write_lease, write_progress,
 };
 use waybill_broker::lease::{ChangedBy, Lease, MAX_COUNT, MAX_MS, Progress};
 
@@ -17,11 +18,26 @@ fn lease() -> impl Strategy<Value = Lease> {
         any::<u32>(),
         any::<Option<u32>>(),
         any::<bool>(),
-        (0..ChangedBy::ALL.len(), prop_oneof![Just(0), any::<u8>()], prop_oneof![Just(0), any::<u32>()]),
+        (
+            0..ChangedBy::ALL.len(),
+            prop_oneof![Just(0), any::<u8>()],
+            prop_oneof![Just(0), any::<u32>()],
+        ),
         (prop_oneof![Just(0), count()], any::<(bool, bool)>()),
     )
         .prop_map(
-            |(pop_time_ms, invisible_ms, since, attempts, changes, holder, order_group, uncounted, by, further)| {
+            |(
+                pop_time_ms,
+                invisible_ms,
+                since,
+                attempts,
+                changes,
+                holder,
+                order_group,
+                uncounted,
+                by,
+                further,
+            )| {
                 Lease {
                     pop_time_ms,
                     invisible_ms,
@@ -131,19 +147,32 @@ fn a_lease_has_this_form() {
         lethal: false,
         named: false,
     };
-    assert_eq!(value_of(&lease), [0x13, 0xe8, 0x07, 0x05, 0x80, 0x01, 2, 1, 0xac, 0x02, 1, 2, 3, 4]);
+    assert_eq!(
+        value_of(&lease),
+        [0x13, 0xe8, 0x07, 0x05, 0x80, 0x01, 2, 1, 0xac, 0x02, 1, 2, 3, 4]
+    );
     assert_eq!(value_of(&COMMON).len(), 15, "what most leases look like");
     // Two bytes more once it is known who changed it; the numbers are for ever.
     let plain = value_of(&COMMON);
     for (number, by) in ChangedBy::ALL.into_iter().enumerate() {
         let value = value_of(&Lease { changed_by: by, renewals: 7, ..COMMON });
-        assert_eq!((value[0], &value[1..15], &value[15..]), (0x14, &plain[1..], &[number as u8, 7][..]));
+        assert_eq!(
+            (value[0], &value[1..15], &value[15..]),
+            (0x14, &plain[1..], &[number as u8, 7][..])
+        );
     }
     // Four more for the name of the receive.
     let named = value_of(&Lease { attempt: 0x0a0b_0c0d, ..COMMON });
-    assert_eq!((named[0], &named[1..15], &named[15..]), (0x18, &plain[1..], &[0x0a, 0x0b, 0x0c, 0x0d][..]));
+    assert_eq!(
+        (named[0], &named[1..15], &named[15..]),
+        (0x18, &plain[1..], &[0x0a, 0x0b, 0x0c, 0x0d][..])
+    );
     let nameless = [&[0x18][..], &plain[1..], &[0; 4]].concat();
-    assert_eq!(read_lease(&lease_key(1, 2, 3, 4), &nameless), Err(RowError::Value), "no name is no name");
+    assert_eq!(
+        read_lease(&lease_key(1, 2, 3, 4), &nameless),
+        Err(RowError::Value),
+        "no name is no name"
+    );
 }
 
 /// What only newer programs know is in rows of another version, so that all others can still be read by older ones.
@@ -161,7 +190,8 @@ fn a_lease_with_further_fields_has_this_form() {
         assert_eq!(value, [&[0x20, further], &plain[1..], end].concat());
         assert_eq!(read_lease(&key, &value).map(|row| row.lease), Ok(lease));
     }
-    let row = |further: u8, end: &[u8]| read_lease(&key, &[&[0x20, further], &plain[1..], end].concat());
+    let row =
+        |further: u8, end: &[u8]| read_lease(&key, &[&[0x20, further], &plain[1..], end].concat());
     assert_eq!(row(0, &[]), Err(RowError::Version(0)), "that is a row of version 1");
     assert_eq!(row(8, &[]), Err(RowError::Version(8)));
     assert_eq!(row(2, &[0]), Err(RowError::Value), "no deaths are no field");
@@ -206,12 +236,19 @@ fn other_versions_are_refused() {
         if !(0x20..=0x2f).contains(&head) {
             assert_eq!(read_lease(&lease_key(1, 2, 3, 4), &value), Err(RowError::Version(head)));
         }
-        assert_eq!(read_progress(&progress_key(1, 2, 3), &[head, 0, 0]), Err(RowError::Version(head)));
+        assert_eq!(
+            read_progress(&progress_key(1, 2, 3), &[head, 0, 0]),
+            Err(RowError::Version(head))
+        );
     }
     for head in 0x12..=0x1f {
-        assert_eq!(read_progress(&progress_key(1, 2, 3), &[head, 0, 0]), Err(RowError::Version(head)));
+        assert_eq!(
+            read_progress(&progress_key(1, 2, 3), &[head, 0, 0]),
+            Err(RowError::Version(head))
+        );
     }
-    let being_reset = |head| read_progress(&progress_key(1, 2, 3), &[head, 0, 0]).map(|row| row.being_reset);
+    let being_reset =
+        |head| read_progress(&progress_key(1, 2, 3), &[head, 0, 0]).map(|row| row.being_reset);
     assert_eq!((being_reset(0x10), being_reset(0x11)), (Ok(false), Ok(true)));
 }
 

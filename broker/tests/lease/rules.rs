@@ -64,7 +64,10 @@ fn a_change_keeps_the_pop_time_and_counts_from_now() {
     let mut w = world(1);
     let handle = refs(&w.pop())[0];
     w.now = 1040;
-    assert_eq!(w.change(handle, 500), ChangeOutcome::Changed { pop_time_ms: 1000, invisible_ms: 540 });
+    assert_eq!(
+        w.change(handle, 500),
+        ChangeOutcome::Changed { pop_time_ms: 1000, invisible_ms: 540 }
+    );
     w.now = 1539;
     assert!(w.pop().messages.is_empty());
     assert_eq!(
@@ -105,7 +108,10 @@ fn a_change_after_the_deadline_is_refused() {
 fn zero_makes_visible_at_once_with_a_later_pop_time() {
     let mut w = world(1);
     let first = w.pop();
-    assert_eq!(w.change(refs(&first)[0], 0), ChangeOutcome::Changed { pop_time_ms: 1000, invisible_ms: 0 });
+    assert_eq!(
+        w.change(refs(&first)[0], 0),
+        ChangeOutcome::Changed { pop_time_ms: 1000, invisible_ms: 0 }
+    );
     let second = w.pop();
     assert_eq!(attempts(&second), [(0, 2)]);
     assert_eq!(
@@ -408,7 +414,10 @@ fn batches_answer_each_entry_as_single_calls_would() {
     let stranger = LeaseRef { queue: 3, offset: 0, pop_time_ms: 1100 };
     let entries = [handles[1], old[0], handles[2], handles[1], stranger];
     let outcomes = w.with(|w, changes| w.ledger.ack_many(w.now, &entries, changes));
-    assert_eq!(outcomes, [ACKED, AckOutcome::Stale, ACKED, AckOutcome::AlreadyDone, AckOutcome::Unknown]);
+    assert_eq!(
+        outcomes,
+        [ACKED, AckOutcome::Stale, ACKED, AckOutcome::AlreadyDone, AckOutcome::Unknown]
+    );
 
     let change = |lease, invisible_ms| ChangeArgs {
         lease,
@@ -436,7 +445,11 @@ fn batches_answer_each_entry_as_single_calls_would() {
             ChangeOutcome::Expired,
         ]
     );
-    assert_eq!(w.ledger.get(0, 0).unwrap().deadline_ms(), 1300, "of equal entries the last one wins");
+    assert_eq!(
+        w.ledger.get(0, 0).unwrap().deadline_ms(),
+        1300,
+        "of equal entries the last one wins"
+    );
 }
 
 #[test]
@@ -448,7 +461,12 @@ fn a_client_that_is_gone_gives_everything_back_in_one_go() {
     w.args.holder = 5;
     w.pop_max(2);
     assert_eq!(
-        w.with(|w, changes| w.ledger.release_held_by(w.now, |lease| (lease.holder == 4).then_some(2), 10, changes)),
+        w.with(|w, changes| w.ledger.release_held_by(
+            w.now,
+            |lease| (lease.holder == 4).then_some(2),
+            10,
+            changes
+        )),
         2,
         "one of three is visible earlier anyway"
     );
@@ -460,7 +478,12 @@ fn a_client_that_is_gone_gives_everything_back_in_one_go() {
         "those whose holder died come first, and were not tried"
     );
     assert_eq!(
-        w.with(|w, changes| w.ledger.release_held_by(w.now, |lease| (lease.holder == 4).then_some(2), 0, changes)),
+        w.with(|w, changes| w.ledger.release_held_by(
+            w.now,
+            |lease| (lease.holder == 4).then_some(2),
+            0,
+            changes
+        )),
         0
     );
 }

@@ -2,9 +2,12 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use waybill_broker::lease::schema::{lease_key, progress_key, read_lease, read_progress, write_lease, write_progress};
+use waybill_broker::lease::schema::{
+    lease_key, progress_key, read_lease, read_progress, write_lease, write_progress,
+};
 use waybill_broker::lease::{
-    Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Popped, Source, Taken, Verdict,
+    Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Popped, Source, Taken,
+    Verdict,
 };
 
 /// A message of the fake topic.
@@ -70,7 +73,8 @@ impl Source for Topic {
     fn examine(&mut self, queue: u32, offset: u64) -> Verdict {
         self.examined += 1;
         let queue = &self.queues[queue as usize];
-        let verdict = if offset < queue.min { Verdict::Gone } else { queue.all[offset as usize].verdict };
+        let verdict =
+            if offset < queue.min { Verdict::Gone } else { queue.all[offset as usize].verdict };
         self.stopped.set(self.stopped.get() || verdict == Verdict::Stop);
         verdict
     }
@@ -157,8 +161,18 @@ impl World {
         let answer = f(self, &mut changes);
         self.rows.apply(&changes);
         let restored = self.rows.restore(self.ledger.is_ordered());
-        assert!(restored.iter().eq(self.ledger.iter()), "rows {:?}\nlive {:?}", restored, self.ledger);
-        assert!(restored.progress().eq(self.ledger.progress()), "rows {:?}\nlive {:?}", restored, self.ledger);
+        assert!(
+            restored.iter().eq(self.ledger.iter()),
+            "rows {:?}\nlive {:?}",
+            restored,
+            self.ledger
+        );
+        assert!(
+            restored.progress().eq(self.ledger.progress()),
+            "rows {:?}\nlive {:?}",
+            restored,
+            self.ledger
+        );
         answer
     }
 
@@ -178,15 +192,35 @@ impl World {
         self.with(|world, changes| world.ledger.ack(world.now, lease, changes))
     }
 
-    pub(crate) fn change(&mut self, lease: LeaseRef, invisible_ms: i64) -> waybill_broker::lease::ChangeOutcome {
-        let args =
-            ChangeArgs { lease, invisible_ms, count: true, by: ChangedBy::Unknown, named: None, died_with: None };
+    pub(crate) fn change(
+        &mut self,
+        lease: LeaseRef,
+        invisible_ms: i64,
+    ) -> waybill_broker::lease::ChangeOutcome {
+        let args = ChangeArgs {
+            lease,
+            invisible_ms,
+            count: true,
+            by: ChangedBy::Unknown,
+            named: None,
+            died_with: None,
+        };
         self.with(|world, changes| world.ledger.change(world.now, args, changes))
     }
 
-    pub(crate) fn suspend(&mut self, lease: LeaseRef, invisible_ms: i64) -> waybill_broker::lease::ChangeOutcome {
-        let args =
-            ChangeArgs { lease, invisible_ms, count: false, by: ChangedBy::Unknown, named: None, died_with: None };
+    pub(crate) fn suspend(
+        &mut self,
+        lease: LeaseRef,
+        invisible_ms: i64,
+    ) -> waybill_broker::lease::ChangeOutcome {
+        let args = ChangeArgs {
+            lease,
+            invisible_ms,
+            count: false,
+            by: ChangedBy::Unknown,
+            named: None,
+            died_with: None,
+        };
         self.with(|world, changes| world.ledger.change(world.now, args, changes))
     }
 

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use waybill_broker::store::{Admit, Batch, EntryMeta, Flush, Health, HeldRow, Keyspace, Store, StoreError};
+use waybill_broker::store::{
+    Admit, Batch, EntryMeta, Flush, Health, HeldRow, Keyspace, Store, StoreError,
+};
 
 use crate::support::*;
 
@@ -11,8 +13,14 @@ fn what_is_committed_is_found() {
     let dir = disk_dir();
     let store = open(dir.path());
     let mut model = Model::default();
-    model.commit(&store, &[put(b"a", b"1"), put(b"ab", b"2"), put(b"b", b"3"), append(1, b"hello"), append(1, b"")]);
-    model.commit(&store, &[put(b"a", b"4"), Change::Delete(Keyspace::Lease, b"b".to_vec()), append(2, &[7; 9000])]);
+    model.commit(
+        &store,
+        &[put(b"a", b"1"), put(b"ab", b"2"), put(b"b", b"3"), append(1, b"hello"), append(1, b"")],
+    );
+    model.commit(
+        &store,
+        &[put(b"a", b"4"), Change::Delete(Keyspace::Lease, b"b".to_vec()), append(2, &[7; 9000])],
+    );
     model.check(&store, 0..0);
     assert_eq!(store.get(Keyspace::Lease, b"b").unwrap(), None);
     assert_eq!(store.get(Keyspace::Meta, b"a").unwrap(), None, "keyspaces are apart");
@@ -43,9 +51,14 @@ fn positions_grow_over_segments_and_only_they_are_read() {
     model.check(&store, 0..0);
     let end = store.stats().log_end;
     let known: Vec<_> = messages.iter().map(|message| message.position).collect();
-    for position in (0..end + 100).filter(|position| !known.contains(position)).chain([u64::MAX, u64::MAX - 20]) {
+    for position in
+        (0..end + 100).filter(|position| !known.contains(position)).chain([u64::MAX, u64::MAX - 20])
+    {
         let found = store.read(position);
-        assert!(matches!(found, Err(StoreError::NotFound(_) | StoreError::Corrupt { .. })), "{found:?} at {position}");
+        assert!(
+            matches!(found, Err(StoreError::NotFound(_) | StoreError::Corrupt { .. })),
+            "{found:?} at {position}"
+        );
     }
 }
 
@@ -67,14 +80,21 @@ fn what_is_held_is_in_no_queue_until_it_is_linked_and_is_written_once() {
     assert_eq!(store.bounds(queue(1, 3)), (0, 0));
     let rows = store.range(Keyspace::Timer, b"", &HeldRow::key(20, 0), 10).unwrap();
     let rows: Vec<_> = rows.iter().map(|(key, value)| HeldRow::read(key, value).unwrap()).collect();
-    assert_eq!(rows.iter().map(|row| (row.time_ms, row.len)).collect::<Vec<_>>(), [(10, 5)], "what is due before 20");
+    assert_eq!(
+        rows.iter().map(|row| (row.time_ms, row.len)).collect::<Vec<_>>(),
+        [(10, 5)],
+        "what is due before 20"
+    );
 
     let before = store.stats().log_end;
     model.commit(&store, &[Change::Link(0), Change::Link(0)]);
     assert!(store.stats().log_end - before < 300, "no payload is copied");
     model.check(&store, 0..0);
     let entries = store.entries(queue(1, 3), 0, 10).unwrap();
-    assert_eq!(entries.iter().map(|entry| (entry.offset, entry.len)).collect::<Vec<_>>(), [(0, 5), (1, 9000)]);
+    assert_eq!(
+        entries.iter().map(|entry| (entry.offset, entry.len)).collect::<Vec<_>>(),
+        [(0, 5), (1, 9000)]
+    );
     assert_eq!(store.range(Keyspace::Timer, b"", b"", 10).unwrap(), []);
     for index in [true, false] {
         let image = crash_image(dir.path());
@@ -151,7 +171,9 @@ fn what_cannot_be_committed_changes_nothing() {
         batch.append(queue(1, 0), offset, EntryMeta::default(), b"");
         batch
     };
-    for batch in [append_at(1, &[]), append_at(u64::MAX, &[(2, 5)]), append_at(5, &[(3, 1), (1, 9)])] {
+    for batch in
+        [append_at(1, &[]), append_at(u64::MAX, &[(2, 5)]), append_at(5, &[(3, 1), (1, 9)])]
+    {
         assert!(matches!(wait(store.submit(batch)), Err(StoreError::OutOfOrder { .. })));
     }
     let mut batch = Batch::new();
@@ -160,10 +182,16 @@ fn what_cannot_be_committed_changes_nothing() {
     assert!(matches!(wait(store.submit(batch)), Err(StoreError::TooLarge { bytes: 70_000, .. })));
     let mut batch = Batch::new();
     batch.append(queue(1, 0), 2, EntryMeta::default(), &vec![0; 65_536 - 32 - 40 - 40 + 1]);
-    assert!(matches!(wait(store.submit(batch)), Err(StoreError::TooLarge { bytes: 65_512, max: 65_504 })));
+    assert!(matches!(
+        wait(store.submit(batch)),
+        Err(StoreError::TooLarge { bytes: 65_512, max: 65_504 })
+    ));
     model.check(&store, 0..0);
     // What a refused batch would have claimed is free.
-    model.commit(&store, &[append(2, b""), append(3, b""), append(1, &vec![1; 65_536 - 32 - 40 - 40 - 80])]);
+    model.commit(
+        &store,
+        &[append(2, b""), append(3, b""), append(1, &vec![1; 65_536 - 32 - 40 - 40 - 80])],
+    );
     model.commit(&store, &[]);
     model.check(&store, 0..0);
     assert_eq!(store.stats().records, 2);
@@ -196,7 +224,10 @@ fn options_that_cannot_work_are_refused() {
     for bytes in [0, 65_537, 4096, 1 << 40] {
         let mut options = options(dir.path());
         options.segment_bytes = bytes;
-        assert!(matches!(Store::open(options), Err(StoreError::Options { name: "segment_bytes", .. })));
+        assert!(matches!(
+            Store::open(options),
+            Err(StoreError::Options { name: "segment_bytes", .. })
+        ));
     }
 }
 
@@ -228,7 +259,10 @@ fn async_commits_reach_the_disk_by_themselves() {
     let mut model = Model::default();
     for at in 0..100u32 {
         model.commit(&store, &[put(&at.to_be_bytes(), b"x"), append(1, &[0; 1000])]);
-        assert!(store.stats().log_indexed <= store.stats().log_durable, "the index is never ahead of the disk");
+        assert!(
+            store.stats().log_indexed <= store.stats().log_durable,
+            "the index is never ahead of the disk"
+        );
     }
     eventually("the sync", || store.stats().log_durable == store.stats().log_end);
     eventually("the checkpoint", || store.stats().log_indexed == store.stats().log_end);
@@ -277,7 +311,8 @@ fn a_queue_of_many_blocks_is_read_from_anywhere() {
     model.check(&store, 0..0);
     model.commit(&store, &many[..300]);
     model.check(&store, 0..0);
-    let across: Vec<_> = store.entries(queue(1, 0), 690, 20).unwrap().iter().map(|entry| entry.offset).collect();
+    let across: Vec<_> =
+        store.entries(queue(1, 0), 690, 20).unwrap().iter().map(|entry| entry.offset).collect();
     assert_eq!(across, (690..710).collect::<Vec<_>>());
     assert_eq!(store.entries(queue(1, 0), 0, 0).unwrap(), []);
     assert_eq!(store.entries(queue(1, 0), 5000, 10).unwrap(), []);

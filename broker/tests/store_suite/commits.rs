@@ -23,7 +23,8 @@ fn those_who_wait_share_a_sync() {
     let held = disk.hold();
     let first = store.submit(put_batch("0", "0"));
     eventually("the sync of the first", || disk.waiting() == 1);
-    let others: Vec<_> = (1..=255).map(|at| store.submit(put_batch(&at.to_string(), "x"))).collect();
+    let others: Vec<_> =
+        (1..=255).map(|at| store.submit(put_batch(&at.to_string(), "x"))).collect();
     assert!(store.stats().pending_bytes > 256 * 40);
     drop(held);
     for commit in std::iter::once(first).chain(others) {
@@ -80,12 +81,16 @@ fn the_order_of_submits_is_the_order_of_the_log() {
             });
         }
     });
-    let positions: Vec<_> = log.into_inner().1.into_iter().map(|commit| wait(commit).unwrap().positions[0]).collect();
+    let positions: Vec<_> =
+        log.into_inner().1.into_iter().map(|commit| wait(commit).unwrap().positions[0]).collect();
     assert!(positions.is_sorted());
     for (at, position) in positions.iter().enumerate() {
         assert_eq!(&store.read(*position).unwrap()[..], (at as u64).to_be_bytes());
     }
-    assert_eq!(store.get(Keyspace::Meta, b"last").unwrap().as_deref(), Some(&1599u64.to_be_bytes()[..]));
+    assert_eq!(
+        store.get(Keyspace::Meta, b"last").unwrap().as_deref(),
+        Some(&1599u64.to_be_bytes()[..])
+    );
     assert!(store.stats().groups < 1600, "they were committed in groups");
 }
 
@@ -128,7 +133,8 @@ fn failure(break_it: fn(&TestDisk) -> &AtomicBool) {
     let held = disk.hold();
     let first = store.submit(put_batch("held", "x"));
     eventually("the sync", || disk.waiting() == 1 || break_it(&disk).load(Ordering::SeqCst));
-    let waiting: Vec<_> = (0..10).map(|at| store.submit(put_batch(&format!("waiting {at}"), "x"))).collect();
+    let waiting: Vec<_> =
+        (0..10).map(|at| store.submit(put_batch(&format!("waiting {at}"), "x"))).collect();
     break_it(&disk).store(true, Ordering::SeqCst);
     drop(held);
     let _ = wait(first);
@@ -141,7 +147,11 @@ fn failure(break_it: fn(&TestDisk) -> &AtomicBool) {
     for kind in [Admit::Append, Admit::State] {
         assert!(matches!(store.admit(kind), Err(StoreError::Failed(_))));
     }
-    assert_eq!(store.get(Keyspace::Lease, b"before").unwrap().as_deref(), Some(&b"x"[..]), "reading goes on");
+    assert_eq!(
+        store.get(Keyspace::Lease, b"before").unwrap().as_deref(),
+        Some(&b"x"[..]),
+        "reading goes on"
+    );
     assert_eq!(store.get(Keyspace::Meta, b"waiting 0").unwrap(), None);
     assert_eq!(store.stats().pending_bytes, 0);
     assert!(matches!(store.close(), Err(StoreError::Failed(_))));
@@ -215,10 +225,16 @@ fn readers_see_whole_batches_while_others_commit() {
                     last = next;
                     let from = next.saturating_sub(10 + reader * 300);
                     let entries = store.entries(queue(1, 0), from, 20).unwrap();
-                    assert_eq!(entries.len() as u64, (next - from).min(20).max(entries.len() as u64));
+                    assert_eq!(
+                        entries.len() as u64,
+                        (next - from).min(20).max(entries.len() as u64)
+                    );
                     for (at, entry) in entries.iter().enumerate() {
                         assert_eq!(entry.offset, from + at as u64);
-                        assert_eq!(&store.read(entry.position).unwrap()[..8], entry.offset.to_be_bytes());
+                        assert_eq!(
+                            &store.read(entry.position).unwrap()[..8],
+                            entry.offset.to_be_bytes()
+                        );
                     }
                 }
             });

@@ -25,7 +25,10 @@ fn store_of(dir: &Path, batches: &[&[Change]]) -> (Store, Vec<Model>, Vec<u64>) 
 
 fn three(dir: &Path) -> (Store, Vec<Model>, Vec<u64>) {
     let big = [append(1, &[3; 5000]), put(b"c", b"3")];
-    store_of(dir, &[&[append(1, b"one"), put(b"a", b"1")], &[append(1, b"two"), put(b"b", b"2")], &big])
+    store_of(
+        dir,
+        &[&[append(1, b"one"), put(b"a", b"1")], &[append(1, b"two"), put(b"b", b"2")], &big],
+    )
 }
 
 #[test]
@@ -56,10 +59,12 @@ fn two_together(dir: &Path) -> (Store, Model, [u64; 2]) {
     let held = disk.hold();
     let plug = store.submit(one_append(2, 0, b"plug"));
     eventually("the sync", || disk.waiting() == 1);
-    let together = [store.submit(one_append(3, 0, b"two")), store.submit(one_append(3, 1, b"three"))];
+    let together =
+        [store.submit(one_append(3, 0, b"two")), store.submit(one_append(3, 1, b"three"))];
     drop(held);
     let position = wait(plug).unwrap().positions[0];
-    let plug = Message { offset: 0, position, meta: EntryMeta::default(), payload: b"plug".to_vec() };
+    let plug =
+        Message { offset: 0, position, meta: EntryMeta::default(), payload: b"plug".to_vec() };
     model.queues.insert(queue(2, 0), vec![plug]);
     let starts = together.map(|commit| wait(commit).unwrap().positions[0] - 40);
     (store, model, starts)
@@ -103,7 +108,8 @@ fn a_record_that_was_lost_from_an_unfinished_group_is_no_corruption_wherever_the
     let held = disk.hold();
     let plug = store.submit(one_append(1, 1, b"plug"));
     eventually("the sync", || disk.waiting() == 1);
-    let together = [store.submit(one_append(2, 0, &[2; 4000])), store.submit(one_append(3, 0, &[3; 4000]))];
+    let together =
+        [store.submit(one_append(2, 0, &[2; 4000])), store.submit(one_append(3, 0, &[3; 4000]))];
     drop(held);
     wait(plug).unwrap();
     let [first, second] = together.map(|commit| wait(commit).unwrap().positions[0]);
@@ -143,7 +149,9 @@ fn refused(dir: &Path, position: u64) {
 fn damage_before_a_later_sync_is_refused() {
     let dir = disk_dir();
     let (store, _, ends) = three(dir.path());
-    for (position, record) in [(ends[0], 0), (ends[0] + 20, 0), (ends[1] - 20, 0), (ends[1] + 3, 1), (ends[2] - 9, 1)] {
+    for (position, record) in
+        [(ends[0], 0), (ends[0] + 20, 0), (ends[1] - 20, 0), (ends[1] + 3, 1), (ends[2] - 9, 1)]
+    {
         let image = crash_image(dir.path());
         edit(image.path(), position, |bytes| bytes[0] ^= 0x40);
         refused(image.path(), ends[record]);
@@ -264,7 +272,8 @@ fn damage_of_the_index_found_while_running_fails_the_store_and_is_mended_by_open
         wait(store.submit(batch)).unwrap();
     }
     store.close().unwrap();
-    let table = fs::read_dir(dir.path().join("index/tables")).unwrap().next().unwrap().unwrap().path();
+    let table =
+        fs::read_dir(dir.path().join("index/tables")).unwrap().next().unwrap().unwrap().path();
     let mut bytes = fs::read(&table).unwrap();
     // The first block: opening does not read it.
     bytes[100..2000].fill(0x55);

@@ -93,7 +93,8 @@ fn where_refusals_are_fatal_nothing_behind_a_refused_batch_is_committed() {
     };
     let commits = [store.submit(big()), store.submit(behind())].map(wait);
     // The second may have come with the first, or when it had failed.
-    let [Err(StoreError::DiskFull), Err(StoreError::DiskFull | StoreError::Failed(_))] = commits else {
+    let [Err(StoreError::DiskFull), Err(StoreError::DiskFull | StoreError::Failed(_))] = commits
+    else {
         panic!("{commits:?}");
     };
     assert!(matches!(store.health(), Health::Failed(_)));
@@ -101,7 +102,10 @@ fn where_refusals_are_fatal_nothing_behind_a_refused_batch_is_committed() {
     drop(store);
 
     let store = Store::open(strict.clone()).unwrap();
-    assert!(matches!(store.admit(Admit::Append), Err(StoreError::DiskFull)), "it is known from the beginning");
+    assert!(
+        matches!(store.admit(Admit::Append), Err(StoreError::DiskFull)),
+        "it is known from the beginning"
+    );
     model.commit(&store, &[append(1, b"small")]);
     model.check(&store, 0..0);
     disk.full.store(false, Ordering::SeqCst);
@@ -115,7 +119,10 @@ fn where_refusals_are_fatal_nothing_behind_a_refused_batch_is_committed() {
     let mut out_of_order = Batch::new();
     out_of_order.append(queue(1, 0), 0, EntryMeta::default(), b"x");
     let commits = [store.submit(out_of_order), store.submit(behind())].map(wait);
-    assert!(matches!(&commits, [Err(StoreError::OutOfOrder { .. }), Err(StoreError::Failed(_))]), "{commits:?}");
+    assert!(
+        matches!(&commits, [Err(StoreError::OutOfOrder { .. }), Err(StoreError::Failed(_))]),
+        "{commits:?}"
+    );
     drop(store);
     model.check(&open(dir.path()), 0..0);
 }
@@ -133,8 +140,17 @@ fn what_nobody_needs_is_removed_in_as_many_batches_as_that_takes() {
     store.clean_up(Keyspace::Lease, gone);
     store.clean_up(Keyspace::Lease, [[0; 0]; 0]);
     drop(store);
-    let left: Vec<_> = open(dir.path()).scan(Keyspace::Lease, &[]).unwrap().into_iter().map(|(key, _)| key).collect();
-    assert!(left.iter().map(|key| &key[..]).eq(kept.iter().map(|key| &key[..])), "{} are left", left.len());
+    let left: Vec<_> = open(dir.path())
+        .scan(Keyspace::Lease, &[])
+        .unwrap()
+        .into_iter()
+        .map(|(key, _)| key)
+        .collect();
+    assert!(
+        left.iter().map(|key| &key[..]).eq(kept.iter().map(|key| &key[..])),
+        "{} are left",
+        left.len()
+    );
 }
 
 #[test]
@@ -178,7 +194,10 @@ fn a_full_index_loses_nothing_and_catches_up_by_itself() {
     disk.index_full.store(true, Ordering::SeqCst);
     let mut refused = false;
     for at in 0..2000u32 {
-        model.commit(&store, &[put(&at.to_be_bytes(), &[1; 100]), Change::Delete(Keyspace::Lease, vec![9; 4])]);
+        model.commit(
+            &store,
+            &[put(&at.to_be_bytes(), &[1; 100]), Change::Delete(Keyspace::Lease, vec![9; 4])],
+        );
         model.commit(&store, &[append(at % 3, b"message")]);
         if matches!(store.admit(Admit::Append), Err(StoreError::DiskFull)) {
             refused = true;

@@ -30,7 +30,11 @@ fn payload(worker: u32, offset: u64) -> Vec<u8> {
 #[test]
 fn child() {
     let Ok(dir) = std::env::var(DIR) else { return };
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_time().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_time()
+        .build()
+        .unwrap();
     let store = Store::open(kill_options(Path::new(&dir))).unwrap();
     let workers: Vec<_> = (0..WORKERS)
         .map(|worker| {
@@ -39,7 +43,12 @@ fn child() {
                 let (_, mut offset) = store.bounds(queue(1, worker));
                 loop {
                     let mut batch = Batch::new();
-                    batch.append(queue(1, worker), offset, EntryMeta::default(), &payload(worker, offset));
+                    batch.append(
+                        queue(1, worker),
+                        offset,
+                        EntryMeta::default(),
+                        &payload(worker, offset),
+                    );
                     batch.put(Keyspace::Progress, &worker.to_be_bytes(), &offset.to_be_bytes());
                     // Two leases live at a time.
                     batch.put(Keyspace::Lease, &lease(worker, offset), &offset.to_be_bytes());
@@ -55,7 +64,8 @@ fn child() {
     runtime.spawn(async move {
         loop {
             let held = store.held().await.unwrap();
-            let cut = store.cut(held, store.stats().log_end.saturating_sub(2_500_000)).await.unwrap();
+            let cut =
+                store.cut(held, store.stats().log_end.saturating_sub(2_500_000)).await.unwrap();
             store.shorten(cut).await.unwrap();
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
@@ -108,16 +118,24 @@ fn what_was_answered_survives_kill_9() {
         for (&worker, &last) in &acknowledged {
             let (min, next) = store.bounds(queue(1, worker));
             shortened |= min > 0;
-            assert!(next > last, "worker {worker} was told that {last} is safe, and {next} comes next");
+            assert!(
+                next > last,
+                "worker {worker} was told that {last} is safe, and {next} comes next"
+            );
             let entries = store.entries(queue(1, worker), 0, usize::MAX).unwrap();
             assert!(entries.iter().map(|entry| entry.offset).eq(min..next), "none is missing");
             for entry in entries {
                 assert_eq!(&store.read(entry.position).unwrap()[..], payload(worker, entry.offset));
             }
             let progress = store.get(Keyspace::Progress, &worker.to_be_bytes()).unwrap();
-            assert_eq!(progress.as_deref(), Some(&(next - 1).to_be_bytes()[..]), "a batch is there as a whole");
+            assert_eq!(
+                progress.as_deref(),
+                Some(&(next - 1).to_be_bytes()[..]),
+                "a batch is there as a whole"
+            );
             let leases: Vec<_> = store.scan(Keyspace::Lease, &worker.to_be_bytes()).unwrap();
-            let expected: Vec<_> = (next.saturating_sub(2)..next).map(|offset| lease(worker, offset)).collect();
+            let expected: Vec<_> =
+                (next.saturating_sub(2)..next).map(|offset| lease(worker, offset)).collect();
             assert!(leases.iter().map(|(key, _)| &key[..]).eq(expected.iter().map(|key| &key[..])));
         }
         drop(store);

@@ -27,10 +27,15 @@ enum Step {
 
 fn change() -> impl Strategy<Value = Change> {
     // Of other rows among those of held messages nothing is known, and so the log could not be shortened.
-    let free: Vec<_> =
-        Keyspace::ALL.into_iter().filter(|keyspace| !matches!(keyspace, Keyspace::Timer | Keyspace::Half)).collect();
+    let free: Vec<_> = Keyspace::ALL
+        .into_iter()
+        .filter(|keyspace| !matches!(keyspace, Keyspace::Timer | Keyspace::Half))
+        .collect();
     let keyspace = prop::sample::select(free);
-    let key = prop_oneof![(0..12u8).prop_map(|key| vec![key % 4, key]), prop::collection::vec(any::<u8>(), 0..4),];
+    let key = prop_oneof![
+        (0..12u8).prop_map(|key| vec![key % 4, key]),
+        prop::collection::vec(any::<u8>(), 0..4),
+    ];
     let value = prop_oneof![
         4 => prop::collection::vec(any::<u8>(), 0..40),
         1 => (0..3000usize).prop_map(|len| vec![0; len]),

@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use tempfile::TempDir;
-use waybill_broker::store::{Batch, Commit, Drive, Entry, EntryMeta, Flush, HeldRow, Keyspace, Store, StoreError};
+use waybill_broker::store::{
+    Batch, Commit, Drive, Entry, EntryMeta, Flush, HeldRow, Keyspace, Store, StoreError,
+};
 
 use crate::support::*;
 
@@ -20,7 +22,13 @@ fn fill(store: &Store) -> Model {
     let mut model = Model::default();
     model.commit(
         store,
-        &[append(9, b"old"), append(9, b"too"), put(b"old", b"1"), put(b"changed", b"1"), put(b"x", b"1")],
+        &[
+            append(9, b"old"),
+            append(9, b"too"),
+            put(b"old", b"1"),
+            put(b"changed", b"1"),
+            put(b"x", b"1"),
+        ],
     );
     for _ in 0..8 {
         model.commit(store, &[big(1), append(2, b"small")]);
@@ -50,7 +58,10 @@ fn what_lies_before_is_gone_and_everything_else_is_there_also_without_the_index(
     let gone = model.queues[&queue(9, 0)][0].position;
     let wanted = model.queues[&queue(3, 0)][5].position;
     model.shorten(&store, wanted);
-    assert!(model.start > 0 && model.start <= wanted && wanted < model.start + 64 * 1024, "it starts at a segment");
+    assert!(
+        model.start > 0 && model.start <= wanted && wanted < model.start + 64 * 1024,
+        "it starts at a segment"
+    );
     let expected: Vec<_> = before.iter().copied().filter(|base| *base >= model.start).collect();
     assert!(expected.len() < before.len());
     // One more may have been made ready since.
@@ -61,7 +72,11 @@ fn what_lies_before_is_gone_and_everything_else_is_there_also_without_the_index(
     for image in [crash_image(dir.path()), without_index(dir.path())] {
         let again = open(image.path());
         model.check(&again, 0..0);
-        assert_eq!(again.segments(), store.segments(), "what is known about the segments is found again");
+        assert_eq!(
+            again.segments(),
+            store.segments(),
+            "what is known about the segments is found again"
+        );
         let mut model = model.clone();
         // An emptied queue goes on where it was.
         model.commit(&again, &[append(9, b"new"), append(1, b"new"), put(b"y", b"1")]);
@@ -123,14 +138,19 @@ fn a_crash_at_any_step_leaves_a_log_that_is_complete() {
     // The machine dies before all of it is in the log; the index is as it was, ahead of the log, or not there.
     let steps = record_ends(dir.path(), from, to);
     assert!(steps.len() > 4, "{steps:?}");
-    for (image, step) in
-        steps.iter().flat_map(|step| [(crash_image(dir.path()), step), (without_index(dir.path()), step)])
+    for (image, step) in steps
+        .iter()
+        .flat_map(|step| [(crash_image(dir.path()), step), (without_index(dir.path()), step)])
     {
         cut(image.path(), *step, &[0, *step]);
         let again = open(image.path());
-        assert!(*step == to || again.stats().log_start == 0, "no file goes before it is said that it may");
+        assert!(
+            *step == to || again.stats().log_start == 0,
+            "no file goes before it is said that it may"
+        );
         for key in [&b"old"[..], b"changed", b"x"] {
-            let expected = before.keys.get(&(Keyspace::Lease, key.to_vec())).map(|value| &value[..]);
+            let expected =
+                before.keys.get(&(Keyspace::Lease, key.to_vec())).map(|value| &value[..]);
             assert_eq!(again.get(Keyspace::Lease, key).unwrap().as_deref(), expected);
         }
         for (queue, messages) in &before.queues {
@@ -204,8 +224,10 @@ fn what_is_held_stays_and_goes_with_its_queue() {
             model.commit(&store, &[big(1), big(1), big(1)]);
         }
         model.commit(&store, &[hold(keyspace, 5, b"held")]);
-        let position =
-            HeldRow::read(&store.scan(keyspace, b"").unwrap()[0].0, &store.scan(keyspace, b"").unwrap()[0].1);
+        let position = HeldRow::read(
+            &store.scan(keyspace, b"").unwrap()[0].0,
+            &store.scan(keyspace, b"").unwrap()[0].1,
+        );
         let position = position.unwrap().position;
         for _ in 0..4 {
             model.commit(&store, &[big(1), big(1), big(1)]);
@@ -232,7 +254,9 @@ fn what_is_held_stays_and_goes_with_its_queue() {
         assert_eq!(store.bounds(queue(5, 0)), (1, 1));
         let mut again = Batch::new();
         again.link(queue(5, 0), Entry { offset: 1, ..entry });
-        assert!(matches!(wait(store.submit(again)), Err(StoreError::NotFound(found)) if found == position));
+        assert!(
+            matches!(wait(store.submit(again)), Err(StoreError::NotFound(found)) if found == position)
+        );
         let mut next = Batch::new();
         next.append(queue(5, 0), 1, EntryMeta::default(), b"the refused batch has claimed nothing");
         wait(store.submit(next)).unwrap();
@@ -264,7 +288,9 @@ fn a_held_message_whose_row_moves_while_they_are_looked_at_stays() {
         batch.delete(Keyspace::Half, &key);
         batch.put(Keyspace::Timer, &HeldRow::key(1, position), &value);
         let mut moved = Box::pin(store.submit(batch));
-        eventually("the row moves", || store.get(Keyspace::Timer, &HeldRow::key(1, position)).unwrap().is_some());
+        eventually("the row moves", || {
+            store.get(Keyspace::Timer, &HeldRow::key(1, position)).unwrap().is_some()
+        });
         let held = looking.await.unwrap();
         (&mut moved).await.unwrap();
         held
@@ -346,14 +372,18 @@ fn rows_that_change_meanwhile_keep_their_last_value() {
         writer.join().unwrap()
     });
     let expected: Vec<_> = {
-        let mut rows: Vec<_> = (written.saturating_sub(1000)..written).map(|n| (key(n), n.to_be_bytes())).collect();
+        let mut rows: Vec<_> =
+            (written.saturating_sub(1000)..written).map(|n| (key(n), n.to_be_bytes())).collect();
         rows.sort();
         rows
     };
     for store in [&store, &open(without_index(dir.path()).path())] {
         let found = store.scan(Keyspace::Offset, b"").unwrap();
         assert!(
-            found.iter().map(|(key, value)| (&key[..], &value[..])).eq(expected.iter().map(|(k, v)| (&k[..], &v[..])))
+            found
+                .iter()
+                .map(|(key, value)| (&key[..], &value[..]))
+                .eq(expected.iter().map(|(k, v)| (&k[..], &v[..])))
         );
     }
     model.keys.clear();
@@ -377,7 +407,11 @@ fn by_hand<T>(store: &Store, work: impl Future<Output = T>, mut meanwhile: impl 
 
 /// Shortens a log over and over, and makes a change at another step each time; `expected` makes it in the model. Everything must be as
 /// the model says, with the index and without.
-fn at_any_step(change: impl Fn(&Store) -> Commit, expected: impl Fn(&mut Model), check: impl Fn(&Store, usize)) {
+fn at_any_step(
+    change: impl Fn(&Store) -> Commit,
+    expected: impl Fn(&mut Model),
+    check: impl Fn(&Store, usize),
+) {
     let filled = temp_dir();
     let store = open(filled.path());
     let model = fill(&store);

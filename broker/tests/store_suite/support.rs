@@ -11,8 +11,8 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use tempfile::TempDir;
 use waybill_broker::store::{
-    Batch, Commit, Committed, Disk, EntryMeta, HeldRow, Keyspace, Options, QueueKey, RealDisk, Shortened, Store,
-    StoreError,
+    Batch, Commit, Committed, Disk, EntryMeta, HeldRow, Keyspace, Options, QueueKey, RealDisk,
+    Shortened, Store, StoreError,
 };
 
 pub(crate) use super::files::temp_dir;
@@ -194,13 +194,27 @@ pub(crate) enum Change {
 impl std::fmt::Debug for Change {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Put(keyspace, key, value) => write!(f, "put {keyspace:?} {key:?} {} bytes", value.len()),
+            Self::Put(keyspace, key, value) => {
+                write!(f, "put {keyspace:?} {key:?} {} bytes", value.len())
+            }
             Self::Delete(keyspace, key) => write!(f, "delete {keyspace:?} {key:?}"),
             Self::Append { queue, skip, payload, .. } => {
-                write!(f, "append {}/{} skip {skip} {} bytes", queue.topic, queue.queue, payload.len())
+                write!(
+                    f,
+                    "append {}/{} skip {skip} {} bytes",
+                    queue.topic,
+                    queue.queue,
+                    payload.len()
+                )
             }
             Self::Hold { keyspace, time_ms, queue, payload, .. } => {
-                write!(f, "hold {keyspace:?} {time_ms} {}/{} {} bytes", queue.topic, queue.queue, payload.len())
+                write!(
+                    f,
+                    "hold {keyspace:?} {time_ms} {}/{} {} bytes",
+                    queue.topic,
+                    queue.queue,
+                    payload.len()
+                )
             }
             Self::Link(at) => write!(f, "link {at}"),
             Self::LetGo(at) => write!(f, "let go {at}"),
@@ -255,14 +269,26 @@ impl Model {
                     let free = self.emptied.get(queue).copied().unwrap_or(0);
                     let offset = messages.last().map_or(free, |message| message.offset + 1) + skip;
                     batch.append(*queue, offset, *meta, payload);
-                    messages.push(Message { offset, position: 0, meta: *meta, payload: payload.clone() });
+                    messages.push(Message {
+                        offset,
+                        position: 0,
+                        meta: *meta,
+                        payload: payload.clone(),
+                    });
                     placed.push(Placed::Queue(*queue, messages.len() - 1));
                 }
                 Change::Hold { keyspace, time_ms, queue, meta, payload } => {
                     batch.hold(*keyspace, *time_ms, *queue, *meta, payload);
                     let EntryMeta { tag_hash, store_time_ms } = *meta;
                     let len = payload.len() as u32;
-                    let row = HeldRow { time_ms: *time_ms, position: 0, len, tag_hash, queue: *queue, store_time_ms };
+                    let row = HeldRow {
+                        time_ms: *time_ms,
+                        position: 0,
+                        len,
+                        tag_hash,
+                        queue: *queue,
+                        store_time_ms,
+                    };
                     placed.push(Placed::Held(*keyspace, row, payload.clone()));
                 }
                 Change::Link(at) => self.link(*at, &mut batch),
@@ -277,7 +303,9 @@ impl Model {
         assert_eq!(positions.len(), placed.len());
         for (placed, position) in placed.into_iter().zip(positions) {
             match placed {
-                Placed::Queue(queue, at) => self.queues.get_mut(&queue).unwrap()[at].position = position,
+                Placed::Queue(queue, at) => {
+                    self.queues.get_mut(&queue).unwrap()[at].position = position
+                }
                 Placed::Held(keyspace, row, payload) => {
                     let row = HeldRow { position, ..row };
                     let key = HeldRow::key(row.time_ms, position).to_vec();
@@ -327,18 +355,25 @@ impl Model {
         for (queue, messages) in &mut self.queues {
             let Some(last) = messages.last() else { continue };
             self.emptied.insert(*queue, last.offset + 1);
-            let gone = messages.iter().position(|message| message.position >= start).unwrap_or(messages.len());
+            let gone = messages
+                .iter()
+                .position(|message| message.position >= start)
+                .unwrap_or(messages.len());
             messages.drain(..gone);
         }
         for (_, key) in self.held.keys() {
-            assert!(u64::from_be_bytes(key[8..].try_into().unwrap()) >= start, "a held message is gone");
+            assert!(
+                u64::from_be_bytes(key[8..].try_into().unwrap()) >= start,
+                "a held message is gone"
+            );
         }
     }
 
     /// Compares everything. Payloads with a byte in `harmed` may be unreadable, but not wrong.
     pub(crate) fn check(&self, store: &Store, harmed: std::ops::Range<u64>) {
         for keyspace in Keyspace::ALL {
-            let expected: Vec<_> = self.keys.iter().filter(|((in_keyspace, _), _)| *in_keyspace == keyspace).collect();
+            let expected: Vec<_> =
+                self.keys.iter().filter(|((in_keyspace, _), _)| *in_keyspace == keyspace).collect();
             let found = store.scan(keyspace, b"").unwrap();
             assert!(
                 found
@@ -347,7 +382,8 @@ impl Model {
                     .eq(expected.iter().map(|((_, key), value)| (&key[..], &value[..]))),
                 "{keyspace:?}: {found:?} instead of {expected:?}"
             );
-            let expected: Vec<_> = expected.into_iter().map(|((_, key), value)| (key, value)).collect();
+            let expected: Vec<_> =
+                expected.into_iter().map(|((_, key), value)| (key, value)).collect();
             self.check_ranges(store, keyspace, &expected);
             for (key, value) in expected {
                 assert_eq!(store.get(keyspace, key).unwrap().as_deref(), Some(&value[..]));
@@ -370,23 +406,35 @@ impl Model {
 
     /// Compares what is between two of the keys, or beside them.
     fn check_ranges(&self, store: &Store, keyspace: Keyspace, rows: &[(&Vec<u8>, &Vec<u8>)]) {
-        let mut bounds: Vec<_> = rows.iter().step_by(1 + rows.len() / 5).map(|(key, _)| key.to_vec()).collect();
+        let mut bounds: Vec<_> =
+            rows.iter().step_by(1 + rows.len() / 5).map(|(key, _)| key.to_vec()).collect();
         bounds.extend([vec![], vec![2, 0], vec![255; 17]]);
         for (from, to) in bounds.iter().flat_map(|from| bounds.iter().map(move |to| (from, to))) {
             for max in [1, 3, usize::MAX] {
-                let inside = rows.iter().filter(|(key, _)| *key >= from && (to.is_empty() || *key < to));
-                let expected: Vec<_> = inside.take(max).map(|(key, value)| (&key[..], &value[..])).collect();
+                let inside =
+                    rows.iter().filter(|(key, _)| *key >= from && (to.is_empty() || *key < to));
+                let expected: Vec<_> =
+                    inside.take(max).map(|(key, value)| (&key[..], &value[..])).collect();
                 let found = store.range(keyspace, from, to, max).unwrap();
-                let found: Vec<_> = found.iter().map(|(key, value)| (&key[..], &value[..])).collect();
+                let found: Vec<_> =
+                    found.iter().map(|(key, value)| (&key[..], &value[..])).collect();
                 assert_eq!(found, expected, "{keyspace:?} from {from:?} to {to:?}");
             }
         }
     }
 
-    fn check_queue(&self, store: &Store, queue: QueueKey, messages: &[Message], harmed: &std::ops::Range<u64>) {
+    fn check_queue(
+        &self,
+        store: &Store,
+        queue: QueueKey,
+        messages: &[Message],
+        harmed: &std::ops::Range<u64>,
+    ) {
         let free = self.emptied.get(&queue).copied().unwrap_or(0);
-        let bounds =
-            messages.first().zip(messages.last()).map_or((free, free), |(first, last)| (first.offset, last.offset + 1));
+        let bounds = messages
+            .first()
+            .zip(messages.last())
+            .map_or((free, free), |(first, last)| (first.offset, last.offset + 1));
         assert_eq!(store.bounds(queue), bounds);
         let entries = store.entries(queue, 0, usize::MAX).unwrap();
         assert_eq!(entries.len(), messages.len());
@@ -394,7 +442,10 @@ impl Model {
             assert_eq!(entry.offset, message.offset);
             assert_eq!(entry.position, message.position);
             assert_eq!(entry.len as usize, message.payload.len());
-            assert_eq!((entry.tag_hash, entry.store_time_ms), (message.meta.tag_hash, message.meta.store_time_ms));
+            assert_eq!(
+                (entry.tag_hash, entry.store_time_ms),
+                (message.meta.tag_hash, message.meta.store_time_ms)
+            );
             if message.position < self.start {
                 assert!(matches!(store.read(message.position), Err(StoreError::NotFound(_))));
             } else {
@@ -402,7 +453,8 @@ impl Model {
             }
         }
         for from in (0..bounds.1 + 2).step_by(1 + entries.len() / 7) {
-            let expected: Vec<_> = entries.iter().filter(|entry| entry.offset >= from).take(3).copied().collect();
+            let expected: Vec<_> =
+                entries.iter().filter(|entry| entry.offset >= from).take(3).copied().collect();
             assert_eq!(store.entries(queue, from, 3).unwrap(), expected);
         }
     }
@@ -411,7 +463,8 @@ impl Model {
 fn check_payload(store: &Store, position: u64, expected: &[u8], harmed: &std::ops::Range<u64>) {
     match store.read(position) {
         Ok(payload) => assert_eq!(&payload[..], expected),
-        Err(StoreError::Corrupt { .. } | StoreError::NotFound(_)) if harmed.contains(&position) => {}
+        Err(StoreError::Corrupt { .. } | StoreError::NotFound(_)) if harmed.contains(&position) => {
+        }
         Err(error) => panic!("{error}"),
     }
 }
@@ -436,7 +489,8 @@ pub(crate) fn log_files(dir: &Path) -> Vec<(u64, PathBuf)> {
 
 /// The file that has a log position, and where in it.
 pub(crate) fn locate(dir: &Path, position: u64) -> (PathBuf, usize) {
-    let (base, path) = log_files(dir).into_iter().rev().find(|(base, _)| *base <= position).unwrap();
+    let (base, path) =
+        log_files(dir).into_iter().rev().find(|(base, _)| *base <= position).unwrap();
     (path, (position - base) as usize)
 }
 
@@ -456,9 +510,11 @@ const SEGMENT_HEADER: usize = 32;
 pub(crate) fn cut(dir: &Path, position: u64, ends: &[u64]) -> usize {
     let (path, at) = locate(dir, position);
     // The header of a segment is on the disk before the segment has its name.
-    let (position, at) = (position + SEGMENT_HEADER.saturating_sub(at) as u64, at.max(SEGMENT_HEADER));
+    let (position, at) =
+        (position + SEGMENT_HEADER.saturating_sub(at) as u64, at.max(SEGMENT_HEADER));
     let bytes = fs::read(&path).unwrap();
-    let written = bytes[..at].iter().chain(bytes[at..].iter().take_while(|byte| **byte == 0)).count();
+    let written =
+        bytes[..at].iter().chain(bytes[at..].iter().take_while(|byte| **byte == 0)).count();
     let whole = position - at as u64 + written as u64;
     for (base, later) in log_files(dir) {
         if base > position {

@@ -1,5 +1,12 @@
 //! A broker in this process whose clock is moved by hand, and the requests that tests send it.
-#![allow(dead_code, clippy::unwrap_used, clippy::expect_used, clippy::panic, unreachable_pub, missing_docs)]
+#![allow(
+    dead_code,
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    unreachable_pub,
+    missing_docs
+)]
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +19,9 @@ use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::pop_info::decode_msg_offsets;
 use waybill_protocol::remoting::{
-    AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader, Command,
-    CreateTopicRequestHeader, JsonBody, PopMessageRequestHeader, PopMessageResponseHeader, SendMessageRequestHeader,
-    SendMessageResponseHeader, SubscriptionGroupConfig,
+    AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
+    Command, CreateTopicRequestHeader, JsonBody, PopMessageRequestHeader, PopMessageResponseHeader,
+    SendMessageRequestHeader, SendMessageResponseHeader, SubscriptionGroupConfig,
 };
 
 pub const START_MS: i64 = 1_800_000_000_000;
@@ -38,7 +45,9 @@ pub struct Got {
 
 impl Got {
     pub fn id(&self) -> String {
-        properties::get(&self.message.properties, properties::UNIQ_KEY).unwrap_or_default().to_owned()
+        properties::get(&self.message.properties, properties::UNIQ_KEY)
+            .unwrap_or_default()
+            .to_owned()
     }
     pub fn attempt(&self) -> i32 {
         self.message.reconsume_times + 1
@@ -118,11 +127,14 @@ impl Rig {
     }
 
     pub async fn group(&self, name: &str) {
-        self.group_with(SubscriptionGroupConfig { group_name: name.into(), ..Default::default() }).await;
+        self.group_with(SubscriptionGroupConfig { group_name: name.into(), ..Default::default() })
+            .await;
     }
 
     pub async fn group_with(&self, config: SubscriptionGroupConfig) {
-        self.ok(Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(config.to_json())).await;
+        self.ok(Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
+            .with_body(config.to_json()))
+            .await;
     }
 
     pub fn send_command(topic: &str, id: &str, tag: Option<&str>, body: &str) -> Command {
@@ -155,9 +167,14 @@ impl Rig {
     pub async fn send_in_group(&self, topic: &str, id: &str, message_group: &str) {
         let mut command = Self::send_command(topic, id, None, id);
         let mut header = SendMessageRequestHeader::decode_v2(&command.ext).unwrap();
-        properties::set(header.properties.as_mut().unwrap(), properties::SHARDING_KEY, message_group);
+        properties::set(
+            header.properties.as_mut().unwrap(),
+            properties::SHARDING_KEY,
+            message_group,
+        );
         header.queue_id = 0;
-        command = Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(command.body);
+        command =
+            Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(command.body);
         self.ok(command).await;
     }
 
@@ -165,7 +182,13 @@ impl Rig {
         self.ok(Self::send_command(topic, id, Some(tag), id)).await;
     }
 
-    pub fn pop_command(&self, group: &str, topic: &str, max: i32, invisible_ms: i64) -> PopMessageRequestHeader {
+    pub fn pop_command(
+        &self,
+        group: &str,
+        topic: &str,
+        max: i32,
+        invisible_ms: i64,
+    ) -> PopMessageRequestHeader {
         PopMessageRequestHeader {
             consumer_group: group.into(),
             topic: topic.into(),
@@ -194,7 +217,10 @@ impl Rig {
 
     /// A pop that waits, and has to be woken.
     pub async fn poll(&self, group: &str, topic: &str, max: i32) -> Command {
-        let header = PopMessageRequestHeader { poll_time: POLL_MS, ..self.pop_command(group, topic, max, 10_000) };
+        let header = PopMessageRequestHeader {
+            poll_time: POLL_MS,
+            ..self.pop_command(group, topic, max, 10_000)
+        };
         self.woken(Command::request(request::POP_MESSAGE).with_header(&header)).await
     }
 
@@ -253,7 +279,11 @@ impl Rig {
             return Err(answer.code);
         }
         let header: ChangeInvisibleTimeResponseHeader = answer.header().unwrap();
-        Ok(ReceiptHandle { pop_time: header.pop_time, invisible_time: header.invisible_time, ..handle.clone() })
+        Ok(ReceiptHandle {
+            pop_time: header.pop_time,
+            invisible_time: header.invisible_time,
+            ..handle.clone()
+        })
     }
 
     /// Takes and acknowledges one message after the other.
@@ -288,8 +318,15 @@ pub fn got(answer: &Command) -> Vec<Got> {
         .unwrap()
         .into_iter()
         .map(|message| {
-            let queue = offsets.iter().find(|entry| entry.queue_id == message.queue_id).expect("its queue is listed");
-            assert!(queue.offsets.contains(&message.queue_offset), "{queue:?} {}", message.queue_offset);
+            let queue = offsets
+                .iter()
+                .find(|entry| entry.queue_id == message.queue_id)
+                .expect("its queue is listed");
+            assert!(
+                queue.offsets.contains(&message.queue_offset),
+                "{queue:?} {}",
+                message.queue_offset
+            );
             let handle = ReceiptHandle {
                 start_offset: queue.offsets[0],
                 pop_time: header.pop_time,

@@ -28,8 +28,8 @@ use tokio::sync::oneshot;
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    self, AckMessageRequestHeader, Command, CreateTopicRequestHeader, JsonBody, PopMessageRequestHeader,
-    SubscriptionGroupConfig,
+    self, AckMessageRequestHeader, Command, CreateTopicRequestHeader, JsonBody,
+    PopMessageRequestHeader, SubscriptionGroupConfig,
 };
 
 const BINARY: &str = env!("CARGO_BIN_EXE_waybill-broker");
@@ -57,7 +57,8 @@ impl BrokerProcess {
 
     /// A path as the broker sees it.
     pub fn inside(&self, path: &Path) -> std::path::PathBuf {
-        Path::new(&format!("/proc/{}/root", self.pid())).join(path.strip_prefix("/").expect("an absolute path"))
+        Path::new(&format!("/proc/{}/root", self.pid()))
+            .join(path.strip_prefix("/").expect("an absolute path"))
     }
 
     fn spawn(mut process: Process, dir: &Path, more: &[&str]) -> Self {
@@ -80,14 +81,19 @@ impl BrokerProcess {
             };
             log.lock().push(line.clone());
             if line.contains("broker listens") {
-                let at =
-                    line.split("address=").nth(1).and_then(|rest| rest.split_whitespace().next()).expect("an address");
+                let at = line
+                    .split("address=")
+                    .nth(1)
+                    .and_then(|rest| rest.split_whitespace().next())
+                    .expect("an address");
                 break at.parse().expect("an address");
             }
         };
         let startup = began.elapsed();
         let more = Arc::clone(&log);
-        std::thread::spawn(move || lines.map_while(Result::ok).for_each(|line| more.lock().push(line)));
+        std::thread::spawn(move || {
+            lines.map_while(Result::ok).for_each(|line| more.lock().push(line))
+        });
         Self { child, address, startup, log }
     }
 
@@ -115,7 +121,8 @@ impl BrokerProcess {
     }
 
     pub fn resident_kib(&self) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("it runs");
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("it runs");
         let line = status.lines().find(|line| line.starts_with("VmRSS:")).expect("VmRSS");
         line.split_whitespace().nth(1).and_then(|kib| kib.parse().ok()).expect("a number")
     }
@@ -173,10 +180,11 @@ impl Client {
         tokio::spawn(async move {
             let mut buffer = BytesMut::new();
             while matches!(reader.read_buf(&mut buffer).await, Ok(1..)) {
-                while let Some(answer) =
-                    remoting::decode(&mut buffer, remoting::DEFAULT_MAX_FRAME).expect("a well-formed answer")
+                while let Some(answer) = remoting::decode(&mut buffer, remoting::DEFAULT_MAX_FRAME)
+                    .expect("a well-formed answer")
                 {
-                    let waits = answers.lock().as_mut().and_then(|waiting| waiting.remove(&answer.opaque));
+                    let waits =
+                        answers.lock().as_mut().and_then(|waiting| waiting.remove(&answer.opaque));
                     if let Some(sender) = waits {
                         let _ = sender.send(answer);
                     }
@@ -186,7 +194,11 @@ impl Client {
             // for a write to a connection that the other side has closed may well succeed.
             *answers.lock() = None;
         });
-        Self { writer: Arc::new(tokio::sync::Mutex::new(writer)), waiting, next: Arc::new(AtomicI32::new(1)) }
+        Self {
+            writer: Arc::new(tokio::sync::Mutex::new(writer)),
+            waiting,
+            next: Arc::new(AtomicI32::new(1)),
+        }
     }
 
     /// The answer, or `None` if the connection ended before it came.
@@ -206,9 +218,15 @@ pub async fn prepare(client: &Client, queues: i32, groups: &[&str]) {
     let topic = CreateTopicRequestHeader::new("t", queues);
     let mut commands = vec![Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&topic)];
     for group in groups {
-        let group =
-            SubscriptionGroupConfig { group_name: (*group).into(), retry_max_times: 10_000, ..Default::default() };
-        commands.push(Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(group.to_json()));
+        let group = SubscriptionGroupConfig {
+            group_name: (*group).into(),
+            retry_max_times: 10_000,
+            ..Default::default()
+        };
+        commands.push(
+            Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
+                .with_body(group.to_json()),
+        );
     }
     for command in commands {
         assert_eq!(client.call(command).await.expect("an answer").code, response::SUCCESS);
@@ -238,7 +256,12 @@ pub async fn pop_over(
 }
 
 /// An ack over a connection; answers the response code, if an answer came.
-pub async fn ack_over(client: &Client, group: &str, topic: &str, handle: &ReceiptHandle) -> Option<i32> {
+pub async fn ack_over(
+    client: &Client,
+    group: &str,
+    topic: &str,
+    handle: &ReceiptHandle,
+) -> Option<i32> {
     let header = AckMessageRequestHeader {
         consumer_group: group.into(),
         topic: topic.into(),

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use waybill_broker::{Channel, Peer};
 use waybill_protocol::message::StoredMessage;
-use waybill_protocol::remoting::{CheckTransactionStateRequestHeader, HeartbeatData, JsonBody, ProducerData};
+use waybill_protocol::remoting::{
+    CheckTransactionStateRequestHeader, HeartbeatData, JsonBody, ProducerData,
+};
 
 use super::*;
 
@@ -22,7 +24,8 @@ impl Producer {
             kept.lock().push(command);
             listens
         });
-        let producer_data_set = groups.iter().map(|group| ProducerData { group_name: (*group).into() }).collect();
+        let producer_data_set =
+            groups.iter().map(|group| ProducerData { group_name: (*group).into() }).collect();
         let beat = HeartbeatData { client_id: id.into(), producer_data_set, ..Default::default() };
         let beat = Command::request(request::HEART_BEAT).with_body(beat.to_json());
         let answer = rig.broker.handle(&Peer::local_with(channel), beat).await.unwrap();
@@ -53,10 +56,19 @@ async fn a_question_says_all_that_an_answer_needs() {
     let header: CheckTransactionStateRequestHeader = asked.header().unwrap();
     assert_eq!(header.commit_log_offset, position(&sent));
     assert_eq!(header.tran_state_table_offset, sent.queue_offset);
-    assert_eq!((header.msg_id.as_deref(), header.transaction_id.as_deref()), (Some("m"), Some("m")));
-    assert_eq!((header.offset_msg_id, header.broker_name.as_deref()), (Some(sent.msg_id.clone()), Some("broker-a")));
+    assert_eq!(
+        (header.msg_id.as_deref(), header.transaction_id.as_deref()),
+        (Some("m"), Some("m"))
+    );
+    assert_eq!(
+        (header.offset_msg_id, header.broker_name.as_deref()),
+        (Some(sent.msg_id.clone()), Some("broker-a"))
+    );
     let message = StoredMessage::decode(&mut asked.body.clone()).unwrap();
-    assert_eq!((message.topic.as_str(), &message.body[..], message.queue_id), ("t", &b"m"[..], sent.queue_id));
+    assert_eq!(
+        (message.topic.as_str(), &message.body[..], message.queue_id),
+        ("t", &b"m"[..], sent.queue_id)
+    );
     assert_eq!(message.sys_flag & sys_flag::TRANSACTION, sys_flag::TRANSACTION_PREPARED);
     assert_eq!(properties::get(&message.properties, properties::TRAN_MSG), Some("true"));
     assert_eq!(message.born_timestamp, START_MS);
@@ -95,7 +107,10 @@ async fn questions_come_at_their_times_and_end() {
         given_up.iter().map(|got| (got.id(), &got.message.body[..])).collect::<Vec<_>>(),
         [("m".into(), &b"m"[..])]
     );
-    assert_eq!(rig.ack("g", "TRANS_CHECK_MAX_TIME_TOPIC", &given_up[0].handle).await, response::SUCCESS);
+    assert_eq!(
+        rig.ack("g", "TRANS_CHECK_MAX_TIME_TOPIC", &given_up[0].handle).await,
+        response::SUCCESS
+    );
 }
 
 /// A producer that is here but reads too slowly to be told did not hear the question; it was not asked.
@@ -137,7 +152,10 @@ async fn an_answer_that_comes_after_the_decision_changes_nothing() {
 
 #[tokio::test]
 async fn nobody_there_is_no_question_and_who_comes_is_asked() {
-    let rig = rig_with(|config| (config.transaction_check_max, config.transaction_give_up_after) = (1, 600_000)).await;
+    let rig = rig_with(|config| {
+        (config.transaction_check_max, config.transaction_give_up_after) = (1, 600_000)
+    })
+    .await;
     let sent = send(&rig, half("m")).await;
     let stranger = Producer::new(&rig, "other", &["q"], true).await;
     for _ in 0..300 {
@@ -145,12 +163,20 @@ async fn nobody_there_is_no_question_and_who_comes_is_asked() {
         assert_eq!(check(&rig).await, 0);
     }
     let metric_of = |name: &str| metric(&rig, name).and_then(|value| value.parse::<u64>().ok());
-    assert_eq!(metric_of("waybill_broker_transaction_checks_unheard_total"), Some(10), "once in an interval");
+    assert_eq!(
+        metric_of("waybill_broker_transaction_checks_unheard_total"),
+        Some(10),
+        "once in an interval"
+    );
     let deaf = Producer::new(&rig, "a", &[GROUP], false).await;
     let producer = Producer::new(&rig, "b", &[GROUP], true).await;
     rig.clock.advance(30_000);
     assert_eq!(check(&rig).await, 1);
-    assert_eq!((deaf.take().len(), producer.take().len(), stranger.take().len()), (1, 1, 0), "the next one is told");
+    assert_eq!(
+        (deaf.take().len(), producer.take().len(), stranger.take().len()),
+        (1, 1, 0),
+        "the next one is told"
+    );
     assert_eq!(metric_of("waybill_broker_transaction_checks_total"), Some(1));
     assert_eq!(decide(&rig, &sent, COMMIT).await, response::SUCCESS);
 
@@ -172,7 +198,10 @@ async fn nobody_there_is_no_question_and_who_comes_is_asked() {
 #[tokio::test]
 async fn producers_of_a_group_are_asked_in_turn() {
     let rig = rig().await;
-    let producers = [Producer::new(&rig, "a", &[GROUP], true).await, Producer::new(&rig, "b", &[GROUP], true).await];
+    let producers = [
+        Producer::new(&rig, "a", &[GROUP], true).await,
+        Producer::new(&rig, "b", &[GROUP], true).await,
+    ];
     send(&rig, half("m")).await;
     let mut turns = Vec::new();
     for wait in [6_000, 30_000, 30_000, 30_000] {
@@ -194,11 +223,15 @@ async fn the_message_says_when_it_is_first_asked_about() {
     for second in 1..=60 {
         rig.clock.advance(1_000);
         check(&rig).await;
-        let ids = producer.take().into_iter().map(|command| command.ext.get("msgId").unwrap().to_owned());
+        let ids =
+            producer.take().into_iter().map(|command| command.ext.get("msgId").unwrap().to_owned());
         asked.extend(ids.map(|id| (second, id)));
     }
     let first = |id: &str| asked.iter().find(|(_, asked)| asked == id).map(|(second, _)| *second);
-    assert_eq!(["soon", "late", "odd", "negative"].map(first), [Some(1), Some(60), Some(6), Some(6)]);
+    assert_eq!(
+        ["soon", "late", "odd", "negative"].map(first),
+        [Some(1), Some(60), Some(6), Some(6)]
+    );
 }
 
 #[tokio::test]
@@ -209,8 +242,11 @@ async fn many_open_transactions_are_all_asked_about() {
     futures::future::join_all(halves.into_iter().map(|half| send(&rig, half))).await;
     rig.clock.advance(6_000);
     assert_eq!(check(&rig).await, 600);
-    let mut asked: Vec<_> =
-        producer.take().iter().map(|command| command.ext.get("msgId").unwrap().to_owned()).collect();
+    let mut asked: Vec<_> = producer
+        .take()
+        .iter()
+        .map(|command| command.ext.get("msgId").unwrap().to_owned())
+        .collect();
     asked.sort();
     asked.dedup();
     assert_eq!(asked.len(), 600);

@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use waybill_protocol::remoting::{self, CheckTransactionStateRequestHeader, HeartbeatData, JsonBody, ProducerData};
+use waybill_protocol::remoting::{
+    self, CheckTransactionStateRequestHeader, HeartbeatData, JsonBody, ProducerData,
+};
 
 use super::process::{BrokerProcess, Client, ack_over, pop_over, prepare};
 use super::*;
@@ -62,8 +64,11 @@ async fn drain(client: &Client) -> HashMap<String, u32> {
 async fn sixty_crashes_change_no_decision() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("broker.yaml");
-    std::fs::write(&config, "mappedFileSizeCommitLog: 1048576\nindexCheckpointBytes: 131072\nmaxMessageSize: 65536\n")
-        .unwrap();
+    std::fs::write(
+        &config,
+        "mappedFileSizeCommitLog: 1048576\nindexCheckpointBytes: 131072\nmaxMessageSize: 65536\n",
+    )
+    .unwrap();
     let (store, config) = (dir.path().join("store"), ["--config", config.to_str().unwrap()]);
     let ledger = std::sync::Arc::new(Mutex::new(Ledger::default()));
     let mut came: HashMap<String, u32> = HashMap::new();
@@ -78,7 +83,8 @@ async fn sixty_crashes_change_no_decision() {
         let pending: Vec<_> = {
             let ledger = ledger.lock();
             let open = ledger.sent.iter().filter(|(id, _)| !judged.contains(*id));
-            open.map(|(id, sent)| (id.clone(), sent.clone(), ledger.decided.get(id).copied())).collect()
+            open.map(|(id, sent)| (id.clone(), sent.clone(), ledger.decided.get(id).copied()))
+                .collect()
         };
         for (id, sent, known) in pending {
             let again = client.call(end(&sent, COMMIT)).await.expect("an answer").code;
@@ -92,7 +98,10 @@ async fn sixty_crashes_change_no_decision() {
                 }
                 Some(Known::Asked(decision)) => {
                     let held = if again == response::SUCCESS { COMMIT } else { ROLLBACK };
-                    assert!(held == decision || held == COMMIT, "{id}: a rollback that nobody asked for");
+                    assert!(
+                        held == decision || held == COMMIT,
+                        "{id}: a rollback that nobody asked for"
+                    );
                     ledger.lock().decided.insert(id.clone(), Known::Held(held));
                 }
                 None => {
@@ -112,7 +121,11 @@ async fn sixty_crashes_change_no_decision() {
         }
         let load: Vec<_> = (0..6)
             .map(|task| {
-                tokio::spawn(transact(client.clone(), format!("{cycle}-{task}"), std::sync::Arc::clone(&ledger)))
+                tokio::spawn(transact(
+                    client.clone(),
+                    format!("{cycle}-{task}"),
+                    std::sync::Arc::clone(&ledger),
+                ))
             })
             .collect();
         // Another moment in each cycle.
@@ -139,7 +152,9 @@ async fn sixty_crashes_change_no_decision() {
         }
     }
     assert!(came.keys().all(|id| ledger.sent.contains_key(id) || !judged.contains(id)));
-    println!("{CYCLES} cycles of kill -9: {commits} commits came once, {rollbacks} rollbacks never");
+    println!(
+        "{CYCLES} cycles of kill -9: {commits} commits came once, {rollbacks} rollbacks never"
+    );
     // Thousands, on a machine that has nothing else to do.
     assert!(commits > 10 && rollbacks > 10, "the load was no load");
 }
@@ -150,7 +165,8 @@ async fn a_question_comes_over_the_producers_connection() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("broker.yaml");
     std::fs::write(&config, "transactionTimeOut: 100\ntransactionCheckInterval: 100\n").unwrap();
-    let broker = BrokerProcess::start(&dir.path().join("store"), &["--config", config.to_str().unwrap()]);
+    let broker =
+        BrokerProcess::start(&dir.path().join("store"), &["--config", config.to_str().unwrap()]);
     let client = Client::connect(broker.address).await;
     prepare(&client, 2, &["g"]).await;
 
@@ -167,7 +183,9 @@ async fn a_question_comes_over_the_producers_connection() {
     let asked = async {
         let mut buffer = BytesMut::new();
         loop {
-            while let Some(command) = remoting::decode(&mut buffer, remoting::DEFAULT_MAX_FRAME).unwrap() {
+            while let Some(command) =
+                remoting::decode(&mut buffer, remoting::DEFAULT_MAX_FRAME).unwrap()
+            {
                 if command.code == request::CHECK_TRANSACTION_STATE && !command.is_response() {
                     return command;
                 }
@@ -188,7 +206,10 @@ async fn a_question_comes_over_the_producers_connection() {
         transaction_id: Some("m".into()),
         broker_name: None,
     };
-    let answer = client.call(Command::request(request::END_TRANSACTION).with_header(&answer)).await.expect("an answer");
+    let answer = client
+        .call(Command::request(request::END_TRANSACTION).with_header(&answer))
+        .await
+        .expect("an answer");
     assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
     assert_eq!(drain(&client).await, HashMap::from([("m".to_owned(), 1)]));
     let (status, _) = broker.terminate();

@@ -18,8 +18,13 @@ async fn a_half_is_seen_by_nobody_until_it_is_committed() {
     let message = &got.message;
     assert_eq!((&message.body[..], message.topic.as_str()), (&b"m"[..], "t"));
     assert_eq!(message.sys_flag & sys_flag::TRANSACTION, COMMIT);
-    for (name, value) in [("UNIQ_KEY", "m"), ("TRAN_MSG", "true"), ("PGROUP", "p"), ("colour", "blue"), ("TAGS", "tag")]
-    {
+    for (name, value) in [
+        ("UNIQ_KEY", "m"),
+        ("TRAN_MSG", "true"),
+        ("PGROUP", "p"),
+        ("colour", "blue"),
+        ("TAGS", "tag"),
+    ] {
         assert_eq!(properties::get(&message.properties, name), Some(value), "{name}");
     }
     assert_eq!(
@@ -43,8 +48,10 @@ async fn offsets_are_given_at_the_commit_and_tags_are_known() {
     let rig = rig().await;
     let to_first = |id: &str| {
         let command = half(id);
-        let header =
-            SendMessageRequestHeader { queue_id: 0, ..SendMessageRequestHeader::decode_v2(&command.ext).unwrap() };
+        let header = SendMessageRequestHeader {
+            queue_id: 0,
+            ..SendMessageRequestHeader::decode_v2(&command.ext).unwrap()
+        };
         Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(command.body)
     };
     let (a, b) = (send(&rig, to_first("a")).await, send(&rig, to_first("b")).await);
@@ -54,17 +61,21 @@ async fn offsets_are_given_at_the_commit_and_tags_are_known() {
     let mut wanted = rig.pop_command("g", "t", 32, 60_000);
     (wanted.exp_type, wanted.exp) = (Some("TAG".into()), Some("tag".into()));
     let answer = rig.pop_raw(wanted).await;
-    let got: Vec<_> = rig.got(&answer).iter().map(|got| (got.id(), got.message.queue_offset)).collect();
+    let got: Vec<_> =
+        rig.got(&answer).iter().map(|got| (got.id(), got.message.queue_offset)).collect();
     assert_eq!(got, [("b".to_owned(), 0), ("a".to_owned(), 1)]);
 }
 
 /// C25: two ends at once, both orders, the same again, with and without a restart between any two steps.
 #[tokio::test]
 async fn the_first_decision_holds_also_across_restarts() {
-    for (first, second) in [(COMMIT, COMMIT), (COMMIT, ROLLBACK), (ROLLBACK, COMMIT), (ROLLBACK, ROLLBACK)] {
+    for (first, second) in
+        [(COMMIT, COMMIT), (COMMIT, ROLLBACK), (ROLLBACK, COMMIT), (ROLLBACK, ROLLBACK)]
+    {
         for restarts in 0..8 {
             let mut rig = rig().await;
-            let restart = |rig: Rig, step: u32| if restarts & (1 << step) != 0 { rig.reopen() } else { rig };
+            let restart =
+                |rig: Rig, step: u32| if restarts & (1 << step) != 0 { rig.reopen() } else { rig };
             let sent = send(&rig, half("m")).await;
             rig = restart(rig, 0);
             assert_eq!(decide(&rig, &sent, first).await, response::SUCCESS);
@@ -81,7 +92,11 @@ async fn the_first_decision_holds_also_across_restarts() {
             let wanted: &[&str] = if first == COMMIT { &["m"] } else { &[] };
             assert_eq!(delivered(&rig).await, wanted, "{first} {second} {restarts}");
             rig.clock.advance(3 * 60_000);
-            assert_eq!(rig.broker.check_transactions().await.unwrap(), 0, "decided: nobody is asked");
+            assert_eq!(
+                rig.broker.check_transactions().await.unwrap(),
+                0,
+                "decided: nobody is asked"
+            );
         }
     }
 }
@@ -92,8 +107,10 @@ async fn many_decisions_at_once_are_one() {
     for round in 0..20 {
         let id = format!("m{round:02}");
         let sent = send(&rig, half(&id)).await;
-        let wishes: Vec<i32> = (0..8).map(|n| if (n + round) % 3 == 0 { ROLLBACK } else { COMMIT }).collect();
-        let answers = futures::future::join_all(wishes.iter().map(|wish| decide(&rig, &sent, *wish))).await;
+        let wishes: Vec<i32> =
+            (0..8).map(|n| if (n + round) % 3 == 0 { ROLLBACK } else { COMMIT }).collect();
+        let answers =
+            futures::future::join_all(wishes.iter().map(|wish| decide(&rig, &sent, *wish))).await;
         let held: Vec<i32> = wishes
             .iter()
             .zip(&answers)
@@ -104,7 +121,11 @@ async fn many_decisions_at_once_are_one() {
             !held.is_empty() && held.iter().all(|wish| *wish == held[0]),
             "one decision holds: {wishes:?} {answers:?}"
         );
-        assert!(answers.iter().all(|code| [response::SUCCESS, response::ILLEGAL_OPERATION].contains(code)));
+        assert!(
+            answers
+                .iter()
+                .all(|code| [response::SUCCESS, response::ILLEGAL_OPERATION].contains(code))
+        );
         let wanted: &[String] = if held[0] == COMMIT { &[id] } else { &[] };
         assert_eq!(delivered(&rig).await, wanted);
     }
@@ -143,7 +164,8 @@ async fn nobody_ends_what_is_not_his() {
         place(-1),
         place(i64::MAX),
     ] {
-        let answer = rig.call(Command::request(request::END_TRANSACTION).with_header(&forged)).await;
+        let answer =
+            rig.call(Command::request(request::END_TRANSACTION).with_header(&forged)).await;
         assert_eq!(answer.code, response::QUERY_NOT_FOUND, "{forged:?} {:?}", answer.remark);
     }
     assert_eq!(delivered(&rig).await, [""; 0]);
@@ -169,10 +191,18 @@ async fn what_was_decided_is_told_to_its_owner_only() {
                     EndTransactionRequestHeader { msg_id: "other".into(), ..header.clone() },
                     EndTransactionRequestHeader { msg_id: String::new(), ..header.clone() },
                 ] {
-                    let answer = rig.call(Command::request(request::END_TRANSACTION).with_header(&forged)).await;
-                    assert_eq!(answer.code, response::QUERY_NOT_FOUND, "{forged:?} {:?}", answer.remark);
+                    let answer = rig
+                        .call(Command::request(request::END_TRANSACTION).with_header(&forged))
+                        .await;
+                    assert_eq!(
+                        answer.code,
+                        response::QUERY_NOT_FOUND,
+                        "{forged:?} {:?}",
+                        answer.remark
+                    );
                 }
-                let wanted = if again == decision { response::SUCCESS } else { response::ILLEGAL_OPERATION };
+                let wanted =
+                    if again == decision { response::SUCCESS } else { response::ILLEGAL_OPERATION };
                 assert_eq!(decide(&rig, &sent, again).await, wanted);
             }
         }
@@ -183,16 +213,23 @@ async fn what_was_decided_is_told_to_its_owner_only() {
 #[tokio::test]
 async fn what_cannot_be_a_half_is_refused_and_not_stored() {
     let rig = rig().await;
-    for (name, value) in [(properties::DELAY, "3"), (properties::TIMER_DELIVER_MS, "1900000000000")] {
-        assert_eq!(rig.call(half_with("late", name, value)).await.code, response::MESSAGE_ILLEGAL, "{name}");
+    for (name, value) in [(properties::DELAY, "3"), (properties::TIMER_DELIVER_MS, "1900000000000")]
+    {
+        assert_eq!(
+            rig.call(half_with("late", name, value)).await.code,
+            response::MESSAGE_ILLEGAL,
+            "{name}"
+        );
     }
     let items = ["a", "b"].map(|id| waybill_protocol::message::BatchItem {
         flag: 0,
         body: id.into(),
         properties: format!("UNIQ_KEY\u{1}{id}\u{2}"),
     });
-    let header =
-        SendMessageRequestHeader { batch: Some(true), ..SendMessageRequestHeader::decode_v2(&half("m").ext).unwrap() };
+    let header = SendMessageRequestHeader {
+        batch: Some(true),
+        ..SendMessageRequestHeader::decode_v2(&half("m").ext).unwrap()
+    };
     let body = waybill_protocol::message::encode_batch(&items).unwrap();
     let batch = Command::request(request::SEND_BATCH_MESSAGE).with_header(&header).with_body(body);
     assert_eq!(rig.call(batch).await.code, response::MESSAGE_ILLEGAL);
@@ -212,7 +249,11 @@ async fn a_transaction_ends_with_its_topic() {
     .await;
     assert_eq!(decide(&rig, &late, COMMIT).await, response::TOPIC_NOT_EXIST);
     rig.topic("t", 2).await;
-    assert_eq!(decide(&rig, &late, COMMIT).await, response::TOPIC_NOT_EXIST, "another topic of that name");
+    assert_eq!(
+        decide(&rig, &late, COMMIT).await,
+        response::TOPIC_NOT_EXIST,
+        "another topic of that name"
+    );
     rig.clock.advance(10_000);
     assert_eq!(rig.broker.check_transactions().await.unwrap(), 0);
     assert!(rig.broker.core().open_halves().is_empty());
@@ -240,6 +281,10 @@ async fn a_topic_may_have_fewer_queues_at_the_commit() {
         [(0, 0), (0, 1), (0, 2), (0, 3)]
     );
     for got in got {
-        assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS, "handles of a moved message hold");
+        assert_eq!(
+            rig.ack("g", "t", &got.handle).await,
+            response::SUCCESS,
+            "handles of a moved message hold"
+        );
     }
 }

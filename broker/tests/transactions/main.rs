@@ -85,5 +85,7 @@ fn metric(rig: &Rig, name: &str) -> Option<String> {
     let mut text = String::new();
     let registry = rig.broker.metrics().registry();
     prometheus_client::encoding::text::encode(&mut text, &registry.lock()).unwrap();
-    text.lines().find_map(|line| line.strip_prefix(name)?.rsplit_once(' ').map(|(_, value)| value.to_owned()))
+    text.lines().find_map(|line| {
+        line.strip_prefix(name)?.rsplit_once(' ').map(|(_, value)| value.to_owned())
+    })
 }

@@ -9,17 +9,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use rocketmq::conf::{ClientOption, ProducerOption, SimpleConsumerOption};
 use rocketmq::error::{ClientError, ErrorKind};
 use rocketmq::model::common::{FilterExpression, FilterType};
 use rocketmq::model::message::{MessageBuilder, MessageView};
 use rocketmq::model::transaction::{Transaction, TransactionChecker, TransactionResolution};
 use rocketmq::{Producer, SimpleConsumer};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::sync::{mpsc, oneshot, RwLock};
+use tokio::sync::{RwLock, mpsc, oneshot};
 
 struct Consumer {
     client: SimpleConsumer,
@@ -77,7 +77,9 @@ impl Agent {
         let mut option = ClientOption::default();
         option.set_access_url(&self.endpoint);
         option.set_enable_tls(c["tls"].as_bool().unwrap_or(false));
-        if let (Some(access_key), Some(secret_key)) = (c["credentials"][0].as_str(), c["credentials"][1].as_str()) {
+        if let (Some(access_key), Some(secret_key)) =
+            (c["credentials"][0].as_str(), c["credentials"][1].as_str())
+        {
             option.set_access_key(access_key);
             option.set_secret_key(secret_key);
         }
@@ -102,14 +104,23 @@ impl Agent {
     }
 
     async fn producer(&self, c: &Value) -> Result<Value, Value> {
-        let topics: Vec<String> = c["topics"].as_array().into_iter().flatten().filter_map(|t| t.as_str().map(String::from)).collect();
+        let topics: Vec<String> = c["topics"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|t| t.as_str().map(String::from))
+            .collect();
         let mut option = ProducerOption::default();
         option.set_topics(topics);
         let mut client = match c["checks"].as_str() {
             Some(answer) => {
                 let asked = Arc::<Mutex<Vec<String>>>::default();
                 self.questions.write().await.insert(text(c, "name")?.into(), asked.clone());
-                Producer::new_transaction_producer(option, self.option(c), checker(answer.to_owned(), asked))
+                Producer::new_transaction_producer(
+                    option,
+                    self.option(c),
+                    checker(answer.to_owned(), asked),
+                )
             }
             None => Producer::new(option, self.option(c)),
         }
@@ -120,8 +131,10 @@ impl Agent {
     }
 
     async fn send(&self, c: &Value) -> Result<Value, Value> {
-        let client = self.producers.read().await.get(text(c, "name")?).cloned().ok_or_else(missing)?;
-        let body = STANDARD.decode(text(c, "body")?).map_err(|e| error("Agent", &e.to_string(), None))?;
+        let client =
+            self.producers.read().await.get(text(c, "name")?).cloned().ok_or_else(missing)?;
+        let body =
+            STANDARD.decode(text(c, "body")?).map_err(|e| error("Agent", &e.to_string(), None))?;
         let mut builder = MessageBuilder::builder().set_topic(text(c, "topic")?).set_body(body);
         if let Some(tag) = c["tag"].as_str() {
             builder = builder.set_tag(tag);
@@ -133,19 +146,29 @@ impl Agent {
             builder = builder.set_keys(keys.iter().filter_map(|k| k.as_str()).collect());
         }
         if let Some(properties) = c["properties"].as_object() {
-            builder = builder.set_properties(properties.iter().filter_map(|(k, v)| Some((k.as_str(), v.as_str()?))).collect::<HashMap<_, _>>());
+            builder = builder.set_properties(
+                properties
+                    .iter()
+                    .filter_map(|(k, v)| Some((k.as_str(), v.as_str()?)))
+                    .collect::<HashMap<_, _>>(),
+            );
         }
         if let Some(seconds) = c["deliver_at_s"].as_i64() {
             builder = builder.set_delivery_timestamp(seconds);
         }
-        let receipt = client.send(builder.build().map_err(client_error)?).await.map_err(client_error)?;
+        let receipt =
+            client.send(builder.build().map_err(client_error)?).await.map_err(client_error)?;
         Ok(json!({"id": receipt.message_id()}))
     }
 
     async fn half(&self, c: &Value) -> Result<Value, Value> {
-        let client = self.producers.read().await.get(text(c, "name")?).cloned().ok_or_else(missing)?;
-        let body = STANDARD.decode(text(c, "body")?).map_err(|e| error("Agent", &e.to_string(), None))?;
-        let message = MessageBuilder::transaction_message_builder(text(c, "topic")?, body).build().map_err(client_error)?;
+        let client =
+            self.producers.read().await.get(text(c, "name")?).cloned().ok_or_else(missing)?;
+        let body =
+            STANDARD.decode(text(c, "body")?).map_err(|e| error("Agent", &e.to_string(), None))?;
+        let message = MessageBuilder::transaction_message_builder(text(c, "topic")?, body)
+            .build()
+            .map_err(client_error)?;
         let transaction = client.send_transaction_message(message).await.map_err(client_error)?;
         let id = transaction.message_id().to_owned();
         let (sender, ended) = oneshot::channel::<(bool, oneshot::Sender<_>)>();
@@ -153,7 +176,8 @@ impl Agent {
         // The type of the transaction has no name; a task keeps it.
         tokio::spawn(async move {
             let Ok((commit, answer)) = ended.await else { return };
-            let result = if commit { transaction.commit().await } else { transaction.rollback().await };
+            let result =
+                if commit { transaction.commit().await } else { transaction.rollback().await };
             let _ = answer.send(result.map_err(client_error));
         });
         Ok(json!({"id": id, "ref": id}))
@@ -168,7 +192,8 @@ impl Agent {
     }
 
     async fn asked(&self, c: &Value) -> Result<Value, Value> {
-        let asked = self.questions.read().await.get(text(c, "name")?).cloned().ok_or_else(missing)?;
+        let asked =
+            self.questions.read().await.get(text(c, "name")?).cloned().ok_or_else(missing)?;
         let ids = asked.lock().map_err(|_| missing())?.clone();
         Ok(json!({"ids": ids}))
     }
@@ -187,13 +212,19 @@ impl Agent {
     }
 
     async fn receive(&self, c: &Value) -> Result<Value, Value> {
-        let consumer = self.consumers.read().await.get(text(c, "name")?).cloned().ok_or_else(missing)?;
+        let consumer =
+            self.consumers.read().await.get(text(c, "name")?).cloned().ok_or_else(missing)?;
         let invisible = Duration::from_secs(c["invisible_s"].as_u64().unwrap_or(0));
         let max = c["max"].as_i64().unwrap_or(1) as i32;
-        let messages = consumer.client.receive_with(&consumer.topic, &consumer.filter, max, invisible).await.map_err(client_error)?;
+        let messages = consumer
+            .client
+            .receive_with(&consumer.topic, &consumer.filter, max, invisible)
+            .await
+            .map_err(client_error)?;
         let mut shown = Vec::new();
         for m in messages {
-            let reference = format!("{}/{}", text(c, "name")?, self.next.fetch_add(1, Ordering::Relaxed));
+            let reference =
+                format!("{}/{}", text(c, "name")?, self.next.fetch_add(1, Ordering::Relaxed));
             let mut keys = m.keys().to_vec();
             keys.sort();
             shown.push(json!({"ref": reference, "id": m.message_id(), "topic": m.topic(), "tag": m.tag(), "keys": keys,
@@ -204,8 +235,10 @@ impl Agent {
     }
 
     async fn ack(&self, c: &Value) -> Result<Value, Value> {
-        let consumer = self.consumers.read().await.get(text(c, "name")?).cloned().ok_or_else(missing)?;
-        let message = self.received.read().await.get(text(c, "ref")?).cloned().ok_or_else(missing)?;
+        let consumer =
+            self.consumers.read().await.get(text(c, "name")?).cloned().ok_or_else(missing)?;
+        let message =
+            self.received.read().await.get(text(c, "ref")?).cloned().ok_or_else(missing)?;
         consumer.client.ack(message.as_ref()).await.map_err(client_error)?;
         Ok(json!({}))
     }
@@ -224,9 +257,11 @@ impl Agent {
 
 #[tokio::main]
 async fn main() {
-    let argument = |name: &str| std::env::args().skip_while(|a| a != name).nth(1).unwrap_or_default();
+    let argument =
+        |name: &str| std::env::args().skip_while(|a| a != name).nth(1).unwrap_or_default();
     let request_timeout = Duration::from_secs(argument("--request-timeout").parse().unwrap_or(3));
-    let agent = Arc::new(Agent { endpoint: argument("--endpoint"), request_timeout, ..Agent::default() });
+    let agent =
+        Arc::new(Agent { endpoint: argument("--endpoint"), request_timeout, ..Agent::default() });
     let (output, mut answers) = mpsc::channel::<Value>(64);
     tokio::spawn(async move {
         while let Some(answer) = answers.recv().await {

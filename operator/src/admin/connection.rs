@@ -50,15 +50,31 @@ impl Way {
         let limit = self.limits.connect;
         let (reader, writer) = match timeout(limit, connect(address, tls.as_ref(), limit)).await {
             Ok(connected) => connected?.into_split(),
-            Err(_elapsed) => return Err(AdminError::Unreachable("it does not take the connection in time".into())),
+            Err(_elapsed) => {
+                return Err(AdminError::Unreachable(
+                    "it does not take the connection in time".into(),
+                ));
+            }
         };
-        Ok(Connection { reader, writer, answer: self.limits.answer, read: BytesMut::new(), asked: 0 })
+        Ok(Connection {
+            reader,
+            writer,
+            answer: self.limits.answer,
+            read: BytesMut::new(),
+            asked: 0,
+        })
     }
 }
 
-async fn connect(address: &str, tls: Option<&Connector>, limit: Duration) -> Result<Stream, AdminError> {
+async fn connect(
+    address: &str,
+    tls: Option<&Connector>,
+    limit: Duration,
+) -> Result<Stream, AdminError> {
     // The kind without its number: the same failure always reads the same.
-    let socket = reach(address, limit).await.map_err(|error| AdminError::Unreachable(error.kind().to_string()))?;
+    let socket = reach(address, limit)
+        .await
+        .map_err(|error| AdminError::Unreachable(error.kind().to_string()))?;
     let _slower_without = socket.set_nodelay(true);
     match tls {
         None => Ok(Stream::Plain(socket)),
@@ -110,7 +126,9 @@ impl Connection {
         self.writer.flush().await.map_err(broken)?;
         loop {
             match remoting::decode(&mut self.read, ANSWER_MAX) {
-                Ok(Some(answer)) if answer.is_response() && answer.opaque == request.opaque => return Ok(answer),
+                Ok(Some(answer)) if answer.is_response() && answer.opaque == request.opaque => {
+                    return Ok(answer);
+                }
                 // Brokers may ask their clients something, which is none of ours.
                 Ok(Some(_other)) => {}
                 Ok(None) => {
@@ -118,7 +136,11 @@ impl Connection {
                         return Err(AdminError::Unreachable("it closed the connection".into()));
                     }
                 }
-                Err(error) => return Err(AdminError::Unreachable(format!("its answer cannot be read: {error}"))),
+                Err(error) => {
+                    return Err(AdminError::Unreachable(format!(
+                        "its answer cannot be read: {error}"
+                    )));
+                }
             }
         }
     }

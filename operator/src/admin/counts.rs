@@ -34,7 +34,8 @@ struct OfTopic {
 
 impl From<&Group> for GroupCounts {
     fn from(group: &Group) -> Self {
-        let sum = |of: fn(&OfTopic) -> i64| group.topics.iter().map(of).fold(0, i64::saturating_add);
+        let sum =
+            |of: fn(&OfTopic) -> i64| group.topics.iter().map(of).fold(0, i64::saturating_add);
         Self {
             members: group.members,
             lag: sum(|topic| topic.lag),
@@ -48,7 +49,9 @@ impl From<&Group> for GroupCounts {
 ///
 /// # Errors
 /// The broker cannot be asked, or is of a version that does not know the question.
-pub(crate) async fn counts(broker: &mut Connection) -> Result<HashMap<String, GroupCounts>, AdminError> {
+pub(crate) async fn counts(
+    broker: &mut Connection,
+) -> Result<HashMap<String, GroupCounts>, AdminError> {
     let answer = broker.demand(Command::request(own::COUNT_MESSAGES)).await?;
     let answer: Answer = serde_json::from_slice(&answer.body)
         .map_err(|error| AdminError::Unreachable(format!("its answer cannot be read: {error}")))?;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::overrides::{BATCH_MAX, INVISIBLE_TIME, RENEW, RENEW_MAX_TIME};
 use waybill_protocol::remoting::{
-    Command, DeleteSubscriptionGroupRequestHeader, GetSubscriptionGroupConfigRequestHeader, GroupRetryPolicy,
-    SubscriptionGroupConfig,
+    Command, DeleteSubscriptionGroupRequestHeader, GetSubscriptionGroupConfigRequestHeader,
+    GroupRetryPolicy, SubscriptionGroupConfig,
 };
 
 use super::connection::refusal;
@@ -49,7 +49,11 @@ impl GroupSettings {
             return Ok(Applied::Unchanged);
         }
         let change = SubscriptionGroupConfig { attributes: self.attribute_changes(), ..wanted };
-        broker.demand(Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&change)).await?;
+        broker
+            .demand(
+                Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&change),
+            )
+            .await?;
         Ok(if existing.is_some() { Applied::Changed } else { Applied::Created })
     }
 
@@ -93,19 +97,32 @@ impl GroupSettings {
 /// # Errors
 /// The broker cannot be asked, or refuses.
 pub(crate) async fn delete(broker: &mut Connection, name: &str) -> Result<(), AdminError> {
-    let header = DeleteSubscriptionGroupRequestHeader { group_name: name.to_owned(), clean_offset: Some(true) };
-    broker.demand(Command::request(request::DELETE_SUBSCRIPTIONGROUP).with_header(&header)).await.map(drop)
+    let header = DeleteSubscriptionGroupRequestHeader {
+        group_name: name.to_owned(),
+        clean_offset: Some(true),
+    };
+    broker
+        .demand(Command::request(request::DELETE_SUBSCRIPTIONGROUP).with_header(&header))
+        .await
+        .map(drop)
 }
 
 /// A broker that creates groups on first use creates this one when it is asked for it. That does no harm: it is about to be
 /// created anyway.
-async fn look_up(broker: &mut Connection, name: &str) -> Result<Option<SubscriptionGroupConfig>, AdminError> {
+async fn look_up(
+    broker: &mut Connection,
+    name: &str,
+) -> Result<Option<SubscriptionGroupConfig>, AdminError> {
     let header = GetSubscriptionGroupConfigRequestHeader { group: name.to_owned() };
-    let answer = broker.ask(Command::request(request::GET_SUBSCRIPTIONGROUP_CONFIG).with_header(&header)).await?;
+    let answer = broker
+        .ask(Command::request(request::GET_SUBSCRIPTIONGROUP_CONFIG).with_header(&header))
+        .await?;
     match answer.code {
         response::SUCCESS => match answer.json() {
             Ok(config) => Ok(Some(config)),
-            Err(error) => Err(AdminError::Unreachable(format!("its group {name} cannot be read: {error}"))),
+            Err(error) => {
+                Err(AdminError::Unreachable(format!("its group {name} cannot be read: {error}")))
+            }
         },
         response::SUBSCRIPTION_GROUP_NOT_EXIST => Ok(None),
         _other => Err(refusal(&answer)),

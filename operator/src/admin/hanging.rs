@@ -46,7 +46,10 @@ impl Hanging {
         let came = ask.await;
         match &came {
             Err(error @ AdminError::Unreachable(_)) if began.elapsed() >= LONG => {
-                self.0.lock().entry(address.to_owned()).or_insert(Hung { error: error.clone(), asked: false });
+                self.0
+                    .lock()
+                    .entry(address.to_owned())
+                    .or_insert(Hung { error: error.clone(), asked: false });
             }
             _soon => drop(self.0.lock().remove(address)),
         }
@@ -85,26 +88,39 @@ mod tests {
         let hanging = Hanging::default();
         let failed: Result<u8, _> = Err(AdminError::Unreachable("late".to_owned()));
         // Nobody knows yet: all ask.
-        let both = futures::future::join(hanging.ask("a:1", late::<u8>(None)), hanging.ask("a:1", late(None))).await;
+        let both = futures::future::join(
+            hanging.ask("a:1", late::<u8>(None)),
+            hanging.ask("a:1", late(None)),
+        )
+        .await;
         assert_eq!(both, (failed.clone(), failed.clone()));
         let asks = hanging.ask("a:1", late::<u8>(None));
         let mut asks = std::pin::pin!(asks);
         assert!(asks.as_mut().now_or_never().is_none());
-        assert_eq!(hanging.ask("a:1", async { Ok(1) }).now_or_never(), Some(failed.clone()), "it is not asked");
+        assert_eq!(
+            hanging.ask("a:1", async { Ok(1) }).now_or_never(),
+            Some(failed.clone()),
+            "it is not asked"
+        );
         assert_eq!(hanging.ask("b:1", async { Ok(2) }).await, Ok(2), "another one");
         assert_eq!(asks.await, failed);
         // One that gives up makes room.
         assert!(hanging.ask("a:1", late::<u8>(None)).now_or_never().is_none());
         assert_eq!(hanging.ask("a:1", async { Ok(3) }).await, Ok(3));
-        let both =
-            futures::future::join(hanging.ask("a:1", late::<u8>(None)), hanging.ask("a:1", async { Ok(4) })).await;
+        let both = futures::future::join(
+            hanging.ask("a:1", late::<u8>(None)),
+            hanging.ask("a:1", async { Ok(4) }),
+        )
+        .await;
         assert_eq!(both, (failed, Ok(4)), "it answers, so all ask");
     }
 
     #[tokio::test(start_paused = true)]
     async fn who_refuses_or_is_not_there_keeps_nobody_waiting() {
         let hanging = Hanging::default();
-        for error in [AdminError::Unreachable("refused".to_owned()), AdminError::Refused("no".to_owned())] {
+        for error in
+            [AdminError::Unreachable("refused".to_owned()), AdminError::Refused("no".to_owned())]
+        {
             let soon = error.clone();
             assert_eq!(hanging.ask::<()>("a:1", async { Err(soon) }).await, Err(error));
             assert!(hanging.0.lock().is_empty());

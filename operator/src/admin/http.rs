@@ -44,9 +44,13 @@ struct File {
 /// It does not answer, or something else than that; for people.
 pub async fn configuration(address: &str) -> Result<InForce, String> {
     let body = get(address, "/config").await?;
-    let answer: Answer =
-        serde_json::from_slice(&body).map_err(|error| format!("its configuration cannot be read: {error}"))?;
-    Ok(InForce { hash: answer.file.hash, error: answer.file.error, needs_restart: answer.needs_restart })
+    let answer: Answer = serde_json::from_slice(&body)
+        .map_err(|error| format!("its configuration cannot be read: {error}"))?;
+    Ok(InForce {
+        hash: answer.file.hash,
+        error: answer.file.error,
+        needs_restart: answer.needs_restart,
+    })
 }
 
 /// The body of the answer 200 to a GET.
@@ -64,7 +68,12 @@ pub(crate) async fn get(address: &str, path: &str) -> Result<Vec<u8>, String> {
 /// HTTP/1.0: the answer ends where the connection ends.
 async fn ask(address: &str, path: &str) -> std::io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes()).await?;
+    stream
+        .write_all(
+            format!("GET {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n")
+                .as_bytes(),
+        )
+        .await?;
     let mut answer = Vec::new();
     stream.take(ANSWER_MAX).read_to_end(&mut answer).await?;
     Ok(answer)
@@ -75,7 +84,9 @@ fn body_of(answer: Vec<u8>) -> Result<Vec<u8>, String> {
         return Err("its answer is no HTTP".to_owned());
     };
     let (head, body) = answer.split_at(end);
-    let line = String::from_utf8_lossy(head.split(|byte| *byte == b'\r').next().unwrap_or_default()).into_owned();
+    let line =
+        String::from_utf8_lossy(head.split(|byte| *byte == b'\r').next().unwrap_or_default())
+            .into_owned();
     if line.split(' ').nth(1) != Some("200") {
         return Err(format!("it answers {line}"));
     }

@@ -2,8 +2,8 @@
 
 use waybill_protocol::remoting::codes::{own_response, request, response};
 use waybill_protocol::remoting::{
-    Command, CreateTopicRequestHeader, DeleteTopicRequestHeader, GetTopicConfigRequestHeader, Header,
-    OffsetResponseHeader, QueueRequestHeader, TopicConfig, delayed_messages,
+    Command, CreateTopicRequestHeader, DeleteTopicRequestHeader, GetTopicConfigRequestHeader,
+    Header, OffsetResponseHeader, QueueRequestHeader, TopicConfig, delayed_messages,
 };
 
 use super::connection::refusal;
@@ -48,7 +48,9 @@ impl TopicSettings {
         match self.retention_hours {
             Some(hours) => attributes.push_str(&format!(",+{RESERVE_TIME}={hours}")),
             // Only what is there can be taken away.
-            None if kept.attributes.contains_key(RESERVE_TIME) => attributes.push_str(&format!(",-{RESERVE_TIME}")),
+            None if kept.attributes.contains_key(RESERVE_TIME) => {
+                attributes.push_str(&format!(",-{RESERVE_TIME}"))
+            }
             None => {}
         }
         let header = CreateTopicRequestHeader {
@@ -63,7 +65,9 @@ impl TopicSettings {
             attributes: Some(attributes),
             force: None,
         };
-        broker.demand(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header)).await?;
+        broker
+            .demand(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header))
+            .await?;
         Ok(if existing.is_some() { Applied::Changed } else { Applied::Created })
     }
 
@@ -105,9 +109,17 @@ pub(crate) async fn is_empty(broker: &mut Connection, name: &str) -> Result<bool
 ///
 /// # Errors
 /// The broker cannot be asked, or refuses.
-pub(crate) async fn delete(broker: &mut Connection, name: &str, only_empty: bool) -> Result<Gone, AdminError> {
-    let header = DeleteTopicRequestHeader { topic: name.to_owned(), only_if_empty: only_empty.then_some(true) };
-    let answer = broker.ask(Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&header)).await?;
+pub(crate) async fn delete(
+    broker: &mut Connection,
+    name: &str,
+    only_empty: bool,
+) -> Result<Gone, AdminError> {
+    let header = DeleteTopicRequestHeader {
+        topic: name.to_owned(),
+        only_if_empty: only_empty.then_some(true),
+    };
+    let answer =
+        broker.ask(Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&header)).await?;
     match answer.code {
         response::SUCCESS => Ok(Gone::Deleted),
         own_response::TOPIC_NOT_EMPTY if only_empty => Ok(Gone::NotEmpty),
@@ -116,21 +128,33 @@ pub(crate) async fn delete(broker: &mut Connection, name: &str, only_empty: bool
 }
 
 /// The topic as the broker has it, and how many delayed messages of it wait there, if the broker says so.
-async fn look_up(broker: &mut Connection, name: &str) -> Result<Option<(TopicConfig, u64)>, AdminError> {
+async fn look_up(
+    broker: &mut Connection,
+    name: &str,
+) -> Result<Option<(TopicConfig, u64)>, AdminError> {
     let header = GetTopicConfigRequestHeader { topic: name.to_owned(), lo: None };
-    let answer = broker.ask(Command::request(request::GET_TOPIC_CONFIG).with_header(&header)).await?;
+    let answer =
+        broker.ask(Command::request(request::GET_TOPIC_CONFIG).with_header(&header)).await?;
     match answer.code {
         response::SUCCESS => match answer.json() {
             Ok(config) => Ok(Some((config, delayed_messages(&answer.ext).unwrap_or(0)))),
-            Err(error) => Err(AdminError::Unreachable(format!("its topic {name} cannot be read: {error}"))),
+            Err(error) => {
+                Err(AdminError::Unreachable(format!("its topic {name} cannot be read: {error}")))
+            }
         },
         response::TOPIC_NOT_EXIST => Ok(None),
         _other => Err(refusal(&answer)),
     }
 }
 
-async fn bound(broker: &mut Connection, code: i32, header: &QueueRequestHeader) -> Result<i64, AdminError> {
+async fn bound(
+    broker: &mut Connection,
+    code: i32,
+    header: &QueueRequestHeader,
+) -> Result<i64, AdminError> {
     let answer = broker.demand(Command::request(code).with_header(header)).await?;
     let offset = OffsetResponseHeader::decode(&answer.ext);
-    offset.map(|header| header.offset).map_err(|error| AdminError::Unreachable(format!("its answer: {error}")))
+    offset
+        .map(|header| header.offset)
+        .map_err(|error| AdminError::Unreachable(format!("its answer: {error}")))
 }

@@ -99,7 +99,10 @@ pub struct BrokerSpec {
 pub struct Storage {
     /// Its size, such as 10Gi. It may grow, where the storage class allows that, and cannot be made smaller than the volumes are.
     #[serde(default = "size")]
-    #[schemars(length(min = 1, max = 32), regex(pattern = r"^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|Ei|k|M|G|T|P|E)?$"))]
+    #[schemars(
+        length(min = 1, max = 32),
+        regex(pattern = r"^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|Ei|k|M|G|T|P|E)?$")
+    )]
     pub size: String,
     /// The storage class; if absent, the cluster's default. Cannot be changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -225,7 +228,10 @@ pub struct BrokerStatus {
     pub selector: String,
     /// The size that all volumes have, or were made with.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 32), regex(pattern = r"^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|Ei|k|M|G|T|P|E)?$"))]
+    #[schemars(
+        length(min = 1, max = 32),
+        regex(pattern = r"^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|Ei|k|M|G|T|P|E)?$")
+    )]
     pub volume_size: Option<String>,
     /// The hash of the configuration that all brokers are to have.
     pub configuration: String,
@@ -257,7 +263,13 @@ fn size() -> String {
 
 impl Default for Storage {
     fn default() -> Self {
-        Self { size: size(), class_name: None, reclaim: Reclaim::default(), restore: None, ephemeral: false }
+        Self {
+            size: size(),
+            class_name: None,
+            reclaim: Reclaim::default(),
+            restore: None,
+            ephemeral: false,
+        }
     }
 }
 

@@ -15,19 +15,23 @@ mod user;
 
 pub use applied::{AppliedStatus, BrokerRef, DeletionPolicy};
 pub use broker::{
-    Backup, Broker, BrokerSpec, BrokerStatus, BrokerTls, Flush, Reclaim, Restore, Retention, Storage, TlsMode,
+    Backup, Broker, BrokerSpec, BrokerStatus, BrokerTls, Flush, Reclaim, Restore, Retention,
+    Storage, TlsMode,
 };
 pub use condition::{Condition, ConditionStatus, ConditionType, Reason, Told};
 pub use consumer_group::{
-    ConsumerGroup, ConsumerGroupSpec, GroupCounts, GroupDeletionPolicy, GroupStatus, Leases, Retry, RetryExponential,
+    ConsumerGroup, ConsumerGroupSpec, GroupCounts, GroupDeletionPolicy, GroupStatus, Leases, Retry,
+    RetryExponential,
 };
 pub use pods::{ImagePullPolicy, PodOverrides, PodState, Resources};
 pub use proxy::{
-    Autoscaling, Batch, InjectedStatus, Injection, Proxy, ProxyService, ProxySpec, ProxyStatus, ProxyTls, Renewal,
-    ServiceType, Shutdown, ShutdownPolicy,
+    Autoscaling, Batch, InjectedStatus, Injection, Proxy, ProxyService, ProxySpec, ProxyStatus,
+    ProxyTls, Renewal, ServiceType, Shutdown, ShutdownPolicy,
 };
 pub use topic::{MessageType, Permission, Topic, TopicRetention, TopicSpec};
-pub use user::{ProxyRef, SecretRef, User, UserAction, UserDecision, UserPermission, UserSpec, UserStatus};
+pub use user::{
+    ProxyRef, SecretRef, User, UserAction, UserDecision, UserPermission, UserSpec, UserStatus,
+};
 
 /// The group of all kinds.
 pub const GROUP: &str = "waybill.dev";

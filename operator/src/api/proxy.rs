@@ -58,7 +58,10 @@ pub struct ProxySpec {
     pub broker_ref: Option<BrokerRef>,
     /// Name servers of Apache RocketMQ, or brokers that are not of this cluster, each host:port. Every one is asked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 32), inner(length(max = 255), regex(pattern = r"^[^\s;,]+:[0-9]{1,5}$")))]
+    #[schemars(
+        length(min = 1, max = 32),
+        inner(length(max = 255), regex(pattern = r"^[^\s;,]+:[0-9]{1,5}$"))
+    )]
     pub name_servers: Option<Vec<String>>,
     /// The Service that clients connect to.
     #[serde(default)]
@@ -405,7 +408,11 @@ fn release() -> ShutdownPolicy {
 
 impl Default for Shutdown {
     fn default() -> Self {
-        Self { policy: ShutdownPolicy::default(), grace_seconds: grace_seconds(), notice_seconds: notice_seconds() }
+        Self {
+            policy: ShutdownPolicy::default(),
+            grace_seconds: grace_seconds(),
+            notice_seconds: notice_seconds(),
+        }
     }
 }
 
@@ -428,7 +435,8 @@ impl Injection {
     #[must_use]
     pub fn allows(&self, home: &str, namespace: &str) -> bool {
         self.enabled
-            && (home == namespace || self.namespaces.iter().any(|allowed| allowed == "*" || allowed == namespace))
+            && (home == namespace
+                || self.namespaces.iter().any(|allowed| allowed == "*" || allowed == namespace))
     }
 }
 

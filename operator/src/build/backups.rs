@@ -20,7 +20,10 @@ const HOUR_MS: i64 = 3_600_000;
 /// What Kubernetes calls a snapshot of a volume. Not every cluster has them.
 #[must_use]
 pub fn snapshots() -> ApiResource {
-    ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(GROUP, "v1", "VolumeSnapshot"), "volumesnapshots")
+    ApiResource::from_gvk_with_plural(
+        &GroupVersionKind::gvk(GROUP, "v1", "VolumeSnapshot"),
+        "volumesnapshots",
+    )
 }
 
 /// The labels by which the snapshots of a Broker are found.
@@ -42,30 +45,52 @@ pub struct Plan {
 
 /// Plans the backups of `broker`, which has so many `brokers`, where `there` are its snapshots.
 #[must_use]
-pub fn plan(broker: &Broker, backup: &Backup, brokers: i32, there: &[DynamicObject], now_ms: i64) -> Plan {
+pub fn plan(
+    broker: &Broker,
+    backup: &Backup,
+    brokers: i32,
+    there: &[DynamicObject],
+    now_ms: i64,
+) -> Plan {
     let mut by_backup: BTreeMap<&str, Vec<&DynamicObject>> = BTreeMap::new();
     for snapshot in there {
         if let Some(name) = snapshot.labels().get(BACKUP) {
             by_backup.entry(name).or_default().push(snapshot);
         }
     }
-    let newest = by_backup.values().flatten().filter_map(|snapshot| snapshot.creation_timestamp()).max();
-    let due = newest.is_none_or(|at| now_ms - at.0.as_millisecond() >= i64::from(backup.every_hours) * HOUR_MS);
-    let whole = |snapshots: &Vec<&DynamicObject>| snapshots.iter().all(|it| it.data["status"]["readyToUse"] == true);
+    let newest =
+        by_backup.values().flatten().filter_map(|snapshot| snapshot.creation_timestamp()).max();
+    let due = newest
+        .is_none_or(|at| now_ms - at.0.as_millisecond() >= i64::from(backup.every_hours) * HOUR_MS);
+    let whole = |snapshots: &Vec<&DynamicObject>| {
+        snapshots.iter().all(|it| it.data["status"]["readyToUse"] == true)
+    };
     // Those that are not whole do not count, so a storage that fails does not push the good ones out.
-    let kept: Vec<&str> = by_backup.iter().filter(|(_, it)| whole(it)).map(|(name, _)| *name).collect();
-    let oldest = usize::try_from(backup.keep).ok().and_then(|keep| kept.len().checked_sub(keep)).and_then(|at| kept.get(at));
+    let kept: Vec<&str> =
+        by_backup.iter().filter(|(_, it)| whole(it)).map(|(name, _)| *name).collect();
+    let oldest = usize::try_from(backup.keep)
+        .ok()
+        .and_then(|keep| kept.len().checked_sub(keep))
+        .and_then(|at| kept.get(at));
     let gone = by_backup.iter().filter(|(name, _)| oldest.is_some_and(|oldest| *name < oldest));
-    let error = |it: &&DynamicObject| it.data["status"]["error"]["message"].as_str().map(str::to_owned);
+    let error =
+        |it: &&DynamicObject| it.data["status"]["error"]["message"].as_str().map(str::to_owned);
     Plan {
-        make: if due { (0..brokers).map(|number| snapshot(broker, backup, number, now_ms)).collect() } else { Vec::new() },
+        make: if due {
+            (0..brokers).map(|number| snapshot(broker, backup, number, now_ms)).collect()
+        } else {
+            Vec::new()
+        },
         delete: gone.flat_map(|(_, snapshots)| snapshots.iter().map(|it| it.name_any())).collect(),
         failure: by_backup.values().next_back().and_then(|newest| newest.iter().find_map(error)),
     }
 }
 
 fn snapshot(broker: &Broker, backup: &Backup, number: i32, now_ms: i64) -> Value {
-    let at = Timestamp::from_millisecond(now_ms).unwrap_or(Timestamp::UNIX_EPOCH).strftime("%Y%m%d-%H%M%S").to_string();
+    let at = Timestamp::from_millisecond(now_ms)
+        .unwrap_or(Timestamp::UNIX_EPOCH)
+        .strftime("%Y%m%d-%H%M%S")
+        .to_string();
     let mut labels = labels_without_owner("broker", OF_BROKER, &broker.name_any());
     labels.insert(BACKUP.to_owned(), at.clone());
     let claim = claim_name(&broker.name_any(), number);
@@ -84,7 +109,11 @@ fn snapshot(broker: &Broker, backup: &Backup, number: i32, now_ms: i64) -> Value
 /// The claims that are to be made from a backup before the first pods of `broker` come: those that are not `there`, as far as the backup has one. `snapshots` are the
 /// names of those that are there.
 #[must_use]
-pub fn claims(broker: &Broker, there: &BTreeSet<String>, snapshots: &BTreeSet<String>) -> Vec<Value> {
+pub fn claims(
+    broker: &Broker,
+    there: &BTreeSet<String>,
+    snapshots: &BTreeSet<String>,
+) -> Vec<Value> {
     let Some(restore) = &broker.spec.storage.restore else { return Vec::new() };
     let claim = |number: i32| {
         let name = claim_name(&broker.name_any(), number);
@@ -101,7 +130,9 @@ pub fn claims(broker: &Broker, there: &BTreeSet<String>, snapshots: &BTreeSet<St
             spec["storageClassName"] = json!(class);
         }
         let labels = labels_without_owner("broker", OF_BROKER, &broker.name_any());
-        Some(json!({ "metadata": { "name": name, "namespace": broker.namespace(), "labels": labels }, "spec": spec }))
+        Some(
+            json!({ "metadata": { "name": name, "namespace": broker.namespace(), "labels": labels }, "spec": spec }),
+        )
     };
     (0..broker.spec.replicas).filter_map(claim).collect()
 }

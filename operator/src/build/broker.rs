@@ -12,10 +12,13 @@ use serde_json::{Value, json};
 
 use super::broker_keys::{self, SHUTDOWN_GRACE};
 use super::{
-    IP_FAMILIES, Images, Invalid, OF_BROKER, Object, RESTART_CONFIGURATION, labels, labels_without_owner, metadata, object, pods,
+    IP_FAMILIES, Images, Invalid, OF_BROKER, Object, RESTART_CONFIGURATION, labels,
+    labels_without_owner, metadata, object, pods,
 };
 use crate::api::{Broker, Flush, ImagePullPolicy, Reclaim, TlsMode};
-use crate::place::{BROKER_ADMIN_PORT, REMOTING_PORT, broker_host, broker_name, broker_set, cluster_name};
+use crate::place::{
+    BROKER_ADMIN_PORT, REMOTING_PORT, broker_host, broker_name, broker_set, cluster_name,
+};
 use crate::{hash, quantity};
 
 const CONFIGURATION_DIR: &str = "/etc/waybill";
@@ -63,14 +66,21 @@ pub struct Standing {
 /// The names of the brokers that are to go, if there are so many pods.
 #[must_use]
 pub fn leaving(broker: &Broker, pods: i32) -> Vec<String> {
-    (broker.spec.replicas.max(0)..pods).map(|number| broker_name(&broker.name_any(), number)).collect()
+    (broker.spec.replicas.max(0)..pods)
+        .map(|number| broker_name(&broker.name_any(), number))
+        .collect()
 }
 
 /// The objects of `broker` with so many `replicas`.
 ///
 /// # Errors
 /// The resource asks for what cannot be.
-pub fn broker(broker: &Broker, images: &Images, standing: &Standing, replicas: i32) -> Result<BrokerObjects, Invalid> {
+pub fn broker(
+    broker: &Broker,
+    images: &Images,
+    standing: &Standing,
+    replicas: i32,
+) -> Result<BrokerObjects, Invalid> {
     let set = broker_set(&broker.name_any());
     let labels = labels("broker", &broker.name_any());
     let metadata = metadata(&set, &labels, broker);
@@ -153,8 +163,10 @@ fn configuration(broker: &Broker, standing: &Standing) -> Result<BTreeMap<String
 
 /// Three quarters of the size: a broker sees the free space of its node and not the limit of its directory, and the kubelet evicts a pod that exceeds it, messages and all.
 fn ephemeral_log_bytes(broker: &Broker, all: &BTreeMap<String, Value>) -> i64 {
-    let segment = all.get("mappedFileSizeCommitLog").and_then(Value::as_i64).unwrap_or(SEGMENT_BYTES);
-    let bytes = quantity::parse(&broker.spec.storage.size).map_or(0, |thousandths| thousandths / 1_000 * 3 / 4);
+    let segment =
+        all.get("mappedFileSizeCommitLog").and_then(Value::as_i64).unwrap_or(SEGMENT_BYTES);
+    let bytes = quantity::parse(&broker.spec.storage.size)
+        .map_or(0, |thousandths| thousandths / 1_000 * 3 / 4);
     i64::try_from(bytes).unwrap_or(i64::MAX).min(1 << 60).max(segment.saturating_mul(4))
 }
 
@@ -179,7 +191,8 @@ fn fits_together(all: &BTreeMap<String, Value>) -> Result<(), Invalid> {
 
 /// As it is in the file: JSON, which is YAML, a key on each line.
 fn text_of(configuration: &BTreeMap<String, Value>) -> String {
-    let lines: Vec<String> = configuration.iter().map(|(key, value)| format!("  {}: {value}", json!(key))).collect();
+    let lines: Vec<String> =
+        configuration.iter().map(|(key, value)| format!("  {}: {value}", json!(key))).collect();
     format!("{{\n{}\n}}\n", lines.join(",\n"))
 }
 
@@ -240,12 +253,12 @@ fn stateful_set(
             Reclaim::Retain => "Retain",
             Reclaim::Delete => "Delete",
         };
-        stateful_set["persistentVolumeClaimRetentionPolicy"] = json!({ "whenDeleted": reclaim, "whenScaled": reclaim });
+        stateful_set["persistentVolumeClaimRetentionPolicy"] =
+            json!({ "whenDeleted": reclaim, "whenScaled": reclaim });
         // Claims have no owner where volumes are retained.
         let new = labels_without_owner("broker", OF_BROKER, &broker.name_any());
         let labels = standing.volume_labels.as_ref().unwrap_or(&new);
-        stateful_set["volumeClaimTemplates"] =
-            json!([{ "metadata": { "name": "data", "labels": labels }, "spec": claim(broker, standing)? }]);
+        stateful_set["volumeClaimTemplates"] = json!([{ "metadata": { "name": "data", "labels": labels }, "spec": claim(broker, standing)? }]);
     }
     Ok(stateful_set)
 }
@@ -271,15 +284,24 @@ fn container(broker: &Broker, images: &Images, standing: &Standing) -> Result<Va
     let spec = &broker.spec;
     let image = spec.image.as_ref().unwrap_or(&images.broker);
     if image.is_empty() {
-        return Err(Invalid::new("spec.image", "is absent, and the operator was started without --broker-image"));
+        return Err(Invalid::new(
+            "spec.image",
+            "is absent, and the operator was started without --broker-image",
+        ));
     }
     let policy: ImagePullPolicy = spec.image_pull_policy.unwrap_or(images.pull_policy);
     let namespace = broker.namespace().unwrap_or_default();
     let host = spec.announced_host.clone().unwrap_or_else(|| {
-        broker_host(&namespace, &broker.name_any(), 0).replacen(&broker_name(&broker.name_any(), 0), "{pod}", 1)
+        broker_host(&namespace, &broker.name_any(), 0).replacen(
+            &broker_name(&broker.name_any(), 0),
+            "{pod}",
+            1,
+        )
     });
     if host.contains(':') && host.parse::<Ipv6Addr>().is_err() {
-        let reason = format!("is {host:?}, neither a name nor an address; its port is always {REMOTING_PORT}");
+        let reason = format!(
+            "is {host:?}, neither a name nor an address; its port is always {REMOTING_PORT}"
+        );
         return Err(Invalid::new("spec.announcedHost", reason));
     }
     let mut container = json!({
@@ -315,7 +337,10 @@ fn container(broker: &Broker, images: &Images, standing: &Standing) -> Result<Va
     {
         mounts.push(json!({ "name": "tls", "mountPath": TLS_DIR, "readOnly": true }));
     }
-    if let Some(resources) = pods::resources("spec.resources", &pods::with_quotas(&spec.resources, &standing.quotas, &RESOURCES))? {
+    if let Some(resources) = pods::resources(
+        "spec.resources",
+        &pods::with_quotas(&spec.resources, &standing.quotas, &RESOURCES),
+    )? {
         container["resources"] = resources;
     }
     Ok(container)

@@ -55,7 +55,10 @@ pub const KEYS: [Key; 37] = [
     elsewhere("diskMaxUsedSpaceRatio", "say it with spec.retention.diskMaxPercent", true),
     elsewhere("logBytesMax", "say it with spec.retention.logBytesMax", true),
     dynamic("autoCreateTopicEnable", Takes::Bool),
-    dynamic("autoCreateTopicMessageType", Takes::Word(&["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"])),
+    dynamic(
+        "autoCreateTopicMessageType",
+        Takes::Word(&["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"]),
+    ),
     dynamic("autoCreateSubscriptionGroup", Takes::Bool),
     dynamic("defaultTopicQueueNums", Takes::Number(1, 1024)),
     dynamic("maxMessageSize", Takes::Number(1, 15 << 20)),
@@ -103,18 +106,28 @@ pub(super) fn is_dynamic(name: &str) -> bool {
 pub(super) fn check(name: &str, value: &Value) -> Result<(), Invalid> {
     let refused = |reason: String| Err(Invalid::new(format!("spec.configuration.{name}"), reason));
     let Some(key) = KEYS.iter().find(|key| key.name == name) else {
-        return refused("is no key of the broker; docs/configuration-broker.md lists all".to_owned());
+        return refused(
+            "is no key of the broker; docs/configuration-broker.md lists all".to_owned(),
+        );
     };
     let number = value.as_i64();
     match key.takes {
         Takes::Elsewhere(instead) => refused(format!("cannot be set here: {instead}")),
-        Takes::Number(low, high) if number.is_some_and(|number| (low..=high).contains(&number)) => Ok(()),
-        Takes::ZeroOr(low, high) if number.is_some_and(|is| is == 0 || (low..=high).contains(&is)) => Ok(()),
+        Takes::Number(low, high) if number.is_some_and(|number| (low..=high).contains(&number)) => {
+            Ok(())
+        }
+        Takes::ZeroOr(low, high)
+            if number.is_some_and(|is| is == 0 || (low..=high).contains(&is)) =>
+        {
+            Ok(())
+        }
         Takes::OneOf(numbers) if number.is_some_and(|number| numbers.contains(&number)) => Ok(()),
         Takes::Bool if value.is_boolean() => Ok(()),
         Takes::Word(words) if value.as_str().is_some_and(|word| words.contains(&word)) => Ok(()),
         Takes::Number(low, high) => refused(format!("is {value}, allowed are {low} to {high}")),
-        Takes::ZeroOr(low, high) => refused(format!("is {value}, allowed are 0 and {low} to {high}")),
+        Takes::ZeroOr(low, high) => {
+            refused(format!("is {value}, allowed are 0 and {low} to {high}"))
+        }
         Takes::OneOf(numbers) => refused(format!("is {value}, allowed are {numbers:?}")),
         Takes::Bool => refused(format!("is {value}, allowed are true and false")),
         Takes::Word(words) => refused(format!("is {value}, allowed are {}", words.join(", "))),

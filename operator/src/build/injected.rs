@@ -9,7 +9,10 @@ use serde_json::{Value, json};
 use super::proxy::{image, pull_policy};
 use super::proxy_configuration::configuration;
 use super::users::users_elsewhere;
-use super::{Configuration, INSTANCE, Images, Invalid, OF_PROXY, Object, Role, Sources, labels_without_owner, object, pods};
+use super::{
+    Configuration, INSTANCE, Images, Invalid, OF_PROXY, Object, Role, Sources,
+    labels_without_owner, object, pods,
+};
 use crate::api::{Proxy, Resources};
 use crate::place::{CONFIGURATION_DIR, SIDECAR_FILE, injected_configuration};
 
@@ -93,9 +96,11 @@ pub fn sidecar(
     let name = injected_configuration(&home, &proxy.name_any(), namespace);
     // Where nobody is asked yet the users may come later: the volume of a pod cannot be changed, and a sidecar that started again would look
     // for them in vain. Where they are asked for, the pod waits for them.
-    let users = json!({ "name": users_elsewhere(proxy, namespace), "optional": !proxy.asks_for_users() });
+    let users =
+        json!({ "name": users_elsewhere(proxy, namespace), "optional": !proxy.asks_for_users() });
     let sources = json!([{ "configMap": { "name": name } }, { "secret": users }]);
-    let volume = json!({ "name": SIDECAR, "projected": { "sources": sources, "defaultMode": 0o444 } });
+    let volume =
+        json!({ "name": SIDECAR, "projected": { "sources": sources, "defaultMode": 0o444 } });
     Ok(Sidecar {
         container,
         volume,
@@ -109,7 +114,11 @@ pub fn sidecar(
 ///
 /// # Errors
 /// The resource asks for what a sidecar would refuse.
-pub fn injected(proxy: &Proxy, namespace: &str, sources: &Sources) -> Result<(Object, Configuration), Invalid> {
+pub fn injected(
+    proxy: &Proxy,
+    namespace: &str,
+    sources: &Sources,
+) -> Result<(Object, Configuration), Invalid> {
     let configuration = configuration(proxy, Role::Injected, sources)?;
     let home = proxy.namespace().unwrap_or_default();
     let mut labels = labels_without_owner(INJECTION, OF_PROXY, &proxy.name_any());

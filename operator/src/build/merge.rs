@@ -19,15 +19,20 @@ pub(super) fn under(ours: Value, said: &Value) -> Value {
             Value::Object(ours)
         }
         (Value::Array(ours), Value::Array(said)) => {
-            let Some(key) = KEYS.into_iter().find(|key| ours.iter().chain(said).all(|item| item.get(*key).is_some())) else {
+            let Some(key) = KEYS
+                .into_iter()
+                .find(|key| ours.iter().chain(said).all(|item| item.get(*key).is_some()))
+            else {
                 return Value::Array(ours);
             };
             let same = |one: &Value, other: &Value| one.get(key) == other.get(key);
-            let further: Vec<Value> = said.iter().filter(|item| !ours.iter().any(|it| same(it, item))).cloned().collect();
-            let joined = ours.into_iter().map(|item| match said.iter().find(|it| same(it, &item)) {
-                Some(said) => under(item, said),
-                None => item,
-            });
+            let further: Vec<Value> =
+                said.iter().filter(|item| !ours.iter().any(|it| same(it, item))).cloned().collect();
+            let joined =
+                ours.into_iter().map(|item| match said.iter().find(|it| same(it, &item)) {
+                    Some(said) => under(item, said),
+                    None => item,
+                });
             Value::Array(joined.chain(further).collect())
         }
         (ours, _said) => ours,

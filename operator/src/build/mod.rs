@@ -5,8 +5,8 @@ mod broker;
 mod broker_keys;
 mod injected;
 mod merge;
-mod policies;
 pub(crate) mod pods;
+mod policies;
 mod proxy;
 mod proxy_configuration;
 pub mod users;
@@ -22,11 +22,14 @@ use crate::api::{FIELD_MANAGER, ImagePullPolicy};
 pub use broker::{BrokerObjects, Standing, broker, leaving};
 pub use broker_keys::{KEYS as BROKER_KEYS, Key as BrokerKey, Takes as BrokerKeyTakes};
 pub use injected::{
-    ENDPOINTS, INJECT, INJECT_NAMESPACE, INJECTION, PROXY_NAMESPACE, SIDECAR, Sidecar, UNUSED_SINCE, injected, proxy_of, sidecar,
+    ENDPOINTS, INJECT, INJECT_NAMESPACE, INJECTION, PROXY_NAMESPACE, SIDECAR, Sidecar,
+    UNUSED_SINCE, injected, proxy_of, sidecar,
 };
 pub use policies::{Policies, uses};
 pub use proxy::{PROXY, ProxyObjects, proxy};
-pub use proxy_configuration::{Authorities, BROKER_AUTHORITIES, Configuration, Role, Sources, configuration};
+pub use proxy_configuration::{
+    Authorities, BROKER_AUTHORITIES, Configuration, Role, Sources, configuration,
+};
 
 /// The label whose value says that the operator made an object.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
@@ -110,7 +113,8 @@ pub fn labels_without_owner(component: &str, of: &str, name: &str) -> BTreeMap<S
 /// [`labels`] as `kubectl get -l` and list requests take them.
 #[must_use]
 pub fn selector(component: &str, instance: &str) -> String {
-    let pairs: Vec<String> = labels(component, instance).iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let pairs: Vec<String> =
+        labels(component, instance).iter().map(|(key, value)| format!("{key}={value}")).collect();
     pairs.join(",")
 }
 

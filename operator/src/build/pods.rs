@@ -14,7 +14,8 @@ pub(super) const USER: i64 = 65_532;
 
 /// As the restricted Pod Security Standard wants it, with what is said beside. The user is that of the image, or the cluster's choice.
 pub(super) fn pod_security(said: Option<&Value>) -> Value {
-    let mut security = json!({ "runAsNonRoot": true, "seccompProfile": { "type": "RuntimeDefault" } });
+    let mut security =
+        json!({ "runAsNonRoot": true, "seccompProfile": { "type": "RuntimeDefault" } });
     for (name, value) in said.and_then(Value::as_object).into_iter().flatten() {
         security[name] = value.clone();
     }
@@ -29,7 +30,11 @@ pub(super) fn pod_security_with_volumes(said: Option<&Value>, images: &Images) -
 
 /// The Secrets with which the images of a resource are pulled.
 pub(super) fn pull_secrets(pod: &PodOverrides, images: &Images) -> Vec<String> {
-    let said = if pod.image_pull_secrets.is_empty() { &images.pull_secrets } else { &pod.image_pull_secrets };
+    let said = if pod.image_pull_secrets.is_empty() {
+        &images.pull_secrets
+    } else {
+        &pod.image_pull_secrets
+    };
     said.clone()
 }
 
@@ -67,7 +72,10 @@ pub(crate) fn resources(field: &str, resources: &Resources) -> Result<Option<Val
                 .ok_or_else(|| Invalid::new(field(), format!("is {amount:?}, no amount")))?;
             let least = resources.requests.get(name).and_then(|request| quantity::parse(request));
             if which == "limits" && least.is_some_and(|least| least > value) {
-                return Err(Invalid::new(field(), format!("is {amount}, less than what is requested")));
+                return Err(Invalid::new(
+                    field(),
+                    format!("is {amount}, less than what is requested"),
+                ));
             }
         }
         if !amounts.is_empty() {
@@ -82,12 +90,17 @@ pub(super) type Defaults = [(&'static str, &'static str, &'static str); 2];
 
 /// Returns `said` with what the quotas of the namespace want to be said: the API server refuses pods that do not. `quotas` are the names of what they limit, such
 /// as `limits.cpu`.
-pub(super) fn with_quotas(said: &Resources, quotas: &BTreeSet<String>, defaults: &Defaults) -> Resources {
+pub(super) fn with_quotas(
+    said: &Resources,
+    quotas: &BTreeSet<String>,
+    defaults: &Defaults,
+) -> Resources {
     let mut all = said.clone();
     for (name, request, limit) in defaults {
         let said_request = said.requests.get(*name);
         if quotas.contains(&format!("limits.{name}")) && !said.limits.contains_key(*name) {
-            let least = said_request.filter(|least| quantity::parse(least) > quantity::parse(limit));
+            let least =
+                said_request.filter(|least| quantity::parse(least) > quantity::parse(limit));
             all.limits.insert((*name).to_owned(), least.map_or((*limit).to_owned(), Clone::clone));
         }
         let wanted = quotas.contains(&format!("requests.{name}")) || quotas.contains(*name);
@@ -100,7 +113,11 @@ pub(super) fn with_quotas(said: &Resources, quotas: &BTreeSet<String>, defaults:
 }
 
 /// A budget that lets one pod go at a time, or as many as are said. `unready_may_go`: pods that are not ready never hold up the drain of a node; their data is elsewhere.
-pub(super) fn budget(labels: &BTreeMap<String, String>, pod: &PodOverrides, unready_may_go: bool) -> Value {
+pub(super) fn budget(
+    labels: &BTreeMap<String, String>,
+    pod: &PodOverrides,
+    unready_may_go: bool,
+) -> Value {
     let policy = if unready_may_go { "AlwaysAllow" } else { "IfHealthyBudget" };
     json!({ "spec": {
         "maxUnavailable": pod.max_unavailable.unwrap_or(1),
@@ -153,7 +170,8 @@ pub(crate) fn override_pod(template: &mut Value, pod: &PodOverrides, images: &Im
     if let Some(class) = &pod.priority_class_name {
         spec["priorityClassName"] = json!(class);
     }
-    let secrets: Vec<Value> = pull_secrets(pod, images).iter().map(|name| json!({ "name": name })).collect();
+    let secrets: Vec<Value> =
+        pull_secrets(pod, images).iter().map(|name| json!({ "name": name })).collect();
     if !secrets.is_empty() {
         spec["imagePullSecrets"] = json!(secrets);
     }

@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 
 use super::{INJECT, INJECT_NAMESPACE, Object, PROXY, labels, metadata, object};
 use crate::api::{Broker, FIELD_MANAGER, Proxy};
-use crate::place::{BROKER_ADMIN_PORT, REMOTING_PORT, SIDECAR_ADMIN_PORT, SIDECAR_PORT, broker_set, proxy_name};
+use crate::place::{
+    BROKER_ADMIN_PORT, REMOTING_PORT, SIDECAR_ADMIN_PORT, SIDECAR_PORT, broker_set, proxy_name,
+};
 
 /// The label that Kubernetes gives each namespace.
 const NAMESPACE: &str = "kubernetes.io/metadata.name";
@@ -51,7 +53,10 @@ impl Policies {
             "policyTypes": ["Ingress", "Egress"],
             "ingress": [port(REMOTING_PORT, &from), self.admin(BROKER_ADMIN_PORT)],
         });
-        object::<NetworkPolicy>(&metadata(&broker_set(&broker.name_any()), &labels, broker), json!({ "spec": spec }))
+        object::<NetworkPolicy>(
+            &metadata(&broker_set(&broker.name_any()), &labels, broker),
+            json!({ "spec": spec }),
+        )
     }
 
     /// The policy of a Proxy.
@@ -63,7 +68,10 @@ impl Policies {
             "policyTypes": ["Ingress"],
             "ingress": [port(SIDECAR_PORT, &self.proxies_from), self.admin(SIDECAR_ADMIN_PORT)],
         });
-        object::<NetworkPolicy>(&metadata(&proxy_name(&proxy.name_any()), &labels, proxy), json!({ "spec": spec }))
+        object::<NetworkPolicy>(
+            &metadata(&proxy_name(&proxy.name_any()), &labels, proxy),
+            json!({ "spec": spec }),
+        )
     }
 
     fn operator(&self) -> Value {
@@ -90,7 +98,9 @@ pub fn uses(proxy: &Proxy, broker: &Broker) -> bool {
     let named = |address: &String| {
         let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
         let host = format!(".{host}");
-        host.contains(&format!("{known}.")) || host.ends_with(&known) || (near && host.ends_with(&format!(".{set}")))
+        host.contains(&format!("{known}."))
+            || host.ends_with(&known)
+            || (near && host.ends_with(&format!(".{set}")))
     };
     (near && proxy.spec.broker_ref.as_ref().is_some_and(|broker_ref| broker_ref.name == name))
         || proxy.spec.name_servers.iter().flatten().any(named)
@@ -113,7 +123,8 @@ fn sidecars(proxy: &Proxy) -> Vec<Value> {
 
 /// Pods with these labels, of one namespace or of all.
 fn peer(namespace: Option<&str>, labels: &Value) -> Value {
-    let namespaces = namespace.map_or_else(|| json!({}), |name| json!({ "matchLabels": { NAMESPACE: name } }));
+    let namespaces =
+        namespace.map_or_else(|| json!({}), |name| json!({ "matchLabels": { NAMESPACE: name } }));
     json!({ "namespaceSelector": namespaces, "podSelector": { "matchLabels": labels } })
 }
 

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use super::proxy_configuration::{TLS_DIR, configuration};
 use super::users::{USERS_DIRECTORY, users_secret};
 use super::{
-    Configuration, IP_FAMILIES, Images, Invalid, Object, RESTART_CONFIGURATION, Role, Sources, labels, metadata,
-    object, pods,
+    Configuration, IP_FAMILIES, Images, Invalid, Object, RESTART_CONFIGURATION, Role, Sources,
+    labels, metadata, object, pods,
 };
 use crate::api::{Proxy, Resources};
 use crate::place::{CONFIGURATION_DIR, SIDECAR_ADMIN_PORT, SIDECAR_FILE, SIDECAR_PORT, proxy_name};
@@ -57,7 +57,8 @@ pub fn proxy(
     let labels = labels(PROXY, &proxy.name_any());
     let metadata = metadata(&name, &labels, proxy);
     let configuration = configuration(proxy, Role::Shared, sources)?;
-    let autoscaler = object::<HorizontalPodAutoscaler>(&metadata, json!({ "spec": autoscaler(proxy, &name) }));
+    let autoscaler =
+        object::<HorizontalPodAutoscaler>(&metadata, json!({ "spec": autoscaler(proxy, &name) }));
     let mut objects = vec![
         object::<ServiceAccount>(&metadata, json!({ "automountServiceAccountToken": false })),
         object::<ConfigMap>(&metadata, json!({ "data": configuration.data() })),
@@ -123,8 +124,10 @@ fn autoscaler(proxy: &Proxy, name: &str) -> Value {
     if let Some(autoscaling) = &proxy.spec.autoscaling {
         spec["minReplicas"] = json!(autoscaling.min_replicas);
         spec["maxReplicas"] = json!(autoscaling.max_replicas);
-        let target = json!({ "type": "Utilization", "averageUtilization": autoscaling.cpu_percent });
-        spec["metrics"] = json!([{ "type": "Resource", "resource": { "name": "cpu", "target": target } }]);
+        let target =
+            json!({ "type": "Utilization", "averageUtilization": autoscaling.cpu_percent });
+        spec["metrics"] =
+            json!([{ "type": "Resource", "resource": { "name": "cpu", "target": target } }]);
     }
     spec
 }
@@ -138,14 +141,17 @@ fn deployment(
     quotas: &BTreeSet<String>,
 ) -> Result<Value, Invalid> {
     let mut volumes = vec![json!({ "name": "configuration", "configMap": { "name": name } })];
-    let mut mounts = vec![json!({ "name": "configuration", "mountPath": CONFIGURATION_DIR, "readOnly": true })];
+    let mut mounts =
+        vec![json!({ "name": "configuration", "mountPath": CONFIGURATION_DIR, "readOnly": true })];
     if let Some(tls) = &proxy.spec.tls {
         volumes.push(json!({ "name": "tls", "secret": { "secretName": tls.secret_name } }));
         mounts.push(json!({ "name": "tls", "mountPath": TLS_DIR, "readOnly": true }));
     }
     if proxy.asks_for_users() {
         // Not optional: a proxy that cannot ask lets nobody in, and the operator writes it in a moment.
-        volumes.push(json!({ "name": "users", "secret": { "secretName": users_secret(&proxy.name_any()) } }));
+        volumes.push(
+            json!({ "name": "users", "secret": { "secretName": users_secret(&proxy.name_any()) } }),
+        );
         mounts.push(json!({ "name": "users", "mountPath": USERS_DIRECTORY, "readOnly": true }));
     }
     let mut container = json!({
@@ -167,7 +173,10 @@ fn deployment(
         "readinessProbe": pods::probe("/readyz", 1, 2),
         "volumeMounts": mounts,
     });
-    if let Some(resources) = pods::resources("spec.resources", &pods::with_quotas(&requested(proxy), quotas, &RESOURCES))? {
+    if let Some(resources) = pods::resources(
+        "spec.resources",
+        &pods::with_quotas(&requested(proxy), quotas, &RESOURCES),
+    )? {
         container["resources"] = resources;
     }
     let mut template = json!({

@@ -24,7 +24,10 @@ const ELSEWHERE: [(&str, &str); 23] = [
     ("grpcServerHost", "the operator decides it"),
     ("grpcServerPort", "the operator decides it; for injected sidecars it is spec.injection.port"),
     ("adminServerHost", "the operator decides it"),
-    ("adminServerPort", "the operator decides it; for injected sidecars it is spec.injection.adminPort"),
+    (
+        "adminServerPort",
+        "the operator decides it; for injected sidecars it is spec.injection.adminPort",
+    ),
     ("tlsCertPath", "it is said by spec.tls"),
     ("tlsKeyPath", "it is said by spec.tls"),
     ("tlsClientTrustCertPath", "it is spec.tls of the Broker"),
@@ -35,7 +38,10 @@ const ELSEWHERE: [(&str, &str); 23] = [
     ("shutdownNoticeSeconds", "it is spec.shutdown.noticeSeconds"),
     ("shutdownPolicy", "it is spec.shutdown.policy and spec.injection.shutdownPolicy"),
     ("enableProxyAutoRenew", "it is spec.renewal.enableProxyAutoRenew"),
-    ("enableGrpcChannelReceiptHandleRenew", "it is spec.renewal.enableGrpcChannelReceiptHandleRenew"),
+    (
+        "enableGrpcChannelReceiptHandleRenew",
+        "it is spec.renewal.enableGrpcChannelReceiptHandleRenew",
+    ),
     ("defaultInvisibleTimeMills", "it is spec.renewal.defaultInvisibleTimeMills"),
     ("renewAheadTimeMillis", "it is spec.renewal.renewAheadTimeMillis"),
     ("renewMaxTimeMillis", "it is spec.renewal.renewMaxTimeMillis"),
@@ -97,14 +103,21 @@ pub struct Configuration {
 ///
 /// # Errors
 /// The resource asks for what a sidecar would refuse.
-pub fn configuration(proxy: &Proxy, role: Role, sources: &Sources) -> Result<Configuration, Invalid> {
+pub fn configuration(
+    proxy: &Proxy,
+    role: Role,
+    sources: &Sources,
+) -> Result<Configuration, Invalid> {
     let keys = said(proxy, role, sources)?;
     let config: Config = serde_json::from_value(json!(keys))
         .map_err(|error| Invalid::new("spec.configuration", format!("cannot be read: {error}")))?;
-    config.validate().map_err(|invalid| Invalid::new(field(&invalid.key), format!("cannot be: {}", invalid.reason)))?;
+    config.validate().map_err(|invalid| {
+        Invalid::new(field(&invalid.key), format!("cannot be: {}", invalid.reason))
+    })?;
     let lines: String = keys.iter().map(|(key, value)| format!("{key}: {value}\n")).collect();
     let whose = format!("{}/{}", proxy.namespace().unwrap_or_default(), proxy.name_any());
-    let text = format!("# Made by waybill-operator from Proxy {whose}; edits are put back.\n{lines}");
+    let text =
+        format!("# Made by waybill-operator from Proxy {whose}; edits are put back.\n{lines}");
     // Only what differs from the default, so that a new key of a later version restarts nobody.
     let at_start: Vec<String> = Config::keys()
         .into_iter()
@@ -116,7 +129,12 @@ pub fn configuration(proxy: &Proxy, role: Role, sources: &Sources) -> Result<Con
         Some(Authorities::These(text)) => Some(text.clone()),
         _none => None,
     };
-    Ok(Configuration { hash: hash::of(&text), at_start: hash::of(&at_start.concat()), text, authorities })
+    Ok(Configuration {
+        hash: hash::of(&text),
+        at_start: hash::of(&at_start.concat()),
+        text,
+        authorities,
+    })
 }
 
 impl Configuration {
@@ -132,7 +150,8 @@ fn said(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap<String,
     let spec = &proxy.spec;
     let mut keys: BTreeMap<String, Value> = BTreeMap::new();
     if spec.broker_ref.is_some() && spec.configuration.contains_key("tlsEnable") {
-        let reason = "cannot be set together with spec.brokerRef: it follows spec.tls of the Broker";
+        let reason =
+            "cannot be set together with spec.brokerRef: it follows spec.tls of the Broker";
         return Err(Invalid::new("spec.configuration.tlsEnable", reason));
     }
     for (key, value) in &spec.configuration {
@@ -146,7 +165,10 @@ fn said(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap<String,
     }
     let batch = [
         ("enableBatchAck", spec.batch.enable_batch_ack.map(Value::from)),
-        ("enableBatchChangeInvisibleTime", spec.batch.enable_batch_change_invisible_time.map(Value::from)),
+        (
+            "enableBatchChangeInvisibleTime",
+            spec.batch.enable_batch_change_invisible_time.map(Value::from),
+        ),
         ("batchChangeInvisibleTimeMaxNum", spec.batch.max_entries.map(Value::from)),
     ];
     for (key, value) in batch {
@@ -166,7 +188,10 @@ fn said(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap<String,
         Some(Authorities::Anybody) => set("tlsEnable", json!(true)),
         Some(Authorities::These(_)) => {
             set("tlsEnable", json!(true));
-            set("tlsClientTrustCertPath", json!(format!("{CONFIGURATION_DIR}/{BROKER_AUTHORITIES}")));
+            set(
+                "tlsClientTrustCertPath",
+                json!(format!("{CONFIGURATION_DIR}/{BROKER_AUTHORITIES}")),
+            );
         }
     }
     set("grpcShutdownTimeSeconds", json!(spec.shutdown.grace_seconds));
@@ -215,11 +240,14 @@ fn check(key: &str, value: &Value) -> Result<(), Invalid> {
         return Err(Invalid::new(field(), format!("cannot be set: {instead}")));
     }
     let Some(known) = Config::keys().into_iter().find(|known| known.name == key) else {
-        return Err(Invalid::new(field(), "is unknown: docs/configuration-sidecar.md lists all keys"));
+        return Err(Invalid::new(
+            field(),
+            "is unknown: docs/configuration-sidecar.md lists all keys",
+        ));
     };
-    serde_json::from_value::<Config>(json!({ key: value }))
-        .map(drop)
-        .map_err(|_error| Invalid::new(field(), format!("cannot be {value}; use {}", known.allowed)))
+    serde_json::from_value::<Config>(json!({ key: value })).map(drop).map_err(|_error| {
+        Invalid::new(field(), format!("cannot be {value}; use {}", known.allowed))
+    })
 }
 
 /// The field of the resource that says a key.
@@ -229,7 +257,10 @@ fn field(key: &str) -> String {
         "grpcShutdownTimeSeconds" => "spec.shutdown.graceSeconds".to_owned(),
         "shutdownNoticeSeconds" => "spec.shutdown.noticeSeconds".to_owned(),
         "batchChangeInvisibleTimeMaxNum" => "spec.batch.maxEntries".to_owned(),
-        key if ELSEWHERE.iter().any(|(name, instead)| *name == key && instead.contains("spec.renewal.")) => {
+        key if ELSEWHERE
+            .iter()
+            .any(|(name, instead)| *name == key && instead.contains("spec.renewal.")) =>
+        {
             format!("spec.renewal.{key}")
         }
         key => format!("spec.configuration.{key}"),

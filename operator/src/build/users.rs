@@ -29,7 +29,11 @@ pub fn users_secret(proxy: &str) -> String {
 #[must_use]
 pub fn users_elsewhere(proxy: &Proxy, namespace: &str) -> String {
     let (home, name) = (proxy.namespace().unwrap_or_default(), proxy.name_any());
-    if home == namespace { users_secret(&name) } else { injected_configuration(&home, &name, namespace) }
+    if home == namespace {
+        users_secret(&name)
+    } else {
+        injected_configuration(&home, &name, namespace)
+    }
 }
 
 /// A user with its secret key.
@@ -67,7 +71,8 @@ pub fn concerns(user: &User, proxy: &Proxy) -> bool {
 /// The Users of a Proxy, and each access key once: the older User has it. In the order of their access keys.
 #[must_use]
 pub fn of_proxy<'a>(users: &'a [User], proxy: &Proxy) -> Vec<&'a User> {
-    let mut found: Vec<&User> = users.iter().filter(|user| concerns(user, proxy) && mistake(user).is_none()).collect();
+    let mut found: Vec<&User> =
+        users.iter().filter(|user| concerns(user, proxy) && mistake(user).is_none()).collect();
     found.sort_by_key(|user| age(user));
     let mut taken = BTreeSet::new();
     found.retain(|user| taken.insert(user.access_key()));
@@ -84,7 +89,9 @@ pub fn mistake(user: &User) -> Option<String> {
 }
 
 /// Older ones come first.
-pub(crate) fn age(user: &User) -> (Option<k8s_openapi::apimachinery::pkg::apis::meta::v1::Time>, String) {
+pub(crate) fn age(
+    user: &User,
+) -> (Option<k8s_openapi::apimachinery::pkg::apis::meta::v1::Time>, String) {
     (user.creation_timestamp(), user.name_any())
 }
 
@@ -93,7 +100,8 @@ pub(crate) fn age(user: &User) -> (Option<k8s_openapi::apimachinery::pkg::apis::
 pub fn file(known: &[Known<'_>]) -> String {
     let users: Vec<Value> = known.iter().map(|one| entry(*one)).collect();
     // Without the secret keys: it is shown where they must not be.
-    let named: Vec<_> = known.iter().map(|one| (one.user.uid(), one.user.metadata.generation)).collect();
+    let named: Vec<_> =
+        known.iter().map(|one| (one.user.uid(), one.user.metadata.generation)).collect();
     let file = File { revision: hash::of(&format!("{named:?}")), users };
     // Maps with text as keys can always be written.
     serde_json::to_string(&file).unwrap_or_default()
@@ -109,7 +117,8 @@ pub fn has(file: &str, known: Known<'_>) -> bool {
 /// read.
 #[must_use]
 pub fn owners(known: &[Known<'_>]) -> String {
-    let owners: BTreeMap<String, String> = known.iter().map(|one| (one.user.access_key(), owner(one.user))).collect();
+    let owners: BTreeMap<String, String> =
+        known.iter().map(|one| (one.user.access_key(), owner(one.user))).collect();
     serde_json::to_string(&owners).unwrap_or_default()
 }
 

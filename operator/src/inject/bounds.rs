@@ -88,11 +88,14 @@ impl Bounds {
     pub(super) async fn read(&self, request: Request<Incoming>) -> Result<Question, String> {
         let large = request.body().size_hint().upper().is_none_or(|bytes| bytes > SMALL);
         let place = match large {
-            true => Some(self.large.clone().acquire_owned().await.map_err(|error| error.to_string())?),
+            true => {
+                Some(self.large.clone().acquire_owned().await.map_err(|error| error.to_string())?)
+            }
             false => None,
         };
         let body = Limited::new(request.into_body(), QUESTION_MAX).collect().await;
-        let body = body.map_err(|error| format!("the question cannot be read: {error}"))?.to_bytes();
+        let body =
+            body.map_err(|error| format!("the question cannot be read: {error}"))?.to_bytes();
         Ok(Question { body, _place: place })
     }
 
@@ -129,7 +132,10 @@ mod tests {
         let mut seats: Vec<_> = (0..OF_ONE_ADDRESS).map(|_| bounds.seat(one)).collect();
         assert!(seats.iter().all(Option::is_some));
         assert!(bounds.seat(one).is_none());
-        assert!(bounds.seat(IpAddr::from([0, 0, 0, 0, 0, 0xffff, 0x0a00, 1])).is_none(), "the same in another form");
+        assert!(
+            bounds.seat(IpAddr::from([0, 0, 0, 0, 0, 0xffff, 0x0a00, 1])).is_none(),
+            "the same in another form"
+        );
         assert!(bounds.seat(IpAddr::from([10, 0, 0, 2])).is_some());
         seats.pop();
         assert!(bounds.seat(one).is_some());
@@ -144,8 +150,11 @@ mod tests {
         assert!(is_bounded(many("0,", STRUCTURE_MAX - 1).as_bytes()));
         assert!(!is_bounded(many("0,", STRUCTURE_MAX).as_bytes()));
         assert!(!is_bounded(many("[],", STRUCTURE_MAX / 2).as_bytes()));
-        let text =
-            format!(r#"{{"an annotation": "{}\"{}"}}"#, "{[,:".repeat(STRUCTURE_MAX), "]},:".repeat(STRUCTURE_MAX));
+        let text = format!(
+            r#"{{"an annotation": "{}\"{}"}}"#,
+            "{[,:".repeat(STRUCTURE_MAX),
+            "]},:".repeat(STRUCTURE_MAX)
+        );
         assert!(is_bounded(text.as_bytes()));
     }
 }

@@ -2,8 +2,8 @@
 //! and the authority in two steps, so that nobody meets a certificate of an authority that it has not heard of. Pure but for keys.
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose,
 };
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
@@ -68,7 +68,11 @@ impl Certificates {
     ///
     /// # Errors
     /// No certificate can be made: a defect.
-    pub fn next(kept: Option<&Self>, names: &[String], now_ms: i64) -> Result<Option<Self>, rcgen::Error> {
+    pub fn next(
+        kept: Option<&Self>,
+        names: &[String],
+        now_ms: i64,
+    ) -> Result<Option<Self>, rcgen::Error> {
         let Some(kept) = kept.filter(|kept| kept.can_go_on(names, now_ms)) else {
             return Self::anew(names, now_ms).map(Some);
         };
@@ -101,7 +105,10 @@ impl Certificates {
             .authorities
             .iter()
             .any(|authority| authority.span.made == self.signed_by && authority.span.ends > now_ms);
-        signer && self.names == names && self.serving.ends > now_ms && self.serving.made <= now_ms + DAY_MS
+        signer
+            && self.names == names
+            && self.serving.ends > now_ms
+            && self.serving.made <= now_ms + DAY_MS
     }
 
     fn anew(names: &[String], now_ms: i64) -> Result<Self, rcgen::Error> {
@@ -165,8 +172,10 @@ fn named(name: &str) -> DistinguishedName {
 }
 
 fn lasts(params: &mut CertificateParams, span: Span) {
-    let time =
-        |ms: i64| OffsetDateTime::from_unix_timestamp(ms.div_euclid(1_000)).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let time = |ms: i64| {
+        OffsetDateTime::from_unix_timestamp(ms.div_euclid(1_000))
+            .unwrap_or(OffsetDateTime::UNIX_EPOCH)
+    };
     params.not_before = time(span.made - SKEW_MS);
     params.not_after = time(span.ends);
 }

@@ -40,7 +40,9 @@ pub async fn keep(context: &Context, webhook: &Webhook) -> Result<(), String> {
 /// The certificates in the Secret, made anew where that is due.
 async fn make(context: &Context, webhook: &Webhook) -> Result<Certificates, String> {
     let api: Api<Secret> = Api::namespaced(context.client.clone(), &webhook.namespace);
-    let cannot = |doing: &str, error: kube::Error| format!("cannot {doing} the Secret {}: {error}", webhook.secret);
+    let cannot = |doing: &str, error: kube::Error| {
+        format!("cannot {doing} the Secret {}: {error}", webhook.secret)
+    };
     let live = api.get_opt(&webhook.secret).await.map_err(|error| cannot("read", error))?;
     let kept = live.as_ref().and_then(read);
     let next = Certificates::next(kept.as_ref(), &webhook.names(), context.clock.now_ms())
@@ -55,12 +57,20 @@ async fn make(context: &Context, webhook: &Webhook) -> Result<Certificates, Stri
     }
     let known = secret.metadata.resource_version.is_some();
     secret.metadata.name = Some(webhook.secret.clone());
-    secret.metadata.labels.get_or_insert_default().insert(MANAGED_BY.to_owned(), FIELD_MANAGER.to_owned());
+    secret
+        .metadata
+        .labels
+        .get_or_insert_default()
+        .insert(MANAGED_BY.to_owned(), FIELD_MANAGER.to_owned());
     secret.data = Some(data);
-    let params = PostParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PostParams::default() };
+    let params =
+        PostParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PostParams::default() };
     // With its version: of two that make certificates, one makes them, and the other reads those the next time.
-    let written =
-        if known { api.replace(&webhook.secret, &params, &secret).await } else { api.create(&params, &secret).await };
+    let written = if known {
+        api.replace(&webhook.secret, &params, &secret).await
+    } else {
+        api.create(&params, &secret).await
+    };
     written.map_err(|error| cannot("write", error))?;
     if anew {
         info!(secret = webhook.secret, "the webhook has new certificates");
@@ -92,8 +102,9 @@ async fn trust(context: &Context, webhook: &Webhook, bundle: &str) -> Result<(),
     let Some(name) = &webhook.configuration else { return Ok(()) };
     let resource = ApiResource::erase::<MutatingWebhookConfiguration>(&());
     let api: Api<DynamicObject> = Api::all_with(context.client.clone(), &resource);
-    let cannot =
-        |doing: &str, error: kube::Error| format!("cannot {doing} the MutatingWebhookConfiguration {name}: {error}");
+    let cannot = |doing: &str, error: kube::Error| {
+        format!("cannot {doing} the MutatingWebhookConfiguration {name}: {error}")
+    };
     let Some(mut live) = api.get_opt(name).await.map_err(|error| cannot("read", error))? else {
         warn!(name, "there is no such MutatingWebhookConfiguration: no pod gets a sidecar");
         return Ok(());
@@ -101,7 +112,8 @@ async fn trust(context: &Context, webhook: &Webhook, bundle: &str) -> Result<(),
     if !set_bundle(&mut live.data["webhooks"], webhook, &STANDARD.encode(bundle)) {
         return Ok(());
     }
-    let params = PostParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PostParams::default() };
+    let params =
+        PostParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PostParams::default() };
     api.replace(name, &params, &live).await.map_err(|error| cannot("write", error))?;
     info!(name, "the API server trusts the webhook's authority");
     Ok(())

@@ -15,7 +15,13 @@ pub fn patch(pod: &Value, sidecar: &Sidecar) -> Vec<Value> {
     let mut changes = Vec::new();
     if !has(&spec["initContainers"], SIDECAR) {
         // The first: it runs when the others start, those that prepare something as well.
-        add_to(&mut changes, "/spec/initContainers", &spec["initContainers"], "0", &sidecar.container);
+        add_to(
+            &mut changes,
+            "/spec/initContainers",
+            &spec["initContainers"],
+            "0",
+            &sidecar.container,
+        );
     }
     if !has(&spec["volumes"], SIDECAR) {
         add_to(&mut changes, "/spec/volumes", &spec["volumes"], "-", &sidecar.volume);

@@ -24,7 +24,12 @@ struct Defaults {
 const MEBIBYTE: i128 = 1_000 << 20;
 const DEFAULTS: [Defaults; 3] = [
     Defaults { name: "cpu", request: "10m", always: true, limit: (200, 1_000) },
-    Defaults { name: "memory", request: "32Mi", always: true, limit: (128 * MEBIBYTE, 512 * MEBIBYTE) },
+    Defaults {
+        name: "memory",
+        request: "32Mi",
+        always: true,
+        limit: (128 * MEBIBYTE, 512 * MEBIBYTE),
+    },
     // Its log.
     Defaults {
         name: "ephemeral-storage",
@@ -42,7 +47,10 @@ pub(super) fn resources(said: &Resources, pod: &Value, ranged: &BTreeSet<String>
     if pod["spec"]["resources"].is_object() {
         return all;
     }
-    let guaranteed = DEFAULTS.iter().filter(|resource| resource.always).all(|resource| is_fixed(pod, resource.name));
+    let guaranteed = DEFAULTS
+        .iter()
+        .filter(|resource| resource.always)
+        .all(|resource| is_fixed(pod, resource.name));
     for Defaults { name, request, always, limit: (least, most) } in DEFAULTS {
         let is_said = said.requests.contains_key(name) || said.limits.contains_key(name);
         if is_said || ranged.contains(name) {
@@ -72,14 +80,16 @@ pub(super) fn ranged(ranges: &[LimitRange]) -> BTreeSet<String> {
 
 /// The sum over the application's containers. None: one of them does not say it.
 fn sum(pod: &Value, which: &str, name: &str) -> Option<i128> {
-    let containers = pod["spec"]["containers"].as_array().filter(|containers| !containers.is_empty())?;
+    let containers =
+        pod["spec"]["containers"].as_array().filter(|containers| !containers.is_empty())?;
     containers.iter().map(|container| amount(&container["resources"][which][name])).sum()
 }
 
 /// Whether each container has a limit that it also requests.
 fn is_fixed(pod: &Value, name: &str) -> bool {
     let fixed = |container: &Value| {
-        let [request, limit] = ["requests", "limits"].map(|which| amount(&container["resources"][which][name]));
+        let [request, limit] =
+            ["requests", "limits"].map(|which| amount(&container["resources"][which][name]));
         limit.is_some() && (request.is_none() || request == limit)
     };
     pod["spec"]["containers"].as_array().is_some_and(|containers| containers.iter().all(fixed))
@@ -116,16 +126,17 @@ mod tests {
         let plain = json!([{ "name": "app" }]);
         let small = json!({ "cpu": "10m", "memory": "32Mi" });
         assert_eq!(of(plain.clone(), json!({}), &[]), json!({ "requests": small }));
-        let limited = |cpu: &str, memory: &str| {
-            json!([{ "resources": { "requests": { "cpu": "50m" }, "limits": { "cpu": cpu, "memory": memory } } }])
-        };
+        let limited = |cpu: &str, memory: &str| json!([{ "resources": { "requests": { "cpu": "50m" }, "limits": { "cpu": cpu, "memory": memory } } }]);
         let limits = |cpu: &str, memory: &str| json!({ "cpu": cpu, "memory": memory });
         for (cpu, memory, limits) in [
             ("100m", "64Mi", limits("200m", "128Mi")),
             ("500m", "256Mi", limits("500m", "256Mi")),
             ("8", "16Gi", limits("1000m", "512Mi")),
         ] {
-            assert_eq!(of(limited(cpu, memory), json!({}), &[]), json!({ "requests": small, "limits": limits }));
+            assert_eq!(
+                of(limited(cpu, memory), json!({}), &[]),
+                json!({ "requests": small, "limits": limits })
+            );
         }
         // One container of two without a limit: no quota asks for one.
         let one = json!([{ "resources": { "limits": { "cpu": "1" } } }, {}]);
@@ -137,7 +148,10 @@ mod tests {
     #[test]
     fn a_pod_that_is_guaranteed_what_it_has_stays_so() {
         let fixed = json!([{ "resources": { "limits": { "cpu": 2, "memory": "1Gi" }, "requests": { "cpu": "2000m" } } }]);
-        assert_eq!(of(fixed, json!({}), &[]), json!({ "limits": { "cpu": "1000m", "memory": "512Mi" } }));
+        assert_eq!(
+            of(fixed, json!({}), &[]),
+            json!({ "limits": { "cpu": "1000m", "memory": "512Mi" } })
+        );
     }
 
     #[test]
@@ -152,7 +166,8 @@ mod tests {
         ] } }))
         .expect("a LimitRange");
         assert_eq!(ranged(&[range]), BTreeSet::from(["cpu".to_owned()]));
-        let whole = json!({ "spec": { "resources": { "limits": { "cpu": "1" } }, "containers": [{}] } });
+        let whole =
+            json!({ "spec": { "resources": { "limits": { "cpu": "1" } }, "containers": [{}] } });
         assert_eq!(json!(resources(&Resources::default(), &whole, &BTreeSet::new())), json!({}));
     }
 }

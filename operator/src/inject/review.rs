@@ -35,13 +35,20 @@ pub async fn answer(review: &Value, context: &Context, scope: &Scope) -> Result<
             response["patch"] = json!(STANDARD.encode(json!(changes).to_string()));
         }
         Err(reason) => {
-            let name = request["object"]["metadata"]["generateName"].as_str().or(request["name"].as_str());
+            let name =
+                request["object"]["metadata"]["generateName"].as_str().or(request["name"].as_str());
             context.metrics.admission(Admission::Missed);
-            warn!(namespace = request["namespace"].as_str(), pod = name, "a pod stays without a sidecar: {reason}");
+            warn!(
+                namespace = request["namespace"].as_str(),
+                pod = name,
+                "a pod stays without a sidecar: {reason}"
+            );
             response["warnings"] = json!([format!("waybill: this pod has no sidecar: {reason}")]);
         }
     }
-    Ok(json!({ "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response }))
+    Ok(
+        json!({ "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response }),
+    )
 }
 
 /// What is to be changed in the pod; why it cannot have a sidecar otherwise.
@@ -50,7 +57,8 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Ve
     if pod["kind"] != "Pod" || !pod["spec"]["containers"].is_array() {
         return Err("what the API server asks about is no pod".to_owned());
     }
-    let namespace = request["namespace"].as_str().ok_or("the API server does not say its namespace")?;
+    let namespace =
+        request["namespace"].as_str().ok_or("the API server does not say its namespace")?;
     let label = |name: &str| pod["metadata"]["labels"][name].as_str();
     // The configuration of the webhook asks for it; without it there is nothing to do.
     let Some(name) = label(INJECT) else { return Ok(Vec::new()) };
@@ -65,7 +73,9 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Ve
     let sidecar = sidecar(&proxy, namespace, pod, context).await?;
     let changes = patch(pod, &sidecar);
     // The sidecar could not start without its configuration, and the pod would wait.
-    let is_new = |change: &Value| [&change["value"], &change["value"][0]].iter().any(|added| added["name"] == SIDECAR);
+    let is_new = |change: &Value| {
+        [&change["value"], &change["value"][0]].iter().any(|added| added["name"] == SIDECAR)
+    };
     if request["dryRun"] != true && changes.iter().any(is_new) {
         provide(&proxy, namespace, context).await?;
         info!(namespace, proxy = name, "a pod gets a sidecar");
@@ -98,10 +108,17 @@ fn fits(pod: &Value) -> Result<(), String> {
 fn free(pod: &Value, proxy: &Proxy) -> Result<(), String> {
     let injection = &proxy.spec.injection;
     let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
-    let ports = items(&pod["spec"]["containers"]).into_iter().flat_map(|container| items(&container["ports"]));
+    let ports = items(&pod["spec"]["containers"])
+        .into_iter()
+        .flat_map(|container| items(&container["ports"]));
     let taken = ports.filter_map(|port| port["containerPort"].as_i64());
-    match taken.into_iter().find(|port| [injection.port, injection.admin_port].map(i64::from).contains(port)) {
-        Some(port) => Err(format!("a container of its own has port {port}: give the sidecar another (spec.injection)")),
+    match taken
+        .into_iter()
+        .find(|port| [injection.port, injection.admin_port].map(i64::from).contains(port))
+    {
+        Some(port) => Err(format!(
+            "a container of its own has port {port}: give the sidecar another (spec.injection)"
+        )),
         None => Ok(()),
     }
 }
@@ -109,7 +126,10 @@ fn free(pod: &Value, proxy: &Proxy) -> Result<(), String> {
 /// Whether it can be the name of a Proxy or a namespace.
 fn is_name(text: &str) -> bool {
     let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    (1..=63).contains(&text.len()) && text.bytes().all(inner) && !text.starts_with('-') && !text.ends_with('-')
+    (1..=63).contains(&text.len())
+        && text.bytes().all(inner)
+        && !text.starts_with('-')
+        && !text.ends_with('-')
 }
 
 async fn proxy(
@@ -133,13 +153,20 @@ async fn proxy(
         return Err(format!("spec.injection.enabled of the Proxy {name} is false"));
     }
     if !injection.allows(home, namespace) {
-        return Err(format!("spec.injection.namespaces of the Proxy {name} in {home} does not have {namespace}"));
+        return Err(format!(
+            "spec.injection.namespaces of the Proxy {name} in {home} does not have {namespace}"
+        ));
     }
     Ok(proxy)
 }
 
 /// The sidecar as it suits this pod and its namespace.
-async fn sidecar(proxy: &Proxy, namespace: &str, pod: &Value, context: &Context) -> Result<Sidecar, String> {
+async fn sidecar(
+    proxy: &Proxy,
+    namespace: &str,
+    pod: &Value,
+    context: &Context,
+) -> Result<Sidecar, String> {
     let ranges: Api<LimitRange> = Api::namespaced(context.client.clone(), namespace);
     let ranges = match ranges.list(&ListParams::default()).await {
         Ok(ranges) => ranges.items,

@@ -102,7 +102,13 @@ pub async fn serve(
                         debug!(peer = %canonical(peer), "a connection is closed: the address has too many");
                         continue;
                     };
-                    let serving = connection(socket, acceptor.clone(), asked.clone(), stop.clone(), closing.clone());
+                    let serving = connection(
+                        socket,
+                        acceptor.clone(),
+                        asked.clone(),
+                        stop.clone(),
+                        closing.clone(),
+                    );
                     connections.spawn(async move {
                         serving.await;
                         drop((place, seat));
@@ -181,7 +187,9 @@ async fn respond(request: Request<Incoming>, asked: &Asked) -> Response<Full<Byt
     match answered(request, asked).await {
         Ok(answer) => {
             let mut response = Response::new(Full::new(Bytes::from(answer.to_string())));
-            response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+            response
+                .headers_mut()
+                .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
             response
         }
         Err((status, reason)) => {
@@ -191,7 +199,10 @@ async fn respond(request: Request<Incoming>, asked: &Asked) -> Response<Full<Byt
     }
 }
 
-async fn answered(request: Request<Incoming>, asked: &Asked) -> Result<Value, (StatusCode, String)> {
+async fn answered(
+    request: Request<Incoming>,
+    asked: &Asked,
+) -> Result<Value, (StatusCode, String)> {
     let late = |status: StatusCode, why: &str| (status, why.to_owned());
     let question = timeout(PATIENCE, asked.bounds.read(request))
         .await
@@ -199,7 +210,9 @@ async fn answered(request: Request<Incoming>, asked: &Asked) -> Result<Value, (S
         .map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
     timeout(PATIENCE, look_into(&question.body, asked))
         .await
-        .map_err(|_late| late(StatusCode::GATEWAY_TIMEOUT, "the API server does not answer the operator in time"))?
+        .map_err(|_late| {
+            late(StatusCode::GATEWAY_TIMEOUT, "the API server does not answer the operator in time")
+        })?
         .map_err(|reason| (StatusCode::BAD_REQUEST, reason))
 }
 
@@ -208,7 +221,8 @@ async fn look_into(question: &[u8], asked: &Asked) -> Result<Value, String> {
     if !is_bounded(question) {
         return Err("the question has too many parts".to_owned());
     }
-    let review = serde_json::from_slice(question).map_err(|error| format!("the question is no JSON: {error}"))?;
+    let review = serde_json::from_slice(question)
+        .map_err(|error| format!("the question is no JSON: {error}"))?;
     answer(&review, &asked.context, &asked.scope).await
 }
 
@@ -234,7 +248,9 @@ async fn follow(current: &Current, context: &Context, webhook: &Webhook, ready: 
                 Err(error) => warn!("the webhook's certificate cannot be used: {error}"),
             },
             Err(error) if seen.is_none() => debug!("the webhook has no certificate yet: {error}"),
-            Err(error) => warn!("the webhook's certificate cannot be read, the old one stays: {error}"),
+            Err(error) => {
+                warn!("the webhook's certificate cannot be read, the old one stays: {error}")
+            }
         }
         tokio::time::sleep(if seen.is_none() { LOOK.0 } else { LOOK.1 }).await;
     }
@@ -247,14 +263,17 @@ async fn pair(context: &Context, webhook: &Webhook) -> Result<(Vec<u8>, Vec<u8>)
             let api: Api<Secret> = Api::namespaced(context.client.clone(), &webhook.namespace);
             let secret = api.get(&webhook.secret).await.map_err(|error| error.to_string())?;
             let mut data = secret.data.unwrap_or_default();
-            let mut take =
-                |name: &str| data.remove(name).map(|bytes| bytes.0).ok_or(format!("{name} is not in the Secret"));
+            let mut take = |name: &str| {
+                data.remove(name).map(|bytes| bytes.0).ok_or(format!("{name} is not in the Secret"))
+            };
             Ok((take(CERTIFICATE)?, take(KEY)?))
         }
         Source::Directory(directory) => {
             let read = async |name: &str| {
                 let path = directory.join(name);
-                tokio::fs::read(&path).await.map_err(|error| format!("{}: {error}", Path::display(&path)))
+                tokio::fs::read(&path)
+                    .await
+                    .map_err(|error| format!("{}: {error}", Path::display(&path)))
             };
             Ok((read(CERTIFICATE).await?, read(KEY).await?))
         }
@@ -265,9 +284,12 @@ fn certified((certificate, key): &(Vec<u8>, Vec<u8>)) -> Result<CertifiedKey, St
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate).collect();
     let chain = chain.map_err(|error| format!("{CERTIFICATE}: {error}"))?;
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| format!("{KEY}: {error}"))?;
-    let certified = CertifiedKey::new(chain, any_supported_type(&key).map_err(|error| error.to_string())?);
+    let certified =
+        CertifiedKey::new(chain, any_supported_type(&key).map_err(|error| error.to_string())?);
     match certified.keys_match() {
-        Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => Ok(certified),
+        Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => {
+            Ok(certified)
+        }
         Err(error) => Err(error.to_string()),
     }
 }

@@ -14,11 +14,20 @@ use crate::build::backups::{claims, plan, selector, snapshots};
 ///
 /// # Errors
 /// The API server could not be asked.
-pub(super) async fn keep(broker: &Broker, brokers: i32, context: &Context) -> Result<Option<Outcome>, ApiError> {
-    let Some(backup) = broker.spec.backup.as_ref().filter(|_| !broker.spec.storage.ephemeral) else { return Ok(None) };
+pub(super) async fn keep(
+    broker: &Broker,
+    brokers: i32,
+    context: &Context,
+) -> Result<Option<Outcome>, ApiError> {
+    let Some(backup) = broker.spec.backup.as_ref().filter(|_| !broker.spec.storage.ephemeral)
+    else {
+        return Ok(None);
+    };
     match follow(broker, backup, brokers, context).await {
         Ok(failure) => Ok(failure.map(|message| failed(&message))),
-        Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 404 | 422) => Ok(Some(failed(&status.message))),
+        Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 404 | 422) => {
+            Ok(Some(failed(&status.message)))
+        }
         Err(error) => Err(while_doing("back a Broker up")(error)),
     }
 }
@@ -37,7 +46,8 @@ async fn follow(
     let there = api.list(&ListParams::default().labels(&selector(&broker.name_any()))).await?.items;
     let plan = plan(broker, backup, brokers, &there, context.clock.now_ms());
     for snapshot in plan.make {
-        let snapshot: DynamicObject = serde_json::from_value(snapshot).map_err(kube::Error::SerdeError)?;
+        let snapshot: DynamicObject =
+            serde_json::from_value(snapshot).map_err(kube::Error::SerdeError)?;
         match api.create(&PostParams::default(), &snapshot).await {
             Ok(_made) => {}
             // By an operator that ended in the middle of it.
@@ -64,15 +74,26 @@ pub(super) async fn restore(broker: &Broker, context: &Context) -> Result<(), Re
     let list = ListParams::default().labels(&selector(&restore.broker));
     let found = match api(broker, context).list(&list).await {
         Ok(found) => found.items.iter().map(ResourceExt::name_any).collect(),
-        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => return Err(Refusal::Refused(status.message)),
+        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {
+            return Err(Refusal::Refused(status.message));
+        }
         Err(error) => return Err(while_doing("list the snapshots")(error).into()),
     };
-    let api: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
-    let there = api.list_metadata(&ListParams::default()).await.map_err(while_doing("list the claims"))?;
+    let api: Api<PersistentVolumeClaim> =
+        Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
+    let there =
+        api.list_metadata(&ListParams::default()).await.map_err(while_doing("list the claims"))?;
     let there = there.items.iter().map(ResourceExt::name_any).collect();
     let made = claims(broker, &there, &found);
-    if made.is_empty() && !there.iter().any(|name| name.starts_with(&format!("data-{}-broker-", broker.name_any()))) {
-        let words = format!("there is no backup {} of the Broker {} in this namespace", restore.backup, restore.broker);
+    if made.is_empty()
+        && !there
+            .iter()
+            .any(|name| name.starts_with(&format!("data-{}-broker-", broker.name_any())))
+    {
+        let words = format!(
+            "there is no backup {} of the Broker {} in this namespace",
+            restore.backup, restore.broker
+        );
         return Err(Refusal::Refused(words));
     }
     for claim in made {
@@ -80,7 +101,9 @@ pub(super) async fn restore(broker: &Broker, context: &Context) -> Result<(), Re
         match api.create(&PostParams::default(), &claim).await {
             Ok(_made) => {}
             Err(kube::Error::Api(status)) if status.code == 409 => {}
-            Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => return Err(Refusal::Refused(status.message)),
+            Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
+                return Err(Refusal::Refused(status.message));
+            }
             Err(error) => return Err(while_doing("make a claim from a snapshot")(error).into()),
         }
     }
@@ -88,5 +111,9 @@ pub(super) async fn restore(broker: &Broker, context: &Context) -> Result<(), Re
 }
 
 fn api(broker: &Broker, context: &Context) -> Api<DynamicObject> {
-    Api::namespaced_with(context.client.clone(), &broker.namespace().unwrap_or_default(), &snapshots())
+    Api::namespaced_with(
+        context.client.clone(),
+        &broker.namespace().unwrap_or_default(),
+        &snapshots(),
+    )
 }

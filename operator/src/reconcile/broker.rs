@@ -24,7 +24,10 @@ use crate::place::{BROKER_ADMIN_PORT, broker_set};
 ///
 /// # Errors
 /// The API server does not do its part.
-pub async fn reconcile_broker(broker: Arc<Broker>, context: Arc<Context>) -> Result<Action, ApiError> {
+pub async fn reconcile_broker(
+    broker: Arc<Broker>,
+    context: Arc<Context>,
+) -> Result<Action, ApiError> {
     if broker.metadata.deletion_timestamp.is_some() {
         // What it owns goes by itself.
         return Ok(Action::await_change());
@@ -41,8 +44,12 @@ pub async fn reconcile_broker(broker: Arc<Broker>, context: Arc<Context>) -> Res
     let came = match converge(&broker, &context, &before).await {
         Ok(came) => came,
         Err(Stopped::Refusal(Refusal::Api(error))) => return Err(error),
-        Err(Stopped::Refusal(Refusal::Taken(message))) => Came::stopped(before, Reason::ObjectConflict, message),
-        Err(Stopped::Refusal(Refusal::Refused(message))) => Came::stopped(before, Reason::ObjectRefused, message),
+        Err(Stopped::Refusal(Refusal::Taken(message))) => {
+            Came::stopped(before, Reason::ObjectConflict, message)
+        }
+        Err(Stopped::Refusal(Refusal::Refused(message))) => {
+            Came::stopped(before, Reason::ObjectRefused, message)
+        }
         Err(Stopped::Invalid(message)) => Came::stopped(before, Reason::InvalidSpec, message),
     };
     tell(&broker, &context, &came).await?;
@@ -69,7 +76,8 @@ pub fn on_broker_error(broker: Arc<Broker>, error: &ApiError, context: Arc<Conte
 }
 
 async fn read_set(broker: &Broker, context: &Context) -> Result<Option<StatefulSet>, ApiError> {
-    let api: Api<StatefulSet> = Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
+    let api: Api<StatefulSet> =
+        Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
     api.get_opt(&broker_set(&broker.name_any())).await.map_err(while_doing("read the StatefulSet"))
 }
 
@@ -93,7 +101,8 @@ struct Counts {
 impl Counts {
     fn of(set: Option<&StatefulSet>) -> Self {
         let Some(set) = set else { return Self::default() };
-        let (spec, status) = (set.spec.clone().unwrap_or_default(), set.status.clone().unwrap_or_default());
+        let (spec, status) =
+            (set.spec.clone().unwrap_or_default(), set.status.clone().unwrap_or_default());
         let claim = spec.volume_claim_templates.unwrap_or_default().into_iter().next();
         let volume_labels = claim.as_ref().map(|claim| claim.labels().clone());
         let requests = claim.and_then(|claim| claim.spec?.resources?.requests);
@@ -104,7 +113,9 @@ impl Counts {
             updated: status.updated_replicas.unwrap_or(0),
             revision: status.update_revision.unwrap_or_default(),
             seen: status.observed_generation >= set.metadata.generation,
-            volume_size: requests.and_then(|mut requests| requests.remove("storage")).map(|size| size.0),
+            volume_size: requests
+                .and_then(|mut requests| requests.remove("storage"))
+                .map(|size| size.0),
             volume_labels,
         }
     }
@@ -156,7 +167,15 @@ struct Came {
 
 impl Came {
     fn stopped(counts: Counts, reason: Reason, message: String) -> Self {
-        Self { outcome: Outcome { reason, message }, counts, configuration: String::new(), pods: None, waits: false, grown: false, backup: None }
+        Self {
+            outcome: Outcome { reason, message },
+            counts,
+            configuration: String::new(),
+            pods: None,
+            waits: false,
+            grown: false,
+            backup: None,
+        }
     }
 }
 
@@ -197,23 +216,37 @@ async fn converge(broker: &Broker, context: &Context, before: &Counts) -> Result
     let counts = Counts::of(serde_json::from_value(live).ok().as_ref());
     clear_the_way(context, &namespace, &pods, &counts).await?;
     let refused = match counts.there < counts.asked {
-        true => newest_warning(context, &namespace, "StatefulSet", &broker_set(&broker.name_any())).await,
+        true => {
+            newest_warning(context, &namespace, "StatefulSet", &broker_set(&broker.name_any()))
+                .await
+        }
         false => None,
     };
     let mut outcome = outcome(&pods, &counts, &drained, &objects.configuration, refused.as_deref());
     let done = waits.is_none() && outcome.reason == Reason::PodsReady;
     context.rollouts.seen(&key(broker), done, context.clock.now_ms());
     if let Some(other) = &waits {
-        outcome.message = format!("{}; they are replaced when those of Broker {other} are", outcome.message);
+        outcome.message =
+            format!("{}; they are replaced when those of Broker {other} are", outcome.message);
     }
-    Ok(Came { outcome, counts, configuration: objects.configuration, pods: Some(pods), waits: waits.is_some(), grown, backup })
+    Ok(Came {
+        outcome,
+        counts,
+        configuration: objects.configuration,
+        pods: Some(pods),
+        waits: waits.is_some(),
+        grown,
+        backup,
+    })
 }
 
 /// Makes the network policy follow the Proxies that use the brokers.
 async fn protect(broker: &Broker, context: &Context) -> Result<(), ApiError> {
     let namespace = broker.namespace().unwrap_or_default();
-    let Some(wanted) = context.policies.as_ref().filter(|policies| policies.concern(&namespace)) else {
-        return policies::keep(broker, context, &Policies::default().of_broker(broker, &[]), false).await;
+    let Some(wanted) = context.policies.as_ref().filter(|policies| policies.concern(&namespace))
+    else {
+        return policies::keep(broker, context, &Policies::default().of_broker(broker, &[]), false)
+            .await;
     };
     let mut proxies: Vec<Proxy> = Vec::new();
     for api in context.scope.apis(&context.client) {
@@ -225,13 +258,24 @@ async fn protect(broker: &Broker, context: &Context) -> Result<(), ApiError> {
 /// A pod that fails and is not what is asked for any more is deleted, so that the correction of a mistake needs no hands: the
 /// controller of StatefulSets waits for it. One at a time, and none while a pod of what is asked for now is not ready: if that does
 /// not come, no other pod is to follow it.
-async fn clear_the_way(context: &Context, namespace: &str, pods: &[Seen], counts: &Counts) -> Result<(), ApiError> {
+async fn clear_the_way(
+    context: &Context,
+    namespace: &str,
+    pods: &[Seen],
+    counts: &Counts,
+) -> Result<(), ApiError> {
     const REVISION: &str = "controller-revision-hash";
-    let updated = |seen: &Seen| seen.pod.labels().get(REVISION).is_some_and(|revision| *revision == counts.revision);
-    if !counts.seen || counts.revision.is_empty() || pods.iter().any(|seen| updated(seen) && !seen.ready()) {
+    let updated = |seen: &Seen| {
+        seen.pod.labels().get(REVISION).is_some_and(|revision| *revision == counts.revision)
+    };
+    if !counts.seen
+        || counts.revision.is_empty()
+        || pods.iter().any(|seen| updated(seen) && !seen.ready())
+    {
         return Ok(());
     }
-    let stuck = |seen: &&Seen| !updated(seen) && !seen.ready() && !seen.ends() && seen.failure().is_some();
+    let stuck =
+        |seen: &&Seen| !updated(seen) && !seen.ready() && !seen.ends() && seen.failure().is_some();
     match pods.iter().filter(stuck).max_by_key(|seen| number_of(&seen.name())) {
         Some(seen) => objects::delete_pod(&context.client, namespace, &seen.pod).await,
         None => Ok(()),
@@ -256,16 +300,21 @@ fn outcome(
         pods.iter().filter(|pod| !pod.ends() && is(pod)).map(Seen::name).collect()
     };
     let failure = |of: &dyn Fn(&Seen) -> Option<String>| {
-        pods.iter().filter(|pod| !pod.ends()).find_map(|pod| Some(format!("{}: {}", pod.name(), of(pod)?)))
+        pods.iter()
+            .filter(|pod| !pod.ends())
+            .find_map(|pod| Some(format!("{}: {}", pod.name(), of(pod)?)))
     };
     let counted = format!("{ready} of {asked} pods are ready");
-    let (reason, message) = if let Some(refusal) = failure(&|pod| pod.refusal().map(str::to_owned)) {
+    let (reason, message) = if let Some(refusal) = failure(&|pod| pod.refusal().map(str::to_owned))
+    {
         (Reason::ConfigurationRefused, refusal)
     } else if let Some(failure) = failure(&Seen::failure) {
         (Reason::RolloutStopped, failure)
     } else if let Some(refused) = refused {
         (Reason::RolloutStopped, format!("{counted}: {}", with_advice(refused)))
-    } else if let Some((pod, overdue)) = pods.iter().find_map(|pod| Some((pod.name(), pod.overdue()?))) {
+    } else if let Some((pod, overdue)) =
+        pods.iter().find_map(|pod| Some((pod.name(), pod.overdue()?)))
+    {
         (Reason::RolloutStopped, format!("{pod} {overdue}"))
     } else if let Some(waits) = &drained.waits {
         (Reason::DrainingBroker, waits.clone())
@@ -281,7 +330,10 @@ fn outcome(
         if behind.is_empty() {
             (Reason::PodsReady, counted)
         } else {
-            (Reason::ConfigurationPending, format!("not known to have the configuration yet: {}", behind.join(", ")))
+            (
+                Reason::ConfigurationPending,
+                format!("not known to have the configuration yet: {}", behind.join(", ")),
+            )
         }
     };
     Outcome { reason, message }
@@ -311,7 +363,9 @@ async fn tell(broker: &Broker, context: &Context, came: &Came) -> Result<(), Api
             let mut pods: Vec<&Seen> = pods.iter().filter(|pod| !pod.ends()).collect();
             pods.sort_by_key(|pod| number_of(&pod.name()));
             let told_of = |name: &str| told.iter().find(|told| told.name == name);
-            pods.iter().map(|pod| pod.state(told_of(&pod.name()), &configuration, generation)).collect()
+            pods.iter()
+                .map(|pod| pod.state(told_of(&pod.name()), &configuration, generation))
+                .collect()
         }
     };
     let volume_size = match came.grown {

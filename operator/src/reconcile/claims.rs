@@ -29,19 +29,27 @@ pub(super) async fn keep(broker: &Broker, context: &Context) -> Result<bool, Ref
     for claim in listed.items.iter().filter(|claim| is_of(claim, broker)) {
         let (name, patch) = (claim.name_any(), changes(claim, broker));
         let has = claim.status.as_ref().and_then(|status| status.capacity.as_ref()?.get("storage"));
-        grown &= has.is_none_or(|has| quantity::parse(&has.0) >= quantity::parse(&broker.spec.storage.size));
+        grown &= has.is_none_or(|has| {
+            quantity::parse(&has.0) >= quantity::parse(&broker.spec.storage.size)
+        });
         if let Some(why) = refused(claim) {
-            return Err(Refusal::Refused(format!("PersistentVolumeClaim {name} does not grow: {why}")));
+            return Err(Refusal::Refused(format!(
+                "PersistentVolumeClaim {name} does not grow: {why}"
+            )));
         }
         if patch == json!({}) {
             continue;
         }
-        let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+        let params =
+            PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         match api.patch(&name, &params, &Patch::Merge(patch)).await {
             Ok(_changed) => {}
             Err(kube::Error::Api(status)) if status.code == 404 => {}
             Err(kube::Error::Api(status)) if matches!(status.code, 403 | 422) => {
-                return Err(Refusal::Refused(format!("PersistentVolumeClaim {name}: {}", status.message)));
+                return Err(Refusal::Refused(format!(
+                    "PersistentVolumeClaim {name}: {}",
+                    status.message
+                )));
             }
             Err(error) => return Err(while_doing("change a claim")(error).into()),
         }
@@ -52,7 +60,8 @@ pub(super) async fn keep(broker: &Broker, context: &Context) -> Result<bool, Ref
 /// Why the storage does not let a volume grow, in its words.
 fn refused(claim: &PersistentVolumeClaim) -> Option<String> {
     let conditions = claim.status.as_ref()?.conditions.iter().flatten();
-    let mut failed = conditions.filter(|condition| condition.type_.ends_with("ResizeError") && condition.status == "True");
+    let mut failed = conditions
+        .filter(|condition| condition.type_.ends_with("ResizeError") && condition.status == "True");
     failed.next().map(|condition| condition.message.clone().unwrap_or_default())
 }
 
@@ -60,7 +69,9 @@ fn refused(claim: &PersistentVolumeClaim) -> Option<String> {
 fn is_of(claim: &PersistentVolumeClaim, broker: &Broker) -> bool {
     let name = claim.name_any();
     let number = name.strip_prefix(&format!("data-{}-", broker_set(&broker.name_any())));
-    number.is_some_and(|number| !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))
+    number.is_some_and(|number| {
+        !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit())
+    })
 }
 
 /// Returns what is to be changed, as a merge patch.
@@ -73,11 +84,16 @@ fn changes(claim: &PersistentVolumeClaim, broker: &Broker) -> Value {
         }
     }
     // The template of an older operator gave it. Where somebody applies the claim its labels are theirs.
-    if claim.labels().get(INSTANCE) == Some(&name) && !claim.annotations().contains_key(LAST_APPLIED) {
+    if claim.labels().get(INSTANCE) == Some(&name)
+        && !claim.annotations().contains_key(LAST_APPLIED)
+    {
         changes["metadata"]["labels"][INSTANCE] = Value::Null;
     }
     let wanted = &broker.spec.storage.size;
-    let asks = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref()?.get("storage"));
+    let asks = claim
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.resources.as_ref()?.requests.as_ref()?.get("storage"));
     if asks.is_some_and(|asks| quantity::parse(&asks.0) < quantity::parse(wanted)) {
         changes["spec"] = json!({ "resources": { "requests": { "storage": wanted } } });
     }

@@ -18,10 +18,13 @@ fn compare(live: &Value, wanted: &Value, amounts: bool) -> bool {
             live.get(name).is_some_and(|live| compare(live, wanted, amounts))
         }),
         (Value::Array(live), Value::Array(wanted)) => {
-            live.len() == wanted.len() && live.iter().zip(wanted).all(|(live, wanted)| compare(live, wanted, amounts))
+            live.len() == wanted.len()
+                && live.iter().zip(wanted).all(|(live, wanted)| compare(live, wanted, amounts))
         }
         (Value::String(live), Value::String(wanted)) if amounts => {
-            live == wanted || quantity::parse(live).is_some_and(|amount| Some(amount) == quantity::parse(wanted))
+            live == wanted
+                || quantity::parse(live)
+                    .is_some_and(|amount| Some(amount) == quantity::parse(wanted))
         }
         (live, wanted) => live == wanted,
     }
@@ -44,10 +47,12 @@ pub(super) fn surplus(live: &Value, wanted: &Value) -> Option<Value> {
             (!of_fields.is_empty()).then_some(Value::Object(of_fields))
         }
         (Value::Array(live), Value::Array(wanted)) => {
-            let all_have = |key: &&str| live.iter().chain(wanted).all(|item| item.get(*key).is_some());
+            let all_have =
+                |key: &&str| live.iter().chain(wanted).all(|item| item.get(*key).is_some());
             let key = KEYS.into_iter().find(all_have)?;
             let of_items = live.iter().filter_map(|item| {
-                let Some(wanted) = wanted.iter().find(|wanted| wanted.get(key) == item.get(key)) else {
+                let Some(wanted) = wanted.iter().find(|wanted| wanted.get(key) == item.get(key))
+                else {
                     return Some(json!({ key: item.get(key), "$patch": "delete" }));
                 };
                 let mut surplus = surplus(item, wanted)?;
@@ -76,9 +81,9 @@ mod tests {
         assert_eq!(surplus(&wanted, &wanted), None);
         let mut more = container.clone();
         more["env"] = json!([{ "name": "A", "value": "b" }, { "name": "FOO", "value": "bar" }]);
-        more["ports"] =
-            json!([{ "name": "p", "containerPort": 1, "protocol": "TCP" }, { "name": "q", "containerPort": 2 }]);
-        more["volumeMounts"] = json!([{ "name": "v", "mountPath": "/w" }, { "name": "v", "mountPath": "/v" }]);
+        more["ports"] = json!([{ "name": "p", "containerPort": 1, "protocol": "TCP" }, { "name": "q", "containerPort": 2 }]);
+        more["volumeMounts"] =
+            json!([{ "name": "v", "mountPath": "/w" }, { "name": "v", "mountPath": "/v" }]);
         more["resources"] = json!({ "limits": {} });
         let expected = pod(json!([
             {

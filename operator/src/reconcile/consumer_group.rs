@@ -12,7 +12,10 @@ use waybill_protocol::remoting::{
 use super::group_counts::keep_counts;
 use super::{Kind, OnBrokers};
 use crate::admin::{AdminError, Applied, Connection, Gone, GroupSettings, group};
-use crate::api::{AppliedStatus, BrokerRef, ConsumerGroup, DeletionPolicy, GroupDeletionPolicy, GroupStatus, Retry};
+use crate::api::{
+    AppliedStatus, BrokerRef, ConsumerGroup, DeletionPolicy, GroupDeletionPolicy, GroupStatus,
+    Retry,
+};
 
 impl OnBrokers for ConsumerGroup {
     type Settings = GroupSettings;
@@ -60,7 +63,10 @@ impl OnBrokers for ConsumerGroup {
         })
     }
 
-    async fn apply(settings: &GroupSettings, broker: &mut Connection) -> Result<Applied, AdminError> {
+    async fn apply(
+        settings: &GroupSettings,
+        broker: &mut Connection,
+    ) -> Result<Applied, AdminError> {
         settings.apply(broker).await
     }
 
@@ -68,7 +74,11 @@ impl OnBrokers for ConsumerGroup {
         Ok(true)
     }
 
-    async fn delete(name: &str, _only_empty: bool, broker: &mut Connection) -> Result<Gone, AdminError> {
+    async fn delete(
+        name: &str,
+        _only_empty: bool,
+        broker: &mut Connection,
+    ) -> Result<Gone, AdminError> {
         group::delete(broker, name).await.map(|()| Gone::Deleted)
     }
 
@@ -80,7 +90,9 @@ impl OnBrokers for ConsumerGroup {
 /// Neither a list nor a formula: the broker's default list.
 fn retry_policy(retry: &Retry) -> Result<GroupRetryPolicy, String> {
     match (&retry.delays_ms, &retry.exponential) {
-        (Some(_), Some(_)) => Err("spec.retry has delaysMs and exponential, one of them is allowed".to_owned()),
+        (Some(_), Some(_)) => {
+            Err("spec.retry has delaysMs and exponential, one of them is allowed".to_owned())
+        }
         (Some(delays), None) => Ok(GroupRetryPolicy {
             customized_retry_policy: Some(CustomizedRetryPolicy { next: delays.clone() }),
             ..GroupRetryPolicy::default()

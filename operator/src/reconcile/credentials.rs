@@ -49,7 +49,9 @@ pub(super) async fn credentials(user: &User, context: &Context) -> Result<Creden
     let api: Api<Secret> = Api::namespaced(context.client.clone(), &namespace);
     let name = user.secret_name();
     if !is_name(&name) {
-        return Err(missing(format!("{name:?} cannot be the name of a Secret: name one in spec.secretRef")));
+        return Err(missing(format!(
+            "{name:?} cannot be the name of a Secret: name one in spec.secretRef"
+        )));
     }
     let read_error = |error| Without::Reading(while_doing("read a Secret")(error));
     let found = api.get_opt(&name).await.map_err(read_error)?;
@@ -70,26 +72,37 @@ pub(super) async fn credentials(user: &User, context: &Context) -> Result<Creden
         (None, None) => match make(user, &name) {
             Some(made) => match api.create(&PostParams::default(), &made).await {
                 Ok(made) => {
-                    context.events.normal(user, "CredentialsMade", format!("the Secret {name} is made")).await;
+                    context
+                        .events
+                        .normal(user, "CredentialsMade", format!("the Secret {name} is made"))
+                        .await;
                     made
                 }
                 // A quota, or somebody else's rule about Secrets.
                 Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
-                    return Err(missing(format!("the Secret {name} cannot be made: {}", status.message)));
+                    return Err(missing(format!(
+                        "the Secret {name} cannot be made: {}",
+                        status.message
+                    )));
                 }
                 Err(error) => return Err(Without::Reading(while_doing("make a Secret")(error))),
             },
             None => return Err(missing("the system gives no random numbers".to_owned())),
         },
     };
-    read(&secret).ok_or_else(|| missing(format!("the Secret {name} has no text under {SECRET_KEY}")))
+    read(&secret)
+        .ok_or_else(|| missing(format!("the Secret {name} has no text under {SECRET_KEY}")))
 }
 
 /// Whether it can be the name of a Secret. What cannot is not asked for: it would become part of a path.
 fn is_name(text: &str) -> bool {
     let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    let is_part =
-        |part: &str| !part.is_empty() && part.bytes().all(inner) && !part.starts_with('-') && !part.ends_with('-');
+    let is_part = |part: &str| {
+        !part.is_empty()
+            && part.bytes().all(inner)
+            && !part.starts_with('-')
+            && !part.ends_with('-')
+    };
     text.len() <= 253 && text.split('.').all(is_part)
 }
 

@@ -30,7 +30,10 @@ pub(super) async fn step(broker: &Broker, context: &Context, running: i32) -> Dr
     }
     let last = running - 1;
     let name = broker_name(&broker.name_any(), last);
-    let stays = |why: String| Drained { replicas: running, waits: Some(format!("{name} is to go, and {why}")) };
+    let stays = |why: String| Drained {
+        replicas: running,
+        waits: Some(format!("{name} is to go, and {why}")),
+    };
     if broker.annotations().get(ABANDON).is_some_and(|abandoned| *abandoned == name) {
         let note = format!("{name} goes as it is: the annotation {ABANDON} says so");
         warn!(resource = key(broker), "{note}");
@@ -47,7 +50,9 @@ pub(super) async fn step(broker: &Broker, context: &Context, running: i32) -> Dr
             Ok(left) if left.takes_more() => {
                 return stays("does not know yet that it takes no new messages".to_owned());
             }
-            Ok(left) if !left.is_nothing() => return stays(format!("still has {}", in_words(&left))),
+            Ok(left) if !left.is_nothing() => {
+                return stays(format!("still has {}", in_words(&left)));
+            }
             Ok(_nothing) => {}
             Err(error) => return stays(format!("does not say what is left in it: {error}")),
         }
@@ -63,6 +68,8 @@ fn goes(replicas: i32, wanted: i32, name: &str) -> Drained {
 }
 
 async fn ask(broker: &Broker, address: &str, context: &Context) -> Result<LeftBody, AdminError> {
-    let way = secured::way(broker, context).await.map_err(|error| AdminError::Unreachable(error.to_string()))?;
+    let way = secured::way(broker, context)
+        .await
+        .map_err(|error| AdminError::Unreachable(error.to_string()))?;
     left(&mut way.open(address).await?).await
 }

@@ -51,37 +51,68 @@ impl Events {
     #[must_use]
     pub fn new(client: Client) -> Self {
         let instance = std::env::var("HOSTNAME").ok().filter(|name| !name.is_empty());
-        Self { client, instance: instance.unwrap_or_else(|| FIELD_MANAGER.to_owned()), told: Arc::default() }
+        Self {
+            client,
+            instance: instance.unwrap_or_else(|| FIELD_MANAGER.to_owned()),
+            told: Arc::default(),
+        }
     }
 
     /// Something went as it should.
-    pub(super) async fn normal(&self, about: &impl Resource<DynamicType = ()>, reason: &str, note: String) {
+    pub(super) async fn normal(
+        &self,
+        about: &impl Resource<DynamicType = ()>,
+        reason: &str,
+        note: String,
+    ) {
         self.publish(about, "Normal", reason, &note).await;
     }
 
     /// Somebody should have a look.
-    pub(super) async fn warning(&self, about: &impl Resource<DynamicType = ()>, reason: &str, note: String) {
+    pub(super) async fn warning(
+        &self,
+        about: &impl Resource<DynamicType = ()>,
+        reason: &str,
+        note: String,
+    ) {
         self.publish(about, "Warning", reason, &note).await;
     }
 
     /// An event that cannot be written is logged and lost: nothing depends on it.
-    async fn publish(&self, about: &impl Resource<DynamicType = ()>, kind: &str, reason: &str, note: &str) {
+    async fn publish(
+        &self,
+        about: &impl Resource<DynamicType = ()>,
+        kind: &str,
+        reason: &str,
+        note: &str,
+    ) {
         let note: String = note.chars().take(NOTE_MAX).collect();
         if let Err(error) = self.tell(about.object_ref(&()), kind, reason, note).await {
             warn!(%error, reason, "an event could not be written");
         }
     }
 
-    async fn tell(&self, about: ObjectReference, kind: &str, reason: &str, note: String) -> Result<(), kube::Error> {
+    async fn tell(
+        &self,
+        about: ObjectReference,
+        kind: &str,
+        reason: &str,
+        note: String,
+    ) -> Result<(), kube::Error> {
         let now = Timestamp::now();
         let namespace = about.namespace.clone().unwrap_or_else(|| "default".to_owned());
         let api: Api<Event> = Api::namespaced(self.client.clone(), &namespace);
         let key = hash(&(&about.kind, &namespace, &about.name, &about.uid, kind, reason, &note));
         let before = self.told.lock().get(&key).copied();
         if let Some(before) = before.filter(|before| now.as_second() - before.last_s < AGAIN_S) {
-            let again = Told { last_s: now.as_second(), times: before.times.saturating_add(1), ..before };
-            let series = json!({ "series": { "count": again.times, "lastObservedTime": MicroTime(now) } });
-            match api.patch(&name(&about, again.first), &PatchParams::default(), &Patch::Merge(series)).await {
+            let again =
+                Told { last_s: now.as_second(), times: before.times.saturating_add(1), ..before };
+            let series =
+                json!({ "series": { "count": again.times, "lastObservedTime": MicroTime(now) } });
+            match api
+                .patch(&name(&about, again.first), &PatchParams::default(), &Patch::Merge(series))
+                .await
+            {
                 // Somebody has removed it: it is told anew.
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 patched => {
@@ -126,7 +157,8 @@ impl Events {
 
 /// The name of an event about a resource, first told at this time.
 fn name(about: &ObjectReference, first: i128) -> String {
-    let of: String = about.name.as_deref().unwrap_or(FIELD_MANAGER).chars().take(NAME_MAX).collect();
+    let of: String =
+        about.name.as_deref().unwrap_or(FIELD_MANAGER).chars().take(NAME_MAX).collect();
     format!("{}.{first:x}", of.trim_end_matches(['.', '-']))
 }
 

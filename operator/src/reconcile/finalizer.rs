@@ -23,8 +23,12 @@ where
     if present(object) == wanted {
         return Ok(());
     }
-    let mut finalizers: Vec<&str> =
-        object.finalizers().iter().map(String::as_str).filter(|finalizer| *finalizer != FINALIZER).collect();
+    let mut finalizers: Vec<&str> = object
+        .finalizers()
+        .iter()
+        .map(String::as_str)
+        .filter(|finalizer| *finalizer != FINALIZER)
+        .collect();
     if wanted {
         finalizers.push(FINALIZER);
     }
@@ -32,7 +36,8 @@ where
     let patch = serde_json::json!({
         "metadata": { "resourceVersion": object.resource_version(), "finalizers": finalizers },
     });
-    let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+    let params =
+        PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
     match api.patch(&object.name_any(), &params, &Patch::Merge(patch)).await {
         Ok(_patched) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 404 && !wanted => Ok(()),

@@ -36,9 +36,13 @@ pub(super) async fn keep_counts(kind: Arc<Kind<ConsumerGroup>>, stop: Cancellati
 
 /// Counts once. Where a broker does not answer, what was told of its groups stays: a part of them would look like all.
 pub async fn count_groups(kind: &Kind<ConsumerGroup>) {
-    let mut of_broker: BTreeMap<(Option<String>, String), Vec<Arc<ConsumerGroup>>> = BTreeMap::new();
+    let mut of_broker: BTreeMap<(Option<String>, String), Vec<Arc<ConsumerGroup>>> =
+        BTreeMap::new();
     for group in kind.known.state() {
-        of_broker.entry((group.namespace(), group.broker_ref().name.clone())).or_default().push(group);
+        of_broker
+            .entry((group.namespace(), group.broker_ref().name.clone()))
+            .or_default()
+            .push(group);
     }
     let count = |groups: Vec<Arc<ConsumerGroup>>| async move {
         if let Err(error) = count_those(&groups, &kind.context).await {
@@ -52,16 +56,18 @@ pub async fn count_groups(kind: &Kind<ConsumerGroup>) {
 /// The groups of one Broker.
 async fn count_those(groups: &[Arc<ConsumerGroup>], context: &Context) -> Result<(), ApiError> {
     let Some(first) = groups.first() else { return Ok(()) };
-    let Some(Brokers { addresses, way, .. }) = brokers(&**first, context).await? else { return Ok(()) };
+    let Some(Brokers { addresses, way, .. }) = brokers(&**first, context).await? else {
+        return Ok(());
+    };
     let way = &way;
     let ask = |address| async move { counts(&mut way.open(address).await?).await };
     let mut all: HashMap<String, GroupCounts> = HashMap::new();
     let ask = |address| context.hanging.ask(address, ask(address)).boxed();
     for (address, answer) in each(&addresses, ask).await {
         match answer {
-            Ok(counts) => {
-                counts.into_iter().for_each(|(group, of_broker)| add(all.entry(group).or_default(), of_broker))
-            }
+            Ok(counts) => counts
+                .into_iter()
+                .for_each(|(group, of_broker)| add(all.entry(group).or_default(), of_broker)),
             Err(error) => {
                 debug!(address, %error, "a broker does not count");
                 return Ok(());
@@ -84,14 +90,20 @@ fn add(all: &mut GroupCounts, of_broker: GroupCounts) {
     all.dead_letters = all.dead_letters.saturating_add(of_broker.dead_letters);
 }
 
-async fn tell(group: &ConsumerGroup, counts: GroupCounts, context: &Context) -> Result<(), ApiError> {
+async fn tell(
+    group: &ConsumerGroup,
+    counts: GroupCounts,
+    context: &Context,
+) -> Result<(), ApiError> {
     // One that is not on the brokers as it should be has other things to tell, such as that the group is another resource's.
     let Some(told) = &group.status else { return Ok(()) };
-    let ready = status::ready(&told.applied.conditions).is_some_and(|ready| ready.status == ConditionStatus::True);
+    let ready = status::ready(&told.applied.conditions)
+        .is_some_and(|ready| ready.status == ConditionStatus::True);
     if !ready || told.counts == counts || group.meta().deletion_timestamp.is_some() {
         return Ok(());
     }
-    let api: Api<ConsumerGroup> = Api::namespaced(context.client.clone(), &group.namespace().unwrap_or_default());
+    let api: Api<ConsumerGroup> =
+        Api::namespaced(context.client.clone(), &group.namespace().unwrap_or_default());
     let patch = json!({
         "apiVersion": ConsumerGroup::api_version(&()),
         "kind": ConsumerGroup::kind(&()),

@@ -16,7 +16,8 @@ use super::shared_users;
 use super::{ApiError, Context, key, status, while_doing};
 use crate::api::{FIELD_MANAGER, InjectedStatus, PodState, Proxy, Reason};
 use crate::build::{
-    self, INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, Object, PROXY_NAMESPACE, SIDECAR, Sources, UNUSED_SINCE,
+    self, INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, Object, PROXY_NAMESPACE, SIDECAR,
+    Sources, UNUSED_SINCE,
 };
 use crate::run::Scope;
 
@@ -42,16 +43,21 @@ pub(super) struct Injected {
 ///
 /// # Errors
 /// See [`Refusal`].
-pub(super) async fn keep(proxy: &Proxy, proxies: &Proxies, sources: &Sources) -> Result<Injected, Refusal> {
+pub(super) async fn keep(
+    proxy: &Proxy,
+    proxies: &Proxies,
+    sources: &Sources,
+) -> Result<Injected, Refusal> {
     let context = &proxies.context;
     let asking = asking(proxy, proxies).await?;
-    let (has, missed): (Vec<Pod>, Vec<Pod>) = asking.into_iter().partition(|pod| sidecar_of(pod).is_some());
+    let (has, missed): (Vec<Pod>, Vec<Pod>) =
+        asking.into_iter().partition(|pod| sidecar_of(pod).is_some());
     let (mut hash, mut unmade) = (String::new(), Vec::new());
     let namespaces: BTreeSet<String> = has.iter().filter_map(ResourceExt::namespace).collect();
     for namespace in &namespaces {
         // It is the same in all of them.
-        let (object, configuration) =
-            build::injected(proxy, namespace, sources).map_err(|invalid| Refusal::Refused(invalid.to_string()))?;
+        let (object, configuration) = build::injected(proxy, namespace, sources)
+            .map_err(|invalid| Refusal::Refused(invalid.to_string()))?;
         hash = configuration.hash;
         match make(&object, context).await {
             Ok(()) => {}
@@ -64,12 +70,19 @@ pub(super) async fn keep(proxy: &Proxy, proxies: &Proxies, sources: &Sources) ->
     pods::hurry(context, &seen, &hash).await?;
     let generation = proxy.metadata.generation.unwrap_or(0);
     let before = proxy.status.as_ref().map_or(&[][..], |status| &status.injected.pods);
-    let mut told: Vec<PodState> = seen.iter().map(|seen| state(seen, before, &hash, generation)).collect();
-    let applied = told.iter().filter(|state| state.configuration.as_deref() == Some(hash.as_str())).count();
+    let mut told: Vec<PodState> =
+        seen.iter().map(|seen| state(seen, before, &hash, generation)).collect();
+    let applied =
+        told.iter().filter(|state| state.configuration.as_deref() == Some(hash.as_str())).count();
     // One that does not run yet reads the newest when it starts.
-    let pending = seen.iter().filter(|seen| seen.configuration.is_some() && seen.hash() != Some(hash.as_str()));
+    let pending = seen
+        .iter()
+        .filter(|seen| seen.configuration.is_some() && seen.hash() != Some(hash.as_str()));
     let pending = pending.map(|seen| key(&seen.pod)).collect();
-    let refused = seen.iter().filter_map(|seen| Some(format!("{}: {}", key(&seen.pod), seen.refusal()?))).collect();
+    let refused = seen
+        .iter()
+        .filter_map(|seen| Some(format!("{}: {}", key(&seen.pod), seen.refusal()?)))
+        .collect();
     told.sort_by_key(|state| state.configuration.as_deref() == Some(hash.as_str()));
     told.truncate(NAMED_MAX);
     let mut missed_pods: Vec<String> =
@@ -93,7 +106,9 @@ fn state(seen: &Seen, before: &[PodState], wanted_hash: &str, generation: i64) -
     let name = key(&seen.pod);
     let before = before.iter().find(|state| state.name == name);
     let asked = seen.configuration.as_ref();
-    let restart = asked.and_then(|asked| asked.as_ref().ok()).map_or(&[][..], |in_force| &in_force.needs_restart);
+    let restart = asked
+        .and_then(|asked| asked.as_ref().ok())
+        .map_or(&[][..], |in_force| &in_force.needs_restart);
     let problem = match asked {
         Some(Err(error)) => Some(format!("its sidecar cannot be asked: {error}")),
         _answered if !restart.is_empty() => {
@@ -110,7 +125,10 @@ fn state(seen: &Seen, before: &[PodState], wanted_hash: &str, generation: i64) -
         } else {
             before.and_then(|before| before.applied_generation)
         },
-        problem: seen.refusal().map(|reason| format!("it refuses its configuration: {reason}")).or(problem),
+        problem: seen
+            .refusal()
+            .map(|reason| format!("it refuses its configuration: {reason}"))
+            .or(problem),
         name,
     }
 }
@@ -143,7 +161,9 @@ async fn asking(proxy: &Proxy, proxies: &Proxies) -> Result<Vec<Pod>, ApiError> 
     }
     pods.retain(|pod| {
         let namespace = pod.namespace().unwrap_or_default();
-        asks(pod, &home) && !has_ended(pod) && (home == namespace || proxy.spec.injection.allows(&home, &namespace))
+        asks(pod, &home)
+            && !has_ended(pod)
+            && (home == namespace || proxy.spec.injection.allows(&home, &namespace))
     });
     // The namespace of the Proxy may have been listed twice.
     pods.sort_by_key(key);
@@ -168,7 +188,8 @@ fn has_ended(pod: &Pod) -> bool {
 async fn make(object: &Object, context: &Context) -> Result<(), Refusal> {
     let live = objects::live(&context.client, object).await?;
     if live.as_ref().is_some_and(|live| !is_ours(live)) {
-        let text = |field: &str| object.value["metadata"][field].as_str().unwrap_or_default().to_owned();
+        let text =
+            |field: &str| object.value["metadata"][field].as_str().unwrap_or_default().to_owned();
         return Err(taken(&text("namespace"), &text("name")));
     }
     let written = objects::apply_over(&context.client, object, live).await?;
@@ -191,7 +212,11 @@ fn is_ours(live: &Value) -> bool {
 ///
 /// # Errors
 /// It cannot be, and why, for people.
-pub(crate) async fn provide(proxy: &Proxy, namespace: &str, context: &Context) -> Result<(), String> {
+pub(crate) async fn provide(
+    proxy: &Proxy,
+    namespace: &str,
+    context: &Context,
+) -> Result<(), String> {
     ensure(proxy, namespace, context).await.map_err(|refusal| match refusal {
         Refusal::Taken(words) | Refusal::Refused(words) => words,
         Refusal::Api(error) => error.to_string(),
@@ -204,19 +229,20 @@ async fn ensure(proxy: &Proxy, namespace: &str, context: &Context) -> Result<(),
     let api: Api<ConfigMap> = Api::namespaced(context.client.clone(), namespace);
     match api.get_opt(&name).await.map_err(while_doing("read a ConfigMap"))? {
         Some(live) if !is_ours(&json!(live)) => return Err(taken(namespace, &name)),
-        Some(live) if live.annotations().contains_key(UNUSED_SINCE) => mark(context, &live, None).await?,
+        Some(live) if live.annotations().contains_key(UNUSED_SINCE) => {
+            mark(context, &live, None).await?
+        }
         Some(_live) => {}
         None => {
             let sources = super::proxy::sources_or_first(proxy, context).await?;
-            let (object, _configuration) =
-                build::injected(proxy, namespace, &sources).map_err(|invalid| Refusal::Refused(invalid.to_string()))?;
+            let (object, _configuration) = build::injected(proxy, namespace, &sources)
+                .map_err(|invalid| Refusal::Refused(invalid.to_string()))?;
             make(&object, context).await?;
         }
     }
     if proxy.asks_for_users() && home != namespace {
         if !proxy.shares_users_with(namespace) {
-            let words =
-                "its sidecars ask for users, and spec.injection.shareUsers does not let this namespace have them";
+            let words = "its sidecars ask for users, and spec.injection.shareUsers does not let this namespace have them";
             return Err(Refusal::Refused(words.to_owned()));
         }
         let map = api.get(&name).await.map_err(while_doing("read a ConfigMap"))?;
@@ -245,7 +271,8 @@ pub async fn sweep(context: &Context, scope: &Scope) -> Result<(), ApiError> {
 
 async fn sweep_one(context: &Context, config_map: &ConfigMap) -> Result<(), ApiError> {
     let label = |name: &str| config_map.labels().get(name).map(String::as_str).unwrap_or_default();
-    let (proxy, home) = (build::proxy_of(config_map.labels()).unwrap_or_default(), label(PROXY_NAMESPACE));
+    let (proxy, home) =
+        (build::proxy_of(config_map.labels()).unwrap_or_default(), label(PROXY_NAMESPACE));
     let namespace = config_map.namespace().unwrap_or_default();
     let pods: Api<PartialObjectMeta<Pod>> = Api::namespaced(context.client.clone(), &namespace);
     let running = "status.phase!=Succeeded,status.phase!=Failed";
@@ -264,11 +291,17 @@ async fn sweep_one(context: &Context, config_map: &ConfigMap) -> Result<(), ApiE
 }
 
 /// Says since when a ConfigMap is not used, or that it is.
-async fn mark(context: &Context, config_map: &ConfigMap, unused_since_ms: Option<i64>) -> Result<(), ApiError> {
+async fn mark(
+    context: &Context,
+    config_map: &ConfigMap,
+    unused_since_ms: Option<i64>,
+) -> Result<(), ApiError> {
     let since = unused_since_ms.map(status::time);
     let patch = json!({ "metadata": { "annotations": { UNUSED_SINCE: since } } });
-    let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
-    let api: Api<ConfigMap> = Api::namespaced(context.client.clone(), &config_map.namespace().unwrap_or_default());
+    let params =
+        PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+    let api: Api<ConfigMap> =
+        Api::namespaced(context.client.clone(), &config_map.namespace().unwrap_or_default());
     match api.patch(&config_map.name_any(), &params, &Patch::Merge(patch)).await {
         Ok(_marked) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
@@ -284,7 +317,8 @@ async fn delete(context: &Context, config_map: &ConfigMap) -> Result<(), ApiErro
         resource_version: config_map.metadata.resource_version.clone(),
     };
     let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::background() };
-    let api: Api<ConfigMap> = Api::namespaced(context.client.clone(), &config_map.namespace().unwrap_or_default());
+    let api: Api<ConfigMap> =
+        Api::namespaced(context.client.clone(), &config_map.namespace().unwrap_or_default());
     match api.delete(&config_map.name_any(), &params).await {
         Ok(_deleted) => {
             info!(config_map = key(config_map), "nobody needs it any more, it is deleted");

@@ -60,8 +60,8 @@ pub(crate) use injection::provide;
 pub use injection::sweep;
 pub use on_brokers::{OnBrokers, on_api_error, reconcile};
 pub use proxy::{Proxies, on_proxy_error, reconcile_proxy};
-pub use rollouts::Rollouts;
 pub use proxy_users::{UnwrittenUsers, on_proxy_users_error, reconcile_proxy_users};
+pub use rollouts::Rollouts;
 pub(crate) use unreadable::Unreadable;
 pub use user::{on_user_error, reconcile_user};
 
@@ -69,7 +69,8 @@ pub use user::{on_user_error, reconcile_user};
 pub type Address = Arc<dyn Fn(&Broker, i32) -> String + Send + Sync>;
 
 /// Asks a program at host:port, its admin port, which configuration it has in force; an error is for people.
-pub type AskConfiguration = Arc<dyn Fn(String) -> BoxFuture<'static, Result<InForce, String>> + Send + Sync>;
+pub type AskConfiguration =
+    Arc<dyn Fn(String) -> BoxFuture<'static, Result<InForce, String>> + Send + Sync>;
 
 /// What every reconciliation needs.
 #[derive(Clone)]
@@ -205,7 +206,11 @@ fn after_api_error(error: &ApiError, pace: Pace) -> Action {
 }
 
 /// The Broker of this name, if there is one.
-async fn broker_of(context: &Context, namespace: &str, name: &str) -> Result<Option<Broker>, ApiError> {
+async fn broker_of(
+    context: &Context,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<Broker>, ApiError> {
     match Api::namespaced(context.client.clone(), namespace).get_opt(name).await {
         Ok(broker) => Ok(broker),
         // The definition of the kind is gone, and all Brokers with it: what is to be deleted must not wait for one.
@@ -219,17 +224,24 @@ async fn list<K>(api: Api<DeserializeGuard<K>>) -> Result<Vec<K>, kube::Error>
 where
     K: kube::Resource + Clone + fmt::Debug + DeserializeOwned,
 {
-    Ok(api.list(&ListParams::default()).await?.items.into_iter().filter_map(|object| object.0.ok()).collect())
+    Ok(api
+        .list(&ListParams::default())
+        .await?
+        .items
+        .into_iter()
+        .filter_map(|object| object.0.ok())
+        .collect())
 }
 
 /// What the quotas of a namespace limit, such as `limits.cpu`. None, where the operator may not read them.
 async fn quotas(context: &Context, namespace: &str) -> Result<BTreeSet<String>, ApiError> {
     let api: Api<ResourceQuota> = Api::namespaced(context.client.clone(), namespace);
-    let quotas = match api.list(&ListParams::default()).await.map_err(while_doing("list the quotas")) {
-        Ok(quotas) => quotas.items,
-        Err(error) if error.forbidden().is_some() => Vec::new(),
-        Err(error) => return Err(error),
-    };
+    let quotas =
+        match api.list(&ListParams::default()).await.map_err(while_doing("list the quotas")) {
+            Ok(quotas) => quotas.items,
+            Err(error) if error.forbidden().is_some() => Vec::new(),
+            Err(error) => return Err(error),
+        };
     let hard = quotas.into_iter().filter_map(|quota| quota.spec?.hard);
     Ok(hard.flat_map(BTreeMap::into_keys).collect())
 }

@@ -63,7 +63,11 @@ pub(super) async fn apply(client: &Client, object: &Object) -> Result<Written, R
 ///
 /// # Errors
 /// See [`Refusal`].
-pub(super) async fn apply_over(client: &Client, object: &Object, live: Option<Value>) -> Result<Written, Refusal> {
+pub(super) async fn apply_over(
+    client: &Client,
+    object: &Object,
+    live: Option<Value>,
+) -> Result<Written, Refusal> {
     let (api, name) = api_of(client, object);
     let hash = hash::of(&object.value.to_string());
     let mut wanted = object.value.clone();
@@ -72,7 +76,10 @@ pub(super) async fn apply_over(client: &Client, object: &Object, live: Option<Va
     if let Some(live) = live {
         let owner = "/metadata/ownerReferences/0/uid";
         if live.pointer(owner) != wanted.pointer(owner) && !is_left_behind(&live, &wanted) {
-            return Err(Refusal::Taken(format!("{} {name} belongs to somebody else", object.resource.kind)));
+            return Err(Refusal::Taken(format!(
+                "{} {name} belongs to somebody else",
+                object.resource.kind
+            )));
         }
         if covers(&live, &wanted) {
             return Ok(Written { live, drifted });
@@ -85,19 +92,24 @@ pub(super) async fn apply_over(client: &Client, object: &Object, live: Option<Va
         }
         error => Refusal::Api(while_doing("apply an object")(error)),
     };
-    let written = api.patch(name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(&wanted)).await;
+    let written =
+        api.patch(name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(&wanted)).await;
     let mut live = json!(written.map_err(refused)?);
     if !covers(&live, &wanted)
         && let Some(surplus) = surplus(&live["spec"], &wanted["spec"])
     {
-        let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+        let params =
+            PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         let patch = Patch::Strategic(json!({ "spec": surplus }));
         live = json!(api.patch(name, &params, &patch).await.map_err(refused)?);
     }
     let drifted = drifted && covers(&live, &wanted);
     if !covers(&live, &wanted) {
         // The API server writes something in another way than it is compared here (a defect), or somebody changes it at once.
-        warn!(kind = object.resource.kind, name, "the API server does not keep this object as it was applied");
+        warn!(
+            kind = object.resource.kind,
+            name, "the API server does not keep this object as it was applied"
+        );
     }
     Ok(Written { live, drifted })
 }
@@ -131,7 +143,11 @@ pub(super) async fn apply_all(
 }
 
 /// Tells people that somebody had changed an object.
-pub(super) async fn drift(owner: &impl kube::Resource<DynamicType = ()>, context: &Context, object: &Object) {
+pub(super) async fn drift(
+    owner: &impl kube::Resource<DynamicType = ()>,
+    context: &Context,
+    object: &Object,
+) {
     let (kind, name) = (&object.resource.kind, name_of(object));
     let note = format!("{kind} {name} was changed by somebody and put back");
     warn!(resource = key(owner), "{note}");
@@ -145,7 +161,9 @@ pub(super) async fn drift(owner: &impl kube::Resource<DynamicType = ()>, context
 /// The API server could not be asked, or does not do it.
 pub(super) async fn remove(client: &Client, object: &Object) -> Result<bool, ApiError> {
     let (api, name) = api_of(client, object);
-    let Some(live) = api.get_opt(name).await.map_err(while_doing("read an object"))? else { return Ok(false) };
+    let Some(live) = api.get_opt(name).await.map_err(while_doing("read an object"))? else {
+        return Ok(false);
+    };
     let owner = |value: &Value| value.pointer("/metadata/ownerReferences/0/uid").cloned();
     if owner(&json!(live)) != owner(&object.value) || live.metadata.deletion_timestamp.is_some() {
         return Ok(false);
@@ -164,7 +182,11 @@ pub(super) async fn remove(client: &Client, object: &Object) -> Result<bool, Api
 ///
 /// # Errors
 /// The API server does not do it.
-pub(super) async fn delete_pod(client: &Client, namespace: &str, pod: &Pod) -> Result<(), ApiError> {
+pub(super) async fn delete_pod(
+    client: &Client,
+    namespace: &str,
+    pod: &Pod,
+) -> Result<(), ApiError> {
     let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let preconditions = Preconditions { uid: pod.uid(), resource_version: None };
     let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
@@ -176,7 +198,8 @@ pub(super) async fn delete_pod(client: &Client, namespace: &str, pod: &Pod) -> R
 }
 
 fn api_of<'a>(client: &Client, object: &'a Object) -> (Api<DynamicObject>, &'a str) {
-    let namespace = object.value.pointer("/metadata/namespace").and_then(Value::as_str).unwrap_or_default();
+    let namespace =
+        object.value.pointer("/metadata/namespace").and_then(Value::as_str).unwrap_or_default();
     (Api::namespaced_with(client.clone(), namespace, &object.resource), name_of(object))
 }
 

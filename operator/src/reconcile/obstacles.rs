@@ -34,9 +34,16 @@ pub(super) fn with_advice(words: &str) -> String {
 }
 
 /// Returns the note of the newest event about an object if that is a warning: what went well after a failure was its end.
-pub(super) async fn newest_warning(context: &Context, namespace: &str, kind: &str, name: &str) -> Option<String> {
+pub(super) async fn newest_warning(
+    context: &Context,
+    namespace: &str,
+    kind: &str,
+    name: &str,
+) -> Option<String> {
     let api: Api<Event> = Api::namespaced(context.client.clone(), namespace);
-    let about = ListParams::default().fields(&format!("regarding.kind={kind},regarding.name={name}")).limit(EVENTS_MAX);
+    let about = ListParams::default()
+        .fields(&format!("regarding.kind={kind},regarding.name={name}"))
+        .limit(EVENTS_MAX);
     let events = match api.list(&about).await {
         Ok(events) => events.items,
         // Nothing depends on it; the right to list events is a new one.

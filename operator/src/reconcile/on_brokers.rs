@@ -64,7 +64,10 @@ pub trait OnBrokers:
         broker: &mut Connection,
     ) -> impl Future<Output = Result<Applied, AdminError>> + Send;
     /// Whether one broker has nothing in it.
-    fn is_empty(name: &str, broker: &mut Connection) -> impl Future<Output = Result<bool, AdminError>> + Send;
+    fn is_empty(
+        name: &str,
+        broker: &mut Connection,
+    ) -> impl Future<Output = Result<bool, AdminError>> + Send;
     /// Deletes it on one broker; if `only_empty`, not where the broker has something in it, which it looks at in the same moment.
     fn delete(
         name: &str,
@@ -81,7 +84,10 @@ pub trait OnBrokers:
 ///
 /// # Errors
 /// The API server does not do its part.
-pub async fn reconcile<K: OnBrokers>(object: Arc<K>, kind: Arc<Kind<K>>) -> Result<Action, ApiError> {
+pub async fn reconcile<K: OnBrokers>(
+    object: Arc<K>,
+    kind: Arc<Kind<K>>,
+) -> Result<Action, ApiError> {
     let context = &kind.context;
     let namespace = object.namespace().unwrap_or_default();
     let api: Api<K> = Api::namespaced(context.client.clone(), &namespace);
@@ -94,7 +100,9 @@ pub async fn reconcile<K: OnBrokers>(object: Arc<K>, kind: Arc<Kind<K>>) -> Resu
     Ok(match came.outcome.reason {
         // That is for the controller: `crate::resync`.
         Reason::Applied => Action::await_change(),
-        Reason::BrokerUnreachable | Reason::BrokerRefused => context.pace.retry(failing_for(&*object, context)),
+        Reason::BrokerUnreachable | Reason::BrokerRefused => {
+            context.pace.retry(failing_for(&*object, context))
+        }
         _needs_somebody => Action::requeue(context.pace.retry_max),
     })
 }
@@ -129,7 +137,8 @@ async fn converge<K: OnBrokers>(object: &K, kind: &Kind<K>) -> Result<Came, ApiE
     };
     if let Some(older) = owner(object, kind) {
         let name = object.name_on_brokers();
-        let message = format!("{} {older} has the {} {name} on these brokers", K::kind(&()), K::WHAT);
+        let message =
+            format!("{} {older} has the {} {name} on these brokers", K::kind(&()), K::WHAT);
         return Ok(Came::unasked(Reason::NameConflict, message));
     }
     let Some(brokers) = brokers(object, &kind.context).await? else {
@@ -139,8 +148,11 @@ async fn converge<K: OnBrokers>(object: &K, kind: &Kind<K>) -> Result<Came, ApiE
     let (settings, way) = (&settings, &brokers.way);
     let apply = |address| async move { K::apply(settings, &mut way.open(address).await?).await };
     let hanging = &kind.context.hanging;
-    let mut asked = each(&brokers.addresses, |address| hanging.ask(address, apply(address)).boxed()).await;
-    let leaving = |address: &str| brokers.addresses.iter().skip(brokers.staying).any(|leaving| leaving == address);
+    let mut asked =
+        each(&brokers.addresses, |address| hanging.ask(address, apply(address)).boxed()).await;
+    let leaving = |address: &str| {
+        brokers.addresses.iter().skip(brokers.staying).any(|leaving| leaving == address)
+    };
     // One that is to go may be gone already, and need not take what is new.
     asked.retain(|(address, result)| result.is_ok() || !leaving(address));
     Ok(in_all(K::WHAT, &asked))
@@ -151,8 +163,10 @@ pub(super) async fn each<'a, T: Send>(
     addresses: &'a [String],
     ask: impl Fn(&'a str) -> BoxFuture<'a, Result<T, AdminError>>,
 ) -> Vec<(&'a str, Result<T, AdminError>)> {
-    let asked: Vec<_> =
-        addresses.iter().map(|address| ask(address).map(move |said| (address.as_str(), said))).collect();
+    let asked: Vec<_> = addresses
+        .iter()
+        .map(|address| ask(address).map(move |said| (address.as_str(), said)))
+        .collect();
     stream::iter(asked).buffered(BROKERS_AT_ONCE).collect().await
 }
 
@@ -164,7 +178,9 @@ fn in_all(what: &str, asked: &[(&str, Result<Applied, AdminError>)]) -> Came {
             Ok(Applied::Created) => changes.push(format!("{address}: it was missing")),
             Ok(Applied::Changed) => changes.push(format!("{address}: it had other settings")),
             Err(AdminError::Refused(reason)) => refused.push(format!("{address}: {reason}")),
-            Err(AdminError::Unreachable(reason)) => unreachable.push(format!("{address}: {reason}")),
+            Err(AdminError::Unreachable(reason)) => {
+                unreachable.push(format!("{address}: {reason}"))
+            }
         }
     }
     let brokers = asked.len();
@@ -223,7 +239,10 @@ pub(super) struct Brokers {
 }
 
 /// The brokers. None: there is no such Broker.
-pub(super) async fn brokers<K: OnBrokers>(object: &K, context: &Context) -> Result<Option<Brokers>, ApiError> {
+pub(super) async fn brokers<K: OnBrokers>(
+    object: &K,
+    context: &Context,
+) -> Result<Option<Brokers>, ApiError> {
     let namespace = object.namespace().unwrap_or_default();
     let broker = super::broker_of(context, &namespace, &object.broker_ref().name).await?;
     let Some(broker) = broker else { return Ok(None) };
@@ -247,9 +266,9 @@ async fn tell<K: OnBrokers>(object: &K, context: &Context, came: &Came) -> Resul
         applied_brokers: count(came.applied),
         conditions: status::conditions(old, &came.outcome, generation, context.clock.now_ms()),
     };
-    let settled = before
-        .is_some_and(|before| before.observed_generation == generation && before.brokers == now.brokers)
-        && status::ready(old).is_some_and(|was| was.status == ConditionStatus::True);
+    let settled = before.is_some_and(|before| {
+        before.observed_generation == generation && before.brokers == now.brokers
+    }) && status::ready(old).is_some_and(|was| was.status == ConditionStatus::True);
     if settled && !came.changes.is_empty() {
         let note = format!("{} {name} was put back: {}", K::WHAT, in_words(&came.changes));
         warn!(resource = key(object), "{note}");
@@ -280,7 +299,11 @@ fn elapsed(since_ms: Option<i64>, context: &Context) -> Duration {
 
 /// Deletes what the resource stands for where that is asked for, then lets the resource go. That never hangs: what cannot be
 /// deleted within [`super::Pace::deletion_patience`] stays on the brokers, and an event says so.
-async fn delete<K: OnBrokers>(api: &Api<K>, object: &K, kind: &Kind<K>) -> Result<Action, ApiError> {
+async fn delete<K: OnBrokers>(
+    api: &Api<K>,
+    object: &K,
+    kind: &Kind<K>,
+) -> Result<Action, ApiError> {
     if !finalizer::present(object) {
         return Ok(Action::await_change());
     }
@@ -288,13 +311,20 @@ async fn delete<K: OnBrokers>(api: &Api<K>, object: &K, kind: &Kind<K>) -> Resul
     let (name, uid) = (object.name_on_brokers(), object.uid().unwrap_or_default());
     match deletion(object, kind).await? {
         Deletion::Nothing => {}
-        Deletion::Done => context.events.normal(object, "Deleted", format!("{} {name} is deleted", K::WHAT)).await,
+        Deletion::Done => {
+            context.events.normal(object, "Deleted", format!("{} {name} is deleted", K::WHAT)).await
+        }
         Deletion::NotEmpty(address) => {
-            let note = format!("{} {name} stays on the brokers: {address} has messages in it", K::WHAT);
+            let note =
+                format!("{} {name} stays on the brokers: {address} has messages in it", K::WHAT);
             context.events.warning(object, "Retained", note).await;
         }
         Deletion::Inherited(heir) => {
-            let note = format!("{} {name} stays on the brokers: {} {heir} stands for it", K::WHAT, K::kind(&()));
+            let note = format!(
+                "{} {name} stays on the brokers: {} {heir} stands for it",
+                K::WHAT,
+                K::kind(&())
+            );
             context.events.warning(object, "Retained", note).await;
         }
         Deletion::Failed(failures) => {
@@ -328,7 +358,10 @@ enum Deletion {
 async fn deletion<K: OnBrokers>(object: &K, kind: &Kind<K>) -> Result<Deletion, ApiError> {
     let policy = object.deletion_policy();
     // What belongs to another resource, or never was, is not deleted.
-    if policy == DeletionPolicy::Retain || object.settings().is_err() || owner(object, kind).is_some() {
+    if policy == DeletionPolicy::Retain
+        || object.settings().is_err()
+        || owner(object, kind).is_some()
+    {
         return Ok(Deletion::Nothing);
     }
     if let Some(heir) = heir(object, kind) {
@@ -368,7 +401,9 @@ async fn deletion<K: OnBrokers>(object: &K, kind: &Kind<K>) -> Result<Deletion, 
 }
 
 fn failures<T>(asked: &[(&str, Result<T, AdminError>)]) -> Option<String> {
-    let failed = asked.iter().filter_map(|(address, result)| Some(format!("{address}: {}", result.as_ref().err()?)));
+    let failed = asked
+        .iter()
+        .filter_map(|(address, result)| Some(format!("{address}: {}", result.as_ref().err()?)));
     let failed: Vec<String> = failed.collect();
     (!failed.is_empty()).then(|| in_words(&failed))
 }

@@ -27,7 +27,10 @@ pub(super) enum Ownership {
 }
 
 /// Returns to whom the references of `object` lead, seen from `owner`.
-pub(super) fn ownership<K: Resource<DynamicType = ()>>(object: &impl ResourceExt, owner: &K) -> Ownership {
+pub(super) fn ownership<K: Resource<DynamicType = ()>>(
+    object: &impl ResourceExt,
+    owner: &K,
+) -> Ownership {
     let references = object.owner_references();
     let former = |kind: &str, name: &str| kind == K::kind(&()) && name == owner.name_any();
     if references.iter().any(|reference| Some(&reference.uid) == owner.meta().uid.as_ref()) {
@@ -45,13 +48,24 @@ pub(super) fn ownership<K: Resource<DynamicType = ()>>(object: &impl ResourceExt
 ///
 /// # Errors
 /// The API server does not do it, or the object has changed since it was read.
-pub(super) async fn adopt<K>(api: &Api<K>, object: &K, owner: Option<OwnerReference>) -> Result<K, ApiError>
+pub(super) async fn adopt<K>(
+    api: &Api<K>,
+    object: &K,
+    owner: Option<OwnerReference>,
+) -> Result<K, ApiError>
 where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Clone
+        + Debug
+        + DeserializeOwned,
 {
     let owners: Vec<OwnerReference> = owner.into_iter().collect();
-    let metadata = json!({ "resourceVersion": object.resource_version(), "ownerReferences": owners });
-    let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+    let metadata =
+        json!({ "resourceVersion": object.resource_version(), "ownerReferences": owners });
+    let params =
+        PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
     let patch = Patch::Merge(json!({ "metadata": metadata }));
-    api.patch(&object.name_any(), &params, &patch).await.map_err(while_doing("take up an object without an owner"))
+    api.patch(&object.name_any(), &params, &patch)
+        .await
+        .map_err(while_doing("take up an object without an owner"))
 }

@@ -22,7 +22,11 @@ const PAUSED: &str = "paused by the annotation waybill.dev/pause; before: ";
 /// The API server does not do its part.
 pub(super) async fn is_paused<K>(object: &K, context: &Context) -> Result<bool, ApiError>
 where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Told + Clone + Debug + DeserializeOwned,
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Told
+        + Clone
+        + Debug
+        + DeserializeOwned,
 {
     if object.annotations().get(PAUSE).is_none_or(|said| said != "true") {
         return Ok(false);
@@ -30,12 +34,22 @@ where
     if object.conditions().iter().all(|condition| condition.message.starts_with(PAUSED)) {
         return Ok(true);
     }
-    let says = |condition: &Condition| Condition { message: format!("{PAUSED}{}", condition.message), ..condition.clone() };
+    let says = |condition: &Condition| Condition {
+        message: format!("{PAUSED}{}", condition.message),
+        ..condition.clone()
+    };
     let conditions: Vec<Condition> = object.conditions().iter().map(says).collect();
-    let api: Api<K> = Api::namespaced(context.client.clone(), &object.namespace().unwrap_or_default());
-    let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+    let api: Api<K> =
+        Api::namespaced(context.client.clone(), &object.namespace().unwrap_or_default());
+    let params =
+        PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
     let patch = Patch::Merge(json!({ "status": { "conditions": conditions } }));
-    api.patch_status(&object.name_any(), &params, &patch).await.map_err(while_doing("write the status"))?;
-    context.events.normal(object, "Paused", "nothing is changed until the annotation is gone".to_owned()).await;
+    api.patch_status(&object.name_any(), &params, &patch)
+        .await
+        .map_err(while_doing("write the status"))?;
+    context
+        .events
+        .normal(object, "Paused", "nothing is changed until the annotation is gone".to_owned())
+        .await;
     Ok(true)
 }

@@ -46,8 +46,11 @@ impl Seen {
     }
 
     pub(super) fn ready(&self) -> bool {
-        let conditions = self.pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+        let conditions =
+            self.pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        conditions
+            .into_iter()
+            .any(|condition| condition.type_ == "Ready" && condition.status == "True")
     }
 
     pub(super) fn ends(&self) -> bool {
@@ -70,11 +73,13 @@ impl Seen {
         if self.at_ms.saturating_sub(due.as_millisecond()) < ENDING_MS {
             return None;
         }
-        let held = self.pod.metadata.finalizers.iter().flatten().cloned().collect::<Vec<_>>().join(", ");
+        let held =
+            self.pod.metadata.finalizers.iter().flatten().cloned().collect::<Vec<_>>().join(", ");
         if !held.is_empty() {
             return Some(format!("should have ended by {due}, and its finalizers hold it: {held}"));
         }
-        let node = self.pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or("its node");
+        let node =
+            self.pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or("its node");
         Some(format!(
             "should have ended by {due}, and {node} does not say that it has. It goes on when the node is back. If the node is lost and certainly off: \
              kubectl taint node {node} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
@@ -84,15 +89,20 @@ impl Seen {
     /// Whether it has a node and waits for its containers to be made for longer than usual.
     fn waits_too_long(&self) -> bool {
         let Some(status) = &self.pod.status else { return false };
-        let scheduled = status.conditions.iter().flatten().find(|condition| condition.type_ == "PodScheduled");
-        let since = scheduled.filter(|condition| condition.status == "True").and_then(|it| it.last_transition_time.as_ref());
+        let scheduled =
+            status.conditions.iter().flatten().find(|condition| condition.type_ == "PodScheduled");
+        let since = scheduled
+            .filter(|condition| condition.status == "True")
+            .and_then(|it| it.last_transition_time.as_ref());
         let waits = |container: &ContainerStatus| {
             let waiting = container.state.as_ref().and_then(|state| state.waiting.as_ref());
             waiting.is_some_and(|waiting| is_usual(waiting.reason.as_deref().unwrap_or_default()))
         };
         !self.ready()
             && !self.ends()
-            && since.is_some_and(|since| self.at_ms.saturating_sub(since.0.as_millisecond()) >= SCHEDULING_MS)
+            && since.is_some_and(|since| {
+                self.at_ms.saturating_sub(since.0.as_millisecond()) >= SCHEDULING_MS
+            })
             && status.container_statuses.iter().flatten().any(waits)
     }
 
@@ -104,13 +114,17 @@ impl Seen {
         }
         let conditions = status.conditions.iter().flatten();
         let unschedulable = conditions.into_iter().find(|condition| {
-            let since = condition.last_transition_time.as_ref().map_or(0, |time| time.0.as_millisecond());
+            let since =
+                condition.last_transition_time.as_ref().map_or(0, |time| time.0.as_millisecond());
             condition.type_ == "PodScheduled"
                 && condition.reason.as_deref() == Some("Unschedulable")
                 && self.at_ms.saturating_sub(since) >= SCHEDULING_MS
         });
         if let Some(condition) = unschedulable {
-            return Some(format!("no node takes it: {}", condition.message.as_deref().unwrap_or_default()));
+            return Some(format!(
+                "no node takes it: {}",
+                condition.message.as_deref().unwrap_or_default()
+            ));
         }
         status
             .init_container_statuses
@@ -121,11 +135,17 @@ impl Seen {
     }
 
     /// For the status of its resource. `before` is what was told of it last: what is not known now is as it was.
-    pub(super) fn state(&self, before: Option<&PodState>, wanted_hash: &str, generation: i64) -> PodState {
+    pub(super) fn state(
+        &self,
+        before: Option<&PodState>,
+        wanted_hash: &str,
+        generation: i64,
+    ) -> PodState {
         let configuration = self.hash().map(str::to_owned);
         let applied = configuration.as_deref() == Some(wanted_hash);
-        let problem =
-            self.failure().or_else(|| self.refusal().map(|reason| format!("it refuses its configuration: {reason}")));
+        let problem = self.failure().or_else(|| {
+            self.refusal().map(|reason| format!("it refuses its configuration: {reason}"))
+        });
         PodState {
             name: self.name(),
             ready: self.ready(),
@@ -175,7 +195,10 @@ pub(super) async fn look_at(
     port: u16,
 ) -> Result<Vec<Seen>, ApiError> {
     let api: Api<Pod> = Api::namespaced(context.client.clone(), namespace);
-    let listed = api.list(&ListParams::default().labels(selector)).await.map_err(while_doing("list the pods"))?;
+    let listed = api
+        .list(&ListParams::default().labels(selector))
+        .await
+        .map_err(while_doing("list the pods"))?;
     let mut seen = ask(context, listed.items, |_pod| Some(port)).await;
     for pod in seen.iter_mut().filter(|pod| pod.waits_too_long()).take(EXPLAINED_MAX) {
         pod.obstacle = newest_warning(context, namespace, "Pod", &pod.name()).await;
@@ -184,7 +207,11 @@ pub(super) async fn look_at(
 }
 
 /// Asks all pods for their configuration, each at the port that `port` tells, and sorts them by namespace and name.
-pub(super) async fn ask(context: &Context, pods: Vec<Pod>, port: impl Fn(&Pod) -> Option<u16>) -> Vec<Seen> {
+pub(super) async fn ask(
+    context: &Context,
+    pods: Vec<Pod>,
+    port: impl Fn(&Pod) -> Option<u16>,
+) -> Vec<Seen> {
     let ask = |(pod, port): (Pod, Option<u16>)| async move {
         let configuration = match port.and_then(|port| admin_address(&pod, port)) {
             Some(address) => Some((context.configuration)(address).await),
@@ -196,7 +223,8 @@ pub(super) async fn ask(context: &Context, pods: Vec<Pod>, port: impl Fn(&Pod) -
         let port = port(&pod);
         ask((pod, port))
     });
-    let mut seen: Vec<Seen> = stream::iter(pods.collect::<Vec<_>>()).buffered(ASKED_AT_ONCE).collect().await;
+    let mut seen: Vec<Seen> =
+        stream::iter(pods.collect::<Vec<_>>()).buffered(ASKED_AT_ONCE).collect().await;
     seen.sort_by_key(|seen| key(&seen.pod));
     seen
 }
@@ -204,8 +232,14 @@ pub(super) async fn ask(context: &Context, pods: Vec<Pod>, port: impl Fn(&Pod) -
 /// By the pod's own address, for its name may not be known everywhere yet. None: no container of it runs.
 fn admin_address(pod: &Pod, port: u16) -> Option<String> {
     let status = pod.status.as_ref()?;
-    let runs = |container: &ContainerStatus| container.state.as_ref().is_some_and(|state| state.running.is_some());
-    let all = status.container_statuses.iter().flatten().chain(status.init_container_statuses.iter().flatten());
+    let runs = |container: &ContainerStatus| {
+        container.state.as_ref().is_some_and(|state| state.running.is_some())
+    };
+    let all = status
+        .container_statuses
+        .iter()
+        .flatten()
+        .chain(status.init_container_statuses.iter().flatten());
     if !all.into_iter().any(runs) {
         return None;
     }
@@ -225,12 +259,14 @@ pub(super) async fn hurry(context: &Context, seen: &[Seen], hash: &str) -> Resul
         let told = |name: &str| seen.pod.annotations().get(name).map(String::as_str);
         let at = told(HURRIED).and_then(status::millis).unwrap_or(0);
         // One that has refused what it was hurried for is not hurried again.
-        let done = told(CONFIGURATION) == Some(hash) && (now - at < HURRY_AGAIN_MS || seen.refusal().is_some());
+        let done = told(CONFIGURATION) == Some(hash)
+            && (now - at < HURRY_AGAIN_MS || seen.refusal().is_some());
         if done || seen.ends() || seen.hash().is_none_or(|has| has == hash) {
             continue;
         }
         let patch = json!({ "metadata": { "annotations": { CONFIGURATION: hash, HURRIED: status::time(now) } } });
-        let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+        let params =
+            PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         let namespace = seen.pod.namespace().unwrap_or_default();
         let api: Api<Pod> = Api::namespaced(context.client.clone(), &namespace);
         match api.patch_metadata(&seen.name(), &params, &Patch::Merge(patch)).await {

@@ -69,9 +69,9 @@ pub async fn reconcile_proxy(proxy: Arc<Proxy>, proxies: Arc<Proxies>) -> Result
         Reason::RollingOut | Reason::PodsNotReady | Reason::ConfigurationPending => {
             Action::requeue(status::again(proxy.conditions(), context))
         }
-        Reason::RolloutStopped | Reason::ConfigurationRefused => {
-            Action::requeue(status::again(proxy.conditions(), context).max(context.pace.under_way * 5))
-        }
+        Reason::RolloutStopped | Reason::ConfigurationRefused => Action::requeue(
+            status::again(proxy.conditions(), context).max(context.pace.under_way * 5),
+        ),
         _somebody_has_to_act => Action::requeue(context.pace.retry_max),
     })
 }
@@ -115,10 +115,13 @@ async fn converge(proxy: &Proxy, proxies: &Proxies) -> Result<Came, Refusal> {
         Err(invalid) => return Ok(Came::unmade(proxy, Reason::InvalidSpec, invalid.to_string())),
     };
     let deployment = apply(proxy, &wanted, context).await?;
-    let concerns = |policies: &Arc<Policies>| policies.concern(&proxy.namespace().unwrap_or_default());
+    let concerns =
+        |policies: &Arc<Policies>| policies.concern(&proxy.namespace().unwrap_or_default());
     let policy = context.policies.as_deref().unwrap_or(&Policies::default()).of_proxy(proxy);
-    policies::keep(proxy, context, &policy, context.policies.as_ref().is_some_and(concerns)).await?;
-    let (namespace, selector) = (proxy.namespace().unwrap_or_default(), build::selector(PROXY, &proxy.name_any()));
+    policies::keep(proxy, context, &policy, context.policies.as_ref().is_some_and(concerns))
+        .await?;
+    let (namespace, selector) =
+        (proxy.namespace().unwrap_or_default(), build::selector(PROXY, &proxy.name_any()));
     let mut pods = pods::look_at(context, &namespace, &selector, place::SIDECAR_ADMIN_PORT).await?;
     pods.retain(|pod| !pod.ends());
     let hash = &wanted.configuration.hash;
@@ -135,7 +138,8 @@ async fn converge(proxy: &Proxy, proxies: &Proxies) -> Result<Came, Refusal> {
     let told = proxy.status.as_ref().map_or(&[][..], |status| &status.pods);
     let told_of = |name: &str| told.iter().find(|told| told.name == name);
     let generation = proxy.metadata.generation.unwrap_or(0);
-    let mut states: Vec<PodState> = pods.iter().map(|pod| pod.state(told_of(&pod.name()), hash, generation)).collect();
+    let mut states: Vec<PodState> =
+        pods.iter().map(|pod| pod.state(told_of(&pod.name()), hash, generation)).collect();
     states.sort_by_key(|state| state.configuration.as_ref() == Some(hash));
     states.truncate(STATES_MAX);
     let status = ProxyStatus {
@@ -169,14 +173,21 @@ pub(super) async fn sources(proxy: &Proxy, context: &Context) -> Result<Option<S
 }
 
 /// The same, with the first broker of a Broker that is not there yet.
-pub(super) async fn sources_or_first(proxy: &Proxy, context: &Context) -> Result<Sources, ApiError> {
+pub(super) async fn sources_or_first(
+    proxy: &Proxy,
+    context: &Context,
+) -> Result<Sources, ApiError> {
     if let Some(sources) = sources(proxy, context).await? {
         return Ok(sources);
     }
     let namespace = proxy.namespace().unwrap_or_default();
     let name = proxy.spec.broker_ref.as_ref().map_or("", |broker| &broker.name);
     let first = format!("{}:{}", place::broker_host(&namespace, name, 0), place::REMOTING_PORT);
-    Ok(Sources { addresses: vec![first], cluster: place::cluster_name(&namespace, name), tls: None })
+    Ok(Sources {
+        addresses: vec![first],
+        cluster: place::cluster_name(&namespace, name),
+        tls: None,
+    })
 }
 
 /// Applies all objects; the answer is the Deployment as it is now.
@@ -219,8 +230,11 @@ async fn hand_over(deployment: &Object, context: &Context) -> Result<(), ApiErro
 fn replicas_of_ours(live: &Value) -> Option<i64> {
     let managers = live["metadata"]["managedFields"].as_array()?;
     let says = |manager: &Value| !manager["fieldsV1"]["f:spec"]["f:replicas"].is_null();
-    let all: Vec<&str> =
-        managers.iter().filter(|manager| says(manager)).filter_map(|manager| manager["manager"].as_str()).collect();
+    let all: Vec<&str> = managers
+        .iter()
+        .filter(|manager| says(manager))
+        .filter_map(|manager| manager["manager"].as_str())
+        .collect();
     (all == [crate::api::FIELD_MANAGER]).then(|| live["spec"]["replicas"].as_i64()).flatten()
 }
 
@@ -241,10 +255,13 @@ struct Counts {
 
 impl Counts {
     fn of(deployment: &Value) -> Self {
-        let number = |pointer: &str| deployment.pointer(pointer).and_then(Value::as_i64).unwrap_or(0);
+        let number =
+            |pointer: &str| deployment.pointer(pointer).and_then(Value::as_i64).unwrap_or(0);
         let count = |pointer: &str| i32::try_from(number(pointer)).unwrap_or(0);
         let conditions = deployment.pointer("/status/conditions").and_then(Value::as_array);
-        let stopped = |condition: &Value| condition["type"] == "Progressing" && condition["status"] == "False";
+        let stopped = |condition: &Value| {
+            condition["type"] == "Progressing" && condition["status"] == "False"
+        };
         let refused = |condition: &Value| {
             let refuses = condition["type"] == "ReplicaFailure" && condition["status"] == "True";
             refuses.then(|| condition["message"].as_str().unwrap_or_default().to_owned())
@@ -263,13 +280,15 @@ impl Counts {
 
 /// What is most to be known of the proxies. `injected`: how many pods have a sidecar.
 fn outcome(counts: &Counts, seen: &[Seen], hash: &str, injected: i32) -> Outcome {
-    let Counts { wanted, there, ready, updated, seen: known, stopped, refused: unmade } = counts.clone();
+    let Counts { wanted, there, ready, updated, seen: known, stopped, refused: unmade } =
+        counts.clone();
     let of_pods = |of: &dyn Fn(&Seen) -> Option<String>| -> Vec<String> {
         seen.iter().filter_map(|pod| Some(format!("{}: {}", pod.name(), of(pod)?))).collect()
     };
     let mut failures = of_pods(&Seen::failure);
     failures.extend(unmade.map(|words| with_advice(&words)));
-    let why = if failures.is_empty() { String::new() } else { format!("; {}", in_words(&failures)) };
+    let why =
+        if failures.is_empty() { String::new() } else { format!("; {}", in_words(&failures)) };
     let refused = of_pods(&|pod| pod.refusal().map(str::to_owned));
     let behind = seen.iter().filter(|pod| pod.configuration.is_some() && pod.hash() != Some(hash));
     let pending: Vec<String> = behind.map(Seen::name).collect();
@@ -277,13 +296,22 @@ fn outcome(counts: &Counts, seen: &[Seen], hash: &str, injected: i32) -> Outcome
     let (reason, message) = if !refused.is_empty() {
         (Reason::ConfigurationRefused, in_words(&refused))
     } else if known && (stopped || (!failures.is_empty() && ready < wanted)) {
-        (Reason::RolloutStopped, format!("{updated} of {wanted} pods are as they should be, {ready} are ready{why}"))
+        (
+            Reason::RolloutStopped,
+            format!("{updated} of {wanted} pods are as they should be, {ready} are ready{why}"),
+        )
     } else if !known || updated < wanted || there > updated {
-        (Reason::RollingOut, format!("{updated} of {wanted} pods are as they should be, {ready} are ready"))
+        (
+            Reason::RollingOut,
+            format!("{updated} of {wanted} pods are as they should be, {ready} are ready"),
+        )
     } else if ready < wanted {
         (Reason::PodsNotReady, pods)
     } else if !pending.is_empty() {
-        (Reason::ConfigurationPending, format!("not known to have the configuration yet: {}", in_words(&pending)))
+        (
+            Reason::ConfigurationPending,
+            format!("not known to have the configuration yet: {}", in_words(&pending)),
+        )
     } else if injected > 0 {
         (Reason::PodsReady, format!("{pods}; {injected} pods have a sidecar"))
     } else {
@@ -300,12 +328,22 @@ fn of_injected(injected: &Injected) -> Option<Outcome> {
     } else if let Some((reason, _)) = injected.unmade.first() {
         // The pods of these namespaces would be told as pending for ever.
         let words: Vec<String> = injected.unmade.iter().map(|(_, words)| words.clone()).collect();
-        (*reason, format!("injected sidecars keep the configuration that they have: {}", in_words(&words)))
+        (
+            *reason,
+            format!(
+                "injected sidecars keep the configuration that they have: {}",
+                in_words(&words)
+            ),
+        )
     } else if *missed > 0 {
-        let message = format!("{missed} pods came without their sidecar, make them anew: {}", in_words(missed_pods));
+        let message = format!(
+            "{missed} pods came without their sidecar, make them anew: {}",
+            in_words(missed_pods)
+        );
         (Reason::InjectionMissed, message)
     } else if !injected.pending.is_empty() {
-        let message = format!("not known to have the configuration yet: {}", in_words(&injected.pending));
+        let message =
+            format!("not known to have the configuration yet: {}", in_words(&injected.pending));
         (Reason::ConfigurationPending, message)
     } else {
         return None;

@@ -50,7 +50,10 @@ impl UnwrittenUsers {
 ///
 /// # Errors
 /// The API server does not do its part. One Secret of a User that cannot be had holds up no other User.
-pub async fn reconcile_proxy_users(proxy: Arc<Proxy>, proxies: Arc<Proxies>) -> Result<Action, ApiError> {
+pub async fn reconcile_proxy_users(
+    proxy: Arc<Proxy>,
+    proxies: Arc<Proxies>,
+) -> Result<Action, ApiError> {
     let context = &proxies.context;
     if proxy.meta().deletion_timestamp.is_some() {
         context.unwritten_users.set(&proxy, None);
@@ -67,19 +70,24 @@ pub async fn reconcile_proxy_users(proxy: Arc<Proxy>, proxies: Arc<Proxies>) -> 
     if let Some(found) = &live {
         match ownership(found, &*proxy) {
             Ownership::Current => {}
-            whose if whose == Ownership::Former || (whose == Ownership::Nobody && is_made(found)) => {
+            whose
+                if whose == Ownership::Former || (whose == Ownership::Nobody && is_made(found)) =>
+            {
                 live = Some(adopt(&secrets, found, proxy.controller_owner_ref(&())).await?);
             }
             _others if !proxy.asks_for_users() => return Ok(Action::await_change()),
             _others => {
-                let message = format!("the Secret {name} is there and belongs to somebody else: remove it");
+                let message =
+                    format!("the Secret {name} is there and belongs to somebody else: remove it");
                 return Ok(unwritten(&proxy, context, Reason::ObjectConflict, message).await);
             }
         }
     }
     let UsersFile { text: file, owners, unread } = file(&proxy, live.as_ref(), context).await?;
     let wanted = secret(&proxy, &name, &file, &owners);
-    if !live.is_some_and(|live| covers(&json!(live), &wanted) && file_of(&live).as_ref() == Some(&file)) {
+    if !live
+        .is_some_and(|live| covers(&json!(live), &wanted) && file_of(&live).as_ref() == Some(&file))
+    {
         let params = PatchParams::apply(FIELD_MANAGER).force();
         let written = match secrets.patch(&name, &params, &Patch::Apply(&wanted)).await {
             Ok(written) => written,
@@ -123,8 +131,13 @@ async fn hurry(proxy: &Proxy, context: &Context, namespace: &str, version: &str)
         };
         for pod in found {
             let patch = json!({ "metadata": { "annotations": { USERS_VERSION: version } } });
-            let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
-            if let Err(error) = pods.patch_metadata(&pod.name_any(), &params, &Patch::Merge(patch)).await {
+            let params = PatchParams {
+                field_manager: Some(FIELD_MANAGER.to_owned()),
+                ..PatchParams::default()
+            };
+            if let Err(error) =
+                pods.patch_metadata(&pod.name_any(), &params, &Patch::Merge(patch)).await
+            {
                 warn!(%error, pod = pod.name_any(), "a pod could not be told of changed users");
             }
         }
@@ -148,11 +161,16 @@ pub(super) struct UsersFile {
 }
 
 /// The file with the users of a Proxy, where `former` is the Secret with the one that there was.
-pub(super) async fn file(proxy: &Proxy, former: Option<&Secret>, context: &Context) -> Result<UsersFile, ApiError> {
+pub(super) async fn file(
+    proxy: &Proxy,
+    former: Option<&Secret>,
+    context: &Context,
+) -> Result<UsersFile, ApiError> {
     let namespace = proxy.namespace().unwrap_or_default();
     // One that cannot be read is no user: what it may do is not known.
-    let mut all: Vec<User> =
-        list(Api::namespaced(context.client.clone(), &namespace)).await.map_err(while_doing("list Users"))?;
+    let mut all: Vec<User> = list(Api::namespaced(context.client.clone(), &namespace))
+        .await
+        .map_err(while_doing("list Users"))?;
     all.retain(|user| user.meta().deletion_timestamp.is_none());
     let (mut found, mut unread) = (Vec::new(), None);
     for user in users::of_proxy(&all, proxy) {
@@ -163,11 +181,13 @@ pub(super) async fn file(proxy: &Proxy, former: Option<&Secret>, context: &Conte
             Err(Without::Reading(error)) => {
                 found.extend(former_key(user, former).map(|secret_key| (user, secret_key)));
                 // One that another try may mend is told before one that it does not.
-                unread = unread.filter(|before: &ApiError| before.forbidden().is_none()).or(Some(error));
+                unread =
+                    unread.filter(|before: &ApiError| before.forbidden().is_none()).or(Some(error));
             }
         }
     }
-    let known: Vec<Known<'_>> = found.iter().map(|(user, secret_key)| Known { user, secret_key }).collect();
+    let known: Vec<Known<'_>> =
+        found.iter().map(|(user, secret_key)| Known { user, secret_key }).collect();
     Ok(UsersFile { text: users::file(&known), owners: users::owners(&known), unread })
 }
 
@@ -175,7 +195,9 @@ pub(super) async fn file(proxy: &Proxy, former: Option<&Secret>, context: &Conte
 fn former_key(user: &User, former: Option<&Secret>) -> Option<String> {
     let former = former?;
     let owners = former.data.as_ref()?.get(OWNERS_FILE)?;
-    users::is_of(&owners.0, user).then(|| users::secret_key(&file_of(former)?, &user.access_key())).flatten()
+    users::is_of(&owners.0, user)
+        .then(|| users::secret_key(&file_of(former)?, &user.access_key()))
+        .flatten()
 }
 
 /// Whether the operator made a Secret that has no owner: it has the label, or the files.

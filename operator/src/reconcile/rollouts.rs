@@ -22,7 +22,9 @@ impl Rollouts {
     fn take(&self, broker: &str, now_ms: i64) -> Result<(), String> {
         let mut turn = self.0.lock();
         match &*turn {
-            Some((other, seen_ms)) if other != broker && now_ms - seen_ms < FORGOTTEN_MS => Err(other.clone()),
+            Some((other, seen_ms)) if other != broker && now_ms - seen_ms < FORGOTTEN_MS => {
+                Err(other.clone())
+            }
             _free_or_its_own => {
                 *turn = Some((broker.to_owned(), now_ms));
                 Ok(())
@@ -40,11 +42,18 @@ impl Rollouts {
 }
 
 /// Returns for whom the pods of `broker` have to wait, if they would be replaced now and nobody has asked for it.
-pub(super) fn waits_for(broker: &Broker, context: &Context, live: Option<&Value>, wanted: &Object) -> Option<String> {
+pub(super) fn waits_for(
+    broker: &Broker,
+    context: &Context,
+    live: Option<&Value>,
+    wanted: &Object,
+) -> Option<String> {
     let template = |set: &Value| set["spec"]["template"].clone();
     let replaces = live.is_some_and(|live| !covers(&template(live), &template(&wanted.value)));
-    let observed = broker.status.as_ref().map(|status| status.observed_generation) == broker.metadata.generation;
-    let ready = status::ready(broker.conditions()).is_some_and(|ready| ready.status == ConditionStatus::True);
+    let observed = broker.status.as_ref().map(|status| status.observed_generation)
+        == broker.metadata.generation;
+    let ready = status::ready(broker.conditions())
+        .is_some_and(|ready| ready.status == ConditionStatus::True);
     if !(replaces && observed && ready) {
         return None;
     }

@@ -53,26 +53,39 @@ pub(super) async fn spread(
 ///
 /// # Errors
 /// See [`Refusal`].
-pub(super) async fn provide(proxy: &Proxy, map: &impl ResourceExt, context: &Context) -> Result<(), Refusal> {
-    let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &proxy.namespace().unwrap_or_default());
-    let at_home = secrets.get_opt(&users_secret(&proxy.name_any())).await.map_err(while_doing("read a Secret"))?;
+pub(super) async fn provide(
+    proxy: &Proxy,
+    map: &impl ResourceExt,
+    context: &Context,
+) -> Result<(), Refusal> {
+    let secrets: Api<Secret> =
+        Api::namespaced(context.client.clone(), &proxy.namespace().unwrap_or_default());
+    let at_home = secrets
+        .get_opt(&users_secret(&proxy.name_any()))
+        .await
+        .map_err(while_doing("read a Secret"))?;
     // Whose Secret cannot be read now comes with the next change.
     let file = proxy_users::file(proxy, at_home.as_ref(), context).await?;
     put(proxy, map, Some(&file.text), context).await.map(drop)
 }
 
 /// The ConfigMaps of the sidecars of a Proxy in namespaces other than its own.
-async fn elsewhere(proxy: &Proxy, proxies: &Proxies) -> Result<Vec<PartialObjectMeta<ConfigMap>>, ApiError> {
+async fn elsewhere(
+    proxy: &Proxy,
+    proxies: &Proxies,
+) -> Result<Vec<PartialObjectMeta<ConfigMap>>, ApiError> {
     let (home, name) = (proxy.namespace().unwrap_or_default(), proxy.name_any());
-    let selector =
-        format!("app.kubernetes.io/component={INJECTION},{PROXY_NAMESPACE}={home},{MANAGED_BY}={FIELD_MANAGER}");
+    let selector = format!(
+        "app.kubernetes.io/component={INJECTION},{PROXY_NAMESPACE}={home},{MANAGED_BY}={FIELD_MANAGER}"
+    );
     let mut maps = Vec::new();
     for api in proxies.scope.apis::<ConfigMap>(&proxies.context.client) {
         let listed = api.list_metadata(&ListParams::default().labels(&selector)).await;
         maps.extend(listed.map_err(while_doing("list ConfigMaps"))?.items);
     }
     maps.retain(|map| {
-        map.namespace().as_deref() != Some(home.as_str()) && build::proxy_of(map.labels()) == Some(name.as_str())
+        map.namespace().as_deref() != Some(home.as_str())
+            && build::proxy_of(map.labels()) == Some(name.as_str())
     });
     Ok(maps)
 }
@@ -92,9 +105,13 @@ async fn put(
         None if file.is_none() => return Ok(None),
         None => {}
         Some(live) if live.labels().get(MANAGED_BY).map(String::as_str) != Some(FIELD_MANAGER) => {
-            return Err(Refusal::Taken(format!("Secret {namespace}/{name} belongs to somebody else")));
+            return Err(Refusal::Taken(format!(
+                "Secret {namespace}/{name} belongs to somebody else"
+            )));
         }
-        Some(live) if covers(&json!(live), &wanted) && file_of(&live).as_deref() == file => return Ok(None),
+        Some(live) if covers(&json!(live), &wanted) && file_of(&live).as_deref() == file => {
+            return Ok(None);
+        }
         Some(_differs) => {}
     }
     let params = PatchParams::apply(FIELD_MANAGER).force();
@@ -103,7 +120,9 @@ async fn put(
         Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
             Err(Refusal::Refused(format!("Secret {namespace}/{name}: {}", status.message)))
         }
-        Err(error) => Err(Refusal::Api(while_doing("write the users of a Proxy into another namespace")(error))),
+        Err(error) => Err(Refusal::Api(while_doing(
+            "write the users of a Proxy into another namespace",
+        )(error))),
     }
 }
 
@@ -120,9 +139,12 @@ fn owner(map: &impl ResourceExt) -> OwnerReference {
 
 /// Makes the users beside a ConfigMap that is about to be deleted go with it, also if their Secret has lost its owner.
 pub(super) async fn bind(map: &ConfigMap, context: &Context) -> Result<(), ApiError> {
-    let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &map.namespace().unwrap_or_default());
+    let secrets: Api<Secret> =
+        Api::namespaced(context.client.clone(), &map.namespace().unwrap_or_default());
     let found = secrets.get_opt(&map.name_any()).await.map_err(while_doing("read a Secret"))?;
-    let made = |secret: &Secret| secret.labels().get(MANAGED_BY).map(String::as_str) == Some(FIELD_MANAGER);
+    let made = |secret: &Secret| {
+        secret.labels().get(MANAGED_BY).map(String::as_str) == Some(FIELD_MANAGER)
+    };
     match found {
         Some(secret) if made(&secret) && ownership(&secret, map) != Ownership::Current => {
             adopt(&secrets, &secret, Some(owner(map))).await.map(drop)
@@ -140,6 +162,11 @@ fn secret(proxy: &Proxy, map: &impl ResourceExt, name: &str, file: Option<&str>)
         "labels": labels,
         "ownerReferences": [owner(map)],
     });
-    let data = file.map(|file| json!({ USERS_FILE: k8s_openapi::ByteString(file.as_bytes().to_vec()) }));
-    build::object::<Secret>(&metadata, json!({ "type": "Opaque", "data": data.unwrap_or_else(|| json!({})) })).value
+    let data =
+        file.map(|file| json!({ USERS_FILE: k8s_openapi::ByteString(file.as_bytes().to_vec()) }));
+    build::object::<Secret>(
+        &metadata,
+        json!({ "type": "Opaque", "data": data.unwrap_or_else(|| json!({})) }),
+    )
+    .value
 }

@@ -22,7 +22,12 @@ pub(super) struct Outcome {
 }
 
 /// The conditions that tell `outcome`; equal to `before` if nothing is new.
-pub(super) fn conditions(before: &[Condition], outcome: &Outcome, generation: i64, now_ms: i64) -> Vec<Condition> {
+pub(super) fn conditions(
+    before: &[Condition],
+    outcome: &Outcome,
+    generation: i64,
+    now_ms: i64,
+) -> Vec<Condition> {
     conditions_with(before, outcome, None, generation, now_ms)
 }
 
@@ -36,20 +41,25 @@ pub(super) fn conditions_with(
 ) -> Vec<Condition> {
     let now = time(now_ms);
     let condition = |kind: ConditionType| {
-        let beside = beside.filter(|beside| beside.reason.holds(kind) && !outcome.reason.holds(kind));
+        let beside =
+            beside.filter(|beside| beside.reason.holds(kind) && !outcome.reason.holds(kind));
         let told = beside.unwrap_or(outcome);
-        let status = if told.reason.holds(kind) { ConditionStatus::True } else { ConditionStatus::False };
+        let status =
+            if told.reason.holds(kind) { ConditionStatus::True } else { ConditionStatus::False };
         let since = before.iter().find(|old| old.kind == kind && old.status == status);
         Condition {
             kind,
             status,
             reason: told.reason,
             message: told.message.clone(),
-            last_transition_time: since.map_or_else(|| now.clone(), |old| old.last_transition_time.clone()),
+            last_transition_time: since
+                .map_or_else(|| now.clone(), |old| old.last_transition_time.clone()),
             observed_generation: generation,
         }
     };
-    [ConditionType::Ready, ConditionType::Progressing, ConditionType::Degraded].map(condition).to_vec()
+    [ConditionType::Ready, ConditionType::Progressing, ConditionType::Degraded]
+        .map(condition)
+        .to_vec()
 }
 
 /// The condition Ready.
@@ -66,11 +76,19 @@ pub(super) fn again(conditions: &[Condition], context: &Context) -> Duration {
 }
 
 /// Writes a status. The answer: whether the resource is still there.
-pub(super) async fn write<K>(object: &K, context: &Context, status: &impl Serialize) -> Result<bool, ApiError>
+pub(super) async fn write<K>(
+    object: &K,
+    context: &Context,
+    status: &impl Serialize,
+) -> Result<bool, ApiError>
 where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Clone
+        + Debug
+        + DeserializeOwned,
 {
-    let api: Api<K> = Api::namespaced(context.client.clone(), &object.namespace().unwrap_or_default());
+    let api: Api<K> =
+        Api::namespaced(context.client.clone(), &object.namespace().unwrap_or_default());
     let patch = serde_json::json!({
         "apiVersion": K::api_version(&()),
         "kind": K::kind(&()),
@@ -97,7 +115,8 @@ pub(super) async fn announce(
     }
     let (reason, note) = (format!("{:?}", outcome.reason), outcome.message.clone());
     info!(resource = key(object), reason, "{note}");
-    if outcome.reason.holds(ConditionType::Degraded) || outcome.reason == Reason::BrokerUnreachable {
+    if outcome.reason.holds(ConditionType::Degraded) || outcome.reason == Reason::BrokerUnreachable
+    {
         context.events.warning(object, &reason, note).await;
     } else {
         context.events.normal(object, &reason, note).await;

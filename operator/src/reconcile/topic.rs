@@ -35,9 +35,12 @@ impl OnBrokers for Topic {
     fn settings(&self) -> Result<TopicSettings, String> {
         let name = self.name_on_brokers();
         names::validate_topic(&name).map_err(|error| format!("topic {name:?}: {error}"))?;
-        let (read_queues, write_queues) = (self.spec.queues, self.spec.write_queues.unwrap_or(self.spec.queues));
+        let (read_queues, write_queues) =
+            (self.spec.queues, self.spec.write_queues.unwrap_or(self.spec.queues));
         if write_queues > read_queues {
-            return Err(format!("spec.writeQueues is {write_queues}, at most spec.queues, {read_queues}, is allowed"));
+            return Err(format!(
+                "spec.writeQueues is {write_queues}, at most spec.queues, {read_queues}, is allowed"
+            ));
         }
         let perm = match self.spec.permission {
             Permission::ReadWrite => 6,
@@ -49,7 +52,10 @@ impl OnBrokers for Topic {
         Ok(TopicSettings { name, message_type, read_queues, write_queues, perm, retention_hours })
     }
 
-    async fn apply(settings: &TopicSettings, broker: &mut Connection) -> Result<Applied, AdminError> {
+    async fn apply(
+        settings: &TopicSettings,
+        broker: &mut Connection,
+    ) -> Result<Applied, AdminError> {
         settings.apply(broker).await
     }
 
@@ -57,7 +63,11 @@ impl OnBrokers for Topic {
         topic::is_empty(broker, name).await
     }
 
-    async fn delete(name: &str, only_empty: bool, broker: &mut Connection) -> Result<Gone, AdminError> {
+    async fn delete(
+        name: &str,
+        only_empty: bool,
+        broker: &mut Connection,
+    ) -> Result<Gone, AdminError> {
         topic::delete(broker, name, only_empty).await
     }
 }

@@ -35,7 +35,10 @@ impl Unreadable {
     /// Says in the status of a resource why nothing is done about it.
     pub(crate) async fn report<K>(&self, object: &DeserializeGuard<K>, error: &str)
     where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+            + Clone
+            + Debug
+            + DeserializeOwned,
     {
         let generation = object.meta().generation.unwrap_or(0);
         if !self.is_new(object.uid().unwrap_or_default(), generation) {
@@ -46,10 +49,14 @@ impl Unreadable {
         self.context.events.warning(object, "InvalidSpec", message.clone()).await;
         let outcome = Outcome { reason: Reason::InvalidSpec, message };
         let conditions = conditions(&[], &outcome, generation, self.context.clock.now_ms());
-        let patch = Patch::Merge(json!({ "status": { "observedGeneration": generation, "conditions": conditions } }));
-        let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+        let patch = Patch::Merge(
+            json!({ "status": { "observedGeneration": generation, "conditions": conditions } }),
+        );
+        let params =
+            PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         let namespace = object.namespace().unwrap_or_default();
-        let api: Api<DeserializeGuard<K>> = Api::namespaced(self.context.client.clone(), &namespace);
+        let api: Api<DeserializeGuard<K>> =
+            Api::namespaced(self.context.client.clone(), &namespace);
         if let Err(error) = api.patch_status(&object.name_any(), &params, &patch).await {
             warn!(resource = key(object), %error, "cannot write the status");
         }

@@ -70,12 +70,16 @@ async fn look(user: &User, kind: &Kind<User>) -> Result<Came, ApiError> {
         },
     };
     let namespace = user.namespace().unwrap_or_default();
-    let proxies: Vec<Proxy> =
-        list(Api::namespaced(context.client.clone(), &namespace)).await.map_err(while_doing("list Proxies"))?;
-    let asking: Vec<Proxy> =
-        proxies.into_iter().filter(|proxy| proxy.asks_for_users() && users::concerns(user, proxy)).collect();
+    let proxies: Vec<Proxy> = list(Api::namespaced(context.client.clone(), &namespace))
+        .await
+        .map_err(while_doing("list Proxies"))?;
+    let asking: Vec<Proxy> = proxies
+        .into_iter()
+        .filter(|proxy| proxy.asks_for_users() && users::concerns(user, proxy))
+        .collect();
     if asking.is_empty() {
-        let message = "no Proxy that it is for asks for users (spec.accessControl.authentication)".to_owned();
+        let message =
+            "no Proxy that it is for asks for users (spec.accessControl.authentication)".to_owned();
         return Ok(Came::nowhere(Reason::ProxyNotFound, message));
     }
     if let Some(older) = asking.iter().find_map(|proxy| older(user, proxy, kind)) {
@@ -88,7 +92,9 @@ async fn look(user: &User, kind: &Kind<User>) -> Result<Came, ApiError> {
     for proxy in &asking {
         let name = users::users_secret(&proxy.name_any());
         let secret = secrets.get_opt(&name).await.map_err(while_doing("read a Secret"))?;
-        if !secret.is_some_and(|secret| file_of(&secret).is_some_and(|file| users::has(&file, known))) {
+        if !secret
+            .is_some_and(|secret| file_of(&secret).is_some_and(|file| users::has(&file, known)))
+        {
             waiting.push(proxy.name_any());
         }
     }

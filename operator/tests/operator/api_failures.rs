@@ -9,7 +9,8 @@ use crate::rig::{Rig, TOPICS, TestBroker, topic};
 #[tokio::test]
 async fn whatever_request_fails_the_next_try_does_it() {
     let broker = TestBroker::start().await;
-    let faults = [("GET", "/brokers/main"), ("PATCH", "/topics/orders"), ("PATCH", "/topics/orders/status")];
+    let faults =
+        [("GET", "/brokers/main"), ("PATCH", "/topics/orders"), ("PATCH", "/topics/orders/status")];
     for (method, path) in faults {
         for code in [409, 410, 429, 500, 503] {
             let rig = Rig::new([broker.address.as_str()]);
@@ -43,7 +44,9 @@ async fn a_resource_that_changed_since_it_was_read_keeps_what_others_wrote() {
     let rig = Rig::new([broker.address.as_str()]);
     rig.api.put(&topic("orders", json!({ "deletionPolicy": "Delete" })));
     let stale: Topic = rig.api.typed(TOPICS, "orders");
-    rig.api.edit(TOPICS, "orders", |object| object["metadata"]["finalizers"] = json!(["example.org/hook"]));
+    rig.api.edit(TOPICS, "orders", |object| {
+        object["metadata"]["finalizers"] = json!(["example.org/hook"])
+    });
     assert!(rig.reconcile_this(stale).await.is_err(), "a conflict");
     rig.topic("orders").await;
     let finalizers = &rig.api.get(TOPICS, "orders").expect("it is there")["metadata"]["finalizers"];

@@ -10,7 +10,8 @@ use waybill_ops::config::Validate;
 /// Specifications of Brokers that are valid.
 pub(crate) fn specs() -> impl Strategy<Value = Value> {
     let amount = prop::sample::select(vec!["1", "500m", "1.5", "2Gi", "1000m", "1024Mi"]);
-    let amounts = prop::collection::btree_map(prop::sample::select(vec!["cpu", "memory"]), amount, 0..2);
+    let amounts =
+        prop::collection::btree_map(prop::sample::select(vec!["cpu", "memory"]), amount, 0..2);
     let pod =
         (prop::collection::btree_map("[a-z]{1,8}", "[a-z]{0,8}", 0..3), any::<bool>()).prop_map(|(said, more)| {
             let mut pod = json!({ "annotations": said, "labels": said, "nodeSelector": said });
@@ -35,16 +36,18 @@ pub(crate) fn specs() -> impl Strategy<Value = Value> {
             storage
         },
     );
-    let retention = (prop::option::of(1..=876_000_i64), prop::option::of(10..=100_i64)).prop_map(|(hours, percent)| {
-        let mut retention = json!({});
-        if let Some(hours) = hours {
-            retention["hours"] = json!(hours);
-        }
-        if let Some(percent) = percent {
-            retention["diskMaxPercent"] = json!(percent);
-        }
-        retention
-    });
+    let retention = (prop::option::of(1..=876_000_i64), prop::option::of(10..=100_i64)).prop_map(
+        |(hours, percent)| {
+            let mut retention = json!({});
+            if let Some(hours) = hours {
+                retention["hours"] = json!(hours);
+            }
+            if let Some(percent) = percent {
+                retention["diskMaxPercent"] = json!(percent);
+            }
+            retention
+        },
+    );
     let tls = prop::option::of(prop::sample::select(vec!["Permissive", "Enforcing"]));
     let rest = (any::<bool>(), prop::option::of(1..=16_384), any::<bool>(), retention, tls);
     (0..=5_i32, "[a-z/:.]{1,20}", storage, amounts, pod, rest).prop_map(
@@ -90,7 +93,12 @@ fn built(spec: Value) -> BrokerObjects {
 }
 
 fn around<'a>(objects: &'a BrokerObjects, kind: &str) -> &'a Value {
-    &objects.around.iter().find(|object| object.value["kind"] == kind).expect("it is among them").value
+    &objects
+        .around
+        .iter()
+        .find(|object| object.value["kind"] == kind)
+        .expect("it is among them")
+        .value
 }
 
 fn configuration(objects: &BrokerObjects) -> BrokerConfig {
@@ -155,7 +163,8 @@ fn a_broker_in_recovery_is_let_be_and_its_pods_are_found_by_names_that_stay() {
     let template = &objects.set.value["spec"]["template"]["spec"];
     let container = &template["containers"][0];
     let startup = &container["startupProbe"];
-    let patience = startup["periodSeconds"].as_i64().expect("s") * startup["failureThreshold"].as_i64().expect("times");
+    let patience = startup["periodSeconds"].as_i64().expect("s")
+        * startup["failureThreshold"].as_i64().expect("times");
     assert_eq!(patience, 86_400);
     assert_eq!(container["livenessProbe"]["httpGet"]["path"], "/healthz");
     assert_eq!(container["readinessProbe"]["httpGet"]["path"], "/readyz");
@@ -163,14 +172,24 @@ fn a_broker_in_recovery_is_let_be_and_its_pods_are_found_by_names_that_stay() {
         (&container["image"], &container["imagePullPolicy"]),
         (&json!("waybill-broker:1"), &json!("IfNotPresent"))
     );
-    let args: Vec<&str> = container["args"].as_array().expect("args").iter().filter_map(Value::as_str).collect();
-    assert_eq!(args[2..6], ["--name", "$(POD_NAME)", "--host", "$(POD_NAME).main-broker.default.svc"]);
+    let args: Vec<&str> =
+        container["args"].as_array().expect("args").iter().filter_map(Value::as_str).collect();
+    assert_eq!(
+        args[2..6],
+        ["--name", "$(POD_NAME)", "--host", "$(POD_NAME).main-broker.default.svc"]
+    );
     let addresses = waybill_operator::place::addresses(&broker(json!({ "replicas": 2 })));
-    let expected = ["main-broker-0.main-broker.default.svc:10911", "main-broker-1.main-broker.default.svc:10911"];
+    let expected = [
+        "main-broker-0.main-broker.default.svc:10911",
+        "main-broker-1.main-broker.default.svc:10911",
+    ];
     assert_eq!(addresses, expected);
     assert_eq!(around(&objects, "Service")["spec"]["publishNotReadyAddresses"], true);
     assert_eq!(template["automountServiceAccountToken"], false);
-    assert_eq!(template["topologySpreadConstraints"][0]["topologyKey"], "topology.kubernetes.io/zone");
+    assert_eq!(
+        template["topologySpreadConstraints"][0]["topologyKey"],
+        "topology.kubernetes.io/zone"
+    );
     let own = built(json!({ "pod": { "topologySpreadConstraints": [{ "topologyKey": "rack" }] } }));
     assert_eq!(
         own.set.value["spec"]["template"]["spec"]["topologySpreadConstraints"],
@@ -187,14 +206,22 @@ fn a_broker_in_recovery_is_let_be_and_its_pods_are_found_by_names_that_stay() {
 fn brokers_announce_a_name_that_stays_on_the_nodes_network_too_or_the_one_that_is_said() {
     let of = |spec: Value| built(spec).set.value["spec"]["template"]["spec"].clone();
     let pod = of(json!({ "pod": { "hostNetwork": true } }));
-    assert_eq!((&pod["hostNetwork"], &pod["dnsPolicy"]), (&json!(true), &json!("ClusterFirstWithHostNet")));
+    assert_eq!(
+        (&pod["hostNetwork"], &pod["dnsPolicy"]),
+        (&json!(true), &json!("ClusterFirstWithHostNet"))
+    );
     assert_eq!(pod["containers"][0]["args"][5], "$(POD_NAME).main-broker.default.svc");
-    let pod = of(json!({ "announcedHost": "{pod}.brokers.example", "pod": { "hostNetwork": false } }));
+    let pod =
+        of(json!({ "announcedHost": "{pod}.brokers.example", "pod": { "hostNetwork": false } }));
     assert_eq!(pod["containers"][0]["args"][5], "$(POD_NAME).brokers.example");
     assert!(pod["hostNetwork"].is_null() && pod["dnsPolicy"].is_null());
-    assert_eq!(of(json!({ "announcedHost": "2001:db8::1" }))["containers"][0]["args"][5], "2001:db8::1");
+    assert_eq!(
+        of(json!({ "announcedHost": "2001:db8::1" }))["containers"][0]["args"][5],
+        "2001:db8::1"
+    );
     let with_port = broker(json!({ "announcedHost": "broker.example:10911" }));
-    let refused = build::broker(&with_port, &images(), &Standing::default(), 1).expect_err("it is no host");
+    let refused =
+        build::broker(&with_port, &images(), &Standing::default(), 1).expect_err("it is no host");
     assert!(refused.to_string().contains("spec.announcedHost"), "{refused}");
 }
 
@@ -215,7 +242,9 @@ fn only_what_counts_at_the_start_of_a_broker_restarts_its_pods() {
         assert_ne!(changed, hash, "{dynamic}");
     }
     assert_eq!(of(json!({ "replicas": 5 })).0, template);
-    for fixed in [json!({ "flush": "Async" }), json!({ "configuration": { "transactionTimeOut": 5 } })] {
+    for fixed in
+        [json!({ "flush": "Async" }), json!({ "configuration": { "transactionTimeOut": 5 } })]
+    {
         assert_ne!(of(fixed.clone()).0, template, "{fixed}");
     }
 }
@@ -225,7 +254,8 @@ fn brokers_that_are_to_go_are_named_until_they_are_gone() {
     let resource = broker(json!({ "replicas": 1 }));
     let read_only = |pods| {
         let standing = Standing { pods, ..Standing::default() };
-        configuration(&build::broker(&resource, &images(), &standing, pods).expect("valid")).read_only_brokers
+        configuration(&build::broker(&resource, &images(), &standing, pods).expect("valid"))
+            .read_only_brokers
     };
     assert_eq!(read_only(3), ["main-broker-1", "main-broker-2"]);
     assert_eq!(read_only(2), ["main-broker-1"]);
@@ -234,7 +264,8 @@ fn brokers_that_are_to_go_are_named_until_they_are_gone() {
 
 #[test]
 fn a_volume_that_is_there_keeps_the_size_of_its_template() {
-    let resource = broker(json!({ "storage": { "size": "2Gi", "className": "fast", "reclaim": "Delete" } }));
+    let resource =
+        broker(json!({ "storage": { "size": "2Gi", "className": "fast", "reclaim": "Delete" } }));
     let size = |there: Option<&str>| {
         let standing = Standing { pods: 1, volume_size: there.map(str::to_owned) };
         let set = build::broker(&resource, &images(), &standing, 1).expect("valid").set.value;
@@ -254,11 +285,27 @@ fn what_cannot_be_is_refused_by_its_field() {
     for (field, value, told) in [
         ("configuration", json!({ "brokerName": "x" }), "spec.configuration.brokerName"),
         ("configuration", json!({ "brokerNam": "x" }), "spec.configuration.brokerNam"),
-        ("configuration", json!({ "flushDiskType": "SYNC_FLUSH" }), "spec.configuration.flushDiskType"),
+        (
+            "configuration",
+            json!({ "flushDiskType": "SYNC_FLUSH" }),
+            "spec.configuration.flushDiskType",
+        ),
         ("configuration", json!({ "readOnlyBrokers": [] }), "spec.configuration.readOnlyBrokers"),
-        ("configuration", json!({ "defaultTopicQueueNums": 0 }), "spec.configuration.defaultTopicQueueNums"),
-        ("configuration", json!({ "autoCreateTopicEnable": "true" }), "spec.configuration.autoCreateTopicEnable"),
-        ("configuration", json!({ "mappedFileSizeCommitLog": 1 << 20 }), "spec.configuration.mappedFileSizeCommitLog"),
+        (
+            "configuration",
+            json!({ "defaultTopicQueueNums": 0 }),
+            "spec.configuration.defaultTopicQueueNums",
+        ),
+        (
+            "configuration",
+            json!({ "autoCreateTopicEnable": "true" }),
+            "spec.configuration.autoCreateTopicEnable",
+        ),
+        (
+            "configuration",
+            json!({ "mappedFileSizeCommitLog": 1 << 20 }),
+            "spec.configuration.mappedFileSizeCommitLog",
+        ),
         (
             "configuration",
             json!({ "mappedFileSizeCommitLog": 1 << 20, "maxMessageSize": 1 << 20 }),
@@ -268,14 +315,20 @@ fn what_cannot_be_is_refused_by_its_field() {
         ("storage", json!({ "size": "abc" }), "spec.storage.size"),
         ("storage", json!({ "size": "0" }), "spec.storage.size"),
         ("resources", json!({ "limits": { "cpu": "many" } }), "spec.resources.limits.cpu"),
-        ("resources", json!({ "requests": { "cpu": "2" }, "limits": { "cpu": "1500m" } }), "spec.resources.limits.cpu"),
+        (
+            "resources",
+            json!({ "requests": { "cpu": "2" }, "limits": { "cpu": "1500m" } }),
+            "spec.resources.limits.cpu",
+        ),
     ] {
         let resource = broker(json!({ field: value }));
-        let invalid = build::broker(&resource, &images(), &Standing::default(), 1).expect_err("refused");
+        let invalid =
+            build::broker(&resource, &images(), &Standing::default(), 1).expect_err("refused");
         assert_eq!(invalid.field, told, "{invalid}");
     }
     let none = Images { broker: String::new(), ..images() };
-    let invalid = build::broker(&broker(json!({})), &none, &Standing::default(), 1).expect_err("refused");
+    let invalid =
+        build::broker(&broker(json!({})), &none, &Standing::default(), 1).expect_err("refused");
     assert_eq!(invalid.field, "spec.image");
 }
 
@@ -289,7 +342,8 @@ fn broker_takes(key: &str, value: &Value) -> bool {
 #[test]
 fn the_table_of_keys_is_the_brokers() {
     let defaults = serde_json::to_value(BrokerConfig::default()).expect("JSON");
-    let mut theirs: Vec<&str> = defaults.as_object().expect("keys").keys().map(String::as_str).collect();
+    let mut theirs: Vec<&str> =
+        defaults.as_object().expect("keys").keys().map(String::as_str).collect();
     let mut ours: Vec<&str> = BROKER_KEYS.iter().map(|key| key.name).collect();
     theirs.sort_unstable();
     ours.sort_unstable();
@@ -302,16 +356,26 @@ fn the_table_of_keys_is_the_brokers() {
             BrokerKeyTakes::Number(low, high) if key.name == "popInflightMessageThreshold" => {
                 (vec![json!(low), json!(high)], vec![json!(low - 1)])
             }
-            BrokerKeyTakes::Number(low, high) => (vec![json!(low), json!(high)], vec![json!(low - 1), json!(high + 1)]),
+            BrokerKeyTakes::Number(low, high) => {
+                (vec![json!(low), json!(high)], vec![json!(low - 1), json!(high + 1)])
+            }
             BrokerKeyTakes::ZeroOr(low, high) => {
                 (vec![json!(0), json!(low), json!(high)], vec![json!(low - 1), json!(high + 1)])
             }
             BrokerKeyTakes::Bool => (vec![json!(true), json!(false)], vec![json!(1), json!("yes")]),
-            BrokerKeyTakes::Word(words) => (words.iter().map(|word| json!(word)).collect(), vec![json!("OTHER")]),
-            BrokerKeyTakes::OneOf(numbers) => (numbers.iter().map(|n| json!(n)).collect(), vec![json!(1), json!(7)]),
+            BrokerKeyTakes::Word(words) => {
+                (words.iter().map(|word| json!(word)).collect(), vec![json!("OTHER")])
+            }
+            BrokerKeyTakes::OneOf(numbers) => {
+                (numbers.iter().map(|n| json!(n)).collect(), vec![json!(1), json!(7)])
+            }
         };
         for value in good {
-            assert!(key.name.starts_with("mapped") || broker_takes(key.name, &value), "{} {value}", key.name);
+            assert!(
+                key.name.starts_with("mapped") || broker_takes(key.name, &value),
+                "{} {value}",
+                key.name
+            );
         }
         for value in bad {
             assert!(!broker_takes(key.name, &value), "{} {value}", key.name);

@@ -37,9 +37,15 @@ fn status(rig: &Rig) -> Value {
 async fn the_smallest_broker_becomes_a_pod_and_then_nothing_is_written_any_more() {
     let rig = rig(&json!({}));
     rig.broker().await;
-    assert_eq!(told(&rig), (Reason::RollingOut, "0 of 1 pods are as they should be, 0 of 1 pods are ready".into()));
+    assert_eq!(
+        told(&rig),
+        (Reason::RollingOut, "0 of 1 pods are as they should be, 0 of 1 pods are ready".into())
+    );
     rig.settle().await;
-    assert_eq!(rig.told("brokers", "main"), (ConditionType::Ready, Reason::PodsReady, "1 of 1 pods are ready".into()));
+    assert_eq!(
+        rig.told("brokers", "main"),
+        (ConditionType::Ready, Reason::PodsReady, "1 of 1 pods are ready".into())
+    );
     let status = status(&rig);
     assert_eq!(
         (&status["replicas"], &status["readyReplicas"], &status["updatedReplicas"]),
@@ -62,9 +68,13 @@ async fn the_smallest_broker_becomes_a_pod_and_then_nothing_is_written_any_more(
 
 #[test]
 fn a_converged_broker_causes_no_write() {
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
-    let mut runner = TestRunner::new(Config { cases: 48, failure_persistence: None, ..Config::default() });
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .expect("a runtime");
+    let mut runner =
+        TestRunner::new(Config { cases: 48, failure_persistence: None, ..Config::default() });
     let result = runner.run(&specs(), |spec| {
         let rig = rig(&spec);
         runtime.block_on(async {
@@ -91,12 +101,18 @@ async fn amounts_that_the_server_writes_in_another_way_are_the_same() {
     let rig = rig(&json!({ "resources": { "requests": { "cpu": "1000m" } } }));
     rig.settle().await;
     rig.api.edit("statefulsets", SET, |set| {
-        set["spec"]["template"]["spec"]["containers"][0]["resources"]["requests"]["cpu"] = json!("1");
+        set["spec"]["template"]["spec"]["containers"][0]["resources"]["requests"]["cpu"] =
+            json!("1");
     });
     let writes = rig.api.writes().len();
     rig.broker().await;
-    let more: Vec<_> =
-        rig.api.writes().into_iter().skip(writes).filter(|write| write.contains("statefulsets")).collect();
+    let more: Vec<_> = rig
+        .api
+        .writes()
+        .into_iter()
+        .skip(writes)
+        .filter(|write| write.contains("statefulsets"))
+        .collect();
     assert!(more.is_empty(), "{more:?}");
 }
 
@@ -104,14 +120,22 @@ async fn amounts_that_the_server_writes_in_another_way_are_the_same() {
 async fn what_somebody_changed_or_deleted_is_put_back_and_told() {
     let rig = rig(&json!({ "replicas": 2 }));
     rig.settle().await;
-    rig.api.edit("services", SET, |service| service["spec"]["publishNotReadyAddresses"] = json!(false));
+    rig.api.edit("services", SET, |service| {
+        service["spec"]["publishNotReadyAddresses"] = json!(false)
+    });
     rig.api.delete("poddisruptionbudgets", SET);
     rig.api.edit("statefulsets", SET, |set| set["spec"]["replicas"] = json!(1));
     rig.broker().await;
     assert_eq!(rig.api.get("statefulsets", SET).expect("it is there")["spec"]["replicas"], 2);
-    assert_eq!(rig.api.get("services", SET).expect("it is there")["spec"]["publishNotReadyAddresses"], true);
+    assert_eq!(
+        rig.api.get("services", SET).expect("it is there")["spec"]["publishNotReadyAddresses"],
+        true
+    );
     assert!(rig.api.get("poddisruptionbudgets", SET).is_some());
-    let drift = ("DriftCorrected".to_owned(), "Service main-broker was changed by somebody and put back".to_owned());
+    let drift = (
+        "DriftCorrected".to_owned(),
+        "Service main-broker was changed by somebody and put back".to_owned(),
+    );
     assert!(rig.api.events().contains(&drift), "{:?}", rig.api.events());
     // Brokers that were added by hand may have taken messages, so they do not just go.
     rig.settle().await;
@@ -125,8 +149,11 @@ async fn what_somebody_changed_or_deleted_is_put_back_and_told() {
 async fn a_changed_limit_reaches_running_pods_without_a_restart() {
     let rig = rig(&json!({ "replicas": 2 }));
     rig.settle().await;
-    let template = |rig: &Rig| rig.api.get("statefulsets", SET).expect("it is there")["spec"]["template"].clone();
-    let (before, old) = (template(&rig), status(&rig)["configuration"].as_str().expect("a hash").to_owned());
+    let template = |rig: &Rig| {
+        rig.api.get("statefulsets", SET).expect("it is there")["spec"]["template"].clone()
+    };
+    let (before, old) =
+        (template(&rig), status(&rig)["configuration"].as_str().expect("a hash").to_owned());
     // The pods have the old file until the kubelet has brought the new one.
     for number in 0..2 {
         let has = InForce { hash: old.clone(), ..InForce::default() };
@@ -140,7 +167,10 @@ async fn a_changed_limit_reaches_running_pods_without_a_restart() {
     let wanted = status(&rig)["configuration"].clone();
     for number in 0..2 {
         let pod = rig.api.get("pods", &format!("main-broker-{number}")).expect("it is there");
-        assert_eq!(pod["metadata"]["annotations"]["waybill.dev/configuration"], wanted, "the kubelet is to hurry");
+        assert_eq!(
+            pod["metadata"]["annotations"]["waybill.dev/configuration"], wanted,
+            "the kubelet is to hurry"
+        );
     }
     let writes = rig.api.writes().len();
     rig.broker().await;
@@ -157,10 +187,17 @@ async fn a_changed_limit_reaches_running_pods_without_a_restart() {
 async fn a_pod_that_refuses_or_does_not_tell_its_configuration_is_named() {
     let rig = rig(&json!({}));
     rig.settle().await;
-    let refuses = InForce { hash: "old".into(), error: Some("broker.yaml line 2: no".into()), ..InForce::default() };
+    let refuses = InForce {
+        hash: "old".into(),
+        error: Some("broker.yaml line 2: no".into()),
+        ..InForce::default()
+    };
     rig.sick.lock().configuration.insert(admin_of(0), Ok(refuses));
     rig.broker().await;
-    assert_eq!(told(&rig), (Reason::ConfigurationRefused, "main-broker-0: broker.yaml line 2: no".into()));
+    assert_eq!(
+        told(&rig),
+        (Reason::ConfigurationRefused, "main-broker-0: broker.yaml line 2: no".into())
+    );
     rig.sick.lock().configuration.insert(admin_of(0), Err("connection refused".into()));
     rig.broker().await;
     assert_eq!(told(&rig).0, Reason::ConfigurationPending);
@@ -190,12 +227,17 @@ async fn a_rollout_stops_at_the_first_pod_that_does_not_come_and_its_correction_
     put(&rig, &json!({ "replicas": 3, "image": "right:2" }));
     rig.settle().await;
     assert_eq!(told(&rig).0, Reason::PodsReady);
-    assert_eq!((image(0), image(1), image(2)), ("right:2".into(), "right:2".into(), "right:2".into()));
+    assert_eq!(
+        (image(0), image(1), image(2)),
+        ("right:2".into(), "right:2".into(), "right:2".into())
+    );
 }
 
 /// An event of Kubernetes' own, so many seconds after the start.
 fn event(rig: &Rig, about: (&str, &str), kind: &str, note: &str, at_s: i64) {
-    let at = k8s_openapi::jiff::Timestamp::from_millisecond(START_MS + at_s * 1_000).expect("a time").to_string();
+    let at = k8s_openapi::jiff::Timestamp::from_millisecond(START_MS + at_s * 1_000)
+        .expect("a time")
+        .to_string();
     rig.api.put_whole(&json!({
         "apiVersion": "events.k8s.io/v1", "kind": "Event", "metadata": { "name": format!("{}.{at_s}", about.1) }, "eventTime": null,
         "type": kind, "reason": "FailedCreate", "note": note, "deprecatedLastTimestamp": at,
@@ -231,25 +273,39 @@ async fn a_pod_that_the_server_refuses_shows_its_words_and_what_helps() {
 async fn a_pod_that_waits_for_its_volumes_or_for_its_node_says_what_ends_that() {
     let rig = rig(&json!({}));
     rig.settle().await;
-    let since = k8s_openapi::jiff::Timestamp::from_millisecond(START_MS).expect("a time").to_string();
+    let since =
+        k8s_openapi::jiff::Timestamp::from_millisecond(START_MS).expect("a time").to_string();
     rig.api.edit("pods", "main-broker-0", |pod| {
         pod["spec"]["nodeName"] = json!("worker-2");
-        let scheduled = json!({ "type": "PodScheduled", "status": "True", "lastTransitionTime": since });
+        let scheduled =
+            json!({ "type": "PodScheduled", "status": "True", "lastTransitionTime": since });
         pod["status"]["conditions"] = json!([{ "type": "Ready", "status": "False" }, scheduled]);
-        pod["status"]["containerStatuses"][0]["state"] = json!({ "waiting": { "reason": "ContainerCreating" } });
+        pod["status"]["containerStatuses"][0]["state"] =
+            json!({ "waiting": { "reason": "ContainerCreating" } });
     });
     rig.cluster().acts();
-    event(&rig, ("Pod", "main-broker-0"), "Warning", "MountVolume.SetUp failed for volume \"tls\" : secret \"cert\" not found", 2);
+    event(
+        &rig,
+        ("Pod", "main-broker-0"),
+        "Warning",
+        "MountVolume.SetUp failed for volume \"tls\" : secret \"cert\" not found",
+        2,
+    );
     rig.broker().await;
     assert_eq!(told(&rig).0, Reason::PodsNotReady, "that takes a moment");
     rig.clock.set(START_MS + 30_000);
     rig.broker().await;
     let (reason, message) = told(&rig);
     assert_eq!(reason, Reason::RolloutStopped);
-    assert!(message.starts_with("main-broker-0: ") && message.contains("secret \"cert\" not found"), "{message}");
+    assert!(
+        message.starts_with("main-broker-0: ") && message.contains("secret \"cert\" not found"),
+        "{message}"
+    );
 
     // Its node is lost: nobody says that it has ended.
-    rig.api.edit("pods", "main-broker-0", |pod| pod["metadata"]["finalizers"] = json!(["kept.example/here"]));
+    rig.api.edit("pods", "main-broker-0", |pod| {
+        pod["metadata"]["finalizers"] = json!(["kept.example/here"])
+    });
     rig.api.delete("pods", "main-broker-0");
     rig.broker().await;
     rig.clock.set(START_MS + 61_000);
@@ -267,7 +323,9 @@ async fn a_new_version_replaces_the_pods_of_one_broker_after_the_other() {
     rig.api.put(&json!({ "apiVersion": "waybill.dev/v1alpha1", "kind": "Broker", "metadata": { "name": "other" }, "spec": {} }));
     let other = async |rig: &Rig| {
         let broker = std::sync::Arc::new(rig.api.typed("brokers", "other"));
-        reconcile_broker(broker, std::sync::Arc::new(rig.context())).await.expect("the API server is well")
+        reconcile_broker(broker, std::sync::Arc::new(rig.context()))
+            .await
+            .expect("the API server is well")
     };
     let ready = |rig: &Rig| {
         let set = rig.api.get("statefulsets", "other-broker").expect("it is there");
@@ -280,7 +338,9 @@ async fn a_new_version_replaces_the_pods_of_one_broker_after_the_other() {
     assert_eq!(rig.told("brokers", "other").1, Reason::PodsReady);
 
     rig.broker_image = "waybill-broker:2".to_owned();
-    let image = |rig: &Rig, set: &str| rig.api.get("statefulsets", set).expect("it is there")["spec"]["template"]["spec"]["containers"][0]["image"].clone();
+    let image = |rig: &Rig, set: &str| {
+        rig.api.get("statefulsets", set).expect("it is there")["spec"]["template"]["spec"]["containers"][0]["image"].clone()
+    };
     other(&rig).await;
     assert_eq!(image(&rig, "other-broker"), "waybill-broker:2");
     assert_eq!(rig.broker().await, after(10));
@@ -307,7 +367,10 @@ async fn backups_are_made_by_schedule_kept_for_a_while_and_become_volumes_again(
     rig.settle().await;
     let names = |rig: &Rig| -> Vec<String> {
         let snapshots = rig.api.all("volumesnapshots");
-        snapshots.iter().map(|it| it["metadata"]["name"].as_str().expect("a name").to_owned()).collect()
+        snapshots
+            .iter()
+            .map(|it| it["metadata"]["name"].as_str().expect("a name").to_owned())
+            .collect()
     };
     rig.broker().await;
     let first = names(&rig);
@@ -315,7 +378,8 @@ async fn backups_are_made_by_schedule_kept_for_a_while_and_become_volumes_again(
     assert!(first[0].starts_with("data-main-broker-0-2027"), "{first:?}");
     for round in 1..=4 {
         for name in names(&rig) {
-            rig.api.edit("volumesnapshots", &name, |it| it["status"] = json!({ "readyToUse": true }));
+            rig.api
+                .edit("volumesnapshots", &name, |it| it["status"] = json!({ "readyToUse": true }));
         }
         rig.clock.set(START_MS + round * 6 * HOUR_MS + 600_000 * round);
         rig.broker().await;
@@ -326,7 +390,9 @@ async fn backups_are_made_by_schedule_kept_for_a_while_and_become_volumes_again(
     assert_eq!(kept.len(), 6, "{kept:?}");
     assert!(!kept.contains(&first[0]), "{kept:?}");
     let newest = kept.last().expect("some").clone();
-    rig.api.edit("volumesnapshots", &newest, |it| it["status"] = json!({ "error": { "message": "no space" } }));
+    rig.api.edit("volumesnapshots", &newest, |it| {
+        it["status"] = json!({ "error": { "message": "no space" } })
+    });
     rig.broker().await;
     let (condition, reason, message) = rig.told("brokers", "main");
     assert_eq!((condition, reason), (ConditionType::Degraded, Reason::ObjectRefused));
@@ -338,14 +404,17 @@ async fn backups_are_made_by_schedule_kept_for_a_while_and_become_volumes_again(
         rig.api.put(&json!({ "apiVersion": "waybill.dev/v1alpha1", "kind": "Broker", "metadata": { "name": "again" },
                              "spec": { "replicas": 3, "storage": { "restore": { "broker": "main", "backup": backup } } } }));
         let broker = std::sync::Arc::new(rig.api.typed("brokers", "again"));
-        reconcile_broker(broker, std::sync::Arc::new(rig.context())).await.expect("the API server is well");
+        reconcile_broker(broker, std::sync::Arc::new(rig.context()))
+            .await
+            .expect("the API server is well");
         rig.told("brokers", "again")
     };
     assert_eq!(again("20200101-000000").await.1, Reason::ObjectRefused);
     assert!(rig.api.get("statefulsets", "again-broker").is_none(), "it would begin with nothing");
     assert_eq!(again(&backup).await.1, Reason::RollingOut);
     let source = |number: i32| {
-        let claim = rig.api.get("persistentvolumeclaims", &format!("data-again-broker-{number}"))?;
+        let claim =
+            rig.api.get("persistentvolumeclaims", &format!("data-again-broker-{number}"))?;
         claim["spec"]["dataSource"]["name"].as_str().map(str::to_owned)
     };
     assert_eq!(source(1), Some(format!("data-main-broker-1-{backup}")));
@@ -375,7 +444,10 @@ async fn what_belongs_to_somebody_else_is_not_touched() {
     let theirs = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": SET }, "data": { "a": "b" } });
     rig.api.put_whole(&theirs);
     rig.broker().await;
-    assert_eq!(told(&rig), (Reason::ObjectConflict, "ConfigMap main-broker belongs to somebody else".into()));
+    assert_eq!(
+        told(&rig),
+        (Reason::ObjectConflict, "ConfigMap main-broker belongs to somebody else".into())
+    );
     assert_eq!(rig.api.get("configmaps", SET).expect("it is there")["data"], json!({ "a": "b" }));
     assert!(rig.api.get("statefulsets", SET).is_none());
 }
@@ -385,14 +457,16 @@ async fn what_was_left_behind_without_an_owner_is_taken_up_again() {
     let rig = rig(&json!({}));
     rig.settle().await;
     // As `kubectl delete broker main --cascade=orphan` and another `kubectl apply` leave it.
-    let kinds = ["serviceaccounts", "configmaps", "services", "poddisruptionbudgets", "statefulsets"];
+    let kinds =
+        ["serviceaccounts", "configmaps", "services", "poddisruptionbudgets", "statefulsets"];
     for kind in kinds {
         rig.api.edit(kind, SET, |object| object["metadata"]["ownerReferences"] = json!([]));
     }
     rig.settle().await;
     assert_eq!(told(&rig).0, Reason::PodsReady);
     for kind in kinds {
-        let owner = &rig.api.get(kind, SET).expect("it is there")["metadata"]["ownerReferences"][0]["name"];
+        let owner =
+            &rig.api.get(kind, SET).expect("it is there")["metadata"]["ownerReferences"][0]["name"];
         assert_eq!(*owner, "main", "{kind}");
     }
 }
@@ -449,10 +523,15 @@ async fn no_claim_looks_as_if_it_were_a_part_of_an_application_in_git() {
         let set = rig.api.get("statefulsets", SET).expect("it is there");
         set["spec"]["volumeClaimTemplates"][0]["metadata"]["labels"].clone()
     };
-    assert_eq!((&labels(&rig)[INSTANCE], &labels(&rig)["waybill.dev/broker"]), (&Value::Null, &json!("main")));
+    assert_eq!(
+        (&labels(&rig)[INSTANCE], &labels(&rig)["waybill.dev/broker"]),
+        (&Value::Null, &json!("main"))
+    );
     // As an older operator made them: the template cannot be changed, the claims can.
     let older = json!(waybill_operator::build::labels("broker", "main"));
-    rig.api.edit("statefulsets", SET, |set| set["spec"]["volumeClaimTemplates"][0]["metadata"]["labels"] = older.clone());
+    rig.api.edit("statefulsets", SET, |set| {
+        set["spec"]["volumeClaimTemplates"][0]["metadata"]["labels"] = older.clone()
+    });
     let claim = |name: &str, annotations: Value| {
         json!({ "apiVersion": "v1", "kind": "PersistentVolumeClaim",
                 "metadata": { "name": name, "labels": older, "annotations": annotations },
@@ -468,7 +547,10 @@ async fn no_claim_looks_as_if_it_were_a_part_of_an_application_in_git() {
     assert_eq!(labels(&rig), older);
     let of = |name: &str| {
         let claim = rig.api.get("persistentvolumeclaims", name).expect("it is there");
-        (claim["metadata"]["labels"][INSTANCE].clone(), claim["metadata"]["labels"]["waybill.dev/broker"].clone())
+        (
+            claim["metadata"]["labels"][INSTANCE].clone(),
+            claim["metadata"]["labels"]["waybill.dev/broker"].clone(),
+        )
     };
     for (name, instance, broker) in [
         ("data-main-broker-0", Value::Null, json!("main")),
@@ -496,7 +578,8 @@ async fn claims_grow_where_the_size_of_the_resource_is_larger_than_that_of_the_t
     put(&rig, &json!({ "storage": { "size": "2Gi" } }));
     rig.settle().await;
     let size = |rig: &Rig| {
-        let claim = rig.api.get("persistentvolumeclaims", "data-main-broker-0").expect("it is there");
+        let claim =
+            rig.api.get("persistentvolumeclaims", "data-main-broker-0").expect("it is there");
         claim["spec"]["resources"]["requests"]["storage"].clone()
     };
     assert_eq!(size(&rig), "2Gi");

@@ -38,9 +38,13 @@ impl Cluster {
     pub(crate) fn asked(&self) -> AskConfiguration {
         let Self { api, sick } = self.clone();
         Arc::new(move |address| {
-            let text = api.get("configmaps", SET).expect("it is there")["data"]["broker.yaml"].clone();
-            let newest =
-                InForce { hash: hash::of(text.as_str().expect("text")), error: None, needs_restart: Vec::new() };
+            let text =
+                api.get("configmaps", SET).expect("it is there")["data"]["broker.yaml"].clone();
+            let newest = InForce {
+                hash: hash::of(text.as_str().expect("text")),
+                error: None,
+                needs_restart: Vec::new(),
+            };
             let said = sick.lock().configuration.get(&address).cloned().unwrap_or(Ok(newest));
             async move { said }.boxed()
         })
@@ -72,7 +76,9 @@ impl Cluster {
             self.make(number, template, &revision);
             acted = true;
         }
-        let is_updated = |pod: &Value| pod["metadata"]["labels"]["controller-revision-hash"] == revision.as_str();
+        let is_updated = |pod: &Value| {
+            pod["metadata"]["labels"]["controller-revision-hash"] == revision.as_str()
+        };
         // As since Kubernetes 1.35: one that is not ready holds up all others, also if it is itself not what is asked for any more.
         if !acted
             && pods.values().all(is_ready)
@@ -105,7 +111,8 @@ impl Cluster {
         let image = container["image"].as_str().expect("an image");
         let waiting = self.sick.lock().images.get(image).cloned();
         let ready = if waiting.is_some() { "False" } else { "True" };
-        let state = waiting.map_or_else(|| json!({ "running": {} }), |waiting| json!({ "waiting": waiting }));
+        let state = waiting
+            .map_or_else(|| json!({ "running": {} }), |waiting| json!({ "waiting": waiting }));
         self.api.put_whole(&json!({
             "apiVersion": "v1", "kind": "Pod",
             "metadata": { "name": format!("{SET}-{number}"), "namespace": "default", "labels": labels },

@@ -8,9 +8,12 @@ use waybill_operator::api::{ConditionType, Reason, Topic};
 use waybill_operator::reconcile::{Kind, reconcile};
 use waybill_protocol::remoting::GroupRetryPolicyType;
 
-use crate::rig::{GROUPS, Rig, START_MS, TOPICS, TestBroker, after, group, nobody, refuse_all, topic};
+use crate::rig::{
+    GROUPS, Rig, START_MS, TOPICS, TestBroker, after, group, nobody, refuse_all, topic,
+};
 
-const STATUS_OF_ORDERS: &str = "PATCH /apis/waybill.dev/v1alpha1/namespaces/default/topics/orders/status";
+const STATUS_OF_ORDERS: &str =
+    "PATCH /apis/waybill.dev/v1alpha1/namespaces/default/topics/orders/status";
 
 #[tokio::test]
 async fn a_topic_comes_to_every_broker() {
@@ -59,7 +62,10 @@ async fn a_group_comes_with_all_its_settings_and_loses_those_that_are_taken_back
         let attributes = of.group("Billing_1").expect("it is there").attributes;
         attributes.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ")
     };
-    assert_eq!(attributes(&broker), "waybill.batch.max=64 waybill.invisible.time=30000 waybill.renew=false");
+    assert_eq!(
+        attributes(&broker),
+        "waybill.batch.max=64 waybill.invisible.time=30000 waybill.renew=false"
+    );
     rig.api.put(&group(
         "billing",
         json!({ "groupName": "Billing_1", "leases": { "renew": true }, "retry": { "delaysMs": [5] } }),
@@ -112,7 +118,11 @@ async fn what_happens_again_is_counted_at_its_event() {
         reconcile(Arc::new(orders), kind.clone()).await.expect("the API server is well");
     };
     let drifts = || -> Vec<Value> {
-        rig.api.all("events").into_iter().filter(|event| event["reason"] == "DriftCorrected").collect()
+        rig.api
+            .all("events")
+            .into_iter()
+            .filter(|event| event["reason"] == "DriftCorrected")
+            .collect()
     };
     rig.topic("orders").await;
     put_back().await;
@@ -134,7 +144,8 @@ async fn what_happens_again_is_counted_at_its_event() {
 async fn a_topic_keeps_its_messages_as_long_as_it_says() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
-    let hours = || broker.topic("orders").expect("it is there").attributes.get("reserve.time").cloned();
+    let hours =
+        || broker.topic("orders").expect("it is there").attributes.get("reserve.time").cloned();
     let put = async |spec| {
         rig.api.put(&topic("orders", spec));
         rig.topic("orders").await;
@@ -226,18 +237,28 @@ async fn brokers_that_come_later_get_it_and_one_that_is_away_is_waited_for() {
     assert_eq!(rig.told(GROUPS, "billing").1, Reason::Applied);
     assert!(second.group("billing").is_some());
     // The times of conditions that did not turn are kept.
-    let since: Vec<_> = rig.status(GROUPS, "billing").conditions.into_iter().map(|c| c.last_transition_time).collect();
+    let since: Vec<_> = rig
+        .status(GROUPS, "billing")
+        .conditions
+        .into_iter()
+        .map(|c| c.last_transition_time)
+        .collect();
     assert_eq!(since, ["2027-01-15T08:16:40Z", "2027-01-15T08:16:40Z", "2027-01-15T08:00:05Z"]);
 }
 
 #[tokio::test]
 async fn a_refusal_is_told_in_the_brokers_words() {
     let broker = TestBroker::start().await;
-    let address = refuse_all(waybill_protocol::remoting::codes::response::NO_PERMISSION, "not on a Sunday").await;
+    let address =
+        refuse_all(waybill_protocol::remoting::codes::response::NO_PERMISSION, "not on a Sunday")
+            .await;
     let rig = Rig::new([address.as_str(), &broker.address]);
     rig.api.put(&topic("orders", json!({})));
     assert_eq!(rig.topic("orders").await, after(1));
     let expected = format!("{address}: NO_PERMISSION: not on a Sunday");
-    assert_eq!(rig.told(TOPICS, "orders"), (ConditionType::Degraded, Reason::BrokerRefused, expected));
+    assert_eq!(
+        rig.told(TOPICS, "orders"),
+        (ConditionType::Degraded, Reason::BrokerRefused, expected)
+    );
     assert!(broker.topic("orders").is_some(), "the other broker has it");
 }

@@ -40,7 +40,10 @@ fn nothing_in_a_list_has_a_default_that_the_server_would_write_into_it() {
 fn statuses_of_other_versions_can_be_read_and_written() {
     let condition = json!({ "type": "Paused", "status": "True", "reason": "OfTomorrow", "message": "", "lastTransitionTime": "" });
     let condition: Condition = serde_json::from_value(condition).expect("a condition");
-    assert_eq!((condition.kind, condition.reason), (ConditionType::Unrecognized, Reason::Unrecognized));
+    assert_eq!(
+        (condition.kind, condition.reason),
+        (ConditionType::Unrecognized, Reason::Unrecognized)
+    );
     for (name, text) in crds::files().expect("definitions") {
         assert!(!text.contains("PodsReady"), "{name} knows the reasons of this version only");
     }

@@ -9,7 +9,9 @@ use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{own_response, request, response};
 
 use crate::fake_api::{FakeApi, Fault};
-use crate::rig::{GROUPS, Rig, START_MS, TOPICS, TestBroker, after, answer_all, group, nobody, refuse_all, topic};
+use crate::rig::{
+    GROUPS, Rig, START_MS, TOPICS, TestBroker, after, answer_all, group, nobody, refuse_all, topic,
+};
 
 async fn applied(rig: &Rig, spec: Value) {
     rig.api.put(&topic("orders", spec));
@@ -28,7 +30,9 @@ async fn what_is_retained_stays_and_holds_nothing_back() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     applied(&rig, json!({})).await;
-    assert!(rig.api.get(TOPICS, "orders").expect("it is there")["metadata"]["finalizers"].is_null());
+    assert!(
+        rig.api.get(TOPICS, "orders").expect("it is there")["metadata"]["finalizers"].is_null()
+    );
     rig.api.delete(TOPICS, "orders");
     assert!(rig.api.get(TOPICS, "orders").is_none(), "without the operator");
     assert!(broker.topic("orders").is_some());
@@ -44,14 +48,20 @@ async fn what_is_to_be_deleted_is_deleted_everywhere() {
     rig.group("billing").await;
     rig.api.delete(TOPICS, "orders");
     rig.api.delete(GROUPS, "billing");
-    assert!(rig.api.get(TOPICS, "orders").is_some() && rig.api.get(GROUPS, "billing").is_some(), "held back");
+    assert!(
+        rig.api.get(TOPICS, "orders").is_some() && rig.api.get(GROUPS, "billing").is_some(),
+        "held back"
+    );
     rig.topic("orders").await;
     rig.group("billing").await;
     assert!(rig.api.get(TOPICS, "orders").is_none() && rig.api.get(GROUPS, "billing").is_none());
     for broker in [&one, &two] {
         assert!(broker.topic("orders").is_none() && broker.group("billing").is_none());
     }
-    assert_eq!(told(&rig, "Deleted"), ["consumer group billing is deleted", "topic orders is deleted"]);
+    assert_eq!(
+        told(&rig, "Deleted"),
+        ["consumer group billing is deleted", "topic orders is deleted"]
+    );
 }
 
 #[tokio::test]
@@ -83,8 +93,9 @@ async fn the_policy_may_be_changed_at_any_time() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     applied(&rig, json!({ "deletionPolicy": "Delete" })).await;
-    let others =
-        |object: &mut Value| object["metadata"]["finalizers"] = json!(["example.org/hook", "waybill.dev/on-brokers"]);
+    let others = |object: &mut Value| {
+        object["metadata"]["finalizers"] = json!(["example.org/hook", "waybill.dev/on-brokers"])
+    };
     rig.api.edit(TOPICS, "orders", others);
     rig.api.edit(TOPICS, "orders", |object| object["spec"]["deletionPolicy"] = json!("Retain"));
     rig.topic("orders").await;
@@ -136,7 +147,10 @@ async fn brokers_that_do_not_answer_or_refuse_are_waited_for_five_minutes() {
             rig.clock.set(START_MS + 300_000);
             rig.topic("orders").await;
             assert!(rig.api.get(TOPICS, "orders").is_none(), "{policy}, {why}");
-            assert_eq!(told(&rig, "Retained"), [format!("topic orders may stay on brokers: {address}: {why}")]);
+            assert_eq!(
+                told(&rig, "Retained"),
+                [format!("topic orders may stay on brokers: {address}: {why}")]
+            );
         }
     }
 }
@@ -152,7 +166,11 @@ async fn the_five_minutes_are_counted_by_one_clock() {
         rig.api.delete(TOPICS, "orders");
         for (waited, next) in [(0, 1), (30, 30), (299, 60)] {
             rig.clock.set(START_MS + waited * 1_000);
-            assert_eq!(rig.topic("orders").await, after(next), "{ahead_s} s ahead, after {waited} s");
+            assert_eq!(
+                rig.topic("orders").await,
+                after(next),
+                "{ahead_s} s ahead, after {waited} s"
+            );
         }
         rig.clock.set(START_MS + 300_000);
         rig.topic("orders").await;
@@ -178,7 +196,10 @@ async fn what_comes_between_the_look_and_the_deletion_keeps_the_topic() {
     rig.api.delete(TOPICS, "orders");
     rig.topic("orders").await;
     assert!(rig.api.get(TOPICS, "orders").is_none(), "the resource goes");
-    assert_eq!(told(&rig, "Retained"), [format!("topic orders stays on the brokers: {address} has messages in it")]);
+    assert_eq!(
+        told(&rig, "Retained"),
+        [format!("topic orders stays on the brokers: {address} has messages in it")]
+    );
     assert_eq!(*deletions.lock(), [Some("true".to_owned())]);
 }
 
@@ -187,7 +208,10 @@ async fn a_delayed_message_keeps_the_topic() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     applied(&rig, json!({ "deletionPolicy": "DeleteIfEmpty", "messageType": "DELAY" })).await;
-    assert_eq!(broker.send_with("orders", 0, "TIMER_DELAY_SEC\u{1}3600\u{2}").await, response::SUCCESS);
+    assert_eq!(
+        broker.send_with("orders", 0, "TIMER_DELAY_SEC\u{1}3600\u{2}").await,
+        response::SUCCESS
+    );
     rig.api.delete(TOPICS, "orders");
     rig.topic("orders").await;
     assert!(rig.api.get(TOPICS, "orders").is_none() && broker.topic("orders").is_some());

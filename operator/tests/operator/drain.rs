@@ -22,7 +22,8 @@ struct Two {
 
 impl Two {
     async fn start() -> Self {
-        let (stays, goes) = (TestBroker::named("main-broker-0").await, TestBroker::named("main-broker-1").await);
+        let (stays, goes) =
+            (TestBroker::named("main-broker-0").await, TestBroker::named("main-broker-1").await);
         for broker in [&stays, &goes] {
             topic(broker, "t").await;
             let group = SubscriptionGroupConfig { group_name: "g".into(), ..Default::default() };
@@ -45,7 +46,9 @@ impl Two {
     async fn step(&self) -> i64 {
         self.rig.broker().await;
         self.rig.cluster().acts();
-        self.rig.api.get("statefulsets", SET).expect("it is there")["spec"]["replicas"].as_i64().expect("a number")
+        self.rig.api.get("statefulsets", SET).expect("it is there")["spec"]["replicas"]
+            .as_i64()
+            .expect("a number")
     }
 
     /// The brokers read their file again.
@@ -76,7 +79,8 @@ impl Two {
             attempt_id: None,
             subscribed_topics: None,
         };
-        let answer = self.goes.broker.core().pop(&pop, &CancellationToken::new()).await.expect("messages");
+        let answer =
+            self.goes.broker.core().pop(&pop, &CancellationToken::new()).await.expect("messages");
         let handle = |queue, offset| HandleRef { queue, offset, pop_time_ms: answer.pop_time_ms };
         answer.messages.iter().map(|message| handle(message.queue, message.offset)).collect()
     }
@@ -87,7 +91,12 @@ impl Two {
 }
 
 async fn topic(broker: &TestBroker, name: &str) {
-    let topic = TopicConfig { topic_name: name.into(), read_queue_nums: 1, write_queue_nums: 1, ..Default::default() };
+    let topic = TopicConfig {
+        topic_name: name.into(),
+        read_queue_nums: 1,
+        write_queue_nums: 1,
+        ..Default::default()
+    };
     broker.broker.core().put_topic(name, |_| Ok(topic)).await.expect("a topic");
 }
 
@@ -110,7 +119,10 @@ async fn the_last_broker_goes_when_nobody_waits_for_anything_in_it() {
     assert_eq!(two.step().await, 2);
     let (reason, message) = two.told();
     assert_eq!(reason, Reason::DrainingBroker);
-    assert_eq!(message, "main-broker-1 is to go, and does not know yet that it takes no new messages");
+    assert_eq!(
+        message,
+        "main-broker-1 is to go, and does not know yet that it takes no new messages"
+    );
     two.read_file();
     assert_eq!(two.step().await, 2);
     let left = "main-broker-1 is to go, and still has 1 unread, 3 in flight, 1 delayed, 1 of open transactions (in t)";
@@ -122,11 +134,15 @@ async fn the_last_broker_goes_when_nobody_waits_for_anything_in_it() {
     two.ack(&held).await;
     two.ack(&two.receive().await).await;
     assert_eq!(two.step().await, 2);
-    assert_eq!(two.told().1, "main-broker-1 is to go, and still has 1 delayed, 1 of open transactions (in t)");
+    assert_eq!(
+        two.told().1,
+        "main-broker-1 is to go, and still has 1 delayed, 1 of open transactions (in t)"
+    );
     // Somebody deletes the topic, with what is left.
     two.goes.broker.core().delete_topic("t").await.expect("deleted");
     assert_eq!(two.step().await, 1);
-    let drained = ("BrokerDrained".to_owned(), "nothing is left in main-broker-1: it goes".to_owned());
+    let drained =
+        ("BrokerDrained".to_owned(), "nothing is left in main-broker-1: it goes".to_owned());
     assert!(two.rig.api.events().contains(&drained), "{:?}", two.rig.api.events());
     two.rig.settle().await;
     assert_eq!(two.told(), (Reason::PodsReady, "1 of 1 pods are ready".into()));
@@ -154,7 +170,10 @@ async fn a_broker_that_does_not_answer_stays_and_one_that_is_abandoned_goes() {
     assert_eq!(two.step().await, 2);
     let (reason, message) = two.told();
     assert_eq!(reason, Reason::DrainingBroker);
-    assert_eq!(message, "main-broker-1 is to go, and does not say what is left in it: connection refused");
+    assert_eq!(
+        message,
+        "main-broker-1 is to go, and does not say what is left in it: connection refused"
+    );
     assert_eq!(two.rig.broker().await, after(2));
     let name = |name: &str| {
         let name = json!({ "waybill.dev/abandon": name });

@@ -31,12 +31,19 @@ fn groups() -> impl Strategy<Value = Value> {
     let formula = (1..=day, 1..=day, 1..=1_000_i64).prop_map(|(a, b, multiplier)| {
         json!({ "exponential": { "initialMs": a.min(b), "maxMs": a.max(b), "multiplier": multiplier } })
     });
-    let list = prop::collection::vec(0..=day, 1..=64).prop_map(|delays| json!({ "delaysMs": delays }));
-    let retry = (prop_oneof![Just(json!({})), formula, list], 0..=1_000_i32).prop_map(|(mut retry, times)| {
-        retry["maxTimes"] = json!(times);
-        retry
-    });
-    let leases = (prop::option::of(any::<bool>()), prop::option::of(1_000..=day), prop::option::of(1..=10_000_i64))
+    let list =
+        prop::collection::vec(0..=day, 1..=64).prop_map(|delays| json!({ "delaysMs": delays }));
+    let retry = (prop_oneof![Just(json!({})), formula, list], 0..=1_000_i32).prop_map(
+        |(mut retry, times)| {
+            retry["maxTimes"] = json!(times);
+            retry
+        },
+    );
+    let leases = (
+        prop::option::of(any::<bool>()),
+        prop::option::of(1_000..=day),
+        prop::option::of(1..=10_000_i64),
+    )
         .prop_map(|(renew, invisible, batch)| {
             let mut leases = json!({});
             set(&mut leases, "renew", renew);
@@ -63,18 +70,29 @@ fn set<T: Into<Value>>(object: &mut Value, key: &str, value: Option<T>) {
 
 /// Applies one after the other to the same resource, and looks that a second reconciliation of each says and does nothing.
 fn silent(specs: impl Strategy<Value = Value>, plural: &'static str) {
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .expect("a runtime");
     let broker = runtime.block_on(TestBroker::start());
     let rig = Rig::new([broker.address.as_str()]);
-    let mut runner = TestRunner::new(Config { cases: 64, failure_persistence: None, ..Config::default() });
+    let mut runner =
+        TestRunner::new(Config { cases: 64, failure_persistence: None, ..Config::default() });
     let result = runner.run(&specs, |spec| {
         runtime.block_on(async {
             let resource = if plural == TOPICS { topic("one", spec) } else { group("one", spec) };
             rig.api.put(&resource);
-            let reconcile = async || if plural == TOPICS { rig.topic("one").await } else { rig.group("one").await };
+            let reconcile = async || {
+                if plural == TOPICS { rig.topic("one").await } else { rig.group("one").await }
+            };
             let next = reconcile().await;
-            prop_assert_eq!(rig.told(plural, "one").1, Reason::Applied, "{:?}", rig.told(plural, "one"));
+            prop_assert_eq!(
+                rig.told(plural, "one").1,
+                Reason::Applied,
+                "{:?}",
+                rig.told(plural, "one")
+            );
             let (writes, events) = (rig.api.writes().len(), rig.api.events().len());
             let catalog = broker.changes();
             prop_assert_eq!(reconcile().await, next);

@@ -8,7 +8,8 @@ use waybill_operator::api::{GroupCounts, GroupStatus};
 use crate::rig::{GROUPS, Rig, START_MS, TOPICS, TestBroker, group, nobody, topic};
 
 async fn with_two_brokers() -> (Rig, TestBroker, TestBroker) {
-    let (one, two) = (TestBroker::named("main-broker-0").await, TestBroker::named("main-broker-1").await);
+    let (one, two) =
+        (TestBroker::named("main-broker-0").await, TestBroker::named("main-broker-1").await);
     let rig = Rig::new([one.address.as_str(), &two.address]);
     rig.api.put(&topic("orders", json!({})));
     rig.api.put(&group("billing", json!({ "groupName": "Billing" })));
@@ -44,7 +45,11 @@ fn told(rig: &Rig) -> GroupCounts {
 #[tokio::test]
 async fn a_group_tells_what_is_before_it_on_all_brokers() {
     let (rig, one, two) = with_two_brokers().await;
-    assert_eq!(rig.api.get(GROUPS, "billing").expect("it is there")["status"]["lag"], 0, "told from the start");
+    assert_eq!(
+        rig.api.get(GROUPS, "billing").expect("it is there")["status"]["lag"],
+        0,
+        "told from the start"
+    );
     // From its first receive on it reads the topic.
     receive(&one).await;
     receive(&two).await;

@@ -26,7 +26,11 @@ pub(crate) fn review(namespace: &str, pod: &Value) -> Value {
 /// The pod as it comes out, and the warnings.
 pub(crate) fn admitted(pod: &Value, answer: &Value) -> (Value, Vec<String>) {
     let response = &answer["response"];
-    assert_eq!((&response["uid"], &response["allowed"]), (&json!("u-1"), &json!(true)), "always let in: {answer}");
+    assert_eq!(
+        (&response["uid"], &response["allowed"]),
+        (&json!("u-1"), &json!(true)),
+        "always let in: {answer}"
+    );
     let mut pod = pod.clone();
     if let Some(patch) = response["patch"].as_str() {
         assert_eq!(response["patchType"], "JSONPatch");
@@ -52,7 +56,9 @@ impl Webhook {
     }
 
     pub(crate) async fn ask(&self, namespace: &str, pod: &Value) -> (Value, Vec<String>) {
-        let said = answer(&review(namespace, pod), &self.rig.context(), &self.rig.scope).await.expect("an answer");
+        let said = answer(&review(namespace, pod), &self.rig.context(), &self.rig.scope)
+            .await
+            .expect("an answer");
         admitted(pod, &said)
     }
 
@@ -86,11 +92,15 @@ pub(crate) fn plain() -> Value {
 
 #[tokio::test]
 async fn a_pod_gets_a_sidecar_that_starts_before_its_application_and_stops_after_it() {
-    let webhook = Webhook::new(json!({ "injection": { "resources": { "requests": { "cpu": "10m" } } } }));
+    let webhook =
+        Webhook::new(json!({ "injection": { "resources": { "requests": { "cpu": "10m" } } } }));
     let (pod, warnings) = webhook.ask("default", &plain()).await;
     assert_eq!(warnings, [] as [String; 0]);
     let sidecar = &pod["spec"]["initContainers"][0];
-    assert_eq!((&sidecar["name"], &sidecar["restartPolicy"]), (&json!("waybill-sidecar"), &json!("Always")));
+    assert_eq!(
+        (&sidecar["name"], &sidecar["restartPolicy"]),
+        (&json!("waybill-sidecar"), &json!("Always"))
+    );
     assert_eq!(sidecar["startupProbe"]["httpGet"], json!({ "path": "/healthz", "port": 8082 }));
     assert_eq!(sidecar["image"], "waybill-sidecar:1");
     assert_eq!(sidecar["resources"]["requests"]["cpu"], "10m");
@@ -102,11 +112,15 @@ async fn a_pod_gets_a_sidecar_that_starts_before_its_application_and_stops_after
     let sources = json!([{ "configMap": { "name": MAP } }, { "secret": users }]);
     assert_eq!(pod["spec"]["volumes"][0]["projected"]["sources"], sources);
     restricted(&json!({ "containers": [sidecar], "volumes": pod["spec"]["volumes"] }));
-    let text = webhook.map("default", MAP).expect("it is there before the pod")["data"]["sidecar.yaml"].clone();
+    let text =
+        webhook.map("default", MAP).expect("it is there before the pod")["data"]["sidecar.yaml"]
+            .clone();
     let text = text.as_str().expect("text");
-    for line in
-        ["grpcServerHost: \"127.0.0.1\"\n", "shutdownPolicy: \"release\"\n", "namesrvAddr: \"one:1;two:2;three:3\"\n"]
-    {
+    for line in [
+        "grpcServerHost: \"127.0.0.1\"\n",
+        "shutdownPolicy: \"release\"\n",
+        "namesrvAddr: \"one:1;two:2;three:3\"\n",
+    ] {
         assert!(text.contains(line), "{text}");
     }
     // Asked again, after others have changed the pod, it adds only what they left open.
@@ -114,7 +128,10 @@ async fn a_pod_gets_a_sidecar_that_starts_before_its_application_and_stops_after
     let (again, _) = webhook.ask("default", &pod).await;
     assert_eq!(again, pod);
     let mut more = pod.clone();
-    more["spec"]["containers"].as_array_mut().expect("containers").push(json!({ "name": "other", "image": "o" }));
+    more["spec"]["containers"]
+        .as_array_mut()
+        .expect("containers")
+        .push(json!({ "name": "other", "image": "o" }));
     let (more, _) = webhook.ask("default", &more).await;
     assert_eq!(more["spec"]["initContainers"], pod["spec"]["initContainers"]);
     assert_eq!(more["spec"]["containers"][1]["env"], *env);
@@ -139,14 +156,25 @@ async fn a_sidecar_has_what_quotas_autoscalers_registries_and_clusters_ask_for()
     let (after, _) = webhook.ask("default", &pod(wants(), spec)).await;
     let sidecar = &after["spec"]["initContainers"][0];
     assert_eq!(sidecar["resources"]["limits"], json!({ "cpu": "200m", "memory": "128Mi" }));
-    assert_eq!(after["spec"]["imagePullSecrets"], json!([{ "name": "own" }, { "name": "registry" }]));
-    assert_eq!(sidecar["securityContext"]["runAsUser"], 65_532, "it does not run as root because the application does");
+    assert_eq!(
+        after["spec"]["imagePullSecrets"],
+        json!([{ "name": "own" }, { "name": "registry" }])
+    );
+    assert_eq!(
+        sidecar["securityContext"]["runAsUser"], 65_532,
+        "it does not run as root because the application does"
+    );
 
     // What a range decides is left to it.
-    webhook.rig.rig.api.put_whole(&json!({ "apiVersion": "v1", "kind": "LimitRange", "metadata": { "name": "range" },
-        "spec": { "limits": [{ "type": "Container", "min": { "cpu": "100m" } }] } }));
+    webhook.rig.rig.api.put_whole(
+        &json!({ "apiVersion": "v1", "kind": "LimitRange", "metadata": { "name": "range" },
+        "spec": { "limits": [{ "type": "Container", "min": { "cpu": "100m" } }] } }),
+    );
     let (after, _) = webhook.ask("default", &plain()).await;
-    assert_eq!(after["spec"]["initContainers"][0]["resources"], json!({ "requests": { "memory": "32Mi" } }));
+    assert_eq!(
+        after["spec"]["initContainers"][0]["resources"],
+        json!({ "requests": { "memory": "32Mi" } })
+    );
 }
 
 #[tokio::test]
@@ -166,11 +194,18 @@ async fn what_a_pod_has_of_its_own_stays() {
     );
     let (pod, _) = webhook.ask("default", &job).await;
     let names = |list: &Value| -> Vec<String> {
-        list.as_array().expect("a list").iter().map(|item| item["name"].as_str().expect("a name").to_owned()).collect()
+        list.as_array()
+            .expect("a list")
+            .iter()
+            .map(|item| item["name"].as_str().expect("a name").to_owned())
+            .collect()
     };
     assert_eq!(names(&pod["spec"]["initContainers"]), ["waybill-sidecar", "prepare", "mesh"]);
     assert_eq!(names(&pod["spec"]["volumes"]), ["data", "waybill-sidecar"]);
-    assert_eq!(pod["spec"]["containers"][0], job["spec"]["containers"][0], "it says where it finds its sidecar itself");
+    assert_eq!(
+        pod["spec"]["containers"][0], job["spec"]["containers"][0],
+        "it says where it finds its sidecar itself"
+    );
     let env = json!([{ "name": "A", "value": "b" }, { "name": "ROCKETMQ_ENDPOINTS", "value": "127.0.0.1:9081" }]);
     assert_eq!(pod["spec"]["containers"][1]["env"], env);
     assert_eq!(pod["spec"]["initContainers"][0]["startupProbe"]["httpGet"]["port"], 9082);
@@ -181,15 +216,20 @@ async fn what_a_pod_has_of_its_own_stays() {
 async fn a_pod_that_cannot_have_a_sidecar_is_let_in_with_a_warning() {
     let webhook = Webhook::new(json!({ "injection": { "namespaces": ["shop"] } }));
     let elsewhere = |namespace: &str| {
-        let labels = json!({ "waybill.dev/inject": "edge", "waybill.dev/inject-namespace": namespace });
+        let labels =
+            json!({ "waybill.dev/inject": "edge", "waybill.dev/inject-namespace": namespace });
         pod(labels, json!({ "containers": [{ "name": "app" }] }))
     };
     let host = pod(wants(), json!({ "hostNetwork": true, "containers": [{ "name": "app" }] }));
-    let windows = pod(wants(), json!({ "os": { "name": "windows" }, "containers": [{ "name": "app" }] }));
+    let windows =
+        pod(wants(), json!({ "os": { "name": "windows" }, "containers": [{ "name": "app" }] }));
     for (namespace, pod, words) in [
         (
             "default",
-            pod(json!({ "waybill.dev/inject": "other" }), json!({ "containers": [{ "name": "app" }] })),
+            pod(
+                json!({ "waybill.dev/inject": "other" }),
+                json!({ "containers": [{ "name": "app" }] }),
+            ),
             "no Proxy other",
         ),
         ("shop", plain(), "no Proxy edge in the namespace shop"),
@@ -209,13 +249,18 @@ async fn a_pod_that_cannot_have_a_sidecar_is_let_in_with_a_warning() {
     assert_eq!(warnings, [] as [String; 0]);
     let sources = &after["spec"]["volumes"][0]["projected"]["sources"];
     assert_eq!(sources[0]["configMap"]["name"], "waybill-sidecar-edge.default");
-    assert_eq!(sources[1]["secret"], json!({ "name": "waybill-sidecar-edge.default", "optional": true }));
+    assert_eq!(
+        sources[1]["secret"],
+        json!({ "name": "waybill-sidecar-edge.default", "optional": true })
+    );
     assert!(webhook.map("shop", "waybill-sidecar-edge.default").is_some());
     // Without the label there is nothing to say.
     let unlabelled = pod(json!({ "app": "x" }), json!({ "containers": [{ "name": "app" }] }));
     assert_eq!(webhook.ask("default", &unlabelled).await, (unlabelled.clone(), Vec::new()));
     // A namespace that is none of this operator's.
-    let only = Webhook { rig: ProxyRig { scope: Scope::Namespaces(vec!["shop".to_owned()]), ..webhook.rig } };
+    let only = Webhook {
+        rig: ProxyRig { scope: Scope::Namespaces(vec!["shop".to_owned()]), ..webhook.rig },
+    };
     let (_, warnings) = only.ask("default", &plain()).await;
     assert!(warnings[0].contains("does not look after"), "{warnings:?}");
 }
@@ -226,14 +271,22 @@ async fn switched_off_unreadable_and_unusable_proxies_hold_no_pod_up() {
     assert!(webhook.ask("default", &plain()).await.1[0].contains("enabled"));
     webhook.rig.put(json!({ "configuration": { "nonsense": 1 } }));
     let (after, warnings) = webhook.ask("default", &plain()).await;
-    assert!(after == plain() && warnings[0].contains("spec.configuration.nonsense"), "{warnings:?}");
+    assert!(
+        after == plain() && warnings[0].contains("spec.configuration.nonsense"),
+        "{warnings:?}"
+    );
     webhook.rig.put(json!({}));
     webhook.rig.rig.api.fail(Fault { method: "GET", path: "/proxies/edge", code: 500, times: 1 });
     assert!(webhook.ask("default", &plain()).await.1[0].contains("cannot be read"));
     webhook.rig.rig.api.fail(Fault { method: "PATCH", path: "/configmaps", code: 403, times: 1 });
     let (after, warnings) = webhook.ask("default", &plain()).await;
-    assert!(after == plain() && warnings.len() == 1, "it would wait for its ConfigMap: {warnings:?}");
-    webhook.rig.rig.api.put_whole(&json!({ "kind": "ConfigMap", "metadata": { "name": MAP }, "data": { "mine": "" } }));
+    assert!(
+        after == plain() && warnings.len() == 1,
+        "it would wait for its ConfigMap: {warnings:?}"
+    );
+    webhook.rig.rig.api.put_whole(
+        &json!({ "kind": "ConfigMap", "metadata": { "name": MAP }, "data": { "mine": "" } }),
+    );
     let (after, warnings) = webhook.ask("default", &plain()).await;
     assert!(after == plain() && warnings[0].contains("belongs to somebody else"), "{warnings:?}");
     webhook.rig.rig.api.delete("configmaps", MAP);
@@ -242,7 +295,10 @@ async fn switched_off_unreadable_and_unusable_proxies_hold_no_pod_up() {
     let (after, warnings) = webhook.ask("default", &plain()).await;
     assert!(after != plain() && warnings.is_empty(), "{warnings:?}");
     let text = webhook.map("default", MAP).expect("it is there")["data"]["sidecar.yaml"].clone();
-    assert!(text.as_str().expect("text").contains("main-broker-0.main-broker.default.svc:10911"), "{text}");
+    assert!(
+        text.as_str().expect("text").contains("main-broker-0.main-broker.default.svc:10911"),
+        "{text}"
+    );
 }
 
 #[tokio::test]
@@ -250,7 +306,8 @@ async fn a_dry_run_changes_nothing_in_the_cluster() {
     let webhook = Webhook::new(json!({}));
     let mut question = review("default", &plain());
     question["request"]["dryRun"] = json!(true);
-    let said = answer(&question, &webhook.rig.context(), &webhook.rig.scope).await.expect("an answer");
+    let said =
+        answer(&question, &webhook.rig.context(), &webhook.rig.scope).await.expect("an answer");
     assert_ne!(admitted(&plain(), &said).0, plain());
     assert_eq!(webhook.rig.rig.api.writes(), [] as [&str; 0]);
     let nameless = json!({ "request": { "object": plain() } });
@@ -266,8 +323,12 @@ async fn injected_sidecars_get_changes_and_lose_their_configuration_when_nobody_
     let (theirs, _) = webhook.ask("shop", &asked).await;
     webhook.runs("default", "app-1", &mine, "10.2.0.1");
     webhook.runs("shop", "app-2", &theirs, "10.2.0.2");
-    let text =
-        || webhook.map("default", MAP).expect("it is there")["data"]["sidecar.yaml"].as_str().expect("text").to_owned();
+    let text = || {
+        webhook.map("default", MAP).expect("it is there")["data"]["sidecar.yaml"]
+            .as_str()
+            .expect("text")
+            .to_owned()
+    };
     let elsewhere = "waybill-sidecar-edge.default";
     let has = |ip: &str, text: &str| webhook.rig.says(&format!("{ip}:8082"), text);
     has("10.2.0.1", &text());
@@ -275,7 +336,10 @@ async fn injected_sidecars_get_changes_and_lose_their_configuration_when_nobody_
     webhook.rig.reconcile().await;
     webhook.rig.pods_run(&webhook.rig.configuration());
     webhook.rig.reconcile().await;
-    assert_eq!(webhook.rig.told(), ("PodsReady".to_owned(), "0 of 0 pods are ready; 2 pods have a sidecar".to_owned()));
+    assert_eq!(
+        webhook.rig.told(),
+        ("PodsReady".to_owned(), "0 of 0 pods are ready; 2 pods have a sidecar".to_owned())
+    );
     let injected = || webhook.rig.status()["injected"].clone();
     assert_eq!((&injected()["count"], &injected()["applied"]), (&json!(2), &json!(2)));
     webhook.rig.silent().await;
@@ -285,11 +349,18 @@ async fn injected_sidecars_get_changes_and_lose_their_configuration_when_nobody_
         .rig
         .put(json!({ "replicas": 0, "injection": { "namespaces": ["*"] }, "batch": { "enableBatchAck": true } }));
     webhook.rig.reconcile().await;
-    assert!(text() != before && webhook.map("shop", elsewhere).expect("it is there")["data"]["sidecar.yaml"] == text());
+    assert!(
+        text() != before
+            && webhook.map("shop", elsewhere).expect("it is there")["data"]["sidecar.yaml"]
+                == text()
+    );
     assert_eq!(webhook.rig.told().0, "ConfigurationPending");
     for (namespace, name) in [("default", "app-1"), ("shop", "app-2")] {
         let pod = webhook.rig.rig.api.get_in(namespace, "pods", name).expect("it is there");
-        assert_eq!(pod["metadata"]["annotations"]["waybill.dev/configuration"], injected()["configuration"]);
+        assert_eq!(
+            pod["metadata"]["annotations"]["waybill.dev/configuration"],
+            injected()["configuration"]
+        );
     }
     has("10.2.0.1", &text());
     has("10.2.0.2", &text());
@@ -338,9 +409,15 @@ async fn pods_that_came_without_their_sidecar_are_told() {
     let (reason, message) = webhook.rig.told();
     assert_eq!(reason, "InjectionMissed");
     let ready = &webhook.rig.status()["conditions"][0];
-    assert_eq!((&ready["status"], &ready["reason"]), (&json!("True"), &json!("PodsReady")), "its own are well");
+    assert_eq!(
+        (&ready["status"], &ready["reason"]),
+        (&json!("True"), &json!("PodsReady")),
+        "its own are well"
+    );
     assert!(
-        message.contains("default/app-1") && !message.contains("job-1") && !message.contains("not-mine"),
+        message.contains("default/app-1")
+            && !message.contains("job-1")
+            && !message.contains("not-mine"),
         "{message}"
     );
     assert_eq!(webhook.rig.status()["injected"]["missedPods"], json!(["default/app-1"]));

@@ -17,10 +17,17 @@ async fn a_pod_that_a_sidecar_would_break_comes_as_it_is() {
     let webhook = Webhook::new(json!({}));
     let mut mirror = plain();
     mirror["metadata"]["annotations"] = json!({ "kubernetes.io/config.mirror": "hash" });
-    let container = |name: &str, port: i32| json!([{ "name": name, "ports": [{ "containerPort": port }] }]);
+    let container =
+        |name: &str, port: i32| json!([{ "name": name, "ports": [{ "containerPort": port }] }]);
     for (pod, words) in [
-        (with(json!({ "containers": container("waybill-sidecar", 80) })), "a container of its own is called"),
-        (with(json!({ "volumes": [{ "name": "waybill-sidecar", "emptyDir": {} }] })), "a volume of its own is called"),
+        (
+            with(json!({ "containers": container("waybill-sidecar", 80) })),
+            "a container of its own is called",
+        ),
+        (
+            with(json!({ "volumes": [{ "name": "waybill-sidecar", "emptyDir": {} }] })),
+            "a volume of its own is called",
+        ),
         (with(json!({ "containers": container("app", 8081) })), "port 8081"),
         (with(json!({ "containers": container("app", 8082) })), "port 8082"),
         (mirror, "static pod"),
@@ -31,7 +38,8 @@ async fn a_pod_that_a_sidecar_would_break_comes_as_it_is() {
     }
     assert_eq!(webhook.rig.rig.api.writes(), [] as [&str; 0]);
     webhook.rig.put(json!({ "injection": { "port": 9081, "adminPort": 9082 } }));
-    let (_, warnings) = webhook.ask("default", &with(json!({ "containers": container("app", 8081) }))).await;
+    let (_, warnings) =
+        webhook.ask("default", &with(json!({ "containers": container("app", 8081) }))).await;
     assert_eq!(warnings, [] as [String; 0]);
 }
 
@@ -48,11 +56,15 @@ async fn labels_that_are_no_names_reach_no_path() {
         ("Edge ", "default"),
         ("\u{202e}edge", "default"),
     ] {
-        let labels = json!({ "waybill.dev/inject": name, "waybill.dev/inject-namespace": namespace });
+        let labels =
+            json!({ "waybill.dev/inject": name, "waybill.dev/inject-namespace": namespace });
         let asks = pod(labels, json!({ "containers": [{ "name": "app" }] }));
         let (after, warnings) = webhook.ask("default", &asks).await;
         assert_eq!(after, asks, "it is as it was");
-        assert!(warnings.len() == 1 && warnings[0].contains("is no name"), "{name:?} {namespace:?}: {warnings:?}");
+        assert!(
+            warnings.len() == 1 && warnings[0].contains("is no name"),
+            "{name:?} {namespace:?}: {warnings:?}"
+        );
     }
 }
 
@@ -84,7 +96,10 @@ async fn a_namespace_that_does_not_take_the_configuration_keeps_it_from_no_other
     assert_eq!(text("a-first", elsewhere), "theirs", "it is not touched");
     for (namespace, name) in [("default", MAP), ("z-last", elsewhere)] {
         let text = text(namespace, name);
-        assert!(text.as_str().expect("text").contains("enableBatchAck: true"), "{namespace}: {text}");
+        assert!(
+            text.as_str().expect("text").contains("enableBatchAck: true"),
+            "{namespace}: {text}"
+        );
     }
     webhook.rig.pods_run(&webhook.rig.configuration());
     webhook.rig.reconcile().await;

@@ -64,8 +64,10 @@ impl Candidates {
 
     fn start(&self, name: &str) -> Candidate {
         let clock = Arc::new(PausedClock(self.began));
-        let election = Election::new(self.api.client(), "default", name.to_owned(), clock, Timing::default());
-        let (stop, leading, led) = (CancellationToken::new(), self.leading.clone(), self.led.clone());
+        let election =
+            Election::new(self.api.client(), "default", name.to_owned(), clock, Timing::default());
+        let (stop, leading, led) =
+            (CancellationToken::new(), self.leading.clone(), self.led.clone());
         let stopping = stop.clone();
         let task = tokio::spawn(async move {
             let work = |stop: CancellationToken| async move {
@@ -91,12 +93,20 @@ async fn one_leads_and_another_takes_its_place_when_it_stops() {
     assert_eq!(all.lease()["holderIdentity"], "one");
     let second = all.start("two");
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!((all.lease()["holderIdentity"].clone(), all.leading.load(Ordering::SeqCst)), (json!("one"), 1));
+    assert_eq!(
+        (all.lease()["holderIdentity"].clone(), all.leading.load(Ordering::SeqCst)),
+        (json!("one"), 1)
+    );
     first.stop.cancel();
     assert_eq!(first.task.await.expect("it ends"), Ok(()));
     // It gave the lease up, so nobody waits for its end.
-    tokio::time::timeout(Duration::from_secs(5), all.led.notified()).await.expect("the other one leads");
-    assert_eq!((&all.lease()["holderIdentity"], &all.lease()["leaseTransitions"]), (&json!("two"), &json!(1)));
+    tokio::time::timeout(Duration::from_secs(5), all.led.notified())
+        .await
+        .expect("the other one leads");
+    assert_eq!(
+        (&all.lease()["holderIdentity"], &all.lease()["leaseTransitions"]),
+        (&json!("two"), &json!(1))
+    );
     second.stop.cancel();
     assert_eq!(second.task.await.expect("it ends"), Ok(()));
     assert_eq!(all.lease()["holderIdentity"], "");
@@ -109,7 +119,10 @@ async fn a_lease_that_nobody_renews_is_taken_and_no_sooner() {
     all.led.notified().await;
     first.task.abort();
     let second = all.start("two");
-    assert!(tokio::time::timeout(Duration::from_secs(14), all.led.notified()).await.is_err(), "too early");
+    assert!(
+        tokio::time::timeout(Duration::from_secs(14), all.led.notified()).await.is_err(),
+        "too early"
+    );
     tokio::time::timeout(Duration::from_secs(10), all.led.notified()).await.expect("it leads");
     second.stop.cancel();
     assert_eq!(second.task.await.expect("it ends"), Ok(()));
@@ -137,7 +150,9 @@ async fn who_cannot_renew_stops_before_another_may_begin() {
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(all.leading.load(Ordering::SeqCst), 1);
     all.api.fail(Fault { method: "PATCH", path: "/leases", code: 500, times: 1_000 });
-    let lost = tokio::time::timeout(Duration::from_secs(15), first.task).await.expect("before the lease has run out");
+    let lost = tokio::time::timeout(Duration::from_secs(15), first.task)
+        .await
+        .expect("before the lease has run out");
     assert_eq!(lost.expect("it ends"), Err(Lost));
     assert_eq!(all.leading.load(Ordering::SeqCst), 0);
 }
@@ -146,7 +161,8 @@ async fn who_cannot_renew_stops_before_another_may_begin() {
 async fn who_may_have_lost_the_lease_writes_nothing_more() {
     let api = FakeApi::new(Arc::new(ManualClock::new(START_MS)));
     let clock = Arc::new(ManualClock::new(START_MS));
-    let election = Election::new(api.client(), "default", "one".to_owned(), clock.clone(), Timing::default());
+    let election =
+        Election::new(api.client(), "default", "one".to_owned(), clock.clone(), Timing::default());
     let term = election.term();
     let secrets: kube::Api<Secret> = kube::Api::namespaced(term.fence(api.client()), "default");
     let write = async |name: &str| {
@@ -185,7 +201,13 @@ async fn who_may_have_lost_the_lease_writes_nothing_more() {
 async fn a_term_ends_by_the_clock_of_a_machine_that_slept() {
     let all = Candidates::new();
     let clock = Arc::new(ManualClock::new(START_MS));
-    let election = Election::new(all.api.client(), "default", "one".to_owned(), clock.clone(), Timing::default());
+    let election = Election::new(
+        all.api.client(),
+        "default",
+        "one".to_owned(),
+        clock.clone(),
+        Timing::default(),
+    );
     let term = election.term();
     let (stop, led) = (CancellationToken::new(), all.led.clone());
     let work = |_stop| async move {
@@ -207,6 +229,7 @@ async fn who_sees_that_another_leads_stops() {
     let all = Candidates::new();
     let first = all.start("one");
     all.led.notified().await;
-    all.api.edit("leases", "waybill-operator", |lease| lease["spec"]["holderIdentity"] = json!("two"));
+    all.api
+        .edit("leases", "waybill-operator", |lease| lease["spec"]["holderIdentity"] = json!("two"));
     assert_eq!(first.task.await.expect("it ends"), Err(Lost));
 }

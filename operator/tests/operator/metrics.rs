@@ -50,25 +50,39 @@ async fn resources_are_counted_by_what_they_tell_and_reconciliations_by_how_they
         rig.api.until(&format!("{name} is applied"), told).await;
     }
     let told = |api: &crate::fake_api::FakeApi| {
-        api.get(GROUPS, "lost").is_some_and(|group| group["status"]["conditions"][0]["reason"] == "BrokerNotFound")
+        api.get(GROUPS, "lost")
+            .is_some_and(|group| group["status"]["conditions"][0]["reason"] == "BrokerNotFound")
     };
     rig.api.until("the group tells", told).await;
     let wanted = [
         (r#"waybill_operator_resources{kind="Topic",state="ready",reason="Applied"}"#, 2.0),
-        (r#"waybill_operator_resources{kind="ConsumerGroup",state="degraded",reason="BrokerNotFound"}"#, 1.0),
+        (
+            r#"waybill_operator_resources{kind="ConsumerGroup",state="degraded",reason="BrokerNotFound"}"#,
+            1.0,
+        ),
     ];
     // What a watch brings is there a moment after it was written.
     rig.api
-        .until("it is counted", |_api| wanted.iter().all(|(name, number)| shown(&metrics).get(*name) == Some(number)))
+        .until("it is counted", |_api| {
+            wanted.iter().all(|(name, number)| shown(&metrics).get(*name) == Some(number))
+        })
         .await;
     let shown = shown(&metrics);
     let count = |name: &str| shown.get(name).copied().unwrap_or_default();
-    assert!(count(r#"waybill_operator_reconciliations_total{controller="Topic",outcome="done"}"#) >= 2.0, "{shown:#?}");
     assert!(
-        count(r#"waybill_operator_reconciliations_total{controller="Topic",outcome="failed"}"#) >= 1.0,
+        count(r#"waybill_operator_reconciliations_total{controller="Topic",outcome="done"}"#)
+            >= 2.0,
         "{shown:#?}"
     );
-    assert!(count(r#"waybill_operator_reconciliation_seconds_count{controller="Topic"}"#) >= 3.0, "{shown:#?}");
+    assert!(
+        count(r#"waybill_operator_reconciliations_total{controller="Topic",outcome="failed"}"#)
+            >= 1.0,
+        "{shown:#?}"
+    );
+    assert!(
+        count(r#"waybill_operator_reconciliation_seconds_count{controller="Topic"}"#) >= 3.0,
+        "{shown:#?}"
+    );
     stop.cancel();
     running.await.expect("it ends by itself");
 }
@@ -79,15 +93,20 @@ async fn requests_to_the_api_server_are_counted_by_method_and_code() {
     let api = tower::service_fn(|request: Request<()>| async move {
         match request.uri().path() {
             "/away" => Err("nobody answers"),
-            path => {
-                Ok(Response::builder().status(if path == "/there" { 200 } else { 404 }).body(()).expect("an answer"))
-            }
+            path => Ok(Response::builder()
+                .status(if path == "/there" { 200 } else { 404 })
+                .body(())
+                .expect("an answer")),
         }
     });
     let mut counted = metrics.requests().layer(api);
-    for (method, path) in
-        [("GET", "/there"), ("GET", "/there"), ("PATCH", "/not"), ("DELETE", "/away"), ("BREW", "/there")]
-    {
+    for (method, path) in [
+        ("GET", "/there"),
+        ("GET", "/there"),
+        ("PATCH", "/not"),
+        ("DELETE", "/away"),
+        ("BREW", "/there"),
+    ] {
         let request = Request::builder().method(method).uri(path).body(()).expect("a request");
         let _answer = counted.call(request).await;
     }
@@ -95,7 +114,8 @@ async fn requests_to_the_api_server_are_counted_by_method_and_code() {
     for (method, code, number) in
         [("GET", "200", 2.0), ("PATCH", "404", 1.0), ("DELETE", "none", 1.0), ("other", "200", 1.0)]
     {
-        let name = format!(r#"waybill_operator_api_requests_total{{method="{method}",code="{code}"}}"#);
+        let name =
+            format!(r#"waybill_operator_api_requests_total{{method="{method}",code="{code}"}}"#);
         assert_eq!(shown.get(&name), Some(&number), "{name}: {shown:#?}");
     }
 }
@@ -105,7 +125,11 @@ async fn pods_are_counted_by_what_became_of_them() {
     let rig = crate::proxy_rig::ProxyRig::new();
     rig.put(json!({}));
     let context = rig.context();
-    for labels in [json!({ "waybill.dev/inject": "edge" }), json!({ "waybill.dev/inject": "nobody" }), json!({})] {
+    for labels in [
+        json!({ "waybill.dev/inject": "edge" }),
+        json!({ "waybill.dev/inject": "nobody" }),
+        json!({}),
+    ] {
         let pod = pod(labels, json!({ "containers": [{ "name": "app" }] }));
         answer(&review("default", &pod), &context, &Scope::Cluster).await.expect("a question");
     }

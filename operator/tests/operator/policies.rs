@@ -54,7 +54,8 @@ async fn those_that_use_a_broker_reach_it_and_nobody_else() {
     assert!(!labels.contains("\"other\""), "{labels}");
     assert!(from_all.contains(&json!({ "ipBlock": { "cidr": "192.0.2.0/24" } })));
     assert_eq!(from(&rig.rig, "edge-proxy", 8081), None, "clients may be anywhere");
-    let owner = &rig.rig.api.get(POLICIES, "main-broker").expect("a policy")["metadata"]["ownerReferences"][0];
+    let owner = &rig.rig.api.get(POLICIES, "main-broker").expect("a policy")["metadata"]["ownerReferences"]
+        [0];
     assert_eq!(owner["kind"], "Broker", "it stays as long as the Broker");
     let writes = rig.rig.api.writes().len();
     rig.rig.broker().await;
@@ -63,7 +64,9 @@ async fn those_that_use_a_broker_reach_it_and_nobody_else() {
 
     rig.rig.api.delete(PROXIES, "edge");
     rig.rig.broker().await;
-    assert!(!pods(&from(&rig.rig, "main-broker", 10911).expect("some")).concat().contains("\"edge\""));
+    assert!(
+        !pods(&from(&rig.rig, "main-broker", 10911).expect("some")).concat().contains("\"edge\"")
+    );
 }
 
 #[tokio::test]
@@ -72,7 +75,11 @@ async fn a_cluster_that_takes_no_policies_gets_its_brokers_all_the_same() {
     rig.api.fail(Fault { method: "PATCH", path: "/networkpolicies", code: 403, times: 1 });
     rig.broker().await;
     assert!(rig.api.get("statefulsets", "main-broker").is_some());
-    assert!(rig.api.events().iter().any(|(reason, _)| reason == "Unprotected"), "{:?}", rig.api.events());
+    assert!(
+        rig.api.events().iter().any(|(reason, _)| reason == "Unprotected"),
+        "{:?}",
+        rig.api.events()
+    );
     rig.broker().await;
     assert!(rig.api.get(POLICIES, "main-broker").is_some());
     rig.policies = None;

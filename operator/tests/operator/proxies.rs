@@ -21,7 +21,9 @@ async fn a_proxy_is_a_deployment_with_all_that_belongs_to_it() {
     );
     rig.reconcile().await;
     assert_eq!(rig.told().0, "RollingOut");
-    for plural in ["deployments", "services", "configmaps", "poddisruptionbudgets", "serviceaccounts"] {
+    for plural in
+        ["deployments", "services", "configmaps", "poddisruptionbudgets", "serviceaccounts"]
+    {
         let made = rig.made(plural);
         assert_eq!(made["metadata"]["ownerReferences"][0]["kind"], "Proxy", "{plural}");
         assert_eq!(made["metadata"]["labels"]["app.kubernetes.io/instance"], "edge", "{plural}");
@@ -43,13 +45,18 @@ async fn a_proxy_is_a_deployment_with_all_that_belongs_to_it() {
     // Time for the Service to forget it, for its clients to acknowledge, and to end.
     let grace = pod["terminationGracePeriodSeconds"].as_i64().expect("a number");
     assert_eq!(pod["volumes"][1]["secret"]["secretName"], "cert");
-    let config: SidecarConfig = serde_json::from_value(yaml(&rig.configuration())).expect("a sidecar understands it");
+    let config: SidecarConfig =
+        serde_json::from_value(yaml(&rig.configuration())).expect("a sidecar understands it");
     assert_eq!(config.validate(), Ok(()));
     assert_eq!(config.namesrv_addr, "one:1;two:2;three:3");
     assert_eq!(config.cluster_name, "default.main");
     let probe = &container["readinessProbe"];
-    let noticed = probe["periodSeconds"].as_i64().zip(probe["failureThreshold"].as_i64()).expect("numbers");
-    assert!(config.shutdown_notice_seconds > noticed.0 * noticed.1 + 1, "a pod has left the Service before it ends");
+    let noticed =
+        probe["periodSeconds"].as_i64().zip(probe["failureThreshold"].as_i64()).expect("numbers");
+    assert!(
+        config.shutdown_notice_seconds > noticed.0 * noticed.1 + 1,
+        "a pod has left the Service before it ends"
+    );
     assert!(grace > config.shutdown_notice_seconds + config.grpc_shutdown_time_seconds, "{grace}");
     assert_eq!(config.tls_cert_path, "/etc/waybill-tls/tls.crt");
 
@@ -65,10 +72,13 @@ async fn a_proxy_is_a_deployment_with_all_that_belongs_to_it() {
 #[tokio::test]
 async fn clients_are_told_the_port_that_they_came_through() {
     let rig = ProxyRig::new();
-    for (configuration, says) in [(json!({}), true), (json!({ "useEndpointPortFromRequest": false }), false)] {
+    for (configuration, says) in
+        [(json!({}), true), (json!({ "useEndpointPortFromRequest": false }), false)]
+    {
         rig.put(json!({ "service": { "type": "NodePort" }, "configuration": configuration }));
         rig.reconcile().await;
-        let config: SidecarConfig = serde_json::from_value(yaml(&rig.configuration())).expect("a sidecar understands it");
+        let config: SidecarConfig =
+            serde_json::from_value(yaml(&rig.configuration())).expect("a sidecar understands it");
         assert_eq!(config.use_endpoint_port_from_request, says);
     }
 }
@@ -78,7 +88,10 @@ async fn pods_that_are_not_ready_hold_up_no_drain() {
     let rig = ProxyRig::new();
     rig.put(json!({}));
     rig.reconcile().await;
-    assert_eq!(rig.made("poddisruptionbudgets")["spec"]["unhealthyPodEvictionPolicy"], "AlwaysAllow");
+    assert_eq!(
+        rig.made("poddisruptionbudgets")["spec"]["unhealthyPodEvictionPolicy"],
+        "AlwaysAllow"
+    );
     let policy = async |ephemeral: bool| {
         let rig = crate::rig::Rig::new([]);
         rig.api.put(&json!({ "apiVersion": "waybill.dev/v1alpha1", "kind": "Broker", "metadata": { "name": "main" },
@@ -104,10 +117,19 @@ async fn whatever_kubernetes_knows_can_be_said_of_pods_and_service() {
     let made = rig.made("services")["spec"].clone();
     let port = json!({ "name": "grpc", "port": 443, "targetPort": "grpc", "protocol": "TCP", "nodePort": 30443, "appProtocol": "tcp" });
     assert_eq!((&made["ports"][0], &made["loadBalancerClass"]), (&port, &json!("internal")));
-    assert_eq!((&made["selector"]["a"], &made["ipFamilyPolicy"]), (&Value::Null, &json!("SingleStack")));
+    assert_eq!(
+        (&made["selector"]["a"], &made["ipFamilyPolicy"]),
+        (&Value::Null, &json!("SingleStack"))
+    );
     let pod = rig.made("deployments")["spec"]["template"]["spec"].clone();
-    assert_eq!((&pod["runtimeClassName"], &pod["serviceAccountName"]), (&json!("gvisor"), &json!("edge-proxy")));
-    assert_eq!((&pod["containers"][0]["env"][0]["value"], &pod["containers"][0]["image"]), (&json!("debug"), &json!("waybill-sidecar:1")));
+    assert_eq!(
+        (&pod["runtimeClassName"], &pod["serviceAccountName"]),
+        (&json!("gvisor"), &json!("edge-proxy"))
+    );
+    assert_eq!(
+        (&pod["containers"][0]["env"][0]["value"], &pod["containers"][0]["image"]),
+        (&json!("debug"), &json!("waybill-sidecar:1"))
+    );
     assert_eq!(rig.made("poddisruptionbudgets")["spec"]["maxUnavailable"], 0);
     rig.silent().await;
 }
@@ -117,13 +139,18 @@ async fn what_a_quota_wants_to_be_said_is_said() {
     let rig = ProxyRig::new();
     rig.put(json!({ "resources": { "requests": { "cpu": "700m" } } }));
     rig.reconcile().await;
-    let resources = || rig.made("deployments")["spec"]["template"]["spec"]["containers"][0]["resources"].clone();
+    let resources = || {
+        rig.made("deployments")["spec"]["template"]["spec"]["containers"][0]["resources"].clone()
+    };
     assert_eq!(resources(), json!({ "requests": { "cpu": "700m" } }));
     rig.rig.api.put_whole(&json!({ "apiVersion": "v1", "kind": "ResourceQuota", "metadata": { "name": "all" },
         "spec": { "hard": { "limits.cpu": "4", "limits.memory": "4Gi", "requests.memory": "2Gi", "pods": "9" } } }));
     rig.reconcile().await;
     let limits = json!({ "cpu": "700m", "memory": "256Mi" });
-    assert_eq!(resources(), json!({ "requests": { "cpu": "700m", "memory": "64Mi" }, "limits": limits }));
+    assert_eq!(
+        resources(),
+        json!({ "requests": { "cpu": "700m", "memory": "64Mi" }, "limits": limits })
+    );
     rig.silent().await;
 }
 
@@ -132,7 +159,9 @@ async fn a_paused_resource_is_let_be() {
     let rig = ProxyRig::new();
     rig.put(json!({}));
     rig.reconcile().await;
-    let pause = |said: Value| rig.rig.api.edit(PROXIES, "edge", |proxy| proxy["metadata"]["annotations"] = said);
+    let pause = |said: Value| {
+        rig.rig.api.edit(PROXIES, "edge", |proxy| proxy["metadata"]["annotations"] = said)
+    };
     pause(json!({ "waybill.dev/pause": "true" }));
     rig.put(json!({ "replicas": 5 }));
     rig.reconcile().await;
@@ -158,7 +187,12 @@ async fn pods_that_the_server_refuses_show_its_words() {
     });
     rig.reconcile().await;
     let (reason, message) = rig.told();
-    assert!(reason == "RolloutStopped" && message.contains(words) && message.contains("raise the quota"), "{message}");
+    assert!(
+        reason == "RolloutStopped"
+            && message.contains(words)
+            && message.contains("raise the quota"),
+        "{message}"
+    );
 }
 
 #[tokio::test]
@@ -174,10 +208,18 @@ async fn users_that_cannot_be_written_are_told_by_the_proxy() {
         rig.reconcile().await;
         rig.told()
     };
-    rig.rig.api.fail(Fault { method: "PATCH", path: "/secrets/edge-proxy-users", code: 422, times: 1 });
+    rig.rig.api.fail(Fault {
+        method: "PATCH",
+        path: "/secrets/edge-proxy-users",
+        code: 422,
+        times: 1,
+    });
     let (reason, message) = write().await;
     assert_eq!(reason, "ObjectRefused");
-    assert!(message.contains("changes of Users do not reach") && message.contains("as the test says"), "{message}");
+    assert!(
+        message.contains("changes of Users do not reach") && message.contains("as the test says"),
+        "{message}"
+    );
     assert_eq!(write().await.0, "PodsReady");
     rig.rig.api.delete("secrets", "edge-proxy-users");
     rig.rig.api.put(&json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "edge-proxy-users" }, "data": {} }));
@@ -210,7 +252,11 @@ async fn a_switch_reaches_running_pods_without_a_restart_and_the_status_says_whi
     );
     rig.reconcile().await;
     let after = rig.configuration();
-    for line in ["enableProxyAutoRenew: false\n", "enableBatchAck: true\n", "batchChangeInvisibleTimeMaxNum: 64\n"] {
+    for line in [
+        "enableProxyAutoRenew: false\n",
+        "enableBatchAck: true\n",
+        "batchChangeInvisibleTimeMaxNum: 64\n",
+    ] {
         assert!(after.contains(line) && !before.contains(line), "{after}");
     }
     assert_eq!(rig.made("deployments")["spec"]["template"], template, "nobody is restarted");
@@ -231,20 +277,35 @@ async fn a_switch_reaches_running_pods_without_a_restart_and_the_status_says_whi
     let writes = rig.rig.api.writes().len();
     rig.reconcile().await;
     let again: Vec<String> = rig.rig.api.writes().split_off(writes);
-    assert!(again.contains(&"PATCH /api/v1/namespaces/default/pods/edge-proxy-1".to_owned()), "{again:?}");
+    assert!(
+        again.contains(&"PATCH /api/v1/namespaces/default/pods/edge-proxy-1".to_owned()),
+        "{again:?}"
+    );
     assert!(!again.iter().any(|write| write.ends_with("edge-proxy-0")), "{again:?}");
     let generations = |rig: &ProxyRig| -> Vec<(String, Value)> {
         let pods = rig.status()["pods"].clone();
-        let pod = |pod: &Value| (pod["name"].as_str().expect("a name").to_owned(), pod["appliedGeneration"].clone());
+        let pod = |pod: &Value| {
+            (pod["name"].as_str().expect("a name").to_owned(), pod["appliedGeneration"].clone())
+        };
         pods.as_array().expect("pods").iter().map(pod).collect()
     };
-    assert_eq!(generations(&rig), [("edge-proxy-1".to_owned(), json!(1)), ("edge-proxy-0".to_owned(), json!(2))]);
-    assert!(rig.told().1.contains("edge-proxy-1") && !rig.told().1.contains("edge-proxy-0"), "{:?}", rig.told());
+    assert_eq!(
+        generations(&rig),
+        [("edge-proxy-1".to_owned(), json!(1)), ("edge-proxy-0".to_owned(), json!(2))]
+    );
+    assert!(
+        rig.told().1.contains("edge-proxy-1") && !rig.told().1.contains("edge-proxy-0"),
+        "{:?}",
+        rig.told()
+    );
 
     rig.says("10.1.0.1:8082", &after);
     rig.reconcile().await;
     assert_eq!(rig.told().0, "PodsReady");
-    assert_eq!(generations(&rig), [("edge-proxy-0".to_owned(), json!(2)), ("edge-proxy-1".to_owned(), json!(2))]);
+    assert_eq!(
+        generations(&rig),
+        [("edge-proxy-0".to_owned(), json!(2)), ("edge-proxy-1".to_owned(), json!(2))]
+    );
     rig.silent().await;
 }
 
@@ -258,7 +319,11 @@ async fn what_counts_at_start_only_replaces_the_pods() {
     };
     let plain = template(json!({})).await;
     assert_eq!(template(json!({ "configuration": { "maxMessageSize": 7 } })).await, plain);
-    assert_eq!(template(json!({ "configuration": { "grpcMaxConnections": 10_000 } })).await, plain, "the default");
+    assert_eq!(
+        template(json!({ "configuration": { "grpcMaxConnections": 10_000 } })).await,
+        plain,
+        "the default"
+    );
     assert_ne!(template(json!({ "configuration": { "grpcMaxConnections": 10 } })).await, plain);
     assert_eq!(template(json!({})).await, plain);
 }
@@ -273,16 +338,27 @@ async fn brokers_that_come_and_go_are_asked_without_a_restart() {
     assert!(rig.configuration().contains("namesrvAddr: \"one:1\"\n"), "{}", rig.configuration());
     rig.rig.scale(3);
     rig.reconcile().await;
-    assert!(rig.configuration().contains("namesrvAddr: \"one:1;two:2;three:3\"\n"), "{}", rig.configuration());
+    assert!(
+        rig.configuration().contains("namesrvAddr: \"one:1;two:2;three:3\"\n"),
+        "{}",
+        rig.configuration()
+    );
     // One that is drained is asked until it is gone.
     rig.rig.scale(1);
     rig.rig.api.edit("brokers", "main", |broker| broker["status"]["replicas"] = json!(2));
     rig.reconcile().await;
-    assert!(rig.configuration().contains("namesrvAddr: \"one:1;two:2\"\n"), "{}", rig.configuration());
+    assert!(
+        rig.configuration().contains("namesrvAddr: \"one:1;two:2\"\n"),
+        "{}",
+        rig.configuration()
+    );
     assert_eq!(rig.made("deployments")["spec"]["template"], template);
     rig.rig.api.delete("brokers", "main");
     rig.reconcile().await;
-    assert_eq!(rig.told(), ("BrokerNotFound".to_owned(), "there is no Broker main in this namespace".to_owned()));
+    assert_eq!(
+        rig.told(),
+        ("BrokerNotFound".to_owned(), "there is no Broker main in this namespace".to_owned())
+    );
     assert!(rig.configuration().contains("two:2"), "what runs is let be");
 }
 
@@ -293,7 +369,8 @@ async fn name_servers_of_others_are_asked() {
     rig.reconcile().await;
     let text = rig.configuration();
     assert!(
-        text.contains("namesrvAddr: \"ns-0:9876;ns-1:9876\"\n") && text.contains("rocketMQClusterName: \"Apache\"\n"),
+        text.contains("namesrvAddr: \"ns-0:9876;ns-1:9876\"\n")
+            && text.contains("rocketMQClusterName: \"Apache\"\n"),
         "{text}"
     );
 }
@@ -308,8 +385,14 @@ async fn what_a_sidecar_would_refuse_is_told_by_its_field_and_nothing_is_changed
         (json!({ "configuration": { "namesrvAddr": "a:1" } }), "spec.configuration.namesrvAddr"),
         (json!({ "configuration": { "enableBatchAck": true } }), "spec.batch.enableBatchAck"),
         (json!({ "configuration": { "enableBatchAk": true } }), "spec.configuration.enableBatchAk"),
-        (json!({ "configuration": { "maxMessageSize": "big" } }), "spec.configuration.maxMessageSize"),
-        (json!({ "configuration": { "grpcMaxConnections": 0 } }), "spec.configuration.grpcMaxConnections"),
+        (
+            json!({ "configuration": { "maxMessageSize": "big" } }),
+            "spec.configuration.maxMessageSize",
+        ),
+        (
+            json!({ "configuration": { "grpcMaxConnections": 0 } }),
+            "spec.configuration.grpcMaxConnections",
+        ),
         (
             json!({ "renewal": { "defaultInvisibleTimeMills": 50_000 }, "configuration": { "maxInvisibleTimeMills": 20_000 } }),
             "spec.renewal.defaultInvisibleTimeMills",
@@ -343,7 +426,13 @@ async fn an_autoscaler_decides_the_number_of_proxies_alone() {
     let autoscaler = rig.made("horizontalpodautoscalers");
     assert_eq!(autoscaler["spec"]["scaleTargetRef"]["name"], "edge-proxy");
     assert_eq!(autoscaler["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 50);
-    let handed = rig.rig.api.writes().iter().filter(|write| write.ends_with("/deployments/edge-proxy")).count();
+    let handed = rig
+        .rig
+        .api
+        .writes()
+        .iter()
+        .filter(|write| write.ends_with("/deployments/edge-proxy"))
+        .count();
     assert_eq!(handed, 3, "made, handed over, changed");
     // Utilization is of what is requested.
     let pod = rig.made("deployments")["spec"]["template"]["spec"].clone();
@@ -395,20 +484,24 @@ async fn what_somebody_changes_is_put_back_and_told_and_what_is_somebody_elses_i
     let rig = ProxyRig::new();
     rig.put(json!({}));
     rig.reconcile().await;
-    rig.rig.api.edit("deployments", "edge-proxy", |deployment| deployment["spec"]["replicas"] = json!(9));
+    rig.rig
+        .api
+        .edit("deployments", "edge-proxy", |deployment| deployment["spec"]["replicas"] = json!(9));
     rig.reconcile().await;
     assert_eq!(rig.made("deployments")["spec"]["replicas"], 2);
     assert!(rig.rig.api.events().iter().any(|(reason, _)| reason == "DriftCorrected"));
-    rig.rig
-        .api
-        .edit("services", "edge-proxy", |service| service["metadata"]["ownerReferences"][0]["uid"] = json!("other"));
+    rig.rig.api.edit("services", "edge-proxy", |service| {
+        service["metadata"]["ownerReferences"][0]["uid"] = json!("other")
+    });
     rig.reconcile().await;
     assert_eq!(rig.told().0, "ObjectConflict");
 }
 
 #[tokio::test]
 async fn whatever_request_fails_the_next_try_does_it() {
-    for path in ["/deployments/edge-proxy", "/configmaps/edge-proxy", "/proxies/edge/status", "/pods"] {
+    for path in
+        ["/deployments/edge-proxy", "/configmaps/edge-proxy", "/proxies/edge/status", "/pods"]
+    {
         for code in [409, 429, 500, 503] {
             let rig = ProxyRig::new();
             rig.put(json!({}));
@@ -425,7 +518,8 @@ async fn whatever_request_fails_the_next_try_does_it() {
 
 fn specs() -> impl Strategy<Value = Value> {
     let flag = || prop::option::of(any::<bool>());
-    let renewal = (flag(), flag(), prop::option::of(1_000..=40_000_i64), prop::option::of(0..=1_000_i64));
+    let renewal =
+        (flag(), flag(), prop::option::of(1_000..=40_000_i64), prop::option::of(0..=1_000_i64));
     let renewal = renewal.prop_map(|(renew, grpc, invisible, retries)| {
         let mut renewal = json!({});
         set(&mut renewal, "enableProxyAutoRenew", renew);
@@ -434,15 +528,17 @@ fn specs() -> impl Strategy<Value = Value> {
         set(&mut renewal, "maxRenewRetryTimes", retries);
         renewal
     });
-    let batch = (flag(), flag(), prop::option::of(1..=10_000_i64)).prop_map(|(ack, change, most)| {
-        let mut batch = json!({});
-        set(&mut batch, "enableBatchAck", ack);
-        set(&mut batch, "enableBatchChangeInvisibleTime", change);
-        set(&mut batch, "maxEntries", most);
-        batch
-    });
+    let batch =
+        (flag(), flag(), prop::option::of(1..=10_000_i64)).prop_map(|(ack, change, most)| {
+            let mut batch = json!({});
+            set(&mut batch, "enableBatchAck", ack);
+            set(&mut batch, "enableBatchChangeInvisibleTime", change);
+            set(&mut batch, "maxEntries", most);
+            batch
+        });
     let amount = prop::sample::select(vec!["1", "500m", "1.5", "2Gi", "1000m"]);
-    let amounts = prop::collection::btree_map(prop::sample::select(vec!["cpu", "memory"]), amount, 0..2);
+    let amounts =
+        prop::collection::btree_map(prop::sample::select(vec!["cpu", "memory"]), amount, 0..2);
     let service = prop::sample::select(vec!["ClusterIP", "NodePort", "LoadBalancer"]);
     let policy = prop::sample::select(vec!["Leave", "Release"]);
     let scaling = prop::option::of((1..=5_i32, 5..=500_i32, 1..=100_i32));
@@ -476,23 +572,25 @@ fn set<T: Into<Value>>(object: &mut Value, key: &str, value: Option<T>) {
 
 #[test]
 fn a_converged_proxy_causes_no_write() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let mut runner = TestRunner::new(Config { cases: 96, failure_persistence: None, ..Config::default() });
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let mut runner =
+        TestRunner::new(Config { cases: 96, failure_persistence: None, ..Config::default() });
     let rig = ProxyRig::new();
     let result = runner.run(&specs(), |spec| {
         runtime.block_on(async {
             rig.put(spec);
             rig.reconcile().await;
             prop_assert_eq!(rig.told().0, "RollingOut");
-            let config: SidecarConfig =
-                serde_json::from_value(yaml(&rig.configuration())).expect("a sidecar understands it");
+            let config: SidecarConfig = serde_json::from_value(yaml(&rig.configuration()))
+                .expect("a sidecar understands it");
             prop_assert_eq!(config.validate(), Ok(()));
             let deployment = rig.made("deployments");
             restricted(&deployment["spec"]["template"]["spec"]);
             // As Kubernetes adds its own.
-            rig.rig
-                .api
-                .edit("deployments", "edge-proxy", |deployment| deployment["spec"]["revisionHistoryLimit"] = json!(10));
+            rig.rig.api.edit("deployments", "edge-proxy", |deployment| {
+                deployment["spec"]["revisionHistoryLimit"] = json!(10)
+            });
             // As a cluster of both families has it.
             rig.rig.api.edit("services", "edge-proxy", |service| {
                 let spec = &mut service["spec"];
@@ -538,6 +636,9 @@ pub(crate) fn restricted(pod: &Value) {
         }
     }
     for volume in pod["volumes"].as_array().expect("volumes") {
-        assert!(["configMap", "secret", "projected"].iter().any(|kind| volume[*kind].is_object()), "{volume}");
+        assert!(
+            ["configMap", "secret", "projected"].iter().any(|kind| volume[*kind].is_object()),
+            "{volume}"
+        );
     }
 }

@@ -26,14 +26,22 @@ pub(crate) struct ProxyRig {
 impl ProxyRig {
     /// Two brokers of the Broker "main".
     pub(crate) fn new() -> Self {
-        Self { rig: Rig::new(["one:1", "two:2", "three:3"]), in_force: Arc::default(), scope: Scope::Cluster }
+        Self {
+            rig: Rig::new(["one:1", "two:2", "three:3"]),
+            in_force: Arc::default(),
+            scope: Scope::Cluster,
+        }
     }
 
     pub(crate) fn context(&self) -> Context {
         let in_force = self.in_force.clone();
         let mut context = self.rig.context();
         context.configuration = Arc::new(move |address| {
-            let said = in_force.lock().get(&address).cloned().ok_or_else(|| "connection refused".to_owned());
+            let said = in_force
+                .lock()
+                .get(&address)
+                .cloned()
+                .ok_or_else(|| "connection refused".to_owned());
             async move { said }.boxed()
         });
         context

@@ -12,18 +12,23 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use waybill_broker::{Broker, BrokerConfig, Peer};
-use waybill_operator::admin::{Hanging, Limits};
-use waybill_operator::api::{AppliedStatus, Condition, ConditionType, ConsumerGroup, ImagePullPolicy, Reason, Topic};
 use waybill_operator::Scope;
+use waybill_operator::admin::{Hanging, Limits};
+use waybill_operator::api::{
+    AppliedStatus, Condition, ConditionType, ConsumerGroup, ImagePullPolicy, Reason, Topic,
+};
 use waybill_operator::build::{Images, Policies};
 use waybill_operator::metrics::Metrics;
 use waybill_operator::reconcile::{
-    ApiError, Context, Deleting, Events, Kind, OnBrokers, Pace, Rollouts, UnwrittenUsers, count_groups, reconcile, reconcile_broker,
+    ApiError, Context, Deleting, Events, Kind, OnBrokers, Pace, Rollouts, UnwrittenUsers,
+    count_groups, reconcile, reconcile_broker,
 };
 use waybill_operator::term::Term;
 use waybill_ops::clock::ManualClock;
 use waybill_protocol::remoting::codes::{request, response};
-use waybill_protocol::remoting::{self, Command, SendMessageRequestHeader, SubscriptionGroupConfig, TopicConfig};
+use waybill_protocol::remoting::{
+    self, Command, SendMessageRequestHeader, SubscriptionGroupConfig, TopicConfig,
+};
 
 use crate::cluster::{Cluster, Sick};
 use crate::fake_api::FakeApi;
@@ -49,7 +54,8 @@ impl TestBroker {
     }
 
     pub(crate) async fn with(name: &str, adjust: impl FnOnce(&mut BrokerConfig)) -> Self {
-        let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
+        let dir =
+            tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
         let mut config = BrokerConfig {
             broker_name: name.to_owned(),
             store_path_root_dir: dir.path().to_owned(),
@@ -80,15 +86,22 @@ impl TestBroker {
         let mut text = String::new();
         let registry = self.broker.metrics().registry();
         prometheus_client::encoding::text::encode(&mut text, &registry.lock()).expect("text");
-        let codes = [request::UPDATE_AND_CREATE_TOPIC, request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP];
-        let counts = |line: &&str| codes.iter().any(|code| line.contains(&format!("request_code=\"{code}\"")));
+        let codes =
+            [request::UPDATE_AND_CREATE_TOPIC, request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP];
+        let counts = |line: &&str| {
+            codes.iter().any(|code| line.contains(&format!("request_code=\"{code}\"")))
+        };
         text.lines().filter(counts).map(str::to_owned).collect()
     }
 
     /// Somebody changes a topic behind the operator's back.
     pub(crate) async fn set_queues(&self, name: &str, queues: i32) {
         let set = |old: Option<&TopicConfig>| {
-            Ok(TopicConfig { write_queue_nums: queues, read_queue_nums: queues, ..old.cloned().expect("it is there") })
+            Ok(TopicConfig {
+                write_queue_nums: queues,
+                read_queue_nums: queues,
+                ..old.cloned().expect("it is there")
+            })
         };
         self.broker.core().put_topic(name, set).await.expect("set");
     }
@@ -124,7 +137,8 @@ impl TestBroker {
             ..Default::default()
         };
         let command = Command::request(request::SEND_MESSAGE_V2).with_header(&header);
-        let answer = self.broker.handle(&Peer::local(), command.with_body(Bytes::from_static(b"one"))).await;
+        let answer =
+            self.broker.handle(&Peer::local(), command.with_body(Bytes::from_static(b"one"))).await;
         answer.expect("an answer").code
     }
 }
@@ -148,7 +162,8 @@ pub(crate) async fn answer_all(answer: impl Fn(&Command) -> Command + Send + 'st
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut read = bytes::BytesMut::new();
             while stream.read_buf(&mut read).await.is_ok_and(|bytes| bytes > 0) {
-                while let Ok(Some(asked)) = remoting::decode(&mut read, remoting::DEFAULT_MAX_FRAME) {
+                while let Ok(Some(asked)) = remoting::decode(&mut read, remoting::DEFAULT_MAX_FRAME)
+                {
                     let mut frame = bytes::BytesMut::new();
                     remoting::encode(&answer(&asked).reply_to(&asked), &mut frame);
                     let _closed = stream.write_all(&frame).await;
@@ -232,7 +247,11 @@ impl Rig {
             metrics: Metrics::default(),
             scope: Scope::Cluster,
             policies: self.policies.clone(),
-            pace: Pace { settling: Duration::from_millis(1), leaving: Duration::ZERO, ..Pace::default() },
+            pace: Pace {
+                settling: Duration::from_millis(1),
+                leaving: Duration::ZERO,
+                ..Pace::default()
+            },
         }
     }
 
@@ -301,17 +320,24 @@ impl Rig {
     }
 
     pub(crate) fn status(&self, plural: &str, name: &str) -> AppliedStatus {
-        serde_json::from_value(self.api.get(plural, name).expect("it is there")["status"].clone()).expect("a status")
+        serde_json::from_value(self.api.get(plural, name).expect("it is there")["status"].clone())
+            .expect("a status")
     }
 
     /// Which condition holds, and why. Of a Proxy or Broker another one may hold beside `Ready`, and is the one that is told.
     pub(crate) fn told(&self, plural: &str, name: &str) -> (ConditionType, Reason, String) {
         let status = &self.api.get(plural, name).expect("it is there")["status"];
-        let conditions: Vec<Condition> = serde_json::from_value(status["conditions"].clone()).expect("conditions");
-        let holds = |condition: &&Condition| condition.status == waybill_operator::api::ConditionStatus::True;
+        let conditions: Vec<Condition> =
+            serde_json::from_value(status["conditions"].clone()).expect("conditions");
+        let holds = |condition: &&Condition| {
+            condition.status == waybill_operator::api::ConditionStatus::True
+        };
         let holding: Vec<_> = conditions.iter().filter(holds).collect();
         let (1 | 2, Some(one)) = (holding.len(), holding.last()) else { panic!("{status:#?}") };
-        assert!(holding.len() == 1 || plural == "proxies" || plural == "brokers", "not one condition that holds: {status:#?}");
+        assert!(
+            holding.len() == 1 || plural == "proxies" || plural == "brokers",
+            "not one condition that holds: {status:#?}"
+        );
         (one.kind, one.reason, one.message.clone())
     }
 }

@@ -52,9 +52,12 @@ impl Shared {
 
     /// A pod of a namespace asks for a sidecar; the pod, and the warnings.
     async fn ask(&self, namespace: &str) -> (Value, Vec<String>) {
-        let labels = json!({ "waybill.dev/inject": "edge", "waybill.dev/inject-namespace": "default" });
+        let labels =
+            json!({ "waybill.dev/inject": "edge", "waybill.dev/inject-namespace": "default" });
         let pod = pod(labels, json!({ "containers": [{ "name": "app", "image": "app:1" }] }));
-        let said = answer(&review(namespace, &pod), &self.rig.context(), &self.rig.scope).await.expect("an answer");
+        let said = answer(&review(namespace, &pod), &self.rig.context(), &self.rig.scope)
+            .await
+            .expect("an answer");
         admitted(&pod, &said)
     }
 
@@ -88,9 +91,13 @@ async fn users_are_there_before_the_pod_and_follow_those_of_the_proxy() {
     assert!(text.contains("usersFilePath: \"/etc/waybill/users.yaml\"\n"), "{text}");
     assert_eq!(shared.known().as_deref(), Some(&["alice".to_owned()][..]));
     // It goes with the ConfigMap, which goes when no pod has needed it for a minute.
-    let owners = shared.made("secrets", "shop").expect("it is there")["metadata"]["ownerReferences"].clone();
+    let owners =
+        shared.made("secrets", "shop").expect("it is there")["metadata"]["ownerReferences"].clone();
     assert_eq!(owners.as_array().map(Vec::len), Some(1));
-    assert_eq!((&owners[0]["kind"], &owners[0]["uid"]), (&json!("ConfigMap"), &map["metadata"]["uid"]));
+    assert_eq!(
+        (&owners[0]["kind"], &owners[0]["uid"]),
+        (&json!("ConfigMap"), &map["metadata"]["uid"])
+    );
 
     let mut running = admitted.clone();
     running["metadata"]["name"] = json!("app-1");
@@ -100,8 +107,12 @@ async fn users_are_there_before_the_pod_and_follow_those_of_the_proxy() {
     shared.write().await;
     assert_eq!(shared.known().as_deref(), Some(&["alice".to_owned(), "bob".to_owned()][..]));
     let told = shared.rig.rig.api.get_in("shop", "pods", "app-1").expect("it is there");
-    let version = &shared.made("secrets", "shop").expect("it is there")["metadata"]["resourceVersion"];
-    assert_eq!(&told["metadata"]["annotations"]["waybill.dev/users"], version, "its kubelet looks at once");
+    let version =
+        &shared.made("secrets", "shop").expect("it is there")["metadata"]["resourceVersion"];
+    assert_eq!(
+        &told["metadata"]["annotations"]["waybill.dev/users"], version,
+        "its kubelet looks at once"
+    );
     let writes = shared.rig.rig.api.writes().len();
     shared.write().await;
     shared.ask("shop").await;
@@ -117,12 +128,17 @@ async fn a_proxy_that_does_not_share_them_gives_them_to_nobody() {
     assert!(shared.known().is_some());
 
     // Withdrawn, from the namespace or from all: the keys go, and no pod gets a sidecar that could not ask.
-    for withdrawn in [spec(json!(["bank"]), true), spec(json!(["shop"]), false), spec(json!([]), true)] {
+    for withdrawn in
+        [spec(json!(["bank"]), true), spec(json!(["shop"]), false), spec(json!([]), true)]
+    {
         shared.rig.put(withdrawn);
         shared.write().await;
         assert_eq!(shared.known(), None);
         let (admitted, warnings) = shared.ask("shop").await;
-        assert!(admitted["spec"]["initContainers"].is_null() && warnings.len() == 1, "{warnings:?}");
+        assert!(
+            admitted["spec"]["initContainers"].is_null() && warnings.len() == 1,
+            "{warnings:?}"
+        );
         assert_eq!(shared.known(), None);
         shared.rig.put(spec(json!(["shop"]), true));
         shared.write().await;
@@ -133,12 +149,14 @@ async fn a_proxy_that_does_not_share_them_gives_them_to_nobody() {
 #[tokio::test]
 async fn a_secret_of_somebody_else_is_not_touched() {
     let shared = Shared::new().await;
-    let theirs =
-        json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": NAME, "namespace": "shop" }, "data": {} });
+    let theirs = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": NAME, "namespace": "shop" }, "data": {} });
     shared.rig.rig.api.put_whole(&theirs);
     let (admitted, warnings) = shared.ask("shop").await;
     assert!(admitted["spec"]["initContainers"].is_null(), "it would have no users");
-    assert!(warnings[0].contains("Secret shop/waybill-sidecar-edge.default belongs to somebody else"), "{warnings:?}");
+    assert!(
+        warnings[0].contains("Secret shop/waybill-sidecar-edge.default belongs to somebody else"),
+        "{warnings:?}"
+    );
     shared.write().await;
     assert_eq!(shared.known(), None);
     assert!(shared.rig.rig.api.events().iter().any(|(reason, _)| reason == "ObjectConflict"));
@@ -157,6 +175,7 @@ async fn a_namespace_that_takes_no_secret_holds_up_no_other() {
     shared.write().await;
     assert_eq!(api.faults_left(), 0);
     assert_eq!(shared.known().map(|known| known.len()), Some(2), "the other one has both");
-    let told = |(_, note): &(String, String)| note.contains("Secret bank/waybill-sidecar-edge.default");
+    let told =
+        |(_, note): &(String, String)| note.contains("Secret bank/waybill-sidecar-edge.default");
     assert!(api.events().iter().any(told), "{:?}", api.events());
 }

@@ -37,7 +37,9 @@ fn put_secret(rig: &Rig, authority: Option<&str>) {
         data["ca.crt"] = json!(k8s_openapi::ByteString(text.as_bytes().to_vec()));
     }
     let metadata = json!({ "name": "cert", "namespace": "default" });
-    rig.api.put_whole(&json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data }));
+    rig.api.put_whole(
+        &json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data }),
+    );
 }
 
 /// What a person applies.
@@ -54,7 +56,8 @@ fn speaks_tls(rig: &Rig) -> bool {
 }
 
 fn set_speaks_tls(rig: &Rig) {
-    rig.api.edit("brokers", "main", |broker| broker["status"] = json!({ "tls": true, "replicas": 1 }));
+    rig.api
+        .edit("brokers", "main", |broker| broker["status"] = json!({ "tls": true, "replicas": 1 }));
 }
 
 #[tokio::test]
@@ -74,14 +77,20 @@ async fn brokers_have_the_certificate_and_are_said_to_speak_tls_once_all_do() {
     assert!(speaks_tls(&rig));
     let config = || {
         let map = rig.api.get("configmaps", "main-broker").expect("it is there");
-        serde_json::from_str::<Value>(map["data"]["broker.yaml"].as_str().expect("text")).expect("JSON")
+        serde_json::from_str::<Value>(map["data"]["broker.yaml"].as_str().expect("text"))
+            .expect("JSON")
     };
     assert_eq!(config()["tlsServerMode"], "permissive");
     assert_eq!(config()["tlsServerCertPath"], "/etc/waybill-tls/tls.crt");
     assert_eq!(config()["tlsServerKeyPath"], "/etc/waybill-tls/tls.key");
-    let template = || rig.api.get("statefulsets", "main-broker").expect("it is there")["spec"]["template"].clone();
+    let template = || {
+        rig.api.get("statefulsets", "main-broker").expect("it is there")["spec"]["template"].clone()
+    };
     let volumes = template()["spec"]["volumes"].as_array().expect("volumes").clone();
-    assert!(volumes.contains(&json!({ "name": "tls", "secret": { "secretName": "cert" } })), "{volumes:?}");
+    assert!(
+        volumes.contains(&json!({ "name": "tls", "secret": { "secretName": "cert" } })),
+        "{volumes:?}"
+    );
 
     // A mode restarts nobody, and what restarts brokers later makes nobody turn back to plain text.
     let before = template();
@@ -95,7 +104,10 @@ async fn brokers_have_the_certificate_and_are_said_to_speak_tls_once_all_do() {
 
     put_broker(&rig, 2, Value::Null);
     rig.broker().await;
-    assert!(!speaks_tls(&rig), "at once: the first broker without a certificate speaks plain text only");
+    assert!(
+        !speaks_tls(&rig),
+        "at once: the first broker without a certificate speaks plain text only"
+    );
 }
 
 #[tokio::test]
@@ -110,7 +122,11 @@ async fn the_operator_speaks_tls_with_brokers_and_believes_only_whom_the_authori
         let (_, reason, message) = rig.told(TOPICS, "orders");
         (reason, message)
     };
-    assert_eq!(told().await.0, Reason::BrokerUnreachable, "it is not said to speak TLS, and speaks nothing else");
+    assert_eq!(
+        told().await.0,
+        Reason::BrokerUnreachable,
+        "it is not said to speak TLS, and speaks nothing else"
+    );
 
     set_speaks_tls(&rig);
     let (reason, message) = told().await;
@@ -142,8 +158,9 @@ async fn sidecars_follow_the_broker_and_get_its_authority_but_never_its_key() {
     proxies.put(json!({}));
     proxies.reconcile().await;
     let template = proxies.made("deployments")["spec"]["template"].clone();
-    let config =
-        || -> SidecarConfig { serde_yaml::from_str(&proxies.configuration()).expect("a sidecar understands it") };
+    let config = || -> SidecarConfig {
+        serde_yaml::from_str(&proxies.configuration()).expect("a sidecar understands it")
+    };
     assert!(!config().tls_enable, "not all brokers speak it");
 
     set_speaks_tls(rig);
@@ -169,7 +186,11 @@ async fn sidecars_follow_the_broker_and_get_its_authority_but_never_its_key() {
     let (reason, message) = proxies.told();
     assert_eq!(reason, "InvalidSpec");
     assert!(message.contains("there is no Secret cert"), "{message}");
-    assert_eq!(proxies.made("configmaps")["data"]["broker-ca.crt"], json!(renewed), "what is there stays");
+    assert_eq!(
+        proxies.made("configmaps")["data"]["broker-ca.crt"],
+        json!(renewed),
+        "what is there stays"
+    );
 
     put_secret(rig, None);
     proxies.reconcile().await;

@@ -62,7 +62,9 @@ impl Users {
     async fn try_user(&self, name: &str) -> Result<Action, ApiError> {
         let (known, mut writer) = reflector::store();
         for object in self.rig.api.all(USERS) {
-            writer.apply_watcher_event(&watcher::Event::Apply(serde_json::from_value(object).expect("a User")));
+            writer.apply_watcher_event(&watcher::Event::Apply(
+                serde_json::from_value(object).expect("a User"),
+            ));
         }
         let user: User = self.rig.api.typed(USERS, name);
         reconcile_user(Arc::new(user), Arc::new(Kind { context: self.rig.context(), known })).await
@@ -113,12 +115,16 @@ impl Users {
     }
 
     fn status(&self, name: &str) -> UserStatus {
-        serde_json::from_value(self.rig.api.get(USERS, name).expect("it is there")["status"].clone()).expect("a status")
+        serde_json::from_value(
+            self.rig.api.get(USERS, name).expect("it is there")["status"].clone(),
+        )
+        .expect("a status")
     }
 
     fn told(&self, name: &str) -> (ConditionType, Reason) {
         let status = self.status(name);
-        let mut holding = status.conditions.iter().filter(|condition| condition.status == ConditionStatus::True);
+        let mut holding =
+            status.conditions.iter().filter(|condition| condition.status == ConditionStatus::True);
         let one = holding.next().expect("a condition that holds");
         assert!(holding.next().is_none(), "{status:#?}");
         (one.kind, one.reason)
@@ -143,14 +149,24 @@ async fn a_user_gets_credentials_once_and_its_proxies_know_it() {
     users.user("shop").await;
     assert_eq!(users.told("shop"), (ConditionType::Ready, Reason::Applied));
     let status = users.status("shop");
-    let said = (status.access_key.as_str(), status.secret_name.as_str(), status.proxies, status.applied_proxies);
+    let said = (
+        status.access_key.as_str(),
+        status.secret_name.as_str(),
+        status.proxies,
+        status.applied_proxies,
+    );
     assert_eq!(said, ("shop", "shop-credentials", 1, 1));
 
     let secret_key = users.secret_key("shop-credentials");
-    assert!(secret_key.len() == 48 && secret_key.bytes().all(|byte| byte.is_ascii_hexdigit()), "{secret_key}");
-    let owner = &users.rig.api.get(SECRETS, "shop-credentials").expect("a Secret")["metadata"]["ownerReferences"][0];
+    assert!(
+        secret_key.len() == 48 && secret_key.bytes().all(|byte| byte.is_ascii_hexdigit()),
+        "{secret_key}"
+    );
+    let owner = &users.rig.api.get(SECRETS, "shop-credentials").expect("a Secret")["metadata"]["ownerReferences"]
+        [0];
     assert_eq!((&owner["kind"], &owner["name"]), (&json!("User"), &json!("shop")));
-    let owner = &users.rig.api.get(SECRETS, "edge-proxy-users").expect("a Secret")["metadata"]["ownerReferences"][0];
+    let owner = &users.rig.api.get(SECRETS, "edge-proxy-users").expect("a Secret")["metadata"]["ownerReferences"]
+        [0];
     assert_eq!((&owner["kind"], &owner["name"]), (&json!("Proxy"), &json!("edge")));
     let file = users.file("edge").expect("a file");
     assert_eq!(file["users"][0]["secretKey"], json!(secret_key));
@@ -160,7 +176,11 @@ async fn a_user_gets_credentials_once_and_its_proxies_know_it() {
     users.settle().await;
     assert_eq!(users.rig.api.writes().len(), before, "what is as it should be is not written");
     assert_eq!(users.secret_key("shop-credentials"), secret_key);
-    let told = format!("{:?} {}", users.rig.api.events(), users.rig.api.get(USERS, "shop").expect("it is there"));
+    let told = format!(
+        "{:?} {}",
+        users.rig.api.events(),
+        users.rig.api.get(USERS, "shop").expect("it is there")
+    );
     assert!(!told.contains(&secret_key), "no secret is told");
 }
 
@@ -179,7 +199,10 @@ async fn what_changes_arrives_and_who_is_deleted_is_no_user_any_more() {
     assert_eq!(users.told("shop").1, Reason::ConfigurationPending, "the file has it as it was");
     users.settle().await;
     let file = users.file("edge").expect("a file");
-    assert_eq!((&file["users"][0]["accessKey"], &file["users"][0]["enabled"]), (&json!("AK1"), &json!(false)));
+    assert_eq!(
+        (&file["users"][0]["accessKey"], &file["users"][0]["enabled"]),
+        (&json!("AK1"), &json!(false))
+    );
     assert_ne!(file["revision"], revision);
     assert_eq!(users.told("shop").1, Reason::Applied);
 
@@ -203,7 +226,9 @@ async fn a_given_secret_is_used_and_followed() {
         let made = secret("mine", data.as_str().expect("text"));
         match users.rig.api.get(SECRETS, "mine") {
             None => users.put(&made),
-            Some(_) => users.rig.api.edit(SECRETS, "mine", |object| object["data"] = made["data"].clone()),
+            Some(_) => {
+                users.rig.api.edit(SECRETS, "mine", |object| object["data"] = made["data"].clone())
+            }
         }
         users.settle().await;
         assert_eq!(users.told("shop"), (ConditionType::Ready, Reason::Applied));
@@ -299,8 +324,12 @@ async fn the_users_of_an_earlier_proxy_of_the_name_are_replaced() {
     users.settle().await;
     assert_eq!(users.access_keys("edge"), Vec::<String>::new());
     let proxy = users.rig.api.get(PROXIES, "edge").expect("it is there");
-    let owners = &users.rig.api.get(SECRETS, "edge-proxy-users").expect("it is there")["metadata"]["ownerReferences"];
-    assert_eq!((owners.as_array().map(Vec::len), &owners[0]["uid"]), (Some(1), &proxy["metadata"]["uid"]));
+    let owners = &users.rig.api.get(SECRETS, "edge-proxy-users").expect("it is there")["metadata"]
+        ["ownerReferences"];
+    assert_eq!(
+        (owners.as_array().map(Vec::len), &owners[0]["uid"]),
+        (Some(1), &proxy["metadata"]["uid"])
+    );
 }
 
 #[tokio::test]
@@ -359,11 +388,19 @@ async fn a_secret_that_cannot_be_read_for_the_moment_locks_nobody_out() {
     let secret_key = users.secret_key("shop-credentials");
     users.put(&user("later", json!({})));
     users.put(&user("shop", json!({ "superUser": true })));
-    users.rig.api.fail(Fault { method: "GET", path: "/secrets/shop-credentials", code: 500, times: 1 });
+    users.rig.api.fail(Fault {
+        method: "GET",
+        path: "/secrets/shop-credentials",
+        code: 500,
+        times: 1,
+    });
     assert!(users.try_proxy("edge").await.is_err(), "it is tried again");
     let file = users.file("edge").expect("a file");
     assert_eq!(users.access_keys("edge"), ["later", "shop"], "nobody waits for it");
-    assert_eq!((&file["users"][1]["secretKey"], &file["users"][1]["superUser"]), (&json!(secret_key), &json!(true)));
+    assert_eq!(
+        (&file["users"][1]["secretKey"], &file["users"][1]["superUser"]),
+        (&json!(secret_key), &json!(true))
+    );
     let before = users.rig.api.writes().len();
     users.proxy("edge").await;
     assert_eq!(users.rig.api.writes().len(), before, "it is the same file as with the Secret");
@@ -389,10 +426,18 @@ async fn a_secret_that_the_operator_may_not_read_holds_up_no_other_user() {
     users.put(&user("later", json!({})));
     users.put(&user("never", json!({ "secretRef": { "name": "mine" } })));
     users.settle().await;
-    assert_eq!(users.access_keys("edge"), ["later", "shop"], "who was let in stays, the others' changes arrive");
+    assert_eq!(
+        users.access_keys("edge"),
+        ["later", "shop"],
+        "who was let in stays, the others' changes arrive"
+    );
     assert_eq!(users.proxy("edge").await, Action::requeue(Duration::from_secs(60)));
     for (name, applied) in [("shop", 1), ("never", 0)] {
-        assert_eq!(users.told(name), (ConditionType::Degraded, Reason::CredentialsMissing), "{name}");
+        assert_eq!(
+            users.told(name),
+            (ConditionType::Degraded, Reason::CredentialsMissing),
+            "{name}"
+        );
         assert_eq!(users.status(name).applied_proxies, applied, "{name}");
         let message = users.status(name).conditions[0].message.clone();
         assert!(message.starts_with("the Secret mine cannot be read: "), "{message}");
@@ -414,7 +459,9 @@ async fn a_user_without_a_secret_to_be_had_keeps_no_other_from_its_proxies() {
     users.put(&user("former", json!({})));
     users.settle().await;
     // As if the definition of the kind were an older one: what is no name must not become part of a path.
-    for (name, secret) in [("blank", "a b"), ("query", "?limit=1"), ("path", "../secrets/edge-proxy-users")] {
+    for (name, secret) in
+        [("blank", "a b"), ("query", "?limit=1"), ("path", "../secrets/edge-proxy-users")]
+    {
         users.put(&user(name, json!({ "secretRef": { "name": secret } })));
     }
     users.put(&user(&"long".repeat(61), json!({ "accessKey": "long" })));
@@ -423,9 +470,17 @@ async fn a_user_without_a_secret_to_be_had_keeps_no_other_from_its_proxies() {
     users.user("quota").await;
     users.rig.api.delete(USERS, "former");
     users.settle().await;
-    assert_eq!(users.access_keys("edge"), ["quota"], "who is deleted is out, and who has a secret is in");
+    assert_eq!(
+        users.access_keys("edge"),
+        ["quota"],
+        "who is deleted is out, and who has a secret is in"
+    );
     for name in ["blank", "query", "path", &"long".repeat(61)] {
-        assert_eq!(users.told(name), (ConditionType::Degraded, Reason::CredentialsMissing), "{name}");
+        assert_eq!(
+            users.told(name),
+            (ConditionType::Degraded, Reason::CredentialsMissing),
+            "{name}"
+        );
     }
     users.rig.api.delete(SECRETS, "quota-credentials");
     users.rig.api.fail(Fault { method: "POST", path: "/secrets", code: 403, times: 2 });

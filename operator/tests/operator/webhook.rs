@@ -43,20 +43,34 @@ pub(crate) fn configuration() -> Value {
 }
 
 /// One question, as the API server asks it.
-pub(crate) async fn ask(port: u16, bundle: &str, path: &str, body: &str) -> Result<(u16, String), String> {
+pub(crate) async fn ask(
+    port: u16,
+    bundle: &str,
+    path: &str,
+    body: &str,
+) -> Result<(u16, String), String> {
     ask_over(port, bundle, path, body, "close").await
 }
 
 /// The same; `connection` says what is to become of the connection. There is no answer before the server has closed it.
-async fn ask_over(port: u16, bundle: &str, path: &str, body: &str, connection: &str) -> Result<(u16, String), String> {
+async fn ask_over(
+    port: u16,
+    bundle: &str,
+    path: &str,
+    body: &str,
+    connection: &str,
+) -> Result<(u16, String), String> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(bundle.as_bytes()) {
         roots.add(certificate.expect("a certificate")).expect("an authority");
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().expect("TLS");
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("TLS");
     let config = config.with_root_certificates(roots).with_no_client_auth();
-    let stream = TcpStream::connect(("127.0.0.1", port)).await.map_err(|error| error.to_string())?;
+    let stream =
+        TcpStream::connect(("127.0.0.1", port)).await.map_err(|error| error.to_string())?;
     let name = ServerName::try_from("waybill-operator.default.svc").expect("a name");
     let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
     let mut stream = connected.map_err(|error| error.to_string())?;
@@ -69,7 +83,8 @@ async fn ask_over(port: u16, bundle: &str, path: &str, body: &str, connection: &
     let _closed = stream.read_to_end(&mut answer).await;
     let answer = String::from_utf8_lossy(&answer).into_owned();
     let (head, body) = answer.split_once("\r\n\r\n").ok_or_else(|| answer.clone())?;
-    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).ok_or_else(|| head.to_owned())?;
+    let code =
+        head.split(' ').nth(1).and_then(|code| code.parse().ok()).ok_or_else(|| head.to_owned())?;
     Ok((code, body.to_owned()))
 }
 
@@ -89,7 +104,14 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
         let (ready, stop) = (Arc::<AtomicBool>::default(), CancellationToken::new());
-        let serving = serve(listener, context, rig.scope.clone(), webhook(source), ready.clone(), stop.clone());
+        let serving = serve(
+            listener,
+            context,
+            rig.scope.clone(),
+            webhook(source),
+            ready.clone(),
+            stop.clone(),
+        );
         Self { port, ready, stop, task: tokio::spawn(serving) }
     }
 
@@ -118,21 +140,34 @@ async fn the_api_server_gets_its_answers_by_https_from_an_authority_that_it_was_
     let kept = webhook(Source::Own);
     keep(&rig.context(), &kept).await.expect("certificates");
     server.until_ready().await;
-    let entries =
-        rig.rig.api.get("mutatingwebhookconfigurations", CONFIGURATION).expect("it is there")["webhooks"].clone();
+    let entries = rig
+        .rig
+        .api
+        .get("mutatingwebhookconfigurations", CONFIGURATION)
+        .expect("it is there")["webhooks"]
+        .clone();
     assert!(entries[1]["clientConfig"]["caBundle"].is_null(), "somebody else's is let be");
-    let bundle = STANDARD.decode(entries[0]["clientConfig"]["caBundle"].as_str().expect("text")).expect("base64");
+    let bundle = STANDARD
+        .decode(entries[0]["clientConfig"]["caBundle"].as_str().expect("text"))
+        .expect("base64");
     let bundle = String::from_utf8(bundle).expect("PEM");
 
-    let asks = pod(json!({ "waybill.dev/inject": "edge" }), json!({ "containers": [{ "name": "app" }] }));
-    let (code, body) =
-        ask(server.port, &bundle, "/inject", &review("default", &asks).to_string()).await.expect("an answer");
+    let asks =
+        pod(json!({ "waybill.dev/inject": "edge" }), json!({ "containers": [{ "name": "app" }] }));
+    let (code, body) = ask(server.port, &bundle, "/inject", &review("default", &asks).to_string())
+        .await
+        .expect("an answer");
     assert_eq!(code, 200);
     let (pod, warnings) = admitted(&asks, &serde_json::from_str(&body).expect("JSON"));
     assert_eq!(pod["spec"]["initContainers"][0]["name"], "waybill-sidecar");
     assert_eq!(warnings, [] as [String; 0]);
-    for (path, body, code) in [("/inject", "{", 400), ("/inject", "{}", 400), ("/other", "{}", 404)] {
-        assert_eq!(ask(server.port, &bundle, path, body).await.expect("an answer").0, code, "{path} {body}");
+    for (path, body, code) in [("/inject", "{", 400), ("/inject", "{}", 400), ("/other", "{}", 404)]
+    {
+        assert_eq!(
+            ask(server.port, &bundle, path, body).await.expect("an answer").0,
+            code,
+            "{path} {body}"
+        );
     }
     // It is not for those who speak something else, and goes on.
     let mut plain = TcpStream::connect(("127.0.0.1", server.port)).await.expect("a connection");
@@ -147,13 +182,21 @@ async fn the_api_server_gets_its_answers_by_https_from_an_authority_that_it_was_
     // What was lost comes back.
     rig.rig.api.put_whole(&configuration());
     keep(&rig.context(), &kept).await.expect("certificates");
-    let entries =
-        rig.rig.api.get("mutatingwebhookconfigurations", CONFIGURATION).expect("it is there")["webhooks"].clone();
+    let entries = rig
+        .rig
+        .api
+        .get("mutatingwebhookconfigurations", CONFIGURATION)
+        .expect("it is there")["webhooks"]
+        .clone();
     assert_eq!(entries[0]["clientConfig"]["caBundle"], STANDARD.encode(&bundle));
     rig.rig.api.delete("secrets", "waybill-operator-webhook");
     keep(&rig.context(), &kept).await.expect("certificates");
-    let entries =
-        rig.rig.api.get("mutatingwebhookconfigurations", CONFIGURATION).expect("it is there")["webhooks"].clone();
+    let entries = rig
+        .rig
+        .api
+        .get("mutatingwebhookconfigurations", CONFIGURATION)
+        .expect("it is there")["webhooks"]
+        .clone();
     assert_ne!(entries[0]["clientConfig"]["caBundle"], STANDARD.encode(&bundle));
     server.stop().await;
 }
@@ -162,14 +205,16 @@ async fn the_api_server_gets_its_answers_by_https_from_an_authority_that_it_was_
 async fn certificates_that_somebody_else_makes_are_served() {
     let rig = ProxyRig::new();
     rig.put(json!({}));
-    let made = rcgen::generate_simple_self_signed(["waybill-operator.default.svc".to_owned()]).expect("a certificate");
+    let made = rcgen::generate_simple_self_signed(["waybill-operator.default.svc".to_owned()])
+        .expect("a certificate");
     let directory = tempfile::tempdir().expect("a directory");
     let server = Server::start(&rig, Source::Directory(directory.path().to_owned())).await;
     let refused = ask(server.port, &made.cert.pem(), "/other", "").await;
     assert!(refused.is_err(), "there is none yet: {refused:?}");
     assert!(!server.ready.load(Ordering::Relaxed));
     std::fs::write(directory.path().join("tls.crt"), made.cert.pem()).expect("written");
-    std::fs::write(directory.path().join("tls.key"), made.signing_key.serialize_pem()).expect("written");
+    std::fs::write(directory.path().join("tls.key"), made.signing_key.serialize_pem())
+        .expect("written");
     server.until_ready().await;
     assert_eq!(ask(server.port, &made.cert.pem(), "/other", "").await.expect("an answer").0, 404);
     server.stop().await;
@@ -181,17 +226,22 @@ async fn told_to_stop_it_answers_until_nobody_is_sent_to_it_any_more_and_keeps_n
     let rig = ProxyRig::new();
     let mut context = rig.context();
     context.pace.leaving = Duration::from_secs(3_600);
-    let made = rcgen::generate_simple_self_signed(["waybill-operator.default.svc".to_owned()]).expect("a certificate");
+    let made = rcgen::generate_simple_self_signed(["waybill-operator.default.svc".to_owned()])
+        .expect("a certificate");
     let directory = tempfile::tempdir().expect("a directory");
     std::fs::write(directory.path().join("tls.crt"), made.cert.pem()).expect("written");
-    std::fs::write(directory.path().join("tls.key"), made.signing_key.serialize_pem()).expect("written");
+    std::fs::write(directory.path().join("tls.key"), made.signing_key.serialize_pem())
+        .expect("written");
     let trusted = made.cert.pem();
-    let server = Server::start_in(context, &rig, Source::Directory(directory.path().to_owned())).await;
+    let server =
+        Server::start_in(context, &rig, Source::Directory(directory.path().to_owned())).await;
     server.until_ready().await;
     server.stop.cancel();
     for _question in 0..2 {
         let asked = ask_over(server.port, &trusted, "/other", "", "keep-alive");
-        let answer = tokio::time::timeout(Duration::from_secs(60), asked).await.expect("it closes the connection");
+        let answer = tokio::time::timeout(Duration::from_secs(60), asked)
+            .await
+            .expect("it closes the connection");
         assert_eq!(answer.expect("an answer").0, 404);
     }
     assert!(!server.task.is_finished());

@@ -27,15 +27,20 @@ fn accepts(bundle: &str, certificate: &str, at_ms: i64) -> bool {
         roots.add(authority.expect("a certificate")).expect("an authority");
     }
     let provider = Arc::new(ring::default_provider());
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().expect("a verifier");
-    let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).expect("a certificate");
-    let at = UnixTime::since_unix_epoch(Duration::from_millis(u64::try_from(at_ms).expect("a time")));
+    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
+        .build()
+        .expect("a verifier");
+    let certificate =
+        CertificateDer::from_pem_slice(certificate.as_bytes()).expect("a certificate");
+    let at =
+        UnixTime::since_unix_epoch(Duration::from_millis(u64::try_from(at_ms).expect("a time")));
     let name = ServerName::try_from(NAME).expect("a name");
     verifier.verify_server_cert(&certificate, &[], &name, &[], at).is_ok()
 }
 
 #[test]
-fn for_three_years_every_certificate_is_accepted_by_those_who_trust_the_bundle_of_half_an_hour_ago() {
+fn for_three_years_every_certificate_is_accepted_by_those_who_trust_the_bundle_of_half_an_hour_ago()
+{
     let mut kept = Certificates::next(None, &names(), START_MS).expect("made").expect("the first");
     let (mut authorities, mut certificates) = (1, 1);
     let mut trusted = kept.bundle();
@@ -54,7 +59,10 @@ fn for_three_years_every_certificate_is_accepted_by_those_who_trust_the_bundle_o
         assert!(accepts(&kept.bundle(), &kept.certificate, now + 10 * DAY_MS), "step {step}");
         trusted = kept.bundle();
     }
-    assert!((5..=12).contains(&authorities) && (15..=40).contains(&certificates), "{authorities}, {certificates}");
+    assert!(
+        (5..=12).contains(&authorities) && (15..=40).contains(&certificates),
+        "{authorities}, {certificates}"
+    );
 }
 
 #[test]
@@ -65,17 +73,27 @@ fn a_new_authority_signs_nothing_for_an_hour() {
     let mut now = START_MS;
     let announced = loop {
         now += DAY_MS;
-        let Some(next) = Certificates::next(Some(&kept), &names(), now).expect("made") else { continue };
+        let Some(next) = Certificates::next(Some(&kept), &names(), now).expect("made") else {
+            continue;
+        };
         if next.bundle() != kept.bundle() {
             break next;
         }
         kept = next;
     };
     assert_eq!(announced.certificate, kept.certificate);
-    assert_eq!(Certificates::next(Some(&announced), &names(), now + HOUR_MS / 2).expect("made"), None);
-    let signed = Certificates::next(Some(&announced), &names(), now + HOUR_MS).expect("made").expect("a new one");
+    assert_eq!(
+        Certificates::next(Some(&announced), &names(), now + HOUR_MS / 2).expect("made"),
+        None
+    );
+    let signed = Certificates::next(Some(&announced), &names(), now + HOUR_MS)
+        .expect("made")
+        .expect("a new one");
     assert_ne!(signed.certificate, announced.certificate);
-    assert!(!accepts(&kept.bundle(), &signed.certificate, now + HOUR_MS), "the new authority signed it");
+    assert!(
+        !accepts(&kept.bundle(), &signed.certificate, now + HOUR_MS),
+        "the new authority signed it"
+    );
     assert!(accepts(&announced.bundle(), &signed.certificate, now + HOUR_MS));
 }
 
@@ -83,7 +101,9 @@ fn a_new_authority_signs_nothing_for_an_hour() {
 fn after_a_long_sleep_with_another_name_or_from_the_future_it_begins_anew() {
     let first = Certificates::next(None, &names(), START_MS).expect("made").expect("the first");
     let other = vec!["another.namespace.svc".to_owned()];
-    for (names, now) in [(names(), START_MS + 400 * DAY_MS), (other, START_MS), (names(), START_MS - 400 * DAY_MS)] {
+    for (names, now) in
+        [(names(), START_MS + 400 * DAY_MS), (other, START_MS), (names(), START_MS - 400 * DAY_MS)]
+    {
         let next = Certificates::next(Some(&first), &names, now).expect("made").expect("anew");
         assert_ne!(next.bundle(), first.bundle());
         assert_ne!(next.certificate, first.certificate);

@@ -18,8 +18,10 @@ async fn serving(rig: &ProxyRig) -> (Server, String) {
     let server = Server::start(rig, Source::Own).await;
     keep(&rig.context(), &webhook(Source::Own)).await.expect("certificates");
     server.until_ready().await;
-    let entries = rig.rig.api.get("mutatingwebhookconfigurations", "waybill-system").expect("it is there");
-    let bundle = entries["webhooks"][0]["clientConfig"]["caBundle"].as_str().expect("text").to_owned();
+    let entries =
+        rig.rig.api.get("mutatingwebhookconfigurations", "waybill-system").expect("it is there");
+    let bundle =
+        entries["webhooks"][0]["clientConfig"]["caBundle"].as_str().expect("text").to_owned();
     (server, String::from_utf8(STANDARD.decode(bundle).expect("base64")).expect("PEM"))
 }
 
@@ -50,7 +52,9 @@ async fn questions_that_no_pod_could_be_are_not_kept() {
 async fn what_somebody_broke_in_the_secret_is_put_back() {
     let rig = ProxyRig::new();
     let (server, bundle) = serving(&rig).await;
-    let secret = || rig.rig.api.get("secrets", "waybill-operator-webhook").expect("it is there")["data"].clone();
+    let secret = || {
+        rig.rig.api.get("secrets", "waybill-operator-webhook").expect("it is there")["data"].clone()
+    };
     let before = secret();
     for key in ["tls.crt", "tls.key", "ca.crt"] {
         rig.rig.api.edit("secrets", "waybill-operator-webhook", |secret| {

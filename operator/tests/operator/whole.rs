@@ -62,7 +62,9 @@ async fn topics_and_groups_that_come_while_it_runs_get_to_all_brokers_and_to_new
     operator.until_applied(GROUPS, "billing", 2).await;
     operator.rig.api.delete(TOPICS, "late");
     operator.rig.api.until("it goes", |api| api.get(TOPICS, "late").is_none()).await;
-    assert!(one.topic("late").is_none() && two.topic("late").is_none() && two.topic("early").is_some());
+    assert!(
+        one.topic("late").is_none() && two.topic("late").is_none() && two.topic("early").is_some()
+    );
     operator.stop().await;
 }
 
@@ -90,13 +92,25 @@ async fn a_resource_that_this_version_cannot_read_says_so_and_holds_up_no_other(
     let operator = Running::start(rig, Scope::Cluster);
     operator.rig.api.put(&topic("one", json!({})));
     operator.until_applied(TOPICS, "one", 1).await;
-    let says = |api: &FakeApi| api.get(TOPICS, "newer").is_some_and(|it| it["status"]["conditions"][2]["status"] == "True");
+    let says = |api: &FakeApi| {
+        api.get(TOPICS, "newer").is_some_and(|it| it["status"]["conditions"][2]["status"] == "True")
+    };
     operator.rig.api.until("it says so", says).await;
     let (_, reason, message) = operator.rig.told(TOPICS, "newer");
     assert!(reason == Reason::InvalidSpec && message.contains("OF_TOMORROW"), "{message}");
     // One that was read before is not deleted on the brokers because it cannot be read any more.
-    operator.rig.api.put(&topic("one", json!({ "messageType": "OF_TOMORROW", "deletionPolicy": "Delete" })));
-    operator.rig.api.until("it says so", |api| api.get(TOPICS, "one").is_some_and(|it| it["status"]["conditions"][2]["status"] == "True")).await;
+    operator
+        .rig
+        .api
+        .put(&topic("one", json!({ "messageType": "OF_TOMORROW", "deletionPolicy": "Delete" })));
+    operator
+        .rig
+        .api
+        .until("it says so", |api| {
+            api.get(TOPICS, "one")
+                .is_some_and(|it| it["status"]["conditions"][2]["status"] == "True")
+        })
+        .await;
     operator.rig.api.put(&topic("two", json!({})));
     operator.until_applied(TOPICS, "two", 1).await;
     assert!(broker.topic("one").is_some());

@@ -61,7 +61,13 @@ impl fmt::Display for ConfigError {
             Mistake { key: Some(_), .. } => ", ",
             _neither => ": ",
         };
-        write!(f, "{}{between}{}{}", self.file.display(), self.first, Others(&self.more, self.unnamed))
+        write!(
+            f,
+            "{}{between}{}{}",
+            self.file.display(),
+            self.first,
+            Others(&self.more, self.unnamed)
+        )
     }
 }
 
@@ -124,7 +130,12 @@ impl Findings {
 
 impl ConfigError {
     fn one(path: &Path, line: Option<usize>, key: Option<String>, reason: String) -> Self {
-        Self { file: path.to_owned(), first: Mistake { line, key, reason }, more: Vec::new(), unnamed: 0 }
+        Self {
+            file: path.to_owned(),
+            first: Mistake { line, key, reason },
+            more: Vec::new(),
+            unnamed: 0,
+        }
     }
 
     /// The file itself is at fault: missing, unreadable, too long.
@@ -138,11 +149,15 @@ impl ConfigError {
         let said = error.to_string();
         let at = error.location().filter(|location| location.line() > 0);
         // The parser appends the place in its own words; it is told once, before the key.
-        let place = at.map(|at| format!(" at line {}, column {}", at.line(), at.column())).unwrap_or_default();
+        let place = at
+            .map(|at| format!(" at line {}, column {}", at.line(), at.column()))
+            .unwrap_or_default();
         let reason = said.strip_suffix(&place).unwrap_or(&said).to_owned();
         let line = at.and_then(|at| usize::try_from(at.line()).ok());
         // For an unknown key the parser tells where the surrounding level begins: the key is there or below.
-        let line = line.map(|line| unknown_field(&reason).and_then(|key| line_from(text, line, key)).unwrap_or(line));
+        let line = line.map(|line| {
+            unknown_field(&reason).and_then(|key| line_from(text, line, key)).unwrap_or(line)
+        });
         let reason = unknown_field(&reason).map(|key| unknown(key, &reason)).unwrap_or(reason);
         Self::one(path, line, line.and_then(|line| key_at(text, line)), reason)
     }
@@ -156,7 +171,12 @@ impl ConfigError {
     }
 
     /// The parser's word, which comes without a place; `key` as far as it is known.
-    pub(super) fn value(path: &Path, text: &str, key: Option<String>, error: &serde_yaml::Error) -> Self {
+    pub(super) fn value(
+        path: &Path,
+        text: &str,
+        key: Option<String>,
+        error: &serde_yaml::Error,
+    ) -> Self {
         let line = key.as_deref().and_then(|key| line_of(text, key));
         Self::one(path, line, key, in_words(error.to_string()))
     }
@@ -171,7 +191,10 @@ impl ConfigError {
             None => "what is written there is not what belongs there (and not repeated here: the file holds secrets)"
                 .to_owned(),
         };
-        let line = error.location().filter(|at| at.line() > 0).and_then(|at| usize::try_from(at.line()).ok());
+        let line = error
+            .location()
+            .filter(|at| at.line() > 0)
+            .and_then(|at| usize::try_from(at.line()).ok());
         Self::one(path, line, None, reason)
     }
 
@@ -202,7 +225,9 @@ impl ConfigError {
 /// What a type says of a text that it cannot read, for those who write one.
 pub(super) fn in_words(said: String) -> String {
     match said.as_str() {
-        "invalid socket address syntax" => "an address is wanted with its port, such as 0.0.0.0:8082".to_owned(),
+        "invalid socket address syntax" => {
+            "an address is wanted with its port, such as 0.0.0.0:8082".to_owned()
+        }
         "invalid IP address syntax" => "an address is wanted, such as 0.0.0.0".to_owned(),
         _other => said,
     }
@@ -214,7 +239,8 @@ fn key_of(line: &str) -> Option<(usize, &str)> {
     let column = line.len() - trimmed.len();
     let (key, _value) = trimmed.split_once(':')?;
     let key = key.trim().trim_matches(['"', '\'']);
-    let is_key = !key.is_empty() && key.chars().all(|c| c.is_alphanumeric() || "_-.*/%".contains(c));
+    let is_key =
+        !key.is_empty() && key.chars().all(|c| c.is_alphanumeric() || "_-.*/%".contains(c));
     is_key.then_some((column, key))
 }
 
@@ -243,7 +269,10 @@ fn unknown_field(reason: &str) -> Option<&str> {
 
 /// What to say of a key that a structure does not have: serde's words list all it has, which may be a hundred.
 fn unknown(key: &str, reason: &str) -> String {
-    unknown_beside(key, reason.split_once("expected one of ").map_or("", |(_, known)| known).split(", "))
+    unknown_beside(
+        key,
+        reason.split_once("expected one of ").map_or("", |(_, known)| known).split(", "),
+    )
 }
 
 /// What to say of a key that is none of `known`.
@@ -281,8 +310,9 @@ fn line_of_its_own(text: &str, key: &str) -> Option<usize> {
     loop {
         let found = text.lines().enumerate().find_map(|(index, line)| {
             let (_column, last) = key_of(line)?;
-            (wanted.rsplit('.').next() == Some(last) && key_at(text, index + 1).as_deref() == Some(wanted))
-                .then_some(index + 1)
+            (wanted.rsplit('.').next() == Some(last)
+                && key_at(text, index + 1).as_deref() == Some(wanted))
+            .then_some(index + 1)
         });
         if found.is_some() {
             return found;

@@ -63,7 +63,8 @@ impl Hasher {
 
 /// 64-bit FNV-1a: the same everywhere and for ever, to compare files, not to keep secrets.
 fn fnv_1a(text: &str) -> u64 {
-    text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3))
+    text.bytes()
+        .fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3))
 }
 
 /// What changes when a file is rewritten, replaced, or reached through a symbolic link that was turned to another
@@ -160,7 +161,8 @@ mod tests {
         let path = dir.path().join("huge.yaml");
         std::fs::File::create(&path).and_then(|f| f.set_len(MAX_BYTES + 1)).expect("file");
         assert!(read(&path).is_err_and(|e| e.to_string().contains("longer than")));
-        std::fs::write(&path, " ".repeat(usize::try_from(MAX_BYTES).expect("a size"))).expect("file");
+        std::fs::write(&path, " ".repeat(usize::try_from(MAX_BYTES).expect("a size")))
+            .expect("file");
         assert!(read(&path).is_ok());
     }
 

@@ -120,7 +120,12 @@ impl Metrics {
 }
 
 impl<T> Live<T> {
-    fn new(value: T, path: Option<PathBuf>, (hasher, hash): (Hasher, String), adjust: Adjust<T>) -> Self {
+    fn new(
+        value: T,
+        path: Option<PathBuf>,
+        (hasher, hash): (Hasher, String),
+        adjust: Adjust<T>,
+    ) -> Self {
         let metrics = Metrics::default();
         metrics.generation.set(1);
         metrics.in_force.set(1);
@@ -161,7 +166,10 @@ impl<T> Live<T> {
     pub fn register(&self, registry: &mut Registry) {
         let names = [
             ("waybill_config_reloads", "Changes of the configuration file that took effect"),
-            ("waybill_config_reload_failures", "Changes of the configuration file that were refused"),
+            (
+                "waybill_config_reload_failures",
+                "Changes of the configuration file that were refused",
+            ),
             ("waybill_config_generation", "Number of the configuration in force"),
             ("waybill_config_in_force", "1 while the file as it is now is in force"),
         ];
@@ -264,7 +272,10 @@ impl<T: DeserializeOwned + Validate> Live<T> {
         let loaded = file::read(path).and_then(|text| {
             let hash = self.hasher.hash(&text);
             let changed = self.status.lock().hash != hash;
-            Ok((if changed { Some(parse(path, &text, &self.adjust)?.report(path)) } else { None }, hash))
+            Ok((
+                if changed { Some(parse(path, &text, &self.adjust)?.report(path)) } else { None },
+                hash,
+            ))
         });
         match loaded {
             Ok((Some(value), hash)) => self.put_in_force(value, hash),

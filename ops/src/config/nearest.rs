@@ -14,7 +14,9 @@ pub(super) fn slip<'a>(written: &str, known: impl Iterator<Item = &'a str>) -> O
     let wanted: Vec<char> = written.chars().collect();
     // Most are told apart by their length, which costs less.
     known
-        .filter(|word| word.len().abs_diff(written.len()) <= LETTERS_MAX && word.len() > 3 * LETTERS_MAX)
+        .filter(|word| {
+            word.len().abs_diff(written.len()) <= LETTERS_MAX && word.len() > 3 * LETTERS_MAX
+        })
         .find(|word| distance(&wanted, &word.chars().collect::<Vec<_>>()) <= LETTERS_MAX)
 }
 
@@ -47,9 +49,13 @@ mod tests {
 
     #[test]
     fn counts_letters() {
-        for (a, b, letters) in
-            [("", "", 0), ("", "abc", 3), ("abc", "", 3), ("kitten", "sitting", 3), ("flaw", "lawn", 2)]
-        {
+        for (a, b, letters) in [
+            ("", "", 0),
+            ("", "abc", 3),
+            ("abc", "", 3),
+            ("kitten", "sitting", 3),
+            ("flaw", "lawn", 2),
+        ] {
             assert_eq!(between(a, b), letters, "{a} {b}");
         }
     }

@@ -25,7 +25,10 @@ impl<T: Validate> Parsed<T> {
         if let (false, Some(guide)) = (self.ignored.is_empty(), T::ROCKETMQ) {
             let (keys, unnamed) = self.ignored.in_order();
             let (file, keys) = (path.display(), Others(&keys, unnamed));
-            tracing::warn!("{file} is read as RocketMQ's {}; these keys have no effect here:{keys}", guide.file);
+            tracing::warn!(
+                "{file} is read as RocketMQ's {}; these keys have no effect here:{keys}",
+                guide.file
+            );
         }
         self.value
     }
@@ -51,7 +54,11 @@ pub(super) fn parse<T: DeserializeOwned + Validate>(
 }
 
 /// Reads our own form. The error is the first that is found.
-fn strictly<T: DeserializeOwned + Validate>(path: &Path, text: &str, adjust: &Adjust<T>) -> Result<T, ConfigError> {
+fn strictly<T: DeserializeOwned + Validate>(
+    path: &Path,
+    text: &str,
+    adjust: &Adjust<T>,
+) -> Result<T, ConfigError> {
     let mut value: T = serde_yaml::from_str(text).map_err(|error| match error.location() {
         _ if T::SECRET => ConfigError::of_secrets(path, &error),
         Some(_) => ConfigError::syntax(path, text, &error),
@@ -95,7 +102,11 @@ fn every_mistake<T: DeserializeOwned + Validate>(
     let Some(set) = json.or_else(|| serde_yaml::from_str(text).ok()) else { return Err(first) };
     let fields = fields::<T>();
     let mut mistakes = Findings::default();
-    let mistake = |key: &str, reason: String| Mistake { line: line_of(text, key), key: Some(key.to_owned()), reason };
+    let mistake = |key: &str, reason: String| Mistake {
+        line: line_of(text, key),
+        key: Some(key.to_owned()),
+        reason,
+    };
     let mut good = Map::new();
     for (key, value) in set {
         if let Some(decided) = adjust.decided.iter().find(|decided| decided.key == key) {
@@ -152,7 +163,8 @@ pub(super) fn fitting<T: DeserializeOwned>(
 pub(super) fn whole(value: &Value) -> Option<Value> {
     let number = value.as_f64().filter(|number| value.is_f64() && number.fract() == 0.0)?;
     // Beyond that not every whole number has a form of its own.
-    (number.abs() < 9_007_199_254_740_992.0).then(|| format!("{number:.0}").parse::<i64>().ok().map(Value::from))?
+    (number.abs() < 9_007_199_254_740_992.0)
+        .then(|| format!("{number:.0}").parse::<i64>().ok().map(Value::from))?
 }
 
 /// A number or a truth value where text is wanted.

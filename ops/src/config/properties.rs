@@ -18,7 +18,8 @@ pub(super) fn is_properties(text: &str) -> bool {
     let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !is_comment(line));
     first.is_some_and(|line| {
         let (key, rest) = split_key(line);
-        let named = !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+        let named =
+            !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
         named && rest.trim_start_matches(BLANKS).starts_with('=')
     })
 }
@@ -41,7 +42,11 @@ pub(super) fn read(text: &str) -> Vec<Property> {
         let (key, rest) = split_key(&whole);
         let rest = rest.trim_start_matches(BLANKS);
         let value = rest.strip_prefix(['=', ':']).unwrap_or(rest);
-        properties.push(Property { line, key: unescaped(key), value: unescaped(value).trim().to_owned() });
+        properties.push(Property {
+            line,
+            key: unescaped(key),
+            value: unescaped(value).trim().to_owned(),
+        });
     }
     properties
 }

@@ -38,7 +38,9 @@ impl Guide {
     fn replacement(&self, key: &str) -> Option<&'static str> {
         let speaks = |fits: fn(&str, &str) -> bool| {
             let mut others = self.others.iter();
-            others.find(|(keys, _)| keys.iter().any(|pattern| fits(pattern, key))).map(|(_, reason)| *reason)
+            others
+                .find(|(keys, _)| keys.iter().any(|pattern| fits(pattern, key)))
+                .map(|(_, reason)| *reason)
         };
         speaks(|name, key| name == key).or_else(|| speaks(matches))
     }
@@ -68,7 +70,9 @@ fn letters(name: &str) -> String {
 /// `*` stands for any letters.
 fn matches(pattern: &str, key: &str) -> bool {
     let mut parts = pattern.split('*');
-    let Some(mut rest) = parts.next().and_then(|first| key.strip_prefix(first)) else { return false };
+    let Some(mut rest) = parts.next().and_then(|first| key.strip_prefix(first)) else {
+        return false;
+    };
     let Some(last) = parts.next_back() else { return rest.is_empty() };
     for part in parts {
         let Some((_, behind)) = rest.split_once(part) else { return false };
@@ -93,12 +97,24 @@ struct Entry {
 
 /// What the text sets if it was written for RocketMQ: Java properties, a file whose name ends with `.json`, and whatever has keys that only
 /// RocketMQ has.
-pub(super) fn entries(path: &Path, text: &str, guide: &Guide) -> Result<Option<Entries>, ConfigError> {
+pub(super) fn entries(
+    path: &Path,
+    text: &str,
+    guide: &Guide,
+) -> Result<Option<Entries>, ConfigError> {
     if properties::is_properties(text) {
-        let entry = |p: properties::Property| Entry { key: p.key, value: Value::String(p.value), line: Some(p.line) };
-        return Ok(Some(Entries { set: properties::read(text).into_iter().map(entry).collect(), is_yaml: false }));
+        let entry = |p: properties::Property| Entry {
+            key: p.key,
+            value: Value::String(p.value),
+            line: Some(p.line),
+        };
+        return Ok(Some(Entries {
+            set: properties::read(text).into_iter().map(entry).collect(),
+            is_yaml: false,
+        }));
     }
-    let is_named_json = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
+    let is_named_json =
+        path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
     let json = text::without_comments(text);
     let is_json = json.trim_start().starts_with('{');
     let set: Map<String, Value> = if is_json {
@@ -142,9 +158,15 @@ pub(super) fn read<T: DeserializeOwned + Validate>(
         };
         let letters_of_key = letters(&key);
         let Some(field) = names.get(&letters_of_key).copied() else {
-            if let Some((_, reason)) = guide.guards.iter().find(|(guarded, _)| letters(guarded) == letters_of_key) {
+            if let Some((_, reason)) =
+                guide.guards.iter().find(|(guarded, _)| letters(guarded) == letters_of_key)
+            {
                 let off = ["false", ""].iter().any(|off| text_of(&value).eq_ignore_ascii_case(off));
-                if off { ignored.add(|| at("nothing to switch off here")) } else { mistakes.add(|| at(reason)) }
+                if off {
+                    ignored.add(|| at("nothing to switch off here"))
+                } else {
+                    mistakes.add(|| at(reason))
+                }
             } else if entries.is_yaml && guide.replacement(&key).is_none() {
                 mistakes.add(|| at(&unknown_beside(&key, fields.iter().copied())));
             } else {
@@ -172,13 +194,21 @@ pub(super) fn read<T: DeserializeOwned + Validate>(
     match settled(known, adjust) {
         Ok(value) if mistakes.is_empty() => return Ok(Parsed { value, ignored }),
         Ok(_value) => {}
-        Err(invalid) => invalid.into_iter().for_each(|invalid| mistakes.add(|| place(text, &written, invalid))),
+        Err(invalid) => {
+            invalid.into_iter().for_each(|invalid| mistakes.add(|| place(text, &written, invalid)))
+        }
     }
-    Err(mistakes.into_error(path).unwrap_or_else(|| ConfigError::file(path, "cannot be used".to_owned())))
+    Err(mistakes
+        .into_error(path)
+        .unwrap_or_else(|| ConfigError::file(path, "cannot be used".to_owned())))
 }
 
 /// The mistake under the name and in the line that the file has.
-fn place(text: &str, written: &[(&str, String, Option<usize>)], Invalid { key, reason }: Invalid) -> Mistake {
+fn place(
+    text: &str,
+    written: &[(&str, String, Option<usize>)],
+    Invalid { key, reason }: Invalid,
+) -> Mistake {
     let found = written.iter().find(|(field, ..)| *field == key);
     let (key, line) = found.map_or((key, None), |(_, written, line)| (written.clone(), *line));
     Mistake { line: line.or_else(|| line_of(text, &key)), key: Some(key), reason }
@@ -232,7 +262,14 @@ mod tests {
     impl Default for Broker {
         fn default() -> Self {
             let broker_name = "b".to_owned();
-            Self { broker_name, file_size: 1, reserved_hours: 1, auto_create: false, flush: Flush::Sync, host: None }
+            Self {
+                broker_name,
+                file_size: 1,
+                reserved_hours: 1,
+                auto_create: false,
+                flush: Flush::Sync,
+                host: None,
+            }
         }
     }
 
@@ -240,7 +277,10 @@ mod tests {
         file: "broker.conf",
         spellings: &[("fielSize", "fileSize")],
         guards: &[("aclEnable", "nobody would be asked")],
-        others: &[(&["brokerRole", "ha*"], "there are no replicas"), (&["brokerNameX"], "has a meaning there")],
+        others: &[
+            (&["brokerRole", "ha*"], "there are no replicas"),
+            (&["brokerNameX"], "has a meaning there"),
+        ],
     };
 
     impl Validate for Broker {
@@ -282,8 +322,7 @@ mod tests {
 
     #[test]
     fn one_configuration_in_all_its_forms_is_read_alike() {
-        let properties =
-            "# ours\nbrokerName = 007\nfielSize=48 \nautoCreate=TRUE\nflush=async_flush\nhost=\nbrokerRole=X\n";
+        let properties = "# ours\nbrokerName = 007\nfielSize=48 \nautoCreate=TRUE\nflush=async_flush\nhost=\nbrokerRole=X\n";
         let json = r#"{"brokerName": "007", /* two
             lines */ "file_size": 48.0, "autoCreate": "true", "flush": "ASYNC_FLUSH", "host": null, // the end
             "haPort": 1, "whatever": {}}"#;
@@ -305,15 +344,24 @@ mod tests {
                 format!("\u{feff}{text}").into_bytes(),
                 utf16(text),
             ] {
-                assert_eq!(load(name, &variant), Ok(wanted()), "{name}: {:?}", String::from_utf8_lossy(&variant));
+                assert_eq!(
+                    load(name, &variant),
+                    Ok(wanted()),
+                    "{name}: {:?}",
+                    String::from_utf8_lossy(&variant)
+                );
             }
         }
-        assert_eq!(load("one-line.json", json.replace('\n', " ").replace("// the end", "")), Ok(wanted()));
+        assert_eq!(
+            load("one-line.json", json.replace('\n', " ").replace("// the end", "")),
+            Ok(wanted())
+        );
     }
 
     fn ignored(name: &str, text: &str) -> String {
         let (_dir, path) = write(name, text);
-        let parsed = super::super::parse::parse::<Broker>(&path, text, &Adjust::nothing()).expect("good");
+        let parsed =
+            super::super::parse::parse::<Broker>(&path, text, &Adjust::nothing()).expect("good");
         let (keys, unnamed) = parsed.ignored.in_order();
         super::super::error::Others(&keys, unnamed).to_string()
     }
@@ -327,7 +375,10 @@ mod tests {
         assert_eq!(ignored("broker.conf", text), wanted);
         let many: String = (0..100_000).map(|n| format!("key{n}=1\n")).collect();
         assert!(ignored("broker.conf", &many).ends_with("and 99980 more"));
-        assert_eq!(ignored("b.json", "{\"a\": 1, \"fileSize\": 2,\n\"haX\": 1}").matches("line").count(), 2);
+        assert_eq!(
+            ignored("b.json", "{\"a\": 1, \"fileSize\": 2,\n\"haX\": 1}").matches("line").count(),
+            2
+        );
     }
 
     #[test]
@@ -357,7 +408,11 @@ mod tests {
             (
                 "b.yaml",
                 "brokerNam: x\nfileSize: 101\nflush: 1\n",
-                vec!["b.yaml line 1, brokerNam: unknown key; did", "line 2, fileSize", "line 3, flush"],
+                vec![
+                    "b.yaml line 1, brokerNam: unknown key; did",
+                    "line 2, fileSize",
+                    "line 3, flush",
+                ],
             ),
         ] {
             let error = load(name, text).expect_err(text);
@@ -377,14 +432,18 @@ mod tests {
             Ok(48),
             "as programs write 48"
         );
-        assert!(load("b.yaml", "{\"fileSize\": 48.5}").is_err_and(|error| error.contains("line 1, fileSize")));
+        assert!(
+            load("b.yaml", "{\"fileSize\": 48.5}")
+                .is_err_and(|error| error.contains("line 1, fileSize"))
+        );
     }
 
     #[test]
     fn what_others_decide_has_no_effect_and_changes_are_followed() {
         let (_dir, path) = write("broker.conf", "fileSize=2\nreservedHours=3\n");
         let decided = vec![Invalid::new("fileSize", "somebody else decides")];
-        let live = Live::load_decided(&path, decided, |broker: &mut Broker| broker.file_size = 7).expect("good");
+        let live = Live::load_decided(&path, decided, |broker: &mut Broker| broker.file_size = 7)
+            .expect("good");
         assert_eq!((live.get().file_size, live.get().reserved_hours), (7, 3));
         std::fs::write(&path, "fileSize=2\nreservedHours=4\n").expect("a file");
         live.reload(&path);
@@ -397,10 +456,14 @@ mod tests {
 
     #[test]
     fn a_star_stands_for_any_letters() {
-        for (pattern, key) in [("a", "a"), ("ha*", "haListenPort"), ("*Nums", "xNums"), ("a*b*c", "abc"), ("*", "x")] {
+        for (pattern, key) in
+            [("a", "a"), ("ha*", "haListenPort"), ("*Nums", "xNums"), ("a*b*c", "abc"), ("*", "x")]
+        {
             assert!(matches(pattern, key), "{pattern} {key}");
         }
-        for (pattern, key) in [("a", "ab"), ("ha*", "h"), ("*Nums", "Num"), ("a*b*c", "acb"), ("ab*ba", "aba")] {
+        for (pattern, key) in
+            [("a", "ab"), ("ha*", "h"), ("*Nums", "Num"), ("a*b*c", "acb"), ("ab*ba", "aba")]
+        {
             assert!(!matches(pattern, key), "{pattern} {key}");
         }
     }

@@ -27,7 +27,14 @@ struct Store {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { renew_ahead_ms: 10, flush: Flush::Sync, store: Store::default(), port: 1, admin: None, bind: None }
+        Self {
+            renew_ahead_ms: 10,
+            flush: Flush::Sync,
+            store: Store::default(),
+            port: 1,
+            admin: None,
+            bind: None,
+        }
     }
 }
 
@@ -69,7 +76,10 @@ impl Files {
 fn reads_yaml_and_json() {
     let files = Files::new("renewAheadMs: 7\nflush: async\n");
     let live = Live::<Settings>::load(files.path()).expect("valid");
-    assert_eq!(*live.get(), Settings { renew_ahead_ms: 7, flush: Flush::Async, ..Settings::default() });
+    assert_eq!(
+        *live.get(),
+        Settings { renew_ahead_ms: 7, flush: Flush::Async, ..Settings::default() }
+    );
     files.write("{\"store\": {\"segmentBytes\": 100}}");
     assert_eq!(Live::<Settings>::load(files.path()).expect("valid").get().store.segment_bytes, 100);
     files.write("");
@@ -125,7 +135,9 @@ fn whatever_type_a_value_should_have_its_line_and_key_are_named() {
         ("store: 1", "store"),
         ("renewAheadMs:", "renewAheadMs"),
     ] {
-        for (text, number) in [(format!("{line}\n"), 1), (format!("# comment\n\nstore: {{}}\n{line}\n"), 4)] {
+        for (text, number) in
+            [(format!("{line}\n"), 1), (format!("# comment\n\nstore: {{}}\n{line}\n"), 4)]
+        {
             let error = Files::new(&text).error();
             assert_eq!((error.line(), error.key()), (Some(number), Some(key)), "{text}{error}");
         }
@@ -231,7 +243,9 @@ fn the_command_line_goes_over_every_state_of_the_file() {
     files.write("renewAheadMs: 8\nstore: {segmentBytes: 1}\n");
     live.reload(&files.path());
     assert_eq!((live.get().renew_ahead_ms, live.get().store.segment_bytes), (8, 50));
-    let refused = Live::load_adjusted(files.path(), |settings: &mut Settings| settings.store.segment_bytes = 101);
+    let refused = Live::load_adjusted(files.path(), |settings: &mut Settings| {
+        settings.store.segment_bytes = 101
+    });
     assert_eq!(refused.expect_err("validated afterwards").key(), Some("store.segmentBytes"));
 }
 
@@ -240,12 +254,16 @@ fn what_the_command_line_decides_the_file_must_not_set() {
     let files = Files::new("renewAheadMs: 7\nflush: async\n");
     let load = || {
         let decided = vec![Invalid::new("flush", "--flush says")];
-        Live::load_decided(files.path(), decided, |settings: &mut Settings| settings.flush = Flush::Sync)
+        Live::load_decided(files.path(), decided, |settings: &mut Settings| {
+            settings.flush = Flush::Sync
+        })
     };
     let refused = load().expect_err("set");
     assert_eq!((refused.line(), refused.key()), (Some(2), Some("flush")));
     assert!(refused.to_string().ends_with("waybill.yaml line 2, flush: --flush says"), "{refused}");
-    for (same, said) in [("{renewAheadMs: 7, \"flush\": sync}", "sync as well"), ("'flush': sync\n", "quoted")] {
+    for (same, said) in
+        [("{renewAheadMs: 7, \"flush\": sync}", "sync as well"), ("'flush': sync\n", "quoted")]
+    {
         files.write(same);
         assert_eq!(load().expect_err(said).key(), Some("flush"));
     }

@@ -86,7 +86,9 @@ impl CertificateSource {
         };
         let certified = CertifiedKey::new(chain, any_supported_type(&key)?);
         match certified.keys_match() {
-            Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => Ok(certified),
+            Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => {
+                Ok(certified)
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -117,7 +119,10 @@ fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateEr
 }
 
 /// The certificates that a file holds.
-pub(super) fn authorities(bytes: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
+pub(super) fn authorities(
+    bytes: &[u8],
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     certificates(bytes).map_err(|reason| match form::of_certificate(path, bytes) {
         Some(found) => CertificateError::Form { path: path.to_owned(), found },
         None => CertificateError::Pem { path: path.to_owned(), wanted: "a certificate", reason },
@@ -133,8 +138,14 @@ pub(super) fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, 
 
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateError> {
     let bytes = read(path)?;
-    PrivateKeyDer::from_pem_slice(&form::tidy(&bytes)).map_err(|error| match form::of_key(path, &bytes) {
-        Some(found) => CertificateError::Form { path: path.to_owned(), found },
-        None => CertificateError::Pem { path: path.to_owned(), wanted: "a private key", reason: error.to_string() },
+    PrivateKeyDer::from_pem_slice(&form::tidy(&bytes)).map_err(|error| {
+        match form::of_key(path, &bytes) {
+            Some(found) => CertificateError::Form { path: path.to_owned(), found },
+            None => CertificateError::Pem {
+                path: path.to_owned(),
+                wanted: "a private key",
+                reason: error.to_string(),
+            },
+        }
     })
 }

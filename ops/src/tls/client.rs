@@ -7,7 +7,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring;
-use rustls::{CertificateError as Untrusted, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError as Untrusted, ClientConfig, DigitallySignedStruct, RootCertStore,
+    SignatureScheme,
+};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -53,7 +56,9 @@ impl Connector {
         let (file, seen, config) = match trust {
             Trust::Anybody => (None, None, anybody()?),
             Trust::Authorities(text) => (None, None, trusting(text, &PathBuf::from("ca.crt"))?),
-            Trust::File(path) => (Some(path.clone()), fingerprint(path), trusting(&read(path)?, path)?),
+            Trust::File(path) => {
+                (Some(path.clone()), fingerprint(path), trusting(&read(path)?, path)?)
+            }
         };
         Ok(Self(Arc::new(Inner { file, now: Mutex::new(Now { seen, config: Arc::new(config) }) })))
     }
@@ -63,9 +68,16 @@ impl Connector {
     ///
     /// # Errors
     /// The connection broke, the server speaks no TLS, or it is not to be believed. The words are the same for the same reason.
-    pub async fn connect(&self, socket: TcpStream, address: &str) -> io::Result<TlsStream<TcpStream>> {
+    pub async fn connect(
+        &self,
+        socket: TcpStream,
+        address: &str,
+    ) -> io::Result<TlsStream<TcpStream>> {
         let name = server_name(address)?;
-        TlsConnector::from(self.config()).connect(name, socket).await.map_err(|error| in_words(&error))
+        TlsConnector::from(self.config())
+            .connect(name, socket)
+            .await
+            .map_err(|error| in_words(&error))
     }
 
     /// With the authorities of the file as it is now. Looking costs less than the handshake that follows.
@@ -78,7 +90,9 @@ impl Connector {
             now.seen = Some(seen);
             match read(path).and_then(|text| trusting(&text, path)) {
                 Ok(config) => now.config = Arc::new(config),
-                Err(error) => tracing::error!(%error, "the changed authorities are not used; the old ones stay"),
+                Err(error) => {
+                    tracing::error!(%error, "the changed authorities are not used; the old ones stay")
+                }
             }
         }
         Arc::clone(&now.config)
@@ -89,15 +103,18 @@ impl Connector {
 fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _port)| host);
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    ServerName::try_from(host.to_owned())
-        .map_err(|_no_name| io::Error::new(io::ErrorKind::InvalidInput, format!("TLS: {host:?} is no name of a host")))
+    ServerName::try_from(host.to_owned()).map_err(|_no_name| {
+        io::Error::new(io::ErrorKind::InvalidInput, format!("TLS: {host:?} is no name of a host"))
+    })
 }
 
 fn in_words(error: &io::Error) -> io::Error {
     let said = match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         // Those with more detail tell the time of the try, which is another one each time.
         Some(rustls::Error::InvalidCertificate(why)) => match why {
-            Untrusted::Expired | Untrusted::ExpiredContext { .. } => "the server's certificate has expired".to_owned(),
+            Untrusted::Expired | Untrusted::ExpiredContext { .. } => {
+                "the server's certificate has expired".to_owned()
+            }
             Untrusted::NotValidYet | Untrusted::NotValidYetContext { .. } => {
                 "the server's certificate is not valid yet".to_owned()
             }
@@ -112,7 +129,9 @@ fn in_words(error: &io::Error) -> io::Error {
         },
         Some(rustls::Error::InvalidMessage(_)) => "the server does not speak TLS".to_owned(),
         Some(other) => other.to_string(),
-        None if error.kind() == io::ErrorKind::UnexpectedEof || error.kind() == io::ErrorKind::ConnectionReset => {
+        None if error.kind() == io::ErrorKind::UnexpectedEof
+            || error.kind() == io::ErrorKind::ConnectionReset =>
+        {
             "the server ended the connection; perhaps it does not speak TLS".to_owned()
         }
         None => error.kind().to_string(),

@@ -7,12 +7,14 @@ use crate::text;
 
 /// A PEM text without what editors and copying add: marks at its beginning, other line ends, blanks around lines.
 pub(super) fn tidy(bytes: &[u8]) -> Cow<'_, [u8]> {
-    let is_clean = bytes.starts_with(b"-----BEGIN ") && !bytes.iter().any(|byte| matches!(byte, b'\r' | b'\t'));
+    let is_clean = bytes.starts_with(b"-----BEGIN ")
+        && !bytes.iter().any(|byte| matches!(byte, b'\r' | b'\t'));
     if is_clean && !bytes.windows(2).any(|pair| pair == b"\n ") {
         return bytes.into();
     }
     let Ok(text) = text::decode(bytes.to_owned()) else { return bytes.into() };
-    let lines: Vec<&str> = text.split(['\n', '\r']).map(|line| line.trim().trim_start_matches('\u{feff}')).collect();
+    let lines: Vec<&str> =
+        text.split(['\n', '\r']).map(|line| line.trim().trim_start_matches('\u{feff}')).collect();
     lines.join("\n").into_bytes().into()
 }
 
@@ -23,7 +25,9 @@ pub(super) fn of_key(path: &Path, bytes: &[u8]) -> Option<String> {
     let has = |what: &str| contains(&pem, what);
     Some(match Der::of(bytes) {
         _ if has("BEGIN ENCRYPTED PRIVATE KEY") || has("4,ENCRYPTED") => {
-            format!("is encrypted with a password; this makes a key without one: openssl pkey -in {file} -out {made}")
+            format!(
+                "is encrypted with a password; this makes a key without one: openssl pkey -in {file} -out {made}"
+            )
         }
         Some(Der::EncryptedKey) => {
             let command = format!("openssl pkcs8 -inform DER -in {file} -out {made}");
@@ -32,7 +36,9 @@ pub(super) fn of_key(path: &Path, bytes: &[u8]) -> Option<String> {
             )
         }
         Some(Der::Key) => {
-            format!("is binary (DER); this makes PEM of it: openssl pkey -inform DER -in {file} -out {made}")
+            format!(
+                "is binary (DER); this makes PEM of it: openssl pkey -inform DER -in {file} -out {made}"
+            )
         }
         Some(Der::Archive) => {
             let command = format!("openssl pkcs12 -in {file} -nocerts -nodes -out {made}");
@@ -41,7 +47,9 @@ pub(super) fn of_key(path: &Path, bytes: &[u8]) -> Option<String> {
         Some(Der::KeyStore) => key_store(&file),
         Some(Der::Certificate) => "holds a certificate, not its private key".to_owned(),
         None if has("BEGIN OPENSSH PRIVATE KEY") => {
-            format!("is a key of OpenSSH; this writes it anew as PEM: ssh-keygen -p -m PEM -f {file}")
+            format!(
+                "is a key of OpenSSH; this writes it anew as PEM: ssh-keygen -p -m PEM -f {file}"
+            )
         }
         None if has("BEGIN CERTIFICATE") => "holds a certificate, not its private key".to_owned(),
         None if has("BEGIN PUBLIC KEY") => "holds a public key, not the private one".to_owned(),
@@ -56,7 +64,9 @@ pub(super) fn of_certificate(path: &Path, bytes: &[u8]) -> Option<String> {
     let has = |what: &str| contains(&pem, what);
     Some(match Der::of(bytes) {
         Some(Der::Certificate) => {
-            format!("is binary (DER); this makes PEM of it: openssl x509 -inform DER -in {file} -out {made}")
+            format!(
+                "is binary (DER); this makes PEM of it: openssl x509 -inform DER -in {file} -out {made}"
+            )
         }
         Some(Der::Archive) => {
             let command = format!("openssl pkcs12 -in {file} -nokeys -out {made}");
@@ -82,7 +92,9 @@ pub(super) fn of_certificate(path: &Path, bytes: &[u8]) -> Option<String> {
 }
 
 fn key_store(file: &str) -> String {
-    let command = format!("keytool -importkeystore -srckeystore {file} -destkeystore {file}.p12 -deststoretype PKCS12");
+    let command = format!(
+        "keytool -importkeystore -srckeystore {file} -destkeystore {file}.p12 -deststoretype PKCS12"
+    );
     format!(
         "is a Java key store; this makes a PKCS#12 archive of it, from which openssl pkcs12 takes the rest: {command}"
     )

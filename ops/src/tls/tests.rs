@@ -19,14 +19,18 @@ fn write(dir: &Path, name: &str, adjust: impl FnOnce(&mut CertificateParams)) {
     let mut params = CertificateParams::new(vec![name.to_owned()]).expect("a name");
     adjust(&mut params);
     let key = KeyPair::generate().expect("a key");
-    let certificate = params.signed_by(&key, &Issuer::new(authority, authority_key)).expect("a certificate");
-    for (file, text) in [("ca.crt", signed.pem()), ("tls.crt", certificate.pem()), ("tls.key", key.serialize_pem())] {
+    let certificate =
+        params.signed_by(&key, &Issuer::new(authority, authority_key)).expect("a certificate");
+    for (file, text) in
+        [("ca.crt", signed.pem()), ("tls.crt", certificate.pem()), ("tls.key", key.serialize_pem())]
+    {
         std::fs::write(dir.join(file), text).expect("write");
     }
 }
 
 fn acceptor(dir: &Path) -> Acceptor {
-    let source = CertificateSource::Files { certificate: dir.join("tls.crt"), key: dir.join("tls.key") };
+    let source =
+        CertificateSource::Files { certificate: dir.join("tls.crt"), key: dir.join("tls.key") };
     Acceptor::new(source, &[]).expect("a certificate")
 }
 
@@ -52,7 +56,8 @@ async fn talk(connector: &Connector, name: &str, port: u16) -> Result<(), String
     let socket = TcpStream::connect(("127.0.0.1", port)).await.expect("a connection");
     let address = format!("{name}:{port}");
     let connecting = connector.connect(socket, &address);
-    let stream = timeout(LONG, connecting).await.expect("in time").map_err(|error| error.to_string())?;
+    let stream =
+        timeout(LONG, connecting).await.expect("in time").map_err(|error| error.to_string())?;
     let stream = Stream::from(stream);
     assert!(stream.is_tls());
     let (mut read, mut write) = stream.into_split();
@@ -64,7 +69,9 @@ async fn talk(connector: &Connector, name: &str, port: u16) -> Result<(), String
     };
     let mut heard = vec![0; words.len()];
     let (said, heard_all) =
-        timeout(LONG, async { tokio::join!(said, read.read_exact(&mut heard)) }).await.expect("in time");
+        timeout(LONG, async { tokio::join!(said, read.read_exact(&mut heard)) })
+            .await
+            .expect("in time");
     said.expect("said");
     heard_all.expect("heard");
     assert_eq!(heard, words);
@@ -94,10 +101,16 @@ async fn a_client_believes_whom_it_is_told_to() {
     let impostor = echo(acceptor(elsewhere.path())).await;
     let connector = Connector::new(&Trust::File(file.clone())).expect("an authority");
     let said = talk(&connector, "broker.test", impostor).await;
-    assert_eq!(said, Err("TLS: the server's certificate is not signed by a trusted authority".to_owned()));
+    assert_eq!(
+        said,
+        Err("TLS: the server's certificate is not signed by a trusted authority".to_owned())
+    );
     // Until its authority is the one in the file.
     std::fs::write(&file, "no authority").expect("write");
-    assert!(talk(&connector, "broker.test", port).await.is_ok(), "what cannot be read changes nothing");
+    assert!(
+        talk(&connector, "broker.test", port).await.is_ok(),
+        "what cannot be read changes nothing"
+    );
     std::fs::copy(elsewhere.path().join("ca.crt"), &file).expect("copy");
     assert_eq!(talk(&connector, "broker.test", impostor).await, Ok(()));
     assert!(talk(&connector, "broker.test", port).await.is_err());
@@ -137,15 +150,24 @@ async fn a_server_without_tls_is_told_as_that() {
 fn authorities_that_are_none_are_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("ca.crt");
-    assert!(Connector::new(&Trust::File(file.clone())).is_err_and(|error| error.to_string().contains("ca.crt")));
+    assert!(
+        Connector::new(&Trust::File(file.clone()))
+            .is_err_and(|error| error.to_string().contains("ca.crt"))
+    );
     std::fs::write(&file, "nothing").expect("write");
-    assert!(Connector::new(&Trust::File(file)).is_err_and(|error| error.to_string().contains("a certificate")));
+    assert!(
+        Connector::new(&Trust::File(file))
+            .is_err_and(|error| error.to_string().contains("a certificate"))
+    );
     assert!(Connector::new(&Trust::Authorities(Vec::new())).is_err());
 }
 
 /// What is said of these files.
 fn loaded(dir: &Path, certificate: &[u8], key: &[u8]) -> Result<(), String> {
-    let source = CertificateSource::Files { certificate: dir.join("my tls.crt"), key: dir.join("my tls.key") };
+    let source = CertificateSource::Files {
+        certificate: dir.join("my tls.crt"),
+        key: dir.join("my tls.key"),
+    };
     std::fs::write(dir.join("my tls.crt"), certificate).expect("write");
     std::fs::write(dir.join("my tls.key"), key).expect("write");
     Acceptor::new(source, &[]).map(drop).map_err(|error| error.to_string())
@@ -155,9 +177,11 @@ fn loaded(dir: &Path, certificate: &[u8], key: &[u8]) -> Result<(), String> {
 fn files_as_editors_save_them_are_read() {
     let dir = tempfile::tempdir().expect("a directory");
     write(dir.path(), "broker.test", |_| {});
-    let [certificate, key] =
-        ["tls.crt", "tls.key"].map(|file| std::fs::read_to_string(dir.path().join(file)).expect("read"));
-    let utf16 = |text: &str| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
+    let [certificate, key] = ["tls.crt", "tls.key"]
+        .map(|file| std::fs::read_to_string(dir.path().join(file)).expect("read"));
+    let utf16 = |text: &str| {
+        format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()
+    };
     for change in [
         |text: &str| text.replace('\n', "\r\n").into_bytes(),
         |text: &str| text.replace('\n', "\r").into_bytes(),
@@ -175,14 +199,17 @@ fn other_forms_are_named_with_the_command_that_converts_them() {
     use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
     let dir = tempfile::tempdir().expect("a directory");
     write(dir.path(), "broker.test", |_| {});
-    let [certificate, key] = ["tls.crt", "tls.key"].map(|file| std::fs::read(dir.path().join(file)).expect("read"));
+    let [certificate, key] =
+        ["tls.crt", "tls.key"].map(|file| std::fs::read(dir.path().join(file)).expect("read"));
     let binary = CertificateDer::from_pem_slice(&certificate).expect("a certificate");
     let binary_key = PrivateKeyDer::from_pem_slice(&key).expect("a key");
     // The head of PBES2 and of an archive, each within a sequence of 1000 bytes.
-    let encrypted = [&[0x30, 0x82, 3, 0xe8, 0x30, 0x40, 6, 9, 0x2a, 0x86, 0x48][..], &[0; 990]].concat();
+    let encrypted =
+        [&[0x30, 0x82, 3, 0xe8, 0x30, 0x40, 6, 9, 0x2a, 0x86, 0x48][..], &[0; 990]].concat();
     let archive = [&[0x30, 0x82, 3, 0xe8, 2, 1, 3][..], &[0; 990]].concat();
-    let pem =
-        |kind: &str, head: &str| format!("-----BEGIN {kind}-----\n{head}MIIB\n-----END {kind}-----\n").into_bytes();
+    let pem = |kind: &str, head: &str| {
+        format!("-----BEGIN {kind}-----\n{head}MIIB\n-----END {kind}-----\n").into_bytes()
+    };
     let old = pem("RSA PRIVATE KEY", "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\n");
     let is = |made: &str| format!("openssl {made} -in '{}/my tls.key'", dir.path().display());
     for (key, what, command) in [
@@ -198,7 +225,10 @@ fn other_forms_are_named_with_the_command_that_converts_them() {
         (Vec::new(), "does not hold a private key in PEM form", String::new()),
     ] {
         let said = loaded(dir.path(), &certificate, &key).expect_err(what);
-        assert!(said.contains("my tls.key") && said.contains(what) && said.contains(&command), "{said}");
+        assert!(
+            said.contains("my tls.key") && said.contains(what) && said.contains(&command),
+            "{said}"
+        );
     }
     for (certificate, what, command) in [
         (binary.to_vec(), "is binary (DER)", "openssl x509 -inform DER"),
@@ -208,6 +238,9 @@ fn other_forms_are_named_with_the_command_that_converts_them() {
         (key.clone(), "holds a private key, not a certificate", ""),
     ] {
         let said = loaded(dir.path(), &certificate, &key).expect_err(what);
-        assert!(said.contains("my tls.crt") && said.contains(what) && said.contains(command), "{said}");
+        assert!(
+            said.contains("my tls.crt") && said.contains(what) && said.contains(command),
+            "{said}"
+        );
     }
 }

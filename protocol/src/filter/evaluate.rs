@@ -19,18 +19,25 @@ enum Value<'a> {
     Flag(bool),
 }
 
-pub(super) fn node<'a>(condition: &'a Node, property: &impl Fn(&str) -> Option<&'a str>) -> Option<bool> {
+pub(super) fn node<'a>(
+    condition: &'a Node,
+    property: &impl Fn(&str) -> Option<&'a str>,
+) -> Option<bool> {
     match condition {
         Node::Any(parts) => unless(true, parts, property),
         Node::All(parts) => unless(false, parts, property),
         Node::Not(part) => node(part, property).map(|known| !known),
-        Node::Compare { left, by, right } => compare(value(left, property), *by, value(right, property)),
+        Node::Compare { left, by, right } => {
+            compare(value(left, property), *by, value(right, property))
+        }
         Node::Between { value: between, low, high } => {
             let between = value(between, property);
             let above = compare(between, Comparison::GreaterOrEqual, value(low, property));
             both(above, compare(between, Comparison::LessOrEqual, value(high, property)))
         }
-        Node::In { property: name, values } => property(name).map(|found| values.iter().any(|wanted| wanted == found)),
+        Node::In { property: name, values } => {
+            property(name).map(|found| values.iter().any(|wanted| wanted == found))
+        }
         Node::IsNull(name) => Some(property(name).is_none()),
         Node::Itself(operand) => match value(operand, property) {
             Value::Null => None,
@@ -42,7 +49,11 @@ pub(super) fn node<'a>(condition: &'a Node, property: &impl Fn(&str) -> Option<&
 }
 
 /// `end` if one of the parts is, else NULL if one of them is, else the opposite.
-fn unless<'a>(end: bool, parts: &'a [Node], property: &impl Fn(&str) -> Option<&'a str>) -> Option<bool> {
+fn unless<'a>(
+    end: bool,
+    parts: &'a [Node],
+    property: &impl Fn(&str) -> Option<&'a str>,
+) -> Option<bool> {
     let mut result = Some(!end);
     for part in parts {
         match node(part, property) {
@@ -90,10 +101,11 @@ fn compare(left: Value<'_>, by: Comparison, right: Value<'_>) -> Option<bool> {
 
 fn equal(left: Value<'_>, right: Value<'_>) -> bool {
     match (left, right) {
-        (Value::Text(left) | Value::Loose(left), Value::Text(right)) | (Value::Text(left), Value::Loose(right)) => {
-            left == right
+        (Value::Text(left) | Value::Loose(left), Value::Text(right))
+        | (Value::Text(left), Value::Loose(right)) => left == right,
+        (Value::Loose(one), Value::Loose(other)) => {
+            one == other || order(left, right) == Some(Ordering::Equal)
         }
-        (Value::Loose(one), Value::Loose(other)) => one == other || order(left, right) == Some(Ordering::Equal),
         (Value::Flag(left), Value::Flag(right)) => left == right,
         (Value::Flag(flag), Value::Loose(text)) | (Value::Loose(text), Value::Flag(flag)) => {
             flag_of(text) == Some(flag)
@@ -117,7 +129,10 @@ enum Number {
 }
 
 impl Number {
-    #[allow(clippy::cast_precision_loss, reason = "a fraction is compared with the nearest number, as everywhere")]
+    #[allow(
+        clippy::cast_precision_loss,
+        reason = "a fraction is compared with the nearest number, as everywhere"
+    )]
     fn real(self) -> f64 {
         match self {
             Self::Integer(number) => number as f64,
@@ -134,7 +149,8 @@ fn number(value: Value<'_>) -> Option<Number> {
         Value::Loose(text) if text.len() > NUMBER_BYTES_MAX => None,
         Value::Loose(text) => {
             let text = text.trim();
-            let real = || text.parse::<f64>().ok().filter(|number| number.is_finite()).map(Number::Real);
+            let real =
+                || text.parse::<f64>().ok().filter(|number| number.is_finite()).map(Number::Real);
             text.parse::<i64>().ok().map(Number::Integer).or_else(real)
         }
         Value::Null | Value::Text(_) | Value::Flag(_) => None,

@@ -92,7 +92,9 @@ impl Node {
             all.len()
         };
         match self {
-            Self::Any(parts) | Self::All(parts) => parts.iter().map(|part| part.collect(names)).sum(),
+            Self::Any(parts) | Self::All(parts) => {
+                parts.iter().map(|part| part.collect(names)).sum()
+            }
             Self::Not(part) => part.collect(names),
             Self::Compare { left, right, .. } => operands(&[left, right]),
             Self::Between { value, low, high } => operands(&[value, low, high]),

@@ -1,7 +1,9 @@
 //! Reads an expression. Words are read in any case, as SQL does; names of properties and texts are not.
 
 use winnow::ascii::multispace0;
-use winnow::combinator::{alt, cut_err, delimited, eof, not, opt, preceded, repeat, separated, terminated};
+use winnow::combinator::{
+    alt, cut_err, delimited, eof, not, opt, preceded, repeat, separated, terminated,
+};
 use winnow::error::{AddContext, ContextError, ErrMode, ModalResult, StrContext, StrContextValue};
 use winnow::stream::Stream;
 use winnow::token::{literal, one_of, take_while};
@@ -39,14 +41,20 @@ pub(super) fn condition(expression: &str) -> Result<Node, FilterError> {
     }
     let whole = |input: &mut Input<'_>| any_of(input, DEPTH_MAX);
     let end = expecting(eof, "an operator, AND, OR or the end");
-    terminated(preceded(multispace0, whole), cut_err(end)).parse(LocatingSlice::new(expression)).map_err(|error| {
-        let expected = error.inner().context().find_map(|context| match context {
-            StrContext::Expected(value) => Some(value.to_string()),
-            _ => None,
-        });
-        let at = expression.get(..error.offset()).map_or(0, |before| before.chars().count()) + 1;
-        FilterError::Syntax { at, expected: expected.unwrap_or_else(|| "a condition".to_owned()) }
-    })
+    terminated(preceded(multispace0, whole), cut_err(end))
+        .parse(LocatingSlice::new(expression))
+        .map_err(|error| {
+            let expected = error.inner().context().find_map(|context| match context {
+                StrContext::Expected(value) => Some(value.to_string()),
+                _ => None,
+            });
+            let at =
+                expression.get(..error.offset()).map_or(0, |before| before.chars().count()) + 1;
+            FilterError::Syntax {
+                at,
+                expected: expected.unwrap_or_else(|| "a condition".to_owned()),
+            }
+        })
 }
 
 /// Says what was expected where `parser` finds something else.
@@ -73,7 +81,8 @@ fn joined<'a>(
     many: impl FnOnce(Vec<Node>) -> Node,
 ) -> ModalResult<Node> {
     let first = part(input)?;
-    let mut parts: Vec<Node> = repeat(0.., preceded(word(by), cut_err(&mut part))).parse_next(input)?;
+    let mut parts: Vec<Node> =
+        repeat(0.., preceded(word(by), cut_err(&mut part))).parse_next(input)?;
     if parts.is_empty() {
         return Ok(first);
     }
@@ -86,13 +95,17 @@ fn negated(input: &mut Input<'_>, depth: usize) -> ModalResult<Node> {
         return simple(input, depth);
     }
     let deeper = below(input, depth)?;
-    cut_err(|input: &mut Input<'_>| negated(input, deeper)).map(|part| Node::Not(Box::new(part))).parse_next(input)
+    cut_err(|input: &mut Input<'_>| negated(input, deeper))
+        .map(|part| Node::Not(Box::new(part)))
+        .parse_next(input)
 }
 
 /// The depth within; an error when there is none left.
 fn below(input: &mut Input<'_>, depth: usize) -> ModalResult<usize> {
     depth.checked_sub(1).ok_or_else(|| {
-        let context = StrContext::Expected(StrContextValue::Description("fewer conditions within each other"));
+        let context = StrContext::Expected(StrContextValue::Description(
+            "fewer conditions within each other",
+        ));
         ErrMode::Cut(ContextError::new().add_context(input, &input.checkpoint(), context))
     })
 }
@@ -101,16 +114,21 @@ fn simple(input: &mut Input<'_>, depth: usize) -> ModalResult<Node> {
     if opt(symbol("(")).parse_next(input)?.is_some() {
         let deeper = below(input, depth)?;
         let within = |input: &mut Input<'_>| any_of(input, deeper);
-        return cut_err(terminated(within, expecting(symbol(")"), "an operator, AND, OR or )"))).parse_next(input);
+        return cut_err(terminated(within, expecting(symbol(")"), "an operator, AND, OR or )")))
+            .parse_next(input);
     }
-    let left = expecting(operand, "a property, a text, a number, TRUE, FALSE, NOT or (").parse_next(input)?;
+    let left = expecting(operand, "a property, a text, a number, TRUE, FALSE, NOT or (")
+        .parse_next(input)?;
     if let Some(by) = opt(comparison).parse_next(input)? {
         let right = if matches!(by, Comparison::Equal | Comparison::NotEqual) {
-            cut_err(expecting(operand, "a property, a text, a number, TRUE or FALSE")).parse_next(input)?
+            cut_err(expecting(operand, "a property, a text, a number, TRUE or FALSE"))
+                .parse_next(input)?
         } else if is_ordered(&left) {
-            cut_err(expecting(operand.verify(is_ordered), "a property or a number")).parse_next(input)?
+            cut_err(expecting(operand.verify(is_ordered), "a property or a number"))
+                .parse_next(input)?
         } else {
-            return cut_err(expecting(not_there, "= or <> after a text or a boolean")).parse_next(input);
+            return cut_err(expecting(not_there, "= or <> after a text or a boolean"))
+                .parse_next(input);
         };
         return Ok(Node::Compare { left, by, right });
     }
@@ -201,8 +219,10 @@ fn number(input: &mut Input<'_>) -> ModalResult<Operand> {
     ));
     // 5L is how Java writes a long.
     let (written, _) =
-        terminated((written, opt(one_of(['l', 'L']))), (not(one_of(is_in_name)), multispace0)).parse_next(input)?;
-    let real = || written.parse::<f64>().ok().filter(|number| number.is_finite()).map(Operand::Real);
+        terminated((written, opt(one_of(['l', 'L']))), (not(one_of(is_in_name)), multispace0))
+            .parse_next(input)?;
+    let real =
+        || written.parse::<f64>().ok().filter(|number| number.is_finite()).map(Operand::Real);
     written
         .parse::<i64>()
         .ok()
@@ -213,7 +233,8 @@ fn number(input: &mut Input<'_>) -> ModalResult<Operand> {
 
 fn name(input: &mut Input<'_>) -> ModalResult<String> {
     let whole = (one_of(begins_name), take_while(0.., is_in_name)).take();
-    let property = whole.verify(|name: &str| !WORDS.iter().any(|word| word.eq_ignore_ascii_case(name)));
+    let property =
+        whole.verify(|name: &str| !WORDS.iter().any(|word| word.eq_ignore_ascii_case(name)));
     terminated(property, multispace0).map(str::to_owned).parse_next(input)
 }
 
@@ -227,7 +248,8 @@ fn is_in_name(c: char) -> bool {
 
 /// A word of the language, and the space after it.
 fn word<'a>(word: &'static str) -> impl Parser<Input<'a>, &'a str, ErrMode<ContextError>> {
-    let whole = take_while(1.., is_in_name).verify(move |found: &str| found.eq_ignore_ascii_case(word));
+    let whole =
+        take_while(1.., is_in_name).verify(move |found: &str| found.eq_ignore_ascii_case(word));
     terminated(whole, multispace0)
 }
 

@@ -31,7 +31,8 @@ pub fn decode_batch(mut body: Bytes) -> Result<Vec<BatchItem>, MessageError> {
 /// Magic and checksum of an item are 0 and mean nothing.
 fn decode_item(batch: &mut Bytes) -> Result<BatchItem, MessageError> {
     let value = batch.try_get_i32().map_err(|_| MessageError::Truncated("size"))?;
-    let stated = usize::try_from(value).map_err(|_| MessageError::BadNumber { field: "size", value })?;
+    let stated =
+        usize::try_from(value).map_err(|_| MessageError::BadNumber { field: "size", value })?;
     let rest = stated.checked_sub(4).ok_or(MessageError::BadNumber { field: "size", value })?;
     let mut item = take(batch, rest, "bytes")?;
     take(&mut item, 8, "checksum")?;
@@ -43,7 +44,8 @@ fn decode_item(batch: &mut Bytes) -> Result<BatchItem, MessageError> {
     if !item.is_empty() {
         return Err(MessageError::SizeMismatch { stated, found: stated - item.len() });
     }
-    let properties = std::str::from_utf8(&properties).map_err(|_| MessageError::NotUtf8("properties"))?;
+    let properties =
+        std::str::from_utf8(&properties).map_err(|_| MessageError::NotUtf8("properties"))?;
     Ok(BatchItem { flag, body, properties: properties.to_owned() })
 }
 
@@ -70,7 +72,11 @@ pub fn encode_batch(items: &[BatchItem]) -> Result<Bytes, MessageError> {
             return Err(MessageError::TooLong { field: "body", len: body, max });
         }
         if properties > MAX_PROPERTIES {
-            return Err(MessageError::TooLong { field: "properties", len: properties, max: MAX_PROPERTIES });
+            return Err(MessageError::TooLong {
+                field: "properties",
+                len: properties,
+                max: MAX_PROPERTIES,
+            });
         }
         out.put_u32((FIXED + body + properties) as u32);
         out.put_u64(0);

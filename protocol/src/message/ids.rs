@@ -3,7 +3,8 @@ use std::net::{IpAddr, SocketAddr};
 
 /// `String.hashCode` of Java, which consume queues keep of a tag.
 pub fn java_hash(text: &str) -> i32 {
-    text.encode_utf16().fold(0, |hash: i32, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)))
+    text.encode_utf16()
+        .fold(0, |hash: i32, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)))
 }
 
 /// The id that tells where a message lies: address, port and physical offset in upper-case hexadecimal digits, 32 for IPv4
@@ -67,7 +68,8 @@ mod tests {
 
     #[test]
     fn hosts() {
-        for text in ["127.0.0.2:22435", "0.0.0.0:0", "255.255.255.255:65535", "[2001:db8::1]:65535"] {
+        for text in ["127.0.0.2:22435", "0.0.0.0:0", "255.255.255.255:65535", "[2001:db8::1]:65535"]
+        {
             assert_eq!(text.parse().map(host_text).as_deref(), Ok(text));
         }
     }
@@ -76,12 +78,17 @@ mod tests {
     fn offset_ids() {
         let id = |host: &str, offset| host.parse().map(|host| offset_msg_id(host, offset));
         assert_eq!(id("127.0.0.2:22435", 0).as_deref(), Ok("7F000002000057A30000000000000000"));
-        assert_eq!(id("10.1.2.255:10911", 0x0123_4567_89AB_CDEF).as_deref(), Ok("0A0102FF00002A9F0123456789ABCDEF"));
+        assert_eq!(
+            id("10.1.2.255:10911", 0x0123_4567_89AB_CDEF).as_deref(),
+            Ok("0A0102FF00002A9F0123456789ABCDEF")
+        );
         assert_eq!(
             id("[2001:db8::1]:65535", 1).as_deref(),
             Ok("20010DB80000000000000000000000010000FFFF0000000000000001")
         );
-        for (host, offset) in [("10.1.2.255:10911", i64::MAX), ("[::1]:1", 0), ("10.1.2.255:10911", -1)] {
+        for (host, offset) in
+            [("10.1.2.255:10911", i64::MAX), ("[::1]:1", 0), ("10.1.2.255:10911", -1)]
+        {
             assert_eq!(id(host, offset).ok().and_then(|id| offset_of_msg_id(&id)), Some(offset));
         }
         for none in [

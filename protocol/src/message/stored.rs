@@ -125,7 +125,8 @@ impl StoredMessage {
             return Err(MessageError::BodyChecksum);
         }
         let topic = buf.get(layout.topic.0..layout.topic.1).unwrap_or_default();
-        let topic = std::str::from_utf8(topic).map_err(|_| MessageError::NotUtf8("topic"))?.to_owned();
+        let topic =
+            std::str::from_utf8(topic).map_err(|_| MessageError::NotUtf8("topic"))?.to_owned();
         let properties = buf.get(layout.properties.0..layout.properties.1).unwrap_or_default();
         let properties = String::from_utf8_lossy(properties).into_owned();
         buf.advance(layout.total);
@@ -246,7 +247,12 @@ impl Layout {
 }
 
 /// Start and end of a part that has its length, a signed number of `width` bytes, in front of it.
-fn sized(bytes: &[u8], at: usize, width: usize, field: &'static str) -> Result<(usize, usize), MessageError> {
+fn sized(
+    bytes: &[u8],
+    at: usize,
+    width: usize,
+    field: &'static str,
+) -> Result<(usize, usize), MessageError> {
     let start = at + width;
     let len = match *bytes.get(at..start).ok_or(MessageError::Truncated(field))? {
         [a] => i32::from(a as i8),
@@ -286,9 +292,13 @@ fn put_host(host: SocketAddr, out: &mut BytesMut) {
 
 /// The layout has made sure that the bytes are there.
 fn get_host(at: &mut Bytes, v6: bool) -> Result<SocketAddr, MessageError> {
-    let ip: IpAddr =
-        if v6 { Ipv6Addr::from_bits(at.get_u128()).into() } else { Ipv4Addr::from_bits(at.get_u32()).into() };
+    let ip: IpAddr = if v6 {
+        Ipv6Addr::from_bits(at.get_u128()).into()
+    } else {
+        Ipv4Addr::from_bits(at.get_u32()).into()
+    };
     let value = at.get_i32();
-    let port = u16::try_from(value).map_err(|_| MessageError::BadNumber { field: "port", value })?;
+    let port =
+        u16::try_from(value).map_err(|_| MessageError::BadNumber { field: "port", value })?;
     Ok(SocketAddr::new(ip, port))
 }

@@ -19,7 +19,8 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) {
     let remark = command.remark.as_deref().unwrap_or_default();
     out.put_u32(remark.len() as u32);
     out.put_slice(remark.as_bytes());
-    let section: usize = command.ext.iter().map(|(name, value)| 2 + name.len() + 4 + value.len()).sum();
+    let section: usize =
+        command.ext.iter().map(|(name, value)| 2 + name.len() + 4 + value.len()).sum();
     out.put_u32(section as u32);
     for (name, value) in command.ext.iter() {
         out.put_u16(name.len() as u16);
@@ -61,7 +62,8 @@ fn fields(section: &[u8]) -> Result<ExtFields, FrameError> {
     let mut ext = ExtFields::with_capacity(section.len());
     while !at.0.is_empty() {
         let name_len = i16::from_be_bytes(at.array("field name length")?);
-        let name_len = usize::try_from(name_len).map_err(|_| FrameError::Binary("field name length"))?;
+        let name_len =
+            usize::try_from(name_len).map_err(|_| FrameError::Binary("field name length"))?;
         let name = utf8(at.take(name_len, "field name")?, "field name")?;
         let value = at.text("field value")?;
         ext.set(name, value);

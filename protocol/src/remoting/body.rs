@@ -79,8 +79,13 @@ fn quote_numeric_keys(text: &[u8]) -> Cow<'_, [u8]> {
         match byte {
             b'"' => at = string_end(text, at),
             b'{' | b',' => {
-                let start = at + text.iter().skip(at).take_while(|b| b.is_ascii_whitespace()).count();
-                let digits = text.iter().skip(start).take_while(|b| b.is_ascii_digit() || **b == b'-').count();
+                let start =
+                    at + text.iter().skip(at).take_while(|b| b.is_ascii_whitespace()).count();
+                let digits = text
+                    .iter()
+                    .skip(start)
+                    .take_while(|b| b.is_ascii_digit() || **b == b'-')
+                    .count();
                 let end = start + digits;
                 let colon = text.iter().skip(end).find(|b| !b.is_ascii_whitespace());
                 if digits > 0 && colon == Some(&b':') {
@@ -124,8 +129,13 @@ mod tests {
 
     #[test]
     fn only_bare_numeric_keys_are_quoted() {
-        assert_eq!(quoted(r#"{0:"a", 12 : "b",-1:{7:[1,2]}}"#), r#"{"0":"a", "12" : "b","-1":{"7":[1,2]}}"#);
-        for standard in [r#"{"0":"{1:2}","a\"{1:":[1,2,{"x":3}]}"#, "[1,2,3]", "", "{", "{1", "\"", "\"\\"] {
+        assert_eq!(
+            quoted(r#"{0:"a", 12 : "b",-1:{7:[1,2]}}"#),
+            r#"{"0":"a", "12" : "b","-1":{"7":[1,2]}}"#
+        );
+        for standard in
+            [r#"{"0":"{1:2}","a\"{1:":[1,2,{"x":3}]}"#, "[1,2,3]", "", "{", "{1", "\"", "\"\\"]
+        {
             assert_eq!(quoted(standard), standard);
             assert!(matches!(quote_numeric_keys(standard.as_bytes()), Cow::Borrowed(_)));
         }

@@ -25,8 +25,15 @@ pub enum ChangedBy {
 
 impl ChangedBy {
     /// All of them.
-    pub const ALL: [Self; 7] =
-        [Self::Unknown, Self::Renewal, Self::Client, Self::Return, Self::Operator, Self::Broker, Self::Extension];
+    pub const ALL: [Self; 7] = [
+        Self::Unknown,
+        Self::Renewal,
+        Self::Client,
+        Self::Return,
+        Self::Operator,
+        Self::Broker,
+        Self::Extension,
+    ];
 
     /// As requests and answers have it; nothing for [`Self::Unknown`].
     #[must_use]

@@ -25,7 +25,8 @@ pub fn canonical(code: i32) -> i32 {
     const BEYOND_16_BITS: i32 = 200_000;
     const FIRST: i32 = BEYOND_16_BITS as i16 as i32;
     let whole = code.wrapping_sub(FIRST).wrapping_add(BEYOND_16_BITS);
-    let known = (FIRST..FIRST + 1000).contains(&code) && (request::name(whole).is_some() || own::name(whole).is_some());
+    let known = (FIRST..FIRST + 1000).contains(&code)
+        && (request::name(whole).is_some() || own::name(whole).is_some());
     if known { whole } else { code }
 }
 

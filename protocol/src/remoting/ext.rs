@@ -103,14 +103,18 @@ impl ExtFields {
             s.name_len == name.len()
                 && (name.is_empty()
                     || text.get(s.start) == name.first()
-                        && (name.len() == 1 || text.get(s.start..s.start + s.name_len) == Some(name)))
+                        && (name.len() == 1
+                            || text.get(s.start..s.start + s.name_len) == Some(name)))
         })
     }
 
     fn pair(&self, at: usize) -> Option<(&str, &str)> {
         let s = self.spans.get(at)?;
         let value_start = s.start + s.name_len;
-        Some((self.text.get(s.start..value_start)?, self.text.get(value_start..value_start + s.value_len)?))
+        Some((
+            self.text.get(s.start..value_start)?,
+            self.text.get(value_start..value_start + s.value_len)?,
+        ))
     }
 }
 

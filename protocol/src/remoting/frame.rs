@@ -104,7 +104,12 @@ pub fn encode_head(command: &Command, out: &mut BytesMut) {
     let mut header = out.len() - start - LENGTH_FIELD - TYPE_FIELD;
     if header > MAX_HEADER {
         out.truncate(start + LENGTH_FIELD + TYPE_FIELD);
-        let bare = Command { remark: None, ext: Default::default(), body: Bytes::new(), ..command.clone() };
+        let bare = Command {
+            remark: None,
+            ext: Default::default(),
+            body: Bytes::new(),
+            ..command.clone()
+        };
         kind = write_header(&bare, out);
         header = out.len() - start - LENGTH_FIELD - TYPE_FIELD;
     }

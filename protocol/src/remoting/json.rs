@@ -170,7 +170,10 @@ impl<'de> Visitor<'de> for HeadSeed<'_> {
                 Key::Remark => command.remark = map.next_value()?,
                 Key::Ext => {
                     command.ext = ExtFields::with_capacity(self.capacity);
-                    map.next_value_seed(ExtSeed { ext: &mut command.ext, too_many: &mut *self.too_many })?;
+                    map.next_value_seed(ExtSeed {
+                        ext: &mut command.ext,
+                        too_many: &mut *self.too_many,
+                    })?;
                 }
                 Key::Unknown => {
                     map.next_value::<IgnoredAny>()?;

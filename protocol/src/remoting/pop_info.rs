@@ -181,8 +181,13 @@ mod tests {
 
     #[test]
     fn malformed_entries_are_named() {
-        for bad in ["0 0", "0 0 1 2", "3 0 1", "0 x 1", "0 0 1,", "0 0 99999999999999999999", "0  0 1"] {
-            assert_eq!(decode_msg_offsets(&format!("0 0 1;{bad}")), Err(PopInfoError(bad.to_owned())));
+        for bad in
+            ["0 0", "0 0 1 2", "3 0 1", "0 x 1", "0 0 1,", "0 0 99999999999999999999", "0  0 1"]
+        {
+            assert_eq!(
+                decode_msg_offsets(&format!("0 0 1;{bad}")),
+                Err(PopInfoError(bad.to_owned()))
+            );
         }
         assert!(decode_start_offsets("0 0 1,2").is_err());
         assert!(decode_order_counts("0 qo1 1").is_err());

@@ -25,7 +25,11 @@ pub struct MessageQueue {
 ///
 /// # Errors
 /// A value that cannot be written as JSON.
-pub fn write<V: Serialize>(name: &str, rows: &[(MessageQueue, V)], more: &[(&str, &str)]) -> Result<String, BodyError> {
+pub fn write<V: Serialize>(
+    name: &str,
+    rows: &[(MessageQueue, V)],
+    more: &[(&str, &str)],
+) -> Result<String, BodyError> {
     let mut out = String::from("{");
     for (name, value) in more {
         out.push_str(&format!("\"{name}\":{value},"));
@@ -47,8 +51,12 @@ pub fn write<V: Serialize>(name: &str, rows: &[(MessageQueue, V)], more: &[(&str
 ///
 /// # Errors
 /// The body is neither JSON nor what upstream writes in its place, or a value is of another type.
-pub fn read<V: DeserializeOwned>(name: &str, body: &[u8]) -> Result<Vec<(MessageQueue, V)>, BodyError> {
-    let mut fields: BTreeMap<String, serde_json::Value> = serde_json::from_slice(&quote_object_keys(body))?;
+pub fn read<V: DeserializeOwned>(
+    name: &str,
+    body: &[u8],
+) -> Result<Vec<(MessageQueue, V)>, BodyError> {
+    let mut fields: BTreeMap<String, serde_json::Value> =
+        serde_json::from_slice(&quote_object_keys(body))?;
     let Some(table) = fields.remove(name) else { return Ok(Vec::new()) };
     let table: BTreeMap<String, V> = serde_json::from_value(table)?;
     let row = |(key, value): (String, V)| Ok((serde_json::from_str::<MessageQueue>(&key)?, value));
@@ -126,7 +134,11 @@ mod tests {
 
     #[test]
     fn is_written_as_upstream_writes_it() {
-        let text = write("offsetTable", &[(queue("t", 0), 7), (queue("t", 1), -1)], &[("consumeTps", "0.0")]);
+        let text = write(
+            "offsetTable",
+            &[(queue("t", 0), 7), (queue("t", 1), -1)],
+            &[("consumeTps", "0.0")],
+        );
         let expected = r#"{"consumeTps":0.0,"offsetTable":{{"brokerName":"b","queueId":0,"topic":"t"}:7,{"brokerName":"b","queueId":1,"topic":"t"}:-1}}"#;
         assert_eq!(text.ok().as_deref(), Some(expected));
     }
@@ -145,7 +157,16 @@ mod tests {
 
     #[test]
     fn anything_else_is_refused_without_harm() {
-        for text in ["", "{", "{{", "{{}:", "{\"x\":{{\"a", "{\"x\":{{}:1}", "[]", "{\"x\":{{\"queueId\":\"a\"}:1}}"] {
+        for text in [
+            "",
+            "{",
+            "{{",
+            "{{}:",
+            "{\"x\":{{\"a",
+            "{\"x\":{{}:1}",
+            "[]",
+            "{\"x\":{{\"queueId\":\"a\"}:1}}",
+        ] {
             assert!(read::<i32>("x", text.as_bytes()).is_err(), "{text}");
         }
     }

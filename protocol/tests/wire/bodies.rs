@@ -24,22 +24,34 @@ fn a_route_with_and_without_quotes() {
     let broker = &route.broker_datas[0];
     assert_eq!(broker.broker_addrs[&0], "h:1");
     assert_eq!(broker.broker_addrs[&12], "{1:2}", "text that looks like a key stays");
-    assert_eq!((route.queue_datas[0].read_queue_nums, route.queue_datas[0].write_queue_nums), (8, 4));
+    assert_eq!(
+        (route.queue_datas[0].read_queue_nums, route.queue_datas[0].write_queue_nums),
+        (8, 4)
+    );
     // Written with quotes and without nulls, the table old clients want included.
     assert_eq!(text(&route), serde_json::from_slice::<serde_json::Value>(with).unwrap());
 }
 
 #[test]
 fn missing_unknown_and_null() {
-    let config =
-        TopicConfig::from_json(br#"{"topicName":"t","attributes":null,"mappingDetail":null,"later":{"x":[1]}}"#)
-            .unwrap();
+    let config = TopicConfig::from_json(
+        br#"{"topicName":"t","attributes":null,"mappingDetail":null,"later":{"x":[1]}}"#,
+    )
+    .unwrap();
     assert_eq!(config, TopicConfig { topic_name: "t".to_owned(), ..Default::default() });
-    assert_eq!((config.perm, config.read_queue_nums, config.topic_filter_type.as_str()), (6, 16, "SINGLE_TAG"));
+    assert_eq!(
+        (config.perm, config.read_queue_nums, config.topic_filter_type.as_str()),
+        (6, 16, "SINGLE_TAG")
+    );
 
-    let group = SubscriptionGroupConfig::from_json(br#"{"groupName":"g","consumeMessageOrderly":true}"#).unwrap();
+    let group =
+        SubscriptionGroupConfig::from_json(br#"{"groupName":"g","consumeMessageOrderly":true}"#)
+            .unwrap();
     assert!(group.consume_enable && group.consume_message_orderly && group.consume_from_min_enable);
-    assert_eq!((group.retry_max_times, group.consume_timeout_minute, group.retry_queue_nums), (16, 15, 1));
+    assert_eq!(
+        (group.retry_max_times, group.consume_timeout_minute, group.retry_queue_nums),
+        (16, 15, 1)
+    );
     assert_eq!(group.group_retry_policy.kind, GroupRetryPolicyType::Customized);
 
     assert_eq!(TopicRouteData::from_json(b"{}").unwrap(), TopicRouteData::default());
@@ -47,7 +59,15 @@ fn missing_unknown_and_null() {
 
 #[test]
 fn what_is_not_the_json_expected() {
-    for bad in ["", "null", "[]", "{", r#"{"queueDatas":{}}"#, r#"{"queueDatas":[{"perm":"x"}]}"#, "{0:1}x"] {
+    for bad in [
+        "",
+        "null",
+        "[]",
+        "{",
+        r#"{"queueDatas":{}}"#,
+        r#"{"queueDatas":[{"perm":"x"}]}"#,
+        "{0:1}x",
+    ] {
         assert!(TopicRouteData::from_json(bad.as_bytes()).is_err(), "{bad}");
     }
     assert!(HeartbeatData::from_json(b"{\"clientID\":\"\xFF\"}").is_err());
@@ -76,12 +96,19 @@ fn what_is_left_is_said_in_full() {
 
 #[test]
 fn retry_policies() {
-    let custom =
-        GroupRetryPolicy::from_json(br#"{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[1000,2000]}}"#).unwrap();
+    let custom = GroupRetryPolicy::from_json(
+        br#"{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[1000,2000]}}"#,
+    )
+    .unwrap();
     assert_eq!(custom.customized_retry_policy.as_ref().unwrap().next, [1_000, 2_000]);
-    assert_eq!(text(&custom), json!({"type": "CUSTOMIZED", "customizedRetryPolicy": {"next": [1000, 2000]}}));
-    let exponential =
-        GroupRetryPolicy::from_json(br#"{"type":"EXPONENTIAL","exponentialRetryPolicy":{"initial":1}}"#).unwrap();
+    assert_eq!(
+        text(&custom),
+        json!({"type": "CUSTOMIZED", "customizedRetryPolicy": {"next": [1000, 2000]}})
+    );
+    let exponential = GroupRetryPolicy::from_json(
+        br#"{"type":"EXPONENTIAL","exponentialRetryPolicy":{"initial":1}}"#,
+    )
+    .unwrap();
     assert_eq!(exponential.kind, GroupRetryPolicyType::Exponential);
     let expected = ExponentialRetryPolicy { initial: 1, max: 7_200_000, multiplier: 2 };
     assert_eq!(exponential.exponential_retry_policy, Some(expected));
@@ -150,16 +177,26 @@ fn batch_changes() {
             {"consumerGroup": "", "topic": "", "queueId": 1, "extraInfo": handle, "offset": 77, "invisibleTime": 30000, "liteTopic": "l", "suspend": true},
         ]})
     );
-    let odd = BatchChangeInvisibleBody::from_json(br#"{"entries":[null,{"topic":null,"offset":5}]}"#).unwrap();
+    let odd =
+        BatchChangeInvisibleBody::from_json(br#"{"entries":[null,{"topic":null,"offset":5}]}"#)
+            .unwrap();
     assert_eq!(odd.entries[0], BatchChangeInvisibleEntry::default());
     assert_eq!(odd.entries[1].offset, 5);
     for none in ["{}", r#"{"entries":null}"#, r#"{"entries":[]}"#] {
         assert!(BatchChangeInvisibleBody::from_json(none.as_bytes()).unwrap().entries.is_empty());
     }
     let result = BatchChangeInvisibleResult {
-        entries: vec![BatchChangeInvisibleResultEntry { code: 208, pop_time: 1, invisible_time: 2, revive_qid: 3 }],
+        entries: vec![BatchChangeInvisibleResultEntry {
+            code: 208,
+            pop_time: 1,
+            invisible_time: 2,
+            revive_qid: 3,
+        }],
     };
-    assert_eq!(text(&result), json!({"entries": [{"code": 208, "popTime": 1, "invisibleTime": 2, "reviveQid": 3}]}));
+    assert_eq!(
+        text(&result),
+        json!({"entries": [{"code": 208, "popTime": 1, "invisibleTime": 2, "reviveQid": 3}]})
+    );
     let codes = EntryCodes { entries: vec![EntryCode { code: 0 }, EntryCode { code: 208 }] };
     assert_eq!(text(&codes), json!({"entries": [{"code": 0}, {"code": 208}]}));
 }

@@ -10,7 +10,12 @@ fn table() -> Value {
 fn rows(table: &Value, section: &str) -> Vec<(String, i32)> {
     let rows = table[section].as_array().unwrap().iter();
     let mut rows: Vec<_> = rows
-        .map(|r| (r["name"].as_str().unwrap().to_owned(), i32::try_from(r["code"].as_i64().unwrap()).unwrap()))
+        .map(|r| {
+            (
+                r["name"].as_str().unwrap().to_owned(),
+                i32::try_from(r["code"].as_i64().unwrap()).unwrap(),
+            )
+        })
         .collect();
     rows.sort_by_key(|(_, code)| *code);
     rows

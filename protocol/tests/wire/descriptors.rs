@@ -39,7 +39,10 @@ fn expected() -> Facts {
     for m in list(&table, "messages") {
         facts.insert(format!("{} message {}", text(m, "file"), text(m, "full_name")));
         for f in list(m, "fields") {
-            let map = f.get("map").map(|m| format!("<{},{}>", text(m, "key"), text(m, "value"))).unwrap_or_default();
+            let map = f
+                .get("map")
+                .map(|m| format!("<{},{}>", text(m, "key"), text(m, "value")))
+                .unwrap_or_default();
             facts.insert(format!(
                 "field {} {}={} json={} {} {} type={} oneof={}{map}",
                 text(m, "full_name"),
@@ -95,7 +98,8 @@ fn value_type(field: &FieldDescriptorProto) -> String {
 
 fn field_fact(message: &DescriptorProto, full_name: &str, field: &FieldDescriptorProto) -> String {
     let entry = message.nested_type.iter().find(|n| {
-        n.options.as_ref().is_some_and(|o| o.map_entry()) && field.type_name() == format!(".{full_name}.{}", n.name())
+        n.options.as_ref().is_some_and(|o| o.map_entry())
+            && field.type_name() == format!(".{full_name}.{}", n.name())
     });
     let (mut label, mut map, mut oneof) = ("singular", String::new(), "");
     if let Some(entry) = entry {

@@ -4,14 +4,16 @@ use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    Command, DEFAULT_MAX_FRAME, ExtFields, FrameError, Language, MAX_EXT_FIELDS, SerializeType, VERSION, decode,
-    encode, encode_head,
+    Command, DEFAULT_MAX_FRAME, ExtFields, FrameError, Language, MAX_EXT_FIELDS, SerializeType,
+    VERSION, decode, encode, encode_head,
 };
 
 fn frame(kind: u8, head: &[u8], body: &[u8]) -> BytesMut {
     let mut out = BytesMut::new();
     out.extend_from_slice(&u32::try_from(4 + head.len() + body.len()).unwrap().to_be_bytes());
-    out.extend_from_slice(&(u32::from(kind) << 24 | u32::try_from(head.len()).unwrap()).to_be_bytes());
+    out.extend_from_slice(
+        &(u32::from(kind) << 24 | u32::try_from(head.len()).unwrap()).to_be_bytes(),
+    );
     out.extend_from_slice(head);
     out.extend_from_slice(body);
     out
@@ -109,9 +111,15 @@ fn lengths_that_lie_are_refused_at_once() {
     assert_eq!(lie(&[0, 0xFF, 0xFF, 0xFC, 0]), Ok(None));
     assert!(lie(&[0, 0xFF, 0xFF, 0xFD, 0]).is_err());
     // Type and length of the header are judged before the frame is whole.
-    assert_eq!(lie(&[0, 0, 0, 9, 0, 0, 0, 6]), Err(FrameError::BadHeaderLength { header: 6, room: 5 }));
+    assert_eq!(
+        lie(&[0, 0, 0, 9, 0, 0, 0, 6]),
+        Err(FrameError::BadHeaderLength { header: 6, room: 5 })
+    );
     assert_eq!(lie(&[0, 0, 0, 9, 2, 0, 0, 5]), Err(FrameError::UnknownSerializeType(2)));
-    assert_eq!(lie(&[0x16, 3, 1, 0]), Err(FrameError::TooLarge { length: 0x1603_0104, limit: DEFAULT_MAX_FRAME }));
+    assert_eq!(
+        lie(&[0x16, 3, 1, 0]),
+        Err(FrameError::TooLarge { length: 0x1603_0104, limit: DEFAULT_MAX_FRAME })
+    );
 }
 
 #[test]
@@ -123,7 +131,8 @@ fn binary_lengths_that_lie() {
     let head = bytes(&good).split_off(8);
     // Offsets of: remark length, section length, name length, value length.
     for (at, width) in [(13, 4), (18, 4), (22, 2), (27, 4)] {
-        for lie in [[0xFF; 4], [0x7F, 0xFF, 0xFF, 0xFF], [0x80, 0, 0, 0], [0x00, 0x7F, 0xFF, 0xFF]] {
+        for lie in [[0xFF; 4], [0x7F, 0xFF, 0xFF, 0xFF], [0x80, 0, 0, 0], [0x00, 0x7F, 0xFF, 0xFF]]
+        {
             let mut bad = head.to_vec();
             bad[at..at + width].copy_from_slice(&lie[..width]);
             let read = decode(&mut frame(1, &bad, b""), DEFAULT_MAX_FRAME);
@@ -180,9 +189,16 @@ fn codes_that_a_binary_header_cuts_come_back() {
     pop.serialize = SerializeType::RocketMq;
     let written = bytes(&pop);
     assert_eq!(written[8..10], 3442i16.to_be_bytes());
-    assert_eq!(decode(&mut written.clone(), DEFAULT_MAX_FRAME).unwrap().unwrap().code, request::POP_MESSAGE);
+    assert_eq!(
+        decode(&mut written.clone(), DEFAULT_MAX_FRAME).unwrap().unwrap().code,
+        request::POP_MESSAGE
+    );
     let answer = Command::response(3442, "").reply_to(&pop);
-    assert_eq!(decode(&mut bytes(&answer), DEFAULT_MAX_FRAME).unwrap().unwrap().code, 3442, "only requests");
+    assert_eq!(
+        decode(&mut bytes(&answer), DEFAULT_MAX_FRAME).unwrap().unwrap().code,
+        3442,
+        "only requests"
+    );
 }
 
 #[test]
@@ -192,7 +208,10 @@ fn a_reply_takes_over_what_it_must() {
     asked.serialize = SerializeType::RocketMq;
     assert!(asked.is_oneway() && !asked.is_response());
     let reply = Command::response(response::SUCCESS, "").reply_to(&asked);
-    assert_eq!((reply.opaque, reply.serialize, reply.version), (5, SerializeType::RocketMq, VERSION));
+    assert_eq!(
+        (reply.opaque, reply.serialize, reply.version),
+        (5, SerializeType::RocketMq, VERSION)
+    );
     assert_eq!(reply.remark, None, "an empty remark is none");
     assert!(reply.is_response() && !reply.is_oneway());
 }

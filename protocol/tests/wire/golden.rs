@@ -28,7 +28,8 @@ fn index() -> serde_json::Map<String, Value> {
 
 fn frame(name: &str) -> Command {
     let mut bytes = BytesMut::from(&file(name)[..]);
-    let command = decode(&mut bytes, DEFAULT_MAX_FRAME).unwrap_or_else(|error| panic!("{name}: {error}"));
+    let command =
+        decode(&mut bytes, DEFAULT_MAX_FRAME).unwrap_or_else(|error| panic!("{name}: {error}"));
     assert!(bytes.is_empty(), "{name} is one frame");
     command.unwrap_or_else(|| panic!("{name} is not whole"))
 }
@@ -43,16 +44,23 @@ fn every_frame_reads_as_the_index_says() {
     for (name, expected) in index().iter().filter(|(_, e)| e.get("messages").is_none()) {
         let command = frame(name);
         let binary = expected["serialize"] == "ROCKETMQ";
-        assert_eq!(command.serialize, if binary { SerializeType::RocketMq } else { SerializeType::Json }, "{name}");
+        assert_eq!(
+            command.serialize,
+            if binary { SerializeType::RocketMq } else { SerializeType::Json },
+            "{name}"
+        );
         // The independent decoder does not restore cut codes.
         let code = if binary { i64::from(command.code as i16) } else { i64::from(command.code) };
         assert_eq!(code, number(&expected["code"]), "{name}");
         let language = &expected["language"];
-        let language = language
-            .as_str()
-            .map_or_else(|| Language::from_number(u8::try_from(number(language)).unwrap()), Language::from_name);
+        let language = language.as_str().map_or_else(
+            || Language::from_number(u8::try_from(number(language)).unwrap()),
+            Language::from_name,
+        );
         assert_eq!(command.language, language, "{name}");
-        for (ours, key) in [(command.version, "version"), (command.opaque, "opaque"), (command.flag, "flag")] {
+        for (ours, key) in
+            [(command.version, "version"), (command.opaque, "opaque"), (command.flag, "flag")]
+        {
             assert_eq!(i64::from(ours), number(&expected[key]), "{name} {key}");
         }
         assert_eq!(command.remark.as_deref(), expected["remark"].as_str(), "{name}");
@@ -60,15 +68,22 @@ fn every_frame_reads_as_the_index_says() {
         let fields: serde_json::Map<_, _> = command
             .ext
             .iter()
-            .map(|(n, v)| (n.to_owned(), if binary && v.is_empty() { Value::Null } else { v.into() }))
+            .map(|(n, v)| {
+                (n.to_owned(), if binary && v.is_empty() { Value::Null } else { v.into() })
+            })
             .collect();
         let theirs = expected["ext"].as_object().unwrap().clone();
-        let without_nulls = |map: serde_json::Map<String, Value>| -> serde_json::Map<String, Value> {
-            map.into_iter().filter(|(_, v)| !v.is_null() && (!binary || v != "")).collect()
-        };
+        let without_nulls =
+            |map: serde_json::Map<String, Value>| -> serde_json::Map<String, Value> {
+                map.into_iter().filter(|(_, v)| !v.is_null() && (!binary || v != "")).collect()
+            };
         assert_eq!(without_nulls(fields), without_nulls(theirs), "{name}");
         assert_eq!(command.body.len() as i64, number(&expected["body_bytes"]), "{name}");
-        assert_eq!(i64::from(crc32fast::hash(&command.body)), number(&expected["body_crc32"]), "{name}");
+        assert_eq!(
+            i64::from(crc32fast::hash(&command.body)),
+            number(&expected["body_crc32"]),
+            "{name}"
+        );
         frames += 1;
     }
     assert!(frames > 100, "only {frames} frames");
@@ -101,7 +116,8 @@ fn messages_read_as_the_index_says_and_are_written_to_the_same_bytes() {
     let mut messages = 0;
     for (name, expected) in index().iter().filter(|(_, e)| e.get("messages").is_some()) {
         let bytes = file(name);
-        let read = StoredMessage::decode_all(bytes.clone()).unwrap_or_else(|error| panic!("{name}: {error}"));
+        let read = StoredMessage::decode_all(bytes.clone())
+            .unwrap_or_else(|error| panic!("{name}: {error}"));
         let expected = expected["messages"].as_array().unwrap();
         assert_eq!(read.len(), expected.len(), "{name}");
         let mut out = BytesMut::new();
@@ -134,11 +150,19 @@ fn check_message(name: &str, ours: &StoredMessage, theirs: &Value) {
     assert_eq!(ours.born_host.to_string(), theirs["born_host"].as_str().unwrap(), "{name}");
     assert_eq!(ours.store_host.to_string(), theirs["store_host"].as_str().unwrap(), "{name}");
     assert_eq!(STANDARD.encode(&ours.body), theirs["body"].as_str().unwrap(), "{name}");
-    assert_eq!(STANDARD.encode(&ours.properties), theirs["properties_text"].as_str().unwrap(), "{name}");
+    assert_eq!(
+        STANDARD.encode(&ours.properties),
+        theirs["properties_text"].as_str().unwrap(),
+        "{name}"
+    );
     let table = theirs["properties"].as_object().unwrap();
     assert_eq!(properties::iter(&ours.properties).count(), table.len(), "{name}");
     for (property, value) in table {
-        assert_eq!(properties::get(&ours.properties, property), value.as_str(), "{name} {property}");
+        assert_eq!(
+            properties::get(&ours.properties, property),
+            value.as_str(),
+            "{name} {property}"
+        );
     }
 }
 
@@ -146,7 +170,10 @@ fn check_message(name: &str, ours: &StoredMessage, theirs: &Value) {
 fn a_pop_and_its_answer() {
     let ask: PopMessageRequestHeader = frame("json-pop-message.request.bin").header().unwrap();
     assert_eq!((ask.consumer_group.as_str(), ask.topic.as_str()), ("golden-group", "golden-trio"));
-    assert_eq!((ask.queue_id, ask.max_msg_nums, ask.invisible_time, ask.order), (-1, 3, 60_000, Some(false)));
+    assert_eq!(
+        (ask.queue_id, ask.max_msg_nums, ask.invisible_time, ask.order),
+        (-1, 3, 60_000, Some(false))
+    );
     // Apache's proxy leaves the time of birth to the broker.
     let proxy: PopMessageRequestHeader = frame("proxy-pop-message.request.bin").header().unwrap();
     assert_eq!((proxy.born_time, proxy.init_mode, proxy.max_msg_nums), (0, 1, 32));
@@ -154,28 +181,38 @@ fn a_pop_and_its_answer() {
     let answer = frame("json-pop-message.response.bin");
     let header: PopMessageResponseHeader = answer.header().unwrap();
     assert_eq!((header.invisible_time, header.rest_num, header.revive_qid), (60_000, 0, 2));
-    let starts = pop_info::decode_start_offsets(header.start_offset_info.as_deref().unwrap()).unwrap();
+    let starts =
+        pop_info::decode_start_offsets(header.start_offset_info.as_deref().unwrap()).unwrap();
     assert_eq!(starts, [pop_info::StartOffset { kind: TopicType::Normal, queue_id: 0, offset: 0 }]);
     let offsets = pop_info::decode_msg_offsets(header.msg_offset_info.as_deref().unwrap()).unwrap();
     let messages = StoredMessage::decode_all(answer.body).unwrap();
     assert_eq!(offsets[0].offsets, messages.iter().map(|m| m.queue_offset).collect::<Vec<_>>());
 
     // Nothing found: the lists are empty, not absent.
-    let none: PopMessageResponseHeader = frame("json-pop-message-none.response.bin").header().unwrap();
+    let none: PopMessageResponseHeader =
+        frame("json-pop-message-none.response.bin").header().unwrap();
     assert_eq!(none.start_offset_info.as_deref(), Some(""));
     assert_eq!(pop_info::decode_msg_offsets(none.msg_offset_info.as_deref().unwrap()), Ok(vec![]));
 }
 
 #[test]
 fn a_redelivered_message_has_its_handle_inside() {
-    let header: PopMessageResponseHeader = frame("json-pop-message-retry.response.bin").header().unwrap();
+    let header: PopMessageResponseHeader =
+        frame("json-pop-message-retry.response.bin").header().unwrap();
     let message = StoredMessage::decode(&mut file("message-ipv4-retry.bin")).unwrap();
-    let handle: ReceiptHandle = properties::get(&message.properties, properties::POP_CK).unwrap().parse().unwrap();
+    let handle: ReceiptHandle =
+        properties::get(&message.properties, properties::POP_CK).unwrap().parse().unwrap();
     assert_eq!((handle.pop_time, handle.revive_queue_id), (header.pop_time, header.revive_qid));
     assert_eq!((handle.topic_type, handle.commit_log_offset), (TopicType::RetryV1, None));
-    assert_eq!(handle.real_topic("golden-group", "golden-topic"), "%RETRY%golden-group_golden-topic");
+    assert_eq!(
+        handle.real_topic("golden-group", "golden-topic"),
+        "%RETRY%golden-group_golden-topic"
+    );
     assert_eq!(message.reconsume_times, 1);
-    assert!(properties::is_reserved(properties::POP_CK) && properties::is_reserved(properties::ORIGIN_GROUP));
+    assert!(
+        properties::is_reserved(properties::POP_CK)
+            && properties::is_reserved(properties::ORIGIN_GROUP)
+    );
 }
 
 #[test]
@@ -188,36 +225,52 @@ fn acks_and_changes() {
     assert_eq!((handle.offset, handle.commit_log_offset), (nine.offset, Some(3_764)));
     assert_eq!(handle.to_string(), nine.extra_info);
 
-    let change: ChangeInvisibleTimeRequestHeader = frame("proxy-change-invisible-time.request.bin").header().unwrap();
-    assert_eq!((change.invisible_time, change.suspend, change.lite_topic.as_deref()), (30_000, Some(false), Some("")));
+    let change: ChangeInvisibleTimeRequestHeader =
+        frame("proxy-change-invisible-time.request.bin").header().unwrap();
+    assert_eq!(
+        (change.invisible_time, change.suspend, change.lite_topic.as_deref()),
+        (30_000, Some(false), Some(""))
+    );
     let changed: ChangeInvisibleTimeResponseHeader =
         frame("proxy-change-invisible-time.response.bin").header().unwrap();
     assert_eq!((changed.invisible_time, changed.revive_qid), (30_000, 2));
 
-    for (name, start, bit) in
-        [("json-batch-ack-message.request.bin", 0, 2), ("proxy-batch-ack-message.request.bin", 0, 0)]
-    {
+    for (name, start, bit) in [
+        ("json-batch-ack-message.request.bin", 0, 2),
+        ("proxy-batch-ack-message.request.bin", 0, 0),
+    ] {
         let body: BatchAckBody = frame(name).json().unwrap();
         assert_eq!(body.broker_name, "broker-a");
-        assert_eq!((body.acks[0].start_offset, body.acks[0].retry), (start, TopicType::Normal), "{name}");
+        assert_eq!(
+            (body.acks[0].start_offset, body.acks[0].retry),
+            (start, TopicType::Normal),
+            "{name}"
+        );
         assert_eq!(body.acks[0].offsets().collect::<Vec<_>>(), [start + bit], "{name}");
     }
-    let back: ConsumerSendMsgBackRequestHeader = frame("proxy-consumer-send-msg-back.request.bin").header().unwrap();
-    assert_eq!((back.offset, back.delay_level, back.max_reconsume_times, back.extra_info), (3_764, -1, Some(0), None));
+    let back: ConsumerSendMsgBackRequestHeader =
+        frame("proxy-consumer-send-msg-back.request.bin").header().unwrap();
+    assert_eq!(
+        (back.offset, back.delay_level, back.max_reconsume_times, back.extra_info),
+        (3_764, -1, Some(0), None)
+    );
 }
 
 #[test]
 fn sends() {
-    for name in
-        ["json-send-message-v2.request.bin", "binary-send-message-v2.request.bin", "proxy-send-message-v2.request.bin"]
-    {
+    for name in [
+        "json-send-message-v2.request.bin",
+        "binary-send-message-v2.request.bin",
+        "proxy-send-message-v2.request.bin",
+    ] {
         let header: SendMessageRequestHeader = frame(name).header().unwrap();
         let raw = header.properties.unwrap();
         assert_eq!(properties::get(&raw, "greeting"), Some("Grüße 你好 🚚"), "{name}");
         assert_eq!(properties::get(&raw, properties::KEYS), Some("k1 k2"), "{name}");
         assert_eq!((header.batch, header.default_topic_queue_nums), (Some(false), 4), "{name}");
     }
-    let answer: SendMessageResponseHeader = frame("json-send-message-v2.response.bin").header().unwrap();
+    let answer: SendMessageResponseHeader =
+        frame("json-send-message-v2.response.bin").header().unwrap();
     let stored = StoredMessage::decode(&mut file("message-ipv4-2.bin")).unwrap();
     assert_eq!(answer.msg_id, offset_msg_id(stored.store_host, stored.physical_offset));
     assert_eq!((answer.queue_id, answer.queue_offset), (stored.queue_id, stored.queue_offset));
@@ -227,7 +280,8 @@ fn sends() {
     let items = decode_batch(batch.body.clone()).unwrap();
     assert_eq!(items.iter().map(|i| &i.body[..]).collect::<Vec<_>>(), [&b"two"[..], b"three"]);
     assert_eq!(encode_batch(&items).unwrap(), batch.body);
-    let answer: SendMessageResponseHeader = frame("proxy-send-batch-message.response.bin").header().unwrap();
+    let answer: SendMessageResponseHeader =
+        frame("proxy-send-batch-message.response.bin").header().unwrap();
     assert_eq!(answer.msg_id.split(',').count(), 2);
 }
 
@@ -256,7 +310,10 @@ fn routes_and_settings() {
     assert!(cluster.broker_addr_table["broker-a"].broker_addrs.contains_key(&0));
 
     let topic: TopicConfig = frame("json-get-topic-config.response.bin").json().unwrap();
-    assert_eq!((topic.topic_name.as_str(), topic.perm, topic.read_queue_nums), ("golden-topic", 6, 1));
+    assert_eq!(
+        (topic.topic_name.as_str(), topic.perm, topic.read_queue_nums),
+        ("golden-topic", 6, 1)
+    );
     assert_eq!(topic.attributes["message.type"], "NORMAL");
     let create: CreateTopicRequestHeader = frame("tool-update-topic.request.bin").header().unwrap();
     assert_eq!(
@@ -264,11 +321,17 @@ fn routes_and_settings() {
         (Some("+message.type=FIFO"), 8, Some(false))
     );
 
-    let group: SubscriptionGroupConfig = frame("json-get-group-config.response.bin").json().unwrap();
+    let group: SubscriptionGroupConfig =
+        frame("json-get-group-config.response.bin").json().unwrap();
     assert_eq!(group.group_name, "golden-group");
-    assert_eq!(group.group_retry_policy.customized_retry_policy.unwrap().next, [1_000, 2_000, 3_000]);
+    assert_eq!(
+        group.group_retry_policy.customized_retry_policy.unwrap().next,
+        [1_000, 2_000, 3_000]
+    );
     let tool: SubscriptionGroupConfig = frame("tool-update-group.request.bin").json().unwrap();
-    assert!(!tool.consume_broadcast_enable && tool.group_retry_policy.customized_retry_policy.is_none());
+    assert!(
+        !tool.consume_broadcast_enable && tool.group_retry_policy.customized_retry_policy.is_none()
+    );
 
     let beat: HeartbeatData = frame("proxy-heart-beat.request.bin").json().unwrap();
     assert_eq!(beat.producer_data_set[0].group_name, "CLIENT_INNER_PRODUCER");
@@ -280,7 +343,8 @@ fn routes_and_settings() {
 #[test]
 fn settings_are_written_as_apache_writes_them() {
     let same = |ours: Bytes, theirs: Bytes| {
-        let [ours, theirs] = [ours, theirs].map(|text| serde_json::from_slice::<Value>(&text).unwrap());
+        let [ours, theirs] =
+            [ours, theirs].map(|text| serde_json::from_slice::<Value>(&text).unwrap());
         assert_eq!(ours, theirs);
     };
     let topic = frame("json-get-topic-config.response.bin");

@@ -20,7 +20,8 @@ fn fields(text: &str) -> ExtFields {
 fn exact<H: Header + std::fmt::Debug>(all: &str, required: &[&str]) {
     let header = H::decode(&fields(all)).unwrap();
     assert_eq!(written(&header).join(" "), all);
-    let names: Vec<_> = all.split(' ').filter_map(|f| f.split_once('=')).map(|(name, _)| name.to_owned()).collect();
+    let names: Vec<_> =
+        all.split(' ').filter_map(|f| f.split_once('=')).map(|(name, _)| name.to_owned()).collect();
     for name in &names {
         let less: ExtFields = fields(all).iter().filter(|(n, _)| n != name).collect();
         match H::decode(&less) {
@@ -55,25 +56,42 @@ fn names_and_what_is_required() {
         "topic=t tranStateTableOffset=1 commitLogOffset=2 msgId=m transactionId=m offsetMsgId=o bname=b",
         &["tranStateTableOffset", "commitLogOffset"],
     );
-    exact::<RecallMessageRequestHeader>("producerGroup=p topic=t recallHandle=h bname=b", &["topic", "recallHandle"]);
+    exact::<RecallMessageRequestHeader>(
+        "producerGroup=p topic=t recallHandle=h bname=b",
+        &["topic", "recallHandle"],
+    );
     exact::<RecallMessageResponseHeader>("msgId=m", &["msgId"]);
     exact::<PopMessageRequestHeader>(
         "consumerGroup=g topic=t queueId=-1 maxMsgNums=32 invisibleTime=60000 pollTime=1 bornTime=2 initMode=1 expType=TAG exp=* order=true attemptId=a clientId=c",
-        &["consumerGroup", "topic", "queueId", "maxMsgNums", "invisibleTime", "pollTime", "initMode"],
+        &[
+            "consumerGroup",
+            "topic",
+            "queueId",
+            "maxMsgNums",
+            "invisibleTime",
+            "pollTime",
+            "initMode",
+        ],
     );
     exact::<PopMessageResponseHeader>(
         "popTime=1 invisibleTime=2 reviveQid=3 restNum=4 startOffsetInfo=s msgOffsetInfo=m orderCountInfo=o",
         &["popTime", "invisibleTime", "reviveQid", "restNum"],
     );
     let ack = ["consumerGroup", "topic", "queueId", "extraInfo", "offset"];
-    exact::<AckMessageRequestHeader>("consumerGroup=g topic=t queueId=1 extraInfo=h offset=2", &ack);
+    exact::<AckMessageRequestHeader>(
+        "consumerGroup=g topic=t queueId=1 extraInfo=h offset=2",
+        &ack,
+    );
     exact::<ChangeInvisibleTimeRequestHeader>(
         "consumerGroup=g topic=t queueId=1 extraInfo=h offset=2 invisibleTime=3 liteTopic=l suspend=true",
         &["consumerGroup", "topic", "queueId", "extraInfo", "offset", "invisibleTime"],
     );
     let change = ["popTime", "invisibleTime", "reviveQid"];
     exact::<ChangeInvisibleTimeResponseHeader>("popTime=1 invisibleTime=2 reviveQid=3", &change);
-    exact::<BatchChangeInvisibleTimeRequestHeader>("consumerGroup=g topic=t", &["consumerGroup", "topic"]);
+    exact::<BatchChangeInvisibleTimeRequestHeader>(
+        "consumerGroup=g topic=t",
+        &["consumerGroup", "topic"],
+    );
     exact::<NotificationRequestHeader>(
         "consumerGroup=g topic=t queueId=-1 pollTime=1 bornTime=2 order=false attemptId=a",
         &["consumerGroup", "topic", "queueId", "pollTime"],
@@ -93,12 +111,23 @@ fn names_and_what_is_required() {
         "topic=t queueId=0 timestamp=5 boundaryType=upper",
         &["topic", "queueId", "timestamp"],
     );
-    exact::<UnregisterClientRequestHeader>("clientID=c producerGroup=p consumerGroup=g", &["clientID"]);
+    exact::<UnregisterClientRequestHeader>(
+        "clientID=c producerGroup=p consumerGroup=g",
+        &["clientID"],
+    );
     exact::<GetConsumerListByGroupRequestHeader>("consumerGroup=g", &["consumerGroup"]);
     exact::<GetRouteInfoRequestHeader>("topic=t acceptStandardJsonOnly=true", &["topic"]);
     exact::<CreateTopicRequestHeader>(
         "topic=t defaultTopic=TBW102 readQueueNums=8 writeQueueNums=8 perm=6 topicFilterType=SINGLE_TAG topicSysFlag=0 order=false attributes=+message.type=FIFO force=true",
-        &["topic", "defaultTopic", "readQueueNums", "writeQueueNums", "perm", "topicFilterType", "order"],
+        &[
+            "topic",
+            "defaultTopic",
+            "readQueueNums",
+            "writeQueueNums",
+            "perm",
+            "topicFilterType",
+            "order",
+        ],
     );
     exact::<DeleteTopicRequestHeader>("topic=t onlyIfEmpty=true", &["topic"]);
     exact::<GetTopicConfigRequestHeader>("topic=t lo=true", &["topic"]);
@@ -134,24 +163,37 @@ fn a_send_has_long_names_in_the_first_version() {
     let mut short = ExtFields::new();
     header.encode(&mut short);
     assert_eq!(SendMessageRequestHeader::decode_v2(&short), Ok(header));
-    assert_eq!(SendMessageRequestHeader::decode_v1(&short), Err(HeaderError::Missing("producerGroup")));
+    assert_eq!(
+        SendMessageRequestHeader::decode_v1(&short),
+        Err(HeaderError::Missing("producerGroup"))
+    );
 }
 
 #[test]
 fn values_that_are_none() {
-    let queue = |value: &str| QueueRequestHeader::decode(&[("topic", "t"), ("queueId", value)].into_iter().collect());
+    let queue = |value: &str| {
+        QueueRequestHeader::decode(&[("topic", "t"), ("queueId", value)].into_iter().collect())
+    };
     assert_eq!(queue("7"), Ok(QueueRequestHeader { topic: "t".to_owned(), queue_id: 7 }));
     for bad in ["", "x", "1.0", " 1", "2147483648", "-2147483649"] {
-        assert_eq!(queue(bad), Err(HeaderError::Invalid { name: "queueId", value: bad.to_owned() }));
+        assert_eq!(
+            queue(bad),
+            Err(HeaderError::Invalid { name: "queueId", value: bad.to_owned() })
+        );
     }
-    let Err(HeaderError::Invalid { value, .. }) = queue(&"ü".repeat(1_000_000)) else { panic!("accepted") };
+    let Err(HeaderError::Invalid { value, .. }) = queue(&"ü".repeat(1_000_000)) else {
+        panic!("accepted")
+    };
     assert_eq!(value.chars().count(), 64, "an error does not carry a megabyte");
 }
 
 #[test]
 fn booleans_as_in_java() {
-    let has =
-        |value: &str| NotificationResponseHeader::decode(&[("hasMsg", value)].into_iter().collect()).unwrap().has_msg;
+    let has = |value: &str| {
+        NotificationResponseHeader::decode(&[("hasMsg", value)].into_iter().collect())
+            .unwrap()
+            .has_msg
+    };
     assert!(has("true") && has("TRUE") && has("True"));
     assert!(!has("false") && !has("1") && !has("yes") && !has(""));
 }

@@ -6,8 +6,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use proptest::prelude::*;
 use waybill_protocol::message::properties::{self, PropertyError};
 use waybill_protocol::message::{
-    BatchItem, Delivery, MAX_PROPERTIES, MessageError, StoredMessage, decode_batch, encode_batch, patch_delivery,
-    peek_properties, sys_flag,
+    BatchItem, Delivery, MAX_PROPERTIES, MessageError, StoredMessage, decode_batch, encode_batch,
+    patch_delivery, peek_properties, sys_flag,
 };
 
 use crate::support::seeds;
@@ -80,7 +80,10 @@ fn what_does_not_fit_is_refused_and_leaves_no_trace() {
     let topic = StoredMessage { topic: "t".repeat(32_768), ..fits.clone() };
     assert_eq!(refused(topic), MessageError::TooLong { field: "topic", len: 32_768, max: 32_767 });
     let properties = StoredMessage { properties: "p".repeat(32_768), ..fits };
-    assert_eq!(refused(properties), MessageError::TooLong { field: "properties", len: 32_768, max: 32_767 });
+    assert_eq!(
+        refused(properties),
+        MessageError::TooLong { field: "properties", len: 32_768, max: 32_767 }
+    );
 }
 
 #[test]
@@ -127,7 +130,9 @@ fn lengths_that_lie() {
     // Hosts that are longer than the message has room for.
     assert!(matches!(
         lied(39, &[0x30]),
-        MessageError::Truncated(_) | MessageError::BadNumber { .. } | MessageError::SizeMismatch { .. }
+        MessageError::Truncated(_)
+            | MessageError::BadNumber { .. }
+            | MessageError::SizeMismatch { .. }
     ));
     for size in 0..good.len() {
         let mut bad = BytesMut::from(&good[..size]);
@@ -146,14 +151,22 @@ fn odd_but_harmless() {
     assert!(read(&message).is_ok(), "no checksum");
     let last = message.len() - 3;
     message[last] = 0xFF;
-    assert!(read(&message).unwrap().properties.contains('\u{FFFD}'), "one message must not block its queue");
+    assert!(
+        read(&message).unwrap().properties.contains('\u{FFFD}'),
+        "one message must not block its queue"
+    );
     assert_eq!(peek_properties(&message), Err(MessageError::NotUtf8("properties")));
 }
 
 #[test]
 fn patching_changes_what_differs_between_deliveries_only() {
-    let delivery =
-        Delivery { queue_id: 9, queue_offset: -1, physical_offset: i64::MAX, store_timestamp: 5, reconsume_times: 7 };
+    let delivery = Delivery {
+        queue_id: 9,
+        queue_offset: -1,
+        physical_offset: i64::MAX,
+        store_timestamp: 5,
+        reconsume_times: 7,
+    };
     for message in seeds::messages() {
         let mut bytes = encoded(&message);
         bytes.put_slice(b"what lies behind");
@@ -184,7 +197,10 @@ fn properties_are_read_and_changed() {
     assert_eq!(properties::get(&raw, "b"), Some(""));
     assert_eq!(properties::get(&raw, "c"), Some("3"), "the last separator may be missing");
     assert_eq!(properties::get(&raw, "nonsense"), None);
-    assert_eq!(properties::iter(&raw).collect::<Vec<_>>(), [("a", "1"), ("b", ""), ("a", "2"), ("c", "3")]);
+    assert_eq!(
+        properties::iter(&raw).collect::<Vec<_>>(),
+        [("a", "1"), ("b", ""), ("a", "2"), ("c", "3")]
+    );
     properties::set(&mut raw, "a", "new");
     assert_eq!(raw, "b\u{1}\u{2}nonsense\u{2}\u{1}x\u{2}c\u{1}3\u{2}a\u{1}new\u{2}");
     properties::remove(&mut raw, "c");
@@ -199,10 +215,16 @@ fn properties_are_read_and_changed() {
 
 #[test]
 fn properties_are_written() {
-    assert_eq!(properties::encode([("KEYS", "k1 k2"), ("e", "")]).as_deref(), Ok("KEYS\u{1}k1 k2\u{2}e\u{1}\u{2}"));
+    assert_eq!(
+        properties::encode([("KEYS", "k1 k2"), ("e", "")]).as_deref(),
+        Ok("KEYS\u{1}k1 k2\u{2}e\u{1}\u{2}")
+    );
     assert_eq!(properties::encode([("", "v")]), Err(PropertyError::EmptyName));
     assert_eq!(properties::encode([("n", "\u{1}")]), Err(PropertyError::Separator("n".to_owned())));
-    assert_eq!(properties::encode([("n\u{2}", "")]), Err(PropertyError::Separator("n\u{2}".to_owned())));
+    assert_eq!(
+        properties::encode([("n\u{2}", "")]),
+        Err(PropertyError::Separator("n\u{2}".to_owned()))
+    );
     assert!(properties::encode([("n", "v".repeat(MAX_PROPERTIES - 3))]).is_ok());
     assert_eq!(
         properties::encode([("n", "v".repeat(MAX_PROPERTIES - 2))]),
@@ -243,7 +265,11 @@ fn reserved_names() {
 #[test]
 fn a_batch_byte_for_byte() {
     let items = [
-        BatchItem { flag: 1, body: Bytes::from_static(b"ab"), properties: "K\u{1}V\u{2}".to_owned() },
+        BatchItem {
+            flag: 1,
+            body: Bytes::from_static(b"ab"),
+            properties: "K\u{1}V\u{2}".to_owned(),
+        },
         BatchItem::default(),
     ];
     let bytes = encode_batch(&items).unwrap();
@@ -263,7 +289,10 @@ fn a_batch_byte_for_byte() {
         }
     }
     let long = BatchItem { properties: "p".repeat(32_768), ..Default::default() };
-    assert!(matches!(encode_batch(&[long]), Err(MessageError::TooLong { field: "properties", .. })));
+    assert!(matches!(
+        encode_batch(&[long]),
+        Err(MessageError::TooLong { field: "properties", .. })
+    ));
 }
 
 fn any_host() -> impl Strategy<Value = SocketAddr> {
@@ -273,7 +302,13 @@ fn any_host() -> impl Strategy<Value = SocketAddr> {
 fn any_message() -> impl Strategy<Value = StoredMessage> {
     let text = (".{0,200}", ".{0,300}", proptest::collection::vec(any::<u8>(), 0..300));
     (any::<[i32; 4]>(), any::<[i64; 5]>(), any_host(), any_host(), text).prop_map(
-        |([queue_id, flag, bits, reconsume_times], longs, born_host, store_host, (topic, properties, body))| {
+        |(
+            [queue_id, flag, bits, reconsume_times],
+            longs,
+            born_host,
+            store_host,
+            (topic, properties, body),
+        )| {
             StoredMessage {
                 topic,
                 queue_id,

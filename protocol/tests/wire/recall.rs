@@ -34,7 +34,9 @@ fn five_words_and_six() {
 #[test]
 fn what_is_no_handle() {
     use base64::Engine;
-    let read = |plain: &str| base64::engine::general_purpose::URL_SAFE.encode(plain).parse::<RecallHandle>();
+    let read = |plain: &str| {
+        base64::engine::general_purpose::URL_SAFE.encode(plain).parse::<RecallHandle>()
+    };
     assert_eq!("".parse::<RecallHandle>(), Err(RecallHandleError::Version));
     assert_eq!("+/".parse::<RecallHandle>(), Err(RecallHandleError::NotText));
     assert_eq!("a".repeat(5_000).parse::<RecallHandle>(), Err(RecallHandleError::TooLong(5_000)));

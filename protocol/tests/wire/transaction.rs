@@ -24,10 +24,17 @@ fn five_words() {
 #[test]
 fn what_is_no_id() {
     let read = |plain: &str| {
-        base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(plain).parse::<TransactionId>().expect_err(plain)
+        base64::engine::general_purpose::URL_SAFE_NO_PAD
+            .encode(plain)
+            .parse::<TransactionId>()
+            .expect_err(plain)
     };
     assert_eq!("".parse::<TransactionId>(), Err(TransactionIdError::Version));
-    assert_eq!("01C02A3B4D5E6F".parse::<TransactionId>(), Err(TransactionIdError::NotText), "an id of a message");
+    assert_eq!(
+        "01C02A3B4D5E6F".parse::<TransactionId>(),
+        Err(TransactionIdError::NotText),
+        "an id of a message"
+    );
     assert_eq!("a".repeat(1_025).parse::<TransactionId>(), Err(TransactionIdError::TooLong(1_025)));
     assert_eq!(read("t2 1 2 b t"), TransactionIdError::Version);
     for words in ["t1", "t1 1 2 b", "t1 1 2 b t x", "t1 1 2  t", "t1 1 2 b "] {

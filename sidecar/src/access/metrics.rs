@@ -83,7 +83,8 @@ mod tests {
     fn the_log_is_not_flooded_and_nothing_is_forgotten() {
         let metrics = Metrics::default();
         let start = Instant::now();
-        let said = |reason, seconds| metrics.to_be_said(reason, start + Duration::from_secs(seconds));
+        let said =
+            |reason, seconds| metrics.to_be_said(reason, start + Duration::from_secs(seconds));
         assert_eq!(said("unsigned", 0), Some(0));
         assert_eq!((said("unsigned", 1), said("unsigned", 4)), (None, None));
         assert_eq!(said("forbidden", 4), Some(0), "each reason has its own line");

@@ -70,7 +70,11 @@ impl Access {
     ///
     /// # Errors
     /// The caller does not prove to be a user.
-    pub fn authenticate(&self, authorization: Option<&str>, date_time: Option<&str>) -> Result<Pass, Refusal> {
+    pub fn authenticate(
+        &self,
+        authorization: Option<&str>,
+        date_time: Option<&str>,
+    ) -> Result<Pass, Refusal> {
         let Some(users) = &self.users else { return Ok(Pass::default()) };
         let known = Signed::read(authorization, date_time).and_then(|signed| {
             users.get().authenticate(&signed)?;
@@ -83,7 +87,11 @@ impl Access {
     ///
     /// # Errors
     /// The first need that is not met.
-    pub fn authorize<'a>(&self, pass: &Pass, needs: impl IntoIterator<Item = Need<'a>>) -> Result<(), Refusal> {
+    pub fn authorize<'a>(
+        &self,
+        pass: &Pass,
+        needs: impl IntoIterator<Item = Need<'a>>,
+    ) -> Result<(), Refusal> {
         self.allowed(pass, needs).inspect_err(|refusal| self.metrics.refused(refusal))
     }
 
@@ -95,7 +103,11 @@ impl Access {
         let (Some(users), Some(signed)) = (&self.users, &pass.0) else { return pending().await };
         let (mut users_changed, mut config_changed) = (users.subscribe(), self.config.subscribe());
         loop {
-            let still = users.get().authenticate(signed).map(drop).and_then(|()| self.allowed(pass, needs.clone()));
+            let still = users
+                .get()
+                .authenticate(signed)
+                .map(drop)
+                .and_then(|()| self.allowed(pass, needs.clone()));
             if let Err(refusal) = still {
                 self.metrics.refused(&refusal);
                 return refusal;
@@ -108,8 +120,14 @@ impl Access {
         }
     }
 
-    fn allowed<'a>(&self, pass: &Pass, needs: impl IntoIterator<Item = Need<'a>>) -> Result<(), Refusal> {
-        let (Some(users), true) = (&self.users, self.config.get().authorization_enabled) else { return Ok(()) };
+    fn allowed<'a>(
+        &self,
+        pass: &Pass,
+        needs: impl IntoIterator<Item = Need<'a>>,
+    ) -> Result<(), Refusal> {
+        let (Some(users), true) = (&self.users, self.config.get().authorization_enabled) else {
+            return Ok(());
+        };
         let signed = pass.0.as_ref().ok_or(Refusal::Unsigned)?;
         let users = users.get();
         let user = users.get(signed.access_key()).ok_or(Refusal::UnknownAccessKey)?;

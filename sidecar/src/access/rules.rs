@@ -104,7 +104,9 @@ impl Permission {
         }
         match (is_group, self.actions.as_slice()) {
             (false, []) => Some("a topic needs actions: PUB, SUB or both"),
-            (true, actions) if actions.contains(&Action::Pub) => Some("a group has no action but SUB"),
+            (true, actions) if actions.contains(&Action::Pub) => {
+                Some("a group has no action but SUB")
+            }
             _ => None,
         }
     }
@@ -118,9 +120,11 @@ pub(super) fn permit(permissions: &[Permission], need: Need<'_>) -> bool {
     }
     // What a group could not do with, and what it gave up on, is read by who may consume in the group.
     match need.resource {
-        Resource::Topic(name) if need.any_of.contains(&Action::Sub) => group_behind(name).is_some_and(|group| {
-            !denied(permissions, need.resource) && decide(permissions, Resource::Group(group), Action::Sub)
-        }),
+        Resource::Topic(name) if need.any_of.contains(&Action::Sub) => group_behind(name)
+            .is_some_and(|group| {
+                !denied(permissions, need.resource)
+                    && decide(permissions, Resource::Group(group), Action::Sub)
+            }),
         _ => false,
     }
 }
@@ -138,7 +142,14 @@ fn decide(permissions: &[Permission], resource: Resource<'_>, action: Action) ->
     decision(permissions, resource, action) == Some(Decision::Allow)
 }
 
-fn decision(permissions: &[Permission], resource: Resource<'_>, action: Action) -> Option<Decision> {
-    let fitting = permissions.iter().filter_map(|one| Some((one.fits(resource, action)?, one.decision)));
-    fitting.max_by_key(|(exact, decision)| (*exact, *decision == Decision::Deny)).map(|(_, decision)| decision)
+fn decision(
+    permissions: &[Permission],
+    resource: Resource<'_>,
+    action: Action,
+) -> Option<Decision> {
+    let fitting =
+        permissions.iter().filter_map(|one| Some((one.fits(resource, action)?, one.decision)));
+    fitting
+        .max_by_key(|(exact, decision)| (*exact, *decision == Decision::Deny))
+        .map(|(_, decision)| decision)
 }

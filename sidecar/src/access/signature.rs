@@ -21,7 +21,9 @@ pub(super) const ACCESS_KEY_BYTES: usize = 128;
 #[must_use]
 pub fn authorization(access_key: &str, secret_key: &str, date_time: &str) -> String {
     let signature = hex::encode(hmac::sign(SecretKey::new(secret_key).key(), date_time.as_bytes()));
-    format!("{ALGORITHM} Credential={access_key}, SignedHeaders=x-mq-date-time, Signature={signature}")
+    format!(
+        "{ALGORITHM} Credential={access_key}, SignedHeaders=x-mq-date-time, Signature={signature}"
+    )
 }
 
 /// Who somebody says they are, and the proof, which is yet to be looked at.
@@ -38,7 +40,10 @@ impl Signed {
     /// # Errors
     /// [`Refusal::Unsigned`] if the call names nobody, [`Refusal::Malformed`] if it does so in another form.
     pub fn read(authorization: Option<&str>, date_time: Option<&str>) -> Result<Self, Refusal> {
-        let authorization = authorization.map(str::trim).filter(|text| !text.is_empty()).ok_or(Refusal::Unsigned)?;
+        let authorization = authorization
+            .map(str::trim)
+            .filter(|text| !text.is_empty())
+            .ok_or(Refusal::Unsigned)?;
         let (algorithm, parts) = authorization.split_once(' ').ok_or(Refusal::Malformed)?;
         if algorithm != ALGORITHM {
             return Err(Refusal::Malformed);

@@ -21,7 +21,9 @@ const GOLDEN: [(&str, &str, &str); 4] = [
 
 /// As the published clients write it; not made by the code under test.
 fn header(access_key: &str, signature: &str) -> String {
-    format!("MQv2-HMAC-SHA1 Credential={access_key}, SignedHeaders=x-mq-date-time, Signature={signature}")
+    format!(
+        "MQv2-HMAC-SHA1 Credential={access_key}, SignedHeaders=x-mq-date-time, Signature={signature}"
+    )
 }
 
 fn sign(secret_key: &str, date_time: &str) -> String {
@@ -61,11 +63,17 @@ fn the_signatures_of_the_published_clients_are_good() {
         let users = users(&format!("users: [{{ accessKey: ak, secretKey: {secret_key:?} }}]"));
         // As Java and Python write it, and as Go does.
         for credential in ["ak", "ak//Rocketmq"] {
-            let signed = Signed::read(Some(&header(credential, signature)), Some(date_time)).expect("readable");
+            let signed = Signed::read(Some(&header(credential, signature)), Some(date_time))
+                .expect("readable");
             assert_eq!(users.authenticate(&signed).map(drop), Ok(()), "{secret_key} {date_time}");
         }
-        let other = Signed::read(Some(&header("ak", signature)), Some("20261130T193001Z")).expect("readable");
-        assert_eq!(users.authenticate(&other).map(drop), Err(Refusal::WrongSignature), "another time");
+        let other = Signed::read(Some(&header("ak", signature)), Some("20261130T193001Z"))
+            .expect("readable");
+        assert_eq!(
+            users.authenticate(&other).map(drop),
+            Err(Refusal::WrongSignature),
+            "another time"
+        );
     }
 }
 
@@ -79,9 +87,13 @@ fn our_own_client_signs_as_they_do() {
 fn what_is_not_a_signature_is_told_apart() {
     let good = sign("sk", "now");
     let read = |authorization: Option<&str>| Signed::read(authorization, Some("now")).map(drop);
-    for unsigned in
-        [None, Some(""), Some("  "), Some(header("", &good).as_str()), Some(header("//Rocketmq", &good).as_str())]
-    {
+    for unsigned in [
+        None,
+        Some(""),
+        Some("  "),
+        Some(header("", &good).as_str()),
+        Some(header("//Rocketmq", &good).as_str()),
+    ] {
         assert_eq!(read(unsigned), Err(Refusal::Unsigned), "{unsigned:?}");
     }
     let long = "k".repeat(129);
@@ -97,14 +109,21 @@ fn what_is_not_a_signature_is_told_apart() {
     ] {
         assert_eq!(read(Some(&malformed)), Err(Refusal::Malformed), "{malformed}");
     }
-    assert_eq!(Signed::read(Some(&header("ak", &good)), None).map(drop), Err(Refusal::Malformed), "without a time");
+    assert_eq!(
+        Signed::read(Some(&header("ak", &good)), None).map(drop),
+        Err(Refusal::Malformed),
+        "without a time"
+    );
 }
 
 #[test]
 fn who_is_no_user_is_not_let_in() {
-    let users = users("users: [{ accessKey: ak, secretKey: sk }, { accessKey: off, secretKey: sk, enabled: false }]");
+    let users = users(
+        "users: [{ accessKey: ak, secretKey: sk }, { accessKey: off, secretKey: sk, enabled: false }]",
+    );
     let authenticate = |access_key: &str, signature: &str| {
-        let signed = Signed::read(Some(&header(access_key, signature)), Some("now")).expect("readable");
+        let signed =
+            Signed::read(Some(&header(access_key, signature)), Some("now")).expect("readable");
         users.authenticate(&signed).map(drop)
     };
     let good = sign("sk", "now");
@@ -112,7 +131,11 @@ fn who_is_no_user_is_not_let_in() {
     assert_eq!(authenticate("aK", &good), Err(Refusal::UnknownAccessKey));
     assert_eq!(authenticate("ak", &sign("sK", "now")), Err(Refusal::WrongSignature));
     assert_eq!(authenticate("off", &good), Err(Refusal::Disabled));
-    assert_eq!(authenticate("off", &sign("", "now")), Err(Refusal::WrongSignature), "told only to who has the secret");
+    assert_eq!(
+        authenticate("off", &sign("", "now")),
+        Err(Refusal::WrongSignature),
+        "told only to who has the secret"
+    );
     assert_eq!(authenticate("nobody", &sign("", "now")), Err(Refusal::UnknownAccessKey));
     assert_eq!(
         Refusal::UnknownAccessKey.to_string(),
@@ -174,10 +197,15 @@ fn the_most_exact_permission_decides() {
 fn dead_letters_and_retries_of_a_group_are_read_by_who_may_consume_in_it() {
     use Resource::Topic;
     let group = permissions(r#"[{"group": "shop%workers"}]"#);
-    assert!(may(&group, SUB, Topic("%DLQ%shop%workers")) && may(&group, SUB, Topic("%RETRY%shop%workers")));
+    assert!(
+        may(&group, SUB, Topic("%DLQ%shop%workers"))
+            && may(&group, SUB, Topic("%RETRY%shop%workers"))
+    );
     assert!(!may(&group, PUB, Topic("%DLQ%shop%workers")), "nobody sends there for that");
     assert!(!may(&group, SUB, Topic("shop%workers")) && !may(&group, SUB, Topic("%DLQ%workers")));
-    let but = permissions(r#"[{"group": "g"}, {"topic": "%DLQ%*", "actions": ["SUB"], "decision": "DENY"}]"#);
+    let but = permissions(
+        r#"[{"group": "g"}, {"topic": "%DLQ%*", "actions": ["SUB"], "decision": "DENY"}]"#,
+    );
     assert!(!may(&but, SUB, Topic("%DLQ%g")) && may(&but, SUB, Topic("%RETRY%g")));
 }
 
@@ -188,7 +216,10 @@ fn a_super_user_may_do_everything_and_others_what_they_are_given() {
          - accessKey: app\n  secretKey: s\n  permissions:\n  - { topic: orders, actions: [PUB] }\n",
     );
     let may = |access_key: &str, name| {
-        users.get(access_key).expect("a user").may(Need { resource: Resource::Topic(name), any_of: PUB })
+        users
+            .get(access_key)
+            .expect("a user")
+            .may(Need { resource: Resource::Topic(name), any_of: PUB })
     };
     assert!(may("root", "anything") && may("app", "orders") && !may("app", "anything"));
 }
@@ -196,7 +227,10 @@ fn a_super_user_may_do_everything_and_others_what_they_are_given() {
 #[test]
 fn mistakes_in_the_file_are_told_with_their_place() {
     for (text, wanted) in [
-        ("users: [{ accessKey: a, secretKey: s }, { accessKey: a, secretKey: t }]", "users[0].accessKey: another user"),
+        (
+            "users: [{ accessKey: a, secretKey: s }, { accessKey: a, secretKey: t }]",
+            "users[0].accessKey: another user",
+        ),
         ("users: [{ accessKey: 'a,b', secretKey: s }]", "users[0].accessKey: an access key has"),
         ("users: [{ accessKey: 'a/b', secretKey: s }]", "users[0].accessKey: an access key has"),
         ("users: [{ accessKey: '', secretKey: s }]", "users[0].accessKey: an access key has"),
@@ -210,7 +244,10 @@ fn mistakes_in_the_file_are_told_with_their_place() {
             "users: [{ accessKey: a, secretKey: s, permissions: [{ topic: t, group: g }] }]",
             "permissions[0]: it names either",
         ),
-        ("users: [{ accessKey: a, secretKey: s, permissions: [{ topic: t }] }]", "a topic needs actions"),
+        (
+            "users: [{ accessKey: a, secretKey: s, permissions: [{ topic: t }] }]",
+            "a topic needs actions",
+        ),
         (
             "users: [{ accessKey: a, secretKey: s, permissions: [{ group: g, actions: [PUB] }] }]",
             "a group has no action but SUB",
@@ -219,7 +256,10 @@ fn mistakes_in_the_file_are_told_with_their_place() {
             "users: [{ accessKey: a, secretKey: s, permissions: [{ topic: 'a*b', actions: [PUB] }] }]",
             "a name has letters",
         ),
-        ("users: [{ accessKey: a, secretKey: s, permissions: [{ topic: '', actions: [PUB] }] }]", "a name has letters"),
+        (
+            "users: [{ accessKey: a, secretKey: s, permissions: [{ topic: '', actions: [PUB] }] }]",
+            "a name has letters",
+        ),
     ] {
         let told = mistake(text);
         assert!(told.contains(wanted) && told.contains("users.yaml"), "{told} for {text}");
@@ -267,7 +307,8 @@ fn no_secret_is_told_wherever_it_was_put() {
           "permissions": [{ "topic": "t", "actions": ["PUB"], "decision": "ALLOW" }, { "group": "g" }] },
     ] });
     let mut refused = 0;
-    for secret in [json!("hunter2hunter2"), json!(7_234_567_890_123_u64), json!(["hunter2hunter2"])] {
+    for secret in [json!("hunter2hunter2"), json!(7_234_567_890_123_u64), json!(["hunter2hunter2"])]
+    {
         for text in with_secret_somewhere(&good, &secret).iter().map(Json::to_string) {
             let file = File::new(&text);
             let told = match file.load() {

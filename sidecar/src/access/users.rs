@@ -116,11 +116,11 @@ impl Validate for Users {
 
     fn validate(&self) -> Result<(), Invalid> {
         for (at, user) in self.users.iter().enumerate() {
-            let invalid = |key: &str, reason: &str| Err(Invalid::new(format!("users[{at}].{key}"), reason));
+            let invalid =
+                |key: &str, reason: &str| Err(Invalid::new(format!("users[{at}].{key}"), reason));
             let key = &user.access_key;
             if key.is_empty() || key.len() > ACCESS_KEY_BYTES || !key.bytes().all(of_access_key) {
-                let reason =
-                    "an access key has 1 to 128 visible ASCII characters, without comma, slash and equals sign";
+                let reason = "an access key has 1 to 128 visible ASCII characters, without comma, slash and equals sign";
                 return invalid("accessKey", reason);
             }
             if self.places.get(key) != Some(&at) {

@@ -40,7 +40,9 @@ impl MessageService {
     /// Finishes many leases of one broker, group and real topic. To send them again is harmless.
     pub(super) async fn ack_batch(&self, leases: &[&LeaseRef]) -> BatchAnswer {
         let Some(first) = leases.first() else { return BatchAnswer::Each(Vec::new()) };
-        let Some(acks) = leases.iter().map(|lease| ack_entry(lease)).collect() else { return BatchAnswer::TooLarge };
+        let Some(acks) = leases.iter().map(|lease| ack_entry(lease)).collect() else {
+            return BatchAnswer::TooLarge;
+        };
         let body = BatchAckBody { broker_name: first.handle.broker_name.clone(), acks };
         let mut request = Command::request(request::BATCH_ACK_MESSAGE).with_body(body.to_json());
         request.ext.set(ENTRY_RESULTS, "true");
@@ -48,22 +50,35 @@ impl MessageService {
             Ok(answer) => answer,
             Err(error) => return BatchAnswer::All(error),
         };
-        let codes = EntryCodes::from_json(&answer.body).ok().filter(|codes| codes.entries.len() == leases.len());
+        let codes = EntryCodes::from_json(&answer.body)
+            .ok()
+            .filter(|codes| codes.entries.len() == leases.len());
         match (answer.code, codes) {
             (response::SUCCESS, Some(codes)) => {
                 let with_codes = leases.iter().zip(codes.entries);
-                BatchAnswer::Each(with_codes.map(|(lease, entry)| ended(entry.code, lease)).collect())
+                BatchAnswer::Each(
+                    with_codes.map(|(lease, entry)| ended(entry.code, lease)).collect(),
+                )
             }
             // A success that does not say what became of each is worth nothing.
-            (response::SUCCESS | response::REQUEST_CODE_NOT_SUPPORTED, _) => BatchAnswer::NotSupported,
+            (response::SUCCESS | response::REQUEST_CODE_NOT_SUPPORTED, _) => {
+                BatchAnswer::NotSupported
+            }
             (response::MESSAGE_ILLEGAL | response::INVALID_PARAMETER, _) => BatchAnswer::TooLarge,
             _ => BatchAnswer::All(from_response(&answer, Subject::handle(first))),
         }
     }
 
     /// Asks the broker that holds the lease. A broker that no route names makes the handle a bad one.
-    pub(super) async fn ask_about(&self, lease: &LeaseRef, request: Command) -> Result<Command, BackendError> {
-        match self.ask(&lease.handle.broker_name, &lease.topic, request, self.request_timeout()).await {
+    pub(super) async fn ask_about(
+        &self,
+        lease: &LeaseRef,
+        request: Command,
+    ) -> Result<Command, BackendError> {
+        match self
+            .ask(&lease.handle.broker_name, &lease.topic, request, self.request_timeout())
+            .await
+        {
             Ok(answer) => Ok(answer),
             Err(unanswered) => Err(match unanswered.error {
                 BackendError::UnknownBroker(name) => {
@@ -99,7 +114,10 @@ fn ack_entry(lease: &LeaseRef) -> Option<BatchAck> {
     })
 }
 
-fn ended(code: i32, lease: &LeaseRef) -> Result<waybill_protocol::handle::ReceiptHandle, BackendError> {
+fn ended(
+    code: i32,
+    lease: &LeaseRef,
+) -> Result<waybill_protocol::handle::ReceiptHandle, BackendError> {
     match code {
         response::SUCCESS => Ok(lease.handle.clone()),
         code => Err(from_entry(code, Subject::handle(lease))),

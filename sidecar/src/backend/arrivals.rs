@@ -102,7 +102,8 @@ impl Receiver {
     /// The first of `brokers`, from `first` on, that is worth asking.
     pub(super) fn next<'a>(&self, brokers: &'a [String], first: usize) -> Option<&'a String> {
         let known = self.0.arrivals.brokers.lock();
-        let (before, from) = brokers.split_at_checked(first % brokers.len().max(1)).unwrap_or_default();
+        let (before, from) =
+            brokers.split_at_checked(first % brokers.len().max(1)).unwrap_or_default();
         from.iter().chain(before).find(|name| !known.get(*name).is_some_and(|state| state.listened))
     }
 
@@ -145,8 +146,14 @@ impl Receiver {
     }
 
     /// `broker` could not be asked. Answers who has to try it again, after `pause`.
-    pub(super) fn failed(&self, broker: &str, failure: BackendError, pause: Duration) -> Option<Listener> {
-        self.0.arrivals.brokers.lock().entry(broker.to_owned()).or_default().failure = Some(failure);
+    pub(super) fn failed(
+        &self,
+        broker: &str,
+        failure: BackendError,
+        pause: Duration,
+    ) -> Option<Listener> {
+        self.0.arrivals.brokers.lock().entry(broker.to_owned()).or_default().failure =
+            Some(failure);
         self.listen(broker, pause)
     }
 
@@ -245,7 +252,8 @@ mod tests {
 
     #[test]
     fn false_alarms_are_followed_by_pauses() {
-        let pauses: Vec<u128> = [0, 1, 2, 3, 4, 7, 8, u32::MAX].into_iter().map(|n| pause(n).as_millis()).collect();
+        let pauses: Vec<u128> =
+            [0, 1, 2, 3, 4, 7, 8, u32::MAX].into_iter().map(|n| pause(n).as_millis()).collect();
         assert_eq!(pauses, [0, 0, 10, 20, 40, 320, 500, 500]);
     }
 }

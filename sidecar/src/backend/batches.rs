@@ -33,7 +33,9 @@ pub(super) enum BatchAnswer {
 
 fn wanted_change(entry: &Handed) -> Option<WantedChange<'_>> {
     match entry.wish {
-        Wish::Change { invisible_ms, suspend } => Some((&entry.lease, invisible_ms, suspend, entry.caller)),
+        Wish::Change { invisible_ms, suspend } => {
+            Some((&entry.lease, invisible_ms, suspend, entry.caller))
+        }
         Wish::Ack => None,
     }
 }
@@ -62,7 +64,12 @@ impl Carrier for MessageService {
         }
     }
 
-    async fn send(&self, broker: &Arc<str>, target: &Target, items: Vec<Item<Handed>>) -> Vec<Item<Handed>> {
+    async fn send(
+        &self,
+        broker: &Arc<str>,
+        target: &Target,
+        items: Vec<Item<Handed>>,
+    ) -> Vec<Item<Handed>> {
         let items = self.hopeful(items);
         self.count_request(target.kind, &items);
         if items.len() > 1 {
@@ -77,7 +84,9 @@ impl Carrier for MessageService {
 
     fn not_sent(&self, entry: Handed, why: NotSent) {
         let (outcome, error) = match why {
-            NotSent::Full => (LeaseOutcome::Full, "too many leases wait to be changed or ended at this broker"),
+            NotSent::Full => {
+                (LeaseOutcome::Full, "too many leases wait to be changed or ended at this broker")
+            }
             NotSent::Late => (LeaseOutcome::Late, "the broker does not keep up"),
         };
         self.inner.metrics.lease(entry.kind(), entry.caller, outcome);
@@ -103,8 +112,12 @@ impl MessageService {
         match self.most(broker, feature(kind)) {
             0 => Sending::Singly,
             most => {
-                let entries = usize::try_from(config.batch_change_invisible_time_max_num).unwrap_or(1);
-                Sending::Batches { entries: entries.min(most).max(1), bytes: limits::BATCH_BODY_BYTES }
+                let entries =
+                    usize::try_from(config.batch_change_invisible_time_max_num).unwrap_or(1);
+                Sending::Batches {
+                    entries: entries.min(most).max(1),
+                    bytes: limits::BATCH_BODY_BYTES,
+                }
             }
         }
     }
@@ -137,21 +150,28 @@ impl MessageService {
         }
     }
 
-    async fn send_batch(&self, broker: &str, kind: Kind, items: Vec<Item<Handed>>) -> Vec<Item<Handed>> {
+    async fn send_batch(
+        &self,
+        broker: &str,
+        kind: Kind,
+        items: Vec<Item<Handed>>,
+    ) -> Vec<Item<Handed>> {
         let answer = match kind {
             Kind::Ack => {
                 let leases: Vec<_> = items.iter().map(|item| &item.value.lease).collect();
                 self.ack_batch(&leases).await
             }
             Kind::Change => {
-                let changes: Vec<_> = items.iter().filter_map(|item| wanted_change(&item.value)).collect();
+                let changes: Vec<_> =
+                    items.iter().filter_map(|item| wanted_change(&item.value)).collect();
                 self.change_batch(&changes).await
             }
         };
         match answer {
             BatchAnswer::Each(results) => {
-                let results =
-                    results.into_iter().chain(std::iter::repeat_with(|| Err(BackendError::unanswered_entry())));
+                let results = results
+                    .into_iter()
+                    .chain(std::iter::repeat_with(|| Err(BackendError::unanswered_entry())));
                 for (item, result) in items.into_iter().zip(results) {
                     self.conclude(item.value, result);
                 }
@@ -187,8 +207,14 @@ impl MessageService {
                 Kind::Change => "changes of invisible durations",
             };
             match most {
-                0 => tracing::info!(broker, requests, "the broker does not take batches; they go one by one"),
-                most => tracing::info!(broker, requests, most, "the broker takes smaller batches only"),
+                0 => tracing::info!(
+                    broker,
+                    requests,
+                    "the broker does not take batches; they go one by one"
+                ),
+                most => {
+                    tracing::info!(broker, requests, most, "the broker takes smaller batches only")
+                }
             }
         }
     }
@@ -209,7 +235,9 @@ impl MessageService {
 
     fn count_request(&self, kind: Kind, items: &[Item<Handed>]) {
         let Some(oldest) = items.iter().map(|item| item.value.since).min() else { return };
-        let callers = Caller::ALL.into_iter().filter(|caller| items.iter().any(|item| item.value.caller == *caller));
+        let callers = Caller::ALL
+            .into_iter()
+            .filter(|caller| items.iter().any(|item| item.value.caller == *caller));
         self.inner.metrics.lease_request(kind, items.len(), callers, oldest.elapsed());
     }
 }

@@ -5,7 +5,8 @@ use waybill_protocol::{
     remoting::{
         BatchChangeInvisibleBody, BatchChangeInvisibleEntry, BatchChangeInvisibleResult,
         BatchChangeInvisibleResultEntry, BatchChangeInvisibleTimeRequestHeader, CHANGED_BY,
-        ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader, ChangedBy, Command, JsonBody,
+        ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader, ChangedBy, Command,
+        JsonBody,
         codes::{request, response},
     },
 };
@@ -37,7 +38,8 @@ impl MessageService {
             lite_topic: None,
             suspend: Some(suspend),
         };
-        let mut request = Command::request(request::CHANGE_MESSAGE_INVISIBLETIME).with_header(&header);
+        let mut request =
+            Command::request(request::CHANGE_MESSAGE_INVISIBLETIME).with_header(&header);
         if let Some(word) = changed_by(caller).word() {
             request.ext.set(CHANGED_BY, word);
         }
@@ -53,20 +55,23 @@ impl MessageService {
     pub(super) async fn change_batch(&self, changes: &[WantedChange<'_>]) -> BatchAnswer {
         let Some((first, ..)) = changes.first() else { return BatchAnswer::Each(Vec::new()) };
         let topic = real_topic(first);
-        let header =
-            BatchChangeInvisibleTimeRequestHeader { consumer_group: first.group.to_string(), topic: topic.clone() };
-        let entries = changes.iter().map(|(lease, ms, suspend, caller)| BatchChangeInvisibleEntry {
-            consumer_group: lease.group.to_string(),
+        let header = BatchChangeInvisibleTimeRequestHeader {
+            consumer_group: first.group.to_string(),
             topic: topic.clone(),
-            queue_id: lease.handle.queue_id,
-            extra_info: lease.handle.to_string(),
-            offset: lease.handle.offset,
-            invisible_time: *ms,
-            lite_topic: None,
-            suspend: *suspend,
-            changed_by: changed_by(*caller).word().map(str::to_owned),
-            ..BatchChangeInvisibleEntry::default()
-        });
+        };
+        let entries =
+            changes.iter().map(|(lease, ms, suspend, caller)| BatchChangeInvisibleEntry {
+                consumer_group: lease.group.to_string(),
+                topic: topic.clone(),
+                queue_id: lease.handle.queue_id,
+                extra_info: lease.handle.to_string(),
+                offset: lease.handle.offset,
+                invisible_time: *ms,
+                lite_topic: None,
+                suspend: *suspend,
+                changed_by: changed_by(*caller).word().map(str::to_owned),
+                ..BatchChangeInvisibleEntry::default()
+            });
         let body = BatchChangeInvisibleBody { entries: entries.collect() };
         let request = Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
             .with_header(&header)
@@ -79,7 +84,9 @@ impl MessageService {
             response::SUCCESS => {}
             response::REQUEST_CODE_NOT_SUPPORTED => return BatchAnswer::NotSupported,
             // It does not say whether there are too many, or something about the whole offends it.
-            response::MESSAGE_ILLEGAL | response::INVALID_PARAMETER => return BatchAnswer::TooLarge,
+            response::MESSAGE_ILLEGAL | response::INVALID_PARAMETER => {
+                return BatchAnswer::TooLarge;
+            }
             _ => return BatchAnswer::All(from_response(&answer, Subject::handle(first))),
         }
         let results = match BatchChangeInvisibleResult::from_json(&answer.body) {
@@ -90,7 +97,13 @@ impl MessageService {
             Err(error) => return BatchAnswer::All(unreadable(error)),
         };
         let results = results.iter().map(Some).chain(std::iter::repeat(None));
-        BatchAnswer::Each(changes.iter().zip(results).map(|((lease, ..), result)| result_of(lease, result)).collect())
+        BatchAnswer::Each(
+            changes
+                .iter()
+                .zip(results)
+                .map(|((lease, ..), result)| result_of(lease, result))
+                .collect(),
+        )
     }
 }
 

@@ -39,7 +39,11 @@ mod tests {
             ("群组-1", [0, 1, 1, 1, 13, 32, 845]),
             ("message-group-with-a-rather-long-name-0123456789", [0, 1, 2, 3, 12, 32, 538]),
         ] {
-            assert_eq!(QUEUES.map(|queues| bucket_of(java_hash(group), queues)), expected, "{group}");
+            assert_eq!(
+                QUEUES.map(|queues| bucket_of(java_hash(group), queues)),
+                expected,
+                "{group}"
+            );
         }
     }
 
@@ -61,7 +65,10 @@ mod tests {
             for buckets in 1..40 {
                 let (before, after) = (bucket_of(key, buckets), bucket_of(key, buckets + 1));
                 assert!(before < buckets);
-                assert!(after == before || after == buckets, "key {key}: {before} → {after} of {buckets}");
+                assert!(
+                    after == before || after == buckets,
+                    "key {key}: {before} → {after} of {buckets}"
+                );
             }
         }
     }

@@ -64,7 +64,10 @@ pub enum BackendError {
 impl BackendError {
     /// A broker's answer that leaves an entry of a batch out.
     pub(super) fn unanswered_entry() -> Self {
-        Self::Other { code: response::SYSTEM_ERROR, remark: "the broker did not answer for this entry".to_owned() }
+        Self::Other {
+            code: response::SYSTEM_ERROR,
+            remark: "the broker did not answer for this entry".to_owned(),
+        }
     }
 
     /// Whether the same request may succeed if it is sent again, here or elsewhere.
@@ -72,7 +75,10 @@ impl BackendError {
     pub fn is_retryable(&self) -> bool {
         matches!(
             self,
-            Self::Busy(_) | Self::Timeout | Self::Unavailable(_) | Self::Other { code: response::SYSTEM_ERROR, .. }
+            Self::Busy(_)
+                | Self::Timeout
+                | Self::Unavailable(_)
+                | Self::Other { code: response::SYSTEM_ERROR, .. }
         )
     }
 }
@@ -126,12 +132,16 @@ fn from_code(code: i32, text: &str, subject: Subject<'_>) -> BackendError {
         response::SERVICE_NOT_AVAILABLE | response::GO_AWAY => BackendError::Unavailable(remark()),
         response::NO_PERMISSION => BackendError::NoPermission(remark()),
         response::TOPIC_NOT_EXIST => BackendError::TopicNotFound(subject.topic.to_owned()),
-        response::SUBSCRIPTION_GROUP_NOT_EXIST => BackendError::GroupNotFound(subject.group.to_owned()),
+        response::SUBSCRIPTION_GROUP_NOT_EXIST => {
+            BackendError::GroupNotFound(subject.group.to_owned())
+        }
         response::SUBSCRIPTION_PARSE_FAILED => BackendError::IllegalFilter(remark()),
         response::NO_MESSAGE | response::MESSAGE_ILLEGAL if subject.by_handle => {
             BackendError::InvalidReceiptHandle(remark())
         }
-        response::MESSAGE_ILLEGAL if text.starts_with(TIMER_REFUSES) => BackendError::DeliveryTooFar(remark()),
+        response::MESSAGE_ILLEGAL if text.starts_with(TIMER_REFUSES) => {
+            BackendError::DeliveryTooFar(remark())
+        }
         response::MESSAGE_ILLEGAL | response::INVALID_PARAMETER | response::ILLEGAL_OPERATION => {
             BackendError::Illegal(remark())
         }
@@ -144,14 +154,17 @@ impl From<TransportError> for BackendError {
         match error {
             TransportError::Timeout => Self::Timeout,
             TransportError::Overloaded => Self::Busy(error.to_string()),
-            TransportError::Connection(_) | TransportError::Silent(_) | TransportError::Unreachable(_) => {
-                Self::Unavailable(error.to_string())
-            }
+            TransportError::Connection(_)
+            | TransportError::Silent(_)
+            | TransportError::Unreachable(_) => Self::Unavailable(error.to_string()),
         }
     }
 }
 
 /// A broker's answer that is not what the protocol says.
 pub(super) fn unreadable(error: impl std::fmt::Display) -> BackendError {
-    BackendError::Other { code: response::SYSTEM_ERROR, remark: format!("the broker's answer cannot be read: {error}") }
+    BackendError::Other {
+        code: response::SYSTEM_ERROR,
+        remark: format!("the broker's answer cannot be read: {error}"),
+    }
 }

@@ -47,7 +47,9 @@ impl MessageService {
             return Ok(());
         }
         let Some(offset) = lease.handle.commit_log_offset.filter(|offset| *offset >= 0) else {
-            return Err(BackendError::InvalidReceiptHandle("it does not say where the message is stored".to_owned()));
+            return Err(BackendError::InvalidReceiptHandle(
+                "it does not say where the message is stored".to_owned(),
+            ));
         };
         let header = ConsumerSendMsgBackRequestHeader {
             offset,
@@ -66,7 +68,11 @@ impl MessageService {
             answer => answer?,
         };
         if answer.code != response::SUCCESS {
-            return if is_over(&answer) { Ok(()) } else { Err(from_response(&answer, Subject::handle(&lease))) };
+            return if is_over(&answer) {
+                Ok(())
+            } else {
+                Err(from_response(&answer, Subject::handle(&lease)))
+            };
         }
         self.inner.superseded.finished(&lease);
         if let Err(error) = self.ack_one(&lease).await {

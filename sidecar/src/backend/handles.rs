@@ -41,7 +41,11 @@ impl MessageService {
     /// Refuses a lease that no broker can know, or that is over: where the answer is certain, nobody need be asked.
     pub(super) fn refuse_hopeless(&self, lease: &LeaseRef) -> Result<(), BackendError> {
         let handle = &lease.handle;
-        if handle.queue_id < 0 || handle.offset < 0 || handle.pop_time <= 0 || handle.broker_name.is_empty() {
+        if handle.queue_id < 0
+            || handle.offset < 0
+            || handle.pop_time <= 0
+            || handle.broker_name.is_empty()
+        {
             return Err(BackendError::InvalidReceiptHandle("it names no delivery".to_owned()));
         }
         self.refuse_expired(lease)
@@ -53,9 +57,14 @@ impl MessageService {
     pub(super) fn refuse_expired(&self, lease: &LeaseRef) -> Result<(), BackendError> {
         const DOUBT_MS: i64 = 500;
         let ends_ms = lease.handle.next_visible_time().saturating_add(DOUBT_MS);
-        let broker_ms = self.inner.peers.time_if_it_confirms_expired_leases(&lease.handle.broker_name, || self.inner.clock.steady_ms());
+        let broker_ms =
+            self.inner.peers.time_if_it_confirms_expired_leases(&lease.handle.broker_name, || {
+                self.inner.clock.steady_ms()
+            });
         if broker_ms.is_some_and(|now_ms| ends_ms < now_ms) {
-            return Err(BackendError::InvalidReceiptHandle("the invisible duration is over".to_owned()));
+            return Err(BackendError::InvalidReceiptHandle(
+                "the invisible duration is over".to_owned(),
+            ));
         }
         Ok(())
     }

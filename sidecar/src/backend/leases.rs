@@ -99,7 +99,10 @@ impl Handed {
         const FRAME: usize = 320;
         let handle = &self.lease.handle;
         // The name of a retry topic has the group in it.
-        FRAME + 2 * json_len(&self.lease.group) + json_len(&self.lease.topic) + json_len(&handle.broker_name)
+        FRAME
+            + 2 * json_len(&self.lease.group)
+            + json_len(&self.lease.topic)
+            + json_len(&handle.broker_name)
     }
 
     /// A message that is far from the start of its pop cannot be among others.
@@ -128,12 +131,19 @@ impl MessageService {
     ///
     /// # Errors
     /// Per entry: `InvalidReceiptHandle` is final; see [`BackendError::is_retryable`].
-    pub async fn change_invisible(&self, entries: Vec<ChangeEntry>) -> Vec<Result<ReceiptHandle, BackendError>> {
+    pub async fn change_invisible(
+        &self,
+        entries: Vec<ChangeEntry>,
+    ) -> Vec<Result<ReceiptHandle, BackendError>> {
         self.change_for(entries.into_iter().map(|entry| (Caller::Client, entry)).collect()).await
     }
 
     /// [`Self::ack`] on behalf of `caller`.
-    pub(crate) async fn ack_for(&self, caller: Caller, leases: Vec<LeaseRef>) -> Vec<Result<(), BackendError>> {
+    pub(crate) async fn ack_for(
+        &self,
+        caller: Caller,
+        leases: Vec<LeaseRef>,
+    ) -> Vec<Result<(), BackendError>> {
         let wishes = leases.into_iter().map(|lease| (lease, Wish::Ack, caller)).collect();
         self.wait_for(wishes).await.into_iter().map(|result| result.map(drop)).collect()
     }
@@ -149,11 +159,17 @@ impl MessageService {
     async fn wait_for(&self, wishes: Vec<(LeaseRef, Wish, Caller)>) -> Vec<LeaseResult> {
         let answers = self.hand_over(wishes).await.unwrap_or_default();
         // What a defect has lost is answered all the same.
-        answers.into_iter().map(|result| result.unwrap_or_else(|| Err(BackendError::unanswered_entry()))).collect()
+        answers
+            .into_iter()
+            .map(|result| result.unwrap_or_else(|| Err(BackendError::unanswered_entry())))
+            .collect()
     }
 
     /// Takes leases over. There is an answer for each, except for those that a defect has lost.
-    fn hand_over(&self, wishes: Vec<(LeaseRef, Wish, Caller)>) -> oneshot::Receiver<Vec<Option<LeaseResult>>> {
+    fn hand_over(
+        &self,
+        wishes: Vec<(LeaseRef, Wish, Caller)>,
+    ) -> oneshot::Receiver<Vec<Option<LeaseResult>>> {
         let (answers, answer) = Answers::of(wishes.len());
         let since = Instant::now();
         let timeout = i64::try_from(self.request_timeout().as_millis()).unwrap_or(i64::MAX);

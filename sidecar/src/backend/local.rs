@@ -31,8 +31,14 @@ pub struct LocalTransport {
 
 impl LocalTransport {
     /// Commands go to `handler`, which answers each.
-    pub fn new(handler: impl Fn(Command) -> BoxFuture<'static, Command> + Send + Sync + 'static) -> Self {
-        Self { handler: Arc::new(handler), next_opaque: AtomicI32::new(1), from_broker: FromBrokers::default() }
+    pub fn new(
+        handler: impl Fn(Command) -> BoxFuture<'static, Command> + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            handler: Arc::new(handler),
+            next_opaque: AtomicI32::new(1),
+            from_broker: FromBrokers::default(),
+        }
     }
 
     /// What the broker asks by itself is given to `from_broker` by whoever made the handler.
@@ -49,7 +55,12 @@ impl LocalTransport {
 
 #[async_trait]
 impl Transport for LocalTransport {
-    async fn call(&self, _address: &str, request: Command, limit: Duration) -> Result<Command, TransportError> {
+    async fn call(
+        &self,
+        _address: &str,
+        request: Command,
+        limit: Duration,
+    ) -> Result<Command, TransportError> {
         match timeout(limit, self.spawn(request)).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(failed)) => Err(TransportError::Connection(failed.to_string())),
@@ -61,7 +72,12 @@ impl Transport for LocalTransport {
         self.from_broker.listen(take);
     }
 
-    async fn oneway(&self, _address: &str, mut request: Command, _limit: Duration) -> Result<(), TransportError> {
+    async fn oneway(
+        &self,
+        _address: &str,
+        mut request: Command,
+        _limit: Duration,
+    ) -> Result<(), TransportError> {
         request.flag |= FLAG_ONEWAY;
         drop(self.spawn(request));
         Ok(())

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use waybill_protocol::remoting::{
-    Command, GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, GroupOverrides, JsonBody,
-    SubscriptionGroupConfig, TopicConfig,
+    Command, GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, GroupOverrides,
+    JsonBody, SubscriptionGroupConfig, TopicConfig,
     codes::{request, response},
 };
 
@@ -53,7 +53,8 @@ impl MessageService {
             expire: seconds(config.subscription_group_config_cache_expired_seconds),
         };
         let load = || {
-            let (service, group, topic) = (self.clone(), group.to_owned(), topic.map(str::to_owned));
+            let (service, group, topic) =
+                (self.clone(), group.to_owned(), topic.map(str::to_owned));
             async move { service.look_up_group(&group, topic.as_deref()).await }
         };
         self.inner.groups.get(group, ages, load).await
@@ -62,7 +63,8 @@ impl MessageService {
     /// The most leases of a group that one request may be about, if the group says so, as far as this sidecar knows.
     pub(super) fn batch_max_of_group(&self, group: &str) -> usize {
         let known = self.inner.groups.peek(group);
-        let overrides = known.map(|config| GroupOverrides::understood(&config.attributes)).unwrap_or_default();
+        let overrides =
+            known.map(|config| GroupOverrides::understood(&config.attributes)).unwrap_or_default();
         overrides.batch_max.unwrap_or(usize::MAX)
     }
 
@@ -86,7 +88,11 @@ impl MessageService {
     /// Why the last one does not.
     pub(crate) async fn reach(&self) -> Result<(), BackendError> {
         match self.inner.routes.cluster().await {
-            Err(error @ (BackendError::Unavailable(_) | BackendError::Timeout | BackendError::Busy(_))) => Err(error),
+            Err(
+                error @ (BackendError::Unavailable(_)
+                | BackendError::Timeout
+                | BackendError::Busy(_)),
+            ) => Err(error),
             _answered => Ok(()),
         }
     }
@@ -100,7 +106,11 @@ impl MessageService {
         self.first_answer(brokers, topic, &request, subject).await
     }
 
-    async fn look_up_group(&self, group: &str, topic: Option<&str>) -> Result<SubscriptionGroupConfig, BackendError> {
+    async fn look_up_group(
+        &self,
+        group: &str,
+        topic: Option<&str>,
+    ) -> Result<SubscriptionGroupConfig, BackendError> {
         let by_topic = match topic {
             Some(topic) => self.route(topic).await.ok(),
             None => None,
@@ -112,7 +122,8 @@ impl MessageService {
         let header = GetSubscriptionGroupConfigRequestHeader { group: group.to_owned() };
         let request = Command::request(request::GET_SUBSCRIPTIONGROUP_CONFIG).with_header(&header);
         let subject = Subject { topic: topic.unwrap_or_default(), group, by_handle: false };
-        self.first_answer(brokers.iter().map(String::as_str), subject.topic, &request, subject).await
+        self.first_answer(brokers.iter().map(String::as_str), subject.topic, &request, subject)
+            .await
     }
 
     /// Asks one broker after the other until one knows. If none does, a broker that could not be asked counts for more
@@ -135,6 +146,8 @@ impl MessageService {
                 Err(unanswered) => failure = Some(unanswered.error),
             }
         }
-        Err(failure.or(refusal).unwrap_or_else(|| BackendError::Unavailable("there is no broker".to_owned())))
+        Err(failure
+            .or(refusal)
+            .unwrap_or_else(|| BackendError::Unavailable("there is no broker".to_owned())))
     }
 }

@@ -55,7 +55,8 @@ impl Peers {
         if self.known.read().get(broker).is_some_and(same) {
             return;
         }
-        let peer = Peer { address: address.to_owned(), language: Some(language), ..Peer::default() };
+        let peer =
+            Peer { address: address.to_owned(), language: Some(language), ..Peer::default() };
         self.known.write().insert(broker.to_owned(), peer);
     }
 
@@ -96,11 +97,17 @@ impl Peers {
 
     /// The most entries to send with one request of a feature; 0 if the broker does not have it, `usize::MAX` if it may
     /// have it. `connection` tells the number of the connection to an address.
-    pub(super) fn most(&self, broker: &str, feature: Feature, connection: impl Fn(&str) -> u64) -> usize {
+    pub(super) fn most(
+        &self,
+        broker: &str,
+        feature: Feature,
+        connection: impl Fn(&str) -> u64,
+    ) -> usize {
         let known = self.known.read();
         let learnt = |peer: &Peer| {
             let learnt = peer.learnt.iter().find(|learnt| learnt.feature == feature)?;
-            let counts = Instant::now() < learnt.ask_again && connection(&peer.address) == peer.connection;
+            let counts =
+                Instant::now() < learnt.ask_again && connection(&peer.address) == peer.connection;
             counts.then_some(learnt.most)
         };
         known.get(broker).and_then(learnt).unwrap_or(usize::MAX)
@@ -123,7 +130,8 @@ impl Peers {
             peer.connection = connection;
             peer.learnt.clear();
         }
-        let news = !peer.learnt.iter().any(|learnt| learnt.feature == feature && learnt.most == most);
+        let news =
+            !peer.learnt.iter().any(|learnt| learnt.feature == feature && learnt.most == most);
         peer.learnt.retain(|learnt| learnt.feature != feature);
         peer.learnt.push(Learnt { feature, most, ask_again: Instant::now() + probe });
         news

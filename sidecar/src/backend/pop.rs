@@ -188,6 +188,10 @@ impl Deliveries {
 
     /// FIFO groups are redelivered from the same queue, so the message itself does not know its count.
     fn earlier_deliveries(&self, queue: Queue, offset: i64) -> Option<i32> {
-        self.counts.get(&(queue, offset)).or_else(|| self.queue_counts.get(&queue)).copied().filter(|count| *count > 0)
+        self.counts
+            .get(&(queue, offset))
+            .or_else(|| self.queue_counts.get(&queue))
+            .copied()
+            .filter(|count| *count > 0)
     }
 }

@@ -31,11 +31,16 @@ const SOON: Duration = Duration::from_secs(1);
 
 impl MessageService {
     /// Takes messages from one of the brokers of `route`, waiting for them up to the request's `poll_ms`. May be dropped at any time.
-    pub(super) async fn pop_anywhere(&self, mut route: Arc<TopicRoute>, request: Arc<PopRequest>) -> Answer {
+    pub(super) async fn pop_anywhere(
+        &self,
+        mut route: Arc<TopicRoute>,
+        request: Arc<PopRequest>,
+    ) -> Answer {
         let end = Instant::now() + millis(request.poll_ms);
         let receiver = self.inner.arrivals.receive(&request.group, &request.topic);
         let named = |name: &String| request.broker_name.as_ref() == Some(name);
-        let first = route.readable_brokers().iter().position(named).unwrap_or_else(|| route.next_pop());
+        let first =
+            route.readable_brokers().iter().position(named).unwrap_or_else(|| route.next_pop());
         let at_once = Arc::new(PopRequest { poll_ms: 0, ..(*request).clone() });
         let (mut asked, mut moved) = (0, false);
         loop {
@@ -46,7 +51,9 @@ impl MessageService {
             let brokers = route.readable_brokers();
             let next = match brokers.get(first.wrapping_add(asked) % brokers.len().max(1)) {
                 // What an earlier attempt of this receive was given, no broker tells of.
-                Some(broker) if request.attempt_id.is_some() && asked < brokers.len() => Some(broker),
+                Some(broker) if request.attempt_id.is_some() && asked < brokers.len() => {
+                    Some(broker)
+                }
                 _ => receiver.next(brokers, first),
             };
             let over = Instant::now() >= end && asked >= brokers.len();
@@ -54,7 +61,11 @@ impl MessageService {
                 let failure = receiver.failure(brokers);
                 let until = if failure.is_some() { end.min(Instant::now() + RETRY) } else { end };
                 if over || timeout_at(until, rung).await.is_err() {
-                    let nothing = PopResult { status: PopStatus::NoNewMessage, messages: Vec::new(), rest: 0 };
+                    let nothing = PopResult {
+                        status: PopStatus::NoNewMessage,
+                        messages: Vec::new(),
+                        rest: 0,
+                    };
                     return failure.map_or(Ok(nothing), Err);
                 }
                 continue;
@@ -71,7 +82,8 @@ impl MessageService {
                 Err(refusal) if moved => return Err(refusal),
                 Err(refusal) => {
                     moved = true;
-                    route = self.newer_route(&request.topic, &route, &refusal).await?.ok_or(refusal)?;
+                    route =
+                        self.newer_route(&request.topic, &route, &refusal).await?.ok_or(refusal)?;
                     continue;
                 }
             };
@@ -81,7 +93,8 @@ impl MessageService {
 
     async fn pop_at_once(&self, broker: &str, request: &Arc<PopRequest>) -> Answer {
         let (service, broker, asked) = (self.clone(), broker.to_owned(), Arc::clone(request));
-        let popping = self.detached(request, async move { service.pop_from(&broker, &asked).await? });
+        let popping =
+            self.detached(request, async move { service.pop_from(&broker, &asked).await? });
         timeout(self.poll_timeout(0), popping).await.unwrap_or(Err(BackendError::Timeout))
     }
 
@@ -133,7 +146,8 @@ impl MessageService {
             attempt_id: None,
         };
         let command = Command::request(request::NOTIFICATION).with_header(&header);
-        let answer = self.ask(broker, topic, command, wait.saturating_add(self.request_timeout())).await?;
+        let answer =
+            self.ask(broker, topic, command, wait.saturating_add(self.request_timeout())).await?;
         if answer.code != response::SUCCESS {
             return Err(from_response(&answer, Subject { topic, group, by_handle: false }));
         }

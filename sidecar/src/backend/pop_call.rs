@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::{sync::oneshot, time::Instant};
-use waybill_protocol::remoting::{Command, PopMessageRequestHeader, SUBSCRIBED_TOPICS, codes::request};
+use waybill_protocol::remoting::{
+    Command, PopMessageRequestHeader, SUBSCRIBED_TOPICS, codes::request,
+};
 
 use super::{
     error::{BackendError, Subject, from_response},
@@ -97,12 +99,16 @@ impl MessageService {
     /// The broker that was asked for, or the next one; another one if it cannot be reached.
     async fn pop_along(&self, route: &TopicRoute, request: &PopRequest) -> Answer {
         let brokers = route.readable_brokers();
-        let asked_for = request.broker_name.as_deref().and_then(|name| brokers.iter().position(|known| known == name));
+        let asked_for = request
+            .broker_name
+            .as_deref()
+            .and_then(|name| brokers.iter().position(|known| known == name));
         if let Some(name) = asked_for.and_then(|index| brokers.get(index)) {
             return self.pop_from(name, request).await.map_err(BackendError::from)?;
         }
         let first = route.next_pop();
-        let mut failure = BackendError::NoPermission(format!("topic {} has no readable queue", request.topic));
+        let mut failure =
+            BackendError::NoPermission(format!("topic {} has no readable queue", request.topic));
         for step in 0..brokers.len() {
             let Some(name) = brokers.get(first.wrapping_add(step) % brokers.len()) else { break };
             match self.pop_from(name, request).await {
@@ -113,7 +119,11 @@ impl MessageService {
         Err(failure)
     }
 
-    pub(super) async fn pop_from(&self, broker: &str, request: &PopRequest) -> Result<Answer, Unanswered> {
+    pub(super) async fn pop_from(
+        &self,
+        broker: &str,
+        request: &PopRequest,
+    ) -> Result<Answer, Unanswered> {
         let header = PopMessageRequestHeader {
             consumer_group: request.group.clone(),
             topic: request.topic.clone(),
@@ -135,12 +145,18 @@ impl MessageService {
         }
         let timeout = self.poll_timeout(request.poll_ms).saturating_add(LATE_ANSWER);
         let answer = self.ask(broker, &request.topic, command, timeout).await?;
-        let error = from_response(&answer, Subject { topic: &request.topic, group: &request.group, by_handle: false });
-        let answer = read_answer(answer, broker, &request.topic, &self.inner.metrics).unwrap_or(Err(error));
+        let error = from_response(
+            &answer,
+            Subject { topic: &request.topic, group: &request.group, by_handle: false },
+        );
+        let answer =
+            read_answer(answer, broker, &request.topic, &self.inner.metrics).unwrap_or(Err(error));
         if let Ok(PopResult { messages, .. }) = &answer
             && let Some(message) = messages.first()
         {
-            self.inner.peers.heard_time(broker, message.handle.pop_time, || self.inner.clock.steady_ms());
+            self.inner
+                .peers
+                .heard_time(broker, message.handle.pop_time, || self.inner.clock.steady_ms());
         }
         Ok(answer)
     }
@@ -157,12 +173,22 @@ impl MessageService {
             return;
         }
         self.inner.metrics.gave_back(messages.len());
-        let (group, topic): (Arc<str>, Arc<str>) = (request.group.as_str().into(), request.topic.as_str().into());
+        let (group, topic): (Arc<str>, Arc<str>) =
+            (request.group.as_str().into(), request.topic.as_str().into());
         let entries = messages.into_iter().map(|message| {
-            let lease = LeaseRef { group: Arc::clone(&group), topic: Arc::clone(&topic), handle: message.handle };
+            let lease = LeaseRef {
+                group: Arc::clone(&group),
+                topic: Arc::clone(&topic),
+                handle: message.handle,
+            };
             (Caller::Filter, ChangeEntry { lease, invisible_ms: 0, suspend: true })
         });
-        let failed = self.change_for(entries.collect()).await.iter().filter(|result| result.is_err()).count();
+        let failed = self
+            .change_for(entries.collect())
+            .await
+            .iter()
+            .filter(|result| result.is_err())
+            .count();
         if failed > 0 {
             tracing::warn!(
                 group = request.group,

@@ -21,7 +21,12 @@ impl MessageService {
     /// # Errors
     /// `TooLate`, `MessageNotFound` (nothing waits under this handle), `UnknownBroker`, `NoPermission` (a broker of Apache that was not
     /// told to recall), and the temporary ones.
-    pub async fn recall(&self, handle: &RecallHandle, text: &str, timeout: Duration) -> Result<String, BackendError> {
+    pub async fn recall(
+        &self,
+        handle: &RecallHandle,
+        text: &str,
+        timeout: Duration,
+    ) -> Result<String, BackendError> {
         let header = RecallMessageRequestHeader {
             producer_group: Some(handle.topic.clone()),
             topic: handle.topic.clone(),

@@ -30,8 +30,16 @@ impl Changer for MessageService {
         let entries = changes
             .into_iter()
             .map(|change| {
-                let lease = LeaseRef { group: Arc::clone(group), topic: Arc::clone(topic), handle: change.handle };
-                let entry = ChangeEntry { lease, invisible_ms: change.invisible_ms, suspend: change.suspend };
+                let lease = LeaseRef {
+                    group: Arc::clone(group),
+                    topic: Arc::clone(topic),
+                    handle: change.handle,
+                };
+                let entry = ChangeEntry {
+                    lease,
+                    invisible_ms: change.invisible_ms,
+                    suspend: change.suspend,
+                };
                 (change.caller, entry)
             })
             .collect();
@@ -54,7 +62,12 @@ impl Changer for MessageService {
         self.message_id_at(topic, handle).await
     }
 
-    async fn retry_delay_ms(&self, group: &Arc<str>, topic: &Arc<str>, reconsume_times: i32) -> Option<i64> {
+    async fn retry_delay_ms(
+        &self,
+        group: &Arc<str>,
+        topic: &Arc<str>,
+        reconsume_times: i32,
+    ) -> Option<i64> {
         let config = self.group_config(group, Some(topic)).await.ok()?;
         let failures = u32::try_from(reconsume_times).unwrap_or_default().saturating_add(1);
         Some(RetrySchedule::of(&config).delay_ms(failures))
@@ -66,7 +79,8 @@ impl MessageService {
     async fn message_id_at(&self, topic: &str, handle: &ReceiptHandle) -> Option<String> {
         let header = ViewMessageRequestHeader { offset: handle.commit_log_offset?, topic: None };
         let request = Command::request(request::VIEW_MESSAGE_BY_ID).with_header(&header);
-        let answer = self.ask(&handle.broker_name, topic, request, self.request_timeout()).await.ok()?;
+        let answer =
+            self.ask(&handle.broker_name, topic, request, self.request_timeout()).await.ok()?;
         let stored = StoredMessage::decode_all(answer.body).ok()?.pop()?;
         properties::get(&stored.properties, properties::UNIQ_KEY).map(str::to_owned)
     }
@@ -74,15 +88,15 @@ impl MessageService {
 
 fn why(error: BackendError) -> ChangeError {
     match error {
-        BackendError::InvalidReceiptHandle(_) | BackendError::TopicNotFound(_) | BackendError::GroupNotFound(_) => {
-            ChangeError::Gone
-        }
+        BackendError::InvalidReceiptHandle(_)
+        | BackendError::TopicNotFound(_)
+        | BackendError::GroupNotFound(_) => ChangeError::Gone,
         BackendError::Busy(_) => ChangeError::Busy,
         BackendError::Timeout => ChangeError::Timeout,
         BackendError::Unavailable(_) => ChangeError::Unavailable,
-        BackendError::NoPermission(_) | BackendError::NotSupported | BackendError::UnknownBroker(_) => {
-            ChangeError::Refused
-        }
+        BackendError::NoPermission(_)
+        | BackendError::NotSupported
+        | BackendError::UnknownBroker(_) => ChangeError::Refused,
         BackendError::Illegal(_)
         | BackendError::IllegalFilter(_)
         | BackendError::DeliveryTooFar(_)

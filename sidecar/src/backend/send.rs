@@ -52,7 +52,10 @@ impl MessageService {
     ) -> Result<SendResult, BackendError> {
         let queues = route.write_queues();
         if queues.is_empty() {
-            return Err(BackendError::NoPermission(format!("topic {} has no writable queue", request.topic)));
+            return Err(BackendError::NoPermission(format!(
+                "topic {} has no writable queue",
+                request.topic
+            )));
         }
         let group = request.message_group.as_deref();
         let first = match group {
@@ -128,18 +131,31 @@ fn command(request: &SendRequest) -> Result<Command, BackendError> {
 fn batch_body(messages: &[OutgoingMessage]) -> Result<Bytes, BackendError> {
     let items: Vec<BatchItem> = messages
         .iter()
-        .map(|message| BatchItem { flag: 0, body: message.body.clone(), properties: message.properties.clone() })
+        .map(|message| BatchItem {
+            flag: 0,
+            body: message.body.clone(),
+            properties: message.properties.clone(),
+        })
         .collect();
     encode_batch(&items).map_err(|error| BackendError::Illegal(error.to_string()))
 }
 
-fn read_answer(answer: &Command, queue: &WriteQueue, request: &SendRequest) -> Result<SendResult, BackendError> {
+fn read_answer(
+    answer: &Command,
+    queue: &WriteQueue,
+    request: &SendRequest,
+) -> Result<SendResult, BackendError> {
     let status = match answer.code {
         response::SUCCESS => SendStatus::Ok,
         response::FLUSH_DISK_TIMEOUT => SendStatus::FlushDiskTimeout,
         response::FLUSH_SLAVE_TIMEOUT => SendStatus::FlushSlaveTimeout,
         response::SLAVE_NOT_AVAILABLE => SendStatus::SlaveNotAvailable,
-        _ => return Err(from_response(answer, Subject { topic: &request.topic, group: "", by_handle: false })),
+        _ => {
+            return Err(from_response(
+                answer,
+                Subject { topic: &request.topic, group: "", by_handle: false },
+            ));
+        }
     };
     let header: SendMessageResponseHeader = answer.header().map_err(unreadable)?;
     Ok(SendResult {

@@ -108,7 +108,9 @@ impl MessageService {
         // An illegal queue number is an illegal parameter.
         let moved = matches!(
             refusal,
-            BackendError::TopicNotFound(_) | BackendError::NoPermission(_) | BackendError::Illegal(_)
+            BackendError::TopicNotFound(_)
+                | BackendError::NoPermission(_)
+                | BackendError::Illegal(_)
         );
         if !moved {
             return Ok(None);
@@ -145,7 +147,8 @@ impl MessageService {
                     self.inner.routes.suspect(broker, topic);
                     self.inner.peers.disconnected(broker);
                 }
-                let not_sent = matches!(error, TransportError::Unreachable(_) | TransportError::Overloaded);
+                let not_sent =
+                    matches!(error, TransportError::Unreachable(_) | TransportError::Overloaded);
                 Err(Unanswered { error: error.into(), not_sent })
             }
         }
@@ -160,7 +163,9 @@ impl MessageService {
     /// `batchProbeIntervalMillis`. Returns whether that is news.
     pub(super) fn learn_most(&self, broker: &str, feature: Feature, most: usize) -> bool {
         let probe = millis(self.inner.config.get().batch_probe_interval_ms);
-        self.inner.peers.learn(broker, feature, most, probe, |address| self.inner.transport.connection(address))
+        self.inner
+            .peers
+            .learn(broker, feature, most, probe, |address| self.inner.transport.connection(address))
     }
 
     /// How long a broker may take to answer what it does not wait for.

@@ -32,7 +32,8 @@ impl BrokerCredentials {
     /// Signs a request as it will be sent.
     fn sign(&self, request: &mut Command) {
         request.ext.set(ACCESS_KEY, &self.access_key);
-        let mut fields: Vec<(&str, &str)> = request.ext.iter().filter(|(name, _)| *name != SIGNATURE).collect();
+        let mut fields: Vec<(&str, &str)> =
+            request.ext.iter().filter(|(name, _)| *name != SIGNATURE).collect();
         fields.sort_unstable();
         let mut signed = hmac::Context::with_key(self.secret_key.key());
         for (_name, value) in fields {
@@ -83,12 +84,22 @@ impl Signing {
 
 #[async_trait]
 impl Transport for Signing {
-    async fn call(&self, address: &str, mut request: Command, timeout: Duration) -> Result<Command, TransportError> {
+    async fn call(
+        &self,
+        address: &str,
+        mut request: Command,
+        timeout: Duration,
+    ) -> Result<Command, TransportError> {
         self.credentials.get().sign(&mut request);
         self.inner.call(address, request, timeout).await
     }
 
-    async fn oneway(&self, address: &str, mut request: Command, timeout: Duration) -> Result<(), TransportError> {
+    async fn oneway(
+        &self,
+        address: &str,
+        mut request: Command,
+        timeout: Duration,
+    ) -> Result<(), TransportError> {
         self.credentials.get().sign(&mut request);
         self.inner.oneway(address, request, timeout).await
     }
@@ -126,7 +137,12 @@ mod tests {
         let mut one = request(&[("topic", "t"), ("queueId", "3"), ("group", "g")]);
         credentials().sign(&mut one);
         assert_eq!((one.ext.get(ACCESS_KEY), one.ext.get(SIGNATURE)), (Some("ak"), Some(GOLDEN)));
-        let mut again = request(&[("group", "g"), ("queueId", "3"), ("topic", "t"), ("Signature", "of before")]);
+        let mut again = request(&[
+            ("group", "g"),
+            ("queueId", "3"),
+            ("topic", "t"),
+            ("Signature", "of before"),
+        ]);
         credentials().sign(&mut again);
         assert_eq!(again.ext.get(SIGNATURE), Some(GOLDEN), "whatever the order, and signed again");
         let mut other = request(&[("topic", "t"), ("queueId", "4"), ("group", "g")]);

@@ -94,7 +94,9 @@ impl Superseded {
         }
         leases.make_room(now_ms);
         if leases.changed.len() < LEASES_MAX {
-            leases.changed.insert(place, Changed { newest: newest.clone(), earlier: vec![old], ends_ms });
+            leases
+                .changed
+                .insert(place, Changed { newest: newest.clone(), earlier: vec![old], ends_ms });
         }
     }
 
@@ -160,7 +162,11 @@ mod tests {
         change(&leases, 1, 100, 200);
         change(&leases, 1, 200, 300);
         assert_eq!([100, 200, 300].map(|pop| newest_of(&leases, lease(1, pop))), [300; 3]);
-        assert_eq!(newest_of(&leases, lease(1, 50)), 50, "an earlier delivery is not the same lease");
+        assert_eq!(
+            newest_of(&leases, lease(1, 50)),
+            50,
+            "an earlier delivery is not the same lease"
+        );
         assert_eq!(newest_of(&leases, lease(2, 100)), 100, "another message");
         let other_group = LeaseRef { group: "H".into(), ..lease(1, 100) };
         assert_eq!(newest_of(&leases, other_group), 100);

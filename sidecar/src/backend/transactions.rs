@@ -51,15 +51,21 @@ impl MessageService {
             producer_group: id.topic.clone(),
             tran_state_table_offset: id.tran_state_table_offset,
             commit_log_offset: id.commit_log_offset,
-            commit_or_rollback: if commit { sys_flag::TRANSACTION_COMMIT } else { sys_flag::TRANSACTION_ROLLBACK },
+            commit_or_rollback: if commit {
+                sys_flag::TRANSACTION_COMMIT
+            } else {
+                sys_flag::TRANSACTION_ROLLBACK
+            },
             from_transaction_check: Some(from_check),
             msg_id: message_id.clone(),
             transaction_id: Some(message_id),
             broker_name: Some(id.broker_name.clone()),
         };
         let command = Command::request(request::END_TRANSACTION).with_header(&header);
-        let answer =
-            self.ask(&id.broker_name, &id.topic, command, timeout).await.map_err(|Unanswered { error, .. }| error)?;
+        let answer = self
+            .ask(&id.broker_name, &id.topic, command, timeout)
+            .await
+            .map_err(|Unanswered { error, .. }| error)?;
         let remark = || answer.remark.clone().unwrap_or_default();
         match answer.code {
             response::SUCCESS => Ok(()),
@@ -134,7 +140,9 @@ impl Announcer {
         for (broker, topics) in wanted {
             let connection = self.connection(&broker).await;
             let known = self.told.get(&broker).is_some_and(|told| {
-                told.topics == topics && told.connection == connection && told.at.elapsed() < limits::ANNOUNCE_PERIOD
+                told.topics == topics
+                    && told.connection == connection
+                    && told.at.elapsed() < limits::ANNOUNCE_PERIOD
             });
             if known || !self.tell(&broker, &topics).await {
                 continue;
@@ -159,17 +167,26 @@ impl Announcer {
         let before = self.told.get(broker).map_or(0, |told| told.topics.len());
         let topics: Vec<&String> = topics.iter().collect();
         for part in 0..before.max(topics.len()).div_ceil(limits::TOPICS_PER_ANNOUNCEMENT) {
-            let groups = topics.chunks(limits::TOPICS_PER_ANNOUNCEMENT).nth(part).unwrap_or_default();
+            let groups =
+                topics.chunks(limits::TOPICS_PER_ANNOUNCEMENT).nth(part).unwrap_or_default();
             let beat = HeartbeatData {
                 client_id: format!("{}-{part}", self.client_id),
-                producer_data_set: groups.iter().map(|topic| ProducerData { group_name: (*topic).clone() }).collect(),
+                producer_data_set: groups
+                    .iter()
+                    .map(|topic| ProducerData { group_name: (*topic).clone() })
+                    .collect(),
                 ..HeartbeatData::default()
             };
             let command = Command::request(request::HEART_BEAT).with_json(&beat);
             match self.messages.ask(broker, "", command, self.messages.request_timeout()).await {
                 Ok(answer) if answer.code == response::SUCCESS => {}
                 Ok(answer) => {
-                    tracing::warn!(broker, code = answer.code, remark = answer.remark, "the broker takes no producers");
+                    tracing::warn!(
+                        broker,
+                        code = answer.code,
+                        remark = answer.remark,
+                        "the broker takes no producers"
+                    );
                     return false;
                 }
                 Err(Unanswered { error, .. }) => {

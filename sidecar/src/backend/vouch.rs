@@ -33,14 +33,20 @@ impl Voucher {
     ///
     /// # Errors
     /// It did not answer.
-    async fn tell(&self, broker: &str, (body, silent): &(VouchBody, bool)) -> Result<Option<VouchAnswer>, ()> {
+    async fn tell(
+        &self,
+        broker: &str,
+        (body, silent): &(VouchBody, bool),
+    ) -> Result<Option<VouchAnswer>, ()> {
         let mut request = Command::request(own::VOUCH_FOR_CLIENTS).with_json(body);
         if *silent {
             request.ext.set(SILENT, "true");
         }
         let timeout = self.messages.request_timeout().min(limits::VOUCH_TIMEOUT);
         match self.messages.ask(broker, "", request, timeout).await {
-            Ok(answer) if answer.code == response::SUCCESS => Ok(VouchAnswer::from_json(&answer.body).ok()),
+            Ok(answer) if answer.code == response::SUCCESS => {
+                Ok(VouchAnswer::from_json(&answer.body).ok())
+            }
             Ok(answer) if answer.code == response::REQUEST_CODE_NOT_SUPPORTED => {
                 self.messages.does_not_watch(broker);
                 Ok(None)
@@ -67,7 +73,9 @@ impl MessageService {
     /// so all brokers are asked for; but not for so long that those who are known take their clients for gone.
     async fn watching_brokers(&self) -> Vec<String> {
         let mut brokers = match timeout(limits::VOUCH_LOOKUP, self.inner.routes.cluster()).await {
-            Ok(Ok(cluster)) => cluster.brokers.iter().map(|broker| broker.broker_name.clone()).collect(),
+            Ok(Ok(cluster)) => {
+                cluster.brokers.iter().map(|broker| broker.broker_name.clone()).collect()
+            }
             Ok(Err(_)) | Err(_) => self.inner.routes.known_brokers(),
         };
         brokers.retain(|broker| self.most(broker, Feature::HolderLiveness) > 0);
@@ -76,7 +84,10 @@ impl MessageService {
 
     fn does_not_watch(&self, broker: &str) {
         if self.learn_most(broker, Feature::HolderLiveness, 0) {
-            tracing::info!(broker, "the broker does not watch clients: leases of dead ones run to their end there");
+            tracing::info!(
+                broker,
+                "the broker does not watch clients: leases of dead ones run to their end there"
+            );
         }
     }
 }
@@ -86,8 +97,10 @@ impl Vouch for Voucher {
     async fn vouch(&self, words: Words) -> Heard {
         let brokers = self.messages.watching_brokers().await;
         let bodies = bodies(&self.sidecar_id, words);
-        let questions = brokers.iter().flat_map(|broker| bodies.iter().map(move |body| (broker, body)));
-        let answers = questions.map(|(broker, body)| async move { (broker, self.tell(broker, body).await) });
+        let questions =
+            brokers.iter().flat_map(|broker| bodies.iter().map(move |body| (broker, body)));
+        let answers =
+            questions.map(|(broker, body)| async move { (broker, self.tell(broker, body).await) });
         let mut heard = Heard::default();
         for (broker, answer) in join_all(answers).await {
             let Ok(answer) = answer else {
@@ -99,7 +112,9 @@ impl Vouch for Voucher {
             let Some(answer) = answer else { continue };
             heard.elsewhere.extend(answer.elsewhere);
             if answer.client_gone_after > 0 {
-                let least = heard.gone_after_ms.map_or(answer.client_gone_after, |ms| ms.min(answer.client_gone_after));
+                let least = heard
+                    .gone_after_ms
+                    .map_or(answer.client_gone_after, |ms| ms.min(answer.client_gone_after));
                 heard.gone_after_ms = Some(least);
             }
         }
@@ -137,9 +152,14 @@ mod tests {
         let alive = names(2 * limits::CLIENTS_PER_VOUCH + 1);
         let words = Words { alive, gone: names(3), silent: names(2), left: Vec::new() };
         let bodies = bodies("s", words);
-        let sizes: Vec<_> =
-            bodies.iter().map(|(body, silent)| (body.alive.len(), body.gone.len(), *silent)).collect();
+        let sizes: Vec<_> = bodies
+            .iter()
+            .map(|(body, silent)| (body.alive.len(), body.gone.len(), *silent))
+            .collect();
         let most = limits::CLIENTS_PER_VOUCH;
-        assert_eq!(sizes, [(most, 0, false), (most, 0, false), (1, 0, false), (0, 3, false), (0, 2, true)]);
+        assert_eq!(
+            sizes,
+            [(most, 0, false), (most, 0, false), (1, 0, false), (0, 3, false), (0, 2, true)]
+        );
     }
 }

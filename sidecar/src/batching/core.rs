@@ -141,7 +141,12 @@ impl<T> Core<T> {
     ///
     /// Answers those for which there is no room; the others are taken.
     #[must_use = "what is not taken must be answered"]
-    pub fn push(&mut self, broker: &Arc<str>, target: &Target, items: Vec<Item<T>>) -> Vec<Item<T>> {
+    pub fn push(
+        &mut self,
+        broker: &Arc<str>,
+        target: &Target,
+        items: Vec<Item<T>>,
+    ) -> Vec<Item<T>> {
         if items.is_empty() {
             return items;
         }
@@ -220,15 +225,20 @@ impl<T> Core<T> {
             // One that has to go alone at a broker that takes batches waits for its turn like a batch.
             let (batch, most, bytes) = match plan.sending(target.kind) {
                 Sending::Singly => (false, 1, 0),
-                Sending::Batches { entries, bytes } => (true, entries.min(first.most).max(1), bytes),
+                Sending::Batches { entries, bytes } => {
+                    (true, entries.min(first.most).max(1), bytes)
+                }
             };
             if batch && queue.batches >= plan.batches_of_target.max(1) {
                 // It takes turns again when one of its requests ends.
                 queue.in_turn = false;
                 continue;
             }
-            let (under_way, limit) =
-                if batch { (&mut lane.batches, plan.batches) } else { (&mut lane.singles, plan.singly) };
+            let (under_way, limit) = if batch {
+                (&mut lane.batches, plan.batches)
+            } else {
+                (&mut lane.singles, plan.singly)
+            };
             if *under_way >= limit.max(1) {
                 blocked.push_back(target);
                 continue;

@@ -85,7 +85,8 @@ impl<E: Send + 'static> Gatherer<E> {
                 full.extend(core.push(&broker, &target, items));
             }
             let now = gatherer.now();
-            let effects = brokers.iter().flat_map(|(broker, plan)| core.take(broker, now, plan)).collect();
+            let effects =
+                brokers.iter().flat_map(|(broker, plan)| core.take(broker, now, plan)).collect();
             carrier.waiting(core.waiting());
             effects
         };
@@ -100,7 +101,12 @@ fn carry_out<C: Carrier>(carrier: &C, runtime: &Handle, effects: Vec<Effect<C::E
     for effect in effects {
         match effect {
             Effect::Send(slot, items) => {
-                let under_way = UnderWay { carrier: carrier.clone(), runtime: runtime.clone(), slot, ended: false };
+                let under_way = UnderWay {
+                    carrier: carrier.clone(),
+                    runtime: runtime.clone(),
+                    slot,
+                    ended: false,
+                };
                 runtime.spawn(under_way.run(items));
             }
             Effect::Late(entries) => {
@@ -113,7 +119,12 @@ fn carry_out<C: Carrier>(carrier: &C, runtime: &Handle, effects: Vec<Effect<C::E
 }
 
 /// A request has ended, or something was handed over: what may be sent to the broker now is sent.
-fn proceed<C: Carrier>(carrier: &C, runtime: &Handle, broker: &Arc<str>, event: impl FnOnce(&mut Core<C::Entry>)) {
+fn proceed<C: Carrier>(
+    carrier: &C,
+    runtime: &Handle,
+    broker: &Arc<str>,
+    event: impl FnOnce(&mut Core<C::Entry>),
+) {
     let plan = carrier.plan(broker);
     let effects = {
         let gatherer = carrier.gatherer();
@@ -153,7 +164,8 @@ impl<C: Carrier> Drop for UnderWay<C> {
         }
         self.carrier.gatherer().core.lock().ended(&self.slot);
         // Not from here: a runtime that shuts down drops new tasks at once, which would end here again and again.
-        let (carrier, runtime, broker) = (self.carrier.clone(), self.runtime.clone(), Arc::clone(&self.slot.broker));
+        let (carrier, runtime, broker) =
+            (self.carrier.clone(), self.runtime.clone(), Arc::clone(&self.slot.broker));
         self.runtime.spawn(async move { proceed(&carrier, &runtime, &broker, |_| {}) });
     }
 }

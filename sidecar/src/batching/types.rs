@@ -33,8 +33,14 @@ pub enum Caller {
 
 impl Caller {
     /// All of them, in the order of their values.
-    pub const ALL: [Self; 6] =
-        [Self::Client, Self::Renewal, Self::Disconnect, Self::Undelivered, Self::Filter, Self::Extension];
+    pub const ALL: [Self; 6] = [
+        Self::Client,
+        Self::Renewal,
+        Self::Disconnect,
+        Self::Undelivered,
+        Self::Filter,
+        Self::Extension,
+    ];
 }
 
 /// What one request can be about: leases of one consumer group on one topic, as the broker keeps it.

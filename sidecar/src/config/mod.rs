@@ -33,9 +33,13 @@ impl Validate for Config {
     fn validate(&self) -> Result<(), Invalid> {
         for (key, value) in Self::keys().into_iter().zip(self.values()) {
             if !key.allowed.accepts(&value) {
-                let unit = if key.unit.is_empty() { String::new() } else { format!(" {}", key.unit) };
-                let wrong =
-                    if value == key.default { "is not set".to_owned() } else { format!("{value} is not allowed") };
+                let unit =
+                    if key.unit.is_empty() { String::new() } else { format!(" {}", key.unit) };
+                let wrong = if value == key.default {
+                    "is not set".to_owned()
+                } else {
+                    format!("{value} is not allowed")
+                };
                 return Err(Invalid::new(key.name, format!("{wrong}; use {}{unit}", key.allowed)));
             }
         }
@@ -82,15 +86,26 @@ impl Config {
     /// Keys that must fit each other. The one that is not at its default is named: that one was set, and so has a line.
     fn check_pairs(&self) -> Result<(), Invalid> {
         let defaults = Self::default().at_most();
-        for ((lower, upper), (lower_default, upper_default)) in self.at_most().into_iter().zip(defaults) {
+        for ((lower, upper), (lower_default, upper_default)) in
+            self.at_most().into_iter().zip(defaults)
+        {
             if lower.1 <= upper.1 {
                 continue;
             }
             let invalid = if lower == lower_default {
-                Invalid::new(upper.0, format!("{} is less than {}, which is {} by default", upper.1, lower.0, lower.1))
+                Invalid::new(
+                    upper.0,
+                    format!(
+                        "{} is less than {}, which is {} by default",
+                        upper.1, lower.0, lower.1
+                    ),
+                )
             } else {
                 let by_default = if upper == upper_default { " by default" } else { "" };
-                let reason = format!("{} is more than {}, which is {}{by_default}", lower.1, upper.0, upper.1);
+                let reason = format!(
+                    "{} is more than {}, which is {}{by_default}",
+                    lower.1, upper.0, upper.1
+                );
                 Invalid::new(lower.0, reason)
             };
             return Err(invalid);
@@ -120,20 +135,35 @@ impl Config {
                 ),
             ),
             (
-                ("grpcClientProducerBackoffInitialMillis", self.grpc_client_producer_backoff_initial_ms),
+                (
+                    "grpcClientProducerBackoffInitialMillis",
+                    self.grpc_client_producer_backoff_initial_ms,
+                ),
                 ("grpcClientProducerBackoffMaxMillis", self.grpc_client_producer_backoff_max_ms),
             ),
             (
-                ("topicRouteServiceCacheRefreshSeconds", self.topic_route_service_cache_refresh_seconds),
-                ("topicRouteServiceCacheExpiredSeconds", self.topic_route_service_cache_expired_seconds),
+                (
+                    "topicRouteServiceCacheRefreshSeconds",
+                    self.topic_route_service_cache_refresh_seconds,
+                ),
+                (
+                    "topicRouteServiceCacheExpiredSeconds",
+                    self.topic_route_service_cache_expired_seconds,
+                ),
             ),
             (
                 ("topicConfigCacheRefreshSeconds", self.topic_config_cache_refresh_seconds),
                 ("topicConfigCacheExpiredSeconds", self.topic_config_cache_expired_seconds),
             ),
             (
-                ("subscriptionGroupConfigCacheRefreshSeconds", self.subscription_group_config_cache_refresh_seconds),
-                ("subscriptionGroupConfigCacheExpiredSeconds", self.subscription_group_config_cache_expired_seconds),
+                (
+                    "subscriptionGroupConfigCacheRefreshSeconds",
+                    self.subscription_group_config_cache_refresh_seconds,
+                ),
+                (
+                    "subscriptionGroupConfigCacheExpiredSeconds",
+                    self.subscription_group_config_cache_expired_seconds,
+                ),
             ),
         ]
     }

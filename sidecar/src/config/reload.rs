@@ -28,7 +28,11 @@ pub fn effective(running: &Config, live: &Live<Config>) -> Json {
 }
 
 /// Says in the log which changes of the file wait for a restart, until `stop`.
-pub async fn report_changes(running: Arc<Config>, live: Arc<Live<Config>>, stop: CancellationToken) {
+pub async fn report_changes(
+    running: Arc<Config>,
+    live: Arc<Live<Config>>,
+    stop: CancellationToken,
+) {
     let mut generations = live.subscribe();
     loop {
         tokio::select! {

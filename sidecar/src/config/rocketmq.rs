@@ -17,18 +17,33 @@ pub(super) static PROXY_JSON: Guide = Guide {
             &["proxyMode"],
             "not needed: a sidecar reaches its brokers over the network; `waybill standalone` has both in one process",
         ),
-        (&["brokerConfigPath"], "give that file to waybill-broker --config, or to waybill standalone --broker-config"),
+        (
+            &["brokerConfigPath"],
+            "give that file to waybill-broker --config, or to waybill standalone --broker-config",
+        ),
         (
             &["proxyClusterName", "proxyName", "localServeAddr", "heartbeatSyncer*"],
             "not needed: sidecars need not know each other",
         ),
         (&["namesrvDomain", "namesrvDomainSubgroup"], "namesrvAddr has the addresses"),
         (
-            &["remotingListenPort", "remotingAccessAddr", "enableRemotingLocalProxyGrpc", "remoting*", "localProxy*"],
+            &[
+                "remotingListenPort",
+                "remotingAccessAddr",
+                "enableRemotingLocalProxyGrpc",
+                "remoting*",
+                "localProxy*",
+            ],
             ONE_PORT,
         ),
-        (&["enableAclRpcHookForClusterMode"], "brokerCredentialsPath has the user that brokers are shown"),
-        (&["aclCache*", "userCache*"], "not needed: the file of usersFilePath is read again when it changes"),
+        (
+            &["enableAclRpcHookForClusterMode"],
+            "brokerCredentialsPath has the user that brokers are shown",
+        ),
+        (
+            &["aclCache*", "userCache*"],
+            "not needed: the file of usersFilePath is read again when it changes",
+        ),
         (
             &[
                 "authenticationProvider",
@@ -41,7 +56,10 @@ pub(super) static PROXY_JSON: Guide = Guide {
             "users and what they may do are in the file of usersFilePath (docs/access-control.md)",
         ),
         (&["channelExpiredInSeconds"], "channelExpiredTimeout, in milliseconds"),
-        (&["useDelayLevel", "messageDelayLevel"], "not needed: messages are delayed to the time that they name"),
+        (
+            &["useDelayLevel", "messageDelayLevel"],
+            "not needed: messages are delayed to the time that they name",
+        ),
         (&["traceOn", "regionId"], "nothing replaces it: traces are not kept"),
         (
             &["metricsExporterType", "metricsPromExporterPort", "metric*"],
@@ -51,7 +69,10 @@ pub(super) static PROXY_JSON: Guide = Guide {
             &["renewSchedulePeriodMillis", "lockTimeoutMsInHandleGroup"],
             "not needed: each lease is renewed when its time comes",
         ),
-        (&["tlsKeyPassword"], "tlsKeyPath takes a key that is not encrypted: openssl pkey -in KEY -out NEW"),
+        (
+            &["tlsKeyPassword"],
+            "tlsKeyPath takes a key that is not encrypted: openssl pkey -in KEY -out NEW",
+        ),
         (
             &[
                 "grpcThreadPoolNums",

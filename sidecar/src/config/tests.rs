@@ -13,7 +13,9 @@ fn load(text: &str) -> Result<Config, String> {
     let dir = tempfile::tempdir().expect("directory");
     let path = dir.path().join("sidecar.yaml");
     std::fs::write(&path, text).expect("write");
-    Live::<Config>::load(path).map(|live| Config::clone(&live.get())).map_err(|error| error.to_string())
+    Live::<Config>::load(path)
+        .map(|live| Config::clone(&live.get()))
+        .map_err(|error| error.to_string())
 }
 
 #[test]
@@ -35,7 +37,11 @@ fn every_default_is_in_its_own_range_and_every_key_has_one_name() {
     }
     let file = serde_json::to_value(Config::default()).expect("serializes");
     let written: BTreeSet<String> = file.as_object().expect("a map").keys().cloned().collect();
-    assert_eq!(written, names.into_iter().map(str::to_owned).collect(), "the table and the file agree on the names");
+    assert_eq!(
+        written,
+        names.into_iter().map(str::to_owned).collect(),
+        "the table and the file agree on the names"
+    );
 }
 
 #[test]
@@ -125,7 +131,10 @@ const MISFITS: &[(&str, &str)] = &[
         " line 1, tlsKeyPath: needs tlsCertPath, which is not set; set both or neither",
     ),
     ("enableBatchAck: true\n", ", namesrvAddr: is not set; use at least one host:port"),
-    ("enableBatchAck: true\nnamesrvAddr: ''\n", " line 2, namesrvAddr: is not set; use at least one host:port"),
+    (
+        "enableBatchAck: true\nnamesrvAddr: ''\n",
+        " line 2, namesrvAddr: is not set; use at least one host:port",
+    ),
 ];
 
 #[test]
@@ -141,7 +150,9 @@ async fn so_they_are_when_the_file_changes_and_the_last_good_one_stays() {
     let dir = tempfile::tempdir().expect("directory");
     let (path, next) = (dir.path().join("sidecar.yaml"), dir.path().join("next"));
     // A rename changes the inode, whatever the resolution of times.
-    let write = |text: &str| std::fs::write(&next, text).and_then(|()| std::fs::rename(&next, &path)).expect("write");
+    let write = |text: &str| {
+        std::fs::write(&next, text).and_then(|()| std::fs::rename(&next, &path)).expect("write")
+    };
     write("namesrvAddr: a:1\ngrpcServerPort: 7\n");
     let live = Arc::new(Live::<Config>::load(&path).expect("valid"));
     let stop = CancellationToken::new();
@@ -151,7 +162,11 @@ async fn so_they_are_when_the_file_changes_and_the_last_good_one_stays() {
         tokio::time::sleep(Duration::from_secs(5)).await;
         let error = live.status().error.expect(text);
         assert!(error.ends_with(&format!("sidecar.yaml{said}")), "not {said} but {error}");
-        assert_eq!((live.status().generation, live.get().grpc_server_port), (1, 7), "the last good one stays");
+        assert_eq!(
+            (live.status().generation, live.get().grpc_server_port),
+            (1, 7),
+            "the last good one stays"
+        );
     }
     stop.cancel();
     watching.await.expect("no panic");
@@ -160,7 +175,9 @@ async fn so_they_are_when_the_file_changes_and_the_last_good_one_stays() {
 #[test]
 fn address_lists_take_both_separators() {
     assert_eq!(addresses(" a:1; b:2,a:1 ;;"), ["a:1", "b:2"]);
-    for good in ["a:1", "broker-0.broker.default.svc:10911;broker-1.broker.default.svc:10911", "[::1]:9876"] {
+    for good in
+        ["a:1", "broker-0.broker.default.svc:10911;broker-1.broker.default.svc:10911", "[::1]:9876"]
+    {
         assert_eq!(Config { namesrv_addr: good.into(), ..valid() }.validate(), Ok(()), "{good}");
     }
     for bad in ["", ";", "a", "a:", ":1", "a:0", "a:65536", "a:1;b", "a b:1", "::1:9876"] {

@@ -6,7 +6,9 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
-use waybill_protocol::grpc::v2::{AckMessageRequest, AckMessageResponse, AckMessageResultEntry, Status};
+use waybill_protocol::grpc::v2::{
+    AckMessageRequest, AckMessageResponse, AckMessageResultEntry, Status,
+};
 
 use super::{Room, errors, errors::Problem, metadata::Caller, validate};
 use crate::backend::{BackendError, LeaseRef};
@@ -23,16 +25,21 @@ pub(super) async fn answer(
     if request.entries.len() > limits::ACK_ENTRIES {
         return Err(Problem::TooManyEntries);
     }
-    let handles = request.entries.iter().map(|entry| entry.receipt_handle.as_str()).collect::<Vec<_>>();
+    let handles =
+        request.entries.iter().map(|entry| entry.receipt_handle.as_str()).collect::<Vec<_>>();
     let holder = Holder { client: &caller.client_id, group, topic };
     let results = ack(room, holder, &handles).await;
-    let entries = request.entries.into_iter().zip(results).map(|(entry, status)| AckMessageResultEntry {
-        message_id: entry.message_id,
-        receipt_handle: entry.receipt_handle,
-        status: Some(status),
-    });
+    let entries =
+        request.entries.into_iter().zip(results).map(|(entry, status)| AckMessageResultEntry {
+            message_id: entry.message_id,
+            receipt_handle: entry.receipt_handle,
+            status: Some(status),
+        });
     let entries = entries.collect::<Vec<_>>();
-    let status = errors::overall(entries.iter().filter_map(|entry| entry.status.as_ref()), &Problem::NoEntry);
+    let status = errors::overall(
+        entries.iter().filter_map(|entry| entry.status.as_ref()),
+        &Problem::NoEntry,
+    );
     Ok(AckMessageResponse { status: Some(status), entries })
 }
 

@@ -7,7 +7,8 @@
 use std::sync::Arc;
 
 use waybill_protocol::grpc::v2::{
-    ClientType, ReceiveMessageRequest, Resource, Settings, Subscription, SubscriptionEntry, settings::PubSub,
+    ClientType, ReceiveMessageRequest, Resource, Settings, Subscription, SubscriptionEntry,
+    settings::PubSub,
 };
 
 use super::{Room, errors::Problem, metadata::Caller};
@@ -34,18 +35,33 @@ pub(super) async fn profile(
     let known = room.messages.group_config(group, Some(topic)).await?;
     let merged = Arc::new(merge(&own, &known, &room.config.get()));
     // Of all its topics, one receive shows one.
-    let profile = Profile { subscribed: "".into(), ..Profile::new(Some(group.into()), Arc::new(own), merged) };
-    room.sessions.adopt(&caller.client_id, profile.clone()).map_err(|_full| Problem::TooManyClients)?;
-    tracing::info!(client_id = caller.client_id, group, "a client that sends no settings is served without them");
+    let profile = Profile {
+        subscribed: "".into(),
+        ..Profile::new(Some(group.into()), Arc::new(own), merged)
+    };
+    room.sessions
+        .adopt(&caller.client_id, profile.clone())
+        .map_err(|_full| Problem::TooManyClients)?;
+    tracing::info!(
+        client_id = caller.client_id,
+        group,
+        "a client that sends no settings is served without them"
+    );
     Ok(profile)
 }
 
 /// The settings that the client would have sent, as far as a receive shows them.
 fn settings_of((group, topic): (&str, &str), request: &ReceiveMessageRequest) -> Settings {
-    let client_type = if request.auto_renew { ClientType::PushConsumer } else { ClientType::SimpleConsumer };
+    let client_type =
+        if request.auto_renew { ClientType::PushConsumer } else { ClientType::SimpleConsumer };
     let resource = |name: &str| Some(Resource { name: name.to_owned(), ..Resource::default() });
-    let entry = SubscriptionEntry { topic: resource(topic), expression: request.filter_expression.clone() };
-    let subscription = Subscription { group: resource(group), subscriptions: vec![entry], ..Subscription::default() };
+    let entry =
+        SubscriptionEntry { topic: resource(topic), expression: request.filter_expression.clone() };
+    let subscription = Subscription {
+        group: resource(group),
+        subscriptions: vec![entry],
+        ..Subscription::default()
+    };
     Settings {
         client_type: Some(client_type.into()),
         pub_sub: Some(PubSub::Subscription(subscription)),

@@ -34,10 +34,13 @@ pub(super) fn decompressed(body: &[u8], most: usize) -> Result<Option<Bytes>, Un
         [0x28, 0xb5, 0x2f, 0xfd, ..] => {
             let window = WINDOW_MIN.max(most as u64);
             let decoder = StreamingDecoder::new_with_max_window_size(body, window);
-            bounded(decoder.map_err(|error| Unreadable::Damaged(error.to_string()))?, most).map(Some)
+            bounded(decoder.map_err(|error| Unreadable::Damaged(error.to_string()))?, most)
+                .map(Some)
         }
         // A method of 8, and the two bytes as a number are a multiple of 31.
-        [first, second, ..] if first & 0x0f == 8 && (u16::from(*first) << 8 | u16::from(*second)) % 31 == 0 => {
+        [first, second, ..]
+            if first & 0x0f == 8 && (u16::from(*first) << 8 | u16::from(*second)) % 31 == 0 =>
+        {
             bounded(ZlibDecoder::new(body), most).map(Some)
         }
         _ => Err(Unreadable::Format),
@@ -61,7 +64,8 @@ mod tests {
     use super::*;
 
     fn zlib(body: &[u8], level: u32) -> Vec<u8> {
-        let mut encoder = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::new(level));
+        let mut encoder =
+            flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::new(level));
         encoder.write_all(body).expect("memory takes everything");
         encoder.finish().expect("memory takes everything")
     }
@@ -106,9 +110,13 @@ mod tests {
             "04224d186440a70500008068656c6c6f00000000f97700fb",
         ] {
             let body = hex::decode(digits).expect("digits");
-            assert_eq!(decompressed(&body, 5).expect("it is whole").as_deref(), Some(&b"hello"[..]));
+            assert_eq!(
+                decompressed(&body, 5).expect("it is whole").as_deref(),
+                Some(&b"hello"[..])
+            );
         }
-        let gzip = hex::decode("1f8b0800000000000003cb48cdc9c9070086a6103605000000").expect("digits");
+        let gzip =
+            hex::decode("1f8b0800000000000003cb48cdc9c9070086a6103605000000").expect("digits");
         assert!(matches!(decompressed(&gzip, 0), Ok(None)), "clients read it themselves");
     }
 

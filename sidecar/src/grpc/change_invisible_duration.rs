@@ -44,12 +44,25 @@ pub(super) async fn answer(
         false => room.receipts.resolve_for_change(holder, handle, invisible_ms).await,
     };
     let entry = ChangeEntry {
-        lease: LeaseRef { group: group.into(), topic: topic.into(), handle: ticket.handle().clone() },
+        lease: LeaseRef {
+            group: group.into(),
+            topic: topic.into(),
+            handle: ticket.handle().clone(),
+        },
         invisible_ms,
         suspend: request.suspend(),
     };
-    let on_behalf = if kind.is_none_or(gives_back) { batching::Caller::Client } else { batching::Caller::Extension };
-    let result = room.messages.change_for(vec![(on_behalf, entry)]).await.pop().unwrap_or(Err(BackendError::Timeout));
+    let on_behalf = if kind.is_none_or(gives_back) {
+        batching::Caller::Client
+    } else {
+        batching::Caller::Extension
+    };
+    let result = room
+        .messages
+        .change_for(vec![(on_behalf, entry)])
+        .await
+        .pop()
+        .unwrap_or(Err(BackendError::Timeout));
     // The client has said when the message shall be visible, so nobody else extends the lease from here on.
     ticket.done(match &result {
         Ok(handle) => ChangeOutcome::LetGo(handle.clone()),
@@ -57,7 +70,10 @@ pub(super) async fn answer(
         Err(_) if nack => ChangeOutcome::NotLetGo,
         Err(_) => ChangeOutcome::Failed,
     });
-    Ok(ChangeInvisibleDurationResponse { status: Some(errors::ok()), receipt_handle: result?.to_string() })
+    Ok(ChangeInvisibleDurationResponse {
+        status: Some(errors::ok()),
+        receipt_handle: result?.to_string(),
+    })
 }
 
 /// Whether clients of this kind give a message back when they change its invisible duration. The others say how long they hold it.

@@ -4,7 +4,10 @@ use bytes::Bytes;
 use md5::{Digest as _, Md5};
 use prost_types::Timestamp;
 use waybill_protocol::{
-    grpc::v2::{DeadLetterQueue, Digest, DigestType, Encoding, Message, MessageType, Resource, SystemProperties},
+    grpc::v2::{
+        DeadLetterQueue, Digest, DigestType, Encoding, Message, MessageType, Resource,
+        SystemProperties,
+    },
     message::{StoredMessage, host_text, properties, properties::PropertyError, sys_flag},
 };
 
@@ -16,15 +19,27 @@ use crate::backend::{OutgoingMessage, PoppedMessage};
 pub(super) fn outgoing(message: Message, peer: &str) -> Result<OutgoingMessage, Problem> {
     let system = message.system_properties.unwrap_or_default();
     let born_host = if system.born_host.is_empty() { peer } else { &system.born_host };
-    let keys = system.keys.iter().filter(|key| !key.is_empty()).map(String::as_str).collect::<Vec<_>>().join(" ");
+    let keys = system
+        .keys
+        .iter()
+        .filter(|key| !key.is_empty())
+        .map(String::as_str)
+        .collect::<Vec<_>>()
+        .join(" ");
     let delivery_ms = validate::delivery_ms(&system).map(|ms| ms.to_string()).unwrap_or_default();
-    let attempt = system.delivery_attempt.filter(|attempt| *attempt > 0).map(|n| n.to_string()).unwrap_or_default();
+    let attempt = system
+        .delivery_attempt
+        .filter(|attempt| *attempt > 0)
+        .map(|n| n.to_string())
+        .unwrap_or_default();
 
     let transaction = system.message_type() == MessageType::Transaction;
     // As in Apache's proxy: producers of the new protocol have no group, so the topic stands for it.
     let group = message.topic.as_ref().filter(|_| transaction).map_or("", |topic| &topic.name);
     let recovery = system.orphaned_transaction_recovery_duration.as_ref().filter(|_| transaction);
-    let recovery = recovery.map(|d| d.seconds.saturating_add(i64::from(d.nanos > 0)).to_string()).unwrap_or_default();
+    let recovery = recovery
+        .map(|d| d.seconds.saturating_add(i64::from(d.nanos > 0)).to_string())
+        .unwrap_or_default();
 
     let own = [
         (properties::TRAN_MSG, if transaction { "true" } else { "" }),
@@ -44,7 +59,9 @@ pub(super) fn outgoing(message: Message, peer: &str) -> Result<OutgoingMessage, 
     let all = user.chain(own.into_iter().filter(|(_, value)| !value.is_empty()));
     let properties = properties::encode(all).map_err(|error| match error {
         PropertyError::TooLong(_) => Problem::PropertiesTooLarge,
-        PropertyError::EmptyName | PropertyError::Separator(_) => Problem::TextControl("a property"),
+        PropertyError::EmptyName | PropertyError::Separator(_) => {
+            Problem::TextControl("a property")
+        }
     })?;
     Ok(OutgoingMessage { body: message.body, properties })
 }
@@ -52,8 +69,13 @@ pub(super) fn outgoing(message: Message, peer: &str) -> Result<OutgoingMessage, 
 /// The flags of a message to be stored.
 #[must_use]
 pub(super) fn sys_flag_of(system: &SystemProperties) -> i32 {
-    let compressed = if system.body_encoding() == Encoding::Gzip { sys_flag::COMPRESSED } else { 0 };
-    let half = if system.message_type() == MessageType::Transaction { sys_flag::TRANSACTION_PREPARED } else { 0 };
+    let compressed =
+        if system.body_encoding() == Encoding::Gzip { sys_flag::COMPRESSED } else { 0 };
+    let half = if system.message_type() == MessageType::Transaction {
+        sys_flag::TRANSACTION_PREPARED
+    } else {
+        0
+    };
     compressed | half
 }
 
@@ -111,7 +133,8 @@ fn read_properties(stored: &StoredMessage, message: &mut Message, system: &mut S
         match name {
             properties::TAGS => system.tag = Some(value.to_owned()),
             properties::KEYS => {
-                system.keys = value.split(' ').filter(|key| !key.is_empty()).map(str::to_owned).collect()
+                system.keys =
+                    value.split(' ').filter(|key| !key.is_empty()).map(str::to_owned).collect()
             }
             properties::SHARDING_KEY => system.message_group = Some(value.to_owned()),
             properties::TRACE_CONTEXT => system.trace_context = Some(value.to_owned()),
@@ -119,17 +142,22 @@ fn read_properties(stored: &StoredMessage, message: &mut Message, system: &mut S
             properties::BORN_HOST => system.born_host = value.to_owned(),
             properties::TRAN_MSG => prepared = value == "true",
             // Set by this sidecar, not by the user.
-            properties::CHECK_IMMUNITY_TIME_IN_SECONDS if stored.sys_flag & sys_flag::TRANSACTION != 0 => {}
+            properties::CHECK_IMMUNITY_TIME_IN_SECONDS
+                if stored.sys_flag & sys_flag::TRANSACTION != 0 => {}
             properties::TIMER_DELIVER_MS => {
                 delayed = true;
-                system.delivery_timestamp = value.parse().ok().map(timestamp).or(system.delivery_timestamp);
+                system.delivery_timestamp =
+                    value.parse().ok().map(timestamp).or(system.delivery_timestamp);
             }
             // When the broker took it to be due; the producer's own word goes before it.
             properties::TIMER_OUT_MS => {
                 delayed = true;
-                system.delivery_timestamp = system.delivery_timestamp.or(value.parse().ok().map(timestamp));
+                system.delivery_timestamp =
+                    system.delivery_timestamp.or(value.parse().ok().map(timestamp));
             }
-            properties::DELAY | properties::TIMER_DELAY_SEC | properties::TIMER_DELAY_MS => delayed = true,
+            properties::DELAY | properties::TIMER_DELAY_SEC | properties::TIMER_DELAY_MS => {
+                delayed = true
+            }
             properties::DLQ_ORIGIN_TOPIC => dead.topic = value.to_owned(),
             properties::DLQ_ORIGIN_MESSAGE_ID => dead.message_id = value.to_owned(),
             _ if validate::is_reserved(name) => {}
@@ -226,7 +254,10 @@ mod tests {
         let user_properties = [("größe", "中=1"), ("a/b", ""), ("", "dropped")];
         let sent = Message {
             topic: Some(Resource { resource_namespace: String::new(), name: "t".into() }),
-            user_properties: user_properties.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect(),
+            user_properties: user_properties
+                .iter()
+                .map(|(k, v)| (k.to_string(), v.to_string()))
+                .collect(),
             system_properties: Some(system),
             body: "hello".into(),
         };
@@ -235,7 +266,10 @@ mod tests {
         popped.message.properties = out.properties;
         let got = incoming(popped, 5);
         assert_eq!(got.topic.map(|topic| topic.name), Some("t".into()));
-        assert_eq!(got.user_properties, [("größe", "中=1"), ("a/b", "")].map(|(k, v)| (k.into(), v.into())).into());
+        assert_eq!(
+            got.user_properties,
+            [("größe", "中=1"), ("a/b", "")].map(|(k, v)| (k.into(), v.into())).into()
+        );
         let system = got.system_properties.expect("system properties");
         assert_eq!(system.tag(), "T");
         assert_eq!(system.keys, ["k1", "k", "2"], "keys are stored joined by spaces");
@@ -251,11 +285,20 @@ mod tests {
         let system = system(&[]);
         assert_eq!(system.message_id, "ID");
         let digest = system.body_digest.clone().expect("a digest");
-        assert_eq!((digest.r#type(), digest.checksum.as_str()), (DigestType::Md5, "5D41402ABC4B2A76B9719D911017C592"));
+        assert_eq!(
+            (digest.r#type(), digest.checksum.as_str()),
+            (DigestType::Md5, "5D41402ABC4B2A76B9719D911017C592")
+        );
         assert_eq!(system.body_encoding(), Encoding::Identity);
         assert_eq!(system.message_type(), MessageType::Normal);
-        assert_eq!(system.born_timestamp, Some(Timestamp { seconds: 1_700_000_000, nanos: 123_000_000 }));
-        assert_eq!(system.store_timestamp, Some(Timestamp { seconds: 1_700_000_000, nanos: 456_000_000 }));
+        assert_eq!(
+            system.born_timestamp,
+            Some(Timestamp { seconds: 1_700_000_000, nanos: 123_000_000 })
+        );
+        assert_eq!(
+            system.store_timestamp,
+            Some(Timestamp { seconds: 1_700_000_000, nanos: 456_000_000 })
+        );
         assert_eq!(system.born_host, "10.0.0.1");
         assert_eq!(system.store_host, "10.0.0.2:10911");
         assert_eq!(system.receipt_handle(), "7 1700000000000 60000 0 0 broker-a 2 7 42");
@@ -275,18 +318,29 @@ mod tests {
         for order in [[0, 1], [1, 0]] {
             let both = [("TIMER_OUT_MS", "1700000001000"), ("TIMER_DELIVER_MS", "1700000000500")];
             let said = system(&order.map(|at| both[at])).delivery_timestamp;
-            assert_eq!(said, Some(Timestamp { seconds: 1_700_000_000, nanos: 500_000_000 }), "as the producer said it");
+            assert_eq!(
+                said,
+                Some(Timestamp { seconds: 1_700_000_000, nanos: 500_000_000 }),
+                "as the producer said it"
+            );
         }
         let relative = system(&[("TIMER_DELAY_SEC", "5"), ("TIMER_OUT_MS", "1700000001000")]);
         assert_eq!(relative.message_type(), MessageType::Delay);
-        assert_eq!(relative.delivery_timestamp, Some(Timestamp { seconds: 1_700_000_001, nanos: 0 }));
-        assert_eq!(system(&[("TRAN_MSG", "true"), ("DELAY", "3")]).message_type(), MessageType::Transaction);
+        assert_eq!(
+            relative.delivery_timestamp,
+            Some(Timestamp { seconds: 1_700_000_001, nanos: 0 })
+        );
+        assert_eq!(
+            system(&[("TRAN_MSG", "true"), ("DELAY", "3")]).message_type(),
+            MessageType::Transaction
+        );
         assert_eq!(system(&[("TRAN_MSG", "false")]).message_type(), MessageType::Normal);
     }
 
     #[test]
     fn dead_letters_say_where_they_come_from() {
-        let dead = system(&[("DLQ_ORIGIN_TOPIC", "t"), ("DLQ_ORIGIN_MESSAGE_ID", "M")]).dead_letter_queue;
+        let dead =
+            system(&[("DLQ_ORIGIN_TOPIC", "t"), ("DLQ_ORIGIN_MESSAGE_ID", "M")]).dead_letter_queue;
         assert_eq!(dead, Some(DeadLetterQueue { topic: "t".into(), message_id: "M".into() }));
         assert_eq!(system(&[("DLQ_ORIGIN_TOPIC", "t")]).dead_letter_queue, None);
     }
@@ -309,11 +363,27 @@ mod tests {
         let hello = hex::encode("hello");
         assert_eq!(got(sys_flag::COMPRESSED, gzip, 5), (gzip.to_owned(), Encoding::Gzip));
         for flag in [sys_flag::COMPRESSED | sys_flag::COMPRESSION_ZLIB, sys_flag::COMPRESSED] {
-            assert_eq!(got(flag, zlib, 5), (hello.clone(), Encoding::Identity), "new and old producers");
+            assert_eq!(
+                got(flag, zlib, 5),
+                (hello.clone(), Encoding::Identity),
+                "new and old producers"
+            );
         }
-        assert_eq!(got(sys_flag::COMPRESSED, zlib, 4), (zlib.to_owned(), Encoding::Gzip), "too large");
-        assert_eq!(got(sys_flag::COMPRESSED, &hello, 5), (hello.clone(), Encoding::Gzip), "in no format");
-        assert_eq!(got(0, zlib, 5), (zlib.to_owned(), Encoding::Identity), "nobody says that it is compressed");
+        assert_eq!(
+            got(sys_flag::COMPRESSED, zlib, 4),
+            (zlib.to_owned(), Encoding::Gzip),
+            "too large"
+        );
+        assert_eq!(
+            got(sys_flag::COMPRESSED, &hello, 5),
+            (hello.clone(), Encoding::Gzip),
+            "in no format"
+        );
+        assert_eq!(
+            got(0, zlib, 5),
+            (zlib.to_owned(), Encoding::Identity),
+            "nobody says that it is compressed"
+        );
     }
 
     #[test]
@@ -325,15 +395,28 @@ mod tests {
         let system = incoming(popped, 5).system_properties.expect("system properties");
         assert_eq!(system.delivery_attempt(), i32::MAX);
         assert!(system.born_timestamp.is_some_and(|at| at.nanos >= 0));
-        assert_eq!(born_ms(&SystemProperties { born_timestamp: Some(timestamp(-5)), ..Default::default() }, 9), 9);
-        assert_eq!(born_ms(&SystemProperties { born_timestamp: Some(timestamp(5)), ..Default::default() }, 9), 5);
+        assert_eq!(
+            born_ms(
+                &SystemProperties { born_timestamp: Some(timestamp(-5)), ..Default::default() },
+                9
+            ),
+            9
+        );
+        assert_eq!(
+            born_ms(
+                &SystemProperties { born_timestamp: Some(timestamp(5)), ..Default::default() },
+                9
+            ),
+            5
+        );
         assert_eq!(born_ms(&SystemProperties::default(), 9), 9);
     }
 
     #[test]
     fn properties_must_fit_into_sixteen_bits() {
         let with = |bytes: usize| {
-            let system = SystemProperties { trace_context: Some("x".repeat(bytes)), ..Default::default() };
+            let system =
+                SystemProperties { trace_context: Some("x".repeat(bytes)), ..Default::default() };
             outgoing(Message { system_properties: Some(system), ..Default::default() }, "")
         };
         assert!(with(32_000).is_ok());

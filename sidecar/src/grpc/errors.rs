@@ -34,7 +34,9 @@ pub(super) enum Problem {
     TopicBlank,
     #[error("The specified topic is longer than topic max length {0}.")]
     TopicTooLong(usize),
-    #[error("The specified topic[{0}] contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$")]
+    #[error(
+        "The specified topic[{0}] contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$"
+    )]
     TopicCharacters(String),
     #[error("cannot access system topic")]
     TopicOfSystem,
@@ -42,7 +44,9 @@ pub(super) enum Problem {
     GroupBlank,
     #[error("the specified group is longer than group max length {0}.")]
     GroupTooLong(usize),
-    #[error("the specified group[{0}] contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$")]
+    #[error(
+        "the specified group[{0}] contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$"
+    )]
     GroupCharacters(String),
     #[error("cannot use system consumer group")]
     GroupOfSystem,
@@ -112,7 +116,9 @@ pub(super) enum Problem {
     TransactionId(String),
     #[error("the message of a transaction cannot have a delivery timestamp")]
     TransactionDelayed,
-    #[error("TopicMessageType validate failed, the expected type is {expected}, but actual type is {actual}")]
+    #[error(
+        "TopicMessageType validate failed, the expected type is {expected}, but actual type is {actual}"
+    )]
     TypeConflict { expected: &'static str, actual: &'static str },
     #[error("no readable queue")]
     NoReadableQueue,
@@ -122,7 +128,9 @@ pub(super) enum Problem {
     InvisibleTooShort(i64),
     #[error("the invisibleTime is too large. max is {0}")]
     InvisibleTooLong(i64),
-    #[error("The deadline time remaining is not enough for polling, please check network condition")]
+    #[error(
+        "The deadline time remaining is not enough for polling, please check network condition"
+    )]
     PollingTime { old_client: bool },
     #[error("illegal filter expression: {0}")]
     Filter(String),
@@ -213,7 +221,9 @@ impl Problem {
     #[must_use]
     pub(super) fn of_namespace(name: &str, of: Kind, error: NameError) -> Self {
         let why = match error {
-            NameError::IllegalCharacter(_) => "contains illegal characters, allowing only ^[a-zA-Z0-9_-]+$".to_owned(),
+            NameError::IllegalCharacter(_) => {
+                "contains illegal characters, allowing only ^[a-zA-Z0-9_-]+$".to_owned()
+            }
             NameError::TooLong { max, .. } => format!("is longer than namespace max length {max}."),
             other => other.to_string(),
         };
@@ -230,12 +240,14 @@ impl Problem {
             Self::NoSettings | Self::WrongClientType(_) => Code::UnrecognizedClientType,
             Self::TooManyClients | Self::FlowLimit | Self::PollingFull => Code::TooManyRequests,
 
-            Self::TopicBlank | Self::TopicTooLong(_) | Self::TopicCharacters(_) | Self::TopicOfSystem => {
-                Code::IllegalTopic
-            }
-            Self::GroupBlank | Self::GroupTooLong(_) | Self::GroupCharacters(_) | Self::GroupOfSystem => {
-                Code::IllegalConsumerGroup
-            }
+            Self::TopicBlank
+            | Self::TopicTooLong(_)
+            | Self::TopicCharacters(_)
+            | Self::TopicOfSystem => Code::IllegalTopic,
+            Self::GroupBlank
+            | Self::GroupTooLong(_)
+            | Self::GroupCharacters(_)
+            | Self::GroupOfSystem => Code::IllegalConsumerGroup,
             Self::Namespace { of: Kind::Topic, .. } => Code::IllegalTopic,
             Self::Namespace { of: Kind::Group, .. } => Code::IllegalConsumerGroup,
             Self::Endpoints(_) => Code::IllegalAccessPoint,
@@ -244,9 +256,9 @@ impl Problem {
             Self::MessagesTooLarge(_) => Code::PayloadTooLarge,
             Self::BodyEmpty => Code::MessageBodyEmpty,
             Self::BodyTooLarge(_) => Code::MessageBodyTooLarge,
-            Self::TooManyProperties(_) | Self::UserPropertiesTooLarge(_) | Self::PropertiesTooLarge => {
-                Code::MessagePropertiesTooLarge
-            }
+            Self::TooManyProperties(_)
+            | Self::UserPropertiesTooLarge(_)
+            | Self::PropertiesTooLarge => Code::MessagePropertiesTooLarge,
             Self::PropertyNameless
             | Self::PropertyReserved(_)
             | Self::PropertyKeyControl
@@ -259,7 +271,9 @@ impl Problem {
             Self::MessageIdBlank | Self::MessageIdControl => Code::IllegalMessageId,
             Self::DeliveryTooFar(_) => Code::IllegalDeliveryTime,
             Self::TransactionIdBlank | Self::TransactionId(_) => Code::InvalidTransactionId,
-            Self::TypeConflict { .. } | Self::TransactionDelayed => Code::MessagePropertyConflictWithType,
+            Self::TypeConflict { .. } | Self::TransactionDelayed => {
+                Code::MessagePropertyConflictWithType
+            }
             Self::NoReadableQueue => Code::Forbidden,
 
             Self::InvisibleTooShort(_) | Self::InvisibleTooLong(_) => Code::IllegalInvisibleTime,
@@ -303,11 +317,15 @@ impl Problem {
     #[must_use]
     pub(super) fn stream_error(&self) -> tonic::Status {
         let text = match self {
-            Self::NoPublishingOrSubscription | Self::ClientIdRequired | Self::Access(_) => self.to_string(),
+            Self::NoPublishingOrSubscription | Self::ClientIdRequired | Self::Access(_) => {
+                self.to_string()
+            }
             _ => format!("process client telemetryCommand failed. {self}"),
         };
         match (self, self.code() as i32) {
-            (Self::Access(refusal), _) if refusal.is_forbidden() => tonic::Status::permission_denied(text),
+            (Self::Access(refusal), _) if refusal.is_forbidden() => {
+                tonic::Status::permission_denied(text)
+            }
             (Self::Access(_), _) => tonic::Status::unauthenticated(text),
             (Self::Backend(error), _) if error.is_retryable() => tonic::Status::unavailable(text),
             (Self::TooManyClients | Self::FlowLimit, _) => tonic::Status::resource_exhausted(text),
@@ -325,7 +343,9 @@ fn backend_code(error: &BackendError) -> Code {
     match error {
         BackendError::TopicNotFound(_) => Code::TopicNotFound,
         BackendError::GroupNotFound(_) => Code::ConsumerGroupNotFound,
-        BackendError::InvalidReceiptHandle(_) | BackendError::UnknownBroker(_) => Code::InvalidReceiptHandle,
+        BackendError::InvalidReceiptHandle(_) | BackendError::UnknownBroker(_) => {
+            Code::InvalidReceiptHandle
+        }
         BackendError::NoPermission(_) => Code::Forbidden,
         BackendError::Busy(_) => Code::TooManyRequests,
         BackendError::Timeout => Code::ProxyTimeout,
@@ -350,13 +370,19 @@ pub(super) fn ok() -> Status {
 ///
 /// `empty` is what an answer without entries gets.
 #[must_use]
-pub(super) fn overall<'a>(entries: impl IntoIterator<Item = &'a Status>, empty: &Problem) -> Status {
+pub(super) fn overall<'a>(
+    entries: impl IntoIterator<Item = &'a Status>,
+    empty: &Problem,
+) -> Status {
     let mut entries = entries.into_iter();
     let Some(first) = entries.next() else { return empty.status() };
     if entries.all(|entry| entry.code == first.code) {
         return Status { code: first.code, message: name(first.code).to_owned() };
     }
-    Status { code: Code::MultipleResults.into(), message: Code::MultipleResults.as_str_name().to_owned() }
+    Status {
+        code: Code::MultipleResults.into(),
+        message: Code::MultipleResults.as_str_name().to_owned(),
+    }
 }
 
 /// The name of a code, for texts and metrics; numbers that are no code share one name.
@@ -401,7 +427,8 @@ mod tests {
     #[test]
     fn every_code_is_explained_to_users() {
         let source = include_str!("errors.rs").split("#[cfg(test)]").next().unwrap_or_default();
-        let named = |code: &Code| source.contains(&format!("Code::{code:?}")) && *code != Code::Unspecified;
+        let named =
+            |code: &Code| source.contains(&format!("Code::{code:?}")) && *code != Code::Unspecified;
         let codes = (0..100_000).filter_map(|number| Code::try_from(number).ok()).filter(named);
         let mut in_code: Vec<String> =
             codes.map(|code| format!("`{}` | {}", code.as_str_name(), code as i32)).collect();
@@ -425,17 +452,26 @@ mod tests {
         };
         assert_eq!(overall(&[]).code(), Code::BadRequest);
         let same = overall(&[Code::InvalidReceiptHandle; 3]);
-        assert_eq!((same.code(), same.message.as_str()), (Code::InvalidReceiptHandle, "INVALID_RECEIPT_HANDLE"));
+        assert_eq!(
+            (same.code(), same.message.as_str()),
+            (Code::InvalidReceiptHandle, "INVALID_RECEIPT_HANDLE")
+        );
         assert_eq!(overall(&[Code::Ok, Code::Ok]).message, "OK");
         let mixed = overall(&[Code::Ok, Code::InvalidReceiptHandle]);
-        assert_eq!((mixed.code(), mixed.message.as_str()), (Code::MultipleResults, "MULTIPLE_RESULTS"));
+        assert_eq!(
+            (mixed.code(), mixed.message.as_str()),
+            (Code::MultipleResults, "MULTIPLE_RESULTS")
+        );
     }
 
     #[test]
     fn how_a_telemetry_stream_ends() {
         let code = |problem: Problem| problem.stream_error().code();
         assert_eq!(code(Problem::GroupBlank), tonic::Code::InvalidArgument);
-        assert_eq!(code(BackendError::GroupNotFound("g".into()).into()), tonic::Code::InvalidArgument);
+        assert_eq!(
+            code(BackendError::GroupNotFound("g".into()).into()),
+            tonic::Code::InvalidArgument
+        );
         assert_eq!(code(BackendError::Timeout.into()), tonic::Code::Unavailable);
         assert_eq!(code(Problem::TooManyClients), tonic::Code::ResourceExhausted);
         assert_eq!(code(BackendError::NotSupported.into()), tonic::Code::Internal);

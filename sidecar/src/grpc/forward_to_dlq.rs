@@ -1,6 +1,8 @@
 //! ForwardMessageToDeadLetterQueue: the client gives a message up.
 
-use waybill_protocol::grpc::v2::{ForwardMessageToDeadLetterQueueRequest, ForwardMessageToDeadLetterQueueResponse};
+use waybill_protocol::grpc::v2::{
+    ForwardMessageToDeadLetterQueueRequest, ForwardMessageToDeadLetterQueueResponse,
+};
 
 use super::{Room, ack_message, errors, errors::Problem, metadata::Caller, validate};
 use crate::backend::{ForwardRequest, LeaseRef};
@@ -16,8 +18,10 @@ pub(super) async fn answer(
     let handle = validate::handle(&request.receipt_handle)?;
     let holder = Holder { client: &caller.client_id, group, topic };
     let ticket = room.receipts.resolve_for_forward(holder, handle).await;
-    let lease = LeaseRef { group: group.into(), topic: topic.into(), handle: ticket.handle().clone() };
-    let forward = ForwardRequest { lease, message_id: request.message_id, timeout: room.broker_timeout() };
+    let lease =
+        LeaseRef { group: group.into(), topic: topic.into(), handle: ticket.handle().clone() };
+    let forward =
+        ForwardRequest { lease, message_id: request.message_id, timeout: room.broker_timeout() };
     let result = room.messages.forward_to_dlq(forward).await;
     ticket.done(ack_message::outcome(&result));
     result?;

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
-use waybill_protocol::grpc::v2::{ClientType, HeartbeatRequest, HeartbeatResponse, settings::PubSub};
+use waybill_protocol::grpc::v2::{
+    ClientType, HeartbeatRequest, HeartbeatResponse, settings::PubSub,
+};
 
 use super::{Room, errors, errors::Problem, metadata::Caller, validate};
 use crate::session::{Profile, merge};
@@ -28,7 +30,9 @@ pub(super) async fn answer(
             validate::group(request.group.as_ref())?;
             refresh(room, caller, &profile);
         }
-        ClientType::PullConsumer | ClientType::Unspecified => return Err(Problem::WrongClientType("heartbeat")),
+        ClientType::PullConsumer | ClientType::Unspecified => {
+            return Err(Problem::WrongClientType("heartbeat"));
+        }
     }
     Ok(HeartbeatResponse { status: Some(errors::ok()) })
 }
@@ -48,7 +52,10 @@ fn client_type(profile: &Profile) -> ClientType {
 /// No broker is waited for: clients drop a connection whose heartbeats are late. What must be looked up is there at the next one.
 fn refresh(room: &Room, caller: &Caller, profile: &Profile) {
     let Some(group) = &profile.group else { return };
-    let known = room.messages.group_config(group, super::telemetry::first_topic(&profile.own)).now_or_never();
+    let known = room
+        .messages
+        .group_config(group, super::telemetry::first_topic(&profile.own))
+        .now_or_never();
     // A group that cannot be asked for now has not changed as far as anybody knows.
     let Some(Ok(group)) = known else { return };
     let merged = merge(&profile.own, &group, &room.config.get());

@@ -50,7 +50,8 @@ impl Caller {
         let metadata = request.metadata();
         let text = |key: &str| metadata.get(key).and_then(|value| value.to_str().ok());
         let pass = access.authenticate(text("authorization"), text("x-mq-date-time"))?;
-        let connection = Connection(request.extensions().get::<ClientInfo>().map(|info| Arc::clone(&info.link)));
+        let connection =
+            Connection(request.extensions().get::<ClientInfo>().map(|info| Arc::clone(&info.link)));
         Ok(Self { pass, connection, ..Self::read(metadata)? })
     }
 
@@ -119,7 +120,10 @@ mod tests {
             assert_eq!(Caller::read(&metadata(blank)), Err(Problem::ClientIdRequired));
         }
         let long = "x".repeat(limits::CLIENT_ID_BYTES + 1);
-        assert_eq!(Caller::read(&metadata(&[("x-mq-client-id", &long)])), Err(Problem::ClientIdTooLong));
+        assert_eq!(
+            Caller::read(&metadata(&[("x-mq-client-id", &long)])),
+            Err(Problem::ClientIdTooLong)
+        );
         assert_eq!(
             Caller::read(&metadata(&[("x-mq-client-id", &long[1..])])).map(|c| c.client_id.len()),
             Ok(limits::CLIENT_ID_BYTES)
@@ -142,12 +146,16 @@ mod tests {
     #[test]
     fn versions_compare_as_text() {
         let old = |version: &str| {
-            Caller::read(&metadata(&[("x-mq-client-id", "c"), ("x-mq-client-version", version)])).map(|c| c.is_old())
+            Caller::read(&metadata(&[("x-mq-client-id", "c"), ("x-mq-client-version", version)]))
+                .map(|c| c.is_old())
         };
         assert_eq!(old("5.0.2"), Ok(true));
         assert_eq!(old("5.0.3"), Ok(false));
         assert_eq!(old("5.1.0"), Ok(false));
-        assert_eq!(Caller::read(&metadata(&[("x-mq-client-id", "c")])).map(|c| c.is_old()), Ok(true));
+        assert_eq!(
+            Caller::read(&metadata(&[("x-mq-client-id", "c")])).map(|c| c.is_old()),
+            Ok(true)
+        );
     }
 
     #[test]

@@ -12,7 +12,8 @@ use prometheus_client::registry::Registry;
 use super::errors;
 
 /// Upper bounds of the latency buckets, in milliseconds.
-const LATENCY_MS: [f64; 12] = [0.5, 1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 500.0, 1_000.0, 5_000.0, 20_000.0];
+const LATENCY_MS: [f64; 12] =
+    [0.5, 1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 500.0, 1_000.0, 5_000.0, 20_000.0];
 
 /// A call and how it ended. Both come from fixed sets, so the number of series is bounded.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -80,15 +81,31 @@ impl Metrics {
             waiting,
             questions,
         } = self.clone();
-        registry.register("waybill_rpc_calls", "Calls of clients, by method and code of the answer", calls);
-        registry.register("rocketmq_rpc_latency", "Time until a call was answered, in milliseconds", latency);
-        registry.register("waybill_sidecar_messages_in", "Messages stored for clients", messages_in);
+        registry.register(
+            "waybill_rpc_calls",
+            "Calls of clients, by method and code of the answer",
+            calls,
+        );
+        registry.register(
+            "rocketmq_rpc_latency",
+            "Time until a call was answered, in milliseconds",
+            latency,
+        );
+        registry.register(
+            "waybill_sidecar_messages_in",
+            "Messages stored for clients",
+            messages_in,
+        );
         registry.register(
             "waybill_sidecar_body_bytes_in",
             "Bytes of the bodies of messages stored for clients",
             bytes_in,
         );
-        registry.register("waybill_sidecar_messages_out", "Messages given to clients", messages_out);
+        registry.register(
+            "waybill_sidecar_messages_out",
+            "Messages given to clients",
+            messages_out,
+        );
         registry.register(
             "waybill_sidecar_body_bytes_out",
             "Bytes of the bodies of messages given to clients",
@@ -98,9 +115,14 @@ impl Metrics {
         registry.register("waybill_messages_undelivered", help, undelivered);
         let help = "Messages that a client did not read although they came alone: probably larger than it takes";
         registry.register("waybill_sidecar_messages_refused", help, refused);
-        let help = "Questions of brokers about open transactions, by whether a producer could be asked";
+        let help =
+            "Questions of brokers about open transactions, by whether a producer could be asked";
         registry.register("waybill_sidecar_transaction_questions", help, questions);
-        registry.register("waybill_receives_waiting", "Receives of clients that wait for messages", waiting);
+        registry.register(
+            "waybill_receives_waiting",
+            "Receives of clients that wait for messages",
+            waiting,
+        );
     }
 
     /// A call was answered with that code.

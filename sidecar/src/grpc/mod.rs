@@ -92,9 +92,22 @@ struct Room {
 
 impl Room {
     fn new(parts: Parts) -> Self {
-        let Parts { messages, receipts, sessions, access, config, clock, metrics, draining, stop } = parts;
+        let Parts { messages, receipts, sessions, access, config, clock, metrics, draining, stop } =
+            parts;
         let (gates, refusals) = (Gates::default(), receive_message::Refusals::default());
-        Self { messages, receipts, sessions, access, config, clock, metrics, draining, stop, gates, refusals }
+        Self {
+            messages,
+            receipts,
+            sessions,
+            access,
+            config,
+            clock,
+            metrics,
+            draining,
+            stop,
+            gates,
+            refusals,
+        }
     }
 
     /// Whether the caller is the client that it names, as far as users go: that client consumes in a group that the user may consume in.
@@ -123,7 +136,9 @@ impl Room {
 
     /// How long a broker may take to answer what it does not wait for.
     fn broker_timeout(&self) -> Duration {
-        Duration::from_millis(u64::try_from(self.config.get().backend_request_timeout_ms).unwrap_or_default())
+        Duration::from_millis(
+            u64::try_from(self.config.get().backend_request_timeout_ms).unwrap_or_default(),
+        )
     }
 
     /// How many bytes a body may have that is decompressed for a client.

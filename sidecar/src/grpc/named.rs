@@ -22,14 +22,16 @@ pub(super) trait Named {
     fn resolve(&mut self, namespace: &str) -> Result<(), Problem> {
         for topic in self.topics() {
             fill_in(topic, namespace);
-            validate_namespace(&topic.resource_namespace)
-                .map_err(|error| Problem::of_namespace(&topic.resource_namespace, Kind::Topic, error))?;
+            validate_namespace(&topic.resource_namespace).map_err(|error| {
+                Problem::of_namespace(&topic.resource_namespace, Kind::Topic, error)
+            })?;
             namespace::resolve(topic);
         }
         for group in self.groups() {
             fill_in(group, namespace);
-            validate_namespace(&group.resource_namespace)
-                .map_err(|error| Problem::of_namespace(&group.resource_namespace, Kind::Group, error))?;
+            validate_namespace(&group.resource_namespace).map_err(|error| {
+                Problem::of_namespace(&group.resource_namespace, Kind::Group, error)
+            })?;
             namespace::resolve(group);
         }
         Ok(())

@@ -87,7 +87,10 @@ impl Needs for v2::Settings {
                 publishing.topics.iter().filter_map(|one| topic(Some(one), PUB)).collect()
             }
             Some(PubSub::Subscription(subscription)) => {
-                let topics = subscription.subscriptions.iter().filter_map(|entry| topic(entry.topic.as_ref(), SUB));
+                let topics = subscription
+                    .subscriptions
+                    .iter()
+                    .filter_map(|entry| topic(entry.topic.as_ref(), SUB));
                 topics.chain(group(subscription.group.as_ref())).collect()
             }
             None => Vec::new(),

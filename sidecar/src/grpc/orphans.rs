@@ -36,7 +36,11 @@ impl Orphans {
         let unheard = metrics.clone();
         messages.on_request(Arc::new(move |address, command| {
             if command.code != request::CHECK_TRANSACTION_STATE {
-                tracing::debug!(address, code = command.code, "request from a broker is not for us");
+                tracing::debug!(
+                    address,
+                    code = command.code,
+                    "request from a broker is not for us"
+                );
             } else if sender.try_send((address.to_owned(), command)).is_err() {
                 // The broker asks again.
                 unheard.question(false);
@@ -90,12 +94,16 @@ impl Orphans {
     /// What a broker asks; nothing if that cannot be read.
     fn read(&self, address: &str, command: &Command, turn: usize) -> Option<Question> {
         let read = |command: &Command| {
-            let header: CheckTransactionStateRequestHeader = command.header().map_err(|error| error.to_string())?;
-            let stored = StoredMessage::decode(&mut command.body.clone()).map_err(|error| error.to_string())?;
+            let header: CheckTransactionStateRequestHeader =
+                command.header().map_err(|error| error.to_string())?;
+            let stored = StoredMessage::decode(&mut command.body.clone())
+                .map_err(|error| error.to_string())?;
             Ok::<_, String>((header, stored))
         };
         let (header, stored) = read(command)
-            .inspect_err(|error| tracing::warn!(address, error, "a question about a transaction cannot be read"))
+            .inspect_err(|error| {
+                tracing::warn!(address, error, "a question about a transaction cannot be read")
+            })
             .ok()?;
         let broker_name = header.broker_name.or_else(|| self.messages.broker_at(address))?;
         let id = TransactionId {
@@ -104,7 +112,8 @@ impl Orphans {
             broker_name,
             topic: stored.topic.clone(),
         };
-        let message_id = properties::get(&stored.properties, properties::UNIQ_KEY).map(str::to_owned);
+        let message_id =
+            properties::get(&stored.properties, properties::UNIQ_KEY).map(str::to_owned);
         let message_id = message_id.or(header.msg_id).unwrap_or_default();
         let message = convert::message(stored, message_id, limits::BODY_BYTES_MAX);
         Some(Question { id, message, turn, since: Instant::now() })
@@ -127,8 +136,10 @@ impl Orphans {
             };
             let mut message = question.message.clone();
             namespace::show_message(&mut message, &namespace::shown(called));
-            let command =
-                RecoverOrphanedTransactionCommand { message: Some(message), transaction_id: question.id.to_string() };
+            let command = RecoverOrphanedTransactionCommand {
+                message: Some(message),
+                transaction_id: question.id.to_string(),
+            };
             let command = telemetry_command::Command::RecoverOrphanedTransactionCommand(command);
             room.send(Ok(TelemetryCommand { status: Some(errors::ok()), command: Some(command) }));
             return Told::Now;
@@ -259,7 +270,8 @@ mod tests {
     #[tokio::test]
     async fn what_waits_is_bounded_for_each_topic_and_for_all() {
         let mut waiting = Waiting::default();
-        let taken = (0..2 * limits::QUESTIONS_WAITING).filter(|_| waiting.take(question("a", 1))).count();
+        let taken =
+            (0..2 * limits::QUESTIONS_WAITING).filter(|_| waiting.take(question("a", 1))).count();
         assert_eq!(taken, limits::QUESTIONS_WAITING);
         assert!(waiting.take(question("b", 1)), "another topic has room");
         assert!(!waiting.take(question("c", limits::QUESTION_BYTES_WAITING)));

@@ -2,7 +2,8 @@
 //! messages out, not queues.
 
 use waybill_protocol::grpc::v2::{
-    Assignment, Broker, Endpoints, MessageQueue, Permission, QueryAssignmentRequest, QueryAssignmentResponse, Resource,
+    Assignment, Broker, Endpoints, MessageQueue, Permission, QueryAssignmentRequest,
+    QueryAssignmentResponse, Resource,
 };
 
 use super::query_route::{permission, reachable};
@@ -37,21 +38,30 @@ pub(super) async fn answer(
     Ok(QueryAssignmentResponse { status: Some(errors::ok()), assignments })
 }
 
-fn assignments(route: &TopicRoute, topic: &Resource, endpoints: &Endpoints, fifo: bool) -> Vec<Assignment> {
+fn assignments(
+    route: &TopicRoute,
+    topic: &Resource,
+    endpoints: &Endpoints,
+    fifo: bool,
+) -> Vec<Assignment> {
     let mut found = Vec::new();
     for data in &route.queues {
         let permission = permission(data);
-        let has_master = route
-            .brokers
-            .iter()
-            .any(|broker| broker.broker_name == data.broker_name && broker.broker_addrs.contains_key(&MASTER));
-        let readable = matches!(permission, Permission::Read | Permission::ReadWrite) && data.read_queue_nums > 0;
+        let has_master = route.brokers.iter().any(|broker| {
+            broker.broker_name == data.broker_name && broker.broker_addrs.contains_key(&MASTER)
+        });
+        let readable = matches!(permission, Permission::Read | Permission::ReadWrite)
+            && data.read_queue_nums > 0;
         if !has_master || !readable {
             continue;
         }
         let ids = if fifo { 0..data.read_queue_nums } else { ANY_QUEUE..ANY_QUEUE + 1 };
         for id in ids.take(limits::ROUTE_QUEUES.saturating_sub(found.len())) {
-            let broker = Broker { name: data.broker_name.clone(), id: 0, endpoints: Some(endpoints.clone()) };
+            let broker = Broker {
+                name: data.broker_name.clone(),
+                id: 0,
+                endpoints: Some(endpoints.clone()),
+            };
             let queue = MessageQueue {
                 topic: Some(topic.clone()),
                 id,

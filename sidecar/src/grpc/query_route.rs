@@ -3,7 +3,8 @@
 
 use waybill_protocol::{
     grpc::v2::{
-        Broker, Endpoints, MessageQueue, MessageType, Permission, QueryRouteRequest, QueryRouteResponse, Resource,
+        Broker, Endpoints, MessageQueue, MessageType, Permission, QueryRouteRequest,
+        QueryRouteResponse, Resource,
     },
     remoting::{QueueData, TopicConfig},
 };
@@ -46,7 +47,8 @@ pub(super) fn reachable(mut endpoints: Endpoints, config: &Config) -> Endpoints 
 /// The type of a topic. One that says nothing, or something this version does not know, takes normal messages: an
 /// unknown type must not stop clients from starting.
 pub(super) fn topic_type(config: &TopicConfig) -> &'static str {
-    const TYPES: [&str; 7] = ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED", "LITE", "PRIORITY"];
+    const TYPES: [&str; 7] =
+        ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED", "LITE", "PRIORITY"];
     let said = config.attributes.get("message.type").map_or("NORMAL", String::as_str);
     TYPES.into_iter().find(|known| *known == said).unwrap_or("NORMAL")
 }
@@ -62,18 +64,28 @@ fn accepted_types(config: &TopicConfig) -> Vec<i32> {
 
 /// One entry per queue of each broker: first those that can only be read, then only written, then both, then neither.
 /// Ids count from 0.
-fn queues(route: &TopicRoute, topic: &Resource, endpoints: &Endpoints, types: &[i32]) -> Vec<MessageQueue> {
+fn queues(
+    route: &TopicRoute,
+    topic: &Resource,
+    endpoints: &Endpoints,
+    types: &[i32],
+) -> Vec<MessageQueue> {
     let mut found = Vec::new();
     for data in &route.queues {
-        let Some(broker) = route.brokers.iter().find(|broker| broker.broker_name == data.broker_name) else { continue };
+        let Some(broker) =
+            route.brokers.iter().find(|broker| broker.broker_name == data.broker_name)
+        else {
+            continue;
+        };
         for id in broker.broker_addrs.keys() {
             let broker = Broker {
                 name: data.broker_name.clone(),
                 id: i32::try_from(*id).unwrap_or(i32::MAX),
                 endpoints: Some(endpoints.clone()),
             };
-            let permissions =
-                counts(data).into_iter().flat_map(|(permission, count)| (0..count).map(move |_| permission));
+            let permissions = counts(data)
+                .into_iter()
+                .flat_map(|(permission, count)| (0..count).map(move |_| permission));
             for (id, permission) in (0..).zip(permissions) {
                 if found.len() == limits::ROUTE_QUEUES {
                     return found;
@@ -94,7 +106,8 @@ fn queues(route: &TopicRoute, topic: &Resource, endpoints: &Endpoints, types: &[
 /// How many queues of a broker have which permission.
 fn counts(data: &QueueData) -> [(Permission, i32); 4] {
     let (read, write) = (data.read_queue_nums.max(0), data.write_queue_nums.max(0));
-    let (only_read, only_write, both, none) = match (data.perm & READ != 0, data.perm & WRITE != 0) {
+    let (only_read, only_write, both, none) = match (data.perm & READ != 0, data.perm & WRITE != 0)
+    {
         (true, true) => (read - read.min(write), write - read.min(write), read.min(write), 0),
         (true, false) => (read, 0, 0, 0),
         (false, true) => (0, write, 0, 0),
@@ -134,7 +147,11 @@ mod tests {
                 ..Default::default()
             });
             let broker_addrs = ids.iter().map(|id| (*id, "h:1".to_owned())).collect();
-            data.broker_datas.push(BrokerData { broker_name: (*name).into(), broker_addrs, ..Default::default() });
+            data.broker_datas.push(BrokerData {
+                broker_name: (*name).into(),
+                broker_addrs,
+                ..Default::default()
+            });
         }
         TopicRoute::merge([data])
     }
@@ -154,7 +171,10 @@ mod tests {
         use Permission::{None, Read, ReadWrite, Write};
         let a = |id, permission| ("a".to_owned(), 0, id, permission);
         assert_eq!(shown(&route(&[("a", 2, 2, 6, &[0])])), [a(0, ReadWrite), a(1, ReadWrite)]);
-        assert_eq!(shown(&route(&[("a", 3, 1, 7, &[0])])), [a(0, Read), a(1, Read), a(2, ReadWrite)]);
+        assert_eq!(
+            shown(&route(&[("a", 3, 1, 7, &[0])])),
+            [a(0, Read), a(1, Read), a(2, ReadWrite)]
+        );
         assert_eq!(shown(&route(&[("a", 1, 2, 6, &[0])])), [a(0, Write), a(1, ReadWrite)]);
         assert_eq!(shown(&route(&[("a", 2, 1, 4, &[0])])), [a(0, Read), a(1, Read)]);
         assert_eq!(shown(&route(&[("a", 2, 1, 2, &[0])])), [a(0, Write)]);
@@ -164,7 +184,9 @@ mod tests {
 
     #[test]
     fn replicas_are_named_and_numbers_bounded() {
-        let ids = |found: Vec<(String, i32, i32, Permission)>| found.into_iter().map(|q| q.1).collect::<Vec<_>>();
+        let ids = |found: Vec<(String, i32, i32, Permission)>| {
+            found.into_iter().map(|q| q.1).collect::<Vec<_>>()
+        };
         assert_eq!(ids(shown(&route(&[("a", 1, 1, 6, &[0, 1])]))), [0, 1]);
         assert_eq!(shown(&route(&[("a", i32::MAX, 1, 4, &[0])])).len(), limits::ROUTE_QUEUES);
     }
@@ -190,11 +212,19 @@ mod tests {
     fn the_port_of_the_endpoints() {
         use waybill_protocol::grpc::v2::Address;
         let port = |config: Config| {
-            let endpoints = Endpoints { scheme: 1, addresses: vec![Address { host: "h".into(), port: 80 }] };
+            let endpoints =
+                Endpoints { scheme: 1, addresses: vec![Address { host: "h".into(), port: 80 }] };
             reachable(endpoints, &config).addresses.first().map(|address| address.port)
         };
         assert_eq!(port(Config::default()), Some(8081));
-        assert_eq!(port(Config { use_endpoint_port_from_request: true, ..Config::default() }), Some(80));
-        assert_eq!(port(Config { grpc_server_port: 0, ..Config::default() }), Some(80), "the configuration names none");
+        assert_eq!(
+            port(Config { use_endpoint_port_from_request: true, ..Config::default() }),
+            Some(80)
+        );
+        assert_eq!(
+            port(Config { grpc_server_port: 0, ..Config::default() }),
+            Some(80),
+            "the configuration names none"
+        );
     }
 }

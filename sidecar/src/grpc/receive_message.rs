@@ -21,11 +21,13 @@ pub(super) use self::delivery::ReceiveStream;
 use self::delivery::{Delivery, Outcome};
 pub(super) use self::refused::Refusals;
 use super::{
-    Room, adoption, errors, errors::Problem, gates::Permit, metadata::Caller, named::Named as _, needs,
-    needs::Needs as _, validate,
+    Room, adoption, errors, errors::Problem, gates::Permit, metadata::Caller, named::Named as _,
+    needs, needs::Needs as _, validate,
 };
 use crate::access::Pass;
-use crate::backend::{BackendError, ForwardRequest, LeaseRef, PopRequest, PopResult, PopStatus, PoppedMessage};
+use crate::backend::{
+    BackendError, ForwardRequest, LeaseRef, PopRequest, PopResult, PopStatus, PoppedMessage,
+};
 use crate::batching;
 use crate::config::Config;
 use crate::namespace;
@@ -58,7 +60,8 @@ pub(super) async fn answer(
 ) -> ReceiveStream {
     let began = Instant::now();
     let resolved = request.resolve(caller.as_ref().map_or("", |caller| &caller.namespace));
-    let topic = request.message_queue.as_ref().and_then(|queue| queue.topic.as_ref()).map(namespace::shown);
+    let topic =
+        request.message_queue.as_ref().and_then(|queue| queue.topic.as_ref()).map(namespace::shown);
     let receive = match (&caller, resolved) {
         (Ok(caller), Ok(())) => check(room, caller, request).await,
         (Err(problem), _) => Err(problem.clone()),
@@ -67,7 +70,13 @@ pub(super) async fn answer(
     match receive {
         Ok(receive) => {
             let waiting = room.sessions.waiting_call(&receive.pop.client_id);
-            ReceiveStream::polling(room.clone(), began, waiting, topic.unwrap_or_default(), poll(room.clone(), receive))
+            ReceiveStream::polling(
+                room.clone(),
+                began,
+                waiting,
+                topic.unwrap_or_default(),
+                poll(room.clone(), receive),
+            )
         }
         Err(problem) => {
             if let Problem::FlowLimit = problem {
@@ -78,7 +87,11 @@ pub(super) async fn answer(
     }
 }
 
-async fn check(room: &Arc<Room>, caller: &Caller, request: ReceiveMessageRequest) -> Result<Receive, Problem> {
+async fn check(
+    room: &Arc<Room>,
+    caller: &Caller,
+    request: ReceiveMessageRequest,
+) -> Result<Receive, Problem> {
     room.access.authorize(&caller.pass, request.needs())?;
     let permit = room.gates.receive()?;
     room.hear(caller)?;
@@ -100,7 +113,8 @@ async fn check(room: &Arc<Room>, caller: &Caller, request: ReceiveMessageRequest
     let attempt_id = validate::attempt_id(request.attempt_id)?;
     let facts = GroupFacts::read(room, &profile, group, topic).await?;
     let (mode, invisible_ms) = lease.comes_to(&config, &facts);
-    let batch_max = i32::try_from(config.grpc_client_consumer_long_polling_batch_size).unwrap_or(1).max(1);
+    let batch_max =
+        i32::try_from(config.grpc_client_consumer_long_polling_batch_size).unwrap_or(1).max(1);
     let singly = room.refusals.gets_singly(room.clock.now_ms(), &caller.client_id, group);
     let broker_name = queue.broker.map(|broker| broker.name).filter(|name| !name.trim().is_empty());
     // A push consumer waits at each broker at the same time, any other at one that it has chosen blindly.
@@ -125,7 +139,15 @@ async fn check(room: &Arc<Room>, caller: &Caller, request: ReceiveMessageRequest
         subscribed_topics: profile.subscribed_with(topic),
     };
     let pass = caller.pass.clone();
-    Ok(Receive { pop, pass, lease, mode, max_attempts: facts.max_attempts, keeps_written: caller.cpp, permit })
+    Ok(Receive {
+        pop,
+        pass,
+        lease,
+        mode,
+        max_attempts: facts.max_attempts,
+        keeps_written: caller.cpp,
+        permit,
+    })
 }
 
 /// Who decides how long the messages are hidden.
@@ -151,12 +173,18 @@ impl Lease {
                 );
                 (Some(mode), ms)
             }
-            Self::OfGroup => (None, receipts::lease_of_group(config, facts.consume_timeout_minutes)),
+            Self::OfGroup => {
+                (None, receipts::lease_of_group(config, facts.consume_timeout_minutes))
+            }
         }
     }
 }
 
-fn wanted_lease(auto_renew: bool, asked: Option<&prost_types::Duration>, config: &Config) -> Result<Lease, Problem> {
+fn wanted_lease(
+    auto_renew: bool,
+    asked: Option<&prost_types::Duration>,
+    config: &Config,
+) -> Result<Lease, Problem> {
     match (auto_renew, config.enable_proxy_auto_renew, asked) {
         (true, true, _) => Ok(Lease::Promised),
         (true, false, None) => Ok(Lease::OfGroup),
@@ -174,11 +202,17 @@ struct GroupFacts {
 
 impl GroupFacts {
     /// The group's settings as they are now; if they cannot be had for the moment, as the client was told them.
-    async fn read(room: &Room, profile: &Profile, group: &str, topic: &str) -> Result<Self, Problem> {
+    async fn read(
+        room: &Room,
+        profile: &Profile,
+        group: &str,
+        topic: &str,
+    ) -> Result<Self, Problem> {
         match room.messages.group_config(group, Some(topic)).await {
             Ok(config) => Ok(Self::of(&config)),
             Err(error) if error.is_retryable() && profile.group.as_deref() == Some(group) => {
-                let told = profile.merged.backoff_policy.as_ref().map_or(1, |policy| policy.max_attempts);
+                let told =
+                    profile.merged.backoff_policy.as_ref().map_or(1, |policy| policy.max_attempts);
                 let facts = Self::of(&SubscriptionGroupConfig::default());
                 Ok(Self { fifo: is_fifo(&profile.merged), max_attempts: told, ..facts })
             }
@@ -225,7 +259,8 @@ async fn poll(room: Arc<Room>, receive: Receive) -> Outcome {
     if full {
         room.gates.delay_refusal(&room.stop).await;
     }
-    let (outcome, rejected) = Sorter { room: &room, pop: &pop, mode, max_attempts, keeps_written }.sort(result);
+    let (outcome, rejected) =
+        Sorter { room: &room, pop: &pop, mode, max_attempts, keeps_written }.sort(result);
     if !rejected.is_empty() {
         let room = room.clone();
         tokio::spawn(async move { rejected.finish(&room, &pop).await });
@@ -240,7 +275,9 @@ async fn outdated(room: &Room, pop: &PopRequest, lease: Lease, mode: Option<Mode
     }
     loop {
         tokio::time::sleep(LOOK_AGAIN).await;
-        let Ok(group) = room.messages.group_config(&pop.group, Some(&pop.topic)).await else { continue };
+        let Ok(group) = room.messages.group_config(&pop.group, Some(&pop.topic)).await else {
+            continue;
+        };
         if lease.comes_to(&room.config.get(), &GroupFacts::of(&group)) != (mode, pop.invisible_ms) {
             return;
         }
@@ -264,8 +301,12 @@ impl Sorter<'_> {
         };
         match result.status {
             PopStatus::Found => {}
-            PopStatus::NoNewMessage => return (Outcome::refused(&Problem::NoNewMessage), Rejected::default()),
-            PopStatus::PollingFull => return (Outcome::refused(&Problem::PollingFull), Rejected::default()),
+            PopStatus::NoNewMessage => {
+                return (Outcome::refused(&Problem::NoNewMessage), Rejected::default());
+            }
+            PopStatus::PollingFull => {
+                return (Outcome::refused(&Problem::PollingFull), Rejected::default());
+            }
         }
         let (messages, rejected) = self.split(result.messages);
         if messages.is_empty() {
@@ -308,7 +349,8 @@ impl Sorter<'_> {
             reconsume_times: message.message.reconsume_times,
             mode,
         });
-        let registered = self.room.receipts.register(holder(self.pop), ChannelKind::Grpc, received.collect());
+        let registered =
+            self.room.receipts.register(holder(self.pop), ChannelKind::Grpc, received.collect());
         !registered.client_gone
     }
 }
@@ -327,15 +369,25 @@ impl Rejected {
 
     /// Acknowledges what is not wanted and buries what is dead. What fails comes back by itself when its lease ends.
     async fn finish(self, room: &Room, pop: &PopRequest) {
-        let (group, topic): (Arc<str>, Arc<str>) = (pop.group.as_str().into(), pop.topic.as_str().into());
-        let lease =
-            |message: PoppedMessage| LeaseRef { group: group.clone(), topic: topic.clone(), handle: message.handle };
+        let (group, topic): (Arc<str>, Arc<str>) =
+            (pop.group.as_str().into(), pop.topic.as_str().into());
+        let lease = |message: PoppedMessage| LeaseRef {
+            group: group.clone(),
+            topic: topic.clone(),
+            handle: message.handle,
+        };
         if !self.unwanted.is_empty() {
-            room.messages.ack_for(batching::Caller::Filter, self.unwanted.into_iter().map(lease).collect()).await;
+            room.messages
+                .ack_for(batching::Caller::Filter, self.unwanted.into_iter().map(lease).collect())
+                .await;
         }
         for message in self.dead {
             let message_id = message.message_id.clone();
-            let forward = ForwardRequest { lease: lease(message), message_id, timeout: room.broker_timeout() };
+            let forward = ForwardRequest {
+                lease: lease(message),
+                message_id,
+                timeout: room.broker_timeout(),
+            };
             if let Err(error) = room.messages.forward_to_dlq(forward).await {
                 tracing::warn!(%error, group = pop.group, "a message that was tried too often could not be buried yet");
             }

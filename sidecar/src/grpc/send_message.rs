@@ -2,7 +2,8 @@
 
 use waybill_protocol::{
     grpc::v2::{
-        Code, Message, MessageType, SendMessageRequest, SendMessageResponse, SendResultEntry, SystemProperties,
+        Code, Message, MessageType, SendMessageRequest, SendMessageResponse, SendResultEntry,
+        SystemProperties,
     },
     message::{offset_of_msg_id, sys_flag},
     transaction::TransactionId,
@@ -27,8 +28,12 @@ pub(super) async fn answer(
     let sizes: Vec<usize> = messages.iter().map(|message| message.body.len()).collect();
     let _room_for_bytes = room.gates.send_bytes(sizes.iter().sum())?;
 
-    check_types(room, &topic, messages.iter().map(|message| validate::actual_type(system(message)).as_str_name()))
-        .await?;
+    check_types(
+        room,
+        &topic,
+        messages.iter().map(|message| validate::actual_type(system(message)).as_str_name()),
+    )
+    .await?;
     if let Some(missing) = messages.iter().find_map(not_implemented) {
         return Err(missing);
     }
@@ -42,23 +47,34 @@ pub(super) async fn answer(
         let half_of = half.then_some(topic.as_str());
         let ids = ids.iter().skip(entries.len()).take(count).cloned();
         match room.messages.send(request).await {
-            Ok(result) => entries.extend(ids.enumerate().map(|(at, id)| stored(&result, at, id, half_of))),
+            Ok(result) => {
+                entries.extend(ids.enumerate().map(|(at, id)| stored(&result, at, id, half_of)))
+            }
             Err(error) => {
                 let problem = Problem::from(error);
-                entries.extend(ids.map(|_| SendResultEntry { status: Some(problem.status()), ..Default::default() }));
+                entries.extend(ids.map(|_| SendResultEntry {
+                    status: Some(problem.status()),
+                    ..Default::default()
+                }));
                 failure = Some(problem);
             }
         }
     }
-    let status = errors::overall(entries.iter().filter_map(|entry| entry.status.as_ref()), &Problem::NoMessage);
+    let status = errors::overall(
+        entries.iter().filter_map(|entry| entry.status.as_ref()),
+        &Problem::NoMessage,
+    );
     match failure {
         // As nothing was stored there is nothing to tell about single messages.
         Some(problem) if status.code != i32::from(Code::MultipleResults) => Err(problem),
         _ => {
             let ok = i32::from(Code::Ok);
-            let stored =
-                entries.iter().zip(&sizes).filter(|(entry, _)| entry.status.as_ref().is_some_and(|s| s.code == ok));
-            let (count, bytes) = stored.fold((0, 0), |(count, bytes), (_, size)| (count + 1, bytes + size));
+            let stored = entries
+                .iter()
+                .zip(&sizes)
+                .filter(|(entry, _)| entry.status.as_ref().is_some_and(|s| s.code == ok));
+            let (count, bytes) =
+                stored.fold((0, 0), |(count, bytes), (_, size)| (count + 1, bytes + size));
             room.metrics.stored(count, bytes);
             Ok(SendMessageResponse { status: Some(status), entries })
         }
@@ -83,11 +99,14 @@ fn requests(
     for message in messages {
         let (sys_flag, born_timestamp) =
             (convert::sys_flag_of(system(&message)), convert::born_ms(system(&message), now_ms));
-        let message_group = system(&message).message_group.clone().filter(|group| !group.is_empty());
+        let message_group =
+            system(&message).message_group.clone().filter(|group| !group.is_empty());
         let outgoing = convert::outgoing(message, peer)?;
         match requests.last_mut() {
             // The flags of a batch are those of all its messages.
-            Some(batch) if !one_by_one && batch.sys_flag == sys_flag => batch.messages.push(outgoing),
+            Some(batch) if !one_by_one && batch.sys_flag == sys_flag => {
+                batch.messages.push(outgoing)
+            }
             _ => requests.push(SendRequest {
                 topic: topic.to_owned(),
                 messages: vec![outgoing],
@@ -130,7 +149,12 @@ fn not_implemented(message: &Message) -> Option<Problem> {
 }
 
 /// The entry of a message. `half_of`: it is one of a transaction of that topic.
-fn stored(result: &SendResult, at: usize, message_id: String, half_of: Option<&str>) -> SendResultEntry {
+fn stored(
+    result: &SendResult,
+    at: usize,
+    message_id: String,
+    half_of: Option<&str>,
+) -> SendResultEntry {
     let problem = match result.status {
         SendStatus::Ok => None,
         SendStatus::FlushDiskTimeout => Some(Problem::FlushDiskTimeout),
@@ -142,7 +166,9 @@ fn stored(result: &SendResult, at: usize, message_id: String, half_of: Option<&s
     }
     SendResultEntry {
         status: Some(errors::ok()),
-        transaction_id: half_of.and_then(|topic| transaction_id(result, topic)).unwrap_or_else(|| message_id.clone()),
+        transaction_id: half_of
+            .and_then(|topic| transaction_id(result, topic))
+            .unwrap_or_else(|| message_id.clone()),
         message_id,
         offset: result.queue_offset.saturating_add(i64::try_from(at).unwrap_or(i64::MAX)),
         recall_handle: result.recall_handle.clone().unwrap_or_default(),
@@ -162,6 +188,7 @@ fn transaction_id(result: &SendResult, topic: &str) -> Option<String> {
 
 /// The system properties of a message that passed the validation.
 fn system(message: &Message) -> &SystemProperties {
-    static NONE: std::sync::LazyLock<SystemProperties> = std::sync::LazyLock::new(SystemProperties::default);
+    static NONE: std::sync::LazyLock<SystemProperties> =
+        std::sync::LazyLock::new(SystemProperties::default);
     message.system_properties.as_ref().unwrap_or(&NONE)
 }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use tonic::transport::{Server, server::Router};
 use tonic_health::server::HealthReporter;
-use waybill_protocol::grpc::{FILE_DESCRIPTOR_SET, v2::messaging_service_server::MessagingServiceServer};
+use waybill_protocol::grpc::{
+    FILE_DESCRIPTOR_SET, v2::messaging_service_server::MessagingServiceServer,
+};
 
 use super::Messaging;
 use crate::config::Config;
@@ -27,7 +29,10 @@ pub struct Served {
 ///
 /// # Errors
 /// The descriptors that are built into the program cannot be read.
-pub async fn router(messaging: Messaging, config: &Config) -> Result<Served, tonic_reflection::server::Error> {
+pub async fn router(
+    messaging: Messaging,
+    config: &Config,
+) -> Result<Served, tonic_reflection::server::Error> {
     let number = |value: i64| usize::try_from(value).unwrap_or_default();
     let inbound = number(config.grpc_max_inbound_message_size);
     let messaging = MessagingServiceServer::new(messaging)
@@ -44,7 +49,9 @@ pub async fn router(messaging: Messaging, config: &Config) -> Result<Served, ton
         .initial_stream_window_size(limits::HTTP2_STREAM_WINDOW)
         .initial_connection_window_size(limits::HTTP2_CONNECTION_WINDOW)
         .http2_max_header_list_size(limits::HTTP2_HEADER_BYTES)
-        .http2_keepalive_interval(u64::try_from(config.grpc_client_idle_time_ms).ok().map(Duration::from_millis))
+        .http2_keepalive_interval(
+            u64::try_from(config.grpc_client_idle_time_ms).ok().map(Duration::from_millis),
+        )
         .http2_keepalive_timeout(Some(PING_TIMEOUT))
         .add_service(messaging)
         .add_service(health_service)

@@ -13,9 +13,9 @@ use super::metadata::Caller;
 use super::named::Named;
 use super::needs::Needs;
 use super::{
-    Parts, Room, ack_message, change_invisible_duration, end_transaction, errors::Problem, forward_to_dlq, heartbeat,
-    notify_client_termination, query_assignment, query_route, recall_message, receive_message, send_message, telemetry,
-    unsupported,
+    Parts, Room, ack_message, change_invisible_duration, end_transaction, errors::Problem,
+    forward_to_dlq, heartbeat, notify_client_termination, query_assignment, query_route,
+    recall_message, receive_message, send_message, telemetry, unsupported,
 };
 use crate::serve::ClientInfo;
 
@@ -33,7 +33,11 @@ impl Messaging {
     }
 
     /// Lets a call in, or says why not.
-    fn enter<Q>(&self, request: &Request<Q>, family: Family) -> Result<(Caller, super::gates::Permit), Problem> {
+    fn enter<Q>(
+        &self,
+        request: &Request<Q>,
+        family: Family,
+    ) -> Result<(Caller, super::gates::Permit), Problem> {
         let caller = Caller::admit(request, &self.room.access)?;
         let permit = self.room.gates.call(family)?;
         self.room.hear(&caller)?;
@@ -60,7 +64,12 @@ impl Messaging {
     }
 
     /// Counts a call and makes an answer of whatever came of it.
-    fn finish<A: Answer>(&self, method: &'static str, began: Instant, result: Result<A, Problem>) -> Reply<A> {
+    fn finish<A: Answer>(
+        &self,
+        method: &'static str,
+        began: Instant,
+        result: Result<A, Problem>,
+    ) -> Reply<A> {
         let answer = result.unwrap_or_else(|problem| A::refused(problem.status()));
         self.room.metrics.call(method, answer.code(), began.elapsed());
         Ok(Response::new(answer))
@@ -137,16 +146,29 @@ impl MessagingService for Messaging {
     type PullMessageStream = tokio_stream::Empty<Result<v2::PullMessageResponse, tonic::Status>>;
     type TelemetryStream = telemetry::TelemetryStream;
 
-    async fn query_route(&self, request: Request<v2::QueryRouteRequest>) -> Reply<v2::QueryRouteResponse> {
+    async fn query_route(
+        &self,
+        request: Request<v2::QueryRouteRequest>,
+    ) -> Reply<v2::QueryRouteResponse> {
         unary!(self, request, "QueryRoute", Route, query_route::answer)
     }
 
-    async fn heartbeat(&self, request: Request<v2::HeartbeatRequest>) -> Reply<v2::HeartbeatResponse> {
+    async fn heartbeat(
+        &self,
+        request: Request<v2::HeartbeatRequest>,
+    ) -> Reply<v2::HeartbeatResponse> {
         unary!(self, request, "Heartbeat", Client, heartbeat::answer)
     }
 
-    async fn send_message(&self, request: Request<v2::SendMessageRequest>) -> Reply<v2::SendMessageResponse> {
-        let peer = request.extensions().get::<ClientInfo>().map(|info| info.peer).or_else(|| request.remote_addr());
+    async fn send_message(
+        &self,
+        request: Request<v2::SendMessageRequest>,
+    ) -> Reply<v2::SendMessageResponse> {
+        let peer = request
+            .extensions()
+            .get::<ClientInfo>()
+            .map(|info| info.peer)
+            .or_else(|| request.remote_addr());
         let peer = peer.map(|address| address.ip().to_string()).unwrap_or_default();
         let answer = |room, _caller, request| send_message::answer(room, request, &peer);
         unary!(self, request, "SendMessage", Producer, answer)
@@ -159,12 +181,18 @@ impl MessagingService for Messaging {
         unary!(self, request, "QueryAssignment", Route, query_assignment::answer)
     }
 
-    async fn receive_message(&self, request: Request<v2::ReceiveMessageRequest>) -> Reply<Self::ReceiveMessageStream> {
+    async fn receive_message(
+        &self,
+        request: Request<v2::ReceiveMessageRequest>,
+    ) -> Reply<Self::ReceiveMessageStream> {
         let caller = Caller::admit(&request, &self.room.access);
         Ok(Response::new(receive_message::answer(&self.room, caller, request.into_inner()).await))
     }
 
-    async fn ack_message(&self, request: Request<v2::AckMessageRequest>) -> Reply<v2::AckMessageResponse> {
+    async fn ack_message(
+        &self,
+        request: Request<v2::AckMessageRequest>,
+    ) -> Reply<v2::AckMessageResponse> {
         unary!(self, request, "AckMessage", Consumer, ack_message::answer)
     }
 
@@ -175,12 +203,19 @@ impl MessagingService for Messaging {
         unary!(self, request, "ForwardMessageToDeadLetterQueue", Producer, forward_to_dlq::answer)
     }
 
-    async fn end_transaction(&self, request: Request<v2::EndTransactionRequest>) -> Reply<v2::EndTransactionResponse> {
+    async fn end_transaction(
+        &self,
+        request: Request<v2::EndTransactionRequest>,
+    ) -> Reply<v2::EndTransactionResponse> {
         unary!(self, request, "EndTransaction", Producer, end_transaction::answer)
     }
 
-    async fn telemetry(&self, request: Request<Streaming<v2::TelemetryCommand>>) -> Reply<Self::TelemetryStream> {
-        let caller = Caller::admit(&request, &self.room.access).map_err(|problem| problem.stream_error())?;
+    async fn telemetry(
+        &self,
+        request: Request<Streaming<v2::TelemetryCommand>>,
+    ) -> Reply<Self::TelemetryStream> {
+        let caller =
+            Caller::admit(&request, &self.room.access).map_err(|problem| problem.stream_error())?;
         Ok(Response::new(telemetry::answer(&self.room, caller, request.into_inner())))
     }
 
@@ -197,7 +232,10 @@ impl MessagingService for Messaging {
     ) -> Reply<v2::ChangeInvisibleDurationResponse> {
         let began = Instant::now();
         let handle = request.get_ref().receipt_handle.clone();
-        let result = AssertUnwindSafe(self.change(request)).catch_unwind().await.unwrap_or(Err(Problem::Defect));
+        let result = AssertUnwindSafe(self.change(request))
+            .catch_unwind()
+            .await
+            .unwrap_or(Err(Problem::Defect));
         let answer = result.unwrap_or_else(|problem| v2::ChangeInvisibleDurationResponse {
             status: Some(problem.status()),
             // Clients take the handle of any answer for their newest: here that is the one they have.
@@ -206,7 +244,10 @@ impl MessagingService for Messaging {
         self.finish("ChangeInvisibleDuration", began, Ok(answer))
     }
 
-    async fn recall_message(&self, request: Request<v2::RecallMessageRequest>) -> Reply<v2::RecallMessageResponse> {
+    async fn recall_message(
+        &self,
+        request: Request<v2::RecallMessageRequest>,
+    ) -> Reply<v2::RecallMessageResponse> {
         unary!(self, request, "RecallMessage", Producer, recall_message::answer)
     }
 
@@ -217,11 +258,17 @@ impl MessagingService for Messaging {
         unary!(self, request, "SyncLiteSubscription", Client, unsupported::sync_lite_subscription)
     }
 
-    async fn pull_message(&self, _: Request<v2::PullMessageRequest>) -> Reply<Self::PullMessageStream> {
+    async fn pull_message(
+        &self,
+        _: Request<v2::PullMessageRequest>,
+    ) -> Reply<Self::PullMessageStream> {
         self.not_built("PullMessage")
     }
 
-    async fn update_offset(&self, _: Request<v2::UpdateOffsetRequest>) -> Reply<v2::UpdateOffsetResponse> {
+    async fn update_offset(
+        &self,
+        _: Request<v2::UpdateOffsetRequest>,
+    ) -> Reply<v2::UpdateOffsetResponse> {
         self.not_built("UpdateOffset")
     }
 
@@ -229,7 +276,10 @@ impl MessagingService for Messaging {
         self.not_built("GetOffset")
     }
 
-    async fn query_offset(&self, _: Request<v2::QueryOffsetRequest>) -> Reply<v2::QueryOffsetResponse> {
+    async fn query_offset(
+        &self,
+        _: Request<v2::QueryOffsetRequest>,
+    ) -> Reply<v2::QueryOffsetResponse> {
         self.not_built("QueryOffset")
     }
 }

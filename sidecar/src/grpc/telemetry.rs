@@ -15,7 +15,9 @@ use waybill_protocol::{
     remoting::SubscriptionGroupConfig,
 };
 
-use super::{Room, errors::Problem, metadata::Caller, named::Named as _, needs::Needs as _, validate};
+use super::{
+    Room, errors::Problem, metadata::Caller, named::Named as _, needs::Needs as _, validate,
+};
 use crate::backend::BackendError;
 use crate::limits;
 use crate::session::{CommandSender, Profile, carry_over, merge, settings_command};
@@ -24,7 +26,11 @@ use crate::session::{CommandSender, Profile, carry_over, merge, settings_command
 pub(super) type TelemetryStream = ReceiverStream<Result<TelemetryCommand, tonic::Status>>;
 
 /// Answers at once, before the client has said anything: some clients wait for the headers before they speak.
-pub(super) fn answer(room: &Arc<Room>, caller: Caller, inbound: Streaming<TelemetryCommand>) -> TelemetryStream {
+pub(super) fn answer(
+    room: &Arc<Room>,
+    caller: Caller,
+    inbound: Streaming<TelemetryCommand>,
+) -> TelemetryStream {
     let (sender, receiver) = mpsc::channel(limits::TELEMETRY_QUEUE);
     let stream = room.sessions.next_stream();
     let conversation = Conversation { room: room.clone(), caller, stream, sender };
@@ -93,7 +99,10 @@ impl Conversation {
     }
 
     /// The client's settings as they are from now on, and what it is told.
-    async fn settings(&self, mut own: Settings) -> Result<(Arc<Settings>, TelemetryCommand), Problem> {
+    async fn settings(
+        &self,
+        mut own: Settings,
+    ) -> Result<(Arc<Settings>, TelemetryCommand), Problem> {
         own.resolve(&self.caller.namespace)?;
         let group = check(&own)?;
         self.room.access.authorize(&self.caller.pass, own.needs())?;
@@ -101,7 +110,12 @@ impl Conversation {
         let command = settings_command(&merged);
         let own = Arc::new(own);
         let profile = Profile::new(group, Arc::clone(&own), merged);
-        let registered = self.room.sessions.register(&self.caller.client_id, profile, self.stream, self.sender.clone());
+        let registered = self.room.sessions.register(
+            &self.caller.client_id,
+            profile,
+            self.stream,
+            self.sender.clone(),
+        );
         registered.map_err(|_full| Problem::TooManyClients)?;
         Ok((own, command))
     }
@@ -110,12 +124,16 @@ impl Conversation {
     /// broker cannot be asked; but one that was told before keeps what it was told.
     async fn merged(&self, own: &Settings, group: Option<&str>) -> Result<Settings, Problem> {
         let config = self.room.config.get();
-        let Some(name) = group else { return Ok(merge(own, &SubscriptionGroupConfig::default(), &config)) };
+        let Some(name) = group else {
+            return Ok(merge(own, &SubscriptionGroupConfig::default(), &config));
+        };
         match self.room.messages.group_config(name, first_topic(own)).await {
             Ok(group) => Ok(merge(own, &group, &config)),
             // The group may come into being later, and a client whose stream ends here may wait for ever. It is told
             // when it receives, and at a heartbeat what the group is like.
-            Err(BackendError::GroupNotFound(_)) => Ok(merge(own, &SubscriptionGroupConfig::default(), &config)),
+            Err(BackendError::GroupNotFound(_)) => {
+                Ok(merge(own, &SubscriptionGroupConfig::default(), &config))
+            }
             Err(error) => match self.room.sessions.profile(&self.caller.client_id) {
                 Some(before) if error.is_retryable() && before.group.as_deref() == group => {
                     Ok(carry_over(own, &before.merged, &config))

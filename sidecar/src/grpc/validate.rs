@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use waybill_protocol::{
     filter::Condition,
-    grpc::v2::{Encoding, Endpoints, FilterExpression, FilterType, Message, MessageType, Resource, SystemProperties},
+    grpc::v2::{
+        Encoding, Endpoints, FilterExpression, FilterType, Message, MessageType, Resource,
+        SystemProperties,
+    },
     handle::ReceiptHandle,
     message::properties,
     names,
@@ -58,7 +61,11 @@ pub(super) fn attempt_id(id: Option<String>) -> Result<Option<String>, Problem> 
 }
 
 /// The messages of one SendMessage: their topic, if they may be sent at all as far as can be said without a broker.
-pub(super) fn messages<'a>(messages: &'a [Message], config: &Config, now_ms: i64) -> Result<&'a str, Problem> {
+pub(super) fn messages<'a>(
+    messages: &'a [Message],
+    config: &Config,
+    now_ms: i64,
+) -> Result<&'a str, Problem> {
     let Some(first) = messages.first() else { return Err(Problem::NoMessage) };
     if messages.len() > limits::SEND_MESSAGES {
         return Err(Problem::TooManyMessages);
@@ -99,12 +106,16 @@ fn one_message(message: &Message, config: &Config, now_ms: i64) -> Result<(), Pr
     if let Some(group) = system.message_group.as_deref() {
         message_group(group, config)?;
     }
-    for (name, text) in [("born host", system.born_host.as_str()), ("trace context", system.trace_context())] {
+    for (name, text) in
+        [("born host", system.born_host.as_str()), ("trace context", system.trace_context())]
+    {
         if has_control(text) {
             return Err(Problem::TextControl(name));
         }
     }
-    if delivery_ms(system).is_some_and(|at| exceeds(at.saturating_sub(now_ms), config.max_delay_time_ms)) {
+    if delivery_ms(system)
+        .is_some_and(|at| exceeds(at.saturating_sub(now_ms), config.max_delay_time_ms))
+    {
         return Err(Problem::DeliveryTooFar(config.max_delay_time_ms));
     }
     if system.message_type() == MessageType::Transaction && system.delivery_timestamp.is_some() {
@@ -117,7 +128,11 @@ fn one_message(message: &Message, config: &Config, now_ms: i64) -> Result<(), Pr
     Ok(())
 }
 
-fn message_properties(message: &Message, system: &SystemProperties, config: &Config) -> Result<(), Problem> {
+fn message_properties(
+    message: &Message,
+    system: &SystemProperties,
+    config: &Config,
+) -> Result<(), Problem> {
     let user = &message.user_properties;
     if exceeds(user.len(), config.user_property_max_num) {
         return Err(Problem::TooManyProperties(config.user_property_max_num));
@@ -168,14 +183,17 @@ fn message_properties(message: &Message, system: &SystemProperties, config: &Con
 /// for.
 #[must_use]
 pub(super) fn is_reserved(key: &str) -> bool {
-    properties::is_reserved(key) || key == properties::SHARDING_KEY || key == properties::TRACE_CONTEXT
+    properties::is_reserved(key)
+        || key == properties::SHARDING_KEY
+        || key == properties::TRACE_CONTEXT
 }
 
 fn message_group(group: &str, config: &Config) -> Result<(), Problem> {
     if is_blank(group) {
         return Err(Problem::MessageGroupBlank);
     }
-    if config.max_message_group_size > 0 && !fits_below(group.len(), config.max_message_group_size) {
+    if config.max_message_group_size > 0 && !fits_below(group.len(), config.max_message_group_size)
+    {
         return Err(Problem::MessageGroupTooLong(config.max_message_group_size));
     }
     if has_control(group) {
@@ -210,12 +228,18 @@ pub(super) fn actual_type(system: &SystemProperties) -> MessageType {
 }
 
 /// The lease that a receive asks for, in milliseconds.
-pub(super) fn receive_invisible_ms(duration: Option<&prost_types::Duration>, config: &Config) -> Result<i64, Problem> {
+pub(super) fn receive_invisible_ms(
+    duration: Option<&prost_types::Duration>,
+    config: &Config,
+) -> Result<i64, Problem> {
     invisible_ms(duration, config.min_invisible_time_ms_for_recv, config)
 }
 
 /// The lease that a change asks for, in milliseconds; 0 means visible at once.
-pub(super) fn change_invisible_ms(duration: Option<&prost_types::Duration>, config: &Config) -> Result<i64, Problem> {
+pub(super) fn change_invisible_ms(
+    duration: Option<&prost_types::Duration>,
+    config: &Config,
+) -> Result<i64, Problem> {
     invisible_ms(duration, 0, config)
 }
 
@@ -224,7 +248,11 @@ pub(super) fn nack_ms(duration: Option<&prost_types::Duration>, config: &Config)
     duration.map_or(0, duration_ms).clamp(0, config.max_invisible_time_ms.max(0))
 }
 
-fn invisible_ms(duration: Option<&prost_types::Duration>, min_ms: i64, config: &Config) -> Result<i64, Problem> {
+fn invisible_ms(
+    duration: Option<&prost_types::Duration>,
+    min_ms: i64,
+    config: &Config,
+) -> Result<i64, Problem> {
     let wanted_ms = duration.map_or(0, duration_ms);
     if wanted_ms < min_ms {
         return Err(Problem::InvisibleTooShort(min_ms));
@@ -248,7 +276,8 @@ pub(super) fn polling_ms(
 ) -> Result<i64, Problem> {
     let shortest = config.grpc_client_consumer_min_long_polling_timeout_ms;
     let longest = config.grpc_client_consumer_max_long_polling_timeout_ms.max(shortest);
-    let remaining = deadline.map_or(i64::MAX, |left| i64::try_from(left.as_millis()).unwrap_or(i64::MAX));
+    let remaining =
+        deadline.map_or(i64::MAX, |left| i64::try_from(left.as_millis()).unwrap_or(i64::MAX));
     let reserve = config.long_polling_reserve_time_ms;
     let wanted = match asked {
         Some(asked) => duration_ms(asked),

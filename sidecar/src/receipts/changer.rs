@@ -45,7 +45,8 @@ pub enum ChangeError {
 
 impl ChangeError {
     /// All of them, in the order of their values.
-    pub const ALL: [Self; 6] = [Self::Gone, Self::Busy, Self::Timeout, Self::Unavailable, Self::Other, Self::Refused];
+    pub const ALL: [Self; 6] =
+        [Self::Gone, Self::Busy, Self::Timeout, Self::Unavailable, Self::Other, Self::Refused];
 
     /// The name in metrics.
     #[must_use]
@@ -94,5 +95,10 @@ pub trait Changer: Send + Sync + 'static {
 
     /// How long the group lets a message rest before its next delivery, in milliseconds, after `reconsume_times`
     /// earlier deliveries. `None` if the group's settings cannot be had: the lease then simply runs out.
-    async fn retry_delay_ms(&self, group: &Arc<str>, topic: &Arc<str>, reconsume_times: i32) -> Option<i64>;
+    async fn retry_delay_ms(
+        &self,
+        group: &Arc<str>,
+        topic: &Arc<str>,
+        reconsume_times: i32,
+    ) -> Option<i64>;
 }

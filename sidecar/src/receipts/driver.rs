@@ -18,8 +18,10 @@ const SETTLE_AT_ONCE: usize = 256;
 
 pub(super) async fn run(shared: Arc<Shared>, changer: Arc<dyn Changer>, stop: CancellationToken) {
     loop {
-        let (entries, work_ms) =
-            (|broker: &str| changer.batch_limit(broker), |group: &str| changer.work_limit_ms(group));
+        let (entries, work_ms) = (
+            |broker: &str| changer.batch_limit(broker),
+            |group: &str| changer.work_limit_ms(group),
+        );
         let (step, next) = shared.step(Limits { entries: &entries, work_ms: &work_ms });
         match step {
             Step::Send(batch) => {
@@ -57,7 +59,10 @@ async fn request(mut batch: InFlight, changer: Arc<dyn Changer>, limit: Duration
 }
 
 /// One result per item; those for which the broker was not asked have failed already.
-async fn call(batch: &mut InFlight, changer: &dyn Changer) -> Vec<Result<ReceiptHandle, ChangeError>> {
+async fn call(
+    batch: &mut InFlight,
+    changer: &dyn Changer,
+) -> Vec<Result<ReceiptHandle, ChangeError>> {
     let mut delays = HashMap::new();
     for (item, asked) in batch.batch.items.iter().zip(&mut batch.asked) {
         *asked = match item.ask {
@@ -65,7 +70,8 @@ async fn call(batch: &mut InFlight, changer: &dyn Changer) -> Vec<Result<Receipt
             Ask::Backoff(times) => match delays.get(&times) {
                 Some(delay) => *delay,
                 None => {
-                    let delay = changer.retry_delay_ms(&batch.batch.group, &batch.batch.topic, times).await;
+                    let delay =
+                        changer.retry_delay_ms(&batch.batch.group, &batch.batch.topic, times).await;
                     delays.insert(times, delay);
                     delay
                 }
@@ -76,12 +82,20 @@ async fn call(batch: &mut InFlight, changer: &dyn Changer) -> Vec<Result<Receipt
     let changes = with_duration
         .filter_map(|(item, asked)| {
             let invisible_ms = (*asked)?;
-            Some(Change { handle: item.handle.clone(), invisible_ms, suspend: item.suspend, caller: caller(item) })
+            Some(Change {
+                handle: item.handle.clone(),
+                invisible_ms,
+                suspend: item.suspend,
+                caller: caller(item),
+            })
         })
         .collect::<Vec<_>>();
     let mut answers = Vec::new().into_iter();
     if !changes.is_empty() {
-        answers = changer.change_invisible(&batch.batch.group, &batch.batch.topic, changes).await.into_iter();
+        answers = changer
+            .change_invisible(&batch.batch.group, &batch.batch.topic, changes)
+            .await
+            .into_iter();
     }
     let result = |asked: &Option<i64>| match asked {
         Some(_) => answers.next().unwrap_or(Err(ChangeError::Other)),
@@ -122,12 +136,17 @@ impl InFlight {
         let items = std::mem::take(&mut self.batch.items);
         let failed = results.iter().filter(|result| result.is_err()).count();
         if failed > 0 {
-            let (broker, group, topic) = (&*self.batch.broker, &*self.batch.group, &*self.batch.topic);
+            let (broker, group, topic) =
+                (&*self.batch.broker, &*self.batch.group, &*self.batch.topic);
             tracing::debug!(broker, group, topic, failed, of = items.len(), "leases not changed");
         }
         let results = results.into_iter().chain(std::iter::repeat(Err(ChangeError::Other)));
         let asked = self.asked.iter().map(|asked| asked.unwrap_or(0));
-        let mut all = items.into_iter().zip(asked).zip(results).map(|((item, ms), result)| (item, ms, result));
+        let mut all = items
+            .into_iter()
+            .zip(asked)
+            .zip(results)
+            .map(|((item, ms), result)| (item, ms, result));
         loop {
             let some: Vec<(Item, i64, _)> = all.by_ref().take(SETTLE_AT_ONCE).collect();
             if some.is_empty() {

@@ -12,8 +12,8 @@ use super::{
     complain,
     core::{Dropped, Find, Intent},
     driver,
-    outlived,
     metrics::Scrape,
+    outlived,
     policy::Policy,
     shared::Shared,
     ticket::{AckTicket, ChangeTicket, Ticket},
@@ -56,7 +56,12 @@ impl Receipts {
 
     /// Takes over messages that were popped for a client, before they are written to it.
     #[must_use = "what was returned must not be delivered"]
-    pub fn register(&self, holder: Holder<'_>, kind: ChannelKind, received: Vec<Received>) -> Registered {
+    pub fn register(
+        &self,
+        holder: Holder<'_>,
+        kind: ChannelKind,
+        received: Vec<Received>,
+    ) -> Registered {
         let limit_ms = self.changer.work_limit_ms(holder.group);
         let registered = self.shared.with(|core, now| {
             if let Some(limit_ms) = limit_ms {
@@ -71,7 +76,11 @@ impl Receipts {
     /// The newest handle of the delivery that `client_handle` names, or `client_handle` itself if it is not held here.
     ///
     /// Waits only while a renewal is under way at a broker whose handles change, at most `request_timeout_ms`.
-    pub async fn resolve_for_ack(&self, holder: Holder<'_>, client_handle: ReceiptHandle) -> AckTicket {
+    pub async fn resolve_for_ack(
+        &self,
+        holder: Holder<'_>,
+        client_handle: ReceiptHandle,
+    ) -> AckTicket {
         AckTicket::new(self.resolve(holder, client_handle, Intent::Finish).await)
     }
 
@@ -103,17 +112,27 @@ impl Receipts {
     /// A client gave a message back, to be visible again after `invisible_ms`, and its call goes no further.
     pub fn nack(&self, holder: Holder<'_>, client_handle: &ReceiptHandle, invisible_ms: i64) {
         let visible_at = |now: i64| now.saturating_add(invisible_ms);
-        self.shared.with(|core, now| core.nack_found(now, holder, Find::Handle(client_handle), visible_at(now)));
+        self.shared.with(|core, now| {
+            core.nack_found(now, holder, Find::Handle(client_handle), visible_at(now))
+        });
     }
 
     /// Like [`Self::resolve_for_ack`].
-    pub async fn resolve_for_forward(&self, holder: Holder<'_>, client_handle: ReceiptHandle) -> AckTicket {
+    pub async fn resolve_for_forward(
+        &self,
+        holder: Holder<'_>,
+        client_handle: ReceiptHandle,
+    ) -> AckTicket {
         self.resolve_for_ack(holder, client_handle).await
     }
 
     /// The newest handle held of a message, found by its id.
     #[must_use]
-    pub fn find_by_message_id(&self, holder: Holder<'_>, message_id: &str) -> Option<ReceiptHandle> {
+    pub fn find_by_message_id(
+        &self,
+        holder: Holder<'_>,
+        message_id: &str,
+    ) -> Option<ReceiptHandle> {
         self.shared.read(|core, _| core.newest(holder, Find::MessageId(message_id)))
     }
 
@@ -179,7 +198,10 @@ impl Receipts {
             next = self.shared.with(|core, now| core.release(now, from, RELEASE_AT_ONCE));
             tokio::task::yield_now().await;
         }
-        self.wait_until(until.saturating_duration_since(Instant::now()), |stats| is_drained(policy, stats)).await;
+        self.wait_until(until.saturating_duration_since(Instant::now()), |stats| {
+            is_drained(policy, stats)
+        })
+        .await;
         self.shared.read(|core, _| DrainReport {
             returned: core.counters().dropped(Dropped::Returned).saturating_sub(before),
             left: core.stats().held,
@@ -204,7 +226,12 @@ impl Receipts {
         }
     }
 
-    async fn resolve(&self, holder: Holder<'_>, client_handle: ReceiptHandle, intent: Intent) -> Ticket {
+    async fn resolve(
+        &self,
+        holder: Holder<'_>,
+        client_handle: ReceiptHandle,
+        intent: Intent,
+    ) -> Ticket {
         self.resolve_as(holder, client_handle, intent, None).await
     }
 

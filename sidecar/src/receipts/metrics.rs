@@ -68,23 +68,48 @@ impl fmt::Debug for Scrape {
 
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let (stats, counters, requests, lag_ms) =
-            self.0.read(|core, now| (core.stats(), *core.counters(), core.requests() as u64, core.lag(now)));
+        let (stats, counters, requests, lag_ms) = self.0.read(|core, now| {
+            (core.stats(), *core.counters(), core.requests() as u64, core.lag(now))
+        });
         encode_gauges(&mut encoder, &stats, requests)?;
         let lag = ConstGauge::new(lag_ms as f64 / 1_000.0);
-        let (name, help) = ("waybill_sidecar_receipts_oldest_due", "For how long the handle due longest has waited");
-        lag.encode(encoder.encode_descriptor(name, help, Some(&Unit::Seconds), lag.metric_type())?)?;
+        let (name, help) = (
+            "waybill_sidecar_receipts_oldest_due",
+            "For how long the handle due longest has waited",
+        );
+        lag.encode(encoder.encode_descriptor(
+            name,
+            help,
+            Some(&Unit::Seconds),
+            lag.metric_type(),
+        )?)?;
         encode_counters(&mut encoder, &counters)
     }
 }
 
-fn encode_gauges(encoder: &mut DescriptorEncoder<'_>, stats: &Stats, requests: u64) -> Result<(), fmt::Error> {
+fn encode_gauges(
+    encoder: &mut DescriptorEncoder<'_>,
+    stats: &Stats,
+    requests: u64,
+) -> Result<(), fmt::Error> {
     let gauges = [
         ("waybill_sidecar_receipts_held", "Handles held", stats.held),
-        ("waybill_sidecar_receipts_kept", "Handles held for the whole lease, not renewed", stats.kept),
-        ("waybill_sidecar_receipts_gave_up", "Handles whose renewal failed for good", stats.gave_up),
+        (
+            "waybill_sidecar_receipts_kept",
+            "Handles held for the whole lease, not renewed",
+            stats.kept,
+        ),
+        (
+            "waybill_sidecar_receipts_gave_up",
+            "Handles whose renewal failed for good",
+            stats.gave_up,
+        ),
         ("waybill_sidecar_receipts_let_go", "Handles remembered only for late acks", stats.let_go),
-        ("waybill_sidecar_receipts_returning", "Handles on their way back to the broker", stats.returning),
+        (
+            "waybill_sidecar_receipts_returning",
+            "Handles on their way back to the broker",
+            stats.returning,
+        ),
         ("waybill_sidecar_receipts_due", "Handles that are due and wait for a request", stats.due),
         ("waybill_sidecar_receipts_in_flight", "Handles in requests under way", stats.in_flight),
         ("waybill_sidecar_receipts_requests", "Requests under way", requests),
@@ -96,17 +121,28 @@ fn encode_gauges(encoder: &mut DescriptorEncoder<'_>, stats: &Stats, requests: u
     Ok(())
 }
 
-fn encode_counters(encoder: &mut DescriptorEncoder<'_>, counters: &Counters) -> Result<(), fmt::Error> {
+fn encode_counters(
+    encoder: &mut DescriptorEncoder<'_>,
+    counters: &Counters,
+) -> Result<(), fmt::Error> {
     let plain = [
         ("waybill_sidecar_receipts_registered", "Handles taken over", counters.registered),
-        ("waybill_sidecar_receipts_refused", "Handles not taken over because a limit was reached", counters.refused),
+        (
+            "waybill_sidecar_receipts_refused",
+            "Handles not taken over because a limit was reached",
+            counters.refused,
+        ),
         ("waybill_sidecar_receipts_renewed", "Leases extended", counters.renewed),
         (
             "waybill_sidecar_receipts_late",
             "Leases that ended before they were renewed",
             counters.dropped(Dropped::Late),
         ),
-        ("waybill_sidecar_receipts_outlived", "Leases ended because their clients worked for longer than they may", counters.outlived),
+        (
+            "waybill_sidecar_receipts_outlived",
+            "Leases ended because their clients worked for longer than they may",
+            counters.outlived,
+        ),
         ("waybill_sidecar_receipts_stale", "Results that came too late to matter", counters.stale),
     ];
     for (name, help, value) in plain {
@@ -114,9 +150,21 @@ fn encode_counters(encoder: &mut DescriptorEncoder<'_>, counters: &Counters) -> 
         counter.encode(encoder.encode_descriptor(name, help, None, counter.metric_type())?)?;
     }
     let failed = ChangeError::ALL.map(|error| (error.name(), counters.failed(error)));
-    encode_family(encoder, "waybill_sidecar_receipts_failed", "Leases not changed, by cause", "cause", &failed)?;
+    encode_family(
+        encoder,
+        "waybill_sidecar_receipts_failed",
+        "Leases not changed, by cause",
+        "cause",
+        &failed,
+    )?;
     let dropped = Dropped::ALL.map(|why| (why.name(), counters.dropped(why)));
-    encode_family(encoder, "waybill_sidecar_receipts_dropped", "Handles not held any more, by cause", "cause", &dropped)
+    encode_family(
+        encoder,
+        "waybill_sidecar_receipts_dropped",
+        "Handles not held any more, by cause",
+        "cause",
+        &dropped,
+    )
 }
 
 fn encode_family(

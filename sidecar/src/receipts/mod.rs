@@ -17,8 +17,8 @@ pub use self::{
     changer::{Change, ChangeError, Changer},
     facade::Receipts,
     policy::{
-        DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, MAX_HANDLES, MAX_REQUESTS_PER_BROKER, Policy,
-        PromiseSettings, lease_of_group, promise,
+        DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, MAX_HANDLES, MAX_REQUESTS_PER_BROKER,
+        Policy, PromiseSettings, lease_of_group, promise,
     },
     ticket::{AckTicket, ChangeTicket},
     types::*,

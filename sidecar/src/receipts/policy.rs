@@ -109,7 +109,8 @@ pub fn lease_of_group(config: &Config, consume_timeout_minutes: i64) -> i64 {
 /// Precedence: the kind of channel (remoting is always renewed), then the group's own switch, then the sidecar's.
 #[must_use]
 pub fn promise(kind: ChannelKind, settings: &PromiseSettings) -> (Mode, i64) {
-    let renew = kind == ChannelKind::Remoting || settings.group_renew.unwrap_or(settings.grpc_renew);
+    let renew =
+        kind == ChannelKind::Remoting || settings.group_renew.unwrap_or(settings.grpc_renew);
     let longest = settings.max_invisible_ms.max(1);
     if renew {
         (Mode::Renew, settings.default_invisible_ms.clamp(1, longest))

@@ -66,7 +66,11 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn new(policy: Policy) -> Self {
         Self {
-            state: Mutex::new(State { core: Core::new(policy), waiters: HashMap::new(), asleep_until: i64::MAX }),
+            state: Mutex::new(State {
+                core: Core::new(policy),
+                waiters: HashMap::new(),
+                asleep_until: i64::MAX,
+            }),
             started: Instant::now(),
             wake: Notify::new(),
             overload: Notify::new(),
@@ -127,7 +131,12 @@ impl Shared {
 
     /// Begins an ack or a change. If it has to wait, the second part tells when to try again, and the newest handle
     /// then.
-    pub(super) fn begin(&self, holder: Holder<'_>, handle: &ReceiptHandle, intent: Intent) -> Option<(Begun, Wait)> {
+    pub(super) fn begin(
+        &self,
+        holder: Holder<'_>,
+        handle: &ReceiptHandle,
+        intent: Intent,
+    ) -> Option<(Begun, Wait)> {
         let mut state = self.state.lock();
         let begun = state.core.begin(holder, Find::Handle(handle), intent)?;
         Some(state.await_turn(begun))
@@ -156,7 +165,8 @@ impl Shared {
         let lag = state.core.lag(now);
         let step = state.core.step(now, limits);
         let next = state.core.next_wake(now);
-        state.asleep_until = if matches!(step, Step::Rest) { next.unwrap_or(i64::MAX) } else { i64::MIN };
+        state.asleep_until =
+            if matches!(step, Step::Rest) { next.unwrap_or(i64::MAX) } else { i64::MIN };
         drop(state);
         if let Step::Send(batch) = &step {
             self.metrics.batch(batch.items.len(), lag);
@@ -174,7 +184,8 @@ impl Shared {
         let mut state = self.state.lock();
         let now = self.now();
         for (item, invisible_ms, result) in results {
-            let newest = state.core.settle(now, item.flight, item.purpose, (sent_at, invisible_ms), result);
+            let newest =
+                state.core.settle(now, item.flight, item.purpose, (sent_at, invisible_ms), result);
             state.wake_waiters(item.flight.id, newest.as_ref());
         }
         if state.core.has_outlived() {

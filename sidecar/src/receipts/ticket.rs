@@ -63,7 +63,9 @@ impl Drop for Ticket {
             match stage {
                 Stage::Waiting => core.cancel(now, id),
                 Stage::Entered(Intent::Finish) => core.end_ack(now, id, AckOutcome::Failed),
-                Stage::Entered(Intent::Change) => core.end_change(now, id, (now, 0), ChangeOutcome::Failed),
+                Stage::Entered(Intent::Change) => {
+                    core.end_change(now, id, (now, 0), ChangeOutcome::Failed)
+                }
             }
         });
     }
@@ -127,7 +129,9 @@ impl ChangeTicket {
     /// Tells how it ended.
     pub fn done(mut self, outcome: ChangeOutcome) {
         if let Some((shared, id)) = self.ticket.held.take() {
-            shared.end(id, |core, now| core.end_change(now, id, (self.sent_at, self.invisible_ms), outcome));
+            shared.end(id, |core, now| {
+                core.end_change(now, id, (self.sent_at, self.invisible_ms), outcome)
+            });
         }
     }
 }

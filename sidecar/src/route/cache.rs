@@ -76,7 +76,11 @@ impl<V: Send + Sync + 'static> Cache<V> {
             let Slots { by_key: slots, outdated_at } = &mut *slots;
             let now = Instant::now();
             if let Some(slot) = slots.get_mut(key) {
-                match slot.known.as_ref().map(|known| (known.state(now, ages, *outdated_at), known.found.clone())) {
+                match slot
+                    .known
+                    .as_ref()
+                    .map(|known| (known.state(now, ages, *outdated_at), known.found.clone()))
+                {
                     Some((State::Fresh, found)) => return found,
                     Some((State::Stale, found)) => {
                         if slot.loading.is_none() {
@@ -103,7 +107,9 @@ impl<V: Send + Sync + 'static> Cache<V> {
 
     /// The next `get` of `key` waits for a look-up.
     pub(crate) fn suspect(&self, key: &str) {
-        if let Some(known) = self.slots.lock().by_key.get_mut(key).and_then(|slot| slot.known.as_mut()) {
+        if let Some(known) =
+            self.slots.lock().by_key.get_mut(key).and_then(|slot| slot.known.as_mut())
+        {
             known.suspect = true;
         }
     }
@@ -121,8 +127,9 @@ impl<V: Send + Sync + 'static> Cache<V> {
     /// All values that were found, however old, in no order.
     pub(crate) fn known(&self) -> Vec<(String, Arc<V>)> {
         let slots = self.slots.lock();
-        let found =
-            |(key, slot): (&String, &Slot<V>)| Some((key.clone(), slot.known.as_ref()?.found.as_ref().ok().cloned()?));
+        let found = |(key, slot): (&String, &Slot<V>)| {
+            Some((key.clone(), slot.known.as_ref()?.found.as_ref().ok().cloned()?))
+        };
         slots.by_key.iter().filter_map(found).collect()
     }
 
@@ -136,9 +143,11 @@ impl<V: Send + Sync + 'static> Cache<V> {
             let found = load.await.map(Arc::new);
             cache.finish(&key, ages, asked_at, found)
         });
-        async move { task.await.unwrap_or_else(|failed| Err(BackendError::Unavailable(failed.to_string()))) }
-            .boxed()
-            .shared()
+        async move {
+            task.await.unwrap_or_else(|failed| Err(BackendError::Unavailable(failed.to_string())))
+        }
+        .boxed()
+        .shared()
     }
 
     /// Keeps what was found and returns what is to be used.
@@ -149,7 +158,13 @@ impl<V: Send + Sync + 'static> Cache<V> {
         let now = Instant::now();
         match &found {
             Ok(_) | Err(BackendError::TopicNotFound(_) | BackendError::GroupNotFound(_)) => {
-                slot.known = Some(Known { found: found.clone(), asked_at, at: now, retry_at: now, suspect: false });
+                slot.known = Some(Known {
+                    found: found.clone(),
+                    asked_at,
+                    at: now,
+                    retry_at: now,
+                    suspect: false,
+                });
                 found
             }
             Err(_) => match &mut slot.known {
@@ -188,7 +203,10 @@ impl<V> Known<V> {
             // Looked up a moment ago: asking again so soon would say the same.
             Ok(_) if self.suspect && age >= RETRY && now >= self.retry_at => State::Doubtful,
             Ok(_) if now < self.retry_at => State::Fresh,
-            Ok(_) if outdated_at.is_some_and(|outdated_at| self.asked_at <= outdated_at) && age >= RETRY => {
+            Ok(_)
+                if outdated_at.is_some_and(|outdated_at| self.asked_at <= outdated_at)
+                    && age >= RETRY =>
+            {
                 State::Stale
             }
             Ok(_) if age < ages.refresh => State::Fresh,
@@ -205,7 +223,8 @@ impl<V> Known<V> {
 /// Forgets what has expired, and if that is not enough, a sixteenth of everything.
 fn make_room<V>(slots: &mut HashMap<String, Slot<V>>, now: Instant, ages: Ages, max: usize) {
     slots.retain(|_, slot| {
-        slot.loading.is_some() || slot.known.as_ref().is_some_and(|known| !known.has_expired(now, ages))
+        slot.loading.is_some()
+            || slot.known.as_ref().is_some_and(|known| !known.has_expired(now, ages))
     });
     if slots.len() >= max {
         let mut surplus = (max / 16).max(1);
@@ -231,7 +250,11 @@ mod tests {
     struct Source(Arc<AtomicU32>);
 
     impl Source {
-        async fn get(&self, cache: &Cache<u32>, answer: Result<(), BackendError>) -> Result<u32, BackendError> {
+        async fn get(
+            &self,
+            cache: &Cache<u32>,
+            answer: Result<(), BackendError>,
+        ) -> Result<u32, BackendError> {
             let count = Arc::clone(&self.0);
             let load = || async move {
                 tokio::task::yield_now().await;
@@ -277,7 +300,11 @@ mod tests {
         settle().await;
         assert_eq!(source.count(), 1);
         advance(Duration::from_secs(1)).await;
-        assert_eq!(source.get(&cache, Ok(())).await, Ok(1), "the old one, while the new one is fetched");
+        assert_eq!(
+            source.get(&cache, Ok(())).await,
+            Ok(1),
+            "the old one, while the new one is fetched"
+        );
         settle().await;
         assert_eq!(source.get(&cache, Ok(())).await, Ok(2));
         advance(Duration::from_secs(300)).await;
@@ -354,7 +381,11 @@ mod tests {
         settle().await;
         assert_eq!(source.count(), 1, "it was looked up a moment ago");
         advance(RETRY).await;
-        assert_eq!(source.get(&cache, Ok(())).await, Ok(1), "the old one, while the new one is fetched");
+        assert_eq!(
+            source.get(&cache, Ok(())).await,
+            Ok(1),
+            "the old one, while the new one is fetched"
+        );
         settle().await;
         assert_eq!(source.get(&cache, Ok(())).await, Ok(2));
         advance(RETRY).await;

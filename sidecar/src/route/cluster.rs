@@ -19,7 +19,10 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Merges what several sources said. Where two speak of the same broker, the earlier one is believed.
-    pub(crate) fn merge(answers: impl IntoIterator<Item = ClusterInfo>, silent: Option<BackendError>) -> Self {
+    pub(crate) fn merge(
+        answers: impl IntoIterator<Item = ClusterInfo>,
+        silent: Option<BackendError>,
+    ) -> Self {
         let mut brokers: BTreeMap<String, BrokerData> = BTreeMap::new();
         let mut by_cluster: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for answer in answers {
@@ -45,9 +48,8 @@ impl Cluster {
 
     /// The names of the brokers of `cluster`, or of all brokers if there is no such cluster.
     pub(crate) fn names(&self, cluster: &str) -> Vec<String> {
-        self.by_cluster
-            .get(cluster)
-            .cloned()
-            .unwrap_or_else(|| self.brokers.iter().map(|broker| broker.broker_name.clone()).collect())
+        self.by_cluster.get(cluster).cloned().unwrap_or_else(|| {
+            self.brokers.iter().map(|broker| broker.broker_name.clone()).collect()
+        })
     }
 }

@@ -57,13 +57,27 @@ struct BrokerAddress {
 }
 
 impl Routes {
-    pub(crate) fn new(transport: Arc<dyn Transport>, config: Arc<Live<Config>>, metrics: BackendMetrics) -> Self {
+    pub(crate) fn new(
+        transport: Arc<dyn Transport>,
+        config: Arc<Live<Config>>,
+        metrics: BackendMetrics,
+    ) -> Self {
         let now = config.get();
         let (generations, sources) = (config.subscribe(), Sources::default());
-        let topics = Cache::new(usize::try_from(now.topic_route_service_cache_max_num).unwrap_or(1));
+        let topics =
+            Cache::new(usize::try_from(now.topic_route_service_cache_max_num).unwrap_or(1));
         let cluster = Cache::new(1);
         let (brokers, namesakes) = (RwLock::default(), Namesakes::default());
-        let inner = Arc::new(Inner { transport, config, metrics, sources, topics, cluster, brokers, namesakes });
+        let inner = Arc::new(Inner {
+            transport,
+            config,
+            metrics,
+            sources,
+            topics,
+            cluster,
+            brokers,
+            namesakes,
+        });
         tokio::spawn(sources::follow(Arc::downgrade(&inner), generations));
         Self { inner }
     }
@@ -155,11 +169,17 @@ impl Routes {
 
     fn known(&self, name: &str, even_suspect: bool) -> Option<String> {
         let brokers = self.inner.brokers.read();
-        brokers.get(name).filter(|known| even_suspect || !known.suspect).map(|known| known.address.clone())
+        brokers
+            .get(name)
+            .filter(|known| even_suspect || !known.suspect)
+            .map(|known| known.address.clone())
     }
 
     async fn look_up(&self, topic: &str) -> Result<TopicRoute, BackendError> {
-        let header = GetRouteInfoRequestHeader { topic: topic.to_owned(), accept_standard_json_only: Some(true) };
+        let header = GetRouteInfoRequestHeader {
+            topic: topic.to_owned(),
+            accept_standard_json_only: Some(true),
+        };
         let request = Command::request(request::GET_ROUTEINFO_BY_TOPIC).with_header(&header);
         let mut found: Vec<TopicRouteData> = Vec::new();
         let (mut failures, mut without) = (Vec::new(), 0);
@@ -174,10 +194,14 @@ impl Routes {
         // that was there a while ago is not given up for that.
         let is_known = || self.inner.topics.peek(topic).is_some();
         match failures.last() {
-            Some((source, error)) if found.is_empty() && (without <= failures.len() || is_known()) => {
+            Some((source, error))
+                if found.is_empty() && (without <= failures.len() || is_known()) =>
+            {
                 Err(match without {
                     0 => error.clone(),
-                    _ => BackendError::Unavailable(format!("only {source} may know topic {topic}: {error}")),
+                    _ => BackendError::Unavailable(format!(
+                        "only {source} may know topic {topic}: {error}"
+                    )),
                 })
             }
             _ if found.is_empty() => Err(BackendError::TopicNotFound(topic.to_owned())),
@@ -190,7 +214,11 @@ impl Routes {
                 if route.left_out() > 0 {
                     let queues = route.left_out();
                     self.inner.metrics.left_out(queues);
-                    tracing::warn!(topic, queues, "a route has more queues than a sidecar uses, these are left out");
+                    tracing::warn!(
+                        topic,
+                        queues,
+                        "a route has more queues than a sidecar uses, these are left out"
+                    );
                 }
                 self.learn(&route.brokers);
                 Ok(route)
@@ -226,7 +254,8 @@ impl Routes {
         subject: Subject<'_>,
     ) -> Vec<(String, Result<B, BackendError>)> {
         let sources = self.inner.all_sources();
-        let answers = join_all(sources.iter().map(|source| self.ask(source, request, subject))).await;
+        let answers =
+            join_all(sources.iter().map(|source| self.ask(source, request, subject))).await;
         sources.into_iter().zip(answers).collect()
     }
 
@@ -245,7 +274,12 @@ impl Routes {
         }
     }
 
-    async fn ask<B: JsonBody>(&self, source: &str, request: &Command, subject: Subject<'_>) -> Result<B, BackendError> {
+    async fn ask<B: JsonBody>(
+        &self,
+        source: &str,
+        request: &Command,
+        subject: Subject<'_>,
+    ) -> Result<B, BackendError> {
         let answer = self.inner.transport.call(source, request.clone(), LOOKUP).await;
         let outcome = answer.as_ref().map_or(Outcome::NoAnswer, |answer| Outcome::of(answer.code));
         self.inner.metrics.count(request.code, outcome);
@@ -269,7 +303,12 @@ impl Routes {
             match brokers.get_mut(&broker.broker_name) {
                 Some(known) => {
                     if known.address != address {
-                        tracing::info!(broker = broker.broker_name, from = known.address, to = address, "broker moved");
+                        tracing::info!(
+                            broker = broker.broker_name,
+                            from = known.address,
+                            to = address,
+                            "broker moved"
+                        );
                         known.address = address.to_owned();
                     }
                     known.suspect = false;

@@ -18,12 +18,15 @@ impl Namesakes {
     /// Whether this pair was not reported before. After [`limits::NAMESAKES`] pairs nothing is new any more.
     pub(super) fn is_new(&self, name: &str, used: &str, other: &str) -> bool {
         let mut reported = self.reported.lock();
-        reported.len() < limits::NAMESAKES && reported.insert([name, used, other].map(str::to_owned))
+        reported.len() < limits::NAMESAKES
+            && reported.insert([name, used, other].map(str::to_owned))
     }
 }
 
 /// Name, address used and address not used of each master that has the name of an earlier one, once for each name.
-pub(super) fn find<'a>(said: impl IntoIterator<Item = &'a BrokerData>) -> Vec<(&'a str, &'a str, &'a str)> {
+pub(super) fn find<'a>(
+    said: impl IntoIterator<Item = &'a BrokerData>,
+) -> Vec<(&'a str, &'a str, &'a str)> {
     let mut masters: HashMap<&str, &str> = HashMap::new();
     let mut found: HashMap<&str, (&str, &str)> = HashMap::new();
     for broker in said {

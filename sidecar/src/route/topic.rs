@@ -91,22 +91,34 @@ impl TopicRoute {
             turns: Arc::default(),
         };
         for queue in &route.queues {
-            let Some(broker) = route.brokers.iter().find(|broker| broker.broker_name == queue.broker_name) else {
-                tracing::warn!(broker = queue.broker_name, "a route names a broker without addresses");
+            let Some(broker) =
+                route.brokers.iter().find(|broker| broker.broker_name == queue.broker_name)
+            else {
+                tracing::warn!(
+                    broker = queue.broker_name,
+                    "a route names a broker without addresses"
+                );
                 continue;
             };
             if queue.perm & PERM_WRITE != 0 && broker.broker_addrs.contains_key(&MASTER) {
                 // The number comes from outside and costs memory.
-                let room = limits::BROKER_QUEUES.min(limits::ROUTE_QUEUES - route.write_queues.len());
+                let room =
+                    limits::BROKER_QUEUES.min(limits::ROUTE_QUEUES - route.write_queues.len());
                 route.write_queues.extend(
                     (0..queue.write_queue_nums)
-                        .map(|queue_id| WriteQueue { broker_name: queue.broker_name.clone(), queue_id })
+                        .map(|queue_id| WriteQueue {
+                            broker_name: queue.broker_name.clone(),
+                            queue_id,
+                        })
                         .take(room),
                 );
                 let said = u64::try_from(queue.write_queue_nums).unwrap_or(0);
                 route.left_out += said.saturating_sub(room as u64);
             }
-            if queue.perm & PERM_READ != 0 && queue.read_queue_nums > 0 && !broker.broker_addrs.is_empty() {
+            if queue.perm & PERM_READ != 0
+                && queue.read_queue_nums > 0
+                && !broker.broker_addrs.is_empty()
+            {
                 route.readable.push(queue.broker_name.clone());
             }
         }

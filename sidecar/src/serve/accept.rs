@@ -1,6 +1,8 @@
 //! Accepting connections: how many, for how long they may be silent, and what they turn out to be.
 
-use std::{future::Future, io, net::SocketAddr, pin::Pin, sync::Arc, task::Context, time::Duration};
+use std::{
+    future::Future, io, net::SocketAddr, pin::Pin, sync::Arc, task::Context, time::Duration,
+};
 
 use prometheus_client::{
     metrics::{counter::Counter, gauge::Gauge},
@@ -51,7 +53,11 @@ pub struct ServeMetrics {
 impl ServeMetrics {
     /// Adds the metrics to `registry`.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register("waybill_sidecar_connections", "Connections of clients that are open", self.open.clone());
+        registry.register(
+            "waybill_sidecar_connections",
+            "Connections of clients that are open",
+            self.open.clone(),
+        );
         registry.register(
             "waybill_sidecar_connections_refused",
             "Connections of clients that were closed because there were too many",
@@ -158,7 +164,12 @@ impl Door {
         tracing::debug!(%peer, reason, "connection closed before its first call");
     }
 
-    async fn admit(&self, mut socket: TcpStream, mut peer: SocketAddr, place: Place) -> io::Result<ClientIo> {
+    async fn admit(
+        &self,
+        mut socket: TcpStream,
+        mut peer: SocketAddr,
+        place: Place,
+    ) -> io::Result<ClientIo> {
         socket.set_nodelay(true)?;
         let mut first = first_byte(&socket).await?;
         if self.limits.proxy_protocol {

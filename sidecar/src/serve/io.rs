@@ -47,12 +47,21 @@ pub struct ClientIo {
 
 impl ClientIo {
     /// `seen` was read already.
-    pub(super) async fn plain(mut socket: TcpStream, seen: &[u8], peer: SocketAddr, place: Place) -> io::Result<Self> {
+    pub(super) async fn plain(
+        mut socket: TcpStream,
+        seen: &[u8],
+        peer: SocketAddr,
+        place: Place,
+    ) -> io::Result<Self> {
         read_preface(&mut seen.chain(&mut socket)).await?;
         Ok(Self::new(Socket::Plain(socket), peer, place))
     }
 
-    pub(super) async fn tls(mut socket: TlsStream<TcpStream>, peer: SocketAddr, place: Place) -> io::Result<Self> {
+    pub(super) async fn tls(
+        mut socket: TlsStream<TcpStream>,
+        peer: SocketAddr,
+        place: Place,
+    ) -> io::Result<Self> {
         read_preface(&mut socket).await?;
         Ok(Self::new(Socket::Tls(Box::new(socket)), peer, place))
     }
@@ -88,7 +97,11 @@ async fn read_preface(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
 }
 
 impl AsyncRead for ClientIo {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.place.cut(context) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
@@ -105,7 +118,10 @@ impl AsyncRead for ClientIo {
             Socket::Plain(socket) => Pin::new(socket).poll_read(context, into),
             Socket::Tls(socket) => Pin::new(socket).poll_read(context, into),
         };
-        if matches!(read, Poll::Ready(Ok(()))) && into.filled().len() == before && into.remaining() > 0 {
+        if matches!(read, Poll::Ready(Ok(())))
+            && into.filled().len() == before
+            && into.remaining() > 0
+        {
             this.info.link.cut();
         }
         this.noting_failure(read)
@@ -113,7 +129,11 @@ impl AsyncRead for ClientIo {
 }
 
 impl AsyncWrite for ClientIo {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         ready!(self.gather.poll(context));
         let written = self.as_mut().write_half().poll_write(context, bytes);
         self.noting_failure(written)

@@ -26,7 +26,9 @@ const TCP4: u8 = 0x11;
 const TCP6: u8 = 0x21;
 
 /// Reads the rest of a line of version 1 whose first bytes were [`V1`]. Nothing: the balancer does not say who it is.
-pub(super) async fn read_v1(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<SocketAddr>> {
+pub(super) async fn read_v1(
+    socket: &mut (impl AsyncRead + Unpin),
+) -> io::Result<Option<SocketAddr>> {
     let mut line = Vec::with_capacity(V1_MAX);
     // Byte by byte: what follows belongs to the client.
     while !line.ends_with(b"\r\n") {
@@ -36,7 +38,8 @@ pub(super) async fn read_v1(socket: &mut (impl AsyncRead + Unpin)) -> io::Result
         line.push(socket.read_u8().await?);
     }
     let line = line.strip_prefix(V1_REST).and_then(|line| std::str::from_utf8(line).ok());
-    let mut words = line.map(|line| line.trim_end().split(' ')).ok_or_else(|| wrong("no PROXY line"))?;
+    let mut words =
+        line.map(|line| line.trim_end().split(' ')).ok_or_else(|| wrong("no PROXY line"))?;
     match words.next() {
         Some("UNKNOWN") => Ok(None),
         Some("TCP4") => address::<Ipv4Addr>(words).map(Some),
@@ -46,15 +49,21 @@ pub(super) async fn read_v1(socket: &mut (impl AsyncRead + Unpin)) -> io::Result
 }
 
 /// The source of: source, destination, port of the source, port of the destination.
-fn address<'a, A: FromStr + Into<IpAddr>>(mut words: impl Iterator<Item = &'a str>) -> io::Result<SocketAddr> {
+fn address<'a, A: FromStr + Into<IpAddr>>(
+    mut words: impl Iterator<Item = &'a str>,
+) -> io::Result<SocketAddr> {
     let source = words.next().and_then(|word| word.parse::<A>().ok());
     let port = words.nth(1).and_then(|word| word.parse().ok());
-    let (Some(source), Some(port)) = (source, port) else { return Err(wrong("the PROXY line has no address")) };
+    let (Some(source), Some(port)) = (source, port) else {
+        return Err(wrong("the PROXY line has no address"));
+    };
     Ok(SocketAddr::new(source.into(), port))
 }
 
 /// Reads a whole header of version 2. Nothing: it is the balancer's own connection, or not by TCP.
-pub(super) async fn read_v2(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<SocketAddr>> {
+pub(super) async fn read_v2(
+    socket: &mut (impl AsyncRead + Unpin),
+) -> io::Result<Option<SocketAddr>> {
     let mut seen = [0; V2.len()];
     socket.read_exact(&mut seen).await?;
     if seen != *V2 {
@@ -83,7 +92,9 @@ where
 {
     let source = rest.first_chunk::<LENGTH>();
     let port = rest.get(2 * LENGTH..).and_then(|ports| ports.first_chunk::<2>());
-    let (Some(source), Some(port)) = (source, port) else { return Err(wrong("the PROXY header has no address")) };
+    let (Some(source), Some(port)) = (source, port) else {
+        return Err(wrong("the PROXY header has no address"));
+    };
     Ok(SocketAddr::new(IpAddr::from(*source), u16::from_be_bytes(*port)))
 }
 
@@ -113,14 +124,24 @@ mod tests {
 
     #[tokio::test]
     async fn a_line_names_the_client() {
-        assert_eq!(v1(b"XY TCP4 192.0.2.7 10.0.0.1 4711 8081\r\nPRI").await, Ok(Some("192.0.2.7:4711".into())));
-        assert_eq!(v1(b"XY TCP6 2001:db8::7 ::1 4711 8081\r\nPRI").await, Ok(Some("[2001:db8::7]:4711".into())));
+        assert_eq!(
+            v1(b"XY TCP4 192.0.2.7 10.0.0.1 4711 8081\r\nPRI").await,
+            Ok(Some("192.0.2.7:4711".into()))
+        );
+        assert_eq!(
+            v1(b"XY TCP6 2001:db8::7 ::1 4711 8081\r\nPRI").await,
+            Ok(Some("[2001:db8::7]:4711".into()))
+        );
         assert_eq!(v1(b"XY UNKNOWN\r\nPRI").await, Ok(None));
         assert_eq!(v1(b"XY UNKNOWN ff::1 ff::2 1 2\r\nPRI").await, Ok(None));
         let wrong = Err(io::ErrorKind::InvalidData);
-        for line in
-            [&b"XY TCP4 2001:db8::7 ::1 1 2\r\n"[..], b"XY TCP4 1.1.1.1\r\n", b"XY \r\n", b"PATCH\r\n", &[b'x'; 200]]
-        {
+        for line in [
+            &b"XY TCP4 2001:db8::7 ::1 1 2\r\n"[..],
+            b"XY TCP4 1.1.1.1\r\n",
+            b"XY \r\n",
+            b"PATCH\r\n",
+            &[b'x'; 200],
+        ] {
             assert_eq!(v1(line).await, wrong, "{line:?}");
         }
         assert_eq!(v1(b"XY TCP4").await, Err(io::ErrorKind::UnexpectedEof));

@@ -19,7 +19,9 @@ use waybill_protocol::grpc::v2::{Resource, Settings, TelemetryCommand};
 
 use self::registry::{Departure, Patience, Registry};
 pub use self::registry::{Full, Profile};
-pub(crate) use self::settings::{carry_over, command as settings_command, is_fifo, max_attempts, merge};
+pub(crate) use self::settings::{
+    carry_over, command as settings_command, is_fifo, max_attempts, merge,
+};
 use self::strangers::{Call, Strangers};
 use self::vouching::Vouching;
 pub use self::vouching::{Heard, Vouch, Words};
@@ -66,8 +68,14 @@ struct Undecided {
 impl Sessions {
     /// Knows nobody yet. [`Sessions::run`] must run for departures to be seen, and for brokers to be told who is alive.
     #[must_use]
-    pub fn new(receipts: Receipts, vouch: Arc<dyn Vouch>, config: Arc<Live<Config>>, clock: Arc<dyn Clock>) -> Self {
-        let (registry, strangers, undecided) = (Mutex::default(), Mutex::default(), Mutex::default());
+    pub fn new(
+        receipts: Receipts,
+        vouch: Arc<dyn Vouch>,
+        config: Arc<Live<Config>>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        let (registry, strangers, undecided) =
+            (Mutex::default(), Mutex::default(), Mutex::default());
         let (streams, vouching) = (AtomicU64::new(0), Vouching::new(vouch));
         let (registered, producers) = (Notify::new(), Notify::new());
         Self {
@@ -96,7 +104,13 @@ impl Sessions {
     ///
     /// # Errors
     /// There are too many clients.
-    pub fn register(&self, client_id: &str, profile: Profile, stream: u64, sender: CommandSender) -> Result<(), Full> {
+    pub fn register(
+        &self,
+        client_id: &str,
+        profile: Profile,
+        stream: u64,
+        sender: CommandSender,
+    ) -> Result<(), Full> {
         let now_ms = self.inner.clock.steady_ms();
         let consumes = profile.group.is_some();
         self.inner.registry.lock().register(now_ms, client_id, profile, (stream, sender))?;
@@ -151,7 +165,9 @@ impl Sessions {
     pub fn stranger(&self, client_id: &str) -> bool {
         let now_ms = self.inner.clock.steady_ms();
         match self.inner.strangers.lock().heard(now_ms, client_id) {
-            Call::Since(first_ms) => now_ms.saturating_sub(first_ms) >= limits::STRANGER_PATIENCE_MS,
+            Call::Since(first_ms) => {
+                now_ms.saturating_sub(first_ms) >= limits::STRANGER_PATIENCE_MS
+            }
             Call::First => {
                 self.inner.vouching.arrived(client_id);
                 false
@@ -257,7 +273,8 @@ impl Sessions {
 
     async fn let_go(&self, departures: Vec<Departure>) {
         let consumers = departures.iter().filter(|departure| departure.consumes);
-        let heard = self.ask(consumers.map(|departure| (&*departure.client_id, departure.silent))).await;
+        let heard =
+            self.ask(consumers.map(|departure| (&*departure.client_id, departure.silent))).await;
         for Departure { client_id, forgotten, silent, .. } in departures {
             let undecided = Undecided { brokers: heard.silent.clone(), silent };
             if self.judge(&client_id, &heard, undecided) {
@@ -272,7 +289,9 @@ impl Sessions {
         if silent.is_empty() && gone.is_empty() {
             return Heard::default();
         }
-        let names = |clients: Vec<(&str, bool)>| clients.into_iter().map(|(client, _)| client.to_owned()).collect();
+        let names = |clients: Vec<(&str, bool)>| {
+            clients.into_iter().map(|(client, _)| client.to_owned()).collect()
+        };
         self.inner.vouching.ask(names(gone), names(silent)).await
     }
 
@@ -323,7 +342,8 @@ impl Sessions {
         if asked.is_empty() {
             return;
         }
-        let heard = self.ask(asked.iter().map(|(client_id, open)| (&**client_id, open.silent))).await;
+        let heard =
+            self.ask(asked.iter().map(|(client_id, open)| (&**client_id, open.silent))).await;
         for (client_id, mut open) in asked {
             open.brokers.retain(|broker| heard.silent.contains(broker));
             self.judge(&client_id, &heard, open);

@@ -150,14 +150,25 @@ impl<S> Registry<S> {
     }
 
     /// The client goes on without settings and telemetry stream; this is what its calls say of it.
-    pub(super) fn adopt(&mut self, now_ms: i64, client_id: &str, profile: Profile) -> Result<(), Full> {
+    pub(super) fn adopt(
+        &mut self,
+        now_ms: i64,
+        client_id: &str,
+        profile: Profile,
+    ) -> Result<(), Full> {
         match self.clients.contains_key(client_id) {
             true => Ok(()),
             false => self.insert(now_ms, client_id, profile, None),
         }
     }
 
-    fn insert(&mut self, now_ms: i64, client_id: &str, profile: Profile, stream: Option<(u64, S)>) -> Result<(), Full> {
+    fn insert(
+        &mut self,
+        now_ms: i64,
+        client_id: &str,
+        profile: Profile,
+        stream: Option<(u64, S)>,
+    ) -> Result<(), Full> {
         if self.clients.len() >= limits::CLIENTS {
             return Err(Full);
         }
@@ -194,7 +205,8 @@ impl<S> Registry<S> {
             client.link = link.cloned();
         }
         let without_stream = client.stream.is_none();
-        client.streamless |= without_stream && now_ms.saturating_sub(client.closed_ms) >= limits::STREAMLESS_AFTER_MS;
+        client.streamless |= without_stream
+            && now_ms.saturating_sub(client.closed_ms) >= limits::STREAMLESS_AFTER_MS;
         std::mem::take(&mut client.away)
     }
 
@@ -234,7 +246,8 @@ impl<S> Registry<S> {
     /// So many milliseconds up to now count for nobody as silence.
     pub(super) fn forgive(&mut self, now_ms: i64, gap_ms: i64) {
         for client in self.clients.values_mut() {
-            client.heard_ms = client.heard_ms.saturating_add(gap_ms).min(now_ms).max(client.heard_ms);
+            client.heard_ms =
+                client.heard_ms.saturating_add(gap_ms).min(now_ms).max(client.heard_ms);
         }
     }
 
@@ -247,13 +260,19 @@ impl<S> Registry<S> {
                 return true;
             }
             let forgotten = silent_ms >= patience.expired_ms;
-            let grace_ms = if client.streamless { patience.streamless_ms } else { patience.stream_closed_ms };
+            let grace_ms =
+                if client.streamless { patience.streamless_ms } else { patience.stream_closed_ms };
             let goes_away = !client.away && client.stream.is_none() && silent_ms >= grace_ms;
             if forgotten || goes_away {
                 client.away = true;
                 let consumes = client.profile.group.is_some();
                 let silent = client.is_only_silent();
-                departures.push(Departure { client_id: client_id.clone(), forgotten, consumes, silent });
+                departures.push(Departure {
+                    client_id: client_id.clone(),
+                    forgotten,
+                    consumes,
+                    silent,
+                });
             }
             !forgotten
         });
@@ -274,7 +293,8 @@ impl<S> Registry<S> {
         S: Clone,
     {
         let told = self.clients.values().filter_map(|client| {
-            let called = client.profile.publishes().iter().find(|published| published.name == topic)?;
+            let called =
+                client.profile.publishes().iter().find(|published| published.name == topic)?;
             Some((called.clone(), client.stream.as_ref()?.1.clone()))
         });
         told.take(limits::PRODUCERS_TRIED).collect()
@@ -289,7 +309,10 @@ impl<S> Registry<S> {
     /// The consumers that are here.
     #[must_use]
     pub(super) fn consumers(&self) -> Vec<String> {
-        let here = self.clients.iter().filter(|(_, client)| !client.away && client.profile.group.is_some());
+        let here = self
+            .clients
+            .iter()
+            .filter(|(_, client)| !client.away && client.profile.group.is_some());
         here.map(|(client_id, _)| client_id.clone()).collect()
     }
 
@@ -304,7 +327,8 @@ impl<S> Registry<S> {
 mod tests {
     use super::*;
 
-    const PATIENCE: Patience = Patience { stream_closed_ms: 5_000, streamless_ms: 15_000, expired_ms: 120_000 };
+    const PATIENCE: Patience =
+        Patience { stream_closed_ms: 5_000, streamless_ms: 15_000, expired_ms: 120_000 };
 
     fn profile() -> Profile {
         Profile::new(Some("g".into()), Arc::default(), Arc::default())
@@ -377,7 +401,11 @@ mod tests {
         assert_eq!(registry.sweep(15_999, PATIENCE), away("c"));
         assert!(registry.heard(30_000, "c", None), "it is back");
         assert!(!registry.heard(30_001, "c", None));
-        assert_eq!(registry.sweep(45_000, PATIENCE), [], "it goes on without a stream: heartbeats are enough");
+        assert_eq!(
+            registry.sweep(45_000, PATIENCE),
+            [],
+            "it goes on without a stream: heartbeats are enough"
+        );
         assert_eq!(registry.sweep(45_001, PATIENCE), away("c"));
         registry.register(50_000, "c", profile(), (2, ())).expect("room");
         registry.stream_closed(60_000, "c", 2);
@@ -430,7 +458,9 @@ mod tests {
         assert!(departs(true, true, open), "busy, and it does not mind its stream");
         assert!(departs(true, false, left), "it did not answer a ping");
         assert!(!departs(true, false, open), "behind something that ends streams of the dead");
-        assert!(!departs(true, false, cut) && !departs(true, true, cut) && !departs(false, false, cut));
+        assert!(
+            !departs(true, false, cut) && !departs(true, true, cut) && !departs(false, false, cut)
+        );
     }
 
     #[test]
@@ -452,7 +482,10 @@ mod tests {
     }
 
     fn producer(topics: &[&str]) -> Profile {
-        let topics = topics.iter().map(|name| Resource { name: (*name).into(), ..Resource::default() }).collect();
+        let topics = topics
+            .iter()
+            .map(|name| Resource { name: (*name).into(), ..Resource::default() })
+            .collect();
         let publishing = waybill_protocol::grpc::v2::Publishing { topics, ..Default::default() };
         let own = Settings { pub_sub: Some(PubSub::Publishing(publishing)), ..Settings::default() };
         Profile::new(None, Arc::new(own), Arc::default())
@@ -465,11 +498,15 @@ mod tests {
         registry.register(0, "a", producer(&["t", "u"]), (2, "a")).expect("room");
         registry.register(0, "b", producer(&["u"]), (3, "b")).expect("room");
         let of = |registry: &Registry<&'static str>, topic: &str| {
-            let mut found: Vec<_> = registry.producers_of(topic).into_iter().map(|(_, sender)| sender).collect();
+            let mut found: Vec<_> =
+                registry.producers_of(topic).into_iter().map(|(_, sender)| sender).collect();
             found.sort_unstable();
             found
         };
-        assert_eq!((of(&registry, "t"), of(&registry, "u"), of(&registry, "v")), (vec!["a"], vec!["a", "b"], vec![]));
+        assert_eq!(
+            (of(&registry, "t"), of(&registry, "u"), of(&registry, "v")),
+            (vec!["a"], vec!["a", "b"], vec![])
+        );
         registry.stream_closed(1_000, "a", 2);
         assert_eq!(of(&registry, "t"), [""; 0], "it cannot be told");
         assert!(registry.published().contains("t"), "it may be back in a moment");
@@ -497,6 +534,10 @@ mod tests {
             registry.register(0, &n.to_string(), profile(), (1, ())).expect("room");
         }
         assert_eq!(registry.register(0, "one more", profile(), (1, ())), Err(Full));
-        assert_eq!(registry.register(0, "7", profile(), (2, ())), Ok(()), "a known client is not one more");
+        assert_eq!(
+            registry.register(0, "7", profile(), (2, ())),
+            Ok(()),
+            "a known client is not one more"
+        );
     }
 }

@@ -3,8 +3,9 @@
 use prost_types::Duration;
 use waybill_protocol::{
     grpc::v2::{
-        Code, CustomizedBackoff, ExponentialBackoff, Language, Metric, RetryPolicy, Settings, Status, TelemetryCommand,
-        retry_policy::Strategy, settings::PubSub, telemetry_command::Command,
+        Code, CustomizedBackoff, ExponentialBackoff, Language, Metric, RetryPolicy, Settings,
+        Status, TelemetryCommand, retry_policy::Strategy, settings::PubSub,
+        telemetry_command::Command,
     },
     remoting::{ExponentialRetryPolicy, RetrySchedule, SubscriptionGroupConfig},
 };
@@ -29,11 +30,14 @@ pub(crate) fn merge(own: &Settings, group: &SubscriptionGroupConfig, config: &Co
         }
         Some(PubSub::Subscription(subscription)) => {
             subscription.fifo = Some(group.consume_message_orderly);
-            subscription.receive_batch_size = Some(int32(config.grpc_client_consumer_long_polling_batch_size));
-            subscription.long_polling_timeout = Some(millis(config.grpc_client_consumer_max_long_polling_timeout_ms));
+            subscription.receive_batch_size =
+                Some(int32(config.grpc_client_consumer_long_polling_batch_size));
+            subscription.long_polling_timeout =
+                Some(millis(config.grpc_client_consumer_max_long_polling_timeout_ms));
             subscription.lite_subscription_quota = Some(LITE_SUBSCRIPTION_QUOTA);
             subscription.max_lite_topic_size = Some(LITE_TOPIC_BYTES);
-            let language = own.user_agent.as_ref().map_or(Language::Unspecified, |agent| agent.language());
+            let language =
+                own.user_agent.as_ref().map_or(Language::Unspecified, |agent| agent.language());
             merged.backoff_policy = Some(consumer_backoff(group, language));
         }
         None => {}
@@ -70,16 +74,20 @@ fn consumer_backoff(group: &SubscriptionGroupConfig, language: Language) -> Retr
             RetrySchedule::Formula(formula_of(&next))
         }
         (schedule, Language::NodeJs) => schedule,
-        (RetrySchedule::Formula(policy), _) if policy.initial >= policy.max || policy.multiplier <= 1 => {
+        (RetrySchedule::Formula(policy), _)
+            if policy.initial >= policy.max || policy.multiplier <= 1 =>
+        {
             RetrySchedule::List(vec![policy.initial.min(policy.max)])
         }
-        (schedule @ RetrySchedule::Formula(_), Language::Python) => RetrySchedule::List(list_of(&schedule)),
+        (schedule @ RetrySchedule::Formula(_), Language::Python) => {
+            RetrySchedule::List(list_of(&schedule))
+        }
         (schedule, _) => schedule,
     };
     let strategy = match schedule {
-        RetrySchedule::List(next) => {
-            Strategy::CustomizedBackoff(CustomizedBackoff { next: next.into_iter().map(millis).collect() })
-        }
+        RetrySchedule::List(next) => Strategy::CustomizedBackoff(CustomizedBackoff {
+            next: next.into_iter().map(millis).collect(),
+        }),
         RetrySchedule::Formula(policy) => Strategy::ExponentialBackoff(ExponentialBackoff {
             initial: Some(millis(policy.initial)),
             max: Some(millis(policy.max)),
@@ -149,7 +157,9 @@ fn int32(number: i64) -> i32 {
 mod tests {
     use super::*;
     use waybill_protocol::grpc::v2::{Publishing, Resource, Subscription, Ua};
-    use waybill_protocol::remoting::{CustomizedRetryPolicy, GroupRetryPolicy, GroupRetryPolicyType};
+    use waybill_protocol::remoting::{
+        CustomizedRetryPolicy, GroupRetryPolicy, GroupRetryPolicyType,
+    };
 
     fn consumer() -> Settings {
         let group = Resource { resource_namespace: String::new(), name: "g".into() };
@@ -162,13 +172,18 @@ mod tests {
     }
 
     fn subscription(settings: &Settings) -> Subscription {
-        let Some(PubSub::Subscription(subscription)) = settings.pub_sub.clone() else { panic!("no subscription") };
+        let Some(PubSub::Subscription(subscription)) = settings.pub_sub.clone() else {
+            panic!("no subscription")
+        };
         subscription
     }
 
     #[test]
     fn a_producer_is_told_how_to_send() {
-        let own = Settings { pub_sub: Some(PubSub::Publishing(Publishing::default())), ..Default::default() };
+        let own = Settings {
+            pub_sub: Some(PubSub::Publishing(Publishing::default())),
+            ..Default::default()
+        };
         let merged = merge(&own, &SubscriptionGroupConfig::default(), &Config::default());
         let policy = merged.backoff_policy.expect("a policy");
         assert_eq!(policy.max_attempts, 3);
@@ -189,22 +204,33 @@ mod tests {
         let told = subscription(&merged);
         assert_eq!((told.fifo, told.receive_batch_size), (Some(false), Some(32)));
         assert_eq!(told.long_polling_timeout, Some(Duration { seconds: 20, nanos: 0 }));
-        assert_eq!((told.lite_subscription_quota, told.max_lite_topic_size), (Some(2_000), Some(64)));
+        assert_eq!(
+            (told.lite_subscription_quota, told.max_lite_topic_size),
+            (Some(2_000), Some(64))
+        );
         assert_eq!(told.group.map(|group| group.name), Some("g".into()));
-        assert_eq!(merged.request_timeout, Some(Duration { seconds: 3, nanos: 0 }), "what is the client's stays");
+        assert_eq!(
+            merged.request_timeout,
+            Some(Duration { seconds: 3, nanos: 0 }),
+            "what is the client's stays"
+        );
         let policy = merged.backoff_policy.expect("a policy");
         assert_eq!(policy.max_attempts, 17);
         let Some(Strategy::CustomizedBackoff(backoff)) = policy.strategy else { panic!("no list") };
         let seconds = backoff.next.iter().map(|wait| wait.seconds).collect::<Vec<_>>();
-        let wanted = [10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1_200, 1_800, 3_600, 7_200];
+        let wanted =
+            [10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1_200, 1_800, 3_600, 7_200];
         assert_eq!(seconds, wanted);
     }
 
     #[test]
     fn policies_of_a_group() {
         let backoff = |policy: GroupRetryPolicy| {
-            let group =
-                SubscriptionGroupConfig { group_retry_policy: policy, retry_max_times: 3, ..Default::default() };
+            let group = SubscriptionGroupConfig {
+                group_retry_policy: policy,
+                retry_max_times: 3,
+                ..Default::default()
+            };
             merge(&consumer(), &group, &Config::default()).backoff_policy.expect("a policy")
         };
         let listed = backoff(GroupRetryPolicy {
@@ -214,7 +240,10 @@ mod tests {
         assert_eq!(listed.max_attempts, 4);
         let next = vec![Duration { seconds: 1, nanos: 500_000_000 }];
         assert_eq!(listed.strategy, Some(Strategy::CustomizedBackoff(CustomizedBackoff { next })));
-        let exponential = backoff(GroupRetryPolicy { kind: GroupRetryPolicyType::Exponential, ..Default::default() });
+        let exponential = backoff(GroupRetryPolicy {
+            kind: GroupRetryPolicyType::Exponential,
+            ..Default::default()
+        });
         let wanted = ExponentialBackoff {
             initial: Some(Duration { seconds: 5, nanos: 0 }),
             max: Some(Duration { seconds: 7_200, nanos: 0 }),
@@ -244,7 +273,13 @@ mod tests {
     #[test]
     fn an_ordered_group_waits_a_fixed_time() {
         let group = SubscriptionGroupConfig { consume_message_orderly: true, ..Default::default() };
-        for language in [Language::Unspecified, Language::Java, Language::Python, Language::Cpp, Language::Golang] {
+        for language in [
+            Language::Unspecified,
+            Language::Java,
+            Language::Python,
+            Language::Cpp,
+            Language::Golang,
+        ] {
             assert_eq!(told(language, &group), list(&[1]), "{language:?}");
         }
         assert_eq!(told(Language::NodeJs, &group), formula(1, 1, 1.0), "it knows no lists");
@@ -253,32 +288,47 @@ mod tests {
     /// Python takes a formula for one second and 17 attempts, Node a list for one attempt.
     #[test]
     fn each_client_is_told_delays_in_the_form_that_it_knows() {
-        let growing = GroupRetryPolicy { kind: GroupRetryPolicyType::Exponential, ..Default::default() };
+        let growing =
+            GroupRetryPolicy { kind: GroupRetryPolicyType::Exponential, ..Default::default() };
         let growing = SubscriptionGroupConfig { group_retry_policy: growing, ..Default::default() };
         let doubled = [5, 10, 20, 40, 80, 160, 320, 640, 1_280, 2_560, 5_120, 7_200];
         assert_eq!(told(Language::Python, &growing), list(&doubled));
         assert_eq!(told(Language::Java, &growing), formula(5, 7_200, 2.0));
-        let customized_retry_policy = Some(CustomizedRetryPolicy { next: vec![1_000, 3_000, 60_000] });
+        let customized_retry_policy =
+            Some(CustomizedRetryPolicy { next: vec![1_000, 3_000, 60_000] });
         let group_retry_policy = GroupRetryPolicy { customized_retry_policy, ..Default::default() };
         let listed = SubscriptionGroupConfig { group_retry_policy, ..Default::default() };
         let ordered = SubscriptionGroupConfig { consume_message_orderly: true, ..listed.clone() };
         assert_eq!(told(Language::NodeJs, &ordered), formula(1, 60, 3.0));
-        assert_eq!(told(Language::NodeJs, &listed), list(&[1, 3, 60]), "it asks for no time, and the group decides");
+        assert_eq!(
+            told(Language::NodeJs, &listed),
+            list(&[1, 3, 60]),
+            "it asks for no time, and the group decides"
+        );
         assert_eq!(told(Language::Python, &ordered), list(&[1, 3, 60]));
     }
 
     #[test]
     fn a_group_has_one_attempt_at_least() {
-        let of = |retry_max_times| max_attempts(&SubscriptionGroupConfig { retry_max_times, ..Default::default() });
+        let of = |retry_max_times| {
+            max_attempts(&SubscriptionGroupConfig { retry_max_times, ..Default::default() })
+        };
         assert_eq!((of(16), of(0), of(-7), of(i32::MAX)), (17, 1, 1, i32::MAX));
-        let ordered = SubscriptionGroupConfig { consume_message_orderly: true, ..Default::default() };
-        let of = |retry_max_times| max_attempts(&SubscriptionGroupConfig { retry_max_times, ..ordered.clone() });
+        let ordered =
+            SubscriptionGroupConfig { consume_message_orderly: true, ..Default::default() };
+        let of = |retry_max_times| {
+            max_attempts(&SubscriptionGroupConfig { retry_max_times, ..ordered.clone() })
+        };
         assert_eq!((of(3), of(-1)), (4, i32::MAX), "without a limit, at Apache's broker");
     }
 
     #[test]
     fn what_was_told_before_is_kept() {
-        let group = SubscriptionGroupConfig { consume_message_orderly: true, retry_max_times: 1, ..Default::default() };
+        let group = SubscriptionGroupConfig {
+            consume_message_orderly: true,
+            retry_max_times: 1,
+            ..Default::default()
+        };
         let before = merge(&consumer(), &group, &Config::default());
         let merged = carry_over(&consumer(), &before, &Config::default());
         assert_eq!(merged, before);

@@ -33,7 +33,11 @@ pub(super) struct Strangers {
 impl Strangers {
     /// A stranger called.
     pub(super) fn heard(&mut self, now_ms: i64, client_id: &str) -> Call {
-        if self.left.get(client_id).is_some_and(|left_ms| now_ms.saturating_sub(*left_ms) < limits::GOODBYE_MS) {
+        if self
+            .left
+            .get(client_id)
+            .is_some_and(|left_ms| now_ms.saturating_sub(*left_ms) < limits::GOODBYE_MS)
+        {
             return Call::Late;
         }
         if let Some(stranger) = self.known.get_mut(client_id) {
@@ -41,7 +45,8 @@ impl Strangers {
             return Call::Since(stranger.first_ms);
         }
         if self.known.len() < limits::CLIENTS {
-            self.known.insert(client_id.to_owned(), Stranger { first_ms: now_ms, heard_ms: now_ms });
+            self.known
+                .insert(client_id.to_owned(), Stranger { first_ms: now_ms, heard_ms: now_ms });
         }
         Call::First
     }
@@ -62,7 +67,9 @@ impl Strangers {
 
     /// Forgets those that have been silent.
     pub(super) fn sweep(&mut self, now_ms: i64) {
-        self.known.retain(|_, stranger| now_ms.saturating_sub(stranger.heard_ms) < limits::STREAMLESS_GRACE_MS);
+        self.known.retain(|_, stranger| {
+            now_ms.saturating_sub(stranger.heard_ms) < limits::STREAMLESS_GRACE_MS
+        });
         self.left.retain(|_, left_ms| now_ms.saturating_sub(*left_ms) < limits::GOODBYE_MS);
     }
 
@@ -96,7 +103,11 @@ mod tests {
         assert_eq!(strangers.heard(1_001, "c"), Call::Late);
         strangers.sweep(1_000 + limits::GOODBYE_MS - 1);
         assert_eq!(strangers.heard(1_000 + limits::GOODBYE_MS - 1, "c"), Call::Late);
-        assert_eq!(strangers.heard(1_000 + limits::GOODBYE_MS, "c"), Call::First, "it is here again");
+        assert_eq!(
+            strangers.heard(1_000 + limits::GOODBYE_MS, "c"),
+            Call::First,
+            "it is here again"
+        );
         assert!(strangers.goodbye(8_000, "c"));
         strangers.forget("c");
         assert_eq!(strangers.heard(8_001, "c"), Call::First, "it had sent settings since");

@@ -27,7 +27,12 @@ impl Changer for Nobody {
         std::future::pending().await
     }
 
-    async fn retry_delay_ms(&self, _group: &Arc<str>, _topic: &Arc<str>, _times: i32) -> Option<i64> {
+    async fn retry_delay_ms(
+        &self,
+        _group: &Arc<str>,
+        _topic: &Arc<str>,
+        _times: i32,
+    ) -> Option<i64> {
         None
     }
 }
@@ -60,8 +65,10 @@ fn sessions_with(vouch: Arc<dyn Vouch>) -> (Sessions, Receipts) {
 
 /// Whether a message that comes now is kept for the client.
 fn is_served(receipts: &Receipts, offset: i64) -> bool {
-    let handle = format!("{offset} 1700000000000 60000 0 0 broker-a 0 {offset}").parse().expect("a handle");
-    let message = Received { handle, message_id: String::new(), reconsume_times: 0, mode: Mode::Renew };
+    let handle =
+        format!("{offset} 1700000000000 60000 0 0 broker-a 0 {offset}").parse().expect("a handle");
+    let message =
+        Received { handle, message_id: String::new(), reconsume_times: 0, mode: Mode::Renew };
     let holder = Holder { client: "c", group: "g", topic: "t" };
     !receipts.register(holder, ChannelKind::Grpc, vec![message]).client_gone
 }

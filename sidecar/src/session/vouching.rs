@@ -141,7 +141,9 @@ mod tests {
         let (words, told) = mpsc::unbounded_channel();
         let vouching = Arc::new(Vouching::new(Arc::new(Told { words, gone_after_ms })));
         let runs = Arc::clone(&vouching);
-        tokio::spawn(async move { runs.run(|| vec!["here".to_owned()], CancellationToken::new()).await });
+        tokio::spawn(async move {
+            runs.run(|| vec!["here".to_owned()], CancellationToken::new()).await
+        });
         (vouching, told)
     }
 
@@ -166,7 +168,10 @@ mod tests {
         let (vouching, mut told) = running(None);
         vouching.arrived("short");
         vouching.left("short");
-        assert_eq!(told.recv().await, Some(Words { left: vec!["short".to_owned()], ..Words::default() }));
+        assert_eq!(
+            told.recv().await,
+            Some(Words { left: vec!["short".to_owned()], ..Words::default() })
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -71,10 +71,13 @@ impl Messages {
         // The way there and back.
         sleep(Duration::from_millis(1)).await;
         let broken = self.broken.lock().get(&address).copied();
-        let number = |name: &str| command.ext.get(name).and_then(|value| value.parse().ok()).unwrap_or(0);
+        let number =
+            |name: &str| command.ext.get(name).and_then(|value| value.parse().ok()).unwrap_or(0);
         match (command.code, broken) {
             (_, Some(Broken::Silent)) => std::future::pending().await,
-            (request::NOTIFICATION, Some(Broken::Old)) => refuse(response::REQUEST_CODE_NOT_SUPPORTED, ""),
+            (request::NOTIFICATION, Some(Broken::Old)) => {
+                refuse(response::REQUEST_CODE_NOT_SUPPORTED, "")
+            }
             (request::NOTIFICATION, Some(Broken::Boasts)) => Ok(told(true)),
             (request::NOTIFICATION, None) => {
                 let mut changed = self.changed.subscribe();
@@ -97,9 +100,11 @@ impl Messages {
                 if taken.is_empty() {
                     return refuse(response::POLLING_TIMEOUT, "");
                 }
-                let messages: Vec<_> = taken.iter().map(|offset| stored("T", 0, *offset, "")).collect();
+                let messages: Vec<_> =
+                    taken.iter().map(|offset| stored("T", 0, *offset, "")).collect();
                 let offsets = taken.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-                let lists = [("startOffsetInfo", "0 0 0"), ("msgOffsetInfo", &format!("0 0 {offsets}"))];
+                let lists =
+                    [("startOffsetInfo", "0 0 0"), ("msgOffsetInfo", &format!("0 0 {offsets}"))];
                 let mut answer = popped(&messages, &lists);
                 answer.ext.set("restNum", ready.len().to_string());
                 Ok(answer)
@@ -117,7 +122,13 @@ fn told(has_messages: bool) -> Command {
 
 /// Which messages one receive got, and when.
 async fn receive(service: &MessageService, max_messages: i32) -> (Vec<i64>, Instant) {
-    let request = PopRequest { broker_name: None, anywhere: true, max_messages, poll_ms: 20_000, ..pop_request() };
+    let request = PopRequest {
+        broker_name: None,
+        anywhere: true,
+        max_messages,
+        poll_ms: 20_000,
+        ..pop_request()
+    };
     let popped = service.pop(request).await.expect("no error");
     assert_eq!(popped.messages.is_empty(), popped.status != PopStatus::Found);
     (popped.messages.iter().map(|popped| popped.handle.offset).collect(), Instant::now())
@@ -149,7 +160,8 @@ async fn many_that_wait_cost_the_brokers_as_much_as_one() {
         assert!(all.iter().all(|(got, _)| got.is_empty()));
     }
     // In a minute. Those that come at the same time do not know of each other's first look.
-    let (pops, listened) = (transport.count(request::POP_MESSAGE), transport.count(request::NOTIFICATION));
+    let (pops, listened) =
+        (transport.count(request::POP_MESSAGE), transport.count(request::NOTIFICATION));
     assert!(pops <= 3 * 500 + 9, "{pops}");
     assert!(listened <= 12, "{listened}");
     let before = transport.count(request::POP_MESSAGE);

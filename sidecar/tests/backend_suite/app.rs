@@ -45,13 +45,19 @@ struct Running {
 }
 
 async fn start(transport: Arc<Scripted>, change: impl FnOnce(&mut Config)) -> Running {
-    let mut config =
-        Config { namesrv_addr: "ns:9876".into(), use_endpoint_port_from_request: true, ..Config::default() };
+    let mut config = Config {
+        namesrv_addr: "ns:9876".into(),
+        use_endpoint_port_from_request: true,
+        ..Config::default()
+    };
     change(&mut config);
     let bind = || TcpListener::bind("127.0.0.1:0");
-    let listeners = Listeners { grpc: bind().await.expect("bind"), admin: Some(bind().await.expect("bind")) };
+    let listeners =
+        Listeners { grpc: bind().await.expect("bind"), admin: Some(bind().await.expect("bind")) };
     let clock = Arc::new(SystemClock::new());
-    let app = App::build(Arc::new(Live::fixed(config)), transport, clock, listeners).await.expect("builds");
+    let app = App::build(Arc::new(Live::fixed(config)), transport, clock, listeners)
+        .await
+        .expect("builds");
     let (grpc, admin) = (app.grpc_address(), app.admin_address().expect("an admin port"));
     let stop = CancellationToken::new();
     let ended = tokio::spawn(app.run(stop.clone()));
@@ -94,9 +100,12 @@ async fn plaintext(address: SocketAddr) -> MessagingServiceClient<Channel> {
 }
 
 async fn with_tls(address: SocketAddr) -> MessagingServiceClient<Channel> {
-    let connector = service_fn(move |_| async move { connect_tls(address).await.map(TokioIo::new) });
+    let connector =
+        service_fn(move |_| async move { connect_tls(address).await.map(TokioIo::new) });
     let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an endpoint");
-    MessagingServiceClient::new(soon(endpoint.connect_with_connector(connector)).await.expect("connect"))
+    MessagingServiceClient::new(
+        soon(endpoint.connect_with_connector(connector)).await.expect("connect"),
+    )
 }
 
 fn called<T>(message: T) -> Request<T> {
@@ -159,13 +168,18 @@ async fn clients_with_tls_and_without_use_the_same_port() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_admin_port_says_how_it_is() {
-    let running = start(broker(None, Arc::default()), |config| config.enable_batch_ack = true).await;
+    let running =
+        start(broker(None, Arc::default()), |config| config.enable_batch_ack = true).await;
     soon(async { while !get(running.admin, "/readyz").await.starts_with("HTTP/1.1 200") {} }).await;
     let config = get(running.admin, "/config").await;
     assert!(config.contains("\"enableBatchAck\": true"), "{config}");
     soon(plaintext(running.grpc).await.query_route(query_route())).await.expect("answered");
     let metrics = get(running.admin, "/metrics").await;
-    for wanted in ["waybill_sidecar_broker_requests_total{", "GET_ROUTEINFO_BY_TOPIC", "waybill_sidecar_connections "] {
+    for wanted in [
+        "waybill_sidecar_broker_requests_total{",
+        "GET_ROUTEINFO_BY_TOPIC",
+        "waybill_sidecar_connections ",
+    ] {
         assert!(metrics.contains(wanted), "{wanted} is missing in {metrics}");
     }
     assert_eq!(running.end().await, Ended::Clean);
@@ -196,11 +210,15 @@ async fn a_call_in_progress_is_finished_before_the_end() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_goes_on_until_whatever_sends_clients_has_noticed() {
-    let running = start(broker(None, Arc::default()), |config| config.shutdown_notice_seconds = 3_600).await;
+    let running =
+        start(broker(None, Arc::default()), |config| config.shutdown_notice_seconds = 3_600).await;
     soon(async { while !get(running.admin, "/readyz").await.starts_with("HTTP/1.1 200") {} }).await;
     running.stop.cancel();
     soon(async { while !get(running.admin, "/readyz").await.starts_with("HTTP/1.1 503") {} }).await;
-    let sent = soon(plaintext(running.grpc).await.send_message(send_message())).await.expect("answered").into_inner();
+    let sent = soon(plaintext(running.grpc).await.send_message(send_message()))
+        .await
+        .expect("answered")
+        .into_inner();
     assert_eq!(sent.status.map(|status| status.code), Some(Code::Ok.into()));
 }
 
@@ -227,8 +245,15 @@ async fn a_certificate_that_cannot_be_used_is_no_start() {
         tls_key_path: "/nowhere/tls.key".into(),
         ..Config::default()
     };
-    let listeners = Listeners { grpc: TcpListener::bind("127.0.0.1:0").await.expect("bind"), admin: None };
+    let listeners =
+        Listeners { grpc: TcpListener::bind("127.0.0.1:0").await.expect("bind"), admin: None };
     let transport = broker(None, Arc::default());
-    let app = App::build(Arc::new(Live::fixed(config)), transport, Arc::new(SystemClock::new()), listeners).await;
+    let app = App::build(
+        Arc::new(Live::fixed(config)),
+        transport,
+        Arc::new(SystemClock::new()),
+        listeners,
+    )
+    .await;
     assert!(app.err().is_some_and(|error| error.to_string().contains("/nowhere/tls.crt")));
 }

@@ -108,19 +108,33 @@ async fn acks_and_changes_of_many_callers_gather_while_requests_are_under_way() 
             let (service, offset) = (service.clone(), n * 10);
             tokio::spawn(async move {
                 match single {
-                    request::ACK_MESSAGE => service.ack(vec![lease("a", offset)]).await.iter().all(Result::is_ok),
-                    _ => service.change_invisible(vec![change(offset)]).await.iter().all(Result::is_ok),
+                    request::ACK_MESSAGE => {
+                        service.ack(vec![lease("a", offset)]).await.iter().all(Result::is_ok)
+                    }
+                    _ => service
+                        .change_invisible(vec![change(offset)])
+                        .await
+                        .iter()
+                        .all(Result::is_ok),
                 }
             })
         });
         let callers: Vec<_> = callers.collect();
         settled().await;
-        assert_eq!((transport.count(single), transport.count(batch)), (4, 0), "at once, while there is nothing to do");
+        assert_eq!(
+            (transport.count(single), transport.count(batch)),
+            (4, 0),
+            "at once, while there is nothing to do"
+        );
         gate.add_permits(1_000);
         for caller in callers {
             assert!(soon(caller).await.expect("no panic"));
         }
-        assert_eq!((transport.count(single), transport.count(batch)), (4, 1), "the others together");
+        assert_eq!(
+            (transport.count(single), transport.count(batch)),
+            (4, 1),
+            "the others together"
+        );
         let (_, command) = transport.asked(batch).remove(0);
         assert_eq!(offsets(&command), (4..100).map(|n| n * 10).collect::<Vec<_>>(), "in order");
     }
@@ -164,14 +178,15 @@ async fn one_slow_broker_holds_up_no_other_and_there_is_an_end_to_what_waits() {
     config.backend_request_timeout_ms = 600_000;
     let shared: Arc<dyn Transport> = transport.clone();
     let clock = Arc::new(ManualClock::new(1_000_000));
-    let service = MessageService::new(shared, Arc::new(Live::fixed(config)), clock, metrics.clone());
+    let service =
+        MessageService::new(shared, Arc::new(Live::fixed(config)), clock, metrics.clone());
     // Four batches are under way, 65,536 leases wait, and for 368 there is no room.
     let mut slow = Vec::new();
     for count in [4 * 1_024, 65_536 + 368] {
         let service = service.clone();
-        slow.push(tokio::spawn(
-            async move { service.ack((0..count).map(|offset| lease("a", offset)).collect()).await },
-        ));
+        slow.push(tokio::spawn(async move {
+            service.ack((0..count).map(|offset| lease("a", offset)).collect()).await
+        }));
         settled().await;
     }
     assert_eq!(transport.count(request::BATCH_ACK_MESSAGE), 4);
@@ -184,7 +199,8 @@ async fn one_slow_broker_holds_up_no_other_and_there_is_an_end_to_what_waits() {
     metrics.register(&mut registry);
     let mut text = String::new();
     encode(&mut text, &registry).expect("encodes");
-    let line = "waybill_sidecar_lease_entries_total{kind=\"Ack\",caller=\"Client\",outcome=\"Full\"} 369";
+    let line =
+        "waybill_sidecar_lease_entries_total{kind=\"Ack\",caller=\"Client\",outcome=\"Full\"} 369";
     assert!(text.contains(line), "{text}");
     assert!(text.contains("waybill_sidecar_leases_waiting 65536"), "{text}");
 }
@@ -197,9 +213,16 @@ async fn nobody_waits_longer_for_a_request_to_begin_than_for_its_answer() {
     let results = service.ack((0..6_000).map(|offset| lease("a", offset)).collect()).await;
     assert!(results[..4_096].iter().all(|result| *result == Err(BackendError::Timeout)));
     // These were not yet late when the first request ended without an answer, at the very time-out.
-    assert!(results[4_096..].iter().all(|result| matches!(result, Err(BackendError::Timeout | BackendError::Busy(_)))));
+    assert!(
+        results[4_096..]
+            .iter()
+            .all(|result| matches!(result, Err(BackendError::Timeout | BackendError::Busy(_))))
+    );
     assert!(began.elapsed() <= Duration::from_secs(4), "twice the time-out: {:?}", began.elapsed());
-    let late = join_all((0..3).map(|_| service.ack((0..6_000).map(|offset| lease("a", offset)).collect()))).await;
+    let late = join_all(
+        (0..3).map(|_| service.ack((0..6_000).map(|offset| lease("a", offset)).collect())),
+    )
+    .await;
     assert!(began.elapsed() <= Duration::from_secs(8), "{:?}", began.elapsed());
     assert!(late.iter().flatten().any(|result| matches!(result, Err(BackendError::Busy(_)))));
 }
@@ -220,7 +243,10 @@ async fn a_broker_that_takes_smaller_batches_gets_smaller_ones() {
     }
     let taken = || {
         let batches = transport.asked(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME);
-        batches.into_iter().map(|(_, command)| offsets(&command)).filter(|offsets| offsets.len() <= 100)
+        batches
+            .into_iter()
+            .map(|(_, command)| offsets(&command))
+            .filter(|offsets| offsets.len() <= 100)
     };
     let mut changed: Vec<i64> = taken().flatten().collect();
     changed.sort_unstable();
@@ -228,15 +254,21 @@ async fn a_broker_that_takes_smaller_batches_gets_smaller_ones() {
     let before = transport.count(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME);
     assert!(service.change_invisible(thousand()).await.iter().all(Result::is_ok));
     let again = transport.count(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME) - before;
-    assert_eq!(again, 1_000_usize.div_ceil(62), "it has been learnt: 1,000, 500, 250 and 125 were refused");
+    assert_eq!(
+        again,
+        1_000_usize.div_ceil(62),
+        "it has been learnt: 1,000, 500, 250 and 125 were refused"
+    );
     assert_eq!(transport.count(request::CHANGE_MESSAGE_INVISIBLETIME), 0);
 }
 
 #[tokio::test]
 async fn an_entry_for_which_all_are_refused_fails_alone() {
-    let transport = two_brokers(|_, command| match is_about_leases(command.code) && offsets(command).contains(&130) {
-        true => refuse(response::INVALID_PARAMETER, "offended"),
-        false => willing(command),
+    let transport = two_brokers(|_, command| {
+        match is_about_leases(command.code) && offsets(command).contains(&130) {
+            true => refuse(response::INVALID_PARAMETER, "offended"),
+            false => willing(command),
+        }
     });
     let service = service(transport.clone(), both).service;
     let results = service.change_invisible((0..20).map(|n| change(n * 10)).collect()).await;
@@ -255,8 +287,10 @@ async fn what_a_broker_lacks_is_asked_again_over_a_new_connection() {
         _ => willing(command),
     });
     let service = service(transport.clone(), both).service;
-    let batches =
-        || transport.count(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME) + transport.count(request::BATCH_ACK_MESSAGE);
+    let batches = || {
+        transport.count(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
+            + transport.count(request::BATCH_ACK_MESSAGE)
+    };
     let ask = async || {
         let changes = service.change_invisible((0..10).map(change).collect()).await;
         let acks = service.ack((0..10).map(|offset| lease("a", offset)).collect()).await;
@@ -274,7 +308,8 @@ async fn what_a_broker_lacks_is_asked_again_over_a_new_connection() {
 #[tokio::test]
 async fn singles_to_one_broker_are_limited_whoever_sends_them() {
     let (transport, gate) = gated();
-    let service = service(transport.clone(), |config| config.backend_fallback_concurrency = 8).service;
+    let service =
+        service(transport.clone(), |config| config.backend_fallback_concurrency = 8).service;
     let callers: Vec<_> = (0..20)
         .map(|n| {
             tokio::spawn({
@@ -303,7 +338,11 @@ async fn handles_that_name_no_delivery_are_answered_here_without_their_neighbour
     let results = service.change_invisible(entries).await;
     let good: Vec<_> = results.iter().map(Result::is_ok).collect();
     assert_eq!(good, [true, false, false, false, true]);
-    assert!(results[1..4].iter().all(|result| matches!(result, Err(BackendError::InvalidReceiptHandle(_)))));
+    assert!(
+        results[1..4]
+            .iter()
+            .all(|result| matches!(result, Err(BackendError::InvalidReceiptHandle(_))))
+    );
     let batches = transport.asked(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME);
     assert_eq!(batches.iter().map(|(_, command)| offsets(command)).collect::<Vec<_>>(), [[0, 40]]);
 }
@@ -314,9 +353,13 @@ async fn an_ack_that_no_bit_can_tell_goes_alone() {
     let service = service(transport.clone(), both).service;
     let mut far = lease("a", 100_000);
     far.handle.start_offset = 1;
-    let results = service.ack(vec![lease("a", 1), lease("a", 2), far, lease("a", 3), lease("a", 4)]).await;
+    let results =
+        service.ack(vec![lease("a", 1), lease("a", 2), far, lease("a", 3), lease("a", 4)]).await;
     assert!(results.iter().all(Result::is_ok));
     let batches = transport.asked(request::BATCH_ACK_MESSAGE);
-    assert_eq!(batches.iter().map(|(_, command)| offsets(command)).collect::<Vec<_>>(), [[1, 2], [3, 4]]);
+    assert_eq!(
+        batches.iter().map(|(_, command)| offsets(command)).collect::<Vec<_>>(),
+        [[1, 2], [3, 4]]
+    );
     assert_eq!(offsets(&transport.asked(request::ACK_MESSAGE)[0].1), [100_000]);
 }

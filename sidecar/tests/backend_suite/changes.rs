@@ -20,8 +20,8 @@ use waybill_protocol::remoting::{
 };
 use waybill_sidecar::{
     backend::{
-        BackendError, BackendMetrics, Filter, FilterKind, MessageService, PopRequest, PopStatus, SendRequest,
-        Transport, TransportError,
+        BackendError, BackendMetrics, Filter, FilterKind, MessageService, PopRequest, PopStatus,
+        SendRequest, Transport, TransportError,
     },
     config::Config,
     limits,
@@ -54,7 +54,9 @@ fn resizable(queues: &Arc<AtomicI32>) -> Arc<Scripted> {
         match command.code {
             request::GET_ROUTEINFO_BY_TOPIC => route(&["a"], queues),
             request::GET_BROKER_CLUSTER_INFO => cluster(&["a"]),
-            _ if queue_of(command) >= queues => refuse(response::INVALID_PARAMETER, "request queueId is illegal"),
+            _ if queue_of(command) >= queues => {
+                refuse(response::INVALID_PARAMETER, "request queueId is illegal")
+            }
             _ => Ok(sent(1)),
         }
     })
@@ -70,7 +72,11 @@ async fn a_send_to_a_queue_that_went_away_finds_the_new_route_at_once() {
     queues.store(1, Ordering::SeqCst);
     let all = join_all((0..32).map(|_| setup.service.send(send_request(1)))).await;
     assert!(all.iter().all(Result::is_ok), "{all:?}");
-    assert_eq!(transport.count(request::GET_ROUTEINFO_BY_TOPIC), 2, "one look-up for all that were refused");
+    assert_eq!(
+        transport.count(request::GET_ROUTEINFO_BY_TOPIC),
+        2,
+        "one look-up for all that were refused"
+    );
     queues.store(8, Ordering::SeqCst);
     let grouped = SendRequest { message_group: Some("g".into()), ..send_request(1) };
     setup.service.send(grouped.clone()).await.expect("stored");
@@ -94,8 +100,16 @@ async fn a_refusal_that_no_newer_route_explains_is_told() {
             let refused = setup.service.send(send_request(1)).await.err();
             assert_eq!(refused, Some(BackendError::NoPermission("no".into())));
         }
-        assert_eq!(transport.count(request::GET_ROUTEINFO_BY_TOPIC), second, "at most once a second");
-        assert_eq!(transport.count(request::SEND_MESSAGE_V2), 20 * second, "each broker is asked once");
+        assert_eq!(
+            transport.count(request::GET_ROUTEINFO_BY_TOPIC),
+            second,
+            "at most once a second"
+        );
+        assert_eq!(
+            transport.count(request::SEND_MESSAGE_V2),
+            20 * second,
+            "each broker is asked once"
+        );
         advance(SECOND).await;
     }
 }
@@ -106,10 +120,14 @@ fn moving(has: &Arc<Mutex<Vec<&'static str>>>) -> Arc<Scripted> {
     Scripted::new(move |address, command| {
         let has = has.lock().clone();
         match command.code {
-            request::GET_ROUTEINFO_BY_TOPIC if has.is_empty() => refuse(response::TOPIC_NOT_EXIST, "no"),
+            request::GET_ROUTEINFO_BY_TOPIC if has.is_empty() => {
+                refuse(response::TOPIC_NOT_EXIST, "no")
+            }
             request::GET_ROUTEINFO_BY_TOPIC => route(&has, 2),
             request::GET_BROKER_CLUSTER_INFO => cluster(&["a", "b"]),
-            _ if !has.iter().any(|name| address == format!("{name}:10911")) => refuse(response::TOPIC_NOT_EXIST, "no"),
+            _ if !has.iter().any(|name| address == format!("{name}:10911")) => {
+                refuse(response::TOPIC_NOT_EXIST, "no")
+            }
             request::POP_MESSAGE => {
                 let lists = [("startOffsetInfo", "0 0 7"), ("msgOffsetInfo", "0 0 7")];
                 Ok(popped(&[stored("T", 0, 7, "UNIQ_KEY\u{1}id\u{2}")], &lists))
@@ -141,16 +159,26 @@ async fn a_topic_that_left_a_broker_is_used_where_it_still_is() {
     let has = Arc::new(Mutex::new(vec!["a", "b"]));
     let transport = moving(&has);
     let setup = service(transport.clone(), |_| {});
-    assert_eq!(setup.service.pop(pop_from("a")).await.map(|popped| popped.status), Ok(PopStatus::Found));
+    assert_eq!(
+        setup.service.pop(pop_from("a")).await.map(|popped| popped.status),
+        Ok(PopStatus::Found)
+    );
     *has.lock() = vec!["b"];
     advance(SECOND).await;
-    assert_eq!(setup.service.pop(pop_from("a")).await.map(|popped| popped.status), Ok(PopStatus::Found));
-    let polled: Vec<_> = transport.asked(request::POP_MESSAGE).into_iter().map(|(address, _)| address).collect();
+    assert_eq!(
+        setup.service.pop(pop_from("a")).await.map(|popped| popped.status),
+        Ok(PopStatus::Found)
+    );
+    let polled: Vec<_> =
+        transport.asked(request::POP_MESSAGE).into_iter().map(|(address, _)| address).collect();
     assert_eq!(polled, ["a:10911", "a:10911", "b:10911"]);
     *has.lock() = vec!["a"];
     advance(SECOND).await;
     for _ in 0..8 {
-        assert_eq!(setup.service.send(send_request(1)).await.map(|sent| sent.broker_name), Ok("a".into()));
+        assert_eq!(
+            setup.service.send(send_request(1)).await.map(|sent| sent.broker_name),
+            Ok("a".into())
+        );
     }
     has.lock().clear();
     advance(SECOND).await;
@@ -166,7 +194,9 @@ fn pair(a_is_down: &Arc<AtomicBool>) -> Arc<Scripted> {
     Scripted::new(move |address, command| {
         let name = address.split_once(':').map_or(address, |(name, _)| name);
         match command.code {
-            _ if name == "a" && down.load(Ordering::SeqCst) => Err(TransportError::Unreachable("down".into())),
+            _ if name == "a" && down.load(Ordering::SeqCst) => {
+                Err(TransportError::Unreachable("down".into()))
+            }
             request::GET_ROUTEINFO_BY_TOPIC => route(&[name], 1),
             request::GET_BROKER_CLUSTER_INFO => cluster(&[name]),
             _ => Ok(sent(1)),
@@ -190,11 +220,16 @@ async fn a_broker_that_is_back_is_used_again_within_three_seconds() {
         settle().await;
         for topic in topics {
             let request = SendRequest { topic: topic.into(), ..send_request(1) };
-            assert_eq!(setup.service.send(request).await.map(|sent| sent.broker_name), Ok("b".into()));
+            assert_eq!(
+                setup.service.send(request).await.map(|sent| sent.broker_name),
+                Ok("b".into())
+            );
         }
     }
-    let asked = |code| transport.asked(code).iter().filter(|(address, _)| address == "a:10911").count();
-    let (watched, routes) = (asked(request::GET_BROKER_CLUSTER_INFO), asked(request::GET_ROUTEINFO_BY_TOPIC));
+    let asked =
+        |code| transport.asked(code).iter().filter(|(address, _)| address == "a:10911").count();
+    let (watched, routes) =
+        (asked(request::GET_BROKER_CLUSTER_INFO), asked(request::GET_ROUTEINFO_BY_TOPIC));
     assert!((20..=2 * outage).contains(&watched), "about once a second: {watched}");
     assert!(routes <= 10, "not for every topic: {routes}");
 
@@ -208,7 +243,11 @@ async fn a_broker_that_is_back_is_used_again_within_three_seconds() {
         settle().await;
     }
     for topic in topics {
-        assert_eq!(setup.service.route(topic).await.expect("a route").broker_names(), ["a", "b"], "{topic}");
+        assert_eq!(
+            setup.service.route(topic).await.expect("a route").broker_names(),
+            ["a", "b"],
+            "{topic}"
+        );
     }
     let watched = asked(request::GET_BROKER_CLUSTER_INFO);
     advance(10 * SECOND).await;
@@ -247,7 +286,12 @@ async fn metrics_after_a_route(transport: Arc<dyn Transport>, namesrv_addr: &str
     let mut registry = Registry::default();
     metrics.register(&mut registry);
     let config = Config { namesrv_addr: namesrv_addr.into(), ..Config::default() };
-    let service = MessageService::new(transport, Arc::new(Live::fixed(config)), Arc::new(ManualClock::new(0)), metrics);
+    let service = MessageService::new(
+        transport,
+        Arc::new(Live::fixed(config)),
+        Arc::new(ManualClock::new(0)),
+        metrics,
+    );
     service.route("T").await.expect("a route");
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, &registry).expect("encodes");
@@ -267,15 +311,19 @@ async fn two_brokers_of_one_name_are_counted() {
     assert!(text.contains("waybill_sidecar_broker_name_conflicts_total 1\n"), "{text}");
     let one = Scripted::new(|_, _| at("a:1", 1));
     let text = metrics_after_a_route(one, "a:1;b:1").await;
-    assert!(text.contains("waybill_sidecar_broker_name_conflicts_total 0\n"), "two name servers that agree: {text}");
+    assert!(
+        text.contains("waybill_sidecar_broker_name_conflicts_total 0\n"),
+        "two name servers that agree: {text}"
+    );
 }
 
 #[tokio::test]
 async fn a_route_cannot_claim_memory_without_end() {
     let liar = || route_of("liar", i32::MAX, 6);
     let merged = TopicRoute::merge([liar(), route_of("honest", 8, 6)]);
-    let of =
-        |route: &TopicRoute, name: &str| route.write_queues().iter().filter(|queue| queue.broker_name == name).count();
+    let of = |route: &TopicRoute, name: &str| {
+        route.write_queues().iter().filter(|queue| queue.broker_name == name).count()
+    };
     assert_eq!((of(&merged, "liar"), of(&merged, "honest")), (limits::BROKER_QUEUES, 8));
     assert_eq!(merged.left_out(), i32::MAX as u64 - limits::BROKER_QUEUES as u64);
     let many = (0..50).map(|n| route_of(&format!("liar-{n}"), i32::MAX, 6));

@@ -71,10 +71,16 @@ impl FakeBroker {
         Self::start_on(TcpListener::bind("127.0.0.1:0").await.expect("bind"), handler)
     }
 
-    pub(crate) fn start_on(listener: TcpListener, handler: impl Fn(Command, &Reply) + Send + Sync + 'static) -> Self {
+    pub(crate) fn start_on(
+        listener: TcpListener,
+        handler: impl Fn(Command, &Reply) + Send + Sync + 'static,
+    ) -> Self {
         let address = listener.local_addr().expect("address").to_string();
-        let state =
-            Arc::new(State { connections: AtomicUsize::new(0), seen: Mutex::default(), tasks: Mutex::default() });
+        let state = Arc::new(State {
+            connections: AtomicUsize::new(0),
+            seen: Mutex::default(),
+            tasks: Mutex::default(),
+        });
         let (accepted, handler) = (Arc::clone(&state), Arc::new(handler));
         let accepting = tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
@@ -108,7 +114,11 @@ impl FakeBroker {
     }
 }
 
-async fn serve(socket: TcpStream, state: Arc<State>, handler: Arc<impl Fn(Command, &Reply) + Send + Sync + 'static>) {
+async fn serve(
+    socket: TcpStream,
+    state: Arc<State>,
+    handler: Arc<impl Fn(Command, &Reply) + Send + Sync + 'static>,
+) {
     let (mut read, mut write) = socket.into_split();
     let (reply, mut outbox) = mpsc::unbounded_channel();
     let reading = async {

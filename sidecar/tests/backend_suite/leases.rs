@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::advance;
 use waybill_protocol::remoting::{
-    BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleResult, BatchChangeInvisibleResultEntry, Command,
-    EntryCode, EntryCodes, JsonBody,
+    BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleResult,
+    BatchChangeInvisibleResultEntry, Command, EntryCode, EntryCodes, JsonBody,
     codes::{request, response},
 };
 use waybill_sidecar::{
@@ -15,7 +15,9 @@ use waybill_sidecar::{
 };
 
 use crate::changes::pop_from;
-use crate::scripted::{Answer, handle, java, lease, ok, popped, refuse, service, stored, two_brokers};
+use crate::scripted::{
+    Answer, handle, java, lease, ok, popped, refuse, service, stored, two_brokers,
+};
 
 pub(crate) fn change(offset: i64) -> ChangeEntry {
     ChangeEntry { lease: lease("a", offset), invisible_ms: 30_000, suspend: false }
@@ -35,9 +37,16 @@ pub(crate) fn changed_batch(command: &Command) -> Answer {
     let body = BatchChangeInvisibleBody::from_json(&command.body).expect("a batch");
     let entry = |offset: i64| match offset % 10 {
         7 => BatchChangeInvisibleResultEntry { code: response::NO_MESSAGE, ..Default::default() },
-        _ => BatchChangeInvisibleResultEntry { code: 0, pop_time: 990_500, invisible_time: 30_000, revive_qid: 9 },
+        _ => BatchChangeInvisibleResultEntry {
+            code: 0,
+            pop_time: 990_500,
+            invisible_time: 30_000,
+            revive_qid: 9,
+        },
     };
-    let result = BatchChangeInvisibleResult { entries: body.entries.iter().map(|e| entry(e.offset)).collect() };
+    let result = BatchChangeInvisibleResult {
+        entries: body.entries.iter().map(|e| entry(e.offset)).collect(),
+    };
     Ok(ok().with_body(result.to_json()))
 }
 
@@ -52,8 +61,15 @@ async fn acks_are_answered_one_by_one_in_order() {
     let setup = service(transport.clone(), |_| {});
     let mut retried = lease("a", 6);
     retried.handle = "6 990000 60000 0 2 a 0 6 4711".parse().expect("a handle");
-    let leases =
-        vec![lease("b", 1), lease("a", 3), lease("b", 4), lease("a", 5), retried, lease("x", 1), lease("a", 2)];
+    let leases = vec![
+        lease("b", 1),
+        lease("a", 3),
+        lease("b", 4),
+        lease("a", 5),
+        retried,
+        lease("x", 1),
+        lease("a", 2),
+    ];
     let results = setup.service.ack(leases).await;
     assert_eq!(
         results,
@@ -68,7 +84,11 @@ async fn acks_are_answered_one_by_one_in_order() {
         ]
     );
     let acks = transport.asked(request::ACK_MESSAGE);
-    let of = |offset| acks.iter().find(|(_, ack)| ack.ext.get("offset") == Some(offset)).map(|(_, ack)| ack.clone());
+    let of = |offset| {
+        acks.iter()
+            .find(|(_, ack)| ack.ext.get("offset") == Some(offset))
+            .map(|(_, ack)| ack.clone())
+    };
     let retried = of("6").expect("asked");
     assert_eq!(retried.ext.get("topic"), Some("%RETRY%G+T"), "the topic it lies in");
     assert_eq!(retried.ext.get("extraInfo"), Some("6 990000 60000 0 2 a 0 6 4711"));
@@ -95,7 +115,10 @@ async fn a_lease_that_is_over_is_refused_where_the_broker_would_say_ok() {
     assert_eq!(apache.count(request::ACK_MESSAGE), 3);
     setup.clock.advance(200);
     let refused = acks().await;
-    assert!(matches!(refused.as_slice(), [Err(BackendError::InvalidReceiptHandle(_))]), "{refused:?}");
+    assert!(
+        matches!(refused.as_slice(), [Err(BackendError::InvalidReceiptHandle(_))]),
+        "{refused:?}"
+    );
     assert_eq!(apache.count(request::ACK_MESSAGE), 3);
     let changed = setup.service.change_invisible(vec![change(1)]).await;
     assert!(matches!(changed.as_slice(), [Err(BackendError::InvalidReceiptHandle(_))]));
@@ -125,10 +148,15 @@ async fn a_change_gives_the_next_handle() {
     });
     let setup = service(transport.clone(), |_| {});
     let suspended = ChangeEntry { suspend: true, ..change(4) };
-    let results = setup.service.change_invisible(vec![change(1), change(2), change(3), suspended]).await;
-    let texts: Vec<_> = results.into_iter().map(|result| result.map(|handle| handle.to_string())).collect();
+    let results =
+        setup.service.change_invisible(vec![change(1), change(2), change(3), suspended]).await;
+    let texts: Vec<_> =
+        results.into_iter().map(|result| result.map(|handle| handle.to_string())).collect();
     assert_eq!(texts[0], Ok("1 990500 30000 9 0 a 0 1 4711".into()));
-    assert!(matches!(&texts[1], Err(BackendError::InvalidReceiptHandle(_))), "zeros mean that it is gone");
+    assert!(
+        matches!(&texts[1], Err(BackendError::InvalidReceiptHandle(_))),
+        "zeros mean that it is gone"
+    );
     assert_eq!(texts[2], Err(BackendError::InvalidReceiptHandle("stale".into())));
     assert!(texts[3].is_ok());
     let asked = transport.asked(request::CHANGE_MESSAGE_INVISIBLETIME);
@@ -145,8 +173,9 @@ async fn a_change_gives_the_next_handle() {
 
 #[tokio::test]
 async fn in_front_of_apache_every_handle_of_a_lease_leads_to_the_newest() {
-    let transport =
-        two_brokers(|_, command| Ok(java(if command.code == request::ACK_MESSAGE { ok() } else { changed() })));
+    let transport = two_brokers(|_, command| {
+        Ok(java(if command.code == request::ACK_MESSAGE { ok() } else { changed() }))
+    });
     let setup = service(transport.clone(), |_| {});
     let newest = setup.service.change_invisible(vec![change(1)]).await.remove(0).expect("changed");
     assert_ne!(newest.pop_time, lease("a", 1).handle.pop_time);
@@ -177,7 +206,9 @@ async fn a_batch_of_changes_costs_as_few_requests_as_the_limit_allows() {
         match (offset % 10, result) {
             (7, Err(BackendError::InvalidReceiptHandle(_))) => {}
             (7, other) => panic!("{offset}: {other:?}"),
-            (_, result) => assert_eq!(result.as_ref().map(|handle| handle.offset), Ok(offset as i64)),
+            (_, result) => {
+                assert_eq!(result.as_ref().map(|handle| handle.offset), Ok(offset as i64))
+            }
         }
     }
     let (_, first) = transport.asked(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME).remove(0);
@@ -196,12 +227,25 @@ async fn changes_say_on_whose_behalf_they_are() {
             request::BATCH_CHANGE_MESSAGE_INVISIBLETIME => changed_batch(command),
             _ => Ok(changed()),
         });
-        let setup = service(transport.clone(), |config| config.enable_batch_change_invisible_time = batches);
-        let by =
-            |offset, caller| Change { handle: lease("a", offset).handle, invisible_ms: 30_000, suspend: false, caller };
-        let callers = [Caller::Renewal, Caller::Client, Caller::Disconnect, Caller::Undelivered, Caller::Extension];
+        let setup = service(transport.clone(), |config| {
+            config.enable_batch_change_invisible_time = batches
+        });
+        let by = |offset, caller| Change {
+            handle: lease("a", offset).handle,
+            invisible_ms: 30_000,
+            suspend: false,
+            caller,
+        };
+        let callers = [
+            Caller::Renewal,
+            Caller::Client,
+            Caller::Disconnect,
+            Caller::Undelivered,
+            Caller::Extension,
+        ];
         let changes = (1..).zip(callers).map(|(offset, caller)| by(offset, caller)).collect();
-        let results = Changer::change_invisible(&setup.service, &"G".into(), &"T".into(), changes).await;
+        let results =
+            Changer::change_invisible(&setup.service, &"G".into(), &"T".into(), changes).await;
         assert!(results.iter().all(Result::is_ok), "{results:?}");
         let mut said: Vec<(i64, Option<String>)> = transport
             .asked(request::CHANGE_MESSAGE_INVISIBLETIME)
@@ -216,7 +260,8 @@ async fn changes_say_on_whose_behalf_they_are() {
             said.extend(body.entries.into_iter().map(|entry| (entry.offset, entry.changed_by)));
         }
         said.sort();
-        let words = ["renewal", "client", "return", "return", "extension"].map(|word| Some(word.to_owned()));
+        let words = ["renewal", "client", "return", "return", "extension"]
+            .map(|word| Some(word.to_owned()));
         assert_eq!(said, (1..).zip(words).collect::<Vec<_>>());
     }
 }
@@ -224,7 +269,8 @@ async fn changes_say_on_whose_behalf_they_are() {
 #[tokio::test]
 async fn batches_are_split_by_broker_and_by_the_topic_the_messages_lie_in() {
     let transport = two_brokers(|_, command| changed_batch(command));
-    let setup = service(transport.clone(), |config| config.enable_batch_change_invisible_time = true);
+    let setup =
+        service(transport.clone(), |config| config.enable_batch_change_invisible_time = true);
     let mut entries: Vec<ChangeEntry> = (0..6).map(change).collect();
     for entry in &mut entries[2..4] {
         entry.lease.handle.broker_name = "b".into();
@@ -237,7 +283,9 @@ async fn batches_are_split_by_broker_and_by_the_topic_the_messages_lie_in() {
     let mut batches: Vec<(String, String)> = transport
         .asked(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
         .into_iter()
-        .map(|(address, command)| (address, command.ext.get("topic").unwrap_or_default().to_owned()))
+        .map(|(address, command)| {
+            (address, command.ext.get("topic").unwrap_or_default().to_owned())
+        })
         .collect();
     batches.sort();
     let expected = [("a:10911", "%RETRY%G+T"), ("a:10911", "T"), ("b:10911", "T")];
@@ -247,7 +295,9 @@ async fn batches_are_split_by_broker_and_by_the_topic_the_messages_lie_in() {
 #[tokio::test(start_paused = true)]
 async fn a_broker_without_batches_is_asked_one_by_one_and_tried_again_later() {
     let transport = two_brokers(|_, command| match command.code {
-        request::BATCH_CHANGE_MESSAGE_INVISIBLETIME => refuse(response::REQUEST_CODE_NOT_SUPPORTED, "no"),
+        request::BATCH_CHANGE_MESSAGE_INVISIBLETIME => {
+            refuse(response::REQUEST_CODE_NOT_SUPPORTED, "no")
+        }
         _ => Ok(changed()),
     });
     let setup = service(transport.clone(), |config| {
@@ -277,7 +327,9 @@ async fn a_batch_that_fails_as_a_whole() {
             _ => Ok(changed()),
         })
     };
-    let enable = |config: &mut waybill_sidecar::config::Config| config.enable_batch_change_invisible_time = true;
+    let enable = |config: &mut waybill_sidecar::config::Config| {
+        config.enable_batch_change_invisible_time = true
+    };
     let three = || (0..3).map(change).collect::<Vec<_>>();
 
     let too_large = refused_with(|| refuse(response::MESSAGE_ILLEGAL, "too many"));
@@ -286,15 +338,26 @@ async fn a_batch_that_fails_as_a_whole() {
 
     let busy = refused_with(|| refuse(response::SYSTEM_BUSY, "later"));
     let results = service(busy.clone(), enable).service.change_invisible(three()).await;
-    assert!(results.iter().all(|result| *result == Err(BackendError::Busy("later".into()))), "{results:?}");
-    assert_eq!(busy.count(request::CHANGE_MESSAGE_INVISIBLETIME), 0, "a busy broker is not asked three times more");
+    assert!(
+        results.iter().all(|result| *result == Err(BackendError::Busy("later".into()))),
+        "{results:?}"
+    );
+    assert_eq!(
+        busy.count(request::CHANGE_MESSAGE_INVISIBLETIME),
+        0,
+        "a busy broker is not asked three times more"
+    );
 
     let short = refused_with(|| {
         let entry = BatchChangeInvisibleResultEntry { pop_time: 990_500, ..Default::default() };
         Ok(ok().with_body(BatchChangeInvisibleResult { entries: vec![entry] }.to_json()))
     });
     let results = service(short, enable).service.change_invisible(three()).await;
-    assert_eq!(results.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false, false], "{results:?}");
+    assert_eq!(
+        results.iter().map(Result::is_ok).collect::<Vec<_>>(),
+        [true, false, false],
+        "{results:?}"
+    );
 }
 
 #[tokio::test]
@@ -303,7 +366,8 @@ async fn batch_acks_are_used_where_they_say_what_became_of_each() {
         request::BATCH_ACK_MESSAGE if command.ext.get("entryResults") == Some("true") => {
             let body = BatchAckBody::from_json(&command.body).expect("acks");
             let code = |offset: i64| if offset == 7 { response::NO_MESSAGE } else { 0 };
-            let entries = body.acks.iter().flat_map(|ack| ack.offsets().map(code).collect::<Vec<_>>());
+            let entries =
+                body.acks.iter().flat_map(|ack| ack.offsets().map(code).collect::<Vec<_>>());
             let codes = EntryCodes { entries: entries.map(|code| EntryCode { code }).collect() };
             Ok(ok().with_body(codes.to_json()))
         }

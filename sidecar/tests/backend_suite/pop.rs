@@ -10,7 +10,9 @@ use waybill_protocol::remoting::{
     codes::{request, response},
     decode,
 };
-use waybill_sidecar::backend::{BackendError, Filter, FilterKind, PopRequest, PopStatus, TransportError};
+use waybill_sidecar::backend::{
+    BackendError, Filter, FilterKind, PopRequest, PopStatus, TransportError,
+};
 
 use crate::scripted::{Scripted, ok, popped, refuse, route, service, stored, two_brokers};
 use crate::soon;
@@ -34,20 +36,28 @@ pub(crate) fn pop_request() -> PopRequest {
 
 /// A whole frame that Apache RocketMQ 5.5.0 sent.
 fn golden(name: &str) -> Command {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../protocol/tests/golden").join(name);
+    let path =
+        PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../protocol/tests/golden").join(name);
     let bytes = std::fs::read(&path).expect("golden bytes");
-    decode(&mut BytesMut::from(&bytes[..]), DEFAULT_MAX_FRAME).expect("a frame").expect("a whole frame")
+    decode(&mut BytesMut::from(&bytes[..]), DEFAULT_MAX_FRAME)
+        .expect("a frame")
+        .expect("a whole frame")
 }
 
 async fn pop_answered_by(answer: Command) -> Result<Vec<(String, String, i32)>, BackendError> {
     let transport = two_brokers(move |_, _| Ok(answer.clone()));
     let result = service(transport, |_| {}).service.pop(pop_request()).await?;
     assert_eq!(result.status == PopStatus::Found, !result.messages.is_empty());
-    assert!(result.messages.iter().all(|popped| popped.message.topic == "T"), "never the retry topic");
+    assert!(
+        result.messages.iter().all(|popped| popped.message.topic == "T"),
+        "never the retry topic"
+    );
     Ok(result
         .messages
         .into_iter()
-        .map(|popped| (popped.handle.to_string(), popped.message_id, popped.message.reconsume_times))
+        .map(|popped| {
+            (popped.handle.to_string(), popped.message_id, popped.message.reconsume_times)
+        })
         .collect())
 }
 
@@ -57,7 +67,8 @@ async fn apaches_answer_gives_nine_field_handles() {
     let handles: Vec<String> = found.iter().map(|(handle, ..)| handle.clone()).collect();
     let physical: Vec<i64> = {
         let answer = golden("json-pop-message.response.bin");
-        let messages = waybill_protocol::message::StoredMessage::decode_all(answer.body).expect("messages");
+        let messages =
+            waybill_protocol::message::StoredMessage::decode_all(answer.body).expect("messages");
         messages.iter().map(|message| message.physical_offset).collect()
     };
     let expected: Vec<String> = physical
@@ -70,8 +81,10 @@ async fn apaches_answer_gives_nine_field_handles() {
 
 #[tokio::test]
 async fn apaches_redelivery_brings_its_handle_with_it() {
-    let found = pop_answered_by(golden("json-pop-message-retry.response.bin")).await.expect("found");
-    let expected = ("0 1796017998737 60000 3 1 broker-a 0 0 3723", "01AABBCCDDEEFF00010000000000000004", 1);
+    let found =
+        pop_answered_by(golden("json-pop-message-retry.response.bin")).await.expect("found");
+    let expected =
+        ("0 1796017998737 60000 3 1 broker-a 0 0 3723", "01AABBCCDDEEFF00010000000000000004", 1);
     assert_eq!(found, [(expected.0.to_owned(), expected.1.to_owned(), expected.2)]);
 }
 
@@ -89,7 +102,10 @@ async fn handles_come_from_the_lists_queue_by_queue() {
         stored("%RETRY%G+T", 0, 3, "UNIQ_KEY\u{1}m3\u{2}"),
         stored("%RETRY%G_T", 0, 4, ""),
     ];
-    let lists = [("startOffsetInfo", "0 0 10;0 1 5;2 0 1;1 0 4"), ("msgOffsetInfo", "0 0 10,12;0 1 7;2 0 3;1 0 4")];
+    let lists = [
+        ("startOffsetInfo", "0 0 10;0 1 5;2 0 1;1 0 4"),
+        ("msgOffsetInfo", "0 0 10,12;0 1 7;2 0 3;1 0 4"),
+    ];
     let found = pop_answered_by(popped(&messages, &lists)).await.expect("found");
     let handles: Vec<&str> = found.iter().map(|(handle, ..)| handle.as_str()).collect();
     let expected = [
@@ -112,7 +128,9 @@ async fn handles_come_from_the_lists_queue_by_queue() {
 async fn a_moved_queue_counts_by_place_and_without_starts_by_the_first_message() {
     // The broker's own offsets differ from the queue's: the list says 100 and 101.
     let messages = [stored("T", 0, 2, ""), stored("T", 0, 1, "")];
-    let found = pop_answered_by(popped(&messages, &[("msgOffsetInfo", "0 0 100,101")])).await.expect("found");
+    let found = pop_answered_by(popped(&messages, &[("msgOffsetInfo", "0 0 100,101")]))
+        .await
+        .expect("found");
     let handles: Vec<&str> = found.iter().map(|(handle, ..)| handle.as_str()).collect();
     assert_eq!(handles, ["2 990000 60000 3 0 a 0 101 5002", "2 990000 60000 3 0 a 0 100 5001"]);
 }
@@ -132,7 +150,11 @@ async fn fifo_counts_come_from_the_answer() {
 
 #[tokio::test]
 async fn a_message_without_a_handle_is_not_delivered_and_the_others_are() {
-    let messages = [stored("T", 0, 5, ""), stored("T", 3, 5, ""), stored("T", 0, 6, "POP_CK\u{1}nonsense\u{2}")];
+    let messages = [
+        stored("T", 0, 5, ""),
+        stored("T", 3, 5, ""),
+        stored("T", 0, 6, "POP_CK\u{1}nonsense\u{2}"),
+    ];
     let lists = [("startOffsetInfo", "0 0 5"), ("msgOffsetInfo", "0 0 5,6")];
     let found = pop_answered_by(popped(&messages, &lists)).await.expect("found");
     assert_eq!(found.len(), 1);
@@ -140,7 +162,10 @@ async fn a_message_without_a_handle_is_not_delivered_and_the_others_are() {
 
 #[tokio::test]
 async fn nonsense_is_an_error_and_not_a_panic() {
-    let good = popped(&[stored("T", 0, 5, "")], &[("startOffsetInfo", "0 0 5"), ("msgOffsetInfo", "0 0 5")]);
+    let good = popped(
+        &[stored("T", 0, 5, "")],
+        &[("startOffsetInfo", "0 0 5"), ("msgOffsetInfo", "0 0 5")],
+    );
     let mut cut = good.clone();
     cut.body = cut.body.slice(..cut.body.len() - 1);
     let mut lists = good.clone();
@@ -219,7 +244,11 @@ async fn without_a_broker_they_take_turns_and_the_unreachable_is_passed_over() {
             setup.service.pop(request).await.expect("no error");
         }
     }
-    let at_a = transport.asked(request::POP_MESSAGE).iter().filter(|(address, _)| address == "a:10911").count();
+    let at_a = transport
+        .asked(request::POP_MESSAGE)
+        .iter()
+        .filter(|(address, _)| address == "a:10911")
+        .count();
     assert_eq!(at_a, 4, "half of eight");
 
     let transport = two_brokers(|address, _| match address {
@@ -232,7 +261,10 @@ async fn without_a_broker_they_take_turns_and_the_unreachable_is_passed_over() {
         assert!(setup.service.pop(request).await.is_ok());
     }
     let result = setup.service.pop(pop_request()).await;
-    assert!(matches!(result, Err(BackendError::Unavailable(_))), "the one that was asked for: {result:?}");
+    assert!(
+        matches!(result, Err(BackendError::Unavailable(_))),
+        "the one that was asked for: {result:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -247,7 +279,11 @@ async fn the_wait_for_an_answer_is_the_poll_and_a_margin() {
     });
     let setup = service(transport, |config| config.backend_request_timeout_ms = 2_000);
     let result = setup.service.pop(pop_request()).await;
-    assert_eq!(result.map(|result| result.status), Ok(PopStatus::NoNewMessage), "5 s and 2 s are not over");
+    assert_eq!(
+        result.map(|result| result.status),
+        Ok(PopStatus::NoNewMessage),
+        "5 s and 2 s are not over"
+    );
     let short = PopRequest { poll_ms: 4_000, ..pop_request() };
     assert_eq!(setup.service.pop(short).await.err(), Some(BackendError::Timeout));
 }
@@ -262,7 +298,8 @@ struct SlowBroker {
 
 impl SlowBroker {
     fn new() -> Self {
-        let (asked, go, returned) = (Arc::new(Notify::new()), Arc::new(Notify::new()), Arc::new(Semaphore::new(0)));
+        let (asked, go, returned) =
+            (Arc::new(Notify::new()), Arc::new(Notify::new()), Arc::new(Semaphore::new(0)));
         let (said, wait, back) = (Arc::clone(&asked), Arc::clone(&go), Arc::clone(&returned));
         let transport = Scripted::waiting(move |_, command| {
             let (said, wait, back) = (Arc::clone(&said), Arc::clone(&wait), Arc::clone(&back));
@@ -273,7 +310,10 @@ impl SlowBroker {
                         said.notify_one();
                         wait.notified().await;
                         let messages = [stored("T", 0, 5, ""), stored("T", 0, 6, "")];
-                        Ok(popped(&messages, &[("startOffsetInfo", "0 0 5"), ("msgOffsetInfo", "0 0 5,6")]))
+                        Ok(popped(
+                            &messages,
+                            &[("startOffsetInfo", "0 0 5"), ("msgOffsetInfo", "0 0 5,6")],
+                        ))
                     }
                     _ => {
                         back.add_permits(1);
@@ -294,7 +334,8 @@ impl SlowBroker {
         let said: Vec<_> = changes
             .iter()
             .map(|(_, change)| {
-                ["offset", "invisibleTime", "suspend"].map(|name| change.ext.get(name).unwrap_or_default().to_owned())
+                ["offset", "invisibleTime", "suspend"]
+                    .map(|name| change.ext.get(name).unwrap_or_default().to_owned())
             })
             .collect();
         assert_eq!(said, [["5", "0", "true"], ["6", "0", "true"]]);

@@ -39,7 +39,9 @@ async fn the_broker_of_the_handle_is_asked() {
     assert_eq!(result, Ok("ID".to_owned()));
     let [(address, command)] = asked.as_slice() else { panic!("{asked:?}") };
     assert_eq!(address, "b:10911");
-    for (name, value) in [("producerGroup", "T"), ("topic", "T"), ("recallHandle", "as it came"), ("bname", "b")] {
+    for (name, value) in
+        [("producerGroup", "T"), ("topic", "T"), ("recallHandle", "as it came"), ("bname", "b")]
+    {
         assert_eq!(command.ext.get(name), Some(value), "{name}");
     }
 }
@@ -66,7 +68,8 @@ async fn refusals_are_told_apart() {
 /// A broker that keeps messages for a shorter time than the sidecar allows.
 #[tokio::test]
 async fn what_is_too_far_for_the_broker_is_an_illegal_time_and_no_other_refusal_is() {
-    let remark = "timer message illegal, the delay time should not be bigger than the max delay 259200000ms";
+    let remark =
+        "timer message illegal, the delay time should not be bigger than the max delay 259200000ms";
     for (remark, too_far) in [(remark, true), ("message body size 5 over max 4", false)] {
         let transport = two_brokers(move |_, _| refuse(response::MESSAGE_ILLEGAL, remark));
         let result = service(transport, |_| {}).service.send(send_request(1)).await.map(drop);

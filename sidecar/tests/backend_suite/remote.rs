@@ -29,7 +29,11 @@ use crate::fake_broker::{BACKLOG, FakeBroker, Out, Reply, echo, places};
 const CODE: i32 = 7;
 
 fn options() -> RemoteOptions {
-    RemoteOptions { connect_timeout: Duration::from_secs(5), max_in_flight: 10_000, max_frame: 4 << 20 }
+    RemoteOptions {
+        connect_timeout: Duration::from_secs(5),
+        max_in_flight: 10_000,
+        max_frame: 4 << 20,
+    }
 }
 
 fn transport() -> RemoteTransport {
@@ -40,7 +44,11 @@ fn request(body: impl Into<Bytes>) -> Command {
     Command::request(CODE).with_body(body)
 }
 
-async fn ask(transport: &RemoteTransport, broker: &FakeBroker, body: &str) -> Result<String, TransportError> {
+async fn ask(
+    transport: &RemoteTransport,
+    broker: &FakeBroker,
+    body: &str,
+) -> Result<String, TransportError> {
     let answer = transport.call(&broker.address, request(body.to_owned()), LONG).await?;
     Ok(String::from_utf8(answer.body.to_vec()).expect("text"))
 }
@@ -84,13 +92,17 @@ async fn answers_find_their_requests_in_any_order() {
 /// How the headers of three requests were written, to a broker that says what it is written in.
 async fn headers_to_a_broker_in(language: Language) -> Vec<(i32, SerializeType)> {
     let broker = FakeBroker::start(move |command, reply: &Reply| {
-        let answer = Command { language, ..Command::response(response::SUCCESS, "").reply_to(&command) };
+        let answer =
+            Command { language, ..Command::response(response::SUCCESS, "").reply_to(&command) };
         reply.send(Out::Frame(answer)).expect("open");
     })
     .await;
     let transport = transport();
     for _ in 0..3 {
-        transport.call(&broker.address, Command::request(request::POP_MESSAGE), LONG).await.expect("an answer");
+        transport
+            .call(&broker.address, Command::request(request::POP_MESSAGE), LONG)
+            .await
+            .expect("an answer");
     }
     broker.seen().iter().map(|command| (command.code, command.serialize)).collect()
 }
@@ -100,7 +112,11 @@ async fn a_waybill_gets_binary_headers_once_it_is_known_to_be_one() {
     let pop = |serialize| (request::POP_MESSAGE, serialize);
     let (json, binary) = (pop(SerializeType::Json), pop(SerializeType::RocketMq));
     assert_eq!(headers_to_a_broker_in(Language::Rust).await, [json, binary, binary]);
-    assert_eq!(headers_to_a_broker_in(Language::Java).await, [json; 3], "Apache's would not know the cut code");
+    assert_eq!(
+        headers_to_a_broker_in(Language::Java).await,
+        [json; 3],
+        "Apache's would not know the cut code"
+    );
 }
 
 #[tokio::test]
@@ -166,7 +182,8 @@ async fn garbage_and_huge_frames_close_the_connection() {
     let negative = Bytes::from_static(&[0xff; 16]);
     for bytes in [huge.freeze(), wrong_length.freeze(), no_json.freeze(), negative] {
         let broker = FakeBroker::start(move |command, reply: &Reply| {
-            let out = if command.body == "garbage" { Out::Raw(bytes.clone()) } else { echo(&command) };
+            let out =
+                if command.body == "garbage" { Out::Raw(bytes.clone()) } else { echo(&command) };
             reply.send(out).expect("open");
         })
         .await;
@@ -185,8 +202,14 @@ async fn a_frame_may_come_in_pieces_and_two_in_one() {
         tokio::spawn(async move {
             let mut bytes = BytesMut::new();
             // An answer nobody waits for, directly before the one that is waited for.
-            encode(&Command::response(0, "").reply_to(&Command { opaque: 999_999, ..command.clone() }), &mut bytes);
-            encode(&Command::response(0, "").with_body(command.body.clone()).reply_to(&command), &mut bytes);
+            encode(
+                &Command::response(0, "").reply_to(&Command { opaque: 999_999, ..command.clone() }),
+                &mut bytes,
+            );
+            encode(
+                &Command::response(0, "").with_body(command.body.clone()).reply_to(&command),
+                &mut bytes,
+            );
             for piece in bytes.chunks(3) {
                 reply.send(Out::Raw(Bytes::copy_from_slice(piece))).expect("open");
                 tokio::task::yield_now().await;
@@ -258,11 +281,14 @@ async fn requests_in_flight_are_bounded_and_places_become_free() {
 
 #[tokio::test]
 async fn large_bodies_arrive_whole() {
-    let broker = FakeBroker::start(|command, reply: &Reply| reply.send(echo(&command)).expect("open")).await;
+    let broker =
+        FakeBroker::start(|command, reply: &Reply| reply.send(echo(&command)).expect("open")).await;
     let transport = transport();
-    let bodies: Vec<Bytes> =
-        (0..40_usize).map(|n| Bytes::from(vec![n as u8; if n % 3 == 0 { 1 << 20 } else { n * 1_000 }])).collect();
-    let calls = bodies.iter().map(|body| transport.call(&broker.address, request(body.clone()), LONG));
+    let bodies: Vec<Bytes> = (0..40_usize)
+        .map(|n| Bytes::from(vec![n as u8; if n % 3 == 0 { 1 << 20 } else { n * 1_000 }]))
+        .collect();
+    let calls =
+        bodies.iter().map(|body| transport.call(&broker.address, request(body.clone()), LONG));
     for (sent, answer) in bodies.iter().zip(join_all(calls).await) {
         assert!(answer.expect("answered").body == *sent);
     }
@@ -294,7 +320,9 @@ async fn an_unreachable_broker_is_found_again() {
         assert!(matches!(result, Err(TransportError::Unreachable(_))), "{result:?}");
     }
     let listener = place.listen(BACKLOG).expect("listen");
-    let broker = FakeBroker::start_on(listener, |command, reply: &Reply| reply.send(echo(&command)).expect("open"));
+    let broker = FakeBroker::start_on(listener, |command, reply: &Reply| {
+        reply.send(echo(&command)).expect("open")
+    });
     // The wait between two tries is at most a second.
     timeout(LONG, async {
         while ask(&transport, &broker, "x").await.is_err() {
@@ -353,7 +381,10 @@ impl Relay {
     }
 }
 
-async fn wait(transport: &RemoteTransport, broker: &FakeBroker) -> (Result<Command, TransportError>, Duration) {
+async fn wait(
+    transport: &RemoteTransport,
+    broker: &FakeBroker,
+) -> (Result<Command, TransportError>, Duration) {
     let began = Instant::now();
     let answer = transport.call(&broker.address, request("wait"), Duration::from_secs(60)).await;
     (answer, began.elapsed())
@@ -405,10 +436,14 @@ async fn a_broker_that_takes_connections_and_answers_nothing_gets_no_requests() 
     let (broker, transport) = (relay.start().await, transport());
     relay.all.store(true, Ordering::SeqCst);
     assert!(matches!(wait(&transport, &broker).await.0, Err(TransportError::Silent(_))));
-    let seen = |body: &str| broker.seen().iter().filter(|command| command.body == body.to_owned()).count();
+    let seen =
+        |body: &str| broker.seen().iter().filter(|command| command.body == body.to_owned()).count();
     for _ in 0..5 {
         let sent = ask(&transport, &broker, "new").await;
-        assert!(matches!(sent, Err(TransportError::Unreachable(_))), "another broker may be asked: {sent:?}");
+        assert!(
+            matches!(sent, Err(TransportError::Unreachable(_))),
+            "another broker may be asked: {sent:?}"
+        );
     }
     assert_eq!(seen("new"), 0);
     relay.all.store(false, Ordering::SeqCst);

@@ -22,7 +22,9 @@ use waybill_sidecar::{
 };
 
 use crate::{
-    scripted::{Answer, Scripted, cluster, lease, ok, refuse, route, route_of, service, two_brokers},
+    scripted::{
+        Answer, Scripted, cluster, lease, ok, refuse, route, route_of, service, two_brokers,
+    },
     service::send_request,
 };
 
@@ -45,7 +47,10 @@ async fn every_source_is_asked_and_the_answers_are_merged() {
     let asked = transport.asked(request::GET_ROUTEINFO_BY_TOPIC);
     assert_eq!(asked.len(), 3);
     for (_, command) in asked {
-        assert_eq!((command.ext.get("topic"), command.ext.get("acceptStandardJsonOnly")), (Some("T"), Some("true")));
+        assert_eq!(
+            (command.ext.get("topic"), command.ext.get("acceptStandardJsonOnly")),
+            (Some("T"), Some("true"))
+        );
     }
 }
 
@@ -59,7 +64,8 @@ fn the_same_broker_from_two_sources_is_one_broker() {
     let merged = TopicRoute::merge([first, second]);
     assert_eq!((merged.queues.len(), merged.brokers.len()), (1, 1));
     assert_eq!(merged.write_queues().len(), 4, "the first source is believed");
-    let addresses: Vec<&str> = merged.brokers[0].broker_addrs.values().map(String::as_str).collect();
+    let addresses: Vec<&str> =
+        merged.brokers[0].broker_addrs.values().map(String::as_str).collect();
     assert_eq!(addresses, ["broker:10911", "replica:1"], "the second may add");
 }
 
@@ -76,7 +82,8 @@ fn only_brokers_with_a_master_and_the_right_take_messages() {
         route_of("d", 2, 2),
         route_of("e", 1, 6),
     ]);
-    let queues: Vec<&str> = merged.write_queues().iter().map(|queue| queue.broker_name.as_str()).collect();
+    let queues: Vec<&str> =
+        merged.write_queues().iter().map(|queue| queue.broker_name.as_str()).collect();
     assert_eq!(queues, ["d", "d", "e"]);
     assert_eq!(merged.readable_brokers(), ["a", "c", "e"]);
 }
@@ -125,10 +132,20 @@ async fn a_broker_is_found_by_its_name() {
 
     for name in ["nobody", "no-one", "nobody"] {
         let result = setup.service.ack(vec![lease(name, 1)]).await;
-        assert!(matches!(result.as_slice(), [Err(BackendError::InvalidReceiptHandle(why))] if why.contains(name)));
+        assert!(
+            matches!(result.as_slice(), [Err(BackendError::InvalidReceiptHandle(why))] if why.contains(name))
+        );
     }
-    assert_eq!(transport.count(request::GET_BROKER_CLUSTER_INFO), 1, "however many names clients make up");
-    assert_eq!(transport.count(request::GET_ROUTEINFO_BY_TOPIC), 0, "which could create topics of these names");
+    assert_eq!(
+        transport.count(request::GET_BROKER_CLUSTER_INFO),
+        1,
+        "however many names clients make up"
+    );
+    assert_eq!(
+        transport.count(request::GET_ROUTEINFO_BY_TOPIC),
+        0,
+        "which could create topics of these names"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -137,12 +154,17 @@ async fn a_new_broker_is_known_a_second_later_and_one_that_was_taken_out_is_forg
     let now = Arc::clone(&names);
     let transport = Scripted::new(move |address, command| match command.code {
         request::GET_BROKER_CLUSTER_INFO => cluster(&now.lock()),
-        _ if address == "a:10911" && !now.lock().contains(&"a") => Err(TransportError::Unreachable("gone".into())),
+        _ if address == "a:10911" && !now.lock().contains(&"a") => {
+            Err(TransportError::Unreachable("gone".into()))
+        }
         _ => Ok(ok()),
     });
     let setup = service(transport, |_| {});
     let invalid = |results: Vec<Result<(), BackendError>>| {
-        assert!(matches!(results.as_slice(), [Err(BackendError::InvalidReceiptHandle(_))]), "{results:?}");
+        assert!(
+            matches!(results.as_slice(), [Err(BackendError::InvalidReceiptHandle(_))]),
+            "{results:?}"
+        );
     };
     invalid(setup.service.ack(vec![lease("b", 1)]).await);
     assert_eq!(setup.service.ack(vec![lease("a", 1)]).await, [Ok(())]);
@@ -150,7 +172,10 @@ async fn a_new_broker_is_known_a_second_later_and_one_that_was_taken_out_is_forg
     advance(Duration::from_secs(1)).await;
     assert_eq!(setup.service.ack(vec![lease("b", 1)]).await, [Ok(())]);
     let unreachable = setup.service.ack(vec![lease("a", 1)]).await;
-    assert!(matches!(unreachable.as_slice(), [Err(BackendError::Unavailable(_))]), "{unreachable:?}");
+    assert!(
+        matches!(unreachable.as_slice(), [Err(BackendError::Unavailable(_))]),
+        "{unreachable:?}"
+    );
     invalid(setup.service.ack(vec![lease("a", 1)]).await);
 }
 
@@ -180,7 +205,9 @@ async fn a_broker_that_moved_is_found_after_its_connection_failed() {
                     data.broker_addrs = [(0, "new:10911".to_owned())].into();
                 }
                 let broker_addr_table = [("a".to_owned(), data)].into();
-                Ok(ok().with_body(ClusterInfo { broker_addr_table, ..ClusterInfo::default() }.to_json()))
+                Ok(ok().with_body(
+                    ClusterInfo { broker_addr_table, ..ClusterInfo::default() }.to_json(),
+                ))
             }
             (_, "a:10911") if moved => Err(TransportError::Connection("reset".into())),
             (_, "a:10911" | "new:10911") => Ok(ok()),
@@ -244,8 +271,13 @@ async fn others_are_asked_as_soon_as_the_configuration_names_them() {
     let _looked_up = brokers().await;
     write("a-1:10911");
     tokio::time::sleep(Duration::from_secs(4)).await;
-    let asked =
-        || transport.asked(request::GET_BROKER_CLUSTER_INFO).iter().filter(|(to, _)| to == "gone:10911").count();
+    let asked = || {
+        transport
+            .asked(request::GET_BROKER_CLUSTER_INFO)
+            .iter()
+            .filter(|(to, _)| to == "gone:10911")
+            .count()
+    };
     let before = asked();
     assert!(before > 0, "it was watched while it was one");
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -272,10 +304,26 @@ async fn sends_pass_over_a_broker_that_cannot_be_reached_but_not_one_that_may_ha
     }
     let grouped = SendRequest { message_group: Some("g".into()), ..send_request(1) };
     let outcomes: Vec<bool> = [
-        setup.service.send(SendRequest { message_group: Some("g1".into()), ..grouped.clone() }).await.is_ok(),
-        setup.service.send(SendRequest { message_group: Some("g2".into()), ..grouped.clone() }).await.is_ok(),
-        setup.service.send(SendRequest { message_group: Some("g3".into()), ..grouped.clone() }).await.is_ok(),
-        setup.service.send(SendRequest { message_group: Some("g4".into()), ..grouped }).await.is_ok(),
+        setup
+            .service
+            .send(SendRequest { message_group: Some("g1".into()), ..grouped.clone() })
+            .await
+            .is_ok(),
+        setup
+            .service
+            .send(SendRequest { message_group: Some("g2".into()), ..grouped.clone() })
+            .await
+            .is_ok(),
+        setup
+            .service
+            .send(SendRequest { message_group: Some("g3".into()), ..grouped.clone() })
+            .await
+            .is_ok(),
+        setup
+            .service
+            .send(SendRequest { message_group: Some("g4".into()), ..grouped })
+            .await
+            .is_ok(),
     ]
     .into();
     assert!(outcomes.contains(&false), "the order of a message group is kept: {outcomes:?}");
@@ -286,7 +334,10 @@ async fn sends_pass_over_a_broker_that_cannot_be_reached_but_not_one_that_may_ha
     for _ in 0..8 {
         failures += usize::from(setup.service.send(send_request(1)).await.is_err());
     }
-    assert_eq!(failures, 4, "half of the queues are at the broken broker, and nothing is sent twice");
+    assert_eq!(
+        failures, 4,
+        "half of the queues are at the broken broker, and nothing is sent twice"
+    );
     assert_eq!(cut.count(request::SEND_MESSAGE_V2), 8);
 }
 

@@ -43,14 +43,22 @@ pub(crate) struct Scripted {
 
 impl Scripted {
     /// Answers by a function that need not wait.
-    pub(crate) fn new(handler: impl Fn(&str, &Command) -> Answer + Send + Sync + 'static) -> Arc<Self> {
-        Self::waiting(move |address, command| std::future::ready(handler(&address, &command)).boxed())
+    pub(crate) fn new(
+        handler: impl Fn(&str, &Command) -> Answer + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        Self::waiting(move |address, command| {
+            std::future::ready(handler(&address, &command)).boxed()
+        })
     }
 
     pub(crate) fn waiting(
         handler: impl Fn(String, Command) -> BoxFuture<'static, Answer> + Send + Sync + 'static,
     ) -> Arc<Self> {
-        Arc::new(Self { handler: Box::new(handler), seen: Mutex::default(), connection: AtomicU64::new(1) })
+        Arc::new(Self {
+            handler: Box::new(handler),
+            seen: Mutex::default(),
+            connection: AtomicU64::new(1),
+        })
     }
 
     /// All requests of a kind, in order.
@@ -76,7 +84,12 @@ impl Transport for Scripted {
         self.connection.load(Ordering::Relaxed)
     }
 
-    async fn oneway(&self, address: &str, request: Command, _timeout: Duration) -> Result<(), TransportError> {
+    async fn oneway(
+        &self,
+        address: &str,
+        request: Command,
+        _timeout: Duration,
+    ) -> Result<(), TransportError> {
         self.seen.lock().push((address.to_owned(), request));
         Ok(())
     }
@@ -93,7 +106,12 @@ pub(crate) fn service(transport: Arc<dyn Transport>, change: impl FnOnce(&mut Co
     change(&mut config);
     let clock = Arc::new(ManualClock::new(1_000_000));
     let shared: Arc<dyn Clock> = clock.clone();
-    let service = MessageService::new(transport, Arc::new(Live::fixed(config)), shared, BackendMetrics::default());
+    let service = MessageService::new(
+        transport,
+        Arc::new(Live::fixed(config)),
+        shared,
+        BackendMetrics::default(),
+    );
     Setup { service, clock }
 }
 
@@ -151,7 +169,8 @@ pub(crate) fn route_to(code: i32, address: std::net::SocketAddr) -> Answer {
     let body = match code {
         request::GET_BROKER_CLUSTER_INFO => {
             let mut info = ClusterInfo::default();
-            info.broker_addr_table.extend(part.broker_datas.into_iter().map(|data| ("a".into(), data)));
+            info.broker_addr_table
+                .extend(part.broker_datas.into_iter().map(|data| ("a".into(), data)));
             info.cluster_addr_table.entry("DefaultCluster".into()).or_default().push("a".into());
             info.to_json()
         }
@@ -164,17 +183,22 @@ pub(crate) fn route_to(code: i32, address: std::net::SocketAddr) -> Answer {
 pub(crate) fn cluster(brokers: &[&str]) -> Answer {
     let mut info = ClusterInfo::default();
     for broker in brokers {
-        info.broker_addr_table
-            .extend(route_of(broker, 1, 6).broker_datas.into_iter().map(|data| ((*broker).into(), data)));
+        info.broker_addr_table.extend(
+            route_of(broker, 1, 6).broker_datas.into_iter().map(|data| ((*broker).into(), data)),
+        );
         info.cluster_addr_table.entry("DefaultCluster".into()).or_default().push((*broker).into());
     }
     Ok(ok().with_body(info.to_json()))
 }
 
 /// Answers routes with brokers `a` and `b`, everything else by `rest`.
-pub(crate) fn two_brokers(rest: impl Fn(&str, &Command) -> Answer + Send + Sync + 'static) -> Arc<Scripted> {
+pub(crate) fn two_brokers(
+    rest: impl Fn(&str, &Command) -> Answer + Send + Sync + 'static,
+) -> Arc<Scripted> {
     Scripted::new(move |address, command| match command.code {
-        request::GET_ROUTEINFO_BY_TOPIC if command.ext.get("topic") == Some("T") => route(&["a", "b"], 4),
+        request::GET_ROUTEINFO_BY_TOPIC if command.ext.get("topic") == Some("T") => {
+            route(&["a", "b"], 4)
+        }
         request::GET_BROKER_CLUSTER_INFO => cluster(&["a", "b"]),
         request::GET_ROUTEINFO_BY_TOPIC => refuse(response::TOPIC_NOT_EXIST, "No topic route info"),
         _ => rest(address, command),
@@ -218,7 +242,9 @@ pub(crate) fn popped(messages: &[StoredMessage], lists: &[(&str, &str)]) -> Comm
         message.encode(&mut body).expect("encodes");
     }
     let mut answer = ok().with_body(body.freeze());
-    for (name, value) in [("popTime", "990000"), ("invisibleTime", "60000"), ("reviveQid", "3"), ("restNum", "0")] {
+    for (name, value) in
+        [("popTime", "990000"), ("invisibleTime", "60000"), ("reviveQid", "3"), ("restNum", "0")]
+    {
         answer.ext.set(name, value);
     }
     for (name, value) in lists {

@@ -86,17 +86,23 @@ struct Port {
 async fn port(tls: Tls, change: impl FnOnce(&mut Limits)) -> Port {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let address = listener.local_addr().expect("address");
-    let mut limits = Limits { connections: 100, handshakes: 10, handshake_timeout: LONG, proxy_protocol: true };
+    let mut limits =
+        Limits { connections: 100, handshakes: 10, handshake_timeout: LONG, proxy_protocol: true };
     change(&mut limits);
     let stop = CancellationToken::new();
     let cut = CancellationToken::new();
-    let connections = incoming(listener, tls, limits, ServeMetrics::default(), stop.clone(), cut.clone());
+    let connections =
+        incoming(listener, tls, limits, ServeMetrics::default(), stop.clone(), cut.clone());
     Port { address, connections, cut, stop: stop.drop_guard() }
 }
 
 impl Port {
     async fn next(&mut self) -> ClientIo {
-        timeout(LONG, self.connections.next()).await.expect("in time").expect("open").expect("a connection")
+        timeout(LONG, self.connections.next())
+            .await
+            .expect("in time")
+            .expect("open")
+            .expect("a connection")
     }
 }
 
@@ -154,7 +160,9 @@ async fn plaintext_and_tls_come_through_one_port_unchanged() {
 #[tokio::test]
 async fn what_is_not_http2_is_closed() {
     let mut port = port(self_signed(), |_| {}).await;
-    for bytes in [&b"GET / HTTP/1.1\r\nHost: here\r\n\r\n"[..], &[0x16, 3, 1, 0xff, 0xff, 1, 2, 3], &[0; 64]] {
+    for bytes in
+        [&b"GET / HTTP/1.1\r\nHost: here\r\n\r\n"[..], &[0x16, 3, 1, 0xff, 0xff, 1, 2, 3], &[0; 64]]
+    {
         let mut socket = TcpStream::connect(port.address).await.expect("connect");
         socket.write_all(bytes).await.expect("write");
         socket.shutdown().await.expect("shutdown");
@@ -177,7 +185,8 @@ async fn without_a_certificate_tls_is_refused_and_plaintext_is_not() {
 
 #[tokio::test]
 async fn the_silent_and_the_slow_are_closed() {
-    let port = port(self_signed(), |limits| limits.handshake_timeout = Duration::from_millis(50)).await;
+    let port =
+        port(self_signed(), |limits| limits.handshake_timeout = Duration::from_millis(50)).await;
     for bytes in [&b""[..], b"PRI", &[0x16, 3, 1]] {
         let mut socket = TcpStream::connect(port.address).await.expect("connect");
         socket.write_all(bytes).await.expect("write");
@@ -247,7 +256,9 @@ async fn open_connections_can_be_cut() {
 fn write_certificate(dir: &Path) -> Vec<u8> {
     let made = rcgen::generate_simple_self_signed(["test".to_owned()]).expect("a certificate");
     // The key first: a reader between the two sees a pair that does not fit, and keeps what it has.
-    for (name, text) in [("tls.key", made.signing_key.serialize_pem()), ("tls.crt", made.cert.pem())] {
+    for (name, text) in
+        [("tls.key", made.signing_key.serialize_pem()), ("tls.crt", made.cert.pem())]
+    {
         let next = dir.join("next");
         std::fs::write(&next, text).expect("write");
         std::fs::rename(&next, dir.join(name)).expect("rename");
@@ -263,7 +274,10 @@ async fn shown_certificate(address: SocketAddr) -> Vec<u8> {
 #[tokio::test]
 async fn a_changed_certificate_is_shown_to_new_connections_and_a_bad_one_is_not() {
     let dir = tempfile::tempdir().expect("directory");
-    let source = CertificateSource::Files { certificate: dir.path().join("tls.crt"), key: dir.path().join("tls.key") };
+    let source = CertificateSource::Files {
+        certificate: dir.path().join("tls.crt"),
+        key: dir.path().join("tls.key"),
+    };
     assert!(Tls::new(source.clone()).is_err(), "no files yet");
     let first = write_certificate(dir.path());
     let tls = Tls::new(source.clone()).expect("a certificate");

@@ -52,10 +52,14 @@ pub(crate) fn sent(messages: usize) -> Command {
 #[tokio::test]
 async fn one_message_is_sent_as_it_is() {
     let transport = two_brokers(|_, _| Ok(sent(1)));
-    let result = service(transport.clone(), |_| {}).service.send(send_request(1)).await.expect("stored");
+    let result =
+        service(transport.clone(), |_| {}).service.send(send_request(1)).await.expect("stored");
     assert_eq!((result.status, result.queue_id, result.queue_offset), (SendStatus::Ok, 2, 41));
     assert_eq!(result.offset_msg_ids, ["ID0"]);
-    assert_eq!((result.transaction_id.as_deref(), result.recall_handle.as_deref()), (Some("id-0"), Some("recall")));
+    assert_eq!(
+        (result.transaction_id.as_deref(), result.recall_handle.as_deref()),
+        (Some("id-0"), Some("recall"))
+    );
     let (_, command) = transport.asked(request::SEND_MESSAGE_V2).remove(0);
     assert_eq!(command.body, "body 0");
     for (name, value) in [
@@ -76,7 +80,8 @@ async fn one_message_is_sent_as_it_is() {
 #[tokio::test]
 async fn many_messages_are_one_batch_in_one_queue() {
     let transport = two_brokers(|_, _| Ok(sent(3)));
-    let result = service(transport.clone(), |_| {}).service.send(send_request(3)).await.expect("stored");
+    let result =
+        service(transport.clone(), |_| {}).service.send(send_request(3)).await.expect("stored");
     assert_eq!(result.offset_msg_ids, ["ID0", "ID1", "ID2"]);
     let (_, command) = transport.asked(request::SEND_BATCH_MESSAGE).remove(0);
     assert_eq!(command.ext.get("m"), Some("true"));
@@ -129,22 +134,31 @@ async fn stored_messages_have_a_status_and_refusals_an_error() {
         (response::SYSTEM_BUSY, BackendError::Busy("why".into())),
     ] {
         let transport = two_brokers(move |_, _| refuse(code, "why"));
-        assert_eq!(service(transport, |_| {}).service.send(send_request(1)).await.err(), Some(error));
+        assert_eq!(
+            service(transport, |_| {}).service.send(send_request(1)).await.err(),
+            Some(error)
+        );
     }
     let transport = two_brokers(|_, _| Ok(ok()));
     let unreadable = service(transport.clone(), |_| {}).service.send(send_request(1)).await;
-    assert!(matches!(unreadable, Err(BackendError::Other { .. })), "success without its fields: {unreadable:?}");
+    assert!(
+        matches!(unreadable, Err(BackendError::Other { .. })),
+        "success without its fields: {unreadable:?}"
+    );
     let nothing = service(transport, |_| {}).service.send(send_request(0)).await;
     assert!(matches!(nothing, Err(BackendError::Illegal(_))));
 }
 
 #[tokio::test]
 async fn settings_are_asked_once_and_remembered() {
-    let transport =
-        two_brokers(|_, command| match (command.code, command.ext.get("topic"), command.ext.get("group")) {
+    let transport = two_brokers(|_, command| {
+        match (command.code, command.ext.get("topic"), command.ext.get("group")) {
             (request::GET_TOPIC_CONFIG, Some("T"), _) => {
                 let attributes = [("message.type".to_owned(), "FIFO".to_owned())].into();
-                Ok(ok().with_body(TopicConfig { topic_name: "T".into(), attributes, ..Default::default() }.to_json()))
+                Ok(ok().with_body(
+                    TopicConfig { topic_name: "T".into(), attributes, ..Default::default() }
+                        .to_json(),
+                ))
             }
             (request::GET_SUBSCRIPTIONGROUP_CONFIG, _, Some("G")) => {
                 let config = SubscriptionGroupConfig {
@@ -154,21 +168,38 @@ async fn settings_are_asked_once_and_remembered() {
                 };
                 Ok(ok().with_body(config.to_json()))
             }
-            (request::GET_SUBSCRIPTIONGROUP_CONFIG, ..) => refuse(response::SUBSCRIPTION_GROUP_NOT_EXIST, "no"),
+            (request::GET_SUBSCRIPTIONGROUP_CONFIG, ..) => {
+                refuse(response::SUBSCRIPTION_GROUP_NOT_EXIST, "no")
+            }
             _ => refuse(response::TOPIC_NOT_EXIST, "no"),
-        });
+        }
+    });
     let setup = service(transport.clone(), |_| {});
     for _ in 0..3 {
         let topic = setup.service.topic_config("T").await.expect("settings");
         assert_eq!(topic.attributes.get("message.type").map(String::as_str), Some("FIFO"));
-        assert!(setup.service.group_config("G", Some("T")).await.expect("settings").consume_message_orderly);
+        assert!(
+            setup
+                .service
+                .group_config("G", Some("T"))
+                .await
+                .expect("settings")
+                .consume_message_orderly
+        );
     }
     assert_eq!(transport.count(request::GET_TOPIC_CONFIG), 1);
     assert_eq!(transport.count(request::GET_SUBSCRIPTIONGROUP_CONFIG), 1);
-    assert_eq!(setup.service.topic_config("U").await.err(), Some(BackendError::TopicNotFound("U".into())));
+    assert_eq!(
+        setup.service.topic_config("U").await.err(),
+        Some(BackendError::TopicNotFound("U".into()))
+    );
     let missing = setup.service.group_config("H", Some("T")).await.err();
     assert_eq!(missing, Some(BackendError::GroupNotFound("H".into())));
-    assert_eq!(transport.count(request::GET_SUBSCRIPTIONGROUP_CONFIG), 3, "one broker after the other");
+    assert_eq!(
+        transport.count(request::GET_SUBSCRIPTIONGROUP_CONFIG),
+        3,
+        "one broker after the other"
+    );
     // Without a topic the brokers of the cluster are asked.
     let setup = service(transport.clone(), |_| {});
     assert!(setup.service.group_config("G", None).await.is_ok());
@@ -187,13 +218,18 @@ async fn a_group_is_found_though_a_broker_is_down() {
         _ => refuse(response::SUBSCRIPTION_GROUP_NOT_EXIST, "no"),
     });
     let result = service(transport, |_| {}).service.group_config("G", Some("T")).await;
-    assert!(matches!(result, Err(BackendError::Unavailable(_))), "the other one may know it: {result:?}");
+    assert!(
+        matches!(result, Err(BackendError::Unavailable(_))),
+        "the other one may know it: {result:?}"
+    );
 }
 
 #[tokio::test]
 async fn every_broker_hears_who_is_alive_and_the_most_impatient_one_counts() {
     let transport = two_brokers(|address, command| match (address, command.code) {
-        ("a:10911", own::VOUCH_FOR_CLIENTS) => Ok(Command::response(response::REQUEST_CODE_NOT_SUPPORTED, "what?")),
+        ("a:10911", own::VOUCH_FOR_CLIENTS) => {
+            Ok(Command::response(response::REQUEST_CODE_NOT_SUPPORTED, "what?"))
+        }
         (_, own::VOUCH_FOR_CLIENTS) => Ok(ok().with_json(&VouchAnswer {
             elsewhere: vec!["moved".into()],
             client_gone_after: if address == "b:10911" { 6_000 } else { 30_000 },
@@ -203,8 +239,11 @@ async fn every_broker_hears_who_is_alive_and_the_most_impatient_one_counts() {
     let setup = service(transport.clone(), |_| {});
     setup.service.route("T").await.expect("a route");
     let voucher = Voucher::new(setup.service.clone());
-    let words =
-        Words { alive: vec!["here".into()], gone: vec!["moved".into(), "dead".into()], ..Words::default() };
+    let words = Words {
+        alive: vec!["here".into()],
+        gone: vec!["moved".into(), "dead".into()],
+        ..Words::default()
+    };
     let heard = voucher.vouch(words.clone()).await;
     assert_eq!(heard.elsewhere, ["moved".to_owned()].into());
     assert!(heard.silent.is_empty(), "who does not watch clients has said so");
@@ -213,11 +252,21 @@ async fn every_broker_hears_who_is_alive_and_the_most_impatient_one_counts() {
     assert_eq!(asked.len(), 4, "two lists to each of two brokers");
     let bodies: Vec<VouchBody> =
         asked.iter().map(|(_, asked)| VouchBody::from_json(&asked.body).expect("a body")).collect();
-    assert!(bodies.iter().all(|body| !body.sidecar_id.is_empty() && body.sidecar_id == bodies[0].sidecar_id));
-    assert!(bodies.iter().any(|body| body.alive == words.alive) && bodies.iter().any(|body| body.gone == words.gone));
+    assert!(
+        bodies
+            .iter()
+            .all(|body| !body.sidecar_id.is_empty() && body.sidecar_id == bodies[0].sidecar_id)
+    );
+    assert!(
+        bodies.iter().any(|body| body.alive == words.alive)
+            && bodies.iter().any(|body| body.gone == words.gone)
+    );
     voucher.vouch(words).await;
     let asked = transport.asked(own::VOUCH_FOR_CLIENTS);
-    assert!(asked.len() == 6 && asked[4..].iter().all(|(address, _)| address == "b:10911"), "a does not know of it");
+    assert!(
+        asked.len() == 6 && asked[4..].iter().all(|(address, _)| address == "b:10911"),
+        "a does not know of it"
+    );
 }
 
 /// Found by the simulation: while one broker was silent, another did not hear of clients for 3 s, and returned what they held.
@@ -225,13 +274,17 @@ async fn every_broker_hears_who_is_alive_and_the_most_impatient_one_counts() {
 async fn a_silent_source_of_routes_does_not_keep_known_brokers_from_hearing_who_is_alive() {
     let transport = Scripted::waiting(|_, command| match command.code {
         request::GET_BROKER_CLUSTER_INFO => std::future::pending().boxed(),
-        request::GET_ROUTEINFO_BY_TOPIC => std::future::ready(Ok(route(&["a"], 1).expect("a route"))).boxed(),
+        request::GET_ROUTEINFO_BY_TOPIC => {
+            std::future::ready(Ok(route(&["a"], 1).expect("a route"))).boxed()
+        }
         _ => std::future::ready(Ok(ok().with_json(&VouchAnswer::default()))).boxed(),
     });
     let setup = service(transport.clone(), |_| {});
     setup.service.route("T").await.expect("a route");
     let began = tokio::time::Instant::now();
-    Voucher::new(setup.service.clone()).vouch(Words { alive: vec!["here".into()], ..Words::default() }).await;
+    Voucher::new(setup.service.clone())
+        .vouch(Words { alive: vec!["here".into()], ..Words::default() })
+        .await;
     assert_eq!(transport.count(own::VOUCH_FOR_CLIENTS), 1);
     assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
 }

@@ -29,10 +29,15 @@ fn code_of(offset: i64) -> i32 {
 fn answer(command: &Command) -> Answer {
     match command.code {
         request::BATCH_ACK_MESSAGE => {
-            let entries = offsets(command).into_iter().map(|offset| EntryCode { code: code_of(offset) }).collect();
+            let entries = offsets(command)
+                .into_iter()
+                .map(|offset| EntryCode { code: code_of(offset) })
+                .collect();
             Ok(ok().with_body(EntryCodes { entries }.to_json()))
         }
-        request::ACK_MESSAGE if code_of(offsets(command)[0]) != response::SUCCESS => refuse(response::NO_MESSAGE, ""),
+        request::ACK_MESSAGE if code_of(offsets(command)[0]) != response::SUCCESS => {
+            refuse(response::NO_MESSAGE, "")
+        }
         _ => willing(command),
     }
 }
@@ -56,7 +61,9 @@ fn gated() -> (Arc<Scripted>, Arc<Semaphore>) {
 
 fn write(path: &Path, batches: bool) {
     let next = path.with_extension("next");
-    let text = format!("namesrvAddr: ns:9876\nbackendRequestTimeoutMillis: 600000\nenableBatchAck: {batches}\n");
+    let text = format!(
+        "namesrvAddr: ns:9876\nbackendRequestTimeoutMillis: 600000\nenableBatchAck: {batches}\n"
+    );
     std::fs::write(&next, text).and_then(|()| std::fs::rename(&next, path)).expect("write");
 }
 
@@ -84,8 +91,10 @@ async fn switches_take_effect_at_the_next_request_and_no_ack_is_lost_or_sent_twi
     let watching = tokio::spawn(Arc::clone(&live).watch(stop.clone()));
     let (transport, gate) = gated();
     let clock = Arc::new(ManualClock::new(1_000_000));
-    let service = MessageService::new(transport.clone(), Arc::clone(&live), clock, BackendMetrics::default());
-    let sent = || [request::ACK_MESSAGE, request::BATCH_ACK_MESSAGE].map(|code| transport.count(code));
+    let service =
+        MessageService::new(transport.clone(), Arc::clone(&live), clock, BackendMetrics::default());
+    let sent =
+        || [request::ACK_MESSAGE, request::BATCH_ACK_MESSAGE].map(|code| transport.count(code));
     let mut next = 0;
     for batches in [true, false, true, false] {
         // Some are at the broker and the others wait for their turn when the switch is flipped.
@@ -96,7 +105,10 @@ async fn switches_take_effect_at_the_next_request_and_no_ack_is_lost_or_sent_twi
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         callers.extend(acks(&service, next + HALF..next + 2 * HALF).await);
-        assert!(callers.iter().all(|(_, caller)| !caller.is_finished()), "the broker has not answered yet");
+        assert!(
+            callers.iter().all(|(_, caller)| !caller.is_finished()),
+            "the broker has not answered yet"
+        );
         gate.add_permits(1_000);
         for (offset, caller) in callers {
             let results = caller.await.expect("no panic");
@@ -110,10 +122,16 @@ async fn switches_take_effect_at_the_next_request_and_no_ack_is_lost_or_sent_twi
         let [singles, together] = sent();
         if batches {
             assert!(together > before[1], "what comes to its turn now goes together");
-            assert!(singles - before[0] < HALF as usize, "only what was alone: {before:?}, then {singles}");
+            assert!(
+                singles - before[0] < HALF as usize,
+                "only what was alone: {before:?}, then {singles}"
+            );
         } else {
             assert_eq!(together, before[1], "no batch any more, also not of those that waited");
-            assert!(singles - before[0] > HALF as usize, "all of those that came, and those that waited");
+            assert!(
+                singles - before[0] > HALF as usize,
+                "all of those that came, and those that waited"
+            );
         }
         next += 2 * HALF;
     }
@@ -123,7 +141,10 @@ async fn switches_take_effect_at_the_next_request_and_no_ack_is_lost_or_sent_twi
             *times.entry(offset).or_default() += 1;
         }
     }
-    assert!(times.len() == next as usize && times.values().all(|times| *times == 1), "each once: {times:?}");
+    assert!(
+        times.len() == next as usize && times.values().all(|times| *times == 1),
+        "each once: {times:?}"
+    );
     stop.cancel();
     watching.await.expect("no panic");
 }

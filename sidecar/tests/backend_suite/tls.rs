@@ -46,11 +46,16 @@ struct Broker {
 
 impl Broker {
     async fn start(dir: &Path) -> Self {
-        let source = CertificateSource::Files { certificate: dir.join("tls.crt"), key: dir.join("tls.key") };
+        let source =
+            CertificateSource::Files { certificate: dir.join("tls.crt"), key: dir.join("tls.key") };
         let acceptor = Acceptor::new(source, &[]).expect("a certificate");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
-        let broker = Self { address: format!("localhost:{port}"), tls: Arc::default(), plain: Arc::default() };
+        let broker = Self {
+            address: format!("localhost:{port}"),
+            tls: Arc::default(),
+            plain: Arc::default(),
+        };
         let (tls, plain) = (broker.tls.clone(), broker.plain.clone());
         tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
@@ -84,7 +89,9 @@ async fn serve(stream: Stream) {
     while read.read_buf(&mut buffer).await.is_ok_and(|bytes| bytes > 0) {
         while let Ok(Some(asked)) = remoting::decode(&mut buffer, 2 * LARGE) {
             let mut frame = BytesMut::new();
-            let answer = Command::response(response::SUCCESS, "").reply_to(&asked).with_body(asked.body.clone());
+            let answer = Command::response(response::SUCCESS, "")
+                .reply_to(&asked)
+                .with_body(asked.body.clone());
             remoting::encode(&answer, &mut frame);
             write.write_all(&frame).await.expect("open");
             write.flush().await.expect("open");
@@ -93,7 +100,11 @@ async fn serve(stream: Stream) {
 }
 
 fn transport(config: Config) -> RemoteTransport {
-    let options = RemoteOptions { connect_timeout: Duration::from_secs(10), max_in_flight: 100, max_frame: 2 * LARGE };
+    let options = RemoteOptions {
+        connect_timeout: Duration::from_secs(10),
+        max_in_flight: 100,
+        max_frame: 2 * LARGE,
+    };
     RemoteTransport::new(options).with_tls(tls_of(Arc::new(Live::fixed(config))))
 }
 
@@ -102,7 +113,11 @@ fn trusting(path: &Path) -> Config {
     Config { tls_enable: true, tls_client_trust_cert_path: path, ..Config::default() }
 }
 
-async fn ask(transport: &RemoteTransport, address: &str, bytes: usize) -> Result<(), TransportError> {
+async fn ask(
+    transport: &RemoteTransport,
+    address: &str,
+    bytes: usize,
+) -> Result<(), TransportError> {
     let body = vec![7; bytes];
     let answer = transport.call(address, Command::request(7).with_body(body.clone()), LONG).await?;
     assert!(answer.body == body, "{bytes} bytes came back as {}", answer.body.len());
@@ -116,7 +131,9 @@ async fn brokers_are_spoken_with_as_the_configuration_says() {
     let broker = Broker::start(dir.path()).await;
     assert_eq!(ask(&transport(Config::default()), &broker.address, 10).await, Ok(()));
     assert_eq!(broker.seen(), (0, 1));
-    for config in [Config { tls_enable: true, ..Config::default() }, trusting(&dir.path().join("tls.crt"))] {
+    for config in
+        [Config { tls_enable: true, ..Config::default() }, trusting(&dir.path().join("tls.crt"))]
+    {
         let transport = transport(config);
         for bytes in [0, 10, 40_000, LARGE] {
             assert_eq!(ask(&transport, &broker.address, bytes).await, Ok(()));
@@ -129,7 +146,8 @@ async fn brokers_are_spoken_with_as_the_configuration_says() {
 
 #[tokio::test]
 async fn a_broker_that_is_not_believed_is_unreachable_until_its_authority_comes() {
-    let (ours, theirs) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let (ours, theirs) =
+        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     write_certificate(ours.path());
     write_certificate(theirs.path());
     let broker = Broker::start(theirs.path()).await;
@@ -164,7 +182,8 @@ async fn a_change_of_the_switch_counts_for_new_connections() {
     let stop = tokio_util::sync::CancellationToken::new();
     let watching = tokio::spawn(Arc::clone(&live).watch(stop.clone()));
     let connect = || {
-        let options = RemoteOptions { connect_timeout: LONG, max_in_flight: 100, max_frame: 2 * LARGE };
+        let options =
+            RemoteOptions { connect_timeout: LONG, max_in_flight: 100, max_frame: 2 * LARGE };
         RemoteTransport::new(options).with_tls(tls_of(Arc::clone(&live)))
     };
     let transport = connect();

@@ -23,10 +23,14 @@ fn broker(place: TcpSocket, takes_batches: bool) -> FakeBroker {
     let address = listener.local_addr().expect("an address");
     FakeBroker::start_on(listener, move |command: Command, reply: &Reply| {
         let answer = match command.code {
-            request::BATCH_CHANGE_MESSAGE_INVISIBLETIME | request::BATCH_ACK_MESSAGE if !takes_batches => {
+            request::BATCH_CHANGE_MESSAGE_INVISIBLETIME | request::BATCH_ACK_MESSAGE
+                if !takes_batches =>
+            {
                 refuse(response::REQUEST_CODE_NOT_SUPPORTED, "no")
             }
-            request::GET_ROUTEINFO_BY_TOPIC | request::GET_BROKER_CLUSTER_INFO => route_to(command.code, address),
+            request::GET_ROUTEINFO_BY_TOPIC | request::GET_BROKER_CLUSTER_INFO => {
+                route_to(command.code, address)
+            }
             _ => willing(&command),
         };
         reply.send(Out::Frame(answer.expect("an answer").reply_to(&command))).expect("open");
@@ -50,7 +54,8 @@ async fn ask(service: &MessageService) -> bool {
 async fn a_broker_that_is_replaced_is_asked_for_batches_again() {
     let (address, [first, second]) = places();
     let old = broker(first, false);
-    let options = RemoteOptions { connect_timeout: LONG, max_in_flight: 10_000, max_frame: 4 << 20 };
+    let options =
+        RemoteOptions { connect_timeout: LONG, max_in_flight: 10_000, max_frame: 4 << 20 };
     let transport = Arc::new(RemoteTransport::new(options));
     let service = service(transport, |config| {
         both(config);

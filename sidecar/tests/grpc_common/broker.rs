@@ -11,14 +11,17 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use waybill_ops::clock::{Clock, ManualClock};
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
-use waybill_protocol::message::{StoredMessage, decode_batch, java_hash, offset_msg_id, properties};
+use waybill_protocol::message::{
+    StoredMessage, decode_batch, java_hash, offset_msg_id, properties,
+};
 use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::{
-    AckMessageRequestHeader, BrokerData, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
-    ClusterInfo, Command, ConsumerSendMsgBackRequestHeader, GetRouteInfoRequestHeader,
-    GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, PopMessageRequestHeader,
-    PopMessageResponseHeader, QueueData, SendMessageRequestHeader, SendMessageResponseHeader, SubscriptionGroupConfig,
-    TopicConfig, TopicRouteData, VouchAnswer, VouchBody,
+    AckMessageRequestHeader, BrokerData, ChangeInvisibleTimeRequestHeader,
+    ChangeInvisibleTimeResponseHeader, ClusterInfo, Command, ConsumerSendMsgBackRequestHeader,
+    GetRouteInfoRequestHeader, GetSubscriptionGroupConfigRequestHeader,
+    GetTopicConfigRequestHeader, PopMessageRequestHeader, PopMessageResponseHeader, QueueData,
+    SendMessageRequestHeader, SendMessageResponseHeader, SubscriptionGroupConfig, TopicConfig,
+    TopicRouteData, VouchAnswer, VouchBody,
     codes::{own, request, response},
     pop_info::{MsgOffsets, StartOffset, encode_msg_offsets, encode_start_offsets},
 };
@@ -77,7 +80,8 @@ impl FakeBrokers {
 
     /// A topic of that type on so many brokers.
     pub(crate) fn topic(&self, name: &str, kind: &str, brokers: usize) {
-        let mut config = TopicConfig { topic_name: name.into(), read_queue_nums: QUEUES, ..Default::default() };
+        let mut config =
+            TopicConfig { topic_name: name.into(), read_queue_nums: QUEUES, ..Default::default() };
         config.write_queue_nums = QUEUES;
         if !kind.is_empty() {
             config.attributes.insert("message.type".into(), kind.into());
@@ -120,13 +124,23 @@ impl FakeBrokers {
 
     /// Messages that a group has acknowledged.
     pub(crate) fn acked(&self, group: &str) -> usize {
-        self.state.lock().messages.values().flatten().filter(|kept| kept.acked.contains(group)).count()
+        self.state
+            .lock()
+            .messages
+            .values()
+            .flatten()
+            .filter(|kept| kept.acked.contains(group))
+            .count()
     }
 
     /// Messages of a topic.
     pub(crate) fn stored(&self, topic: &str) -> Vec<StoredMessage> {
         let state = self.state.lock();
-        state.messages.get(topic).map(|kept| kept.iter().map(|k| k.message.clone()).collect()).unwrap_or_default()
+        state
+            .messages
+            .get(topic)
+            .map(|kept| kept.iter().map(|k| k.message.clone()).collect())
+            .unwrap_or_default()
     }
 
     fn answer(&self, broker: usize, command: &Command) -> Option<Command> {
@@ -136,7 +150,9 @@ impl FakeBrokers {
             request::GET_BROKER_CLUSTER_INFO => cluster_info(),
             request::GET_TOPIC_CONFIG => state.topic_config(command),
             request::GET_SUBSCRIPTIONGROUP_CONFIG => state.group_config(command),
-            request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE => state.send(broker, command, self.clock.now_ms()),
+            request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE => {
+                state.send(broker, command, self.clock.now_ms())
+            }
             request::POP_MESSAGE => {
                 let answer = state.pop(broker, command, self.clock.now_ms());
                 if state.hold_polls && answer.code == response::POLLING_TIMEOUT {
@@ -146,8 +162,12 @@ impl FakeBrokers {
             }
             own::VOUCH_FOR_CLIENTS => state.vouch(command),
             request::ACK_MESSAGE => state.ack(broker, command, self.clock.now_ms()),
-            request::CHANGE_MESSAGE_INVISIBLETIME => state.change(broker, command, self.clock.now_ms()),
-            request::CONSUMER_SEND_MSG_BACK => state.send_back(broker, command, self.clock.now_ms()),
+            request::CHANGE_MESSAGE_INVISIBLETIME => {
+                state.change(broker, command, self.clock.now_ms())
+            }
+            request::CONSUMER_SEND_MSG_BACK => {
+                state.send_back(broker, command, self.clock.now_ms())
+            }
             _ => Command::response(response::REQUEST_CODE_NOT_SUPPORTED, "not in this fake"),
         };
         Some(answer)
@@ -156,7 +176,12 @@ impl FakeBrokers {
 
 #[async_trait]
 impl Transport for FakeBrokers {
-    async fn call(&self, address: &str, command: Command, _: Duration) -> Result<Command, TransportError> {
+    async fn call(
+        &self,
+        address: &str,
+        command: Command,
+        _: Duration,
+    ) -> Result<Command, TransportError> {
         let broker = BROKERS.iter().position(|name| address.starts_with(name)).unwrap_or(0);
         let fault = {
             let mut state = self.state.lock();
@@ -205,8 +230,10 @@ fn cluster_info() -> Command {
 impl State {
     fn vouch(&self, command: &Command) -> Command {
         let body: VouchBody = command.json().expect("a body");
-        let elsewhere = body.gone.into_iter().filter(|client| self.elsewhere.contains(client)).collect();
-        Command::response(response::SUCCESS, "").with_json(&VouchAnswer { elsewhere, client_gone_after: 30_000 })
+        let elsewhere =
+            body.gone.into_iter().filter(|client| self.elsewhere.contains(client)).collect();
+        Command::response(response::SUCCESS, "")
+            .with_json(&VouchAnswer { elsewhere, client_gone_after: 30_000 })
     }
 
     fn route(&self, command: &Command) -> Command {
@@ -214,12 +241,20 @@ impl State {
         // As every broker has a topic of its own name, and every cluster too.
         let brokers = match self.topics.get(&header.topic) {
             Some((_, brokers)) => *brokers,
-            None if BROKERS.contains(&header.topic.as_str()) || header.topic == "DefaultCluster" => BROKERS.len(),
+            None if BROKERS.contains(&header.topic.as_str())
+                || header.topic == "DefaultCluster" =>
+            {
+                BROKERS.len()
+            }
             None => return Command::response(response::TOPIC_NOT_EXIST, "no route"),
         };
         let mut route = TopicRouteData::default();
         for name in BROKERS.iter().take(brokers) {
-            let config = self.topics.get(&header.topic).map(|(config, _)| config.clone()).unwrap_or_default();
+            let config = self
+                .topics
+                .get(&header.topic)
+                .map(|(config, _)| config.clone())
+                .unwrap_or_default();
             route.queue_datas.push(QueueData {
                 broker_name: (*name).into(),
                 read_queue_nums: config.read_queue_nums,
@@ -228,7 +263,11 @@ impl State {
                 ..Default::default()
             });
             let broker_addrs = [(0, format!("{name}:10911"))].into();
-            route.broker_datas.push(BrokerData { broker_name: (*name).into(), broker_addrs, ..Default::default() });
+            route.broker_datas.push(BrokerData {
+                broker_name: (*name).into(),
+                broker_addrs,
+                ..Default::default()
+            });
         }
         ok().with_json(&route)
     }
@@ -242,7 +281,8 @@ impl State {
     }
 
     fn group_config(&self, command: &Command) -> Command {
-        let header: GetSubscriptionGroupConfigRequestHeader = command.header().expect("a group header");
+        let header: GetSubscriptionGroupConfigRequestHeader =
+            command.header().expect("a group header");
         match self.groups.get(&header.group) {
             Some(config) => ok().with_json(config),
             None => Command::response(response::SUBSCRIPTION_GROUP_NOT_EXIST, "no group"),
@@ -286,7 +326,10 @@ impl State {
     ) -> (i64, String) {
         let physical_offset = self.messages.values().map(Vec::len).sum::<usize>() as i64;
         let kept = self.messages.entry(header.topic.clone()).or_default();
-        let in_queue = kept.iter().filter(|k| k.broker == broker && k.message.queue_id == header.queue_id).count();
+        let in_queue = kept
+            .iter()
+            .filter(|k| k.broker == broker && k.message.queue_id == header.queue_id)
+            .count();
         let message = StoredMessage {
             topic: header.topic.clone(),
             queue_id: header.queue_id,
@@ -314,23 +357,32 @@ impl State {
         if !self.groups.contains_key(&header.consumer_group) {
             return Command::response(response::SUBSCRIPTION_GROUP_NOT_EXIST, "no group");
         }
-        if header.exp_type.as_deref() == Some("SQL92") && header.exp.as_deref().is_some_and(|exp| exp.contains(">>>")) {
+        if header.exp_type.as_deref() == Some("SQL92")
+            && header.exp.as_deref().is_some_and(|exp| exp.contains(">>>"))
+        {
             return Command::response(response::SUBSCRIPTION_PARSE_FAILED, "broken condition");
         }
         self.last_pop_time = now.max(self.last_pop_time + 1);
-        let lease = Lease { pop_time: self.last_pop_time, deadline: self.last_pop_time + header.invisible_time };
+        let lease = Lease {
+            pop_time: self.last_pop_time,
+            deadline: self.last_pop_time + header.invisible_time,
+        };
         let expression = header.exp.clone().unwrap_or_default();
         let hashes = expression.split("||").map(|tag| java_hash(tag.trim())).collect::<Vec<_>>();
         let wanted = |message: &StoredMessage| {
             let tag = properties::get(&message.properties, properties::TAGS).unwrap_or_default();
-            expression == "*" || header.exp_type.as_deref() != Some("TAG") || hashes.contains(&java_hash(tag))
+            expression == "*"
+                || header.exp_type.as_deref() != Some("TAG")
+                || hashes.contains(&java_hash(tag))
         };
         let mut body = BytesMut::new();
         let mut offsets: BTreeMap<i32, Vec<i64>> = BTreeMap::new();
         let mut count = 0;
         for kept in self.messages.get_mut(&header.topic).into_iter().flatten() {
-            let free = kept.leases.get(&header.consumer_group).is_none_or(|lease| lease.deadline <= now);
-            let open = kept.broker == broker && free && !kept.acked.contains(&header.consumer_group);
+            let free =
+                kept.leases.get(&header.consumer_group).is_none_or(|lease| lease.deadline <= now);
+            let open =
+                kept.broker == broker && free && !kept.acked.contains(&header.consumer_group);
             if !open || !wanted(&kept.message) || count == header.max_msg_nums {
                 continue;
             }
@@ -351,8 +403,11 @@ impl State {
             offset: offsets.iter().copied().min().unwrap_or_default(),
         };
         let starts = offsets.iter().map(start).collect::<Vec<_>>();
-        let messages =
-            offsets.into_iter().map(|(queue_id, offsets)| MsgOffsets { kind: TopicType::Normal, queue_id, offsets });
+        let messages = offsets.into_iter().map(|(queue_id, offsets)| MsgOffsets {
+            kind: TopicType::Normal,
+            queue_id,
+            offsets,
+        });
         ok().with_body(body.freeze()).with_header(&PopMessageResponseHeader {
             pop_time: lease.pop_time,
             invisible_time: header.invisible_time,
@@ -367,7 +422,9 @@ impl State {
     fn find(&mut self, broker: usize, topic: &str, handle: &ReceiptHandle) -> Option<&mut Kept> {
         self.messages.get_mut(topic)?.iter_mut().find(|kept| {
             let message = &kept.message;
-            kept.broker == broker && message.queue_id == handle.queue_id && message.queue_offset == handle.offset
+            kept.broker == broker
+                && message.queue_id == handle.queue_id
+                && message.queue_offset == handle.offset
         })
     }
 
@@ -376,7 +433,14 @@ impl State {
         self.finish(broker, &header.topic, &header.consumer_group, &header.extra_info, now)
     }
 
-    fn finish(&mut self, broker: usize, topic: &str, group: &str, handle: &str, now: i64) -> Command {
+    fn finish(
+        &mut self,
+        broker: usize,
+        topic: &str,
+        group: &str,
+        handle: &str,
+        now: i64,
+    ) -> Command {
         if !self.topics.contains_key(topic) {
             return Command::response(response::TOPIC_NOT_EXIST, "no topic");
         }
@@ -384,7 +448,10 @@ impl State {
         let Some(kept) = self.find(broker, topic, &handle) else {
             return Command::response(response::NO_MESSAGE, "no");
         };
-        let alive = kept.leases.get(group).is_some_and(|l| l.pop_time == handle.pop_time && l.deadline > now);
+        let alive = kept
+            .leases
+            .get(group)
+            .is_some_and(|l| l.pop_time == handle.pop_time && l.deadline > now);
         if !alive && !kept.acked.contains(group) {
             return Command::response(response::NO_MESSAGE, "no such delivery");
         }
@@ -403,7 +470,10 @@ impl State {
         let Some(kept) = self.find(broker, &header.topic, &handle) else {
             return Command::response(response::NO_MESSAGE, "no");
         };
-        let Some(lease) = kept.leases.get_mut(&group).filter(|l| l.pop_time == handle.pop_time && l.deadline > now)
+        let Some(lease) = kept
+            .leases
+            .get_mut(&group)
+            .filter(|l| l.pop_time == handle.pop_time && l.deadline > now)
         else {
             return Command::response(response::NO_MESSAGE, "no such delivery");
         };
@@ -420,25 +490,40 @@ impl State {
     }
 
     fn send_back(&mut self, broker: usize, command: &Command, now: i64) -> Command {
-        let header: ConsumerSendMsgBackRequestHeader = command.header().expect("a send-back header");
+        let header: ConsumerSendMsgBackRequestHeader =
+            command.header().expect("a send-back header");
         let topic = header.origin_topic.unwrap_or_default();
         let handle = header.extra_info.unwrap_or_default();
         let before = self.acked_by(&topic, &header.group);
         let answer = self.finish(broker, &topic, &header.group, &handle, now);
         if answer.code == response::SUCCESS && self.acked_by(&topic, &header.group) > before {
-            let original = self.messages.values().flatten().find(|k| k.message.physical_offset == header.offset);
+            let original = self
+                .messages
+                .values()
+                .flatten()
+                .find(|k| k.message.physical_offset == header.offset);
             let dead = original.map(|kept| kept.message.clone()).expect("the original");
             let name = dlq_topic(&header.group);
             let config = TopicConfig { topic_name: name.clone(), ..Default::default() };
             self.topics.entry(name.clone()).or_insert((config, 1));
-            let send = SendMessageRequestHeader { topic: name, queue_id: 0, sys_flag: dead.sys_flag, ..blank_send() };
+            let send = SendMessageRequestHeader {
+                topic: name,
+                queue_id: 0,
+                sys_flag: dead.sys_flag,
+                ..blank_send()
+            };
             self.keep(broker, &send, dead.body, dead.properties, now);
         }
         answer
     }
 
     fn acked_by(&self, topic: &str, group: &str) -> usize {
-        self.messages.get(topic).into_iter().flatten().filter(|kept| kept.acked.contains(group)).count()
+        self.messages
+            .get(topic)
+            .into_iter()
+            .flatten()
+            .filter(|kept| kept.acked.contains(group))
+            .count()
     }
 }
 

@@ -14,9 +14,9 @@ use tonic::transport::Channel;
 use tonic::{Request, Streaming};
 use waybill_ops::{clock::ManualClock, config::Live};
 use waybill_protocol::grpc::v2::{
-    self, Code, Message, ReceiveMessageRequest, ReceiveMessageResponse, Resource, Settings, Status, TelemetryCommand,
-    messaging_service_client::MessagingServiceClient, receive_message_response::Content, settings::PubSub,
-    telemetry_command::Command,
+    self, Code, Message, ReceiveMessageRequest, ReceiveMessageResponse, Resource, Settings, Status,
+    TelemetryCommand, messaging_service_client::MessagingServiceClient,
+    receive_message_response::Content, settings::PubSub, telemetry_command::Command,
 };
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_sidecar::access::Access;
@@ -62,7 +62,12 @@ impl World {
         let brokers = FakeBrokers::new(clock.clone());
         let config = Arc::new(Live::fixed(config));
         let stop = CancellationToken::new();
-        let messages = MessageService::new(brokers.clone(), config.clone(), clock.clone(), BackendMetrics::default());
+        let messages = MessageService::new(
+            brokers.clone(),
+            config.clone(),
+            clock.clone(),
+            BackendMetrics::default(),
+        );
         let receipts = Receipts::start(Policy::default(), Arc::new(messages.clone()), stop.clone());
         let voucher = Arc::new(Voucher::new(messages.clone()));
         let sessions = Sessions::new(receipts.clone(), voucher, config.clone(), clock.clone());
@@ -84,7 +89,9 @@ impl World {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = format!("http://{}", listener.local_addr().expect("an address"));
         let shutdown = stop.clone().cancelled_owned();
-        tokio::spawn(served.router.serve_with_incoming_shutdown(TcpListenerStream::new(listener), shutdown));
+        tokio::spawn(
+            served.router.serve_with_incoming_shutdown(TcpListenerStream::new(listener), shutdown),
+        );
         let world = Self {
             brokers,
             clock,
@@ -103,13 +110,16 @@ impl World {
 
     /// A connection of its own.
     pub(crate) async fn channel(&self) -> Channel {
-        let address = tonic::transport::Endpoint::from_shared(self.address.clone()).expect("an address");
+        let address =
+            tonic::transport::Endpoint::from_shared(self.address.clone()).expect("an address");
         address.connect().await.expect("a connection")
     }
 
     pub(crate) async fn connect(&self) -> Client {
         let client = MessagingServiceClient::new(self.channel().await);
-        client.max_decoding_message_size(256 * 1024 * 1024).max_encoding_message_size(256 * 1024 * 1024)
+        client
+            .max_decoding_message_size(256 * 1024 * 1024)
+            .max_encoding_message_size(256 * 1024 * 1024)
     }
 
     /// A client that has opened its telemetry stream.
@@ -170,12 +180,16 @@ impl Peer {
     }
 
     /// Opens the telemetry stream with these settings; the first answer.
-    pub(crate) async fn open(&mut self, settings: Settings) -> Result<TelemetryCommand, tonic::Status> {
+    pub(crate) async fn open(
+        &mut self,
+        settings: Settings,
+    ) -> Result<TelemetryCommand, tonic::Status> {
         let (commands, outgoing) = tokio::sync::mpsc::channel(4);
         let outgoing = tokio_stream::wrappers::ReceiverStream::new(outgoing);
         let mut answers = self.client.telemetry(self.request(outgoing)).await?.into_inner();
         commands.send(command(settings)).await.expect("an open stream");
-        let answer = tokio::time::timeout(PATIENCE, answers.message()).await.expect("an answer in time")?;
+        let answer =
+            tokio::time::timeout(PATIENCE, answers.message()).await.expect("an answer in time")?;
         self.telemetry = Some(Telemetry { commands, answers });
         Ok(answer.expect("an answer"))
     }
@@ -196,13 +210,18 @@ impl Peer {
         self.client.ack_message(request).await.expect("an answer").into_inner()
     }
 
-    pub(crate) async fn change(&mut self, handle: &str, ms: i64) -> v2::ChangeInvisibleDurationResponse {
+    pub(crate) async fn change(
+        &mut self,
+        handle: &str,
+        ms: i64,
+    ) -> v2::ChangeInvisibleDurationResponse {
         let request = self.request(change("t", "g", handle, ms));
         self.client.change_invisible_duration(request).await.expect("an answer").into_inner()
     }
 
     pub(crate) async fn heartbeat(&mut self) -> Code {
-        let request = self.request(v2::HeartbeatRequest { group: Some(resource("g")), client_type: 0 });
+        let request =
+            self.request(v2::HeartbeatRequest { group: Some(resource("g")), client_type: 0 });
         code(self.client.heartbeat(request).await.expect("an answer").into_inner().status)
     }
 }
@@ -217,7 +236,8 @@ pub(crate) struct Received {
 
 impl Received {
     pub(crate) async fn read(mut stream: Streaming<ReceiveMessageResponse>) -> Self {
-        let mut received = Self { status: Status::default(), messages: Vec::new(), order: Vec::new() };
+        let mut received =
+            Self { status: Status::default(), messages: Vec::new(), order: Vec::new() };
         while let Some(element) = stream.message().await.expect("an element") {
             let kind = match element.content.expect("a content") {
                 Content::Status(status) => {
@@ -262,9 +282,12 @@ pub(crate) fn request_of<Q>(id: &str, message: Q) -> Request<Q> {
 /// As the published clients do it.
 pub(crate) fn sign<Q>(request: &mut Request<Q>, access_key: &str, secret_key: &str) {
     let date_time = "20270115T080000Z";
-    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret_key.as_bytes());
+    let key =
+        ring::hmac::Key::new(ring::hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret_key.as_bytes());
     let signature = hex::encode_upper(ring::hmac::sign(&key, date_time.as_bytes()));
-    let header = format!("MQv2-HMAC-SHA1 Credential={access_key}, SignedHeaders=x-mq-date-time, Signature={signature}");
+    let header = format!(
+        "MQv2-HMAC-SHA1 Credential={access_key}, SignedHeaders=x-mq-date-time, Signature={signature}"
+    );
     request.metadata_mut().insert("authorization", header.parse().expect("a header value"));
     request.metadata_mut().insert("x-mq-date-time", date_time.parse().expect("a header value"));
 }
@@ -297,10 +320,15 @@ pub(crate) fn producer(topics: &[&str]) -> Settings {
 }
 
 pub(crate) fn consumer(group: &str, topic: &str, kind: v2::ClientType) -> Settings {
-    let expression = v2::FilterExpression { r#type: v2::FilterType::Tag.into(), expression: "*".into() };
-    let entry = v2::SubscriptionEntry { topic: Some(resource(topic)), expression: Some(expression) };
-    let subscription =
-        v2::Subscription { group: Some(resource(group)), subscriptions: vec![entry], ..Default::default() };
+    let expression =
+        v2::FilterExpression { r#type: v2::FilterType::Tag.into(), expression: "*".into() };
+    let entry =
+        v2::SubscriptionEntry { topic: Some(resource(topic)), expression: Some(expression) };
+    let subscription = v2::Subscription {
+        group: Some(resource(group)),
+        subscriptions: vec![entry],
+        ..Default::default()
+    };
     let pub_sub = Some(PubSub::Subscription(subscription));
     Settings { client_type: Some(kind.into()), pub_sub, ..common() }
 }
@@ -314,7 +342,11 @@ pub(crate) fn push() -> Settings {
 }
 
 fn common() -> Settings {
-    Settings { access_point: Some(endpoints()), request_timeout: Some(duration(3_000)), ..Default::default() }
+    Settings {
+        access_point: Some(endpoints()),
+        request_timeout: Some(duration(3_000)),
+        ..Default::default()
+    }
 }
 
 pub(crate) fn endpoints() -> v2::Endpoints {
@@ -368,7 +400,12 @@ pub(crate) fn ack(topic: &str, group: &str, handles: &[String]) -> v2::AckMessag
     v2::AckMessageRequest { group: Some(resource(group)), topic: Some(resource(topic)), entries }
 }
 
-pub(crate) fn change(topic: &str, group: &str, handle: &str, ms: i64) -> v2::ChangeInvisibleDurationRequest {
+pub(crate) fn change(
+    topic: &str,
+    group: &str,
+    handle: &str,
+    ms: i64,
+) -> v2::ChangeInvisibleDurationRequest {
     v2::ChangeInvisibleDurationRequest {
         group: Some(resource(group)),
         topic: Some(resource(topic)),

@@ -4,7 +4,8 @@
 
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_sidecar::receipts::{
-    AckOutcome, ChangeError, ChangeOutcome, ChannelKind, Holder, Mode, Policy, Received, Registered,
+    AckOutcome, ChangeError, ChangeOutcome, ChannelKind, Holder, Mode, Policy, Received,
+    Registered,
     core::{Ask, Batch, Begun, Core, Dropped, Find, Intent, Item, Purpose},
 };
 
@@ -71,7 +72,12 @@ impl World {
         self.hold_for(HOLDER, handle, mode)
     }
 
-    pub fn hold_for(&mut self, holder: Holder<'_>, handle: &ReceiptHandle, mode: Mode) -> Registered {
+    pub fn hold_for(
+        &mut self,
+        holder: Holder<'_>,
+        handle: &ReceiptHandle,
+        mode: Mode,
+    ) -> Registered {
         self.core.register(self.now, holder, ChannelKind::Grpc, &[received(handle.clone(), mode)])
     }
 
@@ -132,7 +138,8 @@ impl World {
                 assert_eq!((batches.len(), batch.items.len()), (1, 1), "{batches:?}");
                 return (batch.clone(), batch.items[0].clone());
             }
-            self.now = self.core.next_wake(self.now).expect("nothing will ever be sent").max(self.now + 1);
+            self.now =
+                self.core.next_wake(self.now).expect("nothing will ever be sent").max(self.now + 1);
         }
         panic!("woken ten times for nothing");
     }

@@ -86,10 +86,9 @@ impl Broker {
     /// The live lease that a handle is about, if any, and whether the handle is good for it.
     fn lease(&mut self, handle: &ReceiptHandle, now: i64) -> Option<(&mut Message, bool)> {
         let shape = self.shape;
-        let message = self
-            .messages
-            .iter_mut()
-            .find(|message| (message.handle.offset, message.handle.topic_type) == (handle.offset, handle.topic_type))?;
+        let message = self.messages.iter_mut().find(|message| {
+            (message.handle.offset, message.handle.topic_type) == (handle.offset, handle.topic_type)
+        })?;
         let live = matches!(message.state, State::Leased { deadline } if deadline > now);
         let good = handle.pop_time == message.handle.pop_time;
         // An older handle of the same delivery; at our broker there is none.
@@ -109,7 +108,9 @@ impl Broker {
             return Err(ChangeError::Gone);
         }
         match shape {
-            Shape::Stable => message.handle.invisible_time = now + skew - message.handle.pop_time + invisible_ms,
+            Shape::Stable => {
+                message.handle.invisible_time = now + skew - message.handle.pop_time + invisible_ms
+            }
             Shape::Moving => {
                 message.handle.pop_time = (now + skew).max(message.handle.pop_time + 1);
                 message.handle.invisible_time = invisible_ms;

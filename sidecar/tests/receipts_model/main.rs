@@ -44,9 +44,20 @@ fn random_sequences_keep_the_invariants() {
     assert!(seen.renewals > 100 && seen.returns > 100 && seen.lets_go > 10, "{seen:?}");
     assert!(seen.acks_done > 100 && seen.acks_waited > 10 && seen.changes_waited > 10, "{seen:?}");
     assert!(seen.shed_of_client > 100 && seen.shed_of_all > 100, "{seen:?}");
-    assert!(seen.flips.iter().all(|flips| *flips > 100) && seen.renewed_over_flip > 100, "{seen:?}");
-    assert!(seen.kept_returned > 100 && seen.kept_returned_over_flip > 100 && seen.remoting_renewed > 100, "{seen:?}");
+    assert!(
+        seen.flips.iter().all(|flips| *flips > 100) && seen.renewed_over_flip > 100,
+        "{seen:?}"
+    );
+    assert!(
+        seen.kept_returned > 100
+            && seen.kept_returned_over_flip > 100
+            && seen.remoting_renewed > 100,
+        "{seen:?}"
+    );
     assert!(seen.released > 100 && seen.received_in_release > 100, "{seen:?}");
     assert!(seen.left_to_lease > 100 && seen.returned_in_leave > 100, "{seen:?}");
-    assert!(seen.stale > 100 && seen.redeliveries > 100 && seen.refused > 0 && seen.answers_lost > 100, "{seen:?}");
+    assert!(
+        seen.stale > 100 && seen.redeliveries > 100 && seen.refused > 0 && seen.answers_lost > 100,
+        "{seen:?}"
+    );
 }

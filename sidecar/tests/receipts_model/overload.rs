@@ -53,7 +53,12 @@ impl World {
     pub fn before_register(&self, client: usize, coming: usize) -> Option<Before> {
         let policy = self.core.policy();
         let known = |live: &&usize| self.deliveries[**live].newest.is_some();
-        let of_client = self.live.iter().filter(known).filter(|live| self.deliveries[**live].client == client).count();
+        let of_client = self
+            .live
+            .iter()
+            .filter(known)
+            .filter(|live| self.deliveries[**live].client == client)
+            .count();
         let of_all = self.core.stats().held as usize;
         if of_client + coming <= policy.max_handles_per_client as usize
             && of_all + coming <= policy.max_handles as usize
@@ -64,7 +69,12 @@ impl World {
             let delivery = &self.deliveries[live];
             let busy = delivery.flight.is_some() || delivery.operations > 0;
             let may_be_shed = !busy && !delivery.returning;
-            Held { delivery: Some(live), client: delivery.client, deadline: delivery.deadline, may_be_shed }
+            Held {
+                delivery: Some(live),
+                client: delivery.client,
+                deadline: delivery.deadline,
+                may_be_shed,
+            }
         });
         let held: Vec<_> = held.collect();
         assert_eq!(held.len(), of_all, "the manager holds something that it was not given");
@@ -73,7 +83,9 @@ impl World {
 
     fn is_held(&self, delivery: usize) -> bool {
         let delivery = &self.deliveries[delivery];
-        self.core.newest(holder(delivery.client, delivery.place), Find::Handle(delivery.first())).is_some()
+        self.core
+            .newest(holder(delivery.client, delivery.place), Find::Handle(delivery.first()))
+            .is_some()
     }
 
     /// After messages were registered: the right ones were shed, and the right ones not taken.
@@ -92,10 +104,19 @@ impl World {
             let deadline = self.now + item.handle.invisible_time;
             let mut next = Vec::new();
             for mut way in ways {
-                way.held.retain(|held| !held.delivery.is_some_and(|old| self.is_replaced(old, place, item)));
-                for (mut way, room) in self.make_room(way, &[Scope::OfClient(client), Scope::OfAll], deadline) {
+                way.held.retain(|held| {
+                    !held.delivery.is_some_and(|old| self.is_replaced(old, place, item))
+                });
+                for (mut way, room) in
+                    self.make_room(way, &[Scope::OfClient(client), Scope::OfAll], deadline)
+                {
                     match room {
-                        true => way.held.push(Held { delivery: None, client, deadline, may_be_shed: true }),
+                        true => way.held.push(Held {
+                            delivery: None,
+                            client,
+                            deadline,
+                            may_be_shed: true,
+                        }),
                         false => way.refused.push(position),
                     }
                     next.push(way);
@@ -126,7 +147,8 @@ impl World {
     fn is_replaced(&self, old: usize, place: usize, item: &Received) -> bool {
         let old = &self.deliveries[old];
         old.place == place
-            && (old.first().offset, old.first().topic_type) == (item.handle.offset, item.handle.topic_type)
+            && (old.first().offset, old.first().topic_type)
+                == (item.handle.offset, item.handle.topic_type)
     }
 
     /// All that may have happened within these limits, and whether there is room then. Of several that end together any may go.
@@ -135,12 +157,20 @@ impl World {
         let mut ended = Vec::new();
         let mut open = vec![(way, 0)];
         while let Some((way, shed)) = open.pop() {
-            let latest =
-                way.held.iter().filter(|held| scope.has(held) && held.may_be_shed).map(|held| held.deadline).max();
+            let latest = way
+                .held
+                .iter()
+                .filter(|held| scope.has(held) && held.may_be_shed)
+                .map(|held| held.deadline)
+                .max();
             if way.held.iter().filter(|held| scope.has(held)).count() < self.most(scope) {
                 ended.extend(self.make_room(way, more, deadline));
-            } else if let Some(latest) = latest.filter(|latest| *latest > deadline && shed < SHED_AT_ONCE) {
-                open.extend(self.without_one(&way, scope, latest).into_iter().map(|way| (way, shed + 1)));
+            } else if let Some(latest) =
+                latest.filter(|latest| *latest > deadline && shed < SHED_AT_ONCE)
+            {
+                open.extend(
+                    self.without_one(&way, scope, latest).into_iter().map(|way| (way, shed + 1)),
+                );
             } else if shed > 0 {
                 ended.extend(self.make_room(way, more, deadline));
             } else {
@@ -156,7 +186,10 @@ impl World {
         let mut ways = Vec::new();
         for (index, held) in way.held.iter().enumerate() {
             let ends_last = scope.has(held) && held.may_be_shed && held.deadline == latest;
-            let Some(gone) = held.delivery.filter(|delivery| ends_last && !self.is_held(*delivery)) else { continue };
+            let Some(gone) = held.delivery.filter(|delivery| ends_last && !self.is_held(*delivery))
+            else {
+                continue;
+            };
             if !of_clients.contains(&held.client) {
                 of_clients.push(held.client);
                 let mut way = way.clone();

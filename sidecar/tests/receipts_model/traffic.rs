@@ -43,7 +43,8 @@ impl World {
             let before = self.requests.iter().filter(of_broker).count();
             assert!(before < self.core.policy().max_requests_per_broker, "too many requests");
             assert!(!batch.items.is_empty() && batch.items.len() <= self.core.policy().max_batch);
-            let deliveries: Vec<usize> = batch.items.iter().map(|item| self.check_item(&batch, item)).collect();
+            let deliveries: Vec<usize> =
+                batch.items.iter().map(|item| self.check_item(&batch, item)).collect();
             let answers = vec![None; batch.items.len()];
             self.requests.push(Request { batch, deliveries, answers });
         }
@@ -59,7 +60,11 @@ impl World {
             delivery.place == place && delivery.newest.as_ref() == Some(&item.handle)
         };
         // Only ever the newest handle of something that is to be held.
-        let found = *self.live.iter().find(is).expect("nothing that was acked, returned, replaced, or renamed is sent");
+        let found = *self
+            .live
+            .iter()
+            .find(is)
+            .expect("nothing that was acked, returned, replaced, or renamed is sent");
         let (now, draining) = (self.now, self.draining);
         let delivery = &mut self.deliveries[found];
         assert!(delivery.flight.is_none(), "two requests about one handle");
@@ -71,7 +76,11 @@ impl World {
         assert_eq!(item.suspend, delivery.returning && delivery.undelivered);
         let worked = now - delivery.held_since >= self.core.policy().renew_max_time_ms;
         if ending.is_none() {
-            assert_ne!(draining, Some(DrainPolicy::LeaveToLease), "what is left to its lease is not renewed");
+            assert_ne!(
+                draining,
+                Some(DrainPolicy::LeaveToLease),
+                "what is left to its lease is not renewed"
+            );
             assert_eq!(delivery.mode, Mode::Renew, "kept handles are never renewed");
             assert!(!delivery.gave_up && delivery.failures <= MOST_RETRIES, "retried too often");
             assert!(worked || now >= delivery.deadline - MOST_AHEAD - 100, "renewed too early");
@@ -86,7 +95,9 @@ impl World {
                 assert!((least..=step).contains(&asked(item)), "{item:?}, {left} left");
             }
             Purpose::LetGo => assert!(worked),
-            Purpose::Nack => assert_eq!(delivery.nack.map(|at| Ask::For((at - now).max(0))), Some(item.ask)),
+            Purpose::Nack => {
+                assert_eq!(delivery.nack.map(|at| Ask::For((at - now).max(0))), Some(item.ask))
+            }
             Purpose::Return => assert_eq!(item.ask, Ask::For(1_000)),
         }
         delivery.flight = Some(item.purpose);
@@ -124,7 +135,9 @@ impl World {
             self.serve(index, item);
         }
         let request = self.requests.swap_remove(index);
-        for ((item, delivery), answer) in request.batch.items.iter().zip(request.deliveries).zip(request.answers) {
+        for ((item, delivery), answer) in
+            request.batch.items.iter().zip(request.deliveries).zip(request.answers)
+        {
             let answer = answer.unwrap_or(Err(ChangeError::Other));
             self.settle(delivery, item, request.batch.sent_at, answer);
         }
@@ -141,11 +154,14 @@ impl World {
         let item_of = &batch.items[item];
         let done = match fate {
             Fate::Failed(_) => None,
-            _ => Some(self.brokers[delivery.place].change(&item_of.handle, self.now, asked(item_of))),
+            _ => {
+                Some(self.brokers[delivery.place].change(&item_of.handle, self.now, asked(item_of)))
+            }
         };
         if let (Some(Err(_)), true) = (&done, delivery.newest.is_some()) {
             // Only if the lease was over, or somebody's ack was first.
-            let excused = delivery.is_over(self.now) || delivery.answer_lost || delivery.operations > 0;
+            let excused =
+                delivery.is_over(self.now) || delivery.answer_lost || delivery.operations > 0;
             assert!(excused, "a live lease was asked for with a dead handle");
         }
         answers[item] = Some(match (fate, done) {
@@ -159,11 +175,23 @@ impl World {
         });
     }
 
-    fn settle(&mut self, index: usize, item: &Item, sent_at: i64, result: Result<ReceiptHandle, ChangeError>) {
+    fn settle(
+        &mut self,
+        index: usize,
+        item: &Item,
+        sent_at: i64,
+        result: Result<ReceiptHandle, ChangeError>,
+    ) {
         let delivery = &mut self.deliveries[index];
         let current = delivery.newest.is_some() && delivery.flight.is_some();
         let awaited = current && delivery.operations > 0;
-        let newest = self.core.settle(self.now, item.flight, item.purpose, (sent_at, asked(item)), result.clone());
+        let newest = self.core.settle(
+            self.now,
+            item.flight,
+            item.purpose,
+            (sent_at, asked(item)),
+            result.clone(),
+        );
         let expected = result.as_ref().ok().or(delivery.newest.as_ref()).filter(|_| awaited);
         assert_eq!(newest.as_ref(), expected);
         self.settled.push_back((item.flight, item.purpose));
@@ -180,7 +208,8 @@ impl World {
                     match item.purpose {
                         Purpose::Renew => {
                             self.seen.renewals += 1;
-                            self.seen.renewed_over_flip += u64::from(delivery.popped_in_renewal && !self.renew);
+                            self.seen.renewed_over_flip +=
+                                u64::from(delivery.popped_in_renewal && !self.renew);
                             self.seen.remoting_renewed += u64::from(!delivery.popped_in_renewal);
                             delivery.renewals += 1;
                         }
@@ -214,14 +243,17 @@ impl World {
                 }
                 Err(ChangeError::Gone) => delivery.forget("request: gone"),
                 // The client left, came back, or gave it back, meanwhile.
-                Err(_) if Some(item.purpose).filter(|purpose| is_ending(*purpose)) != delivery.ending() => {}
+                Err(_)
+                    if Some(item.purpose).filter(|purpose| is_ending(*purpose))
+                        != delivery.ending() => {}
                 Err(ChangeError::Refused) if delivery.ending().is_some() => {
                     delivery.forget("return refused");
                     delivery.answer_lost = true;
                 }
                 Err(error) if delivery.ending().is_none() => {
                     delivery.failures += 1;
-                    delivery.gave_up |= error == ChangeError::Refused || delivery.failures > MOST_RETRIES;
+                    delivery.gave_up |=
+                        error == ChangeError::Refused || delivery.failures > MOST_RETRIES;
                 }
                 Err(_) => {}
             }
@@ -232,7 +264,9 @@ impl World {
     /// Whoever waits for something about this delivery tries again.
     fn wake(&mut self, delivery: usize, newest: Option<ReceiptHandle>) {
         for operation in &mut self.operations {
-            let Some(begun) = operation.begun.as_mut().filter(|_| operation.delivery == Some(delivery)) else {
+            let Some(begun) =
+                operation.begun.as_mut().filter(|_| operation.delivery == Some(delivery))
+            else {
                 continue;
             };
             if !begun.wait {
@@ -273,11 +307,19 @@ impl World {
         match &begun {
             Some(begun) => {
                 let newest = delivery.newest.as_ref();
-                assert_eq!(Some(&begun.handle), newest, "not the newest handle, or {}", delivery.forgotten);
+                assert_eq!(
+                    Some(&begun.handle),
+                    newest,
+                    "not the newest handle, or {}",
+                    delivery.forgotten
+                );
                 let moving = PLACES[place].3 == Shape::Moving;
                 let must = delivery.flight.is_some() && (intent == Intent::Change || moving);
                 assert!(!must || begun.wait, "did not wait for a request whose answer matters");
-                assert!(!begun.wait || delivery.flight.is_some() || delivery.operations > 0, "waits for nothing");
+                assert!(
+                    !begun.wait || delivery.flight.is_some() || delivery.operations > 0,
+                    "waits for nothing"
+                );
                 delivery.operations += 1;
                 match intent {
                     _ if !begun.wait => {}
@@ -285,11 +327,22 @@ impl World {
                     Intent::Change => self.seen.changes_waited += 1,
                 }
             }
-            None => assert!(delivery.newest.is_none() || delivery.is_over(self.now), "lost a live delivery"),
+            None => assert!(
+                delivery.newest.is_none() || delivery.is_over(self.now),
+                "lost a live delivery"
+            ),
         }
         let handle = begun.as_ref().map_or(handle, |begun| begun.handle.clone());
         let delivery = begun.is_some().then_some(any);
-        self.operations.push(Operation { place, delivery, begun, intent, handle, change, sent_at: self.now });
+        self.operations.push(Operation {
+            place,
+            delivery,
+            begun,
+            intent,
+            handle,
+            change,
+            sent_at: self.now,
+        });
     }
 
     pub fn end_operation(&mut self) {
@@ -365,7 +418,11 @@ impl World {
         let (invisible_ms, let_go) = operation.change;
         let done = match fate {
             Fate::Failed(_) => None,
-            _ => Some(self.brokers[operation.place].change(&operation.handle, self.now, invisible_ms)),
+            _ => Some(self.brokers[operation.place].change(
+                &operation.handle,
+                self.now,
+                invisible_ms,
+            )),
         };
         let Some(begun) = &operation.begun else {
             return self.note_unknown(operation, matches!(done, Some(Ok(_))));
@@ -414,7 +471,9 @@ impl World {
         if done {
             for &live in &self.live {
                 let delivery = &mut self.deliveries[live];
-                if delivery.place == operation.place && delivery.first().offset == operation.handle.offset {
+                if delivery.place == operation.place
+                    && delivery.first().offset == operation.handle.offset
+                {
                     delivery.answer_lost = true;
                 }
             }
@@ -423,7 +482,9 @@ impl World {
 
     /// Old results arrive again, and say whatever they like.
     pub fn repeat_old_result(&mut self) {
-        let Some(&(flight, purpose)) = self.settled.get(self.dice.below(self.settled.len())) else { return };
+        let Some(&(flight, purpose)) = self.settled.get(self.dice.below(self.settled.len())) else {
+            return;
+        };
         let flight: Flight = flight;
         let garbage = match self.live.first() {
             Some(&live) if self.dice.percent(50) => Ok(self.deliveries[live].first().clone()),

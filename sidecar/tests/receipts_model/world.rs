@@ -157,14 +157,17 @@ impl World {
     pub fn new(seed: u64) -> Self {
         let mut dice = Dice::new(seed);
         let policy = policy(&mut dice);
-        let broker = |(_, _, name, shape, skew): &(_, _, &str, Shape, i64)| Broker::new(name, *shape, *skew, MESSAGES);
+        let broker = |(_, _, name, shape, skew): &(_, _, &str, Shape, i64)| {
+            Broker::new(name, *shape, *skew, MESSAGES)
+        };
         Self {
             now: 1_000,
             core: Core::new(policy),
             calm: seed.is_multiple_of(4),
             renew: true,
             draining: None,
-            drains: [None, Some(DrainPolicy::Release), Some(DrainPolicy::LeaveToLease)][(seed % 3) as usize],
+            drains: [None, Some(DrainPolicy::Release), Some(DrainPolicy::LeaveToLease)]
+                [(seed % 3) as usize],
             brokers: PLACES.iter().map(broker).collect(),
             deliveries: Vec::new(),
             live: Vec::new(),
@@ -258,7 +261,11 @@ impl World {
         let kind = if self.dice.percent(25) { ChannelKind::Remoting } else { ChannelKind::Grpc };
         let (mode, lease) = promise(kind, &self.promises());
         let renewed = kind == ChannelKind::Remoting || self.renew;
-        assert_eq!(mode, if renewed { Mode::Renew } else { Mode::Keep }, "the switch is for gRPC only");
+        assert_eq!(
+            mode,
+            if renewed { Mode::Renew } else { Mode::Keep },
+            "the switch is for gRPC only"
+        );
         let mut received: Vec<Received> = Vec::new();
         let mut messages = Vec::new();
         for _ in 0..1 + self.dice.below(4) {
@@ -278,7 +285,10 @@ impl World {
         let shed = self.core.counters().dropped(Dropped::Shed);
         let outcome = self.core.register(self.now, holder(client, place), kind, &received);
         assert_eq!(outcome.client_gone, gone);
-        assert!(before.is_some() || self.core.counters().dropped(Dropped::Shed) == shed, "shed although there is room");
+        assert!(
+            before.is_some() || self.core.counters().dropped(Dropped::Shed) == shed,
+            "shed although there is room"
+        );
         self.check_overload(before, (client, place), &received, &outcome);
         if self.draining == Some(DrainPolicy::Release) {
             self.seen.received_in_release += received.len() as u64;
@@ -311,7 +321,8 @@ impl World {
             // At our broker a redelivery has the place of the old one, unless that was acked and this is another
             // message.
             if let Some(old) = self.last[place][message].replace(self.deliveries.len()) {
-                let of = |delivery: &Delivery| (delivery.first().offset, delivery.first().topic_type);
+                let of =
+                    |delivery: &Delivery| (delivery.first().offset, delivery.first().topic_type);
                 if of(&self.deliveries[old]) == of(&delivery) {
                     self.deliveries[old].forget("replaced");
                 }
@@ -335,12 +346,23 @@ impl World {
         let Some(old) = self.last[place][message] else { return };
         let old = &self.deliveries[old];
         self.seen.redeliveries += 1;
-        assert!(old.is_doubtful(self.now), "redelivered although held until {} and it is {}", old.deadline, self.now);
+        assert!(
+            old.is_doubtful(self.now),
+            "redelivered although held until {} and it is {}",
+            old.deadline,
+            self.now
+        );
         if old.newest.is_none() || old.answer_lost || old.flight.is_some() {
             return;
         }
-        let renewed = old.mode == Mode::Renew && !old.let_go && old.ending().is_none() && self.draining.is_none();
-        assert!(!(self.calm && renewed), "a client that is there lost a message that was to be renewed");
+        let renewed = old.mode == Mode::Renew
+            && !old.let_go
+            && old.ending().is_none()
+            && self.draining.is_none();
+        assert!(
+            !(self.calm && renewed),
+            "a client that is there lost a message that was to be renewed"
+        );
     }
 
     fn client_leaves_or_returns(&mut self) {
@@ -400,7 +422,11 @@ impl World {
         if self.now >= self.gone_until[client] {
             self.gone[client] = [false; 2];
         }
-        self.core.client_gone(self.now, CLIENTS[client], group.map(|group| ["group-0", "group-1"][group]));
+        self.core.client_gone(
+            self.now,
+            CLIENTS[client],
+            group.map(|group| ["group-0", "group-1"][group]),
+        );
         self.gone_until[client] = self.now + 60_000;
         for left in 0..2 {
             if group.is_none_or(|group| group == left) {
@@ -427,7 +453,12 @@ impl World {
         let handle = delivery.known[self.dice.below(known)].clone();
         delivery.undelivered = true;
         delivery.go_back();
-        self.core.give_back(self.now, holder(delivery.client, delivery.place), ChannelKind::Grpc, vec![handle]);
+        self.core.give_back(
+            self.now,
+            holder(delivery.client, delivery.place),
+            ChannelKind::Grpc,
+            vec![handle],
+        );
     }
 
     /// The manager's opinion of one delivery is the oracle's.
@@ -436,9 +467,13 @@ impl World {
         for handle in delivery.known.iter().chain(&delivery.newest) {
             let newest = self.core.newest(holder, Find::Handle(handle));
             match &delivery.newest {
-                Some(expected) if !delivery.is_over(self.now) => assert_eq!(newest.as_ref(), Some(expected)),
+                Some(expected) if !delivery.is_over(self.now) => {
+                    assert_eq!(newest.as_ref(), Some(expected))
+                }
                 Some(expected) => assert!(newest.is_none() || newest.as_ref() == Some(expected)),
-                None => assert_eq!(newest, None, "held although it must not be: {}", delivery.forgotten),
+                None => {
+                    assert_eq!(newest, None, "held although it must not be: {}", delivery.forgotten)
+                }
             }
         }
     }
@@ -459,14 +494,19 @@ impl World {
             // What is due but has no free request is looked at later.
             if stats.due == 0 && delivery.must_be_forgotten(now) {
                 let find = Find::Handle(delivery.first());
-                assert_eq!(self.core.newest(holder(delivery.client, delivery.place), find), None, "held for ever");
+                assert_eq!(
+                    self.core.newest(holder(delivery.client, delivery.place), find),
+                    None,
+                    "held for ever"
+                );
             }
         }
         let held = self.live.iter().filter(|live| deliveries[**live].newest.is_some());
         assert!(stats.held <= held.clone().count() as u64, "{stats:?}");
         let must = held.filter(|live| !deliveries[**live].is_over(now)).count() as u64;
         assert!(stats.held >= must, "{stats:?} {must}");
-        let in_flight = self.requests.iter().map(|request| request.deliveries.len()).sum::<usize>() as u64;
+        let in_flight =
+            self.requests.iter().map(|request| request.deliveries.len()).sum::<usize>() as u64;
         assert!(stats.in_flight <= in_flight, "{stats:?}");
     }
 
@@ -480,13 +520,21 @@ impl World {
         self.run_quietly(self.now + 6_000);
         self.now += 6_000;
         let stats = self.core.stats();
-        assert_eq!((stats.held, stats.in_flight, stats.due, stats.returning), (stats.let_go, 0, 0, 0), "{stats:?}");
+        assert_eq!(
+            (stats.held, stats.in_flight, stats.due, stats.returning),
+            (stats.let_go, 0, 0, 0),
+            "{stats:?}"
+        );
         for &live in &self.live {
             let delivery = &self.deliveries[live];
             let lease = self.brokers[delivery.place].deadline(delivery.first(), self.now);
             // A change that took long ends later than the manager can be sure of.
             let known = delivery.let_go || delivery.answer_lost || delivery.is_over(self.now);
-            assert!(lease.is_none() || known, "hidden until {lease:?}, held by nobody: {}", delivery.forgotten);
+            assert!(
+                lease.is_none() || known,
+                "hidden until {lease:?}, held by nobody: {}",
+                delivery.forgotten
+            );
         }
         self.run_quietly(i64::MAX);
         self.now += 24 * 3_600_000;

@@ -69,8 +69,10 @@ impl Audit {
     /// Whether nothing has failed since it got it.
     pub fn lets_go(&mut self, client: &str, got: &Got) -> bool {
         let key = (got.place.clone(), got.group.clone());
-        let Some(held) =
-            self.held.get(&key).filter(|held| held.client == client && held.pop_time == got.handle.pop_time)
+        let Some(held) = self
+            .held
+            .get(&key)
+            .filter(|held| held.client == client && held.pop_time == got.handle.pop_time)
         else {
             return false;
         };
@@ -91,9 +93,17 @@ impl Audit {
     }
 
     /// A broker gave a message to somebody.
-    pub(super) fn given_to_another(&mut self, place: &Place, group: &str, pop_time: i64, client: Option<&str>) {
+    pub(super) fn given_to_another(
+        &mut self,
+        place: &Place,
+        group: &str,
+        pop_time: i64,
+        client: Option<&str>,
+    ) {
         let key = (place.clone(), group.to_owned());
-        let Some(held) = self.held.get(&key).filter(|held| held.pop_time < pop_time) else { return };
+        let Some(held) = self.held.get(&key).filter(|held| held.pop_time < pop_time) else {
+            return;
+        };
         if self.excused(held.since, &parties(held, &place.broker)) {
             return;
         }
@@ -106,7 +116,8 @@ impl Audit {
     /// A client was told OK to its ack of what it held all the time, and nothing has failed: so it is done.
     pub fn acked_in_calm(&mut self, client: &str, sidecar: &str, got: &Got) {
         self.note("acked_in_calm");
-        if self.story(&got.place, &got.group).popped_for(got.handle.pop_time) == Some(CONSUME_TIMEOUT_MS)
+        if self.story(&got.place, &got.group).popped_for(got.handle.pop_time)
+            == Some(CONSUME_TIMEOUT_MS)
             && self.switch_of(sidecar) == Some(true)
         {
             self.note("kept_over_flip");
@@ -127,14 +138,18 @@ impl Audit {
         let most = self.attempts;
         if !self.story(&got.place, &got.group).may_be_over(most) {
             let place = &got.place;
-            self.violation(format!("{client} was told OK to its ack of {place}, which no broker has said"));
+            self.violation(format!(
+                "{client} was told OK to its ack of {place}, which no broker has said"
+            ));
         }
     }
 
     /// A client was told that its handle is invalid although nothing has failed.
     pub fn refused_in_calm(&mut self, client: &str, got: &Got, code: i32) {
         let place = &got.place;
-        self.violation(format!("{client} was told {code} to its ack of {place}, and nothing has failed"));
+        self.violation(format!(
+            "{client} was told {code} to its ack of {place}, and nothing has failed"
+        ));
     }
 
     /// A client was told OK to a change that it asked for after that step.
@@ -142,7 +157,9 @@ impl Audit {
         let pop_time = got.handle.pop_time;
         if !self.story(&got.place, &got.group).changed_since(asked_after, pop_time) {
             let place = &got.place;
-            self.violation(format!("{client} was told OK to a change of {place}, which no broker has said"));
+            self.violation(format!(
+                "{client} was told OK to a change of {place}, which no broker has said"
+            ));
         }
     }
 }

@@ -50,7 +50,9 @@ impl Story {
     #[must_use]
     pub fn is_done(&self) -> bool {
         let newest = self.last.as_ref().map_or(i64::MIN, |last| last.pop_time);
-        self.acked || self.forwarded.is_some() || self.ack_asked.iter().any(|pop_time| *pop_time >= newest)
+        self.acked
+            || self.forwarded.is_some()
+            || self.ack_asked.iter().any(|pop_time| *pop_time >= newest)
     }
 
     /// What was not answered until now never will be.
@@ -78,7 +80,8 @@ impl Story {
                 return wrong;
             }
             let earliest = last.earliest_end();
-            let silent_until = last.holder.as_deref().map_or(i64::MAX, |holder| excuse(holder, last.alive));
+            let silent_until =
+                last.holder.as_deref().map_or(i64::MAX, |holder| excuse(holder, last.alive));
             if new.pop_time < earliest.min(silent_until) {
                 wrong.push(format!(
                     "given to {:?} at {} although {:?} holds it until {earliest} at least (delivery {})",
@@ -94,7 +97,10 @@ impl Story {
             wrong.push(format!("given to {:?} again after its ack was answered OK", new.holder));
         }
         if self.forwarded == Some(true) {
-            wrong.push(format!("given to {:?} again after it was forwarded to the dead letters", new.holder));
+            wrong.push(format!(
+                "given to {:?} again after it was forwarded to the dead letters",
+                new.holder
+            ));
         }
         let deadline = new.pop_time + new.invisible;
         self.last = Some(Delivery {
@@ -113,19 +119,34 @@ impl Story {
     pub fn change_asked(&mut self, step: u64, pop_time: i64, earliest: i64, suspend: bool) {
         if let Some(last) = self.last.as_mut().filter(|last| last.pop_time == pop_time) {
             last.uncounted |= suspend;
-            last.promises.push(Promise { asked: step, answered: None, sure: false, deadline: earliest });
+            last.promises.push(Promise {
+                asked: step,
+                answered: None,
+                sure: false,
+                deadline: earliest,
+            });
         }
     }
 
     /// The broker answers a change that reached it at the true time `at`: with a deadline, or that nothing was changed. An answer that says
     /// neither is none.
-    pub fn change_answered(&mut self, (asked, step, at): (u64, u64, i64), pop_time: i64, deadline: Option<i64>) {
-        let Some(last) = self.last.as_mut().filter(|last| last.pop_time == pop_time) else { return };
+    pub fn change_answered(
+        &mut self,
+        (asked, step, at): (u64, u64, i64),
+        pop_time: i64,
+        deadline: Option<i64>,
+    ) {
+        let Some(last) = self.last.as_mut().filter(|last| last.pop_time == pop_time) else {
+            return;
+        };
         match deadline {
             None => last.promises.retain(|promise| promise.asked != asked || promise.sure),
             Some(deadline) => {
-                if let Some(promise) = last.promises.iter_mut().find(|promise| promise.asked == asked) {
-                    (promise.answered, promise.sure, promise.deadline) = (Some(step), true, deadline);
+                if let Some(promise) =
+                    last.promises.iter_mut().find(|promise| promise.asked == asked)
+                {
+                    (promise.answered, promise.sure, promise.deadline) =
+                        (Some(step), true, deadline);
                     last.alive = at;
                 }
             }
@@ -150,7 +171,10 @@ impl Story {
         let newer_acked = self.ack_asked.iter().any(|asked| *asked >= last.pop_time);
         let may_be_dead = self.forwarded.is_some() || last.attempt >= most_attempts;
         (pop_time < last.pop_time && !newer_acked && !may_be_dead).then(|| {
-            format!("OK for the past delivery {pop_time} although {:?} holds delivery {}", last.holder, last.pop_time)
+            format!(
+                "OK for the past delivery {pop_time} although {:?} holds delivery {}",
+                last.holder, last.pop_time
+            )
         })
     }
 
@@ -168,7 +192,8 @@ impl Story {
     #[must_use]
     pub fn changed_since(&self, asked_after: u64, pop_time: i64) -> bool {
         self.last.as_ref().is_none_or(|last| {
-            last.pop_time != pop_time || last.promises.iter().any(|promise| promise.asked > asked_after && promise.sure)
+            last.pop_time != pop_time
+                || last.promises.iter().any(|promise| promise.asked > asked_after && promise.sure)
         })
     }
 

@@ -62,7 +62,13 @@ impl BrokerFacts {
     }
 
     /// A sidecar says that a client is gone. If no other one vouches for it, what it holds may be returned with the next sweep.
-    fn said_gone(&mut self, sidecar: &str, client: &str, (clock, now): (i64, i64), gone_after: i64) {
+    fn said_gone(
+        &mut self,
+        sidecar: &str,
+        client: &str,
+        (clock, now): (i64, i64),
+        gone_after: i64,
+    ) {
         let vouchers = self.vouchers.entry(client.to_owned()).or_default();
         vouchers.remove(sidecar);
         if !vouchers.values().any(|vouched| vouched + gone_after > clock) {
@@ -171,7 +177,11 @@ impl Audit {
     /// How often what has happened, in a line that a program can read.
     #[must_use]
     pub fn counts(&self) -> String {
-        self.counted.iter().map(|(what, times)| format!("{what}={times}")).collect::<Vec<_>>().join(" ")
+        self.counted
+            .iter()
+            .map(|(what, times)| format!("{what}={times}"))
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     fn next_step(&mut self) -> u64 {
@@ -219,9 +229,9 @@ impl Audit {
 
     /// Whether anything on the way between these did not work since then.
     fn excused(&self, since: i64, parties: &[&str]) -> bool {
-        self.troubles
-            .iter()
-            .any(|trouble| trouble.until >= since && trouble.hit.iter().all(|hit| parties.contains(&hit.as_str())))
+        self.troubles.iter().any(|trouble| {
+            trouble.until >= since && trouble.hit.iter().all(|hit| parties.contains(&hit.as_str()))
+        })
     }
 
     /// A message was found in a dead-letter topic.
@@ -233,7 +243,10 @@ impl Audit {
     /// The dead letters are known now.
     pub fn conclude(&mut self) {
         for (place, group, wrong) in std::mem::take(&mut self.suspicions) {
-            let dead = self.bodies.get(&place).is_some_and(|body| self.dead.contains(&(group, body.clone())));
+            let dead = self
+                .bodies
+                .get(&place)
+                .is_some_and(|body| self.dead.contains(&(group, body.clone())));
             if !dead {
                 self.violations.push(wrong);
             }
@@ -243,16 +256,21 @@ impl Audit {
     /// Messages that were sent and are not known to be done, with what is known of them.
     #[must_use]
     pub fn undone(&self, groups: &[&str]) -> Vec<String> {
-        let places: BTreeMap<&str, &Place> = self.bodies.iter().map(|(place, body)| (body.as_str(), place)).collect();
+        let places: BTreeMap<&str, &Place> =
+            self.bodies.iter().map(|(place, body)| (body.as_str(), place)).collect();
         let mut undone = Vec::new();
         for body in &self.sent {
             for group in groups {
                 let done = self.dead.contains(&((*group).to_owned(), body.clone()))
                     || places.get(body.as_str()).is_some_and(|place| {
-                        self.stories.get(&((*place).clone(), (*group).to_owned())).is_some_and(Story::is_done)
+                        self.stories
+                            .get(&((*place).clone(), (*group).to_owned()))
+                            .is_some_and(Story::is_done)
                     });
                 if !done {
-                    let place = places.get(body.as_str()).map_or("never seen".to_owned(), ToString::to_string);
+                    let place = places
+                        .get(body.as_str())
+                        .map_or("never seen".to_owned(), ToString::to_string);
                     undone.push(format!("{body} ({place}) for {group}"));
                 }
             }

@@ -31,7 +31,10 @@ impl Audit {
     pub fn switch_is(&mut self, sidecar: &str, renew: bool) {
         let now = self.now;
         let positions = self.upkeep.positions.entry(sidecar.to_owned()).or_default();
-        for position in positions.iter_mut().filter(|position| position.renew != renew && position.until == i64::MAX) {
+        for position in positions
+            .iter_mut()
+            .filter(|position| position.renew != renew && position.until == i64::MAX)
+        {
             position.until = now;
         }
         if !positions.iter().any(|position| position.until == i64::MAX) {
@@ -42,23 +45,33 @@ impl Audit {
     /// Which way the switch of a sidecar is, if that is sure.
     pub(super) fn switch_of(&self, sidecar: &str) -> Option<bool> {
         let open = |position: &&Position| position.until == i64::MAX;
-        let mut ways = self.upkeep.positions.get(sidecar)?.iter().filter(open).map(|position| position.renew);
+        let mut ways =
+            self.upkeep.positions.get(sidecar)?.iter().filter(open).map(|position| position.renew);
         let first = ways.next()?;
         ways.all(|way| way == first).then_some(first)
     }
 
     /// A push consumer received a message through a sidecar that it asked at `since`: the lease is what the switch promises.
     pub fn promised(&mut self, client: &str, sidecar: &str, since: i64, got: &Got) {
-        let Some(lease) = self.story(&got.place, &got.group).popped_for(got.handle.pop_time) else { return };
+        let Some(lease) = self.story(&got.place, &got.group).popped_for(got.handle.pop_time) else {
+            return;
+        };
         let lease_ms = self.lease_ms;
-        let promises = |position: &Position| if position.renew { lease_ms } else { CONSUME_TIMEOUT_MS };
+        let promises =
+            |position: &Position| if position.renew { lease_ms } else { CONSUME_TIMEOUT_MS };
         let positions = self.upkeep.positions.get(sidecar);
-        let may_be: BTreeSet<i64> =
-            positions.into_iter().flatten().filter(|position| position.until >= since).map(promises).collect();
+        let may_be: BTreeSet<i64> = positions
+            .into_iter()
+            .flatten()
+            .filter(|position| position.until >= since)
+            .map(promises)
+            .collect();
         self.note(if lease == CONSUME_TIMEOUT_MS { "kept" } else { "renewed" });
         if !may_be.contains(&lease) {
             let place = &got.place;
-            self.violation(format!("{client} got {place} for {lease} ms, and the switch of {sidecar} says {may_be:?}"));
+            self.violation(format!(
+                "{client} got {place} for {lease} ms, and the switch of {sidecar} says {may_be:?}"
+            ));
         }
     }
 

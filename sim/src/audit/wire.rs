@@ -8,9 +8,10 @@ use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
     AckMessageRequestHeader, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleResult,
-    BatchChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
-    Command, ConsumerSendMsgBackRequestHeader, EntryCodes, JsonBody, PopMessageRequestHeader, PopMessageResponseHeader,
-    SendMessageRequestHeader, SendMessageResponseHeader, VouchBody,
+    BatchChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeRequestHeader,
+    ChangeInvisibleTimeResponseHeader, Command, ConsumerSendMsgBackRequestHeader, EntryCodes,
+    JsonBody, PopMessageRequestHeader, PopMessageResponseHeader, SendMessageRequestHeader,
+    SendMessageResponseHeader, VouchBody,
 };
 
 use super::lease::Popped;
@@ -54,7 +55,10 @@ impl Audit {
     pub fn asked(&mut self, broker: &str, clock: i64, command: &Command) -> (Asked, String) {
         let step = self.next_step();
         let what = read(broker, command).unwrap_or(What::Other);
-        let mut said = request::name(command.code).or_else(|| own::name(command.code)).unwrap_or("?").to_owned();
+        let mut said = request::name(command.code)
+            .or_else(|| own::name(command.code))
+            .unwrap_or("?")
+            .to_owned();
         match &what {
             What::Pop { group, client, .. } => {
                 let _ = write!(said, " {group} {}", client.as_deref().unwrap_or("?"));
@@ -68,7 +72,8 @@ impl Audit {
             }
             What::Change { targets, .. } => {
                 for (target, (invisible, suspend)) in targets.iter().zip(changes(command)) {
-                    let popped_for = self.story(&target.place, &target.group).popped_for(target.pop_time);
+                    let popped_for =
+                        self.story(&target.place, &target.group).popped_for(target.pop_time);
                     let kept = popped_for == Some(CONSUME_TIMEOUT_MS);
                     // Clients of push consumers ask for less, and so does whoever returns or lets go.
                     if target.group == GROUPS[0] && invisible >= LEAST_RENEWAL_MS {
@@ -76,7 +81,9 @@ impl Audit {
                     }
                     if kept && target.group == GROUPS[0] && invisible >= LEAST_RENEWAL_MS {
                         let place = &target.place;
-                        self.violation(format!("{place}: renewed by {invisible} ms although it is only kept"));
+                        self.violation(format!(
+                            "{place}: renewed by {invisible} ms although it is only kept"
+                        ));
                     }
                     let _ = write!(said, " {}@{}+{invisible}", target.place, target.pop_time);
                     self.story(&target.place, &target.group).change_asked(
@@ -134,7 +141,14 @@ impl Audit {
                 }
             }
             What::Pop { group, topic, client, wanted_ms } if answer.code == response::SUCCESS => {
-                self.popped(asked, (step, clock), (group, topic, client.as_deref()), *wanted_ms, answer, &mut said);
+                self.popped(
+                    asked,
+                    (step, clock),
+                    (group, topic, client.as_deref()),
+                    *wanted_ms,
+                    answer,
+                    &mut said,
+                );
             }
             What::Ack { targets, batch } => {
                 let codes = match batch {
@@ -144,23 +158,37 @@ impl Audit {
                         .unwrap_or_default(),
                 };
                 if answer.code == response::SUCCESS && codes.len() != targets.len() {
-                    self.violation(format!("{} answers to a batch of {} acks", codes.len(), targets.len()));
+                    self.violation(format!(
+                        "{} answers to a batch of {} acks",
+                        codes.len(),
+                        targets.len()
+                    ));
                 }
                 for (target, code) in targets.iter().zip(codes) {
                     let _ = write!(said, " {code}");
                     if code == response::SUCCESS {
                         self.note("acks");
                         let most = self.attempts;
-                        if let Some(wrong) =
-                            self.story(&target.place, &target.group).ack_answered(target.pop_time, most)
+                        if let Some(wrong) = self
+                            .story(&target.place, &target.group)
+                            .ack_answered(target.pop_time, most)
                         {
-                            let wrong = format!("at {} ms: {} for {}: {wrong}", self.now, target.place, target.group);
-                            self.suspicions.push((target.place.clone(), target.group.clone(), wrong));
+                            let wrong = format!(
+                                "at {} ms: {} for {}: {wrong}",
+                                self.now, target.place, target.group
+                            );
+                            self.suspicions.push((
+                                target.place.clone(),
+                                target.group.clone(),
+                                wrong,
+                            ));
                         }
                     }
                 }
             }
-            What::Change { targets, batch } => self.changed(asked, step, targets, *batch, answer, &mut said),
+            What::Change { targets, batch } => {
+                self.changed(asked, step, targets, *batch, answer, &mut said)
+            }
             What::Forward(Some(target)) if answer.code == response::SUCCESS => {
                 self.story(&target.place, &target.group).forward_answered();
             }
@@ -207,8 +235,9 @@ impl Audit {
             let facts = self.brokers.get(&asked.broker);
             let gone_after = self.gone_after_ms;
             // By then nobody has vouched for the holder for long enough, or since the broker started.
-            let excuse =
-                |holder: &str, since: i64| facts.map_or(i64::MAX, |facts| facts.returned(holder, since, gone_after));
+            let excuse = |holder: &str, since: i64| {
+                facts.map_or(i64::MAX, |facts| facts.returned(holder, since, gone_after))
+            };
             let story = self.stories.entry((place.clone(), group.to_owned())).or_default();
             for wrong in story.delivered(asked.step, step, &new, excuse) {
                 self.violation(format!("{place} for {group}: {wrong}"));
@@ -242,12 +271,19 @@ impl Audit {
             vec![(answer.code, header.pop_time, header.invisible_time)]
         } else if answer.code == response::SUCCESS {
             let body = BatchChangeInvisibleResult::from_json(&answer.body).unwrap_or_default();
-            body.entries.iter().map(|entry| (entry.code, entry.pop_time, entry.invisible_time)).collect()
+            body.entries
+                .iter()
+                .map(|entry| (entry.code, entry.pop_time, entry.invisible_time))
+                .collect()
         } else {
             vec![(answer.code, 0, 0); targets.len()]
         };
         if entries.len() != targets.len() {
-            self.violation(format!("{} answers to a batch of {} changes", entries.len(), targets.len()));
+            self.violation(format!(
+                "{} answers to a batch of {} changes",
+                entries.len(),
+                targets.len()
+            ));
         }
         for (target, (code, pop_time, invisible)) in targets.iter().zip(entries) {
             let _ = write!(said, " {code}");
@@ -265,11 +301,17 @@ impl Audit {
                     Some(pop_time + invisible)
                 }
                 // Only these say that nothing was changed.
-                response::NO_MESSAGE | response::TOPIC_NOT_EXIST | response::MESSAGE_ILLEGAL => None,
+                response::NO_MESSAGE | response::TOPIC_NOT_EXIST | response::MESSAGE_ILLEGAL => {
+                    None
+                }
                 _ => continue,
             };
             let when = (asked.step, step, asked.at);
-            self.story(&target.place, &target.group).change_answered(when, target.pop_time, deadline);
+            self.story(&target.place, &target.group).change_answered(
+                when,
+                target.pop_time,
+                deadline,
+            );
         }
     }
 
@@ -326,8 +368,10 @@ fn read(broker: &str, command: &Command) -> Option<What> {
             if header.topic == PROMISED {
                 return None;
             }
-            let message_group =
-                header.properties.as_deref().and_then(|raw| properties::get(raw, properties::SHARDING_KEY));
+            let message_group = header
+                .properties
+                .as_deref()
+                .and_then(|raw| properties::get(raw, properties::SHARDING_KEY));
             What::Send {
                 message_group: message_group.map(str::to_owned),
                 topic: header.topic,
@@ -371,12 +415,17 @@ fn read(broker: &str, command: &Command) -> Option<What> {
             let entry = |entry: &waybill_protocol::remoting::BatchChangeInvisibleEntry| {
                 target(broker, &header.consumer_group, &header.topic, &entry.extra_info)
             };
-            What::Change { targets: body.entries.iter().map(entry).collect::<Option<_>>()?, batch: true }
+            What::Change {
+                targets: body.entries.iter().map(entry).collect::<Option<_>>()?,
+                batch: true,
+            }
         }
         request::CONSUMER_SEND_MSG_BACK => {
             let header: ConsumerSendMsgBackRequestHeader = command.header().ok()?;
             let topic = header.origin_topic.unwrap_or_default();
-            What::Forward(header.extra_info.and_then(|handle| target(broker, &header.group, &topic, &handle)))
+            What::Forward(
+                header.extra_info.and_then(|handle| target(broker, &header.group, &topic, &handle)),
+            )
         }
         _ => return None,
     })

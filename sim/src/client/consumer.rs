@@ -50,14 +50,19 @@ impl Consumer {
             Kind::Push => ClientType::PushConsumer,
             Kind::Simple => ClientType::SimpleConsumer,
         };
-        let Some(_telemetry) = self.client.open(settings(self.group, TOPIC, kind)).await else { return false };
+        let Some(_telemetry) = self.client.open(settings(self.group, TOPIC, kind)).await else {
+            return false;
+        };
         let mut beats = JoinSet::new();
         beats.spawn(self.clone().heartbeats());
         let mut together: Vec<Got> = Vec::new();
         loop {
             let Some(messages) = self.receive().await else { return false };
             for (got, body) in &messages {
-                sim.say(&self.client.id, format_args!("received {body} {}@{}", got.place, got.handle.pop_time));
+                sim.say(
+                    &self.client.id,
+                    format_args!("received {body} {}@{}", got.place, got.handle.pop_time),
+                );
                 if self.kind == Kind::Push {
                     sim.audit().holds(&self.client.id, &self.client.sidecar(), got);
                 }
@@ -83,9 +88,11 @@ impl Consumer {
     async fn heartbeats(self: Arc<Self>) {
         loop {
             self.client.sim.sleep(3_000).await;
-            let request = v2::HeartbeatRequest { group: Some(resource(self.group)), client_type: 0 };
+            let request =
+                v2::HeartbeatRequest { group: Some(resource(self.group)), client_type: 0 };
             let mut rpc = self.client.rpc();
-            let _ = tokio::time::timeout(PATIENCE, rpc.heartbeat(self.client.request(request))).await;
+            let _ =
+                tokio::time::timeout(PATIENCE, rpc.heartbeat(self.client.request(request))).await;
         }
     }
 
@@ -98,7 +105,10 @@ impl Consumer {
         };
         let request = v2::ReceiveMessageRequest {
             group: Some(resource(self.group)),
-            message_queue: Some(v2::MessageQueue { topic: Some(resource(TOPIC)), ..Default::default() }),
+            message_queue: Some(v2::MessageQueue {
+                topic: Some(resource(TOPIC)),
+                ..Default::default()
+            }),
             batch_size: batch,
             invisible_duration: (self.kind == Kind::Simple).then(|| duration(invisible)),
             auto_renew: self.kind == Kind::Push,
@@ -109,7 +119,8 @@ impl Consumer {
         let (began, draining) = (sim.now(), sim.audit().is_draining(&sidecar));
         let mut rpc = self.client.rpc();
         let reading = async {
-            let mut stream = rpc.receive_message(self.client.request(request)).await.ok()?.into_inner();
+            let mut stream =
+                rpc.receive_message(self.client.request(request)).await.ok()?.into_inner();
             let (mut messages, mut told) = (Vec::new(), Code::Ok);
             while let Some(element) = stream.message().await.ok()? {
                 match element.content {
@@ -118,16 +129,21 @@ impl Consumer {
                     _ => {}
                 }
             }
-            (matches!(told, Code::Ok | Code::MessageNotFound | Code::TooManyRequests)).then_some(messages)
+            (matches!(told, Code::Ok | Code::MessageNotFound | Code::TooManyRequests))
+                .then_some(messages)
         };
         let patience = Duration::from_millis(poll.cast_unsigned()) + PATIENCE;
         let messages = tokio::time::timeout(patience, reading).await.ok()??;
-        let messages: Vec<_> = messages.into_iter().filter_map(|message| self.read(message)).collect();
+        let messages: Vec<_> =
+            messages.into_iter().filter_map(|message| self.read(message)).collect();
         for (got, _) in messages.iter().filter(|_| self.kind == Kind::Push) {
             sim.audit().promised(&self.client.id, &sidecar, began, got);
         }
         if draining && !messages.is_empty() {
-            sim.audit().violation(format!("{sidecar} gave messages to {} although it drains", self.client.id));
+            sim.audit().violation(format!(
+                "{sidecar} gave messages to {} although it drains",
+                self.client.id
+            ));
         }
         Some(messages)
     }
@@ -180,24 +196,38 @@ impl Consumer {
     async fn ack_together(self: Arc<Self>, gots: Vec<Got>) {
         let sim = &self.client.sim;
         sim.sleep_within(0..=2_000).await;
-        let entries =
-            gots.iter().map(|got| v2::AckMessageEntry { receipt_handle: got.handle.to_string(), ..Default::default() });
+        let entries = gots.iter().map(|got| v2::AckMessageEntry {
+            receipt_handle: got.handle.to_string(),
+            ..Default::default()
+        });
         let request = self.client.request(v2::AckMessageRequest {
             group: Some(resource(self.group)),
             topic: Some(resource(TOPIC)),
             entries: entries.collect(),
         });
         let mut rpc = self.client.rpc();
-        let Ok(Ok(answer)) = tokio::time::timeout(PATIENCE, rpc.ack_message(request)).await else { return };
+        let Ok(Ok(answer)) = tokio::time::timeout(PATIENCE, rpc.ack_message(request)).await else {
+            return;
+        };
         let entries = answer.into_inner().entries;
         if !entries.is_empty() && entries.len() != gots.len() {
-            sim.audit().violation(format!("{} results for {} entries of an ack", entries.len(), gots.len()));
+            sim.audit().violation(format!(
+                "{} results for {} entries of an ack",
+                entries.len(),
+                gots.len()
+            ));
         }
         for (got, entry) in gots.iter().zip(entries) {
             let code = code(entry.status.as_ref());
-            sim.say(&self.client.id, format_args!("acked {}@{}: {code}", got.place, got.handle.pop_time));
+            sim.say(
+                &self.client.id,
+                format_args!("acked {}@{}: {code}", got.place, got.handle.pop_time),
+            );
             if entry.receipt_handle != got.handle.to_string() {
-                sim.audit().violation(format!("the result for {} is one for {}", got.handle, entry.receipt_handle));
+                sim.audit().violation(format!(
+                    "the result for {} is one for {}",
+                    got.handle, entry.receipt_handle
+                ));
             }
             if code == i32::from(Code::Ok) {
                 sim.audit().ack_told(&self.client.id, got);
@@ -236,7 +266,10 @@ impl Consumer {
             let began = sim.now();
             let sidecar = self.client.sidecar();
             let draining = sim.audit().is_draining(&sidecar);
-            let entry = v2::AckMessageEntry { receipt_handle: got.handle.to_string(), ..Default::default() };
+            let entry = v2::AckMessageEntry {
+                receipt_handle: got.handle.to_string(),
+                ..Default::default()
+            };
             let request = v2::AckMessageRequest {
                 group: Some(resource(self.group)),
                 topic: Some(resource(TOPIC)),
@@ -245,11 +278,17 @@ impl Consumer {
             let mut rpc = self.client.rpc();
             let call = rpc.ack_message(self.client.request(request));
             let code = match tokio::time::timeout(PATIENCE, call).await {
-                Ok(Ok(answer)) => code(answer.get_ref().entries.first().and_then(|entry| entry.status.as_ref())),
+                Ok(Ok(answer)) => {
+                    code(answer.get_ref().entries.first().and_then(|entry| entry.status.as_ref()))
+                }
                 Ok(Err(_)) | Err(_) => 0,
             };
-            sim.say(&self.client.id, format_args!("acked {}@{}: {code}", got.place, got.handle.pop_time));
-            let calm = calm && !sim.audit().disturbed(began, &self.client.id, &self.client.sidecar(), &got);
+            sim.say(
+                &self.client.id,
+                format_args!("acked {}@{}: {code}", got.place, got.handle.pop_time),
+            );
+            let calm = calm
+                && !sim.audit().disturbed(began, &self.client.id, &self.client.sidecar(), &got);
             if code == i32::from(Code::Ok) {
                 if draining {
                     sim.audit().note("acks_in_drain");
@@ -260,8 +299,10 @@ impl Consumer {
                 return sim.audit().ack_told(&self.client.id, &got);
             }
             if draining && calm && sim.audit().is_draining(&sidecar) {
-                sim.audit()
-                    .violation(format!("{sidecar} did not take the ack of {} while it drains: {code}", got.place));
+                sim.audit().violation(format!(
+                    "{sidecar} did not take the ack of {} while it drains: {code}",
+                    got.place
+                ));
             } else if draining {
                 sim.audit().note("acks_failed_in_drain");
             }

@@ -15,7 +15,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Request;
 use tonic::transport::Channel;
 use waybill_protocol::grpc::v2::{
-    self, Code, Settings, messaging_service_client::MessagingServiceClient, settings::PubSub, telemetry_command,
+    self, Code, Settings, messaging_service_client::MessagingServiceClient, settings::PubSub,
+    telemetry_command,
 };
 
 use crate::net::Net;
@@ -42,7 +43,13 @@ pub struct Client {
 impl Client {
     /// A client that speaks through one of the sidecars, first through number `first`.
     #[must_use]
-    pub fn new(sim: &Arc<Sim>, net: &Arc<Net>, sidecars: &[Arc<SidecarNode>], id: &str, first: usize) -> Self {
+    pub fn new(
+        sim: &Arc<Sim>,
+        net: &Arc<Net>,
+        sidecars: &[Arc<SidecarNode>],
+        id: &str,
+        first: usize,
+    ) -> Self {
         let (sim, net, sidecars) = (sim.clone(), net.clone(), sidecars.to_vec());
         let at = Arc::new(Mutex::new((first % sidecars.len().max(1), None)));
         Self { sim, net, sidecars, id: id.to_owned(), at }
@@ -74,8 +81,10 @@ impl Client {
         let mut at = self.at.lock();
         let (number, rpc) = &mut *at;
         let sidecar = &self.sidecars[*number];
-        rpc.get_or_insert_with(|| MessagingServiceClient::new(wire::channel(&self.sim, &self.net, sidecar, &self.id)))
-            .clone()
+        rpc.get_or_insert_with(|| {
+            MessagingServiceClient::new(wire::channel(&self.sim, &self.net, sidecar, &self.id))
+        })
+        .clone()
     }
 
     fn request<Q>(&self, message: Q) -> Request<Q> {
@@ -89,15 +98,18 @@ impl Client {
     /// Opens a telemetry stream and says who the client is. The stream is open as long as what is answered lives.
     async fn open(&self, settings: Settings) -> Option<tokio::task::JoinSet<()>> {
         let (commands, outgoing) = tokio::sync::mpsc::channel(4);
-        let command =
-            v2::TelemetryCommand { status: None, command: Some(telemetry_command::Command::Settings(settings)) };
+        let command = v2::TelemetryCommand {
+            status: None,
+            command: Some(telemetry_command::Command::Settings(settings)),
+        };
         commands.send(command).await.ok()?;
         let request = self.request(ReceiverStream::new(outgoing));
         let mut rpc = self.rpc();
         let opening = async {
             let mut answers = rpc.telemetry(request).await.ok()?.into_inner();
             let first = answers.message().await.ok()??;
-            matches!(first.command, Some(telemetry_command::Command::Settings(_))).then_some(answers)
+            matches!(first.command, Some(telemetry_command::Command::Settings(_)))
+                .then_some(answers)
         };
         let mut answers = tokio::time::timeout(PATIENCE, opening).await.ok()??;
         let mut open = tokio::task::JoinSet::new();
@@ -119,14 +131,22 @@ fn duration(ms: i64) -> prost_types::Duration {
 }
 
 fn settings(group: &str, topic: &str, kind: v2::ClientType) -> Settings {
-    let expression = v2::FilterExpression { r#type: v2::FilterType::Tag.into(), expression: "*".into() };
-    let entry = v2::SubscriptionEntry { topic: Some(resource(topic)), expression: Some(expression) };
-    let subscription =
-        v2::Subscription { group: Some(resource(group)), subscriptions: vec![entry], ..Default::default() };
+    let expression =
+        v2::FilterExpression { r#type: v2::FilterType::Tag.into(), expression: "*".into() };
+    let entry =
+        v2::SubscriptionEntry { topic: Some(resource(topic)), expression: Some(expression) };
+    let subscription = v2::Subscription {
+        group: Some(resource(group)),
+        subscriptions: vec![entry],
+        ..Default::default()
+    };
     let address = v2::Address { host: "127.0.0.1".into(), port: 8081 };
     Settings {
         client_type: Some(kind.into()),
-        access_point: Some(v2::Endpoints { scheme: v2::AddressScheme::IPv4.into(), addresses: vec![address] }),
+        access_point: Some(v2::Endpoints {
+            scheme: v2::AddressScheme::IPv4.into(),
+            addresses: vec![address],
+        }),
         request_timeout: Some(duration(3_000)),
         pub_sub: Some(PubSub::Subscription(subscription)),
         ..Default::default()

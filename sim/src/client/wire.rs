@@ -15,10 +15,17 @@ use crate::sim::Sim;
 const ROOM: usize = 64 * 1024;
 
 /// A channel that connects when it is used, and again when the connection is lost.
-pub(super) fn channel(sim: &Arc<Sim>, net: &Arc<Net>, sidecar: &Arc<SidecarNode>, client: &str) -> Channel {
-    let (sim, net, sidecar, client) = (sim.clone(), net.clone(), sidecar.clone(), client.to_owned());
+pub(super) fn channel(
+    sim: &Arc<Sim>,
+    net: &Arc<Net>,
+    sidecar: &Arc<SidecarNode>,
+    client: &str,
+) -> Channel {
+    let (sim, net, sidecar, client) =
+        (sim.clone(), net.clone(), sidecar.clone(), client.to_owned());
     let connect = move |_: Uri| {
-        let (sim, net, sidecar, client) = (sim.clone(), net.clone(), sidecar.clone(), client.clone());
+        let (sim, net, sidecar, client) =
+            (sim.clone(), net.clone(), sidecar.clone(), client.clone());
         async move { dial(&sim, &net, &sidecar, &client).await.map(TokioIo::new) }
     };
     Endpoint::from_static("http://sidecar").connect_with_connector_lazy(service_fn(connect))
@@ -37,7 +44,12 @@ async fn dial(
     }
     let (client_end, near) = duplex(ROOM);
     let (far, server_end) = duplex(ROOM);
-    let wire = Wire { sim: sim.clone(), net: net.clone(), client: client.to_owned(), sidecar: sidecar.name.clone() };
+    let wire = Wire {
+        sim: sim.clone(),
+        net: net.clone(),
+        client: client.to_owned(),
+        sidecar: sidecar.name.clone(),
+    };
     let wire = tokio::spawn(wire.carry(near, far)).abort_handle();
     if sidecar.accept(server_end, wire.clone()) {
         return Ok(client_end);

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::{
-    Command as Remoting, DeleteSubscriptionGroupRequestHeader, GroupOverrides, GroupRetryPolicyType, RetrySchedule,
-    SubscriptionGroupConfig, SubscriptionGroupTable,
+    Command as Remoting, DeleteSubscriptionGroupRequestHeader, GroupOverrides,
+    GroupRetryPolicyType, RetrySchedule, SubscriptionGroupConfig, SubscriptionGroupTable,
 };
 
 use self::counts::Counts;
@@ -157,7 +157,8 @@ async fn create(args: CreateArgs, format: Format) -> Result<(), Failure> {
     let mut wanted = existing.clone().unwrap_or_default();
     wanted.group_name.clone_from(&args.name.name);
     wanted.retry_max_times = args.retry_max_times.unwrap_or(wanted.retry_max_times);
-    wanted.consume_timeout_minute = args.consume_timeout_minutes.unwrap_or(wanted.consume_timeout_minute);
+    wanted.consume_timeout_minute =
+        args.consume_timeout_minutes.unwrap_or(wanted.consume_timeout_minute);
     wanted.consume_message_orderly = args.orderly.unwrap_or(wanted.consume_message_orderly);
     args.leases.apply(&mut wanted.attributes);
     let group = Group::from(wanted.clone());
@@ -166,29 +167,46 @@ async fn create(args: CreateArgs, format: Format) -> Result<(), Failure> {
         Some(existing) if !args.update => {
             let existing = Group::from(existing.clone());
             let (name, is) = (&existing.name, existing.settings());
-            return Err(Failure::failed(format!("the group {name} exists with other settings: {is}"))
-                .hint("--update changes it"));
+            return Err(Failure::failed(format!(
+                "the group {name} exists with other settings: {is}"
+            ))
+            .hint("--update changes it"));
         }
         other => {
             let before = other.as_ref().map(|other| other.attributes.clone()).unwrap_or_default();
             let attributes = overrides::changes(&before, &wanted.attributes);
             let change = SubscriptionGroupConfig { attributes, ..wanted };
-            broker.demand(Remoting::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&change)).await?;
+            broker
+                .demand(
+                    Remoting::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
+                        .with_json(&change),
+                )
+                .await?;
             if other.is_some() { "updated" } else { "created" }
         }
     };
     let printed = serde_json::json!({"group": group, "result": done});
-    output::print(format, &printed, |_json| format!("group {} {done}: {}", group.name, group.settings()))
+    output::print(format, &printed, |_json| {
+        format!("group {} {done}: {}", group.name, group.settings())
+    })
 }
 
 async fn list(args: ListArgs, format: Format) -> Result<(), Failure> {
-    let mut groups: Vec<Group> = args.address.broker().groups().await?.into_iter().map(Group::from).collect();
+    let mut groups: Vec<Group> =
+        args.address.broker().groups().await?.into_iter().map(Group::from).collect();
     groups.retain(|group| args.all || !is_system(&group.name));
     output::print(format, &groups, |groups| {
         let rows = groups.iter().map(|group| {
-            let numbers = [group.retry_max_times, group.consume_timeout_minutes].map(|number| number.to_string());
+            let numbers = [group.retry_max_times, group.consume_timeout_minutes]
+                .map(|number| number.to_string());
             let [retries, minutes] = numbers;
-            [group.name.clone(), group.order().to_owned(), retries, minutes, group.retry_policy.to_owned()]
+            [
+                group.name.clone(),
+                group.order().to_owned(),
+                retries,
+                minutes,
+                group.retry_policy.to_owned(),
+            ]
         });
         output::table(["GROUP", "ORDER", "RETRIES", "TIMEOUT (MINUTES)", "RETRY POLICY"], rows)
     })
@@ -204,9 +222,14 @@ async fn describe(args: NameArgs, format: Format) -> Result<(), Failure> {
         group: Group::from(config),
     };
     output::print(format, &described, |Described { group, waits, counts, .. }| {
-        let counts = counts.as_ref().map_or_else(|| "this broker does not count messages\n".to_owned(), Counts::text);
+        let counts = counts
+            .as_ref()
+            .map_or_else(|| "this broker does not count messages\n".to_owned(), Counts::text);
         let (settings, overrides) = (group.settings(), group.overrides.in_lines());
-        format!("group {}: {settings}\nwaits before a retry: {waits}\n{overrides}{counts}", group.name)
+        format!(
+            "group {}: {settings}\nwaits before a retry: {waits}\n{overrides}{counts}",
+            group.name
+        )
     })
 }
 
@@ -215,9 +238,16 @@ fn waits(config: &SubscriptionGroupConfig) -> String {
     let time = crate::quantity::millis;
     match RetrySchedule::of(config) {
         RetrySchedule::List(next) => next.into_iter().map(time).collect::<Vec<_>>().join(", "),
-        RetrySchedule::Formula(formula) if formula.multiplier == 1 => format!("{} each time", time(formula.initial)),
+        RetrySchedule::Formula(formula) if formula.multiplier == 1 => {
+            format!("{} each time", time(formula.initial))
+        }
         RetrySchedule::Formula(formula) => {
-            format!("from {} to {}, times {}", time(formula.initial), time(formula.max), formula.multiplier)
+            format!(
+                "from {} to {}, times {}",
+                time(formula.initial),
+                time(formula.max),
+                formula.multiplier
+            )
         }
     }
 }
@@ -225,8 +255,13 @@ fn waits(config: &SubscriptionGroupConfig) -> String {
 async fn delete(args: NameArgs, format: Format) -> Result<(), Failure> {
     let broker = args.address.broker();
     broker.group(&args.name).await?.ok_or_else(|| missing(&args.name))?;
-    let header = DeleteSubscriptionGroupRequestHeader { group_name: args.name.clone(), clean_offset: Some(true) };
-    broker.demand(Remoting::request(request::DELETE_SUBSCRIPTIONGROUP).with_header(&header)).await?;
+    let header = DeleteSubscriptionGroupRequestHeader {
+        group_name: args.name.clone(),
+        clean_offset: Some(true),
+    };
+    broker
+        .demand(Remoting::request(request::DELETE_SUBSCRIPTIONGROUP).with_header(&header))
+        .await?;
     let printed = serde_json::json!({"group": args.name, "result": "deleted"});
     output::print(format, &printed, |_json| format!("group {} deleted", args.name))
 }

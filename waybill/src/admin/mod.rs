@@ -51,8 +51,11 @@ pub(crate) struct Broker {
 impl Address {
     /// Nothing is connected before the first question.
     fn broker(&self) -> Broker {
-        let options =
-            RemoteOptions { connect_timeout: CONNECT_TIMEOUT, max_in_flight: 8, max_frame: DEFAULT_MAX_FRAME };
+        let options = RemoteOptions {
+            connect_timeout: CONNECT_TIMEOUT,
+            max_in_flight: 8,
+            max_frame: DEFAULT_MAX_FRAME,
+        };
         let transport = RemoteTransport::new(options).with_tls(self.tls());
         let speaks_tls = self.speaks_tls();
         Broker { transport: Arc::new(transport), address: self.broker.clone(), speaks_tls }
@@ -73,16 +76,18 @@ impl Broker {
     /// Asks, and gives the answer whatever its code.
     async fn ask(&self, request: Command) -> Result<Command, Failure> {
         let failure = |error| match error {
-            TransportError::Timeout | TransportError::Silent(_) => {
-                Failure::unavailable(format!("the broker at {} does not answer in time", self.address))
-                    .hint("it may be starting or overloaded: see its log")
-            }
+            TransportError::Timeout | TransportError::Silent(_) => Failure::unavailable(format!(
+                "the broker at {} does not answer in time",
+                self.address
+            ))
+            .hint("it may be starting or overloaded: see its log"),
             TransportError::Connection(_) if !self.speaks_tls => {
                 Failure::unavailable(format!("no broker at {}: {error}", self.address))
                     .hint("does it take TLS only? --tls speaks it")
             }
-            error => Failure::unavailable(format!("no broker at {}: {error}", self.address))
-                .hint("is it running there? `waybill standalone` starts one; --broker names another"),
+            error => Failure::unavailable(format!("no broker at {}: {error}", self.address)).hint(
+                "is it running there? `waybill standalone` starts one; --broker names another",
+            ),
         };
         let answered = self.transport.call(&self.address, request, ANSWER_TIMEOUT).await;
         answered.map_err(|error| failure(error).looking_for(&self.address, Protocol::Remoting))
@@ -96,13 +101,17 @@ impl Broker {
 
     /// The failure that an answer stands for.
     fn refused(&self, answer: &Command) -> Failure {
-        let name = response::name(answer.code).map_or_else(|| answer.code.to_string(), str::to_owned);
+        let name =
+            response::name(answer.code).map_or_else(|| answer.code.to_string(), str::to_owned);
         let remark = answer.remark.as_deref().unwrap_or("no reason given").trim();
-        let failure = Failure::failed(format!("the broker at {} refused: {name}: {remark}", self.address));
+        let failure =
+            Failure::failed(format!("the broker at {} refused: {name}: {remark}", self.address));
         match answer.code {
             response::TOPIC_NOT_EXIST => failure.hint("waybill topic list"),
             response::SUBSCRIPTION_GROUP_NOT_EXIST => failure.hint("waybill group list"),
-            response::REQUEST_CODE_NOT_SUPPORTED => failure.hint("this broker does not know the request"),
+            response::REQUEST_CODE_NOT_SUPPORTED => {
+                failure.hint("this broker does not know the request")
+            }
             _other => failure,
         }
     }
@@ -131,7 +140,9 @@ impl Broker {
 
 /// The JSON body of an answer.
 fn body<T: JsonBody>(answer: &Command) -> Result<T, Failure> {
-    answer.json().map_err(|error| Failure::failed(format!("the broker's answer cannot be read: {error}")))
+    answer
+        .json()
+        .map_err(|error| Failure::failed(format!("the broker's answer cannot be read: {error}")))
 }
 
 #[cfg(test)]

@@ -70,7 +70,11 @@ fn batch_max(text: &str) -> Result<Wish, String> {
     }
     match text.parse().ok().filter(|number| BATCH_ENTRIES.contains(number)) {
         Some(number) => Ok(Wish(Some(number.to_string()))),
-        None => Err(format!("it is from {} to {}, or default", BATCH_ENTRIES.start(), BATCH_ENTRIES.end())),
+        None => Err(format!(
+            "it is from {} to {}, or default",
+            BATCH_ENTRIES.start(),
+            BATCH_ENTRIES.end()
+        )),
     }
 }
 
@@ -93,7 +97,10 @@ impl LeaseArgs {
 }
 
 /// Attributes travel as changes: `+key` with a value sets, `-key` removes; what is not named stays.
-pub(super) fn changes(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+pub(super) fn changes(
+    before: &BTreeMap<String, String>,
+    after: &BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
     let set = after.iter().filter(|(key, value)| before.get(*key) != Some(value));
     let set = set.map(|(key, value)| (format!("+{key}"), value.clone()));
     let removed = before.keys().filter(|key| !after.contains_key(*key));
@@ -153,9 +160,12 @@ impl Overrides {
             Some(false) => "off".to_owned(),
             None => sidecars("enableGrpcChannelReceiptHandleRenew"),
         };
-        let invisible =
-            self.invisible_time_millis.map_or_else(|| sidecars("defaultInvisibleTimeMills"), quantity::millis);
-        let longest = self.renew_max_time_millis.map_or_else(|| sidecars("renewMaxTimeMillis"), quantity::millis);
+        let invisible = self
+            .invisible_time_millis
+            .map_or_else(|| sidecars("defaultInvisibleTimeMills"), quantity::millis);
+        let longest = self
+            .renew_max_time_millis
+            .map_or_else(|| sidecars("renewMaxTimeMillis"), quantity::millis);
         let most = self.batch_max_num.map(|most| most.to_string());
         let most = most.unwrap_or_else(|| sidecars("batchChangeInvisibleTimeMaxNum"));
         format!(
@@ -189,7 +199,10 @@ mod tests {
         let map = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
             pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
         };
-        let (before, after) = (map(&[("a", "1"), ("b", "2"), ("c", "3")]), map(&[("a", "1"), ("b", "4"), ("d", "5")]));
+        let (before, after) = (
+            map(&[("a", "1"), ("b", "2"), ("c", "3")]),
+            map(&[("a", "1"), ("b", "4"), ("d", "5")]),
+        );
         assert_eq!(changes(&before, &after), map(&[("+b", "4"), ("+d", "5"), ("-c", "")]));
     }
 }

@@ -21,10 +21,17 @@ pub(super) fn parse(text: &str) -> Result<Retention, String> {
     if text == DEFAULT {
         return Ok(Retention(None));
     }
-    let counted = |unit, hours| text.strip_suffix(unit)?.parse::<u32>().ok().map(|count| i64::from(count) * hours);
-    match counted('h', 1).or_else(|| counted('d', 24)).filter(|hours| (1..=HOURS_MAX).contains(hours)) {
+    let counted = |unit, hours| {
+        text.strip_suffix(unit)?.parse::<u32>().ok().map(|count| i64::from(count) * hours)
+    };
+    match counted('h', 1)
+        .or_else(|| counted('d', 24))
+        .filter(|hours| (1..=HOURS_MAX).contains(hours))
+    {
         Some(hours) => Ok(Retention(Some(hours))),
-        None => Err(format!("\"{text}\" is no such time: write hours or days, 12h or 3d, or default")),
+        None => {
+            Err(format!("\"{text}\" is no such time: write hours or days, 12h or 3d, or default"))
+        }
     }
 }
 
@@ -54,14 +61,20 @@ mod tests {
 
     #[test]
     fn reads_and_writes_hours_and_days() {
-        for (said, hours, written) in
-            [("1h", 1, "1h"), ("36h", 36, "36h"), ("72h", 72, "3d"), ("3d", 72, "3d"), ("36500d", HOURS_MAX, "36500d")]
-        {
+        for (said, hours, written) in [
+            ("1h", 1, "1h"),
+            ("36h", 36, "36h"),
+            ("72h", 72, "3d"),
+            ("3d", 72, "3d"),
+            ("36500d", HOURS_MAX, "36500d"),
+        ] {
             assert_eq!(parse(said), Ok(Retention(Some(hours))), "{said}");
             assert_eq!(text(hours), written);
         }
         assert_eq!(parse("default"), Ok(Retention(None)));
-        for wrong in ["", "0h", "3", "h", "90m", "1.5d", "-1h", "36501d", "99999999999d", "3 d", "3dd"] {
+        for wrong in
+            ["", "0h", "3", "h", "90m", "1.5d", "-1h", "36501d", "99999999999d", "3 d", "3dd"]
+        {
             assert!(parse(wrong).is_err_and(|said| said.contains("12h or 3d")), "{wrong}");
         }
     }

@@ -6,8 +6,9 @@ use serde::Serialize;
 use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    Command as Remoting, CreateTopicRequestHeader, DeleteTopicRequestHeader, GetTopicConfigRequestHeader, Header,
-    OffsetResponseHeader, QueueRequestHeader, TopicConfig, TopicConfigTable, delayed_messages,
+    Command as Remoting, CreateTopicRequestHeader, DeleteTopicRequestHeader,
+    GetTopicConfigRequestHeader, Header, OffsetResponseHeader, QueueRequestHeader, TopicConfig,
+    TopicConfigTable, delayed_messages,
 };
 
 use super::retention::{self, Retention};
@@ -221,14 +222,17 @@ async fn create(args: CreateArgs, format: Format) -> Result<(), Failure> {
     let broker = args.name.address.broker();
     let existing = broker.topic(&args.name.name).await?;
     let wanted = args.wanted(existing.as_ref());
-    let attributes = changes(existing.as_ref().map(|existing| &existing.attributes), &wanted.attributes);
+    let attributes =
+        changes(existing.as_ref().map(|existing| &existing.attributes), &wanted.attributes);
     let (existing, topic) = (existing.map(Topic::from), Topic::from(wanted.clone()));
     let done = match &existing {
         Some(existing) if existing.settings() == topic.settings() => "exists already",
         Some(existing) if !args.update => {
             let (name, is) = (&existing.name, existing.settings());
-            return Err(Failure::failed(format!("the topic {name} exists with other settings: {is}"))
-                .hint("--update changes it"));
+            return Err(Failure::failed(format!(
+                "the topic {name} exists with other settings: {is}"
+            ))
+            .hint("--update changes it"));
         }
         _other => {
             let header = CreateTopicRequestHeader {
@@ -243,30 +247,45 @@ async fn create(args: CreateArgs, format: Format) -> Result<(), Failure> {
                 attributes: Some(attributes),
                 force: None,
             };
-            broker.demand(Remoting::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header)).await?;
+            broker
+                .demand(Remoting::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header))
+                .await?;
             if existing.is_some() { "updated" } else { "created" }
         }
     };
     let printed = serde_json::json!({"topic": topic, "result": done});
-    output::print(format, &printed, |_json| format!("topic {} {done}: {}", topic.name, topic.settings()))
+    output::print(format, &printed, |_json| {
+        format!("topic {} {done}: {}", topic.name, topic.settings())
+    })
 }
 
 /// What makes one set of attributes the other, as brokers read it. Only what is there can be taken away.
-pub(super) fn changes(old: Option<&BTreeMap<String, String>>, wanted: &BTreeMap<String, String>) -> String {
-    let gone = old.into_iter().flatten().map(|(key, _)| key).filter(|key| !wanted.contains_key(*key));
+pub(super) fn changes(
+    old: Option<&BTreeMap<String, String>>,
+    wanted: &BTreeMap<String, String>,
+) -> String {
+    let gone =
+        old.into_iter().flatten().map(|(key, _)| key).filter(|key| !wanted.contains_key(*key));
     let set = wanted.iter().map(|(key, value)| format!("+{key}={value}"));
     set.chain(gone.map(|key| format!("-{key}"))).collect::<Vec<_>>().join(",")
 }
 
 async fn list(args: ListArgs, format: Format) -> Result<(), Failure> {
-    let mut topics: Vec<Topic> = args.address.broker().topics().await?.into_iter().map(Topic::from).collect();
+    let mut topics: Vec<Topic> =
+        args.address.broker().topics().await?.into_iter().map(Topic::from).collect();
     topics.retain(|topic| args.all || !is_system(&topic.name));
     topics.sort_by(|a, b| a.name.cmp(&b.name));
     output::print(format, &topics, |topics| {
         let rows = topics.iter().map(|topic| {
             let queues = format!("{}/{}", topic.read_queues, topic.write_queues);
             let kept = topic.retention_hours.map_or_else(|| "-".to_owned(), retention::text);
-            [topic.name.clone(), topic.message_type.clone(), queues, topic.permission.to_owned(), kept]
+            [
+                topic.name.clone(),
+                topic.message_type.clone(),
+                queues,
+                topic.permission.to_owned(),
+                kept,
+            ]
         });
         output::table(["TOPIC", "TYPE", "QUEUES (READ/WRITE)", "PERMISSION", "RETENTION"], rows)
     })
@@ -289,17 +308,26 @@ async fn describe(args: NameArgs, format: Format) -> Result<(), Failure> {
     let attributes = config.attributes.clone();
     let delayed = delayed_messages(&answer.ext);
     // Only Waybill's brokers say it.
-    let broker_retention_hours = answer.ext.get("fileReservedTime").and_then(|hours| hours.parse().ok());
-    let described = Described { topic: Topic::from(config), attributes, delayed, broker_retention_hours, queues };
+    let broker_retention_hours =
+        answer.ext.get("fileReservedTime").and_then(|hours| hours.parse().ok());
+    let described = Described {
+        topic: Topic::from(config),
+        attributes,
+        delayed,
+        broker_retention_hours,
+        queues,
+    };
     output::print(format, &described, |described| {
         let rows = described.queues.iter().map(|queue| {
             let held = queue.next_offset - queue.min_offset;
-            [i64::from(queue.id), queue.min_offset, queue.next_offset, held].map(|number| number.to_string())
+            [i64::from(queue.id), queue.min_offset, queue.next_offset, held]
+                .map(|number| number.to_string())
         });
         let topic = &described.topic;
         let kept = described.kept_by_broker();
         let delayed = described.delayed.map(|count| {
-            let waiting = ["delayed message waits for its time", "delayed messages wait for their time"];
+            let waiting =
+                ["delayed message waits for its time", "delayed messages wait for their time"];
             format!("\n{}", output::counted(count, waiting[0], waiting[1]))
         });
         format!(
@@ -352,7 +380,8 @@ impl Broker {
     /// The answer that has a topic's settings; None when there is no such topic.
     async fn topic_answer(&self, name: &str) -> Result<Option<Remoting>, Failure> {
         let header = GetTopicConfigRequestHeader { topic: name.to_owned(), lo: None };
-        let answer = self.ask(Remoting::request(request::GET_TOPIC_CONFIG).with_header(&header)).await?;
+        let answer =
+            self.ask(Remoting::request(request::GET_TOPIC_CONFIG).with_header(&header)).await?;
         match answer.code {
             response::SUCCESS => Ok(Some(answer)),
             response::TOPIC_NOT_EXIST => Ok(None),
@@ -362,13 +391,18 @@ impl Broker {
 
     /// Messages of a topic that wait for their time, as far as the broker says.
     pub(super) async fn delayed(&self, name: &str) -> Result<u64, Failure> {
-        Ok(self.topic_answer(name).await?.and_then(|answer| delayed_messages(&answer.ext)).unwrap_or(0))
+        Ok(self
+            .topic_answer(name)
+            .await?
+            .and_then(|answer| delayed_messages(&answer.ext))
+            .unwrap_or(0))
     }
 
     pub(super) async fn offset(&self, code: i32, header: &impl Header) -> Result<i64, Failure> {
         let answer = self.demand(Remoting::request(code).with_header(header)).await?;
-        let header: OffsetResponseHeader =
-            answer.header().map_err(|error| Failure::failed(format!("the broker's answer cannot be read: {error}")))?;
+        let header: OffsetResponseHeader = answer.header().map_err(|error| {
+            Failure::failed(format!("the broker's answer cannot be read: {error}"))
+        })?;
         Ok(header.offset)
     }
 }
@@ -378,7 +412,11 @@ impl From<TopicConfig> for Topic {
         Self {
             name: config.topic_name,
             retention_hours: retention::of(&config.attributes),
-            message_type: config.attributes.get(MESSAGE_TYPE).cloned().unwrap_or_else(|| "NORMAL".to_owned()),
+            message_type: config
+                .attributes
+                .get(MESSAGE_TYPE)
+                .cloned()
+                .unwrap_or_else(|| "NORMAL".to_owned()),
             read_queues: config.read_queue_nums,
             write_queues: config.write_queue_nums,
             permission: match (config.perm & 4 != 0, config.perm & 2 != 0) {
@@ -394,12 +432,17 @@ impl From<TopicConfig> for Topic {
 impl Topic {
     /// What can be set, in words; equal words mean equal settings.
     fn settings(&self) -> String {
-        let Self { message_type, read_queues, write_queues, permission, retention_hours, .. } = self;
+        let Self { message_type, read_queues, write_queues, permission, retention_hours, .. } =
+            self;
         let queues = match read_queues == write_queues {
             true => output::counted(*read_queues, "queue", "queues"),
-            false => format!("{} to read, {write_queues} to write", output::counted(*read_queues, "queue", "queues")),
+            false => format!(
+                "{} to read, {write_queues} to write",
+                output::counted(*read_queues, "queue", "queues")
+            ),
         };
-        let kept = retention_hours.map(|hours| format!(", messages kept for {}", retention::text(hours)));
+        let kept =
+            retention_hours.map(|hours| format!(", messages kept for {}", retention::text(hours)));
         format!("type {message_type}, {queues}, {permission}{}", kept.unwrap_or_default())
     }
 }
@@ -410,8 +453,12 @@ impl Described {
         let all = self.broker_retention_hours?;
         let kept = retention::text(all);
         match self.topic.retention_hours {
-            None => Some(format!("\nmessages are kept for {kept}, as of all topics of this broker")),
-            Some(hours) if hours > all => Some(format!("\nbut this broker keeps messages for {kept} only")),
+            None => {
+                Some(format!("\nmessages are kept for {kept}, as of all topics of this broker"))
+            }
+            Some(hours) if hours > all => {
+                Some(format!("\nbut this broker keeps messages for {kept} only"))
+            }
             Some(_shorter) => None,
         }
     }
@@ -424,6 +471,7 @@ pub(super) fn settings(config: &TopicConfig) -> String {
 
 /// Whether brokers make the topic for themselves.
 pub(super) fn is_system(name: &str) -> bool {
-    let prefixed = ["rmq_sys_", "RMQ_SYS_", RETRY_PREFIX].iter().any(|prefix| name.starts_with(prefix));
+    let prefixed =
+        ["rmq_sys_", "RMQ_SYS_", RETRY_PREFIX].iter().any(|prefix| name.starts_with(prefix));
     prefixed || name.ends_with("_REPLY_TOPIC") || SYSTEM_TOPICS.contains(&name)
 }

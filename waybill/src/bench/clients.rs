@@ -24,8 +24,9 @@ impl Clients {
 
     /// Simple consumers, one for each connection.
     pub(crate) async fn consumers(options: &Options) -> Result<Self, Failure> {
-        let open =
-            async |client: &Client| Session::consumer(client, &options.load.topic, &options.load.group, "*").await;
+        let open = async |client: &Client| {
+            Session::consumer(client, &options.load.topic, &options.load.group, "*").await
+        };
         Self::open(options, "bench-consumer", open).await
     }
 
@@ -36,11 +37,13 @@ impl Clients {
     ) -> Result<Self, Failure> {
         let session = &session;
         let pairs = try_join_all((0..options.load.connections as usize).map(|number| async move {
-            let client = Client::connect(&options.endpoint.endpoint, Identity::new(purpose, number)).await?;
+            let client =
+                Client::connect(&options.endpoint.endpoint, Identity::new(purpose, number)).await?;
             let session = session(&client).await?;
             Ok::<_, Failure>((client, session))
         }));
-        let looked_for = |failure: Failure| failure.looking_for(&options.endpoint.endpoint, Protocol::Grpc);
+        let looked_for =
+            |failure: Failure| failure.looking_for(&options.endpoint.endpoint, Protocol::Grpc);
         let (clients, sessions) = pairs.await.map_err(looked_for)?.into_iter().unzip();
         Ok(Self { clients, sessions })
     }

@@ -17,7 +17,8 @@ const PAGE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 pub(crate) async fn read(admins: &[String]) -> Result<BTreeMap<String, f64>, Failure> {
     let mut counters = BTreeMap::new();
     for address in admins {
-        let unreadable = |why: String| Failure::unavailable(format!("no metrics at {address}: {why}"));
+        let unreadable =
+            |why: String| Failure::unavailable(format!("no metrics at {address}: {why}"));
         let asked = tokio::time::timeout(LIMIT, ask(address)).await;
         let page = asked.map_err(|_late| unreadable(format!("no answer in {LIMIT:?}")))?;
         let page = page.map_err(|error| unreadable(error.to_string()))?;
@@ -29,7 +30,10 @@ pub(crate) async fn read(admins: &[String]) -> Result<BTreeMap<String, f64>, Fai
 }
 
 /// By how much each counter rose; those that did not are left out.
-pub(crate) fn rise(before: &BTreeMap<String, f64>, after: BTreeMap<String, f64>) -> BTreeMap<String, f64> {
+pub(crate) fn rise(
+    before: &BTreeMap<String, f64>,
+    after: BTreeMap<String, f64>,
+) -> BTreeMap<String, f64> {
     let risen = after.into_iter().map(|(name, value)| {
         let rise = value - before.get(&name).copied().unwrap_or_default();
         (name, rise)
@@ -40,7 +44,9 @@ pub(crate) fn rise(before: &BTreeMap<String, f64>, after: BTreeMap<String, f64>)
 /// HTTP/1.0, so that the answer ends with the connection.
 async fn ask(address: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).await?;
+    stream
+        .write_all(format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())
+        .await?;
     let mut page = String::new();
     stream.take(PAGE_BYTES_MAX).read_to_string(&mut page).await?;
     Ok(page)
@@ -68,7 +74,11 @@ mod tests {
     #[test]
     fn only_what_rose_is_told() {
         let before = BTreeMap::from([("a".to_owned(), 1.0), ("b".to_owned(), 2.0)]);
-        let after = BTreeMap::from([("a".to_owned(), 4.0), ("b".to_owned(), 2.0), ("new".to_owned(), 5.0)]);
-        assert_eq!(rise(&before, after), BTreeMap::from([("a".to_owned(), 3.0), ("new".to_owned(), 5.0)]));
+        let after =
+            BTreeMap::from([("a".to_owned(), 4.0), ("b".to_owned(), 2.0), ("new".to_owned(), 5.0)]);
+        assert_eq!(
+            rise(&before, after),
+            BTreeMap::from([("a".to_owned(), 3.0), ("new".to_owned(), 5.0)])
+        );
     }
 }

@@ -11,13 +11,15 @@ use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    AckMessageRequestHeader, BatchChangeInvisibleBody, BatchChangeInvisibleEntry, BatchChangeInvisibleResult,
-    BatchChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
-    Command, SendMessageRequestHeader,
+    AckMessageRequestHeader, BatchChangeInvisibleBody, BatchChangeInvisibleEntry,
+    BatchChangeInvisibleResult, BatchChangeInvisibleTimeRequestHeader,
+    ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader, Command,
+    SendMessageRequestHeader,
 };
 use waybill_sidecar::backend::{
-    BackendError, BackendMetrics, Filter, FilterKind, LeaseRef, MessageService, OutgoingMessage, PopRequest,
-    PoppedMessage, RemoteOptions, RemoteTransport, SendRequest, Transport, TransportError,
+    BackendError, BackendMetrics, Filter, FilterKind, LeaseRef, MessageService, OutgoingMessage,
+    PopRequest, PoppedMessage, RemoteOptions, RemoteTransport, SendRequest, Transport,
+    TransportError,
 };
 use waybill_sidecar::config::Config;
 use waybill_sidecar::route::MASTER;
@@ -65,17 +67,29 @@ impl Direct {
     /// Finds the broker of the topic by a name server (or a broker of Waybill, which answers like one). The topic has one broker.
     pub(crate) async fn open(namesrv: &str, load: &Load) -> Result<Self, Failure> {
         // Where acknowledgements are not measured, they are to be cheap.
-        let config = Config { namesrv_addr: namesrv.to_owned(), enable_batch_ack: true, ..Config::default() };
+        let config = Config {
+            namesrv_addr: namesrv.to_owned(),
+            enable_batch_ack: true,
+            ..Config::default()
+        };
         let link = || RemoteTransport::new(RemoteOptions::of(&config));
         let links = (0..load.connections).map(|_| link()).collect();
         let (metrics, clock) = (BackendMetrics::default(), Arc::new(SystemClock::new()));
-        let service = MessageService::new(Arc::new(link()), Arc::new(Live::fixed(config.clone())), clock, metrics);
+        let service = MessageService::new(
+            Arc::new(link()),
+            Arc::new(Live::fixed(config.clone())),
+            clock,
+            metrics,
+        );
         let route = service.route(&load.topic).await.map_err(refused)?;
         let [broker] = route.brokers.as_slice() else {
             return Err(Failure::failed(format!("the topic {} is not at one broker", load.topic)));
         };
         let Some(address) = broker.broker_addrs.get(&MASTER).cloned() else {
-            return Err(Failure::failed(format!("the broker of the topic {} has no address", load.topic)));
+            return Err(Failure::failed(format!(
+                "the broker of the topic {} has no address",
+                load.topic
+            )));
         };
         let (topic, group) = (load.topic.clone(), load.group.clone());
         let body = Bytes::from(vec![b'x'; load.size as usize]);
@@ -101,7 +115,10 @@ impl Direct {
             held.extend(popped);
         }
         if held.len() != count {
-            return Err(Failure::failed(format!("sent {count} messages, but received {}", held.len())));
+            return Err(Failure::failed(format!(
+                "sent {count} messages, but received {}",
+                held.len()
+            )));
         }
         Ok(held)
     }
@@ -109,7 +126,8 @@ impl Direct {
     /// Acknowledges what is not needed any more. What fails comes back after its time, and the next run empties the topic.
     pub(crate) async fn release(&self, held: Vec<Held>) {
         for some in held.chunks(ACKS) {
-            let _answers = join_all(some.iter().enumerate().map(|(number, one)| self.ack(number, one))).await;
+            let _answers =
+                join_all(some.iter().enumerate().map(|(number, one)| self.ack(number, one))).await;
         }
     }
 
@@ -118,10 +136,16 @@ impl Direct {
     }
 
     /// Sends messages with one request, all of one message group or of none.
-    pub(crate) async fn send_many(&self, count: usize, message_group: Option<String>) -> Result<(), Failure> {
-        let group: Vec<_> = message_group.iter().map(|group| (properties::SHARDING_KEY, group.as_str())).collect();
+    pub(crate) async fn send_many(
+        &self,
+        count: usize,
+        message_group: Option<String>,
+    ) -> Result<(), Failure> {
+        let group: Vec<_> =
+            message_group.iter().map(|group| (properties::SHARDING_KEY, group.as_str())).collect();
         let properties = || self.properties(&group);
-        let messages = (0..count).map(|_| OutgoingMessage { body: self.body.clone(), properties: properties() });
+        let messages = (0..count)
+            .map(|_| OutgoingMessage { body: self.body.clone(), properties: properties() });
         let request = SendRequest {
             topic: self.topic.clone(),
             messages: messages.collect(),
@@ -149,7 +173,10 @@ impl Direct {
 
     /// What is needed to go on with a message that was received.
     pub(crate) fn held(&self, message: &PoppedMessage) -> Held {
-        Held { real_topic: message.handle.real_topic(&self.group, &self.topic), handle: message.handle.clone() }
+        Held {
+            real_topic: message.handle.real_topic(&self.group, &self.topic),
+            handle: message.handle.clone(),
+        }
     }
 
     /// Receives up to 32 messages.
@@ -179,7 +206,8 @@ impl Direct {
 
     /// Acknowledges what was received, with as few requests as the broker takes.
     pub(crate) async fn ack_all(&self, messages: &[PoppedMessage]) -> Result<(), Failure> {
-        let (group, topic): (Arc<str>, Arc<str>) = (self.group.as_str().into(), self.topic.as_str().into());
+        let (group, topic): (Arc<str>, Arc<str>) =
+            (self.group.as_str().into(), self.topic.as_str().into());
         let lease = |message: &PoppedMessage| LeaseRef {
             group: group.clone(),
             topic: topic.clone(),
@@ -208,8 +236,10 @@ impl Direct {
     /// The same, of a message that is due at a time, milliseconds since 1970.
     pub(crate) async fn send_due(&self, worker: usize, due_ms: Option<i64>) -> Result<(), Problem> {
         let due = due_ms.map(|due_ms| due_ms.to_string());
-        let due: Vec<_> =
-            due.iter().flat_map(|due| [(properties::TIMER_DELIVER_MS, due.as_str()), (DUE, due.as_str())]).collect();
+        let due: Vec<_> = due
+            .iter()
+            .flat_map(|due| [(properties::TIMER_DELIVER_MS, due.as_str()), (DUE, due.as_str())])
+            .collect();
         let header = SendMessageRequestHeader {
             producer_group: self.group.clone(),
             topic: self.topic.clone(),
@@ -218,7 +248,9 @@ impl Direct {
             properties: Some(self.properties(&due)),
             ..Default::default()
         };
-        let request = Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(self.body.clone());
+        let request = Command::request(request::SEND_MESSAGE_V2)
+            .with_header(&header)
+            .with_body(self.body.clone());
         self.call(worker, request).await.map(drop)
     }
 
@@ -230,7 +262,9 @@ impl Direct {
             extra_info: held.handle.to_string(),
             offset: held.handle.offset,
         };
-        self.call(worker, Command::request(request::ACK_MESSAGE).with_header(&header)).await.map(drop)
+        self.call(worker, Command::request(request::ACK_MESSAGE).with_header(&header))
+            .await
+            .map(drop)
     }
 
     /// Extends one lease.
@@ -253,7 +287,11 @@ impl Direct {
     }
 
     /// Extends leases of one real topic with one request; the code of each that failed.
-    pub(crate) async fn change_all(&self, worker: usize, all: &mut [Held]) -> Result<Vec<Problem>, Problem> {
+    pub(crate) async fn change_all(
+        &self,
+        worker: usize,
+        all: &mut [Held],
+    ) -> Result<Vec<Problem>, Problem> {
         let Some(first) = all.first() else { return Ok(Vec::new()) };
         let header = BatchChangeInvisibleTimeRequestHeader {
             consumer_group: self.group.clone(),
@@ -269,17 +307,24 @@ impl Direct {
             ..Default::default()
         });
         let body = BatchChangeInvisibleBody { entries: entries.collect() };
-        let request =
-            Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME).with_header(&header).with_json(&body);
+        let request = Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
+            .with_header(&header)
+            .with_json(&body);
         let answer: BatchChangeInvisibleResult =
             self.call(worker, request).await?.json().map_err(|error| unreadable(&error))?;
         if answer.entries.len() != all.len() {
-            return Err(unreadable(&format!("{} results for {} entries", answer.entries.len(), all.len())));
+            return Err(unreadable(&format!(
+                "{} results for {} entries",
+                answer.entries.len(),
+                all.len()
+            )));
         }
         let mut failed = Vec::new();
         for (held, result) in all.iter_mut().zip(answer.entries) {
             match result.code {
-                response::SUCCESS => held.changed(result.pop_time, result.invisible_time, result.revive_qid),
+                response::SUCCESS => {
+                    held.changed(result.pop_time, result.invisible_time, result.revive_qid)
+                }
                 code => failed.push(answered(code, "")),
             }
         }

@@ -22,8 +22,9 @@ pub(crate) struct Messages {
 impl Messages {
     /// Bodies hold text that does not compress to nothing and does not need random numbers.
     pub(crate) fn new(options: &Options) -> Self {
-        let body: Vec<u8> =
-            (0..options.load.size).map(|at| b'a' + ((at.wrapping_mul(2_654_435_761) >> 24) % 26) as u8).collect();
+        let body: Vec<u8> = (0..options.load.size)
+            .map(|at| b'a' + ((at.wrapping_mul(2_654_435_761) >> 24) % 26) as u8)
+            .collect();
         Self { ids: MessageIds::new(), topic: resource(&options.load.topic), body: body.into() }
     }
 
@@ -36,7 +37,10 @@ impl Messages {
         let now_ms = clock::now_ms();
         v2::Message {
             topic: self.topic.clone(),
-            user_properties: property.map(|(key, value)| (key.to_owned(), value)).into_iter().collect(),
+            user_properties: property
+                .map(|(key, value)| (key.to_owned(), value))
+                .into_iter()
+                .collect(),
             system_properties: Some(v2::SystemProperties {
                 message_id: self.ids.next(),
                 body_encoding: v2::Encoding::Identity.into(),
@@ -57,7 +61,8 @@ pub(crate) async fn fill(options: &Options, count: u64, format: Format) -> Resul
     output::progress(format, &format!("sending {count} messages to be received …"));
     let producers = Clients::producers(options).await?;
     let messages = Arc::new(Messages::new(options));
-    let left = Arc::new(std::sync::atomic::AtomicI64::new(i64::try_from(count).unwrap_or(i64::MAX)));
+    let left =
+        Arc::new(std::sync::atomic::AtomicI64::new(i64::try_from(count).unwrap_or(i64::MAX)));
     let mut workers = tokio::task::JoinSet::new();
     for client in producers.dealt(options.load.in_flight as usize) {
         let (messages, left) = (messages.clone(), left.clone());

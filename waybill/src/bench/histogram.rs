@@ -91,8 +91,9 @@ mod tests {
     #[test]
     fn buckets_follow_one_another() {
         let mut last = 0;
-        for value in
-            (0..5_000).chain((13..64).flat_map(|bit| [(1 << bit) - 1, 1 << bit, (1 << bit) + 1])).chain([u64::MAX])
+        for value in (0..5_000)
+            .chain((13..64).flat_map(|bit| [(1 << bit) - 1, 1 << bit, (1 << bit) + 1]))
+            .chain([u64::MAX])
         {
             let index = index(value);
             assert!(index >= last || value < 5_000 && index + 1 >= last, "{value}");
@@ -109,7 +110,9 @@ mod tests {
     fn quantiles_are_within_a_percent() {
         let mut histogram = Histogram::default();
         (1..=100_000).for_each(|value| histogram.record(value));
-        for (share, exact) in [(0.5, 50_000.0), (0.9, 90_000.0), (0.99, 99_000.0), (0.999, 99_900.0)] {
+        for (share, exact) in
+            [(0.5, 50_000.0), (0.9, 90_000.0), (0.99, 99_000.0), (0.999, 99_900.0)]
+        {
             let found = histogram.quantile(share) as f64;
             assert!((found / exact - 1.0).abs() < 0.01, "{share}: {found}");
         }
@@ -127,7 +130,8 @@ mod tests {
 
     #[test]
     fn merging_is_as_recording_all() {
-        let (mut a, mut b, mut all) = (Histogram::default(), Histogram::default(), Histogram::default());
+        let (mut a, mut b, mut all) =
+            (Histogram::default(), Histogram::default(), Histogram::default());
         for value in 0..1_000 {
             if value % 3 == 0 {
                 a.record(value * value)

@@ -59,7 +59,12 @@ pub(crate) struct Plan {
 
 impl Plan {
     /// Begins now. `rate` is calls a second, `count` the most calls in all.
-    pub(crate) fn new(warmup: Duration, duration: Duration, rate: Option<f64>, count: Option<u64>) -> Self {
+    pub(crate) fn new(
+        warmup: Duration,
+        duration: Duration,
+        rate: Option<f64>,
+        count: Option<u64>,
+    ) -> Self {
         let begin = Instant::now();
         Self {
             begin,
@@ -199,7 +204,11 @@ mod tests {
         let plan = Plan::new(Duration::ZERO, Duration::from_secs(3600), Some(1_000.0), None);
         let first = plan.next().await.expect("due at once");
         let second = plan.next().await.expect("due after a millisecond");
-        assert_eq!(second - first, Duration::from_millis(1), "due times are exact, whenever the worker wakes");
+        assert_eq!(
+            second - first,
+            Duration::from_millis(1),
+            "due times are exact, whenever the worker wakes"
+        );
         assert!(Instant::now() >= second);
     }
 

@@ -138,7 +138,12 @@ impl Measurement {
     }
 
     /// Waits for the end (of the time, or of all work) and adds up.
-    async fn finish(mut self, load: &Load, at: &str, format: Format) -> Result<(Report, Record), Failure> {
+    async fn finish(
+        mut self,
+        load: &Load,
+        at: &str,
+        format: Format,
+    ) -> Result<(Report, Record), Failure> {
         let plan = self.plan.clone();
         tokio::time::sleep_until(plan.measure_from).await;
         output::progress(format, &format!("measuring {} …", self.scenario));
@@ -170,7 +175,11 @@ impl Measurement {
         };
         match tokio::time::timeout(DRAIN, rest).await {
             Ok(ended) => ended?,
-            Err(_late) => return Err(Failure::unavailable(format!("calls were not answered {DRAIN:?} after the end"))),
+            Err(_late) => {
+                return Err(Failure::unavailable(format!(
+                    "calls were not answered {DRAIN:?} after the end"
+                )));
+            }
         }
         let report = Report::new(self.scenario, at, &record, seconds, &usage);
         Ok((report, record))

@@ -55,11 +55,14 @@ impl Load {
             return Err(Failure::usage("--duration must be longer than nothing"));
         }
         if self.in_flight < self.connections {
-            return Err(Failure::usage("--in-flight must be at least --connections: each connection has a call"));
+            return Err(Failure::usage(
+                "--in-flight must be at least --connections: each connection has a call",
+            ));
         }
         for pid in &self.pids {
-            waybill_ops::process::usage(*pid)
-                .map_err(|error| Failure::usage(format!("--pid {pid} cannot be measured: {error}")))?;
+            waybill_ops::process::usage(*pid).map_err(|error| {
+                Failure::usage(format!("--pid {pid} cannot be measured: {error}"))
+            })?;
         }
         Ok(())
     }

@@ -57,7 +57,13 @@ pub(crate) struct Server {
 }
 
 impl Report {
-    pub(crate) fn new(scenario: &'static str, endpoint: &str, record: &Record, seconds: f64, usage: &Usage) -> Self {
+    pub(crate) fn new(
+        scenario: &'static str,
+        endpoint: &str,
+        record: &Record,
+        seconds: f64,
+        usage: &Usage,
+    ) -> Self {
         let messages = record.messages;
         let server = (!usage.servers.is_empty()).then(|| Server::new(messages, seconds, usage));
         Self {
@@ -67,7 +73,11 @@ impl Report {
             began_ms: usage.began_ms,
             seconds,
             messages_per_second: messages as f64 / seconds.max(f64::MIN_POSITIVE),
-            latencies_ms: record.latencies.iter().map(|(what, histogram)| (*what, Latency::of(histogram))).collect(),
+            latencies_ms: record
+                .latencies
+                .iter()
+                .map(|(what, histogram)| (*what, Latency::of(histogram)))
+                .collect(),
             errors: record.errors.clone(),
             server,
             client_cpu_seconds: usage.client_cpu_seconds,
@@ -97,7 +107,9 @@ impl Report {
             out.push_str(&format!("  error        {label}: {count}\n"));
         }
         if let Some(server) = &self.server {
-            let each = server.messages_per_cpu_second.map(|each| format!(", {each:.0} messages per CPU-second"));
+            let each = server
+                .messages_per_cpu_second
+                .map(|each| format!(", {each:.0} messages per CPU-second"));
             out.push_str(&format!(
                 "  server       {:.2} CPU-seconds ({:.1} % of a core){}, {} MiB resident before, {} after\n",
                 server.cpu_seconds,
@@ -150,8 +162,16 @@ impl Server {
             cores: cpu_seconds / seconds.max(f64::MIN_POSITIVE),
             messages_per_cpu_second: (cpu_seconds >= CPU_SECONDS_MIN && messages > 0)
                 .then(|| messages as f64 / cpu_seconds),
-            resident_bytes_before: usage.servers.iter().map(|process| process.resident_bytes_before).sum(),
-            resident_bytes_after: usage.servers.iter().map(|process| process.resident_bytes_after).sum(),
+            resident_bytes_before: usage
+                .servers
+                .iter()
+                .map(|process| process.resident_bytes_before)
+                .sum(),
+            resident_bytes_after: usage
+                .servers
+                .iter()
+                .map(|process| process.resident_bytes_after)
+                .sum(),
             processes: usage.servers.clone(),
         }
     }
@@ -162,8 +182,17 @@ mod tests {
     use super::*;
 
     fn usage(cpu_seconds: f64) -> Usage {
-        let process = Process { pid: 7, cpu_seconds, resident_bytes_before: 1 << 20, resident_bytes_after: 3 << 20 };
-        Usage { servers: vec![process.clone(), process], client_cpu_seconds: 1.5, ..Usage::default() }
+        let process = Process {
+            pid: 7,
+            cpu_seconds,
+            resident_bytes_before: 1 << 20,
+            resident_bytes_after: 3 << 20,
+        };
+        Usage {
+            servers: vec![process.clone(), process],
+            client_cpu_seconds: 1.5,
+            ..Usage::default()
+        }
     }
 
     #[test]
@@ -172,7 +201,10 @@ mod tests {
         let report = Report::new("send", "here:1", &record, 2.0, &usage(0.5));
         let server = report.server.as_ref().expect("measured");
         assert_eq!(report.messages_per_second, 1_500.0);
-        assert_eq!((server.cpu_seconds, server.cores, server.messages_per_cpu_second), (1.0, 0.5, Some(3_000.0)));
+        assert_eq!(
+            (server.cpu_seconds, server.cores, server.messages_per_cpu_second),
+            (1.0, 0.5, Some(3_000.0))
+        );
         assert_eq!((server.resident_bytes_before, server.resident_bytes_after), (2 << 20, 6 << 20));
         let text = report.text();
         assert!(text.starts_with("send at here:1: 3000 messages in 2.0 s = 1500/s\n"), "{text}");

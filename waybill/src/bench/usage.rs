@@ -43,9 +43,16 @@ impl Before {
     /// Takes the state now.
     pub(crate) async fn sample(load: &Load) -> Result<Self, Failure> {
         let counters = counters::read(&load.admins).await?;
-        let servers = load.pids.iter().map(|pid| Ok((*pid, look(*pid)?))).collect::<Result<_, Failure>>()?;
+        let servers =
+            load.pids.iter().map(|pid| Ok((*pid, look(*pid)?))).collect::<Result<_, Failure>>()?;
         let client = look(std::process::id())?;
-        Ok(Self { servers, client, began_ms: clock::now_ms(), admins: load.admins.clone(), counters })
+        Ok(Self {
+            servers,
+            client,
+            began_ms: clock::now_ms(),
+            admins: load.admins.clone(),
+            counters,
+        })
     }
 
     /// What was used since.
@@ -67,5 +74,6 @@ impl Before {
 }
 
 fn look(pid: u32) -> Result<process::Usage, Failure> {
-    process::usage(pid).map_err(|error| Failure::failed(format!("process {pid} cannot be measured: {error}")))
+    process::usage(pid)
+        .map_err(|error| Failure::failed(format!("process {pid} cannot be measured: {error}")))
 }

@@ -27,9 +27,8 @@ impl CallError {
     /// Short and the same for all errors of one kind: `TOPIC_NOT_FOUND`, `gRPC Unavailable`.
     pub(crate) fn label(&self) -> String {
         match self {
-            Self::Refused { code, .. } => {
-                v2::Code::try_from(*code).map_or_else(|_unknown| code.to_string(), |code| code.as_str_name().to_owned())
-            }
+            Self::Refused { code, .. } => v2::Code::try_from(*code)
+                .map_or_else(|_unknown| code.to_string(), |code| code.as_str_name().to_owned()),
             Self::Transport { code, .. } => format!("gRPC {code:?}"),
         }
     }
@@ -38,7 +37,11 @@ impl CallError {
 impl From<tonic::Status> for CallError {
     fn from(status: tonic::Status) -> Self {
         let message = match status.source() {
-            Some(source) if status.message().is_empty() || status.code() == tonic::Code::Unknown => root(source),
+            Some(source)
+                if status.message().is_empty() || status.code() == tonic::Code::Unknown =>
+            {
+                root(source)
+            }
             _said => status.message().to_owned(),
         };
         // A connection that fails below gRPC, and an answer that is not gRPC's, may be reported under any code.
@@ -66,10 +69,13 @@ impl From<CallError> for Failure {
             CallError::Transport { code, message } => {
                 let text = format!("{label}: {message}");
                 match code {
-                    tonic::Code::Unimplemented => Self::failed(text).hint("this server does not know the call"),
-                    tonic::Code::Unavailable | tonic::Code::DeadlineExceeded | tonic::Code::Cancelled => {
-                        Self::unavailable(text).hint("the server may be starting, overloaded or gone: see its log")
+                    tonic::Code::Unimplemented => {
+                        Self::failed(text).hint("this server does not know the call")
                     }
+                    tonic::Code::Unavailable
+                    | tonic::Code::DeadlineExceeded
+                    | tonic::Code::Cancelled => Self::unavailable(text)
+                        .hint("the server may be starting, overloaded or gone: see its log"),
                     _other => Self::failed(text),
                 }
             }
@@ -86,7 +92,9 @@ fn remedy(code: v2::Code) -> Option<&'static str> {
         v2::Code::InvalidReceiptHandle => {
             "receive the message again: the handle's time is over, or the message was delivered anew"
         }
-        v2::Code::MessagePropertyConflictWithType => "send to a topic of this type, or create one of type mixed",
+        v2::Code::MessagePropertyConflictWithType => {
+            "send to a topic of this type, or create one of type mixed"
+        }
         v2::Code::TooManyRequests => "again a little later: the server has too much to do",
         v2::Code::ProxyTimeout | v2::Code::MasterPersistenceTimeout => {
             "again: the broker did not answer in time, and may have done it all the same"
@@ -135,7 +143,10 @@ mod tests {
     #[test]
     fn a_refusal_says_what_to_do() {
         let failure = Failure::from(check(status(40402)).expect_err("refused"));
-        assert_eq!(failure, Failure::failed("TOPIC_NOT_FOUND: said").hint("waybill topic create <TOPIC>"));
+        assert_eq!(
+            failure,
+            Failure::failed("TOPIC_NOT_FOUND: said").hint("waybill topic create <TOPIC>")
+        );
     }
 
     #[test]

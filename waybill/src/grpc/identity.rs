@@ -47,7 +47,8 @@ impl Identity {
     /// A client id that no other process, and no other `number` of this one, uses.
     pub(crate) fn new(purpose: &str, number: usize) -> Self {
         let id = format!("waybill-{purpose}@{}@{}@{number}", std::process::id(), clock::now_ms());
-        let client_id = AsciiMetadataValue::try_from(id).unwrap_or(AsciiMetadataValue::from_static("waybill"));
+        let client_id =
+            AsciiMetadataValue::try_from(id).unwrap_or(AsciiMetadataValue::from_static("waybill"));
         let proof = Proof::of(std::env::var(ACCESS_KEY).ok(), std::env::var(SECRET_KEY).ok());
         Self { client_id, proof }
     }
@@ -79,7 +80,10 @@ impl MessageIds {
         let machine = (now_ms as u64) & 0xFFFF_FFFF_FFFF;
         let process = std::process::id() & 0xFFFF;
         let seconds = ((now_ms - MESSAGE_ID_EPOCH_MS) / 1000) as u32;
-        Self { prefix: format!("01{machine:012X}{process:04X}{seconds:08X}"), sequence: AtomicU32::new(0) }
+        Self {
+            prefix: format!("01{machine:012X}{process:04X}{seconds:08X}"),
+            sequence: AtomicU32::new(0),
+        }
     }
 
     pub(crate) fn next(&self) -> String {
@@ -96,7 +100,10 @@ mod tests {
         let ids = MessageIds::new();
         let (first, second) = (ids.next(), ids.next());
         assert_eq!(first.len(), 34);
-        assert!(first.starts_with("01") && first.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_uppercase()));
+        assert!(
+            first.starts_with("01")
+                && first.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_uppercase())
+        );
         assert_ne!(first, second);
     }
 
@@ -107,7 +114,10 @@ mod tests {
         };
         let both = proof(Some("ak"), Some("sk")).expect("both");
         let date_time = both.date_time.to_str().expect("text");
-        assert_eq!(both.authorization.to_str().expect("text"), access::authorization("ak", "sk", date_time));
+        assert_eq!(
+            both.authorization.to_str().expect("text"),
+            access::authorization("ak", "sk", date_time)
+        );
         assert!(proof(Some("ak"), None).is_none() && proof(None, Some("sk")).is_none());
         assert!(proof(Some("\n"), Some("sk")).is_none(), "no header can carry it");
     }
@@ -117,7 +127,10 @@ mod tests {
         let metadata = |number| {
             let mut metadata = MetadataMap::new();
             Identity::new("test", number).sign(&mut metadata);
-            metadata.get("x-mq-client-id").map(|v| v.as_encoded_bytes().to_vec()).unwrap_or_default()
+            metadata
+                .get("x-mq-client-id")
+                .map(|v| v.as_encoded_bytes().to_vec())
+                .unwrap_or_default()
         };
         assert!(metadata(1).starts_with(b"waybill-test@"));
         assert_ne!(metadata(1), metadata(2));

@@ -30,13 +30,19 @@ impl Session {
     /// Makes `client` known as a producer to `topic`.
     pub(crate) async fn producer(client: &Client, topic: &str) -> Result<Self, CallError> {
         client.query_route(topic).await?;
-        let publishing = v2::Publishing { topics: resource(topic).into_iter().collect(), ..Default::default() };
+        let publishing =
+            v2::Publishing { topics: resource(topic).into_iter().collect(), ..Default::default() };
         let pub_sub = v2::settings::PubSub::Publishing(publishing);
         Self::open(client, v2::ClientType::Producer, None, pub_sub).await
     }
 
     /// Makes `client` known as a simple consumer of `topic` in `group`.
-    pub(crate) async fn consumer(client: &Client, topic: &str, group: &str, tags: &str) -> Result<Self, CallError> {
+    pub(crate) async fn consumer(
+        client: &Client,
+        topic: &str,
+        group: &str,
+        tags: &str,
+    ) -> Result<Self, CallError> {
         Self::consumer_where(client, topic, group, super::tags(tags)).await
     }
 
@@ -80,7 +86,10 @@ impl Session {
         let session = Self {
             client: client.clone(),
             group: group.clone(),
-            tasks: [tokio::spawn(telemetry), tokio::spawn(beat(client.clone(), client_type, group))],
+            tasks: [
+                tokio::spawn(telemetry),
+                tokio::spawn(beat(client.clone(), client_type, group)),
+            ],
         };
         Ok(session)
     }
@@ -92,7 +101,8 @@ impl Session {
         heartbeats.abort();
         let body = v2::NotifyClientTerminationRequest { group: self.group.clone() };
         let request = self.client.request(body, CALL_TIMEOUT);
-        let answer = self.client.stub.clone().notify_client_termination(request).await?.into_inner();
+        let answer =
+            self.client.stub.clone().notify_client_termination(request).await?.into_inner();
         super::error::check(answer.status)
     }
 }
@@ -102,8 +112,10 @@ async fn open_stream(
     client: &Client,
     settings: v2::Settings,
 ) -> Result<impl Future<Output = ()> + Send + 'static, CallError> {
-    let first =
-        v2::TelemetryCommand { status: None, command: Some(v2::telemetry_command::Command::Settings(settings)) };
+    let first = v2::TelemetryCommand {
+        status: None,
+        command: Some(v2::telemetry_command::Command::Settings(settings)),
+    };
     let outgoing = futures::stream::once(async { first }).chain(futures::stream::pending());
     let request = client.request(outgoing, STREAM_TIMEOUT);
     let mut stub = client.stub.clone();
@@ -111,7 +123,9 @@ async fn open_stream(
         let mut incoming = stub.telemetry(request).await?.into_inner();
         match incoming.next().await {
             Some(first) => super::error::check(first?.status.or(ok())).map(|()| incoming),
-            None => Err(tonic::Status::unavailable("the server closed the telemetry stream").into()),
+            None => {
+                Err(tonic::Status::unavailable("the server closed the telemetry stream").into())
+            }
         }
     };
     let mut incoming = tokio::time::timeout(CALL_TIMEOUT, answered)

@@ -26,7 +26,13 @@ pub(super) struct Running {
 }
 
 impl Running {
-    pub(super) fn new(addresses: &Addresses, data_dir: &Path, flush_sync: bool, topics: bool, groups: bool) -> Self {
+    pub(super) fn new(
+        addresses: &Addresses,
+        data_dir: &Path,
+        flush_sync: bool,
+        topics: bool,
+        groups: bool,
+    ) -> Self {
         Self {
             endpoint: reachable(addresses.clients),
             broker: reachable(addresses.broker),
@@ -45,7 +51,8 @@ impl Running {
         match format {
             Format::Text => output::write(&self.text()),
             Format::Json => {
-                let json = serde_json::to_string(self).map_err(|error| Failure::failed(error.to_string()))?;
+                let json = serde_json::to_string(self)
+                    .map_err(|error| Failure::failed(error.to_string()))?;
                 output::write(&format!("{json}\n"))
             }
         }
@@ -58,10 +65,18 @@ impl Running {
             _async => "a send is answered when the operating system has the message",
         };
         let names = match (self.auto_create_topics, self.auto_create_groups) {
-            (true, true) => "The first message creates its topic, the first receive its consumer group.",
-            (true, false) => "The first message creates its topic. Create groups first: waybill group create.",
-            (false, true) => "The first receive creates its consumer group. Create topics first: waybill topic create.",
-            (false, false) => "Create topics and groups first: waybill topic create, waybill group create.",
+            (true, true) => {
+                "The first message creates its topic, the first receive its consumer group."
+            }
+            (true, false) => {
+                "The first message creates its topic. Create groups first: waybill group create."
+            }
+            (false, true) => {
+                "The first receive creates its consumer group. Create topics first: waybill topic create."
+            }
+            (false, false) => {
+                "Create topics and groups first: waybill topic create, waybill group create."
+            }
         };
         format!(
             "\

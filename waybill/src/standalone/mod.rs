@@ -126,12 +126,11 @@ impl Args {
 
         let listeners = Listeners { grpc: ports.clients, admin: None };
         let transport = Arc::new(local(Arc::clone(&broker)));
-        let app =
-            App::build(sidecar_config, transport, Arc::new(SystemClock::new()), listeners).await.map_err(|error| {
-                match error {
-                    BuildError::Users(error) => Failure::config(error.to_string()),
-                    error => Failure::failed(error.to_string()),
-                }
+        let app = App::build(sidecar_config, transport, Arc::new(SystemClock::new()), listeners)
+            .await
+            .map_err(|error| match error {
+                BuildError::Users(error) => Failure::config(error.to_string()),
+                error => Failure::failed(error.to_string()),
             })?;
         let admin = Admin::joined([("broker", broker_admin(&broker)), ("sidecar", app.admin())]);
 
@@ -139,7 +138,8 @@ impl Args {
         let mut asked_to_stop = pin!(shutdown_requested());
         let [sidecar_stop, broker_stop, admin_stop] = [(); 3].map(|()| CancellationToken::new());
         let broker_stopped = broker_stop.clone();
-        let broker_runs = tokio::spawn(async move { broker.serve(ports.broker, broker_stopped).await });
+        let broker_runs =
+            tokio::spawn(async move { broker.serve(ports.broker, broker_stopped).await });
         let sidecar_runs = tokio::spawn(app.run(sidecar_stop.clone()));
         let admin_runs = tokio::spawn(admin.clone().serve(ports.admin, admin_stop.clone()));
 
@@ -170,8 +170,12 @@ impl Args {
             let closed = broker_runs.await;
             admin_stop.cancel();
             let _served = admin_runs.await;
-            closed.map_err(|error| Failure::failed(format!("the broker did not stop cleanly: {error}")))?;
-            ended.map_err(|error| Failure::failed(format!("the sidecar did not stop cleanly: {error}")))
+            closed.map_err(|error| {
+                Failure::failed(format!("the broker did not stop cleanly: {error}"))
+            })?;
+            ended.map_err(|error| {
+                Failure::failed(format!("the sidecar did not stop cleanly: {error}"))
+            })
         };
         tokio::select! {
             ended = drained => match ended? {
@@ -213,8 +217,13 @@ impl Args {
         };
         let mut decided = invalid(&BROKER_DECIDED);
         decided.extend(self.created());
-        load(self.broker_config.as_ref(), "docs/configuration-broker.md lists all keys", decided, adjust)
-            .map(|live| (*live.get()).clone())
+        load(
+            self.broker_config.as_ref(),
+            "docs/configuration-broker.md lists all keys",
+            decided,
+            adjust,
+        )
+        .map(|live| (*live.get()).clone())
     }
 
     fn creates_topics(&self) -> bool {
@@ -231,7 +240,9 @@ impl Args {
             let given = if self.no_auto_create { "--no-auto-create" } else { option };
             let reason = match creates {
                 true => format!("standalone creates {what}; {option} switches that off"),
-                false => format!("standalone creates no {what}, as {given} says; without that option it does"),
+                false => format!(
+                    "standalone creates no {what}, as {given} says; without that option it does"
+                ),
             };
             Invalid::new(key, reason)
         };
@@ -254,14 +265,19 @@ impl Args {
     fn sidecar_config(&self, addresses: &Addresses) -> Result<Live<SidecarConfig>, Failure> {
         let (clients, broker, admin) = (addresses.clients, addresses.broker, addresses.admin);
         let keys = "docs/configuration-sidecar.md lists all keys";
-        load(self.sidecar_config.as_ref(), keys, invalid(&SIDECAR_DECIDED), move |config: &mut SidecarConfig| {
-            config.grpc_server_host = clients.ip().to_string();
-            config.grpc_server_port = clients.port().into();
-            config.admin_server_host = admin.ip().to_string();
-            config.admin_server_port = admin.port().into();
-            // Every address leads to the broker in this process.
-            config.namesrv_addr = reachable(broker).to_string();
-        })
+        load(
+            self.sidecar_config.as_ref(),
+            keys,
+            invalid(&SIDECAR_DECIDED),
+            move |config: &mut SidecarConfig| {
+                config.grpc_server_host = clients.ip().to_string();
+                config.grpc_server_port = clients.port().into();
+                config.admin_server_host = admin.ip().to_string();
+                config.admin_server_port = admin.port().into();
+                // Every address leads to the broker in this process.
+                config.namesrv_addr = reachable(broker).to_string();
+            },
+        )
     }
 }
 
@@ -275,14 +291,21 @@ struct Addresses {
 
 impl Ports {
     fn addresses(&self) -> Result<Addresses, Failure> {
-        let of = |listener: &TcpListener| listener.local_addr().map_err(|error| Failure::failed(error.to_string()));
-        Ok(Addresses { clients: of(&self.clients)?, broker: of(&self.broker)?, admin: of(&self.admin)? })
+        let of = |listener: &TcpListener| {
+            listener.local_addr().map_err(|error| Failure::failed(error.to_string()))
+        };
+        Ok(Addresses {
+            clients: of(&self.clients)?,
+            broker: of(&self.broker)?,
+            admin: of(&self.admin)?,
+        })
     }
 }
 
 fn bind(address: SocketAddr, option: &str) -> Result<TcpListener, Failure> {
     listen(address).map_err(|error| {
-        Failure::failed(error.to_string()).hint(format!("{option} with another address; port 0 takes a free one"))
+        Failure::failed(error.to_string())
+            .hint(format!("{option} with another address; port 0 takes a free one"))
     })
 }
 
@@ -323,17 +346,20 @@ where
 }
 
 fn open(config: BrokerConfig, data_dir: &std::path::Path) -> Result<Arc<Broker>, Failure> {
-    let failed =
-        |reason: String| Failure::failed(format!("the store in {} cannot be opened: {reason}", data_dir.display()));
+    let failed = |reason: String| {
+        Failure::failed(format!("the store in {} cannot be opened: {reason}", data_dir.display()))
+    };
     config.tls().map_err(|error| {
-        Failure::config(error.to_string()).hint("tlsServerCertPath and tlsServerKeyPath in the file of --broker-config")
+        Failure::config(error.to_string())
+            .hint("tlsServerCertPath and tlsServerKeyPath in the file of --broker-config")
     })?;
     Broker::open(config).map_err(|error| match error {
         // What passes in a running broker is here to stay: the operating system refuses the directory or a file in it.
         BrokerError::Unavailable(reason) => {
             failed(reason).hint("check the owner of the directory, or --data-dir with another one")
         }
-        error => failed(error.to_string()).hint("is another waybill using it? --data-dir with another directory"),
+        error => failed(error.to_string())
+            .hint("is another waybill using it? --data-dir with another directory"),
     })
 }
 
@@ -346,7 +372,10 @@ fn local(broker: Arc<Broker>) -> LocalTransport {
         let (broker, peer) = (Arc::clone(&broker), Arc::clone(&peer));
         async move {
             // Nobody waits for the answer to a request that wants none.
-            broker.handle(&peer, request).await.unwrap_or_else(|| Command::response(response::SUCCESS, ""))
+            broker
+                .handle(&peer, request)
+                .await
+                .unwrap_or_else(|| Command::response(response::SUCCESS, ""))
         }
         .boxed()
     })

@@ -17,7 +17,11 @@ const MOST: usize = 256;
 const UNDER_WAY: usize = 4;
 
 fn config(rig: &BrokerRig) -> Live<Config> {
-    Live::fixed(Config { enable_batch_ack: true, batch_change_invisible_time_max_num: MOST as i64, ..rig.config() })
+    Live::fixed(Config {
+        enable_batch_ack: true,
+        batch_change_invisible_time_max_num: MOST as i64,
+        ..rig.config()
+    })
 }
 
 /// Handles of leased messages, every hundredth of which is somebody else's by now.
@@ -53,7 +57,8 @@ async fn acks_of_many_clients_gather() {
     let acks: Vec<_> = acks.collect();
     sidecar.until("waybill_sidecar_leases_waiting", (COUNT - UNDER_WAY) as u64).await;
     gate.open();
-    let codes: Vec<_> = join_all(acks).await.into_iter().map(|code| code.expect("an answer")).collect();
+    let codes: Vec<_> =
+        join_all(acks).await.into_iter().map(|code| code.expect("an answer")).collect();
     assert_eq!(codes, wanted());
     let (single, batches) = rig.acks();
     let gathered = (COUNT - UNDER_WAY).div_ceil(MOST);

@@ -11,7 +11,9 @@ use waybill_protocol::remoting::codes::request;
 use waybill_sidecar::backend::{MessageService, PoppedMessage, Transport, TransportError};
 use waybill_sidecar::receipts::{ChannelKind, Holder, Mode, Policy, Receipts, Received};
 
-use crate::rig::{BrokerRig, introduce, pop_of, pop_request, send, send_to, take, take_of, until, waiting};
+use crate::rig::{
+    BrokerRig, introduce, pop_of, pop_request, send, send_to, take, take_of, until, waiting,
+};
 
 const COUNT: usize = 1_000;
 const MOST: usize = 256;
@@ -64,7 +66,11 @@ impl World {
 }
 
 fn lease(message: PoppedMessage) -> waybill_sidecar::backend::LeaseRef {
-    waybill_sidecar::backend::LeaseRef { group: "g".into(), topic: "t".into(), handle: message.handle }
+    waybill_sidecar::backend::LeaseRef {
+        group: "g".into(),
+        topic: "t".into(),
+        handle: message.handle,
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,7 +80,10 @@ async fn a_client_that_is_gone_gives_everything_back_with_few_requests() {
     until("all is returned", || world.receipts.stats().held == 0).await;
     assert_eq!(world.rig.changes(), (0, REQUESTS));
     let again = take(&world.service, "d", COUNT, 600_000).await;
-    assert!(again.iter().all(|message| message.message.reconsume_times == 1), "the client had them");
+    assert!(
+        again.iter().all(|message| message.message.reconsume_times == 1),
+        "the client had them"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,7 +106,8 @@ async fn what_could_not_be_written_goes_back_with_few_requests() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_due_is_renewed_with_few_requests() {
     let world = World::held(10_000).await;
-    until("half of the lease is over, and all is renewed", || world.rig.changes().1 >= REQUESTS).await;
+    until("half of the lease is over, and all is renewed", || world.rig.changes().1 >= REQUESTS)
+        .await;
     until("no request is under way", || world.receipts.stats().in_flight == 0).await;
     assert_eq!(world.rig.changes(), (0, REQUESTS));
     assert_eq!(world.receipts.stats().held, COUNT as u64);
@@ -113,10 +123,13 @@ async fn what_a_client_held_of_many_topics_and_groups_goes_back_with_few_request
         introduce(&world.service, &groups, topic).await;
         send_to(&world.service, topic, OF_EACH, "body").await;
     }
-    let targets: Vec<_> = groups.iter().flat_map(|group| topics.map(|topic| (*group, topic))).collect();
+    let targets: Vec<_> =
+        groups.iter().flat_map(|group| topics.map(|topic| (*group, topic))).collect();
     let mut held = Vec::new();
     for target in &targets {
-        held.push(take_of(&world.service, pop_of("c", *target, 600_000), OF_EACH).await.into_iter());
+        held.push(
+            take_of(&world.service, pop_of("c", *target, 600_000), OF_EACH).await.into_iter(),
+        );
     }
     // A client receives of all its topics in turn.
     while held.iter().any(|messages| messages.len() > 0) {
@@ -149,7 +162,12 @@ struct Late {
 
 #[async_trait]
 impl Transport for Late {
-    async fn call(&self, address: &str, request: Command, timeout: Duration) -> Result<Command, TransportError> {
+    async fn call(
+        &self,
+        address: &str,
+        request: Command,
+        timeout: Duration,
+    ) -> Result<Command, TransportError> {
         let pop = request.code == request::POP_MESSAGE;
         if request.code == request::BATCH_CHANGE_MESSAGE_INVISIBLETIME {
             self.changes.acquire().await.expect("open").forget();
@@ -162,7 +180,12 @@ impl Transport for Late {
         answer
     }
 
-    async fn oneway(&self, address: &str, request: Command, timeout: Duration) -> Result<(), TransportError> {
+    async fn oneway(
+        &self,
+        address: &str,
+        request: Command,
+        timeout: Duration,
+    ) -> Result<(), TransportError> {
         self.to.oneway(address, request, timeout).await
     }
 }

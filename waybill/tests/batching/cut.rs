@@ -51,7 +51,8 @@ async fn what_a_cut_answer_had_goes_back_at_once_and_uncounted() {
     for _ in 0..COUNT / 100 {
         send_to(&direct, "t", 100, BODY).await;
     }
-    let changes = [request::CHANGE_MESSAGE_INVISIBLETIME, request::BATCH_CHANGE_MESSAGE_INVISIBLETIME];
+    let changes =
+        [request::CHANGE_MESSAGE_INVISIBLETIME, request::BATCH_CHANGE_MESSAGE_INVISIBLETIME];
     let gate = Gate::shut(rig.remote(), changes);
     let config = Config {
         enable_batch_change_invisible_time: true,
@@ -62,7 +63,8 @@ async fn what_a_cut_answer_had_goes_back_at_once_and_uncounted() {
     let mut known = sidecar.client().await;
     let _telemetry = announce(&mut known).await;
     // Leases that the sidecar extends, and such that it does not.
-    let requests = (0..).map(|n| ReceiveMessageRequest { auto_renew: n % 2 == 0, ..receive_request() });
+    let requests =
+        (0..).map(|n| ReceiveMessageRequest { auto_renew: n % 2 == 0, ..receive_request() });
     let halves = requests.take(COUNT / OF_RECEIVE).map(|request| half(&sidecar, request));
     let halves = join_all(halves).await;
     // One after the other resets its call and keeps the connection, or lets the connection go.

@@ -27,7 +27,12 @@ impl Gate {
 
 #[async_trait]
 impl Transport for Gate {
-    async fn call(&self, address: &str, request: Command, timeout: Duration) -> Result<Command, TransportError> {
+    async fn call(
+        &self,
+        address: &str,
+        request: Command,
+        timeout: Duration,
+    ) -> Result<Command, TransportError> {
         if self.codes.contains(&request.code) {
             self.open.acquire().await.expect("never closed").forget();
         }
@@ -38,7 +43,12 @@ impl Transport for Gate {
         self.to.connection(address)
     }
 
-    async fn oneway(&self, address: &str, request: Command, timeout: Duration) -> Result<(), TransportError> {
+    async fn oneway(
+        &self,
+        address: &str,
+        request: Command,
+        timeout: Duration,
+    ) -> Result<(), TransportError> {
         self.to.oneway(address, request, timeout).await
     }
 }

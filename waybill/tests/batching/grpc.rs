@@ -34,7 +34,8 @@ impl Sidecar {
         let listeners = Listeners { grpc, admin: Some(admin) };
         let clock = Arc::new(SystemClock::new());
         let app = App::build(Arc::new(live), transport, clock, listeners).await.expect("a sidecar");
-        let endpoint = Endpoint::from_shared(format!("http://{}", app.grpc_address())).expect("an address");
+        let endpoint =
+            Endpoint::from_shared(format!("http://{}", app.grpc_address())).expect("an address");
         let admin = app.admin_address().expect("an address");
         let stop = CancellationToken::new();
         let running = tokio::spawn(app.run(stop.clone()));
@@ -114,7 +115,8 @@ pub(crate) async fn ack(grpc: &mut Client, handles: &[String]) -> (v2::Code, Vec
 /// Writes the configuration file of a sidecar, in one step.
 pub(crate) fn write(path: &Path, namesrv: &str, batches: bool) {
     let always = format!("namesrvAddr: \"{namesrv}\"\nbackendRequestTimeoutMillis: 60000\n");
-    let text = format!("{always}enableBatchChangeInvisibleTime: {batches}\nenableBatchAck: {batches}\n");
+    let text =
+        format!("{always}enableBatchChangeInvisibleTime: {batches}\nenableBatchAck: {batches}\n");
     let new = path.with_extension("new");
     std::fs::write(&new, text).expect("a file");
     std::fs::rename(&new, path).expect("in one step");

@@ -42,7 +42,8 @@ async fn each_entry_is_judged_by_itself(batches: bool) {
 
     // The last of each broker is left alone.
     let garbage = "garbage".to_owned();
-    let entries = [&a[0], &b[0], &garbage, &b[1], &a[1], &stale, &b[2], &a[2], &b[3], &b[3]].map(String::clone);
+    let entries = [&a[0], &b[0], &garbage, &b[1], &a[1], &stale, &b[2], &a[2], &b[3], &b[3]]
+        .map(String::clone);
     let (ok, bad) = (Code::Ok, Code::InvalidReceiptHandle);
     let codes = vec![ok, ok, bad, ok, ok, bad, ok, ok, ok, ok];
     assert_eq!(ack(&mut client, &entries).await, (Code::MultipleResults, codes));
@@ -59,7 +60,10 @@ async fn each_entry_is_judged_by_itself(batches: bool) {
         assert_eq!(offset(&again), all.last().and_then(|handle| offset(handle)));
         let mut more = pop_request("d", 600_000);
         more.poll_ms = 0;
-        assert!(service.pop(more).await.expect("a pop").messages.is_empty(), "nothing else comes back");
+        assert!(
+            service.pop(more).await.expect("a pop").messages.is_empty(),
+            "nothing else comes back"
+        );
     }
     sidecar.stop().await;
 }

@@ -10,8 +10,8 @@ use waybill_ops::config::Live;
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::request;
 use waybill_sidecar::backend::{
-    BackendMetrics, ChangeEntry, Filter, FilterKind, LeaseRef, MessageService, OutgoingMessage, PopRequest,
-    PoppedMessage, RemoteOptions, RemoteTransport, SendRequest, Transport,
+    BackendMetrics, ChangeEntry, Filter, FilterKind, LeaseRef, MessageService, OutgoingMessage,
+    PopRequest, PoppedMessage, RemoteOptions, RemoteTransport, SendRequest, Transport,
 };
 use waybill_sidecar::config::Config;
 
@@ -26,7 +26,8 @@ impl BrokerRig {
         encode(&mut text, &registry.lock()).expect("metrics");
         let label = format!("request_code=\"{code}\"");
         let lines = text.lines().filter(|line| line.starts_with("waybill_broker_requests_total{"));
-        let values = lines.filter(|line| line.contains(&label)).filter_map(|line| line.rsplit(' ').next());
+        let values =
+            lines.filter(|line| line.contains(&label)).filter_map(|line| line.rsplit(' ').next());
         values.map(|value| value.parse::<u64>().expect("a number")).sum()
     }
 
@@ -46,14 +47,22 @@ impl BrokerRig {
     pub(crate) fn config(&self) -> Config {
         // A machine that stands still for some seconds is no fault.
         let backend_request_timeout_ms = 60_000;
-        Config { namesrv_addr: self.address.clone(), backend_request_timeout_ms, ..Config::default() }
+        Config {
+            namesrv_addr: self.address.clone(),
+            backend_request_timeout_ms,
+            ..Config::default()
+        }
     }
 
     pub(crate) fn remote(&self) -> Arc<dyn Transport> {
         Arc::new(RemoteTransport::new(RemoteOptions::of(&self.config())))
     }
 
-    pub(crate) fn service(&self, transport: Arc<dyn Transport>, change: impl FnOnce(&mut Config)) -> MessageService {
+    pub(crate) fn service(
+        &self,
+        transport: Arc<dyn Transport>,
+        change: impl FnOnce(&mut Config),
+    ) -> MessageService {
         self.counted_service(transport, change).0
     }
 
@@ -66,7 +75,10 @@ impl BrokerRig {
         let mut config = self.config();
         change(&mut config);
         let (live, metrics) = (Arc::new(Live::fixed(config)), BackendMetrics::default());
-        (MessageService::new(transport, live, Arc::new(SystemClock::new()), metrics.clone()), metrics)
+        (
+            MessageService::new(transport, live, Arc::new(SystemClock::new()), metrics.clone()),
+            metrics,
+        )
     }
 }
 
@@ -117,8 +129,11 @@ pub(crate) async fn introduce(service: &MessageService, groups: &[&str], topic: 
     send_to(service, topic, 1, "body").await;
     for group in groups {
         let taken = take_of(service, pop_of("x", (group, topic), 600_000), 1).await;
-        let lease =
-            |message: PoppedMessage| LeaseRef { group: (*group).into(), topic: topic.into(), handle: message.handle };
+        let lease = |message: PoppedMessage| LeaseRef {
+            group: (*group).into(),
+            topic: topic.into(),
+            handle: message.handle,
+        };
         assert_eq!(service.ack(taken.into_iter().map(lease).collect()).await, [Ok(())]);
     }
 }
@@ -126,7 +141,11 @@ pub(crate) async fn introduce(service: &MessageService, groups: &[&str], topic: 
 /// Gives back those of group `g` on topic `t` that are still leased, and says how many those are.
 pub(crate) async fn give_back(service: &MessageService, handles: &[String]) -> usize {
     let entry = |handle: &String| ChangeEntry {
-        lease: LeaseRef { group: "g".into(), topic: "t".into(), handle: handle.parse().expect("a handle") },
+        lease: LeaseRef {
+            group: "g".into(),
+            topic: "t".into(),
+            handle: handle.parse().expect("a handle"),
+        },
         invisible_ms: 0,
         suspend: false,
     };
@@ -152,9 +171,15 @@ pub(crate) async fn send(service: &MessageService, count: usize) {
 }
 
 /// Stores messages in one queue of a topic.
-pub(crate) async fn send_to(service: &MessageService, topic: &str, count: usize, body: &'static str) {
+pub(crate) async fn send_to(
+    service: &MessageService,
+    topic: &str,
+    count: usize,
+    body: &'static str,
+) {
     let messages = (0..count).map(|n| {
-        let properties = properties::encode([(properties::UNIQ_KEY, format!("M{n}").as_str())]).expect("properties");
+        let properties = properties::encode([(properties::UNIQ_KEY, format!("M{n}").as_str())])
+            .expect("properties");
         OutgoingMessage { body: body.into(), properties }
     });
     let request = SendRequest {
@@ -179,7 +204,11 @@ pub(crate) async fn take(
 }
 
 /// Takes exactly so many messages of a group on a topic.
-pub(crate) async fn take_of(service: &MessageService, pop: PopRequest, count: usize) -> Vec<PoppedMessage> {
+pub(crate) async fn take_of(
+    service: &MessageService,
+    pop: PopRequest,
+    count: usize,
+) -> Vec<PoppedMessage> {
     let mut taken = Vec::new();
     let all = async {
         while taken.len() < count {

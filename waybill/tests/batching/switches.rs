@@ -21,7 +21,11 @@ async fn work(mut client: Client, mut handle: String, stop: Arc<AtomicBool>) {
             invisible_duration: seconds(600),
             ..Default::default()
         };
-        let answer = client.change_invisible_duration(signed(request)).await.expect("an answer").into_inner();
+        let answer = client
+            .change_invisible_duration(signed(request))
+            .await
+            .expect("an answer")
+            .into_inner();
         assert_eq!(answer.status.map(|status| status.code()), Some(v2::Code::Ok));
         handle = answer.receipt_handle;
     }
@@ -38,7 +42,11 @@ async fn flipping_the_switch_in_the_file_takes_effect_with_changes_under_way() {
     let direct = rig.service(rig.remote(), |_| {});
     send(&direct, 1).await;
     let early = take(&direct, "x", 1, 600_000).await.remove(0);
-    let lease = waybill_sidecar::backend::LeaseRef { group: "g".into(), topic: "t".into(), handle: early.handle };
+    let lease = waybill_sidecar::backend::LeaseRef {
+        group: "g".into(),
+        topic: "t".into(),
+        handle: early.handle,
+    };
     assert_eq!(direct.ack(vec![lease]).await, [Ok(())]);
     send(&direct, WORKERS).await;
 
@@ -46,8 +54,10 @@ async fn flipping_the_switch_in_the_file_takes_effect_with_changes_under_way() {
     let _telemetry = announce(&mut client).await;
     let stop = Arc::new(AtomicBool::new(false));
     let handles = receive(&mut client, WORKERS).await;
-    let workers: Vec<_> =
-        handles.into_iter().map(|handle| tokio::spawn(work(client.clone(), handle, Arc::clone(&stop)))).collect();
+    let workers: Vec<_> = handles
+        .into_iter()
+        .map(|handle| tokio::spawn(work(client.clone(), handle, Arc::clone(&stop))))
+        .collect();
 
     until("changes go one by one", || rig.changes().0 > 200).await;
     assert_eq!(rig.changes().1, 0, "off");

@@ -9,13 +9,26 @@ fn a_topic_is_made_changed_shown_and_deleted() {
     let json = |words: &[&str]| waybill.admin(&[words, &["--output", "json"]].concat()).json();
 
     let made = json(&["topic", "create", "orders", "--type", "fifo", "--queues", "3"]);
-    assert_eq!((&made["result"], &made["topic"]["messageType"]), (&"created".into(), &"FIFO".into()));
-    assert_eq!(json(&["topic", "create", "orders"])["result"], "exists already", "nothing else was asked for");
+    assert_eq!(
+        (&made["result"], &made["topic"]["messageType"]),
+        (&"created".into(), &"FIFO".into())
+    );
+    assert_eq!(
+        json(&["topic", "create", "orders"])["result"],
+        "exists already",
+        "nothing else was asked for"
+    );
 
     let refused = waybill.admin(&["topic", "create", "orders", "--queues", "5"]);
-    refused.fails(1, &["the topic orders exists with other settings: type FIFO, 3 queues", "--update"]);
+    refused.fails(
+        1,
+        &["the topic orders exists with other settings: type FIFO, 3 queues", "--update"],
+    );
     let changed = json(&["topic", "create", "orders", "--queues", "5", "--update"]);
-    assert_eq!((&changed["result"], &changed["topic"]["readQueues"]), (&"updated".into(), &5.into()));
+    assert_eq!(
+        (&changed["result"], &changed["topic"]["readQueues"]),
+        (&"updated".into(), &5.into())
+    );
 
     let shown = json(&["topic", "describe", "orders"]);
     assert_eq!(shown["messageType"], "FIFO", "what was not asked for stays");
@@ -28,7 +41,9 @@ fn a_topic_is_made_changed_shown_and_deleted() {
     let text = waybill.admin(&["topic", "list"]).ok().out;
     assert!(text.starts_with("TOPIC   TYPE  QUEUES"), "{text}");
     waybill.admin(&["topic", "delete", "orders"]).ok();
-    waybill.admin(&["topic", "describe", "orders"]).fails(1, &["there is no topic orders", "waybill topic list"]);
+    waybill
+        .admin(&["topic", "describe", "orders"])
+        .fails(1, &["there is no topic orders", "waybill topic list"]);
     waybill.admin(&["topic", "delete", "orders"]).fails(1, &["there is no topic orders"]);
     assert_eq!(json(&["topic", "list"]), serde_json::json!([]));
 }
@@ -46,9 +61,18 @@ fn a_topic_keeps_messages_for_a_time_of_its_own() {
     waybill.admin(&[&create[..], &["4d"]].concat()).fails(1, &why);
     assert_eq!(json(&["topic", "list"]), serde_json::json!([]), "it was not made without");
     let made = json(&[&create[..], &["36h"]].concat());
-    assert_eq!((&made["result"], &made["topic"]["retentionHours"]), (&"created".into(), &36.into()));
-    assert_eq!(json(&["topic", "create", "orders"])["result"], "exists already", "nothing else was asked for");
-    waybill.admin(&[&create[..], &["2d"]].concat()).fails(1, &["messages kept for 36h", "--update"]);
+    assert_eq!(
+        (&made["result"], &made["topic"]["retentionHours"]),
+        (&"created".into(), &36.into())
+    );
+    assert_eq!(
+        json(&["topic", "create", "orders"])["result"],
+        "exists already",
+        "nothing else was asked for"
+    );
+    waybill
+        .admin(&[&create[..], &["2d"]].concat())
+        .fails(1, &["messages kept for 36h", "--update"]);
     let text = waybill.admin(&describe).ok().out;
     assert!(text.contains("read-write, messages kept for 36h\n"), "{text}");
 
@@ -56,8 +80,14 @@ fn a_topic_keeps_messages_for_a_time_of_its_own() {
     let text = waybill.admin(&["topic", "list"]).ok().out;
     assert!(text.contains("RETENTION") && text.contains("read-write  2d"), "{text}");
     let shown = json(&describe);
-    assert_eq!((&shown["retentionHours"], &shown["brokerRetentionHours"]), (&48.into(), &72.into()));
-    assert_eq!(shown["attributes"], serde_json::json!({"message.type": "NORMAL", "reserve.time": "48"}));
+    assert_eq!(
+        (&shown["retentionHours"], &shown["brokerRetentionHours"]),
+        (&48.into(), &72.into())
+    );
+    assert_eq!(
+        shown["attributes"],
+        serde_json::json!({"message.type": "NORMAL", "reserve.time": "48"})
+    );
 
     waybill.admin(&[&create[..], &["default", "--update"]].concat()).ok();
     assert_eq!(json(&describe)["attributes"], serde_json::json!({"message.type": "NORMAL"}));
@@ -74,12 +104,19 @@ fn a_group_is_made_changed_shown_and_deleted() {
     let json = |words: &[&str]| waybill.admin(&[words, &["--output", "json"]].concat()).json();
 
     waybill.admin(&["group", "describe", "billing"]).fails(1, &["there is no group billing"]);
-    assert_eq!(json(&["group", "list"]), serde_json::json!([]), "asking for a group does not make it");
+    assert_eq!(
+        json(&["group", "list"]),
+        serde_json::json!([]),
+        "asking for a group does not make it"
+    );
     let made = json(&["group", "create", "billing", "--retry-max-times", "3"]);
     assert_eq!((&made["result"], &made["group"]["retryMaxTimes"]), (&"created".into(), &3.into()));
     assert_eq!(json(&["group", "create", "billing"])["result"], "exists already");
     let refused = waybill.admin(&["group", "create", "billing", "--orderly"]);
-    refused.fails(1, &["the group billing exists with other settings: order any, 3 retries", "--update"]);
+    refused.fails(
+        1,
+        &["the group billing exists with other settings: order any, 3 retries", "--update"],
+    );
     assert_eq!(json(&["group", "create", "billing", "--orderly", "--update"])["result"], "updated");
     let shown = json(&["group", "describe", "billing"]);
     assert_eq!((&shown["orderly"], &shown["retryMaxTimes"]), (&true.into(), &3.into()));
@@ -95,7 +132,16 @@ fn a_group_is_made_changed_shown_and_deleted() {
     let made = json(&[&["group", "create", "billing", "--update"], &options[..]].concat());
     let own = serde_json::json!({"renew": false, "invisibleTimeMillis": 30_000, "batchMaxNum": 10});
     assert_eq!((&made["result"], &made["group"]["overrides"]), (&"updated".into(), &own));
-    json(&["group", "create", "billing", "--renew", "on", "--invisible-duration", "default", "--update"]);
+    json(&[
+        "group",
+        "create",
+        "billing",
+        "--renew",
+        "on",
+        "--invisible-duration",
+        "default",
+        "--update",
+    ]);
     let shown = json(&["group", "describe", "billing"]);
     let own = serde_json::json!({"waybill.renew": "true", "waybill.batch.max": "10"});
     assert_eq!(shown["attributes"], own, "what was not named stays");
@@ -103,7 +149,9 @@ fn a_group_is_made_changed_shown_and_deleted() {
     for line in ["renewal: on", "defaultInvisibleTimeMills", "in one batch at most: 10"] {
         assert!(text.contains(line), "{line:?} is missing in {text}");
     }
-    waybill.admin(&["group", "create", "billing", "--renew", "perhaps"]).fails(2, &["on, off or default"]);
+    waybill
+        .admin(&["group", "create", "billing", "--renew", "perhaps"])
+        .fails(2, &["on, off or default"]);
 
     waybill.admin(&["group", "delete", "billing"]).ok();
     assert_eq!(json(&["group", "list"]), serde_json::json!([]));
@@ -111,7 +159,9 @@ fn a_group_is_made_changed_shown_and_deleted() {
 
 /// Sends so many messages and receives all of them with the handles of the leases.
 fn receive(waybill: &Standalone, topic: &str, group: &str) -> Vec<serde_json::Value> {
-    let words = ["message", "receive", "--topic", topic, "--group", group, "--max", "32", "--output", "json"];
+    let words = [
+        "message", "receive", "--topic", topic, "--group", group, "--max", "32", "--output", "json",
+    ];
     waybill.client(&words).json().as_array().cloned().unwrap_or_default()
 }
 
@@ -128,9 +178,16 @@ fn a_group_goes_on_elsewhere() {
     let reset = ["group", "reset", "--group", "billing", "--topic", "orders", "--to"];
     let dry = json(&[&reset[..], &["latest", "--dry-run"]].concat());
     assert_eq!(dry["queues"], serde_json::json!([{"id": 0, "from": null, "to": 3}]));
-    assert_eq!((&dry["reset"], receive(&waybill, "orders", "billing").len()), (&false.into(), 3), "nothing was moved");
+    assert_eq!(
+        (&dry["reset"], receive(&waybill, "orders", "billing").len()),
+        (&false.into(), 3),
+        "nothing was moved"
+    );
     let shown = json(&["group", "describe", "billing"]);
-    assert_eq!((&shown["topics"][0]["lag"], &shown["topics"][0]["inFlight"]), (&3.into(), &3.into()));
+    assert_eq!(
+        (&shown["topics"][0]["lag"], &shown["topics"][0]["inFlight"]),
+        (&3.into(), &3.into())
+    );
 
     let done = json(&[&reset[..], &["latest"]].concat());
     assert_eq!(
@@ -140,12 +197,17 @@ fn a_group_goes_on_elsewhere() {
     assert_eq!(json(&["group", "describe", "billing"])["topics"][0]["lag"], 0);
     let back = waybill.admin(&[&reset[..], &["1h"]].concat()).ok().out;
     assert!(
-        back.contains("group billing goes on in topic orders at:\nQUEUE  WAS  IS  BY\n0      3    0   -3"),
+        back.contains(
+            "group billing goes on in topic orders at:\nQUEUE  WAS  IS  BY\n0      3    0   -3"
+        ),
         "{back}"
     );
     assert_eq!(receive(&waybill, "orders", "billing").len(), 3);
     let text = waybill.admin(&["group", "describe", "billing"]).ok().out;
-    assert!(text.contains("TOPIC   LAG  READY  IN FLIGHT") && text.contains("orders  3    0      3"), "{text}");
+    assert!(
+        text.contains("TOPIC   LAG  READY  IN FLIGHT") && text.contains("orders  3    0      3"),
+        "{text}"
+    );
 
     waybill.admin(&[&reset[..], &["soon"]].concat()).fails(2, &["earliest, latest or a time"]);
     waybill.admin(&[&reset[..], &["latest", "--queue", "7"]].concat()).fails(1, &["no queue 7"]);

@@ -12,7 +12,12 @@ fn bench(waybill: &Standalone, words: &[&str]) -> Value {
 /// Messages that a topic holds on the broker.
 fn held(waybill: &Standalone, topic: &str) -> i64 {
     let shown = waybill.admin(&["topic", "describe", topic, "--output", "json"]).json();
-    shown["queues"].as_array().unwrap().iter().map(|queue| queue["nextOffset"].as_i64().unwrap()).sum()
+    shown["queues"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|queue| queue["nextOffset"].as_i64().unwrap())
+        .sum()
 }
 
 #[test]
@@ -20,14 +25,20 @@ fn send_counts_messages_and_the_servers_cpu() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     let pid = waybill.pid();
-    let report = bench(&waybill, &["send", "--topic", "b", "--count", "200", "--warmup", "0ms", "--pid", &pid]);
+    let report = bench(
+        &waybill,
+        &["send", "--topic", "b", "--count", "200", "--warmup", "0ms", "--pid", &pid],
+    );
     assert_eq!(report["messages"], 200);
     assert_eq!(report["latenciesMs"]["send"]["count"], 200);
     assert_eq!(report["errors"], serde_json::json!({}));
     assert_eq!(held(&waybill, "b"), 201, "and one before the measurement");
     let process = &report["server"]["processes"][0];
     assert_eq!(process["pid"].to_string(), pid);
-    assert!(process["residentBytesAfter"].as_i64().is_some_and(|bytes| bytes > 1_000_000), "{report}");
+    assert!(
+        process["residentBytesAfter"].as_i64().is_some_and(|bytes| bytes > 1_000_000),
+        "{report}"
+    );
 }
 
 #[test]
@@ -35,9 +46,15 @@ fn receive_ack_takes_what_it_sent_and_no_more() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     for ack in ["each", "batch"] {
-        let report =
-            bench(&waybill, &["receive-ack", "--topic", "b", "--group", "g", "--messages", "100", "--ack", ack]);
-        assert_eq!((&report["messages"], &report["errors"]), (&100.into(), &serde_json::json!({})), "{report}");
+        let report = bench(
+            &waybill,
+            &["receive-ack", "--topic", "b", "--group", "g", "--messages", "100", "--ack", ack],
+        );
+        assert_eq!(
+            (&report["messages"], &report["errors"]),
+            (&100.into(), &serde_json::json!({})),
+            "{report}"
+        );
     }
     assert_eq!(held(&waybill, "b"), 2 * (20 + 100));
     let leases = waybill.admin(&["lease", "list", "--group", "g", "--output", "json"]).json();
@@ -50,7 +67,19 @@ fn end_to_end_misses_nothing() {
     let waybill = Standalone::start(dir.path(), &[]);
     let report = bench(
         &waybill,
-        &["e2e", "--topic", "b", "--group", "g", "--rate", "100", "--duration", "1s", "--warmup", "0ms"],
+        &[
+            "e2e",
+            "--topic",
+            "b",
+            "--group",
+            "g",
+            "--rate",
+            "100",
+            "--duration",
+            "1s",
+            "--warmup",
+            "0ms",
+        ],
     );
     assert_eq!(report["more"]["missing"], 0, "{report}");
     assert_eq!(report["more"]["sent"], report["more"]["received"]);
@@ -62,11 +91,15 @@ fn end_to_end_misses_nothing() {
 fn changes_are_changes_at_the_broker() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
-    let report = bench(&waybill, &["change", "--topic", "b", "--group", "g", "--duration", "1s", "--warmup", "0ms"]);
+    let report = bench(
+        &waybill,
+        &["change", "--topic", "b", "--group", "g", "--duration", "1s", "--warmup", "0ms"],
+    );
     let changes = report["messages"].as_u64().unwrap();
     let metrics = waybill.get("/metrics");
-    let counted =
-        metrics.lines().find_map(|line| line.strip_prefix("waybill_broker_lease_changes_total{part=\"broker\"} "));
+    let counted = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix("waybill_broker_lease_changes_total{part=\"broker\"} "));
     let counted: u64 = counted.expect(&metrics).parse().unwrap();
     assert!(changes > 0 && counted >= changes, "{changes} reported, the broker counted {counted}");
     assert_eq!(report["errors"], serde_json::json!({}));
@@ -75,7 +108,18 @@ fn changes_are_changes_at_the_broker() {
 
 /// Runs a measurement that asks the broker itself.
 fn direct(words: &[&str]) -> Value {
-    let common = ["--topic", "b", "--group", "g", "--duration", "1s", "--warmup", "0ms", "--connections", "2"];
+    let common = [
+        "--topic",
+        "b",
+        "--group",
+        "g",
+        "--duration",
+        "1s",
+        "--warmup",
+        "0ms",
+        "--connections",
+        "2",
+    ];
     run(&[&["--output", "json", "bench"], words, &common].concat()).json()
 }
 
@@ -87,18 +131,34 @@ fn leases_are_extended_one_by_one_and_in_batches() {
     let requests = |report: &Value, code: i32| -> f64 {
         let counters = report["counters"].as_object().unwrap();
         let of_code = |name: &str| {
-            name.starts_with("waybill_broker_requests_total{") && name.contains(&format!("request_code=\"{code}\""))
+            name.starts_with("waybill_broker_requests_total{")
+                && name.contains(&format!("request_code=\"{code}\""))
         };
-        counters.iter().filter(|(name, _)| of_code(name)).map(|(_, rise)| rise.as_f64().unwrap()).sum()
+        counters
+            .iter()
+            .filter(|(name, _)| of_code(name))
+            .map(|(_, rise)| rise.as_f64().unwrap())
+            .sum()
     };
     let each = direct(&[&["leases", "--in-flight", "8"][..], &options].concat());
-    assert_eq!((&each["errors"], &each["more"]["held"]), (&serde_json::json!({}), &5.into()), "{each}");
+    assert_eq!(
+        (&each["errors"], &each["more"]["held"]),
+        (&serde_json::json!({}), &5.into()),
+        "{each}"
+    );
     let (changes, counted) = (each["messages"].as_f64().unwrap(), requests(&each, 200_053));
     // The counter is read a little later than the first change begins, and when the last of all five has ended.
-    assert!(counted > 0.0 && counted <= changes + 5.0, "{changes} reported, the broker counted {counted}");
+    assert!(
+        counted > 0.0 && counted <= changes + 5.0,
+        "{changes} reported, the broker counted {counted}"
+    );
 
     let batch = direct(&[&["leases", "--in-flight", "2", "--how", "batch"][..], &options].concat());
-    assert_eq!((&batch["errors"], &batch["more"]["held"]), (&serde_json::json!({}), &10.into()), "{batch}");
+    assert_eq!(
+        (&batch["errors"], &batch["more"]["held"]),
+        (&serde_json::json!({}), &10.into()),
+        "{batch}"
+    );
     let calls = batch["latenciesMs"]["change"]["count"].as_f64().unwrap();
     assert_eq!(batch["messages"].as_f64().unwrap(), 5.0 * calls);
     assert_eq!(requests(&batch, 200_053), 0.0);
@@ -116,7 +176,10 @@ fn latency_is_of_a_send_and_an_ack_each() {
         assert_eq!(report["errors"], serde_json::json!({}), "{report}");
         let sent = report["messages"].as_u64().unwrap();
         assert!(sent > 0 && report["latenciesMs"]["send"]["count"] == sent, "{report}");
-        assert!(report["latenciesMs"]["ack"]["count"].as_u64().is_some_and(|acks| acks > 0), "{report}");
+        assert!(
+            report["latenciesMs"]["ack"]["count"].as_u64().is_some_and(|acks| acks > 0),
+            "{report}"
+        );
     }
 }
 
@@ -124,9 +187,25 @@ fn latency_is_of_a_send_and_an_ack_each() {
 fn what_a_client_leaves_behind_is_seen_by_another() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
-    let report =
-        bench(&waybill, &["disconnect", "--topic", "b", "--group", "g", "--messages", "50", "--admin", &waybill.admin]);
-    assert_eq!((&report["messages"], &report["more"]["missing"]), (&50.into(), &0.into()), "{report}");
+    let report = bench(
+        &waybill,
+        &[
+            "disconnect",
+            "--topic",
+            "b",
+            "--group",
+            "g",
+            "--messages",
+            "50",
+            "--admin",
+            &waybill.admin,
+        ],
+    );
+    assert_eq!(
+        (&report["messages"], &report["more"]["missing"]),
+        (&50.into(), &0.into()),
+        "{report}"
+    );
     assert_eq!(report["latenciesMs"]["visible"]["count"], 50);
     let returned = &report["counters"]["waybill_broker_lease_changes_total{part=\"broker\"}"];
     assert_eq!(returned.as_f64(), Some(50.0), "{report}");
@@ -137,8 +216,10 @@ fn idle_needs_no_messages() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     let pid = waybill.pid();
-    let report =
-        bench(&waybill, &["idle", "--pid", &pid, "--receivers", "2", "--duration", "500ms", "--warmup", "0ms"]);
+    let report = bench(
+        &waybill,
+        &["idle", "--pid", &pid, "--receivers", "2", "--duration", "500ms", "--warmup", "0ms"],
+    );
     assert_eq!((&report["messages"], &report["more"]["clients"]), (&0.into(), &2.into()));
     assert!(report["server"]["cpuSeconds"].is_number(), "{report}");
 }

@@ -42,7 +42,11 @@ fn a_full_disk_refuses_sends_and_nothing_else_and_heals_by_itself() {
     };
     refused.fails(1, &["INTERNAL_SERVER_ERROR", "the disk is full", "free space"]);
     assert_eq!(waybill.get("/readyz"), "ready\n");
-    assert_eq!(receive_and_ack(&waybill, stored), stored, "received and acknowledged while the disk is full");
+    assert_eq!(
+        receive_and_ack(&waybill, stored),
+        stored,
+        "received and acknowledged while the disk is full"
+    );
     send().fails(1, &["the disk is full"]);
 
     std::fs::remove_file(&filler).expect("it is there");
@@ -55,16 +59,23 @@ fn a_full_disk_refuses_sends_and_nothing_else_and_heals_by_itself() {
         "full disk: {stored} stored before, sends resumed {} ms after space was back",
         freed.elapsed().as_millis()
     );
-    assert_eq!(receive_and_ack(&waybill, 1), 1, "what was refused was not stored, what was acknowledged stays away");
+    assert_eq!(
+        receive_and_ack(&waybill, 1),
+        1,
+        "what was refused was not stored, what was acknowledged stays away"
+    );
     assert_eq!(waybill.stop(), Some(0));
 }
 
 /// Receives and acknowledges until nothing comes any more, or more than `expected`; how many came.
 fn receive_and_ack(waybill: &Standalone, expected: usize) -> usize {
-    let receive = ["message", "receive", "--topic", "orders", "--group", "billing", "--output", "json"];
+    let receive =
+        ["message", "receive", "--topic", "orders", "--group", "billing", "--output", "json"];
     let mut received = 0;
     loop {
-        let page = waybill.client(&[&receive[..], &["--max", "32", "--ack", "--wait", "5s"]].concat()).json();
+        let page = waybill
+            .client(&[&receive[..], &["--max", "32", "--ack", "--wait", "5s"]].concat())
+            .json();
         let messages = page.as_array().expect("a list");
         assert!(messages.iter().all(|message| message["acked"] == true), "{page}");
         received += messages.len();

@@ -87,8 +87,11 @@ fn good_requests() -> Vec<(&'static str, Vec<u8>)> {
         body: b"body"[..].into(),
     };
     let handle = "0 1800000000000 60000 0 0 broker-a 0 0 0".to_owned();
-    let entry =
-        v2::AckMessageEntry { message_id: "id".to_owned(), receipt_handle: handle.clone(), ..Default::default() };
+    let entry = v2::AckMessageEntry {
+        message_id: "id".to_owned(),
+        receipt_handle: handle.clone(),
+        ..Default::default()
+    };
     let invisible = Some(prost_types::Duration { seconds: 30, nanos: 0 });
     let receive = v2::ReceiveMessageRequest {
         group: resource("g"),
@@ -112,9 +115,15 @@ fn good_requests() -> Vec<(&'static str, Vec<u8>)> {
         })),
         ..Default::default()
     };
-    let ack = v2::AckMessageRequest { group: resource("g"), topic: resource("t"), entries: vec![entry; 3] };
-    let telemetry =
-        v2::TelemetryCommand { command: Some(v2::telemetry_command::Command::Settings(settings)), status: None };
+    let ack = v2::AckMessageRequest {
+        group: resource("g"),
+        topic: resource("t"),
+        entries: vec![entry; 3],
+    };
+    let telemetry = v2::TelemetryCommand {
+        command: Some(v2::telemetry_command::Command::Settings(settings)),
+        status: None,
+    };
     vec![
         ("SendMessage", v2::SendMessageRequest { messages: vec![message; 3] }.encode_to_vec()),
         ("ReceiveMessage", receive.encode_to_vec()),
@@ -176,7 +185,8 @@ fn headers(method: &str, client: &str) -> Vec<u8> {
         ("x-mq-language", "JAVA"),
     ];
     let literal = |(name, value): (&str, &str)| {
-        [&[0, name.len() as u8][..], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
+        [&[0, name.len() as u8][..], name.as_bytes(), &[value.len() as u8], value.as_bytes()]
+            .concat()
     };
     fields.into_iter().flat_map(literal).collect()
 }
@@ -185,7 +195,8 @@ fn headers(method: &str, client: &str) -> Vec<u8> {
 fn absurd_frames(random: &mut Random) -> Vec<u8> {
     let mut bytes = Vec::new();
     for _ in 0..FRAMES_EACH {
-        let (kind, flags, stream) = (random.below(12) as u8, random.below(256) as u8, random.below(300) as u32);
+        let (kind, flags, stream) =
+            (random.below(12) as u8, random.below(256) as u8, random.below(300) as u32);
         bytes.extend(frame(kind, flags, stream, &random.bytes(64)));
     }
     let tail = random.bytes(64);
@@ -202,7 +213,8 @@ async fn attack(address: &str, seed: u64, calls: u64) -> u64 {
         let mut socket = TcpStream::connect(address).await.expect("it still listens");
         // Now and then something that is no HTTP/2 at all.
         if random.below(8) == 0 {
-            let begins: [&[u8]; 4] = [b"", b"GET / HTTP/1.1\r\n\r\n", &[0x16, 3, 1, 2, 0], &PREFACE[..20]];
+            let begins: [&[u8]; 4] =
+                [b"", b"GET / HTTP/1.1\r\n\r\n", &[0x16, 3, 1, 2, 0], &PREFACE[..20]];
             let noise = [begins[random.below(4)], &random.bytes(500)].concat();
             let _cut = socket.write_all(&noise).await;
             let _cut = socket.shutdown().await;
@@ -240,10 +252,15 @@ async fn answers(socket: &mut TcpStream, mut expected: HashSet<u32>) -> u64 {
     let read = async {
         while !expected.is_empty() {
             let end = socket.read_buf(&mut seen).await.expect("it still answers") == 0;
-            assert!(!end, "the connection was closed before {} calls were answered", expected.len());
+            assert!(
+                !end,
+                "the connection was closed before {} calls were answered",
+                expected.len()
+            );
             while let Some(head) = seen.get(..HEAD) {
                 let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
-                let (kind, stream) = (head[3], u32::from_be_bytes([head[5], head[6], head[7], head[8]]));
+                let (kind, stream) =
+                    (head[3], u32::from_be_bytes([head[5], head[6], head[7], head[8]]));
                 if seen.len() < HEAD + length {
                     break;
                 }
@@ -271,9 +288,15 @@ fn good_client(waybill: &Standalone, stop: &AtomicBool) -> usize {
     while !stop.load(Ordering::Relaxed) {
         let body = format!("message {count}");
         waybill.client(&["message", "send", "--topic", "good", "--body", &body]).ok();
-        let receive = ["message", "receive", "--topic", "good", "--group", "good", "--ack", "--output", "json"];
+        let receive = [
+            "message", "receive", "--topic", "good", "--group", "good", "--ack", "--output", "json",
+        ];
         let received = waybill.client(&receive).json();
-        assert_eq!((&received[0]["body"], &received[0]["acked"]), (&body.into(), &true.into()), "{received}");
+        assert_eq!(
+            (&received[0]["body"], &received[0]["acked"]),
+            (&body.into(), &true.into()),
+            "{received}"
+        );
         count += 1;
     }
     count
@@ -288,9 +311,14 @@ fn bytes_without_meaning_harm_nobody_but_their_sender() {
     }
     let pid = waybill.pid().parse().expect("a number");
     let resident = || waybill_ops::process::usage(pid).expect("it runs").resident_bytes;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("threads");
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .expect("threads");
     let attacks = |seed: u64, calls: u64| {
-        let attackers = (0..ATTACKERS).map(|n| attack(&waybill.endpoint, seed + n, calls / ATTACKERS));
+        let attackers =
+            (0..ATTACKERS).map(|n| attack(&waybill.endpoint, seed + n, calls / ATTACKERS));
         runtime.block_on(futures::future::join_all(attackers)).into_iter().sum::<u64>()
     };
     attacks(7, WARM_UP);

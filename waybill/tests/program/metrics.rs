@@ -18,15 +18,24 @@ struct Row {
 /// The metrics of a section by the name in the `# TYPE` line.
 fn section(title: &str) -> BTreeMap<&'static str, Row> {
     let sections = PAGE.split("\n## ");
-    let text = sections.filter_map(|text| text.strip_prefix(title)).next().expect("the section is there");
+    let text =
+        sections.filter_map(|text| text.strip_prefix(title)).next().expect("the section is there");
     let rows = text.lines().filter(|line| line.starts_with("| `"));
     rows.map(|line| {
         let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
         let [name, kind, labels, unit, meaning] = cells[..] else { panic!("five cells: {line}") };
         assert!(!unit.is_empty() && !meaning.is_empty(), "{line}");
         let name = name.trim_matches('`');
-        let family = if kind == "counter" { name.strip_suffix("_total").expect(line) } else { name };
-        (family, Row { kind, labels: labels.split(", ").filter(|label| !label.is_empty()).collect(), meaning })
+        let family =
+            if kind == "counter" { name.strip_suffix("_total").expect(line) } else { name };
+        (
+            family,
+            Row {
+                kind,
+                labels: labels.split(", ").filter(|label| !label.is_empty()).collect(),
+                meaning,
+            },
+        )
     })
     .collect()
 }
@@ -42,7 +51,9 @@ fn in_sources(name: &str, found: &mut BTreeSet<String>) {
                 let text = std::fs::read_to_string(&path).expect("a file");
                 let code = text.split("#[cfg(test)]").next().unwrap_or_default();
                 let names = code.split('"').filter(|word| {
-                    ["waybill_", "rocketmq_", "process_"].iter().any(|prefix| word.starts_with(prefix))
+                    ["waybill_", "rocketmq_", "process_"]
+                        .iter()
+                        .any(|prefix| word.starts_with(prefix))
                         && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
                 });
                 found.extend(names.map(str::to_owned));
@@ -54,9 +65,12 @@ fn in_sources(name: &str, found: &mut BTreeSet<String>) {
 
 #[test]
 fn the_page_names_what_the_code_names() {
-    for (title, name) in
-        [("Every program", "ops"), ("Broker", "broker"), ("Sidecar", "sidecar"), ("Operator", "operator")]
-    {
+    for (title, name) in [
+        ("Every program", "ops"),
+        ("Broker", "broker"),
+        ("Sidecar", "sidecar"),
+        ("Operator", "operator"),
+    ] {
         let mut code = BTreeSet::new();
         in_sources(name, &mut code);
         assert!(code.len() > 5, "{name} has metrics: {code:?}");
@@ -80,7 +94,9 @@ fn the_page_says_what_a_running_program_shows() {
     assert_eq!(waybill.stop(), Some(0));
 
     let sections = ["Every program", "Broker", "Sidecar"].map(section);
-    let rows = |family: &str| sections.iter().filter_map(|section| section.get(family)).collect::<Vec<_>>();
+    let rows = |family: &str| {
+        sections.iter().filter_map(|section| section.get(family)).collect::<Vec<_>>()
+    };
     let (mut family, mut seen, mut labelled) = ("", 0, 0);
     for line in shown.lines() {
         if let Some(said) = line.strip_prefix("# TYPE ") {
@@ -92,13 +108,25 @@ fn the_page_says_what_a_running_program_shows() {
         } else if let Some(said) = line.strip_prefix("# HELP ") {
             let (family, help) = said.split_once(' ').expect("a help");
             let help = help.trim_end_matches('.');
-            let same = rows(family).iter().any(|row| row.meaning == help || family.starts_with("process_"));
+            let same = rows(family)
+                .iter()
+                .any(|row| row.meaning == help || family.starts_with("process_"));
             assert!(same, "{said}: {:?}", rows(family));
         } else if line.starts_with(family) {
-            let labels = line.split_once('{').map_or("", |(_name, rest)| rest.split('}').next().unwrap_or_default());
-            let labels = labels.split(',').filter_map(|label| label.split_once('=')).map(|(name, _value)| name);
-            let labels: BTreeSet<&str> = labels.filter(|name| !["part", "le"].contains(name)).collect();
-            assert!(rows(family).iter().any(|row| row.labels == labels), "{line}: {:?}", rows(family));
+            let labels = line
+                .split_once('{')
+                .map_or("", |(_name, rest)| rest.split('}').next().unwrap_or_default());
+            let labels = labels
+                .split(',')
+                .filter_map(|label| label.split_once('='))
+                .map(|(name, _value)| name);
+            let labels: BTreeSet<&str> =
+                labels.filter(|name| !["part", "le"].contains(name)).collect();
+            assert!(
+                rows(family).iter().any(|row| row.labels == labels),
+                "{line}: {:?}",
+                rows(family)
+            );
             labelled += usize::from(!labels.is_empty());
         }
     }

@@ -41,11 +41,22 @@ pub(crate) fn options(dir: &Path) -> Vec<String> {
 
 fn options_at(free: &str, dir: &Path) -> Vec<String> {
     let dir = dir.join("data").display().to_string();
-    ["standalone", "--output", "json", "--listen", free, "--broker-listen", free, "--admin-listen", free, "--data-dir"]
-        .iter()
-        .map(|word| (*word).to_owned())
-        .chain([dir])
-        .collect()
+    [
+        "standalone",
+        "--output",
+        "json",
+        "--listen",
+        free,
+        "--broker-listen",
+        free,
+        "--admin-listen",
+        free,
+        "--data-dir",
+    ]
+    .iter()
+    .map(|word| (*word).to_owned())
+    .chain([dir])
+    .collect()
 }
 
 impl Standalone {
@@ -70,7 +81,8 @@ impl Standalone {
 
     /// A path as the server sees it.
     pub(crate) fn inside(&self, path: &Path) -> PathBuf {
-        Path::new(&format!("/proc/{}/root", self.pid())).join(path.strip_prefix("/").expect("an absolute path"))
+        Path::new(&format!("/proc/{}/root", self.pid()))
+            .join(path.strip_prefix("/").expect("an absolute path"))
     }
 
     fn spawn(mut command: Command, options: &[String], dir: &Path, more: &[&str]) -> Self {
@@ -91,9 +103,16 @@ impl Standalone {
         let mut line = String::new();
         let stdout = child.stdout.take().expect("piped");
         BufReader::new(stdout).read_line(&mut line).expect("a line");
-        let said: Value = serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error} in {line:?}"));
+        let said: Value =
+            serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error} in {line:?}"));
         let text = |key: &str| said[key].as_str().expect("an address").to_owned();
-        Self { child, endpoint: text("endpoint"), broker: text("broker"), admin: text("admin"), log }
+        Self {
+            child,
+            endpoint: text("endpoint"),
+            broker: text("broker"),
+            admin: text("admin"),
+            log,
+        }
     }
 
     /// What it has logged so far.
@@ -180,11 +199,19 @@ pub(crate) struct Ran {
 pub(crate) fn run_and_end(words: &[&str], signal: u32) -> Option<i32> {
     let mut command = Command::new(PROGRAM);
     // Its standard input stays open and empty.
-    let mut child = command.args(words).stdin(Stdio::piped()).stderr(Stdio::null()).spawn().expect("the program runs");
+    let mut child = command
+        .args(words)
+        .stdin(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("the program runs");
     let status = format!("/proc/{}/status", child.id());
     until("it listens for the signal", || {
         let status = std::fs::read_to_string(&status).expect("its status");
-        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).expect("the signals that it catches");
+        let caught = status
+            .lines()
+            .find_map(|line| line.strip_prefix("SigCgt:"))
+            .expect("the signals that it catches");
         u64::from_str_radix(caught.trim(), 16).expect("a mask") & (1 << (signal - 1)) != 0
     });
     let killed = Command::new("kill").args([format!("-{signal}"), child.id().to_string()]).status();

@@ -35,7 +35,11 @@ async fn a_message_goes_the_whole_way_by_ipv6() {
         return;
     }
     let broker = BrokerRig::at("[::1]:0", |_| ()).await;
-    assert_eq!(broker.broker.announced_address(), broker.address, "it can be connected to as it is announced");
+    assert_eq!(
+        broker.broker.announced_address(),
+        broker.address,
+        "it can be connected to as it is announced"
+    );
     let sidecar = broker.sidecar_at("[::1]:0", "ipv6", "").await;
     let mut client = Client::new(&sidecar.endpoint, "c", "g").await;
     client.send(1).await;
@@ -52,7 +56,8 @@ async fn a_message_goes_the_whole_way_by_ipv6() {
         );
     }
 
-    let system = received(client.again(), client.receive_request(1)).await.pop().expect("a message");
+    let system =
+        received(client.again(), client.receive_request(1)).await.pop().expect("a message");
     assert_eq!(system.born_host, "::1");
     assert_eq!(system.store_host, broker.address);
     assert_eq!(client.ack(system.receipt_handle()).await, Some(Code::Ok));

@@ -27,7 +27,8 @@ impl Client {
 
     pub(crate) async fn send(&mut self, count: usize) {
         for number in 0..count {
-            let system = v2::SystemProperties { message_id: format!("M{number}"), ..Default::default() };
+            let system =
+                v2::SystemProperties { message_id: format!("M{number}"), ..Default::default() };
             let message = v2::Message {
                 topic: resource("t"),
                 system_properties: Some(system),
@@ -41,7 +42,10 @@ impl Client {
     }
 
     /// One receive with automatic renewal.
-    pub(crate) fn receive_request(&self, batch_size: i32) -> tonic::Request<v2::ReceiveMessageRequest> {
+    pub(crate) fn receive_request(
+        &self,
+        batch_size: i32,
+    ) -> tonic::Request<v2::ReceiveMessageRequest> {
         let message = v2::ReceiveMessageRequest {
             group: resource(self.group),
             message_queue: Some(v2::MessageQueue { topic: resource("t"), ..Default::default() }),

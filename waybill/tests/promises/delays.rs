@@ -56,7 +56,12 @@ fn message(topic: &str, id: &str, at_ms: i64) -> v2::Message {
         ..Default::default()
     };
     let body = b"body".to_vec().into();
-    v2::Message { topic: resource(topic), system_properties: Some(system), body, ..Default::default() }
+    v2::Message {
+        topic: resource(topic),
+        system_properties: Some(system),
+        body,
+        ..Default::default()
+    }
 }
 
 impl Setup {
@@ -66,8 +71,10 @@ impl Setup {
     }
 
     async fn recall(&mut self, topic: &str, handle: &str) -> (Code, String) {
-        let request = v2::RecallMessageRequest { topic: resource(topic), recall_handle: handle.into() };
-        let answer = self.grpc.recall_message(signed("c", request)).await.expect("an answer").into_inner();
+        let request =
+            v2::RecallMessageRequest { topic: resource(topic), recall_handle: handle.into() };
+        let answer =
+            self.grpc.recall_message(signed("c", request)).await.expect("an answer").into_inner();
         (answer.status.expect("a status").code(), answer.message_id)
     }
 
@@ -81,14 +88,16 @@ impl Setup {
             long_polling_timeout: seconds(5),
             ..Default::default()
         };
-        let mut answer = self.grpc.receive_message(signed("c", request)).await.expect("a stream").into_inner();
+        let mut answer =
+            self.grpc.receive_message(signed("c", request)).await.expect("a stream").into_inner();
         let mut got = Vec::new();
         while let Some(element) = answer.next().await {
             if let Some(Content::Message(message)) = element.expect("an element").content {
                 got.push((now_ms(), message.system_properties.expect("system properties")));
             }
         }
-        let handles: Vec<String> = got.iter().map(|(_, system)| system.receipt_handle().to_owned()).collect();
+        let handles: Vec<String> =
+            got.iter().map(|(_, system)| system.receipt_handle().to_owned()).collect();
         if !handles.is_empty() {
             let answer = ack(&mut self.grpc, "c", "g", &handles).await;
             assert_eq!(answer.status.map(|status| status.code()), Some(Code::Ok));
@@ -109,9 +118,15 @@ async fn each_comes_once_and_none_before_its_time() {
     let at = |n: i64| if n == 40 { began + 3_600_000 } else { began + 700 + n * 7 % 40 * 50 };
     let sent = setup.send((0..=40).map(|n| message("t", &format!("m{n}"), at(n))).collect()).await;
     assert_eq!(code(&sent), Code::Ok);
-    assert!(sent.entries.iter().all(|entry| !entry.recall_handle.is_empty()), "each can be recalled");
-    let handles: HashMap<String, String> =
-        sent.entries.iter().map(|entry| (entry.message_id.clone(), entry.recall_handle.clone())).collect();
+    assert!(
+        sent.entries.iter().all(|entry| !entry.recall_handle.is_empty()),
+        "each can be recalled"
+    );
+    let handles: HashMap<String, String> = sent
+        .entries
+        .iter()
+        .map(|entry| (entry.message_id.clone(), entry.recall_handle.clone()))
+        .collect();
     assert_eq!(setup.recall("t", &handles["m40"]).await, (Code::Ok, "m40".to_owned()));
 
     let mut seen: BTreeMap<String, v2::SystemProperties> = BTreeMap::new();
@@ -120,13 +135,22 @@ async fn each_comes_once_and_none_before_its_time() {
         assert!(Instant::now() < deadline, "{} of 40 came", seen.len());
         for (came, system) in setup.receive().await {
             let number: i64 = system.message_id[1..].parse().expect("ours");
-            assert!(came >= at(number), "{} came {} ms early", system.message_id, at(number) - came);
+            assert!(
+                came >= at(number),
+                "{} came {} ms early",
+                system.message_id,
+                at(number) - came
+            );
             assert!(seen.insert(system.message_id.clone(), system).is_none(), "twice");
         }
     }
     for (id, system) in &seen {
         let number: i64 = id[1..].parse().expect("ours");
-        assert_eq!(system.delivery_timestamp, Some(timestamp(at(number))), "it says when it was to come");
+        assert_eq!(
+            system.delivery_timestamp,
+            Some(timestamp(at(number))),
+            "it says when it was to come"
+        );
         assert_eq!((system.message_type(), system.delivery_attempt()), (v2::MessageType::Delay, 1));
     }
     assert_eq!(setup.receive().await.len(), 0, "nothing comes again");
@@ -150,7 +174,10 @@ async fn what_is_refused_is_refused_with_its_code() {
         assert_eq!(code(&answer), expected, "{what}: {answer:?}");
         if topic == "n" {
             let text = answer.status.expect("a status").message;
-            assert!(text.contains("NORMAL") && text.contains("DELAY"), "both types are named: {text}");
+            assert!(
+                text.contains("NORMAL") && text.contains("DELAY"),
+                "both types are named: {text}"
+            );
         }
     }
     let mut ids = Vec::new();
@@ -158,7 +185,11 @@ async fn what_is_refused_is_refused_with_its_code() {
         ids.extend(setup.receive().await.into_iter().map(|(_, system)| system.message_id));
     }
     ids.sort();
-    assert_eq!(ids, ["long past", "now", "past"], "at once, and nothing of what was refused is there");
+    assert_eq!(
+        ids,
+        ["long past", "now", "past"],
+        "at once, and nothing of what was refused is there"
+    );
 
     // The broker keeps messages for three days; the sidecar allows more now.
     setup.sidecar.rewrite(&format!("maxDelayTimeMills: {}\n", 400 * DAY_MS)).await;

@@ -16,7 +16,9 @@ use waybill_ops::clock::SystemClock;
 use waybill_ops::config::Live;
 use waybill_ops::listen::listen;
 use waybill_protocol::remoting::codes::{own, request, response};
-use waybill_protocol::remoting::{BatchAckBody, Command, JsonBody, SubscriptionGroupConfig, VouchBody};
+use waybill_protocol::remoting::{
+    BatchAckBody, Command, JsonBody, SubscriptionGroupConfig, VouchBody,
+};
 use waybill_sidecar::backend::{RemoteOptions, RemoteTransport, Transport, TransportError};
 use waybill_sidecar::{App, Ended, Listeners, config::Config};
 
@@ -24,10 +26,15 @@ use crate::support::PATIENCE;
 pub(crate) use crate::support::broker::BrokerRig;
 
 impl BrokerRig {
-    pub(crate) async fn group(&self, name: &str, change: impl FnOnce(&mut SubscriptionGroupConfig)) {
+    pub(crate) async fn group(
+        &self,
+        name: &str,
+        change: impl FnOnce(&mut SubscriptionGroupConfig),
+    ) {
         let mut config = SubscriptionGroupConfig { group_name: name.into(), ..Default::default() };
         change(&mut config);
-        let command = Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&config);
+        let command =
+            Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&config);
         let answer = self.broker.handle(&Peer::local(), command).await.expect("an answer");
         assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
     }
@@ -62,7 +69,9 @@ impl BrokerRig {
         let address = address.parse().expect("an address");
         let bind = || listen(address).expect("a port");
         let listeners = Listeners { grpc: bind(), admin: Some(bind()) };
-        let app = App::build(live, said.clone(), Arc::new(SystemClock::new()), listeners).await.expect("a sidecar");
+        let app = App::build(live, said.clone(), Arc::new(SystemClock::new()), listeners)
+            .await
+            .expect("a sidecar");
         let endpoint = format!("http://{}", app.grpc_address());
         let admin = app.admin_address().expect("an admin port").to_string();
         let stop = CancellationToken::new();
@@ -88,7 +97,10 @@ impl Sidecar {
         let new = self.file.with_extension("new");
         std::fs::write(&new, format!("{}{lines}", self.header)).expect("a file");
         std::fs::rename(&new, &self.file).expect("in one step");
-        until("the file is in force", async || self.config().await["file"]["generation"].as_u64() > generation).await;
+        until("the file is in force", async || {
+            self.config().await["file"]["generation"].as_u64() > generation
+        })
+        .await;
     }
 
     /// What `/config` shows.
@@ -136,7 +148,11 @@ impl Said {
     /// All that was said of clients, besides that they are alive.
     pub(crate) fn departures(&self) -> Vec<VouchBody> {
         let vouches = self.vouches.lock();
-        vouches.iter().filter(|said| !said.gone.is_empty() || !said.left.is_empty()).cloned().collect()
+        vouches
+            .iter()
+            .filter(|said| !said.gone.is_empty() || !said.left.is_empty())
+            .cloned()
+            .collect()
     }
 }
 
@@ -149,18 +165,30 @@ impl Said {
 
 #[async_trait]
 impl Transport for Said {
-    async fn call(&self, address: &str, command: Command, timeout: Duration) -> Result<Command, TransportError> {
+    async fn call(
+        &self,
+        address: &str,
+        command: Command,
+        timeout: Duration,
+    ) -> Result<Command, TransportError> {
         if command.code == own::VOUCH_FOR_CLIENTS {
             self.vouches.lock().push(VouchBody::from_json(&command.body).expect("a body"));
         }
         if command.code == request::BATCH_ACK_MESSAGE {
             let body = BatchAckBody::from_json(&command.body).expect("a body");
-            self.acks_of_batches.lock().push(body.acks.iter().map(|ack| ack.offsets().count()).sum());
+            self.acks_of_batches
+                .lock()
+                .push(body.acks.iter().map(|ack| ack.offsets().count()).sum());
         }
         self.inner.call(address, command, timeout).await
     }
 
-    async fn oneway(&self, address: &str, command: Command, timeout: Duration) -> Result<(), TransportError> {
+    async fn oneway(
+        &self,
+        address: &str,
+        command: Command,
+        timeout: Duration,
+    ) -> Result<(), TransportError> {
         self.inner.oneway(address, command, timeout).await
     }
 

@@ -20,7 +20,9 @@ fn changes(lease: &Value) -> i64 {
 
 async fn kept(sidecar: &Sidecar) -> Option<String> {
     let metrics = sidecar.metrics().await;
-    metrics.lines().find_map(|line| line.strip_prefix("waybill_sidecar_receipts_kept ").map(str::to_owned))
+    metrics
+        .lines()
+        .find_map(|line| line.strip_prefix("waybill_sidecar_receipts_kept ").map(str::to_owned))
 }
 
 /// Leases of twelve seconds are renewed after two: a machine that stands still for a while does not let them end.
@@ -44,7 +46,9 @@ async fn what_was_popped_before_a_flip_keeps_its_promise() {
     until("the first is renewed, though the switch is off now", async || {
         let leases = rig.leases("g").await;
         assert_eq!(leases.len(), 2, "nobody else got them");
-        leases.iter().any(|lease| changes(lease) == 1 && lease["changedBy"] == "renewal" && lease["renewals"] == 1)
+        leases.iter().any(|lease| {
+            changes(lease) == 1 && lease["changedBy"] == "renewal" && lease["renewals"] == 1
+        })
     })
     .await;
     sidecar.rewrite(&file(true)).await;
@@ -56,7 +60,11 @@ async fn what_was_popped_before_a_flip_keeps_its_promise() {
     let leases = rig.leases("g").await;
     let second: Vec<&Value> = leases.iter().filter(|lease| changes(lease) == 0).collect();
     assert_eq!(second.len(), 1);
-    assert!(is_near(second[0], 7 * MINUTE), "the second has the whole time to consume: {}", second[0]);
+    assert!(
+        is_near(second[0], 7 * MINUTE),
+        "the second has the whole time to consume: {}",
+        second[0]
+    );
     assert_eq!(kept(&sidecar).await.as_deref(), Some("1"), "and is not renewed now either");
     for handle in &handles {
         assert_eq!(client.ack(handle).await, Some(Code::Ok), "the handle that the client got");
@@ -71,13 +79,18 @@ async fn a_groups_own_values_come_before_the_sidecars() {
     let own = |pairs: &'static [(&str, &str)]| {
         move |group: &mut waybill_protocol::remoting::SubscriptionGroupConfig| {
             group.consume_timeout_minute = 7;
-            group.attributes = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+            group.attributes =
+                pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         }
     };
     rig.group("plain", own(&[])).await;
-    rig.group("never", own(&[("+waybill.renew", "false"), ("+waybill.invisible.time", "20000")])).await;
-    rig.group("always", own(&[("+waybill.renew", "true"), ("+waybill.invisible.time", "20000")])).await;
-    let file = |renew| format!("enableGrpcChannelReceiptHandleRenew: {renew}\ndefaultInvisibleTimeMills: 40000\n");
+    rig.group("never", own(&[("+waybill.renew", "false"), ("+waybill.invisible.time", "20000")]))
+        .await;
+    rig.group("always", own(&[("+waybill.renew", "true"), ("+waybill.invisible.time", "20000")]))
+        .await;
+    let file = |renew| {
+        format!("enableGrpcChannelReceiptHandleRenew: {renew}\ndefaultInvisibleTimeMills: 40000\n")
+    };
     let (on, off) = (rig.sidecar("on", &file(true)).await, rig.sidecar("off", &file(false)).await);
     let mut producer = Client::new(&on.endpoint, "producer", "plain").await;
     producer.send(1).await;
@@ -111,7 +124,10 @@ async fn a_groups_own_values_come_before_the_sidecars() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_bounds_the_batches_of_its_leases() {
     let rig = BrokerRig::start().await;
-    rig.group("small", |group| drop(group.attributes.insert("+waybill.batch.max".into(), "2".into()))).await;
+    rig.group("small", |group| {
+        drop(group.attributes.insert("+waybill.batch.max".into(), "2".into()))
+    })
+    .await;
     rig.group("large", |_| {}).await;
     let sidecar = rig.sidecar("s", "enableBatchAck: true\n").await;
     for (group, most) in [("large", 9), ("small", 2)] {

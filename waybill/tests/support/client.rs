@@ -11,7 +11,9 @@ pub(crate) type Grpc = MessagingServiceClient<Channel>;
 /// A request with the metadata of client `id`.
 pub(crate) fn signed<Q>(id: &str, message: Q) -> tonic::Request<Q> {
     let mut request = tonic::Request::new(message);
-    for (name, value) in [("x-mq-client-id", id), ("x-mq-client-version", "5.0.7"), ("grpc-timeout", "60S")] {
+    for (name, value) in
+        [("x-mq-client-id", id), ("x-mq-client-version", "5.0.7"), ("grpc-timeout", "60S")]
+    {
         request.metadata_mut().insert(name, value.parse().expect("a header value"));
     }
     request
@@ -32,17 +34,24 @@ pub(crate) async fn announce(
     group: &str,
     kind: v2::ClientType,
 ) -> tonic::Streaming<v2::TelemetryCommand> {
-    let expression = v2::FilterExpression { r#type: v2::FilterType::Tag.into(), expression: "*".into() };
+    let expression =
+        v2::FilterExpression { r#type: v2::FilterType::Tag.into(), expression: "*".into() };
     let entry = v2::SubscriptionEntry { topic: resource("t"), expression: Some(expression) };
-    let subscription = v2::Subscription { group: resource(group), subscriptions: vec![entry], ..Default::default() };
+    let subscription = v2::Subscription {
+        group: resource(group),
+        subscriptions: vec![entry],
+        ..Default::default()
+    };
     let settings = v2::Settings {
         client_type: Some(kind.into()),
         request_timeout: seconds(3),
         pub_sub: Some(v2::settings::PubSub::Subscription(subscription)),
         ..Default::default()
     };
-    let command =
-        v2::TelemetryCommand { status: None, command: Some(v2::telemetry_command::Command::Settings(settings)) };
+    let command = v2::TelemetryCommand {
+        status: None,
+        command: Some(v2::telemetry_command::Command::Settings(settings)),
+    };
     let outgoing = stream::once(std::future::ready(command)).chain(stream::pending());
     let mut answers = grpc.telemetry(signed(id, outgoing)).await.expect("a stream").into_inner();
     answers.message().await.expect("an answer").expect("settings");
@@ -50,7 +59,10 @@ pub(crate) async fn announce(
 }
 
 /// The handles of what one receive brings.
-pub(crate) async fn receive(grpc: Grpc, request: tonic::Request<v2::ReceiveMessageRequest>) -> Vec<String> {
+pub(crate) async fn receive(
+    grpc: Grpc,
+    request: tonic::Request<v2::ReceiveMessageRequest>,
+) -> Vec<String> {
     received(grpc, request).await.iter().map(|system| system.receipt_handle().to_owned()).collect()
 }
 
@@ -70,7 +82,12 @@ pub(crate) async fn received(
 }
 
 /// Acknowledges messages of topic `t` with one request.
-pub(crate) async fn ack(grpc: &mut Grpc, id: &str, group: &str, handles: &[String]) -> v2::AckMessageResponse {
+pub(crate) async fn ack(
+    grpc: &mut Grpc,
+    id: &str,
+    group: &str,
+    handles: &[String],
+) -> v2::AckMessageResponse {
     let entry = |handle: &String| v2::AckMessageEntry {
         message_id: "id".into(),
         receipt_handle: handle.clone(),

@@ -1,6 +1,11 @@
 //! Transactions of gRPC clients over a real sidecar and a real broker, over TCP and within one process, in real time with short settings.
 
-#![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "tests say what they expect")]
+#![allow(
+    clippy::expect_used,
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "tests say what they expect"
+)]
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -19,11 +24,13 @@ use waybill_broker::{Channel, Peer};
 use waybill_ops::clock::SystemClock;
 use waybill_ops::config::Live;
 use waybill_protocol::grpc::v2::{
-    self, Code, MessageType, RecoverOrphanedTransactionCommand, TransactionResolution, TransactionSource,
-    receive_message_response::Content, telemetry_command,
+    self, Code, MessageType, RecoverOrphanedTransactionCommand, TransactionResolution,
+    TransactionSource, receive_message_response::Content, telemetry_command,
 };
 use waybill_protocol::remoting::{Command, codes::response};
-use waybill_sidecar::backend::{FromBrokers, LocalTransport, RemoteOptions, RemoteTransport, Transport};
+use waybill_sidecar::backend::{
+    FromBrokers, LocalTransport, RemoteOptions, RemoteTransport, Transport,
+};
 use waybill_sidecar::{App, Ended, Listeners, config::Config};
 
 /// Long enough that no check comes by itself, where none is wanted.
@@ -52,7 +59,9 @@ impl Sidecar {
         let grpc = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let listeners = Listeners { grpc, admin: None };
         let clock = Arc::new(SystemClock::new());
-        let app = App::build(Arc::new(Live::fixed(config)), transport, clock, listeners).await.expect("a sidecar");
+        let app = App::build(Arc::new(Live::fixed(config)), transport, clock, listeners)
+            .await
+            .expect("a sidecar");
         let endpoint = format!("http://{}", app.grpc_address());
         let stop = CancellationToken::new();
         let running = tokio::spawn(app.run(stop.clone()));
@@ -60,7 +69,8 @@ impl Sidecar {
     }
 
     async fn remote(broker: &BrokerRig) -> Self {
-        Self::over(Arc::new(RemoteTransport::new(RemoteOptions::of(&Config::default()))), broker).await
+        Self::over(Arc::new(RemoteTransport::new(RemoteOptions::of(&Config::default()))), broker)
+            .await
     }
 
     /// Within this process, as `waybill standalone` does it.
@@ -72,7 +82,10 @@ impl Sidecar {
         let transport = LocalTransport::new(move |request| {
             let (broker, peer) = (Arc::clone(&broker), peer.clone());
             async move {
-                broker.handle(&peer, request).await.unwrap_or_else(|| Command::response(response::SUCCESS, ""))
+                broker
+                    .handle(&peer, request)
+                    .await
+                    .unwrap_or_else(|| Command::response(response::SUCCESS, ""))
             }
             .boxed()
         })
@@ -113,7 +126,12 @@ async fn send(grpc: &mut Grpc, message: v2::Message) -> String {
     answer.entries.remove(0).transaction_id
 }
 
-async fn end(grpc: &mut Grpc, message_id: &str, transaction_id: &str, resolution: TransactionResolution) -> Code {
+async fn end(
+    grpc: &mut Grpc,
+    message_id: &str,
+    transaction_id: &str,
+    resolution: TransactionResolution,
+) -> Code {
     let request = v2::EndTransactionRequest {
         topic: resource("t"),
         message_id: message_id.into(),
@@ -128,25 +146,33 @@ async fn end(grpc: &mut Grpc, message_id: &str, transaction_id: &str, resolution
 
 /// Announces client `id`, a producer of topic "t". The stream must be kept, and brings what the client is asked.
 async fn produce(grpc: &mut Grpc, id: &str) -> tonic::Streaming<v2::TelemetryCommand> {
-    let publishing = v2::Publishing { topics: resource("t").into_iter().collect(), ..Default::default() };
+    let publishing =
+        v2::Publishing { topics: resource("t").into_iter().collect(), ..Default::default() };
     let settings = v2::Settings {
         client_type: Some(v2::ClientType::Producer.into()),
         request_timeout: seconds(3),
         pub_sub: Some(v2::settings::PubSub::Publishing(publishing)),
         ..Default::default()
     };
-    let command = v2::TelemetryCommand { status: None, command: Some(telemetry_command::Command::Settings(settings)) };
+    let command = v2::TelemetryCommand {
+        status: None,
+        command: Some(telemetry_command::Command::Settings(settings)),
+    };
     let outgoing = stream::once(std::future::ready(command)).chain(stream::pending());
     let mut answers = grpc.telemetry(signed(id, outgoing)).await.expect("a stream").into_inner();
     answers.message().await.expect("an answer").expect("settings");
     answers
 }
 
-async fn asked(stream: &mut tonic::Streaming<v2::TelemetryCommand>) -> RecoverOrphanedTransactionCommand {
+async fn asked(
+    stream: &mut tonic::Streaming<v2::TelemetryCommand>,
+) -> RecoverOrphanedTransactionCommand {
     let question = async {
         loop {
             let command = stream.message().await.expect("a stream").expect("it is open").command;
-            if let Some(telemetry_command::Command::RecoverOrphanedTransactionCommand(question)) = command {
+            if let Some(telemetry_command::Command::RecoverOrphanedTransactionCommand(question)) =
+                command
+            {
                 return question;
             }
         }
@@ -164,7 +190,8 @@ async fn receive(grpc: &mut Grpc) -> Vec<v2::Message> {
         long_polling_timeout: seconds(5),
         ..Default::default()
     };
-    let mut answer = grpc.receive_message(signed("c", request)).await.expect("a stream").into_inner();
+    let mut answer =
+        grpc.receive_message(signed("c", request)).await.expect("a stream").into_inner();
     let mut messages = Vec::new();
     while let Some(element) = answer.message().await.expect("an element") {
         if let Some(Content::Message(message)) = element.content {
@@ -184,7 +211,8 @@ async fn what_one_sidecar_sent_another_one_ends() {
     let (first, second) = (Sidecar::remote(&rig).await, Sidecar::remote(&rig).await);
     let mut grpc = first.client().await;
     let mut wanted = half("committed");
-    wanted.system_properties.as_mut().unwrap().orphaned_transaction_recovery_duration = seconds(3_600);
+    wanted.system_properties.as_mut().unwrap().orphaned_transaction_recovery_duration =
+        seconds(3_600);
     let committed = send(&mut grpc, wanted).await;
     let rolled_back = send(&mut grpc, half("rolled back")).await;
     drop(grpc);
@@ -209,7 +237,10 @@ async fn what_one_sidecar_sent_another_one_ends() {
         [("colour".to_owned(), "blue".to_owned())].into(),
         "the user's own and no other"
     );
-    assert_eq!(message.system_properties.as_ref().unwrap().message_type(), MessageType::Transaction);
+    assert_eq!(
+        message.system_properties.as_ref().unwrap().message_type(),
+        MessageType::Transaction
+    );
     assert!(receive(&mut grpc).await.is_empty(), "once");
     second.stop().await;
 }
@@ -301,13 +332,20 @@ async fn the_one_that_is_here_is_asked_when_the_message_says() {
     let gone = produce(&mut grpc, "gone").await;
     let mut here = produce(&mut grpc, "here").await;
     let goodbye = v2::NotifyClientTerminationRequest::default();
-    let answer = grpc.notify_client_termination(signed("gone", goodbye)).await.expect("an answer").into_inner();
+    let answer = grpc
+        .notify_client_termination(signed("gone", goodbye))
+        .await
+        .expect("an answer")
+        .into_inner();
     assert_eq!(answer.status.expect("a status").code(), Code::Ok);
     let mut message = half("m");
     message.system_properties.as_mut().unwrap().orphaned_transaction_recovery_duration = seconds(1);
     send(&mut grpc, message).await;
     let question = asked(&mut here).await;
-    assert_eq!(end(&mut grpc, "m", &question.transaction_id, TransactionResolution::Commit).await, Code::Ok);
+    assert_eq!(
+        end(&mut grpc, "m", &question.transaction_id, TransactionResolution::Commit).await,
+        Code::Ok
+    );
     drop((gone, here, grpc));
     tokio::time::timeout(Duration::from_secs(30), sidecar.stop()).await.expect("it stops");
 }

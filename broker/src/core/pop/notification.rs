@@ -56,7 +56,8 @@ impl Core {
                 return Ok(Notice::Nothing);
             }
             let until = next_deadline.map_or(end, |deadline| deadline.min(end));
-            let pause = Duration::from_millis(u64::try_from(until - now).unwrap_or(0).saturating_add(1));
+            let pause =
+                Duration::from_millis(u64::try_from(until - now).unwrap_or(0).saturating_add(1));
             tokio::select! {
                 () = told => {}
                 () = tokio::time::sleep(pause) => {}

@@ -29,18 +29,23 @@ impl Route {
     fn of(uri: &http::Uri) -> Self {
         let mut parts: Vec<&str> = uri.path().split('/').filter(|part| !part.is_empty()).collect();
         parts.drain(..if parts.first() == Some(&"api") { 2 } else { 3 });
-        let namespace =
-            (parts.first() == Some(&"namespaces")).then(|| parts.drain(..2).nth(1).expect("a name").to_owned());
+        let namespace = (parts.first() == Some(&"namespaces"))
+            .then(|| parts.drain(..2).nth(1).expect("a name").to_owned());
         let mut parts = parts.into_iter().map(str::to_owned);
         let plural = parts.next().expect("a plural");
         let (name, status) = (parts.next(), parts.next().is_some());
-        let pairs = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
+        let pairs =
+            uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
         let query = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         Self { plural, namespace, name, status, query }
     }
 
     fn key(&self) -> Key {
-        Key::named(&self.plural, self.namespace.as_deref().unwrap_or("default"), self.name.as_deref().unwrap_or(""))
+        Key::named(
+            &self.plural,
+            self.namespace.as_deref().unwrap_or("default"),
+            self.name.as_deref().unwrap_or(""),
+        )
     }
 }
 
@@ -71,8 +76,10 @@ impl FakeApi {
             ("POST", None) => {
                 let mut object = body;
                 if object["metadata"]["name"].is_null() {
-                    let prefix = object["metadata"]["generateName"].as_str().unwrap_or_default().to_owned();
-                    object["metadata"]["name"] = json!(format!("{prefix}{}", self.state.lock().version));
+                    let prefix =
+                        object["metadata"]["generateName"].as_str().unwrap_or_default().to_owned();
+                    object["metadata"]["name"] =
+                        json!(format!("{prefix}{}", self.state.lock().version));
                 }
                 let name = object["metadata"]["name"].as_str().expect("a name").to_owned();
                 let key = Key { name, ..route.key() };
@@ -98,13 +105,20 @@ impl FakeApi {
                 }
             }),
             ("PATCH", Some(_)) => {
-                let kind = head.headers.get("content-type").and_then(|kind| kind.to_str().ok()).unwrap_or_default();
+                let kind = head
+                    .headers
+                    .get("content-type")
+                    .and_then(|kind| kind.to_str().ok())
+                    .unwrap_or_default();
                 self.change(|state, now| patch(state, &route, kind, &body, now))
             }
             ("DELETE", Some(_)) => {
                 let (key, wanted) = (route.key(), &body["preconditions"]);
                 self.change(|state, now| {
-                    let meta = state.get(&key).map(|object| object["metadata"].clone()).unwrap_or_default();
+                    let meta = state
+                        .get(&key)
+                        .map(|object| object["metadata"].clone())
+                        .unwrap_or_default();
                     let met = |field: &str| wanted[field].is_null() || wanted[field] == meta[field];
                     if meta.is_object() && !(met("uid") && met("resourceVersion")) {
                         return failure(409, "Conflict");
@@ -129,7 +143,8 @@ impl FakeApi {
 
     /// One line for each change, until the watches are to end.
     fn watch(&self, route: &Route) -> Answer {
-        let from: u64 = route.query.get("resourceVersion").and_then(|text| text.parse().ok()).unwrap_or(0);
+        let from: u64 =
+            route.query.get("resourceVersion").and_then(|text| text.parse().ok()).unwrap_or(0);
         let epoch = {
             let state = self.state.lock();
             if from < state.forgotten {
@@ -138,7 +153,8 @@ impl FakeApi {
             }
             state.epoch
         };
-        let (api, plural, namespace) = (self.clone(), route.plural.clone(), route.namespace.clone());
+        let (api, plural, namespace) =
+            (self.clone(), route.plural.clone(), route.namespace.clone());
         let selector = Selector::of(&route.query);
         let seen = (from, api.changed.subscribe());
         let lines = stream::unfold(seen, move |(from, mut changed)| {
@@ -154,7 +170,9 @@ impl FakeApi {
                         let next = state.history.iter().find(|change| {
                             change.version > from
                                 && change.key.plural == plural
-                                && namespace.as_ref().is_none_or(|namespace| *namespace == change.key.namespace)
+                                && namespace
+                                    .as_ref()
+                                    .is_none_or(|namespace| *namespace == change.key.namespace)
                                 && selector.takes(&change.object)
                         });
                         if let Some(change) = next {

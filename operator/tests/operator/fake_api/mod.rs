@@ -98,7 +98,13 @@ impl FakeApi {
 
     /// The requests that changed something or were to, without events.
     pub(crate) fn writes(&self) -> Vec<String> {
-        self.state.lock().writes.iter().filter(|write| !write.contains("/events")).cloned().collect()
+        self.state
+            .lock()
+            .writes
+            .iter()
+            .filter(|write| !write.contains("/events"))
+            .cloned()
+            .collect()
     }
 
     /// Reason and note of all events.

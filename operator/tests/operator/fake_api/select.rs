@@ -34,7 +34,9 @@ impl Selector {
         let label = |name: &str| object["metadata"]["labels"][name].as_str();
         let labels = self.labels.iter().all(|required| match required {
             Requirement::Has(name) => label(name).is_some(),
-            Requirement::Is(name, values) => label(name).is_some_and(|is| values.iter().any(|value| value == is)),
+            Requirement::Is(name, values) => {
+                label(name).is_some_and(|is| values.iter().any(|value| value == is))
+            }
         });
         let field = |field: &str| object.pointer(field).and_then(Value::as_str);
         labels && self.fields.iter().all(|(name, value, is)| (field(name) == Some(value)) == *is)
@@ -48,7 +50,8 @@ fn requirements(text: &str) -> Vec<Requirement> {
         let inside = rest.find(" in (").filter(|at| rest.find(',').is_none_or(|comma| *at < comma));
         if let Some(at) = inside {
             let end = rest.find(')').expect("a closing bracket");
-            let values = rest[at + 5..end].split(',').map(|value| value.trim().to_owned()).collect();
+            let values =
+                rest[at + 5..end].split(',').map(|value| value.trim().to_owned()).collect();
             all.push(Requirement::Is(rest[..at].to_owned(), values));
             rest = rest[end + 1..].trim_start_matches(',');
             continue;
@@ -72,7 +75,8 @@ fn decoded(text: &str) -> String {
             b'+' => b' ',
             b'%' => {
                 let digits: Vec<u8> = rest.by_ref().take(2).collect();
-                u8::from_str_radix(std::str::from_utf8(&digits).expect("digits"), 16).expect("a byte")
+                u8::from_str_radix(std::str::from_utf8(&digits).expect("digits"), 16)
+                    .expect("a byte")
             }
             byte => byte,
         });

@@ -26,7 +26,11 @@ impl Key {
             None => format!("{kind}s"),
         };
         let meta = &object["metadata"];
-        Self::named(&plural, meta["namespace"].as_str().unwrap_or("default"), meta["name"].as_str().expect("a name"))
+        Self::named(
+            &plural,
+            meta["namespace"].as_str().unwrap_or("default"),
+            meta["name"].as_str().expect("a name"),
+        )
     }
 }
 
@@ -64,7 +68,9 @@ impl State {
     }
 
     pub(super) fn list(&self, plural: &str, namespace: Option<&str>) -> Vec<Value> {
-        let here = |key: &Key| key.plural == plural && namespace.is_none_or(|namespace| namespace == key.namespace);
+        let here = |key: &Key| {
+            key.plural == plural && namespace.is_none_or(|namespace| namespace == key.namespace)
+        };
         self.objects.iter().filter(|(key, _)| here(key)).map(|(_, object)| object.clone()).collect()
     }
 
@@ -80,7 +86,9 @@ impl State {
                 json!({ "uid": format!("uid-{}", self.created), "generation": 0, "creationTimestamp": created })
             }
         };
-        for field in ["uid", "generation", "creationTimestamp", "resourceVersion", "deletionTimestamp"] {
+        for field in
+            ["uid", "generation", "creationTimestamp", "resourceVersion", "deletionTimestamp"]
+        {
             match meta.get(field) {
                 Some(value) => object["metadata"][field] = value.clone(),
                 None => drop(object["metadata"].as_object_mut().map(|meta| meta.remove(field))),
@@ -101,11 +109,27 @@ impl State {
     }
 
     /// Server-side apply of one manager; `status` says which half of the object it is about.
-    pub(super) fn apply(&mut self, key: &Key, manager: &str, patch: &Value, status: bool, now_ms: i64) -> Value {
-        let mut object = self.get(key).unwrap_or_else(|| json!({ "metadata": { "name": key.name } }));
+    pub(super) fn apply(
+        &mut self,
+        key: &Key,
+        manager: &str,
+        patch: &Value,
+        status: bool,
+        now_ms: i64,
+    ) -> Value {
+        let mut object =
+            self.get(key).unwrap_or_else(|| json!({ "metadata": { "name": key.name } }));
         let half = |value: &Value| -> Value {
-            let keep = |(name, _): &(&String, &Value)| (*name == "status") == status || *name == "metadata";
-            value.as_object().expect("an object").iter().filter(keep).map(|(k, v)| (k.clone(), v.clone())).collect()
+            let keep = |(name, _): &(&String, &Value)| {
+                (*name == "status") == status || *name == "metadata"
+            };
+            value
+                .as_object()
+                .expect("an object")
+                .iter()
+                .filter(keep)
+                .map(|(k, v)| (k.clone(), v.clone()))
+                .collect()
         };
         let patch = half(patch);
         let owner = (key.clone(), manager.to_owned(), status);

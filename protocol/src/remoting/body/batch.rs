@@ -15,7 +15,9 @@ pub struct BatchChangeInvisibleBody {
 
 impl JsonBody for BatchChangeInvisibleBody {}
 
-fn null_is_empty<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<BatchChangeInvisibleEntry>, D::Error> {
+fn null_is_empty<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Vec<BatchChangeInvisibleEntry>, D::Error> {
     let entries: Option<Vec<Option<BatchChangeInvisibleEntry>>> = Deserialize::deserialize(from)?;
     Ok(entries.unwrap_or_default().into_iter().map(Option::unwrap_or_default).collect())
 }

@@ -36,7 +36,8 @@ impl LeftBody {
     /// Whether nothing is left.
     #[must_use]
     pub fn is_nothing(&self) -> bool {
-        let Self { permission: _, unread, in_flight, delayed, half, dead_letters, topics: _ } = self;
+        let Self { permission: _, unread, in_flight, delayed, half, dead_letters, topics: _ } =
+            self;
         [unread, in_flight, delayed, half, dead_letters].iter().all(|count| **count == 0)
     }
 }

@@ -39,7 +39,9 @@ pub struct GroupOverrides {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OverrideError {
     /// There is no such attribute.
-    #[error("attribute {0:?} is not known; there are {RENEW}, {INVISIBLE_TIME}, {RENEW_MAX_TIME} and {BATCH_MAX}")]
+    #[error(
+        "attribute {0:?} is not known; there are {RENEW}, {INVISIBLE_TIME}, {RENEW_MAX_TIME} and {BATCH_MAX}"
+    )]
     Unknown(String),
     /// The value is none of those that are allowed.
     #[error("{key} is {value:?}, allowed are {allowed}")]
@@ -82,16 +84,26 @@ impl GroupOverrides {
                 let wrong = |_| wrong(RENEW, value, "true and false".to_owned());
                 self.renew = Some(value.parse().map_err(wrong)?);
             }
-            INVISIBLE_TIME => self.invisible_ms = Some(number(INVISIBLE_TIME, value, INVISIBLE_MS)?),
-            RENEW_MAX_TIME => self.renew_max_ms = Some(number(RENEW_MAX_TIME, value, RENEW_MAX_MS)?),
-            BATCH_MAX => self.batch_max = usize::try_from(number(BATCH_MAX, value, BATCH_ENTRIES)?).ok(),
+            INVISIBLE_TIME => {
+                self.invisible_ms = Some(number(INVISIBLE_TIME, value, INVISIBLE_MS)?)
+            }
+            RENEW_MAX_TIME => {
+                self.renew_max_ms = Some(number(RENEW_MAX_TIME, value, RENEW_MAX_MS)?)
+            }
+            BATCH_MAX => {
+                self.batch_max = usize::try_from(number(BATCH_MAX, value, BATCH_ENTRIES)?).ok()
+            }
             unknown => return Err(OverrideError::Unknown(unknown.to_owned())),
         }
         Ok(())
     }
 }
 
-fn number(key: &'static str, value: &str, allowed: RangeInclusive<i64>) -> Result<i64, OverrideError> {
+fn number(
+    key: &'static str,
+    value: &str,
+    allowed: RangeInclusive<i64>,
+) -> Result<i64, OverrideError> {
     let number = value.parse().ok().filter(|number| allowed.contains(number));
     number.ok_or_else(|| wrong(key, value, format!("{} to {}", allowed.start(), allowed.end())))
 }
@@ -110,8 +122,17 @@ mod tests {
 
     #[test]
     fn a_group_overrides_what_it_names() {
-        assert_eq!(GroupOverrides::read(&attributes(&[("lite.topic", "x")])), Ok(GroupOverrides::default()));
-        let all = [(RENEW, "false"), (INVISIBLE_TIME, "1000"), (RENEW_MAX_TIME, "60000"), (BATCH_MAX, "10000"), ("other", "y")];
+        assert_eq!(
+            GroupOverrides::read(&attributes(&[("lite.topic", "x")])),
+            Ok(GroupOverrides::default())
+        );
+        let all = [
+            (RENEW, "false"),
+            (INVISIBLE_TIME, "1000"),
+            (RENEW_MAX_TIME, "60000"),
+            (BATCH_MAX, "10000"),
+            ("other", "y"),
+        ];
         let all = attributes(&all);
         let wanted = GroupOverrides {
             renew: Some(false),
@@ -138,10 +159,14 @@ mod tests {
             (BATCH_MAX, "-1"),
             ("waybill.colour", "red"),
         ] {
-            let one = attributes(&[(key, value), (RENEW, if key == RENEW { value } else { "true" })]);
+            let one =
+                attributes(&[(key, value), (RENEW, if key == RENEW { value } else { "true" })]);
             let error = GroupOverrides::read(&one).expect_err("refused");
             assert!(error.to_string().contains(key), "{error}");
-            let rest = GroupOverrides { renew: (key != RENEW).then_some(true), ..GroupOverrides::default() };
+            let rest = GroupOverrides {
+                renew: (key != RENEW).then_some(true),
+                ..GroupOverrides::default()
+            };
             assert_eq!(GroupOverrides::understood(&one), rest);
         }
     }

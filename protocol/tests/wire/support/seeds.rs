@@ -7,9 +7,10 @@ use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_protocol::message::{BatchItem, StoredMessage, encode_batch, properties};
 use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::{
-    BatchAck, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry, BitSet, BrokerData, Command,
-    ExtFields, Header, HeartbeatData, JsonBody, PopMessageRequestHeader, QueueData, SendMessageRequestHeader,
-    SerializeType, SubscriptionGroupConfig, TopicConfig, TopicRouteData, encode,
+    BatchAck, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry, BitSet,
+    BrokerData, Command, ExtFields, Header, HeartbeatData, JsonBody, PopMessageRequestHeader,
+    QueueData, SendMessageRequestHeader, SerializeType, SubscriptionGroupConfig, TopicConfig,
+    TopicRouteData, encode,
 };
 
 /// Valid inputs of a target.
@@ -19,8 +20,14 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
         "stored_message" => messages().iter().map(encoded).collect(),
         "batch" => vec![batch()],
         "receipt_handle" => handles(),
-        "properties" => vec![property_text().into_bytes(), b"a\x01b".to_vec(), b"\x01\x02\x02k\x01\x02".to_vec()],
-        "pop_info" => [&b"0 0 7;2 3 9"[..], b"1 0 1,2,5;0 1 9", b"0 qo2%11 3;0 2 0"].map(<[u8]>::to_vec).to_vec(),
+        "properties" => vec![
+            property_text().into_bytes(),
+            b"a\x01b".to_vec(),
+            b"\x01\x02\x02k\x01\x02".to_vec(),
+        ],
+        "pop_info" => [&b"0 0 7;2 3 9"[..], b"1 0 1,2,5;0 1 9", b"0 qo2%11 3;0 2 0"]
+            .map(<[u8]>::to_vec)
+            .to_vec(),
         "batch_ack" => vec![batch_ack().to_json().to_vec()],
         "batch_change" => vec![batch_change().to_json().to_vec()],
         "bodies" => bodies(),
@@ -36,8 +43,13 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
 }
 
 pub fn property_text() -> String {
-    properties::encode([("KEYS", "k1 k2"), ("TAGS", "TagA"), ("greeting", "Grüße 你好 🚚"), ("UNIQ_KEY", "01AA")])
-        .unwrap()
+    properties::encode([
+        ("KEYS", "k1 k2"),
+        ("TAGS", "TagA"),
+        ("greeting", "Grüße 你好 🚚"),
+        ("UNIQ_KEY", "01AA"),
+    ])
+    .unwrap()
 }
 
 pub fn send_header() -> SendMessageRequestHeader {
@@ -78,7 +90,9 @@ pub fn pop_header() -> PopMessageRequestHeader {
 }
 
 fn frames() -> Vec<Vec<u8>> {
-    let mut send = Command::request(request::SEND_MESSAGE_V2).with_header(&send_header()).with_body("body".as_bytes());
+    let mut send = Command::request(request::SEND_MESSAGE_V2)
+        .with_header(&send_header())
+        .with_body("body".as_bytes());
     send.opaque = 42;
     let pop = Command::request(request::POP_MESSAGE).with_header(&pop_header());
     let response = Command::response(17, "topic[\"x\"] does not exist\n").reply_to(&send);
@@ -116,7 +130,8 @@ pub fn messages() -> Vec<StoredMessage> {
         body: Bytes::from_static(b"hello"),
         properties: property_text(),
     };
-    let long = StoredMessage { topic: "t".repeat(200), sys_flag: 0x20, store_host: v6, ..message.clone() };
+    let long =
+        StoredMessage { topic: "t".repeat(200), sys_flag: 0x20, store_host: v6, ..message.clone() };
     let bare = StoredMessage {
         sys_flag: 0x10,
         born_host: v6,
@@ -159,7 +174,11 @@ pub fn handle() -> ReceiptHandle {
 fn handles() -> Vec<Vec<u8>> {
     let nine = handle();
     let eight = ReceiptHandle { commit_log_offset: None, ..nine.clone() };
-    vec![nine.to_string().into_bytes(), eight.to_string().into_bytes(), format!("{nine} more words").into_bytes()]
+    vec![
+        nine.to_string().into_bytes(),
+        eight.to_string().into_bytes(),
+        format!("{nine} more words").into_bytes(),
+    ]
 }
 
 pub fn batch_ack() -> BatchAckBody {
@@ -178,7 +197,10 @@ pub fn batch_ack() -> BatchAckBody {
         invisible_time: 60_000,
         bit_set,
     };
-    BatchAckBody { broker_name: "broker-a".to_owned(), acks: vec![ack.clone(), BatchAck { queue_id: 2, ..ack }] }
+    BatchAckBody {
+        broker_name: "broker-a".to_owned(),
+        acks: vec![ack.clone(), BatchAck { queue_id: 2, ..ack }],
+    }
 }
 
 pub fn batch_change() -> BatchChangeInvisibleBody {
@@ -189,13 +211,21 @@ pub fn batch_change() -> BatchChangeInvisibleBody {
         invisible_time: 30_000,
         ..Default::default()
     };
-    let lite = BatchChangeInvisibleEntry { lite_topic: Some("l".to_owned()), suspend: true, ..entry.clone() };
+    let lite = BatchChangeInvisibleEntry {
+        lite_topic: Some("l".to_owned()),
+        suspend: true,
+        ..entry.clone()
+    };
     BatchChangeInvisibleBody { entries: vec![entry, lite] }
 }
 
 fn bodies() -> Vec<Vec<u8>> {
     let route = TopicRouteData {
-        queue_datas: vec![QueueData { broker_name: "broker-a".to_owned(), perm: 6, ..Default::default() }],
+        queue_datas: vec![QueueData {
+            broker_name: "broker-a".to_owned(),
+            perm: 6,
+            ..Default::default()
+        }],
         broker_datas: vec![BrokerData {
             broker_addrs: [(0, "127.0.0.1:10911".to_owned())].into(),
             ..Default::default()
@@ -206,11 +236,16 @@ fn bodies() -> Vec<Vec<u8>> {
     vec![
         route.to_json().to_vec(),
         unquoted.into_bytes(),
-        TopicConfig { attributes: [("message.type".to_owned(), "FIFO".to_owned())].into(), ..Default::default() }
+        TopicConfig {
+            attributes: [("message.type".to_owned(), "FIFO".to_owned())].into(),
+            ..Default::default()
+        }
+        .to_json()
+        .to_vec(),
+        SubscriptionGroupConfig::default().to_json().to_vec(),
+        HeartbeatData { consumer_data_set: vec![Default::default()], ..Default::default() }
             .to_json()
             .to_vec(),
-        SubscriptionGroupConfig::default().to_json().to_vec(),
-        HeartbeatData { consumer_data_set: vec![Default::default()], ..Default::default() }.to_json().to_vec(),
     ]
 }
 
@@ -218,9 +253,11 @@ fn as_property_text(header: &impl Header) -> Vec<u8> {
     let mut ext = ExtFields::new();
     header.encode(&mut ext);
     // The properties of a message contain separators themselves; any text will do.
-    properties::encode(ext.iter().map(|(name, value)| (name, value.replace(['\u{1}', '\u{2}'], "-"))))
-        .unwrap()
-        .into_bytes()
+    properties::encode(
+        ext.iter().map(|(name, value)| (name, value.replace(['\u{1}', '\u{2}'], "-"))),
+    )
+    .unwrap()
+    .into_bytes()
 }
 
 fn send_fields() -> Vec<u8> {

@@ -5,7 +5,9 @@ use bytes::{Bytes, BytesMut};
 use waybill_protocol::filter::{Condition, FilterError};
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::message::{self, StoredMessage, properties};
-use waybill_protocol::remoting::{self, Command, ExtFields, Header, JsonBody, SerializeType, pop_info};
+use waybill_protocol::remoting::{
+    self, Command, ExtFields, Header, JsonBody, SerializeType, pop_info,
+};
 
 /// A target and its name.
 pub type Target = (&'static str, fn(&[u8]));
@@ -34,7 +36,10 @@ pub fn frame(data: &[u8]) {
         let before = buf.len();
         match remoting::decode(&mut buf, MAX_FRAME) {
             Ok(Some(command)) => {
-                assert!(before - buf.len() >= 8 + command.body.len(), "a frame is its head and its body");
+                assert!(
+                    before - buf.len() >= 8 + command.body.len(),
+                    "a frame is its head and its body"
+                );
                 rewrite(&command);
             }
             Ok(None) => {
@@ -49,7 +54,8 @@ pub fn frame(data: &[u8]) {
 fn rewrite(command: &Command) {
     let mut out = BytesMut::new();
     remoting::encode(command, &mut out);
-    let again = remoting::decode(&mut out, usize::MAX).expect("own frames are frames").expect("and whole");
+    let again =
+        remoting::decode(&mut out, usize::MAX).expect("own frames are frames").expect("and whole");
     assert!(out.is_empty());
     let mut expected = command.clone();
     expected.serialize = again.serialize;
@@ -147,7 +153,10 @@ pub fn property_text(data: &[u8]) {
 pub fn pop_lists(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(list) = pop_info::decode_start_offsets(text) {
-        assert_eq!(pop_info::decode_start_offsets(&pop_info::encode_start_offsets(&list)), Ok(list));
+        assert_eq!(
+            pop_info::decode_start_offsets(&pop_info::encode_start_offsets(&list)),
+            Ok(list)
+        );
     }
     if let Ok(list) = pop_info::decode_msg_offsets(text) {
         assert_eq!(pop_info::decode_msg_offsets(&pop_info::encode_msg_offsets(&list)), Ok(list));

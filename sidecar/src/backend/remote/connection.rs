@@ -155,21 +155,27 @@ impl Connection {
             }
             waiting.answers.insert(request.opaque, sender);
         }
-        let in_flight = InFlight { opaque: request.opaque, shared: Arc::clone(&self.shared), answer };
+        let in_flight =
+            InFlight { opaque: request.opaque, shared: Arc::clone(&self.shared), answer };
         self.post(request).await?;
         Ok(in_flight)
     }
 
     /// Sends a command to which no answer is awaited.
     pub(super) async fn post(&self, command: Command) -> Result<(), NotSent> {
-        self.outbox.send(command).await.map_err(|mpsc::error::SendError(command)| NotSent::Closed(Box::new(command)))
+        self.outbox
+            .send(command)
+            .await
+            .map_err(|mpsc::error::SendError(command)| NotSent::Closed(Box::new(command)))
     }
 }
 
 impl InFlight {
     /// Waits for the answer, or for the connection to fail.
     pub(super) async fn answer(mut self) -> Result<Command, TransportError> {
-        (&mut self.answer).await.unwrap_or_else(|_| Err(TransportError::Connection(self.shared.address.clone())))
+        (&mut self.answer)
+            .await
+            .unwrap_or_else(|_| Err(TransportError::Connection(self.shared.address.clone())))
     }
 }
 
@@ -211,7 +217,8 @@ async fn watch(outbox: mpsc::WeakSender<Command>, shared: Arc<Shared>) {
             () = sleep(silence::LOOK) => {}
             () = shared.closed.cancelled() => return,
         }
-        let (heard, sent) = (shared.heard.load(Ordering::Relaxed), shared.next_opaque.load(Ordering::Relaxed));
+        let (heard, sent) =
+            (shared.heard.load(Ordering::Relaxed), shared.next_opaque.load(Ordering::Relaxed));
         let waits = !shared.waiting.lock().answers.is_empty();
         match silence.look(heard, sent, waits) {
             Step::Nothing => {}
@@ -222,7 +229,10 @@ async fn watch(outbox: mpsc::WeakSender<Command>, shared: Arc<Shared>) {
                 let _ = outbox.try_send(Command { opaque, ..sign_of_life() });
             }
             Step::GiveUp => {
-                tracing::warn!(address = shared.address, "nothing comes from there any more, the connection is closed");
+                tracing::warn!(
+                    address = shared.address,
+                    "nothing comes from there any more, the connection is closed"
+                );
                 shared.silent.store(true, Ordering::Relaxed);
                 shared.end(&TransportError::Silent(shared.address.clone()));
                 return;
@@ -237,7 +247,11 @@ fn sign_of_life() -> Command {
     Command::request(request::HEART_BEAT).with_json(&beat)
 }
 
-async fn write_loop(mut socket: WriteHalf, mut inbox: mpsc::Receiver<Command>, shared: Arc<Shared>) {
+async fn write_loop(
+    mut socket: WriteHalf,
+    mut inbox: mpsc::Receiver<Command>,
+    shared: Arc<Shared>,
+) {
     let mut taken = Vec::with_capacity(TAKE);
     let mut buffer = BytesMut::new();
     loop {
@@ -292,7 +306,12 @@ async fn write_all(
     socket.flush().await
 }
 
-async fn read_loop(mut socket: ReadHalf, max_frame: usize, outbox: mpsc::WeakSender<Command>, shared: Arc<Shared>) {
+async fn read_loop(
+    mut socket: ReadHalf,
+    max_frame: usize,
+    outbox: mpsc::WeakSender<Command>,
+    shared: Arc<Shared>,
+) {
     let reason = tokio::select! {
         reason = read_frames(&mut socket, max_frame, &outbox, &shared) => reason,
         () = shared.closed.cancelled() => return,
@@ -340,19 +359,28 @@ fn receive(command: Command, outbox: &mpsc::WeakSender<Command>, shared: &Shared
         match waiting {
             // A caller that stopped waiting at this very moment needs no answer.
             Some(answer) => drop(answer.send(Ok(command))),
-            None => tracing::debug!(address = shared.address, opaque = command.opaque, "answer came too late"),
+            None => tracing::debug!(
+                address = shared.address,
+                opaque = command.opaque,
+                "answer came too late"
+            ),
         }
         return;
     }
     if command.is_oneway() && shared.from_brokers.give(&shared.address, command.clone()) {
         return;
     }
-    tracing::debug!(address = shared.address, code = command.code, "request from a broker is not for us");
+    tracing::debug!(
+        address = shared.address,
+        code = command.code,
+        "request from a broker is not for us"
+    );
     if !command.is_oneway()
         && let Some(outbox) = outbox.upgrade()
     {
         let remark = format!("request type {} not supported", command.code);
-        let answer = Command::response(response::REQUEST_CODE_NOT_SUPPORTED, remark).reply_to(&command);
+        let answer =
+            Command::response(response::REQUEST_CODE_NOT_SUPPORTED, remark).reply_to(&command);
         // If the writer is that far behind, the broker can do without this answer.
         let _ = outbox.try_send(answer);
     }

@@ -118,7 +118,11 @@ impl RemoteTransport {
     }
 
     /// The open connection to `address`, made if there is none.
-    async fn connection(&self, peer: &Peer, address: &str) -> Result<Arc<Connection>, TransportError> {
+    async fn connection(
+        &self,
+        peer: &Peer,
+        address: &str,
+    ) -> Result<Arc<Connection>, TransportError> {
         if let Some(connection) = peer.open() {
             return Ok(connection);
         }
@@ -146,7 +150,8 @@ impl RemoteTransport {
                 if backoff.failures == 0 {
                     tracing::warn!(address, %error, "cannot connect");
                 }
-                let wait = BACKOFF_MIN.saturating_mul(1 << backoff.failures.min(8)).min(BACKOFF_MAX);
+                let wait =
+                    BACKOFF_MIN.saturating_mul(1 << backoff.failures.min(8)).min(BACKOFF_MAX);
                 backoff.failures = backoff.failures.saturating_add(1);
                 backoff.down = Some((Instant::now() + wait, reason.clone()));
                 Err(TransportError::Unreachable(reason))
@@ -157,18 +162,27 @@ impl RemoteTransport {
     async fn connect(&self, peer: &Peer, address: &str) -> io::Result<Arc<Connection>> {
         let (limit, tls) = (self.options.connect_timeout, (self.tls)().map_err(io::Error::other)?);
         let stream = socket::connect(address, tls.as_ref(), limit).await?;
-        let connection = Connection::start(address, stream, &self.options, self.from_brokers.clone());
+        let connection =
+            Connection::start(address, stream, &self.options, self.from_brokers.clone());
         // A process that stands still, or a relay whose far side is gone, takes connections all the same. What was not sent there
         // can go to another broker.
         if peer.fell_silent() && !timeout(limit, connection.answers()).await.unwrap_or(false) {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "it takes connections and answers nothing"));
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "it takes connections and answers nothing",
+            ));
         }
         Ok(connection)
     }
 
     /// Runs `step` on the connection to `address`; once more on a new one if the first turned out to be closed before
     /// anything was sent.
-    async fn on_connection<T, F>(&self, address: &str, mut request: Command, step: F) -> Result<T, TransportError>
+    async fn on_connection<T, F>(
+        &self,
+        address: &str,
+        mut request: Command,
+        step: F,
+    ) -> Result<T, TransportError>
     where
         F: AsyncFn(&Connection, Command) -> Result<T, NotSent>,
     {
@@ -198,10 +212,18 @@ impl Peer {
 
 #[async_trait]
 impl Transport for RemoteTransport {
-    async fn call(&self, address: &str, request: Command, timeout: Duration) -> Result<Command, TransportError> {
+    async fn call(
+        &self,
+        address: &str,
+        request: Command,
+        timeout: Duration,
+    ) -> Result<Command, TransportError> {
         let deadline = Instant::now() + timeout;
-        let sent = self.on_connection(address, request, async |connection, request| connection.send(request).await);
-        let waiting = timeout_at(deadline, sent).await.map_err(|_late| not_sent_in_time(address))??;
+        let sent = self.on_connection(address, request, async |connection, request| {
+            connection.send(request).await
+        });
+        let waiting =
+            timeout_at(deadline, sent).await.map_err(|_late| not_sent_in_time(address))??;
         timeout_at(deadline, waiting.answer()).await.map_err(|_late| TransportError::Timeout)?
     }
 
@@ -213,10 +235,19 @@ impl Transport for RemoteTransport {
         self.from_brokers.listen(take);
     }
 
-    async fn oneway(&self, address: &str, mut request: Command, timeout: Duration) -> Result<(), TransportError> {
+    async fn oneway(
+        &self,
+        address: &str,
+        mut request: Command,
+        timeout: Duration,
+    ) -> Result<(), TransportError> {
         request.flag |= FLAG_ONEWAY;
-        let sent = self.on_connection(address, request, async |connection, request| connection.post(request).await);
-        timeout_at(Instant::now() + timeout, sent).await.map_err(|_late| not_sent_in_time(address))?
+        let sent = self.on_connection(address, request, async |connection, request| {
+            connection.post(request).await
+        });
+        timeout_at(Instant::now() + timeout, sent)
+            .await
+            .map_err(|_late| not_sent_in_time(address))?
     }
 }
 

@@ -75,7 +75,11 @@ mod tests {
 
     #[test]
     fn whatever_comes_is_a_sign_of_life() {
-        assert!(steps((0..100).map(|look| (look / 6, 1, true))).iter().all(|step| *step != Step::GiveUp));
+        assert!(
+            steps((0..100).map(|look| (look / 6, 1, true)))
+                .iter()
+                .all(|step| *step != Step::GiveUp)
+        );
     }
 
     #[test]

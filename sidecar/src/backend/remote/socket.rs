@@ -21,7 +21,11 @@ const UNCONFIRMED_MAX: Duration = Duration::from_secs(10);
 
 /// Connects to `address` (`host:port`), and speaks TLS there if there is a connector. The name is resolved anew each time, since a pod
 /// that moved has a new address. All of it takes at most `limit`.
-pub(super) async fn connect(address: &str, tls: Option<&Connector>, limit: Duration) -> io::Result<Stream> {
+pub(super) async fn connect(
+    address: &str,
+    tls: Option<&Connector>,
+    limit: Duration,
+) -> io::Result<Stream> {
     timeout(limit, connecting(address, tls, limit))
         .await
         .map_err(|_late| io::Error::new(io::ErrorKind::TimedOut, "no connection in time"))?
@@ -30,8 +34,10 @@ pub(super) async fn connect(address: &str, tls: Option<&Connector>, limit: Durat
 async fn connecting(address: &str, tls: Option<&Connector>, limit: Duration) -> io::Result<Stream> {
     let stream = reach(address, limit).await?;
     stream.set_nodelay(true)?;
-    let keepalive =
-        TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_EVERY).with_retries(KEEPALIVE_RETRIES);
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE_AFTER)
+        .with_interval(KEEPALIVE_EVERY)
+        .with_retries(KEEPALIVE_RETRIES);
     let socket = SockRef::from(&stream);
     socket.set_tcp_keepalive(&keepalive)?;
     socket.set_tcp_user_timeout(Some(UNCONFIRMED_MAX))?;

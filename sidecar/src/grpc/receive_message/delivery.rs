@@ -6,7 +6,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use futures::{Stream, future::BoxFuture};
-use waybill_protocol::grpc::v2::{ReceiveMessageResponse, Resource, Status, receive_message_response::Content};
+use waybill_protocol::grpc::v2::{
+    ReceiveMessageResponse, Resource, Status, receive_message_response::Content,
+};
 use waybill_protocol::handle::ReceiptHandle;
 
 use super::super::{Room, convert, errors::Problem};
@@ -40,12 +42,18 @@ struct Alone {
 }
 
 impl Delivery {
-    pub(super) fn new(room: Arc<Room>, pop: &PopRequest, keeps_written: bool, messages: &[PoppedMessage]) -> Self {
+    pub(super) fn new(
+        room: Arc<Room>,
+        pop: &PopRequest,
+        keeps_written: bool,
+        messages: &[PoppedMessage],
+    ) -> Self {
         let sizes = || messages.iter().map(|message| message.message.body.len());
         let alone = match messages {
-            [one] => {
-                Some(Alone { message_id: one.message_id.clone(), earlier_deliveries: one.message.reconsume_times })
-            }
+            [one] => Some(Alone {
+                message_id: one.message_id.clone(),
+                earlier_deliveries: one.message.reconsume_times,
+            }),
             _ => None,
         };
         Self {
@@ -92,7 +100,8 @@ impl Delivery {
         match (self.alone.take(), read_bytes) {
             (Some(alone), Some(read_bytes)) => self.refused(alone, read_bytes, handles),
             _ => {
-                let holder = Holder { client: &self.client, group: &self.group, topic: &self.topic };
+                let holder =
+                    Holder { client: &self.client, group: &self.group, topic: &self.topic };
                 self.room.receipts.give_back(holder, ChannelKind::Grpc, handles);
             }
         }

@@ -14,7 +14,12 @@ fn resource(name: &str) -> Resource {
 
 fn message() -> Message {
     let system = SystemProperties { message_id: "id".into(), ..Default::default() };
-    Message { topic: Some(resource("t")), body: "x".into(), system_properties: Some(system), ..Default::default() }
+    Message {
+        topic: Some(resource("t")),
+        body: "x".into(),
+        system_properties: Some(system),
+        ..Default::default()
+    }
 }
 
 fn with(change: impl FnOnce(&mut SystemProperties)) -> Message {
@@ -53,7 +58,11 @@ fn how_long_a_receive_waits() {
     // The deadline is kept, with time for the answer to travel.
     assert_eq!(wait(Some(20_000), Some(7_000), None), Ok(6_900));
     assert_eq!(wait(Some(5_000), Some(5_000), None), Ok(4_900));
-    assert_eq!(wait(Some(5_000), Some(4_950), None), Ok(4_850), "some milliseconds were lost on the way");
+    assert_eq!(
+        wait(Some(5_000), Some(4_950), None),
+        Ok(4_850),
+        "some milliseconds were lost on the way"
+    );
     assert_eq!(wait(Some(5_000), Some(4_899), None), too_short);
     assert_eq!(wait(Some(20_000), Some(3_000), None), too_short);
     // Less than the shortest wait, and a deadline that leaves no time for that.
@@ -62,14 +71,19 @@ fn how_long_a_receive_waits() {
     assert_eq!(wait(Some(1_000), Some(1_050), None), too_short);
     assert_eq!(wait(None, Some(0), None), too_short);
     let old = polling_ms(Some(&seconds(5)), Some(Duration::from_secs(3)), None, true, &config);
-    assert_eq!(old.map_err(|problem| problem.code()), Err(waybill_protocol::grpc::v2::Code::BadRequest));
+    assert_eq!(
+        old.map_err(|problem| problem.code()),
+        Err(waybill_protocol::grpc::v2::Code::BadRequest)
+    );
 }
 
 #[test]
 fn leases_have_bounds() {
     let config = Config::default();
-    let receive = |duration: Option<prost_types::Duration>| receive_invisible_ms(duration.as_ref(), &config);
-    let change = |duration: Option<prost_types::Duration>| change_invisible_ms(duration.as_ref(), &config);
+    let receive =
+        |duration: Option<prost_types::Duration>| receive_invisible_ms(duration.as_ref(), &config);
+    let change =
+        |duration: Option<prost_types::Duration>| change_invisible_ms(duration.as_ref(), &config);
     let too_long = Problem::InvisibleTooLong(43_200_000);
     for (ms, wanted) in [
         (5_000, Err(Problem::InvisibleTooShort(10_000))),
@@ -96,17 +110,27 @@ fn leases_have_bounds() {
 
 #[test]
 fn filters() {
-    let filter = |kind: i32, text: &str| filter(Some(&FilterExpression { r#type: kind, expression: text.to_owned() }));
+    let filter = |kind: i32, text: &str| {
+        filter(Some(&FilterExpression { r#type: kind, expression: text.to_owned() }))
+    };
     let tag = |text: &str| Ok(Filter { kind: FilterKind::Tag, expression: text.to_owned() });
     assert_eq!(super::filter(None), tag("*"));
     assert_eq!(filter(1, ""), tag("*"));
     assert_eq!(filter(0, " * "), tag("*"));
     assert_eq!(filter(1, "A || B"), tag("A || B"));
     assert_eq!(filter(1, "||"), Err(Problem::Filter("no tag in it".to_owned())));
-    assert_eq!(filter(2, "a > 5"), Ok(Filter { kind: FilterKind::Sql92, expression: "a > 5".to_owned() }));
-    assert!(matches!(filter(2, "a >>> 5"), Err(Problem::Filter(told)) if told.contains("character 4")));
+    assert_eq!(
+        filter(2, "a > 5"),
+        Ok(Filter { kind: FilterKind::Sql92, expression: "a > 5".to_owned() })
+    );
+    assert!(
+        matches!(filter(2, "a >>> 5"), Err(Problem::Filter(told)) if told.contains("character 4"))
+    );
     assert_eq!(filter(3, "a"), Err(Problem::Filter("unknown type".to_owned())));
-    assert_eq!(filter(1, &"a".repeat(limits::FILTER_BYTES + 1)), Err(Problem::Filter("too long".to_owned())));
+    assert_eq!(
+        filter(1, &"a".repeat(limits::FILTER_BYTES + 1)),
+        Err(Problem::Filter("too long".to_owned()))
+    );
 }
 
 #[test]
@@ -118,7 +142,10 @@ fn tags_are_compared_letter_by_letter() {
     assert!(!wants_tag(&filter("AaAa"), Some("BBBB")));
     assert!(!wants_tag(&filter("A||B"), None));
     assert!(!wants_tag(&filter("A||B"), Some("A||B")));
-    assert!(wants_tag(&Filter { kind: FilterKind::Sql92, expression: "x IS NULL".to_owned() }, None));
+    assert!(wants_tag(
+        &Filter { kind: FilterKind::Sql92, expression: "x IS NULL".to_owned() },
+        None
+    ));
 }
 
 #[test]
@@ -143,11 +170,20 @@ fn control_characters_are_nowhere() {
         let t = || text.clone();
         assert_eq!(problem(with(|s| s.tag = Some(t()))), Some(Problem::TagControl));
         assert_eq!(problem(with(|s| s.keys = vec![t()])), Some(Problem::KeyControl));
-        assert_eq!(problem(with(|s| s.message_group = Some(t()))), Some(Problem::MessageGroupControl));
+        assert_eq!(
+            problem(with(|s| s.message_group = Some(t()))),
+            Some(Problem::MessageGroupControl)
+        );
         assert_eq!(problem(with(|s| s.message_id = t())), Some(Problem::MessageIdControl));
         assert_eq!(problem(with(|s| s.born_host = t())), Some(Problem::TextControl("born host")));
-        assert_eq!(problem(with(|s| s.trace_context = Some(t()))), Some(Problem::TextControl("trace context")));
-        let user = |key: String, value: String| Message { user_properties: [(key, value)].into(), ..message() };
+        assert_eq!(
+            problem(with(|s| s.trace_context = Some(t()))),
+            Some(Problem::TextControl("trace context"))
+        );
+        let user = |key: String, value: String| Message {
+            user_properties: [(key, value)].into(),
+            ..message()
+        };
         assert_eq!(problem(user(t(), "v".into())), Some(Problem::PropertyKeyControl));
         assert_eq!(problem(user("k".into(), t())), Some(Problem::PropertyValueControl));
     }
@@ -156,15 +192,27 @@ fn control_characters_are_nowhere() {
 
 #[test]
 fn reserved_properties() {
-    for key in ["TAGS", "KEYS", "UNIQ_KEY", "POP_CK", "__SHARDINGKEY", "TRACE_CONTEXT", "DELAY", "__BORNHOST"] {
-        let message = Message { user_properties: [(key.to_owned(), "v".to_owned())].into(), ..message() };
+    for key in [
+        "TAGS",
+        "KEYS",
+        "UNIQ_KEY",
+        "POP_CK",
+        "__SHARDINGKEY",
+        "TRACE_CONTEXT",
+        "DELAY",
+        "__BORNHOST",
+    ] {
+        let message =
+            Message { user_properties: [(key.to_owned(), "v".to_owned())].into(), ..message() };
         assert_eq!(problem(message), Some(Problem::PropertyReserved(key.to_owned())));
     }
 }
 
 #[test]
 fn sizes_of_properties() {
-    let sized = |bytes: usize| with(|s| (s.tag, s.keys) = (Some("t".repeat(8)), vec!["k".repeat(bytes - 8)]));
+    let sized = |bytes: usize| {
+        with(|s| (s.tag, s.keys) = (Some("t".repeat(8)), vec!["k".repeat(bytes - 8)]))
+    };
     assert_eq!(problem(sized(16_384)), None);
     assert_eq!(problem(sized(16_385)), Some(Problem::UserPropertiesTooLarge(16_384)));
     let many = |count: usize| {
@@ -174,8 +222,14 @@ fn sizes_of_properties() {
     assert_eq!(problem(many(128)), None);
     assert_eq!(problem(many(129)), Some(Problem::TooManyProperties(128)));
     assert_eq!(problem(with(|s| s.message_group = Some("g".repeat(63)))), None);
-    assert_eq!(problem(with(|s| s.message_group = Some("g".repeat(64)))), Some(Problem::MessageGroupTooLong(64)));
-    assert_eq!(problem(with(|s| s.message_group = Some("中".repeat(22)))), Some(Problem::MessageGroupTooLong(64)));
+    assert_eq!(
+        problem(with(|s| s.message_group = Some("g".repeat(64)))),
+        Some(Problem::MessageGroupTooLong(64))
+    );
+    assert_eq!(
+        problem(with(|s| s.message_group = Some("中".repeat(22)))),
+        Some(Problem::MessageGroupTooLong(64))
+    );
 }
 
 #[test]
@@ -206,7 +260,9 @@ fn a_limit_of_zero_is_none() {
 
 #[test]
 fn delivery_times() {
-    let at = |seconds: i64| with(|s| s.delivery_timestamp = Some(prost_types::Timestamp { seconds, nanos: 0 }));
+    let at = |seconds: i64| {
+        with(|s| s.delivery_timestamp = Some(prost_types::Timestamp { seconds, nanos: 0 }))
+    };
     // Now is 1,000 s.
     assert_eq!(problem(at(1_000 + 86_400)), None);
     assert_eq!(problem(at(1_001 + 86_400)), Some(Problem::DeliveryTooFar(86_400_000)));
@@ -232,7 +288,10 @@ fn the_type_is_told_by_the_properties() {
     assert_eq!(of(|s| s.set_message_type(MessageType::Fifo)), MessageType::Normal);
     assert_eq!(of(|s| s.message_group = Some("g".into())), MessageType::Fifo);
     assert_eq!(of(|s| s.message_group = Some(String::new())), MessageType::Normal);
-    assert_eq!(of(|s| s.delivery_timestamp = Some(prost_types::Timestamp::default())), MessageType::Delay);
+    assert_eq!(
+        of(|s| s.delivery_timestamp = Some(prost_types::Timestamp::default())),
+        MessageType::Delay
+    );
     assert_eq!(of(|s| s.set_message_type(MessageType::Transaction)), MessageType::Transaction);
     assert_eq!(of(|s| s.lite_topic = Some("l".into())), MessageType::Lite);
     assert_eq!(of(|s| s.priority = Some(1)), MessageType::Priority);
@@ -253,7 +312,8 @@ fn endpoints_are_bounded() {
     use waybill_protocol::grpc::v2::Address;
     let of = |count: usize, host: usize| {
         let address = Address { host: "h".repeat(host), port: 1 };
-        endpoints(Some(Endpoints { scheme: 1, addresses: vec![address; count] })).map(|found| found.addresses.len())
+        endpoints(Some(Endpoints { scheme: 1, addresses: vec![address; count] }))
+            .map(|found| found.addresses.len())
     };
     assert_eq!(endpoints(None), Ok(Endpoints::default()));
     assert_eq!(of(32, 255), Ok(32));

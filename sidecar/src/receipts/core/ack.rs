@@ -92,7 +92,13 @@ impl Core {
     }
 
     /// A change that asked for `invisible_ms` at `sent_at` has ended.
-    pub fn end_change(&mut self, now: i64, id: Id, (sent_at, invisible_ms): (i64, i64), outcome: ChangeOutcome) {
+    pub fn end_change(
+        &mut self,
+        now: i64,
+        id: Id,
+        (sent_at, invisible_ms): (i64, i64),
+        outcome: ChangeOutcome,
+    ) {
         let Some(slot) = self.slot_of(id) else { return };
         if let Some(entry) = self.entries.get_mut(slot) {
             entry.changing = false;
@@ -115,7 +121,8 @@ impl Core {
                 // Whatever is still under way began before: its result must not overwrite this one.
                 self.land(slot);
                 self.adopt(slot, &handle, sent_at.saturating_add(invisible_ms));
-                let returning = self.entries.get(slot).is_some_and(|entry| entry.duty == Duty::Return);
+                let returning =
+                    self.entries.get(slot).is_some_and(|entry| entry.duty == Duty::Return);
                 match (let_go, returning) {
                     // The client left meanwhile; what it gave back keeps its back-off.
                     (true, true) => return self.drop_entry(slot, Dropped::LetGo),

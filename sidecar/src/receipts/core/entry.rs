@@ -113,7 +113,13 @@ pub(super) struct Entry {
 
 impl Entry {
     /// An entry for a handle just received, in no list and no queue.
-    pub(super) fn new(order: Order, owner: u32, target: u32, handle: &ReceiptHandle, mode: Mode) -> Self {
+    pub(super) fn new(
+        order: Order,
+        owner: u32,
+        target: u32,
+        handle: &ReceiptHandle,
+        mode: Mode,
+    ) -> Self {
         let mut entry = Self {
             offset: handle.offset,
             start_offset: 0,
@@ -152,7 +158,13 @@ impl Entry {
 
     /// Reads something of each of its cache lines, so that they come together and not one after the other.
     pub(super) fn fetch(&self) {
-        std::hint::black_box((self.offset, self.first_pop_time, self.order, self.owner, self.flight));
+        std::hint::black_box((
+            self.offset,
+            self.first_pop_time,
+            self.order,
+            self.owner,
+            self.flight,
+        ));
     }
 
     /// Takes over the parts of a newer handle of the same delivery.
@@ -175,7 +187,8 @@ impl Entry {
             broker_name: target.broker.to_string(),
             queue_id: self.queue_id,
             offset: self.offset,
-            commit_log_offset: (self.commit_log_offset != NO_COMMIT_LOG_OFFSET).then_some(self.commit_log_offset),
+            commit_log_offset: (self.commit_log_offset != NO_COMMIT_LOG_OFFSET)
+                .then_some(self.commit_log_offset),
         }
     }
 
@@ -264,7 +277,10 @@ impl Slab {
 
     pub(super) fn get(&self, slot: u32) -> Option<&Entry> {
         let slot = slot as usize;
-        self.chunks.get(slot / CHUNK)?.get(slot % CHUNK).filter(|entry| entry.place != Place::Vacant)
+        self.chunks
+            .get(slot / CHUNK)?
+            .get(slot % CHUNK)
+            .filter(|entry| entry.place != Place::Vacant)
     }
 
     pub(super) fn get_mut(&mut self, slot: u32) -> Option<&mut Entry> {

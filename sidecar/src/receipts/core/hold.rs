@@ -15,9 +15,16 @@ impl Core {
     /// A delivery that is held already stays as it is; a newer delivery of a held message replaces it, whoever held it:
     /// that lease is over. If the client is gone, or the sidecar is about to release everything, the messages are taken
     /// over only to be returned.
-    pub fn register(&mut self, now: i64, holder: Holder<'_>, kind: ChannelKind, received: &[Received]) -> Registered {
+    pub fn register(
+        &mut self,
+        now: i64,
+        holder: Holder<'_>,
+        kind: ChannelKind,
+        received: &[Received],
+    ) -> Registered {
         self.forget_gone_clients(now);
-        let gone = self.names.find_client(holder.client).and_then(|client| self.names.clients.get(client));
+        let gone =
+            self.names.find_client(holder.client).and_then(|client| self.names.clients.get(client));
         let gone = gone.is_some_and(|client| client.is_gone_from(holder.group));
         let returned = gone || self.draining == Some(DrainPolicy::Release);
         let mut outcome = Registered { client_gone: returned, ..Registered::default() };
@@ -30,7 +37,11 @@ impl Core {
                 continue;
             }
             let deadline = now.saturating_add(item.handle.invisible_time.max(0));
-            if !(if returned { self.has_room_to_return(holder) } else { self.make_room(holder, deadline) }) {
+            if !(if returned {
+                self.has_room_to_return(holder)
+            } else {
+                self.make_room(holder, deadline)
+            }) {
                 self.counters.refused += 1;
                 outcome.refused.push(position);
                 continue;
@@ -68,7 +79,12 @@ impl Core {
 
     /// The number of what a request about this handle would be about.
     fn target(&mut self, holder: Holder<'_>, handle: &ReceiptHandle) -> u32 {
-        let found = self.names.find_target(holder.group, holder.topic, &handle.broker_name, handle.topic_type);
+        let found = self.names.find_target(
+            holder.group,
+            holder.topic,
+            &handle.broker_name,
+            handle.topic_type,
+        );
         if let Some(found) = found {
             return found;
         }
@@ -86,7 +102,11 @@ impl Core {
     }
 
     /// Makes way for a delivery, unless it, or a later one of the same message, is held already: then answers where.
-    pub(super) fn supersede(&mut self, holder: Holder<'_>, handle: &ReceiptHandle) -> Result<(), u32> {
+    pub(super) fn supersede(
+        &mut self,
+        holder: Holder<'_>,
+        handle: &ReceiptHandle,
+    ) -> Result<(), u32> {
         let held = self
             .names
             .find_target(holder.group, holder.topic, &handle.broker_name, handle.topic_type)
@@ -136,7 +156,9 @@ impl Core {
         }
         let (entries, names) = (&self.entries, &self.names);
         self.by_delivery.insert_unique(delivery, slot, |&slot| {
-            entries.get(slot).map_or(0, |entry| names.hash((entry.target, entry.queue_id, entry.offset)))
+            entries
+                .get(slot)
+                .map_or(0, |entry| names.hash((entry.target, entry.queue_id, entry.offset)))
         });
         self.by_message.insert_unique(message, slot, |&slot| {
             entries.get(slot).map_or(0, |entry| names.hash((entry.owner, entry.message)))

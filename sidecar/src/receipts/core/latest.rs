@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::{
     Core,
-        timetable::{pack, slot_of},
+    timetable::{pack, slot_of},
 };
 use crate::receipts::MAX_HANDLES;
 
@@ -61,7 +61,8 @@ impl Latest {
     fn set_complete(&mut self, client: u32, complete: bool) {
         let Some(order) = self.of_client.get_mut(client as usize) else { return };
         if std::mem::replace(&mut order.complete, complete) != complete {
-            self.complete = if complete { self.complete + 1 } else { self.complete.saturating_sub(1) };
+            self.complete =
+                if complete { self.complete + 1 } else { self.complete.saturating_sub(1) };
         }
     }
 
@@ -174,7 +175,8 @@ impl Core {
         if !self.latest.is_complete(client) {
             let owners = self.names.clients.get(client)?.owners.clone();
             let held = self.held_by(&owners).into_iter();
-            let keys: BTreeSet<u64> = held.filter_map(|id| self.sheddable(id.slot)).map(|(_, key)| key).collect();
+            let keys: BTreeSet<u64> =
+                held.filter_map(|id| self.sheddable(id.slot)).map(|(_, key)| key).collect();
             self.latest.change(client, |handles| *handles = keys);
             self.latest.set_complete(client, true);
         }

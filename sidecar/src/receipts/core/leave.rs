@@ -18,7 +18,13 @@ impl Core {
 
     /// The same, but for what it holds from these brokers, which have not said yet whether it is somewhere else. Answers how many
     /// messages that are.
-    pub fn client_gone_but_from(&mut self, now: i64, client: &str, group: Option<&str>, brokers: &[Arc<str>]) -> usize {
+    pub fn client_gone_but_from(
+        &mut self,
+        now: i64,
+        client: &str,
+        group: Option<&str>,
+        brokers: &[Arc<str>],
+    ) -> usize {
         self.forget_gone_clients(now);
         let number = self.names.client(client);
         let Some(found) = self.names.clients.get_mut(number) else { return 0 };
@@ -31,7 +37,10 @@ impl Core {
         self.gone.push_back((found.gone_until, found.id.clone()));
         let mut owners = found.owners.clone();
         owners.retain(|&owner| {
-            self.names.owners.get(owner).is_some_and(|owner| group.is_none_or(|group| *owner.group == *group))
+            self.names
+                .owners
+                .get(owner)
+                .is_some_and(|owner| group.is_none_or(|group| *owner.group == *group))
         });
         let mut left = 0;
         for id in self.held_by(&owners) {
@@ -74,16 +83,28 @@ impl Core {
     }
 
     /// Messages that could not be written to the client. Those that are not held are taken over to be returned.
-    pub fn give_back(&mut self, now: i64, holder: Holder<'_>, kind: ChannelKind, handles: Vec<ReceiptHandle>) {
+    pub fn give_back(
+        &mut self,
+        now: i64,
+        holder: Holder<'_>,
+        kind: ChannelKind,
+        handles: Vec<ReceiptHandle>,
+    ) {
         for handle in handles {
-            if let Some(id) = self.find_delivery(holder, &handle).and_then(|slot| self.id_of(slot)) {
+            if let Some(id) = self.find_delivery(holder, &handle).and_then(|slot| self.id_of(slot))
+            {
                 self.give_up(now, id, true);
             } else if self.supersede(holder, &handle).is_err() {
                 // It, or a later delivery, is held already.
             } else if !self.has_room_to_return(holder) {
                 self.counters.refused += 1;
             } else {
-                let item = Received { handle, message_id: String::new(), reconsume_times: 0, mode: Mode::Keep };
+                let item = Received {
+                    handle,
+                    message_id: String::new(),
+                    reconsume_times: 0,
+                    mode: Mode::Keep,
+                };
                 let slot = self.take_over(now, holder, kind, &item, true);
                 self.schedule(now, slot);
             }
@@ -104,8 +125,12 @@ impl Core {
                 && self.supersede(holder, &handle).is_ok()
                 && self.has_room_to_return(holder)
             {
-                let item =
-                    Received { handle: handle.clone(), message_id: String::new(), reconsume_times: 0, mode: Mode::Keep };
+                let item = Received {
+                    handle: handle.clone(),
+                    message_id: String::new(),
+                    reconsume_times: 0,
+                    mode: Mode::Keep,
+                };
                 self.take_over(now, holder, kind, &item, false);
             }
             self.nack_found(now, holder, Find::Handle(&handle), visible_at);

@@ -191,7 +191,12 @@ impl Core {
 
     /// A handle names its delivery by itself: the client id does not matter.
     fn find_delivery(&self, holder: Holder<'_>, handle: &ReceiptHandle) -> Option<u32> {
-        let target = self.names.find_target(holder.group, holder.topic, &handle.broker_name, handle.topic_type)?;
+        let target = self.names.find_target(
+            holder.group,
+            holder.topic,
+            &handle.broker_name,
+            handle.topic_type,
+        )?;
         let slot = self.slot_at(target, handle.queue_id, handle.offset)?;
         self.entries.get(slot).filter(|entry| entry.is_delivery(handle.pop_time)).map(|_| slot)
     }
@@ -213,9 +218,9 @@ impl Core {
 
     fn slot_at(&self, target: u32, queue_id: i32, offset: i64) -> Option<u32> {
         let same = |&slot: &u32| {
-            self.entries
-                .get(slot)
-                .is_some_and(|entry| (entry.target, entry.queue_id, entry.offset) == (target, queue_id, offset))
+            self.entries.get(slot).is_some_and(|entry| {
+                (entry.target, entry.queue_id, entry.offset) == (target, queue_id, offset)
+            })
         };
         self.by_delivery.find(self.names.hash((target, queue_id, offset)), same).copied()
     }

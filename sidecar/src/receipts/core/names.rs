@@ -55,7 +55,14 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(id: &str) -> Self {
-        Self { id: id.into(), entries: 0, owners: Vec::new(), gone: false, gone_from: Vec::new(), gone_until: i64::MIN }
+        Self {
+            id: id.into(),
+            entries: 0,
+            owners: Vec::new(),
+            gone: false,
+            gone_from: Vec::new(),
+            gone_until: i64::MIN,
+        }
     }
 
     pub(super) fn is_gone_from(&self, group: &str) -> bool {
@@ -104,13 +111,17 @@ impl<T> Interner<T> {
             *slot = Some((hash, value));
         }
         let slots = &self.slots;
-        let rehash = |&number: &u32| slots.get(number as usize).and_then(Option::as_ref).map_or(0, |(hash, _)| *hash);
+        let rehash = |&number: &u32| {
+            slots.get(number as usize).and_then(Option::as_ref).map_or(0, |(hash, _)| *hash)
+        };
         self.table.insert_unique(hash, number, rehash);
         number
     }
 
     pub(super) fn remove(&mut self, number: u32) {
-        let Some((hash, _)) = self.slots.get_mut(number as usize).and_then(Option::take) else { return };
+        let Some((hash, _)) = self.slots.get_mut(number as usize).and_then(Option::take) else {
+            return;
+        };
         if let Ok(occupied) = self.table.find_entry(hash, |&other| other == number) {
             occupied.remove();
         }
@@ -153,7 +164,9 @@ impl Names {
     }
 
     pub(super) fn find_owner(&self, client: u32, group: &str) -> Option<u32> {
-        self.owners.find(self.hashing.hash_one((client, group)), |o| o.client == client && *o.group == *group)
+        self.owners.find(self.hashing.hash_one((client, group)), |o| {
+            o.client == client && *o.group == *group
+        })
     }
 
     /// The number of a client in a group, a new one if it has none.
@@ -161,7 +174,8 @@ impl Names {
         if let Some(number) = self.find_owner(client, group) {
             return number;
         }
-        let number = self.owners.insert(self.hashing.hash_one((client, group)), Owner::new(client, group));
+        let number =
+            self.owners.insert(self.hashing.hash_one((client, group)), Owner::new(client, group));
         if let Some(client) = self.clients.get_mut(client) {
             client.owners.push(number);
         }
@@ -170,7 +184,9 @@ impl Names {
 
     /// Forgets an owner that holds nothing, and its client if nothing else is known of it.
     pub(super) fn release_owner(&mut self, number: u32) {
-        let Some(owner) = self.owners.get(number).filter(|owner| owner.entries == 0) else { return };
+        let Some(owner) = self.owners.get(number).filter(|owner| owner.entries == 0) else {
+            return;
+        };
         let client = owner.client;
         self.owners.remove(number);
         if let Some(client) = self.clients.get_mut(client) {
@@ -181,12 +197,22 @@ impl Names {
 
     /// Forgets a client that holds nothing and is not marked as gone.
     pub(super) fn release_client(&mut self, number: u32) {
-        if self.clients.get(number).is_some_and(|client| client.owners.is_empty() && !client.is_marked()) {
+        if self
+            .clients
+            .get(number)
+            .is_some_and(|client| client.owners.is_empty() && !client.is_marked())
+        {
             self.clients.remove(number);
         }
     }
 
-    pub(super) fn find_target(&self, group: &str, topic: &str, broker: &str, topic_type: TopicType) -> Option<u32> {
+    pub(super) fn find_target(
+        &self,
+        group: &str,
+        topic: &str,
+        broker: &str,
+        topic_type: TopicType,
+    ) -> Option<u32> {
         self.targets.find(self.target_hash(group, topic, broker, topic_type), |target| {
             *target.group == *group
                 && *target.topic == *topic
@@ -196,7 +222,8 @@ impl Names {
     }
 
     pub(super) fn insert_target(&mut self, target: Target) -> u32 {
-        let hash = self.target_hash(&target.group, &target.topic, &target.broker, target.topic_type);
+        let hash =
+            self.target_hash(&target.group, &target.topic, &target.broker, target.topic_type);
         self.targets.insert(hash, target)
     }
 

@@ -77,9 +77,16 @@ impl Overload {
 
     fn of(&self, limit: Limit) -> Option<NotKept> {
         let owners = self.by_owner.iter().filter(|((of, ..), _)| *of == limit);
-        let ((_, client, group), of_client) = owners.max_by_key(|(owner, count)| (**count, &owner.1, &owner.2))?;
+        let ((_, client, group), of_client) =
+            owners.max_by_key(|(owner, count)| (**count, &owner.1, &owner.2))?;
         let handles = self.handles.get(limit as usize).copied().unwrap_or(0);
-        Some(NotKept { limit, handles, client: client.clone(), group: group.clone(), of_client: *of_client })
+        Some(NotKept {
+            limit,
+            handles,
+            client: client.clone(),
+            group: group.clone(),
+            of_client: *of_client,
+        })
     }
 }
 
@@ -122,7 +129,9 @@ impl Core {
         for shed in 0..=SHED_AT_ONCE {
             // Shedding may take away the last that was known of the client.
             let client = self.names.find_client(client);
-            let of_client = client.and_then(|client| self.names.clients.get(client)).map_or(0, |client| client.entries);
+            let of_client = client
+                .and_then(|client| self.names.clients.get(client))
+                .map_or(0, |client| client.entries);
             let (held, most) = match limit {
                 Limit::OfClient => (of_client, self.policy.max_handles_per_client),
                 Limit::OfAll => (self.entries.len(), self.most_of_all()),

@@ -153,13 +153,16 @@ impl Core {
 
     /// The most entries that a request about a target may have.
     fn most_of(&self, target: u32, limits: Limits<'_>) -> usize {
-        let limit = self.names.targets.get(target).map_or(1, |target| (limits.entries)(&target.broker));
+        let limit =
+            self.names.targets.get(target).map_or(1, |target| (limits.entries)(&target.broker));
         self.policy.max_batch.min(limit).max(1)
     }
 
     /// The limit on work may have changed since the messages were received.
     fn look_up_work_limit(&mut self, target: u32, limits: Limits<'_>) {
-        let Some(group) = self.names.targets.get(target).map(|target| target.group.clone()) else { return };
+        let Some(group) = self.names.targets.get(target).map(|target| target.group.clone()) else {
+            return;
+        };
         if let Some(limit_ms) = (limits.work_ms)(&group) {
             self.limit_work(&group, limit_ms);
         }
@@ -200,8 +203,11 @@ impl Core {
         result: Result<ReceiptHandle, ChangeError>,
     ) -> Option<ReceiptHandle> {
         let slot = self.slot_of(flight.id);
-        let current =
-            |slot: &u32| self.entries.get(*slot).is_some_and(|entry| entry.in_flight && entry.flight == flight.number);
+        let current = |slot: &u32| {
+            self.entries
+                .get(*slot)
+                .is_some_and(|entry| entry.in_flight && entry.flight == flight.number)
+        };
         let Some(slot) = slot.filter(current) else {
             self.counters.stale += 1;
             return None;
@@ -224,7 +230,11 @@ impl Core {
     }
 
     /// A new handle from the broker is worth something only if it is of the same message and alive.
-    pub(super) fn check(&self, slot: u32, handle: ReceiptHandle) -> Result<ReceiptHandle, ChangeError> {
+    pub(super) fn check(
+        &self,
+        slot: u32,
+        handle: ReceiptHandle,
+    ) -> Result<ReceiptHandle, ChangeError> {
         // Apache's answer for an ordered message that was acked meanwhile: success, with all numbers zero.
         if handle.pop_time <= 0 {
             return Err(ChangeError::Gone);
@@ -237,7 +247,8 @@ impl Core {
     /// Takes over a checked handle, and learns from it how this broker's handles behave.
     pub(super) fn adopt(&mut self, slot: u32, handle: &ReceiptHandle, deadline: i64) {
         let Some(entry) = self.entries.get_mut(slot) else { return };
-        let handles = if entry.pop_time == handle.pop_time { Handles::Stable } else { Handles::Moving };
+        let handles =
+            if entry.pop_time == handle.pop_time { Handles::Stable } else { Handles::Moving };
         let target = entry.target;
         let ordered = entry.is_ordered();
         entry.set_handle(handle);
@@ -285,21 +296,35 @@ impl Core {
         let Some(entry) = self.entries.get_mut(slot) else { return };
         // The client left, came back, or gave it back meanwhile: what failed is not what is to be done now.
         let of = |purpose| matches!(purpose, Purpose::Return | Purpose::Nack);
-        if error != ChangeError::Gone && (of(purpose) || entry.duty.gives_back()) && purpose != purpose_of(entry.duty) {
+        if error != ChangeError::Gone
+            && (of(purpose) || entry.duty.gives_back())
+            && purpose != purpose_of(entry.duty)
+        {
             return self.schedule(now, slot);
         }
         entry.retries = entry.retries.saturating_add(1);
-        let (duty, retries, left) = (entry.duty, u32::from(entry.retries), entry.deadline.saturating_sub(now));
+        let (duty, retries, left) =
+            (entry.duty, u32::from(entry.retries), entry.deadline.saturating_sub(now));
         match (error, duty) {
             (ChangeError::Gone, _) => return self.drop_entry(slot, Dropped::Gone),
-            (ChangeError::Refused, Duty::Return | Duty::Nack) => return self.drop_entry(slot, Dropped::ReturnRefused),
+            (ChangeError::Refused, Duty::Return | Duty::Nack) => {
+                return self.drop_entry(slot, Dropped::ReturnRefused);
+            }
             (_, Duty::Return | Duty::Nack) => {
                 let delay = RETURN_RETRY_FIRST_MS << (retries - 1).min(8);
-                return self.retry_at(now, slot, now.saturating_add(delay.min(RETURN_RETRY_LAST_MS)));
+                return self.retry_at(
+                    now,
+                    slot,
+                    now.saturating_add(delay.min(RETURN_RETRY_LAST_MS)),
+                );
             }
             (ChangeError::Refused, _) => {}
             (_, Duty::Renew) if retries <= most => {
-                return self.retry_at(now, slot, now.saturating_add(retry_delay(left, most - retries)));
+                return self.retry_at(
+                    now,
+                    slot,
+                    now.saturating_add(retry_delay(left, most - retries)),
+                );
             }
             _ => {}
         }
@@ -326,7 +351,8 @@ impl Core {
             Duty::Renew => {
                 let ahead = self.policy.renew_ahead_ms.min(deadline.saturating_sub(now) / 2).max(0);
                 let renew_at = round_down(deadline.saturating_sub(ahead));
-                self.work_ends_before(slot, renew_at).map_or(renew_at, |ends| round_up(ends).max(now))
+                self.work_ends_before(slot, renew_at)
+                    .map_or(renew_at, |ends| round_up(ends).max(now))
             }
             Duty::Keep | Duty::GaveUp | Duty::LetGo => round_up(deadline),
         }
@@ -363,7 +389,9 @@ impl Core {
             match self.duty_now(now, slot, deadline, duty) {
                 None => {}
                 Some(Duty::Renew | Duty::Return | Duty::Nack) => self.make_ready(slot),
-                Some(Duty::Keep | Duty::GaveUp | Duty::LetGo) => self.wait_until(slot, round_up(deadline)),
+                Some(Duty::Keep | Duty::GaveUp | Duty::LetGo) => {
+                    self.wait_until(slot, round_up(deadline))
+                }
             }
         }
         more
@@ -391,7 +419,8 @@ impl Core {
 
     fn batch(&mut self, now: i64, lane: u32, target: u32, most: usize) -> Option<Batch> {
         let found = self.names.targets.get(target)?;
-        let (group, topic, broker) = (found.group.clone(), found.topic.clone(), found.broker.clone());
+        let (group, topic, broker) =
+            (found.group.clone(), found.topic.clone(), found.broker.clone());
         let mut items = Vec::new();
         while items.len() < most {
             let Some(slot) = self.timetable.pop_ready(target) else { break };
@@ -400,7 +429,9 @@ impl Core {
             let (deadline, duty, at) = (entry.deadline, entry.duty, entry.at);
             self.timetable.no_longer_due(at);
             match self.duty_now(now, slot, deadline, duty) {
-                Some(duty @ (Duty::Renew | Duty::Return | Duty::Nack)) => items.extend(self.item(now, slot, duty)),
+                Some(duty @ (Duty::Renew | Duty::Return | Duty::Nack)) => {
+                    items.extend(self.item(now, slot, duty))
+                }
                 Some(_) => self.schedule(now, slot),
                 None => {}
             }
@@ -440,7 +471,11 @@ impl Core {
             return Some((Purpose::LetGo, Ask::Backoff(entry.reconsume_times.into())));
         }
         let steps = &self.policy.renew_steps_ms;
-        let step = steps.get(usize::from(entry.renewals)).or(steps.last()).copied().unwrap_or(DEFAULT_STEP_MS);
+        let step = steps
+            .get(usize::from(entry.renewals))
+            .or(steps.last())
+            .copied()
+            .unwrap_or(DEFAULT_STEP_MS);
         let most = left.saturating_add(self.policy.renew_ahead_ms.max(LAST_CALL_MS));
         Some((Purpose::Renew, Ask::For(step.min(most).max(1))))
     }
@@ -452,7 +487,8 @@ impl Core {
         }
         let told = || {
             let entry = self.entries.get(slot)?;
-            let (target, owner) = (self.names.targets.get(entry.target)?, self.names.owners.get(entry.owner)?);
+            let (target, owner) =
+                (self.names.targets.get(entry.target)?, self.names.owners.get(entry.owner)?);
             Some(Outlived {
                 group: owner.group.clone(),
                 topic: target.topic.clone(),

@@ -66,16 +66,17 @@ impl Timetable {
 
     /// The lane of a broker. Lanes stay for ever; brokers are few.
     pub(super) fn lane(&mut self, broker: &str) -> u32 {
-        let position = self.lanes.iter().position(|lane| *lane.broker == *broker).unwrap_or_else(|| {
-            self.lanes.push(Lane {
-                broker: broker.into(),
-                waiting: BTreeSet::new(),
-                ready: BTreeSet::new(),
-                requests: 0,
-                handles: Handles::Unknown,
+        let position =
+            self.lanes.iter().position(|lane| *lane.broker == *broker).unwrap_or_else(|| {
+                self.lanes.push(Lane {
+                    broker: broker.into(),
+                    waiting: BTreeSet::new(),
+                    ready: BTreeSet::new(),
+                    requests: 0,
+                    handles: Handles::Unknown,
+                });
+                self.lanes.len() - 1
             });
-            self.lanes.len() - 1
-        });
         u32::try_from(position).unwrap_or(u32::MAX)
     }
 
@@ -175,7 +176,8 @@ impl Timetable {
 
     /// The earliest time of all that is not taken yet, whether anything could be sent or not.
     pub(super) fn oldest(&self) -> Option<i64> {
-        let waiting = self.lanes.iter().filter_map(|lane| lane.waiting.first()).map(|&first| at_of(first));
+        let waiting =
+            self.lanes.iter().filter_map(|lane| lane.waiting.first()).map(|&first| at_of(first));
         waiting.chain(self.due_since.keys().next().copied()).min()
     }
 
@@ -213,7 +215,11 @@ impl Timetable {
 
     /// Changes the ready set of a target and keeps the lane's order of targets true. `change` tells whether it did
     /// anything.
-    fn change_ready(&mut self, target: u32, change: impl FnOnce(&mut BTreeSet<u64>) -> bool) -> bool {
+    fn change_ready(
+        &mut self,
+        target: u32,
+        change: impl FnOnce(&mut BTreeSet<u64>) -> bool,
+    ) -> bool {
         let Some(ready) = self.ready.get_mut(target as usize) else { return false };
         let Some(lane) = self.lanes.get_mut(ready.lane as usize) else { return false };
         let (before, length) = (ready.set.first().copied(), ready.set.len());

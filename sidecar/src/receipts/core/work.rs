@@ -40,7 +40,8 @@ impl Ends {
     /// has in all.
     fn note(&mut self, delivery: Order, now: i64, older: Option<Order>, held: u32) {
         // Between these and this one the client has nothing, so that they say the same of all that it has.
-        let says_nothing = |&(end, _): &(Order, i64)| end >= delivery || older.is_none_or(|older| end > older);
+        let says_nothing =
+            |&(end, _): &(Order, i64)| end >= delivery || older.is_none_or(|older| end > older);
         while self.0.back().is_some_and(says_nothing) {
             self.0.pop_back();
         }
@@ -96,7 +97,8 @@ impl Core {
     }
 
     fn limit_of(&self, group: &str) -> i64 {
-        let own = if self.work_limits.is_empty() { None } else { self.work_limits.get(group).copied() };
+        let own =
+            if self.work_limits.is_empty() { None } else { self.work_limits.get(group).copied() };
         own.unwrap_or(self.policy.renew_max_time_ms)
     }
 
@@ -113,7 +115,10 @@ impl Core {
             return None;
         }
         // Without any renewal the lease is what the message was received with.
-        self.work(slot).filter(|work| work.limit_ms > 0).map(Work::ends).filter(|ends| *ends < renew_at)
+        self.work(slot)
+            .filter(|work| work.limit_ms > 0)
+            .map(Work::ends)
+            .filter(|ends| *ends < renew_at)
     }
 }
 
@@ -166,7 +171,8 @@ mod tests {
                     all.push((held.remove(place), now));
                 }
                 for delivery in &held {
-                    let wanted = all.iter().filter(|(end, _)| end < delivery).map(|(_, at)| *at).max();
+                    let wanted =
+                        all.iter().filter(|(end, _)| end < delivery).map(|(_, at)| *at).max();
                     assert_eq!(ends.before(*delivery), wanted, "seed {seed}");
                 }
                 assert!(ends.0.len() <= held.len() + 1);

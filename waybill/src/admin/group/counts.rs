@@ -48,8 +48,10 @@ struct Answer {
 impl Counts {
     pub(super) fn text(&self) -> String {
         let rows = self.topics.iter().map(|of| {
-            let numbers = [of.lag, of.ready, of.in_flight, of.waiting_retry, of.blocked, of.delayed];
-            let [lag, ready, in_flight, waiting, blocked, delayed] = numbers.map(|number| number.to_string());
+            let numbers =
+                [of.lag, of.ready, of.in_flight, of.waiting_retry, of.blocked, of.delayed];
+            let [lag, ready, in_flight, waiting, blocked, delayed] =
+                numbers.map(|number| number.to_string());
             [of.topic.clone(), lag, ready, in_flight, waiting, blocked, delayed]
         });
         let heading = ["TOPIC", "LAG", "READY", "IN FLIGHT", "WAITING RETRY", "BLOCKED", "DELAYED"];
@@ -88,8 +90,9 @@ impl Broker {
             response::REQUEST_CODE_NOT_SUPPORTED => return Ok(None),
             _refused => return Err(self.refused(&answer)),
         }
-        let answer: Answer = serde_json::from_slice(&answer.body)
-            .map_err(|error| Failure::failed(format!("the broker's answer cannot be read: {error}")))?;
+        let answer: Answer = serde_json::from_slice(&answer.body).map_err(|error| {
+            Failure::failed(format!("the broker's answer cannot be read: {error}"))
+        })?;
         Ok(answer.groups.into_iter().next())
     }
 }

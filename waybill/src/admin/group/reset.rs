@@ -4,8 +4,8 @@ use serde::Serialize;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
     Command as Remoting, GetTopicConfigRequestHeader, Header, MessageQueue, OffsetResponseHeader,
-    QueryConsumerOffsetRequestHeader, QueueRequestHeader, ResetOffsetRequestHeader, SearchOffsetRequestHeader,
-    TopicConfig, queue_table,
+    QueryConsumerOffsetRequestHeader, QueueRequestHeader, ResetOffsetRequestHeader,
+    SearchOffsetRequestHeader, TopicConfig, queue_table,
 };
 
 use crate::admin::{Address, Broker, body};
@@ -47,9 +47,9 @@ fn whereto(text: &str) -> Result<Where, String> {
     match text {
         "earliest" => Ok(Where::Earliest),
         "latest" => Ok(Where::Latest),
-        time => {
-            moment::parse(time).map(Where::Time).map_err(|said| format!("it is earliest, latest or a time; {said}"))
-        }
+        time => moment::parse(time)
+            .map(Where::Time)
+            .map_err(|said| format!("it is earliest, latest or a time; {said}")),
     }
 }
 
@@ -82,12 +82,12 @@ pub(super) async fn run(args: ResetArgs, format: Format) -> Result<(), Failure> 
             }
         }
     }
-    let printed =
-        serde_json::json!({"group": args.group, "topic": args.topic, "reset": !args.dry_run, "queues": moves});
+    let printed = serde_json::json!({"group": args.group, "topic": args.topic, "reset": !args.dry_run, "queues": moves});
     output::print(format, &printed, |_json| {
         let rows = moves.iter().map(|queue| {
             let from = queue.from.map_or_else(|| "-".to_owned(), |from| from.to_string());
-            let by = queue.from.map_or_else(|| "-".to_owned(), |from| format!("{:+}", queue.to - from));
+            let by =
+                queue.from.map_or_else(|| "-".to_owned(), |from| format!("{:+}", queue.to - from));
             [queue.id.to_string(), from, queue.to.to_string(), by]
         });
         let done = if args.dry_run { "would go on" } else { "goes on" };
@@ -104,23 +104,33 @@ impl Broker {
     /// How many queues of a topic consumers read from.
     async fn queues_to_read(&self, topic: &str) -> Result<i32, Failure> {
         let header = GetTopicConfigRequestHeader { topic: topic.to_owned(), lo: None };
-        let answer = self.demand(Remoting::request(request::GET_TOPIC_CONFIG).with_header(&header)).await?;
+        let answer =
+            self.demand(Remoting::request(request::GET_TOPIC_CONFIG).with_header(&header)).await?;
         Ok(body::<TopicConfig>(&answer)?.read_queue_nums)
     }
 
     /// The offset below which a group is done; none if it never read the queue.
-    async fn consumer_offset(&self, group: &str, topic: &str, queue_id: i32) -> Result<Option<i64>, Failure> {
+    async fn consumer_offset(
+        &self,
+        group: &str,
+        topic: &str,
+        queue_id: i32,
+    ) -> Result<Option<i64>, Failure> {
         let header = QueryConsumerOffsetRequestHeader {
             consumer_group: group.to_owned(),
             topic: topic.to_owned(),
             queue_id,
             set_zero_if_not_found: Some(false),
         };
-        let answer = self.ask(Remoting::request(request::QUERY_CONSUMER_OFFSET).with_header(&header)).await?;
+        let answer = self
+            .ask(Remoting::request(request::QUERY_CONSUMER_OFFSET).with_header(&header))
+            .await?;
         match answer.code {
             response::SUCCESS => match OffsetResponseHeader::decode(&answer.ext) {
                 Ok(header) => Ok(Some(header.offset)),
-                Err(error) => Err(Failure::failed(format!("the broker's answer cannot be read: {error}"))),
+                Err(error) => {
+                    Err(Failure::failed(format!("the broker's answer cannot be read: {error}")))
+                }
             },
             response::QUERY_NOT_FOUND => Ok(None),
             _refused => Err(self.refused(&answer)),
@@ -135,7 +145,8 @@ impl Broker {
             Where::Latest => self.offset(request::GET_MAX_OFFSET, &queue).await,
             Where::Time(timestamp) => {
                 let topic = topic.to_owned();
-                let search = SearchOffsetRequestHeader { topic, queue_id, timestamp, boundary_type: None };
+                let search =
+                    SearchOffsetRequestHeader { topic, queue_id, timestamp, boundary_type: None };
                 self.offset(request::SEARCH_OFFSET_BY_TIMESTAMP, &search).await
             }
         }
@@ -154,10 +165,12 @@ impl Broker {
             queue_id: Some(args.queue.unwrap_or(-1)),
             offset: None,
         };
-        let command = Remoting::request(request::INVOKE_BROKER_TO_RESET_OFFSET).with_header(&header);
+        let command =
+            Remoting::request(request::INVOKE_BROKER_TO_RESET_OFFSET).with_header(&header);
         let answer = self.demand(command).await?;
-        queue_table::read("offsetTable", &answer.body)
-            .map_err(|error| Failure::failed(format!("the broker's answer cannot be read: {error}")))
+        queue_table::read("offsetTable", &answer.body).map_err(|error| {
+            Failure::failed(format!("the broker's answer cannot be read: {error}"))
+        })
     }
 }
 

@@ -90,11 +90,15 @@ pub(super) fn users(acl: PlainAcl) -> (Vec<(User, Vec<String>)>, Vec<LeftOut>) {
 
 fn user(account: Account) -> Result<(User, Vec<String>), String> {
     let mut remarks = Vec::new();
-    if let Some(address) = account.white_remote_address.as_deref().map(str::trim).filter(|address| !address.is_empty())
+    if let Some(address) =
+        account.white_remote_address.as_deref().map(str::trim).filter(|address| !address.is_empty())
     {
-        remarks.push(format!("has to sign at {address}, too, and may do there what it may do elsewhere"));
+        remarks.push(format!(
+            "has to sign at {address}, too, and may do there what it may do elsewhere"
+        ));
     }
-    let (topics, groups) = (account.topic_perms.unwrap_or_default(), account.group_perms.unwrap_or_default());
+    let (topics, groups) =
+        (account.topic_perms.unwrap_or_default(), account.group_perms.unwrap_or_default());
     let is_admin = account.admin.unwrap_or(false);
     // Rules limit an administrator as everybody else.
     let super_user = is_admin && topics.is_empty() && groups.is_empty();
@@ -104,16 +108,24 @@ fn user(account: Account) -> Result<(User, Vec<String>), String> {
     let permissions = if super_user {
         Vec::new()
     } else {
-        let default_topic = actions(account.default_topic_perm.as_deref().unwrap_or_default(), &mut remarks);
-        let default_group = actions(account.default_group_perm.as_deref().unwrap_or_default(), &mut remarks);
+        let default_topic =
+            actions(account.default_topic_perm.as_deref().unwrap_or_default(), &mut remarks);
+        let default_group =
+            actions(account.default_group_perm.as_deref().unwrap_or_default(), &mut remarks);
         let topics = of_topics(&default_topic, rules(&topics, &mut remarks)?);
         let groups = of_groups(default_group.contains(&SUB), rules(&groups, &mut remarks)?);
         // Who may consume in a group may read its dead letters here. There, that takes a right to the topic.
-        let letters = !default_topic.contains(&SUB) && groups.iter().any(|rule| rule.decision.is_none());
+        let letters =
+            !default_topic.contains(&SUB) && groups.iter().any(|rule| rule.decision.is_none());
         let letters = letters.then(|| of_topic(&format!("{DLQ_PREFIX}*"), vec![SUB], DENY));
         topics.into_iter().chain(groups).chain(letters).collect()
     };
-    let user = User { access_key: account.access_key, secret_key: account.secret_key, super_user, permissions };
+    let user = User {
+        access_key: account.access_key,
+        secret_key: account.secret_key,
+        super_user,
+        permissions,
+    };
     // The rules for names are those of the sidecars, and nothing secret is repeated.
     match access::mistake(&serde_json::json!({ "users": [&user] }).to_string()) {
         Some(mistake) => Err(mistake),
@@ -122,10 +134,14 @@ fn user(account: Account) -> Result<(User, Vec<String>), String> {
 }
 
 /// `NAME=PERMISSION`, the last of a name. A name with a star is that of no topic there, and would be the beginning of many here.
-fn rules(rules: &[String], remarks: &mut Vec<String>) -> Result<BTreeMap<String, Vec<&'static str>>, String> {
+fn rules(
+    rules: &[String],
+    remarks: &mut Vec<String>,
+) -> Result<BTreeMap<String, Vec<&'static str>>, String> {
     let mut known = BTreeMap::new();
     for rule in rules {
-        let (name, permission) = rule.split_once('=').ok_or_else(|| format!("{rule:?} is not NAME=PERMISSION"))?;
+        let (name, permission) =
+            rule.split_once('=').ok_or_else(|| format!("{rule:?} is not NAME=PERMISSION"))?;
         let (name, actions) = (name.trim(), actions(permission, remarks));
         if name.contains('*') {
             remarks.push(format!("without {rule}, which fits no name there"));
@@ -155,7 +171,10 @@ fn of_topic(name: &str, actions: Vec<&'static str>, decision: Option<&'static st
 }
 
 /// A rule for a topic replaces the default there. Here it only goes before it, so what it does not permit has to be denied.
-fn of_topics(default: &[&'static str], rules: BTreeMap<String, Vec<&'static str>>) -> Vec<Permission> {
+fn of_topics(
+    default: &[&'static str],
+    rules: BTreeMap<String, Vec<&'static str>>,
+) -> Vec<Permission> {
     let mut permissions = Vec::new();
     if !default.is_empty() {
         permissions.push(of_topic("*", default.to_vec(), None));
@@ -163,7 +182,8 @@ fn of_topics(default: &[&'static str], rules: BTreeMap<String, Vec<&'static str>
         permissions.push(of_topic(&format!("{RETRY_PREFIX}*"), vec![PUB, SUB], DENY));
     }
     for (name, actions) in rules {
-        let denied: Vec<_> = default.iter().filter(|action| !actions.contains(action)).copied().collect();
+        let denied: Vec<_> =
+            default.iter().filter(|action| !actions.contains(action)).copied().collect();
         if !actions.is_empty() {
             permissions.push(of_topic(&name, actions, None));
         }
@@ -175,7 +195,11 @@ fn of_topics(default: &[&'static str], rules: BTreeMap<String, Vec<&'static str>
 }
 
 fn of_groups(default: bool, rules: BTreeMap<String, Vec<&'static str>>) -> Vec<Permission> {
-    let rule = |name: String, decision| Permission { group: Some(name), decision, ..Permission::default() };
+    let rule = |name: String, decision| Permission {
+        group: Some(name),
+        decision,
+        ..Permission::default()
+    };
     let all = default.then(|| rule("*".to_owned(), None));
     let each = rules.into_iter().filter_map(|(name, actions)| match actions.contains(&SUB) {
         true => Some(rule(name, None)),
@@ -191,7 +215,10 @@ pub(super) fn file(users: &[(User, Vec<String>)]) -> Result<String, Failure> {
     if let Some(mistake) = access::mistake(&file.to_string()) {
         return Err(Failure::failed(format!("these accounts cannot be users together: {mistake}")));
     }
-    Ok(format!("# Made by `waybill import` from plain_acl.yml. It holds secret keys.\n{}", yaml::document(&file)))
+    Ok(format!(
+        "# Made by `waybill import` from plain_acl.yml. It holds secret keys.\n{}",
+        yaml::document(&file)
+    ))
 }
 
 #[cfg(test)]
@@ -225,13 +252,26 @@ mod tests {
                 for (name, perm) in [("ruled", rule), ("other", default)] {
                     for (word, any_of) in [(PUB, OF_PUB), (SUB, OF_SUB)] {
                         let may = user.may(Need { resource: Resource::Topic(name), any_of });
-                        assert_eq!(may, permits(perm, word), "{word} of {name}: default {default}, rule {rule}");
+                        assert_eq!(
+                            may,
+                            permits(perm, word),
+                            "{word} of {name}: default {default}, rule {rule}"
+                        );
                     }
                     let may = user.may(Need { resource: Resource::Group(name), any_of: OF_SUB });
-                    assert_eq!(may, permits(perm, SUB), "group {name}: default {default}, rule {rule}");
+                    assert_eq!(
+                        may,
+                        permits(perm, SUB),
+                        "group {name}: default {default}, rule {rule}"
+                    );
                     let letters = format!("{DLQ_PREFIX}{name}");
-                    let may = user.may(Need { resource: Resource::Topic(&letters), any_of: OF_SUB });
-                    assert_eq!(may, permits(default, SUB), "dead letters of {name}: default {default}, rule {rule}");
+                    let may =
+                        user.may(Need { resource: Resource::Topic(&letters), any_of: OF_SUB });
+                    assert_eq!(
+                        may,
+                        permits(default, SUB),
+                        "dead letters of {name}: default {default}, rule {rule}"
+                    );
                 }
             }
         }
@@ -239,11 +279,13 @@ mod tests {
 
     #[test]
     fn an_administrator_with_rules_is_bound_by_them() {
-        let (user, _) =
-            account(r#"{"accessKey": "a", "secretKey": "s", "admin": true, "whiteRemoteAddress": "10.0.0.*"}"#);
+        let (user, _) = account(
+            r#"{"accessKey": "a", "secretKey": "s", "admin": true, "whiteRemoteAddress": "10.0.0.*"}"#,
+        );
         assert!(user.may(Need { resource: Resource::Topic("any"), any_of: OF_PUB }));
-        let (user, remarks) =
-            account(r#"{"accessKey": "a", "secretKey": "s", "admin": true, "topicPerms": ["t=PUB", "x*=PUB"]}"#);
+        let (user, remarks) = account(
+            r#"{"accessKey": "a", "secretKey": "s", "admin": true, "topicPerms": ["t=PUB", "x*=PUB"]}"#,
+        );
         assert!(user.may(Need { resource: Resource::Topic("t"), any_of: OF_PUB }));
         assert!(!user.may(Need { resource: Resource::Topic("xy"), any_of: OF_PUB }), "{remarks:?}");
         assert_eq!(remarks.len(), 2, "{remarks:?}");
@@ -253,10 +295,16 @@ mod tests {
     fn who_cannot_be_a_user_is_named_without_secrets() {
         let accounts = r#"[{"accessKey": "a,b", "secretKey": "hidden"}, {"accessKey": "c", "secretKey": ""},
             {"accessKey": "d", "secretKey": "hidden", "topicPerms": ["t"]}, {"accessKey": "e", "secretKey": "hidden"}]"#;
-        let acl = PlainAcl { accounts: serde_json::from_str(accounts).expect("accounts"), ..PlainAcl::default() };
+        let acl = PlainAcl {
+            accounts: serde_json::from_str(accounts).expect("accounts"),
+            ..PlainAcl::default()
+        };
         let (users, left_out) = users(acl);
         assert_eq!(users.len(), 1);
-        assert_eq!(left_out.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["a,b", "c", "d"]);
+        assert_eq!(
+            left_out.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(),
+            ["a,b", "c", "d"]
+        );
         assert!(!format!("{left_out:?}").contains("hidden"));
     }
 }

@@ -13,7 +13,9 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use waybill_protocol::remoting::codes::request;
-use waybill_protocol::remoting::{Command as Remoting, CreateTopicRequestHeader, SubscriptionGroupConfig, TopicConfig};
+use waybill_protocol::remoting::{
+    Command as Remoting, CreateTopicRequestHeader, SubscriptionGroupConfig, TopicConfig,
+};
 
 use super::{Address, Broker, overrides, topic};
 use crate::exit::Failure;
@@ -24,8 +26,7 @@ use plan::Plan;
 const PROGRESS_EVERY: usize = 100;
 
 /// Why positions are not brought: they count messages, and those are not brought either.
-const POSITIONS: &str =
-    "they count messages that stay with the old brokers; here a group begins with the oldest message";
+const POSITIONS: &str = "they count messages that stay with the old brokers; here a group begins with the oldest message";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -127,7 +128,8 @@ async fn bring(args: &Args, plan: &Plan, format: Format) -> Result<Vec<Outcome>,
     let mut outcomes = Vec::with_capacity(all);
     for (wanted, remarks) in &plan.topics {
         let existing = topics.iter().find(|topic| topic.topic_name == wanted.topic_name);
-        let attributes = together(existing.map(|existing| &existing.attributes), &wanted.attributes);
+        let attributes =
+            together(existing.map(|existing| &existing.attributes), &wanted.attributes);
         let wanted = &TopicConfig { attributes, ..wanted.clone() };
         let is = existing.map(topic::settings);
         let same = is.as_ref() == Some(&topic::settings(wanted));
@@ -137,7 +139,8 @@ async fn bring(args: &Args, plan: &Plan, format: Format) -> Result<Vec<Outcome>,
     }
     for (wanted, remarks) in &plan.groups {
         let existing = groups.iter().find(|group| group.group_name == wanted.group_name);
-        let attributes = together(existing.map(|existing| &existing.attributes), &wanted.attributes);
+        let attributes =
+            together(existing.map(|existing| &existing.attributes), &wanted.attributes);
         let wanted = &SubscriptionGroupConfig { attributes, ..wanted.clone() };
         let (same, is) = (existing == Some(wanted), existing.map(super::group::settings));
         let step = Step { kind: Kind::Group, name: &wanted.group_name, is, same, remarks };
@@ -148,8 +151,15 @@ async fn bring(args: &Args, plan: &Plan, format: Format) -> Result<Vec<Outcome>,
 }
 
 /// What was set here stays unless the file says otherwise: retention, for example, or what a group decides about its leases.
-fn together(here: Option<&BTreeMap<String, String>>, wanted: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-    here.into_iter().chain([wanted]).flatten().map(|(key, value)| (key.clone(), value.clone())).collect()
+fn together(
+    here: Option<&BTreeMap<String, String>>,
+    wanted: &BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    here.into_iter()
+        .chain([wanted])
+        .flatten()
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect()
 }
 
 fn progress(outcomes: &[Outcome], all: usize, format: Format) {
@@ -176,12 +186,20 @@ impl Step<'_> {
         put: impl FnOnce() -> F,
     ) -> Result<Outcome, Failure> {
         let outcome = |done, more: Option<String>| {
-            Ok(Outcome::new(self.kind, self.name, done, self.remarks.iter().cloned().chain(more).collect()))
+            Ok(Outcome::new(
+                self.kind,
+                self.name,
+                done,
+                self.remarks.iter().cloned().chain(more).collect(),
+            ))
         };
         let done = match &self.is {
             Some(_) if self.same => return outcome(Done::Unchanged, None),
             Some(is) if !args.update => {
-                return outcome(Done::LeftOut, Some(format!("exists with other settings: {is}; --update changes it")));
+                return outcome(
+                    Done::LeftOut,
+                    Some(format!("exists with other settings: {is}; --update changes it")),
+                );
             }
             Some(_) => Done::Updated,
             None => Done::Created,
@@ -191,14 +209,22 @@ impl Step<'_> {
         }
         match put().await {
             Ok(()) => outcome(done, None),
-            Err(refused) if refused.is_refusal() => outcome(Done::Failed, Some(refused.message().to_owned())),
-            Err(gone) => Err(gone.hint("what was brought so far stays; run the same command again to go on")),
+            Err(refused) if refused.is_refusal() => {
+                outcome(Done::Failed, Some(refused.message().to_owned()))
+            }
+            Err(gone) => {
+                Err(gone.hint("what was brought so far stays; run the same command again to go on"))
+            }
         }
     }
 }
 
 impl Broker {
-    async fn put_topic(&self, existing: Option<&TopicConfig>, wanted: &TopicConfig) -> Result<(), Failure> {
+    async fn put_topic(
+        &self,
+        existing: Option<&TopicConfig>,
+        wanted: &TopicConfig,
+    ) -> Result<(), Failure> {
         let header = CreateTopicRequestHeader {
             topic: wanted.topic_name.clone(),
             default_topic: "TBW102".to_owned(),
@@ -208,10 +234,15 @@ impl Broker {
             topic_filter_type: wanted.topic_filter_type.clone(),
             topic_sys_flag: Some(0),
             order: wanted.order,
-            attributes: Some(topic::changes(existing.map(|existing| &existing.attributes), &wanted.attributes)),
+            attributes: Some(topic::changes(
+                existing.map(|existing| &existing.attributes),
+                &wanted.attributes,
+            )),
             force: None,
         };
-        self.demand(Remoting::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header)).await.map(drop)
+        self.demand(Remoting::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header))
+            .await
+            .map(drop)
     }
 
     async fn put_group(
@@ -222,21 +253,30 @@ impl Broker {
         let before = existing.map(|existing| existing.attributes.clone()).unwrap_or_default();
         let attributes = overrides::changes(&before, &wanted.attributes);
         let change = SubscriptionGroupConfig { attributes, ..wanted.clone() };
-        self.demand(Remoting::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&change)).await.map(drop)
+        self.demand(
+            Remoting::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&change),
+        )
+        .await
+        .map(drop)
     }
 }
 
 /// Writes the file with the users, if it was asked for.
 fn users(args: &Args, plan: &Plan) -> Result<Vec<Outcome>, Failure> {
-    let users = plan.users.iter().map(|(user, remarks)| (user.access_key.as_str(), remarks.clone()));
+    let users =
+        plan.users.iter().map(|(user, remarks)| (user.access_key.as_str(), remarks.clone()));
     let Some(file) = &args.users else {
         let nowhere = "brokers know no users: --users FILE writes them for the sidecars";
         return Ok(users
-            .map(|(name, _remarks)| Outcome::new(Kind::User, name, Done::LeftOut, vec![nowhere.to_owned()]))
+            .map(|(name, _remarks)| {
+                Outcome::new(Kind::User, name, Done::LeftOut, vec![nowhere.to_owned()])
+            })
             .collect());
     };
     if plan.users.is_empty() {
-        return Err(Failure::usage("--users needs a plain_acl.yml among the files, with accounts in it"));
+        return Err(Failure::usage(
+            "--users needs a plain_acl.yml among the files, with accounts in it",
+        ));
     }
     let done = write(file, &access::file(&plan.users)?, args)?;
     Ok(users.map(|(name, remarks)| Outcome::new(Kind::User, name, done, remarks)).collect())
@@ -244,7 +284,9 @@ fn users(args: &Args, plan: &Plan) -> Result<Vec<Outcome>, Failure> {
 
 /// Writes a file that may hold secrets, unless it is there already.
 fn write(path: &Path, text: &str, args: &Args) -> Result<Done, Failure> {
-    let cannot = |error: std::io::Error| Failure::failed(format!("{} cannot be written: {error}", path.display()));
+    let cannot = |error: std::io::Error| {
+        Failure::failed(format!("{} cannot be written: {error}", path.display()))
+    };
     // What is no file, such as /dev/stdout, has nothing in it that could be lost.
     if path.is_file() {
         if std::fs::read(path).map_err(cannot)? == text.as_bytes() {
@@ -257,16 +299,20 @@ fn write(path: &Path, text: &str, args: &Args) -> Result<Done, Failure> {
     }
     if !args.dry_run {
         let mut file = std::fs::OpenOptions::new();
-        let mut file = file.create(true).write(true).truncate(true).mode(0o600).open(path).map_err(cannot)?;
+        let mut file =
+            file.create(true).write(true).truncate(true).mode(0o600).open(path).map_err(cannot)?;
         file.write_all(text.as_bytes()).map_err(cannot)?;
     }
     Ok(Done::Written)
 }
 
 fn report(args: &Args, outcomes: &[Outcome], format: Format) -> Result<(), Failure> {
-    let count = |wanted: &[Done]| outcomes.iter().filter(|outcome| wanted.contains(&outcome.result)).count();
+    let count = |wanted: &[Done]| {
+        outcomes.iter().filter(|outcome| wanted.contains(&outcome.result)).count()
+    };
     let failed = count(&[Done::Failed]);
-    let (done, unchanged) = (count(&[Done::Created, Done::Updated, Done::Written]), count(&[Done::Unchanged]));
+    let (done, unchanged) =
+        (count(&[Done::Created, Done::Updated, Done::Written]), count(&[Done::Unchanged]));
     let printed = serde_json::json!({
         "dryRun": args.dry_run, "done": done, "unchanged": unchanged, "leftOut": count(&[Done::LeftOut]), "failed": failed,
         "outcomes": outcomes,
@@ -277,8 +323,10 @@ fn report(args: &Args, outcomes: &[Outcome], format: Format) -> Result<(), Failu
             [kind, outcome.name.clone(), result, outcome.remarks.join("; ")]
         });
         let would = if args.dry_run { "nothing was changed; without --dry-run: " } else { "" };
-        let sum =
-            format!("{would}{done} done, {unchanged} unchanged, {} left out, {failed} failed", count(&[Done::LeftOut]));
+        let sum = format!(
+            "{would}{done} done, {unchanged} unchanged, {} left out, {failed} failed",
+            count(&[Done::LeftOut])
+        );
         format!("{}\n{sum}\n", output::table(["KIND", "NAME", "RESULT", "REMARKS"], rows))
     };
     // The resources may be on their way to standard output themselves.
@@ -295,6 +343,11 @@ fn report(args: &Args, outcomes: &[Outcome], format: Format) -> Result<(), Failu
 
 /// The name of a value in JSON, as words.
 fn in_words(value: &impl Serialize) -> String {
-    let name = serde_json::to_value(value).ok().and_then(|name| name.as_str().map(str::to_owned)).unwrap_or_default();
-    name.chars().flat_map(|c| if c.is_uppercase() { vec![' ', c.to_ascii_lowercase()] } else { vec![c] }).collect()
+    let name = serde_json::to_value(value)
+        .ok()
+        .and_then(|name| name.as_str().map(str::to_owned))
+        .unwrap_or_default();
+    name.chars()
+        .flat_map(|c| if c.is_uppercase() { vec![' ', c.to_ascii_lowercase()] } else { vec![c] })
+        .collect()
 }

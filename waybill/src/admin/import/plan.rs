@@ -27,7 +27,12 @@ pub(super) struct Plan {
 impl Plan {
     /// `untyped` is the message type of topics whose file says none.
     pub(super) fn new(found: Found, untyped: &str) -> Self {
-        let mut plan = Self { topics: Vec::new(), groups: Vec::new(), users: Vec::new(), left_out: Vec::new() };
+        let mut plan = Self {
+            topics: Vec::new(),
+            groups: Vec::new(),
+            users: Vec::new(),
+            left_out: Vec::new(),
+        };
         for (name, config) in found.topics {
             match topic_here(&name, config, untyped) {
                 Ok(topic) => plan.topics.push(topic),
@@ -41,13 +46,18 @@ impl Plan {
             }
         }
         if found.positions > 0 {
-            let groups = format!("of {}", crate::output::counted(found.positions as i128, "group", "groups"));
+            let groups = format!(
+                "of {}",
+                crate::output::counted(found.positions as i128, "group", "groups")
+            );
             plan.leave_out(Kind::Positions, &groups, POSITIONS.to_owned());
         }
         for acl in found.access {
             let (users, left_out) = access::users(acl);
             plan.users.extend(users);
-            left_out.into_iter().for_each(|(name, reason)| plan.leave_out(Kind::User, &name, reason));
+            left_out
+                .into_iter()
+                .for_each(|(name, reason)| plan.leave_out(Kind::User, &name, reason));
         }
         plan
     }
@@ -57,7 +67,11 @@ impl Plan {
     }
 }
 
-fn topic_here(name: &str, config: TopicConfig, untyped: &str) -> Result<(TopicConfig, Vec<String>), String> {
+fn topic_here(
+    name: &str,
+    config: TopicConfig,
+    untyped: &str,
+) -> Result<(TopicConfig, Vec<String>), String> {
     // The last bit is set of topics that are named like the broker and its cluster.
     if topic::is_system(name) || name.starts_with(DLQ_PREFIX) || config.perm & 1 != 0 {
         return Err("brokers make it for themselves".to_owned());
@@ -76,8 +90,10 @@ fn topic_here(name: &str, config: TopicConfig, untyped: &str) -> Result<(TopicCo
     // Without queues to read or to write, the permission says the same.
     let perm = config.perm & if read > 0 { 6 } else { 2 } & if write > 0 { 6 } else { 4 };
     let queues = |number: i32, other: i32| if number > 0 { number } else { other.max(1) };
-    let changed =
-        config.attributes.keys().filter(|key| ![MESSAGE_TYPE, "queue.type", "cleanup.policy"].contains(&key.as_str()));
+    let changed = config
+        .attributes
+        .keys()
+        .filter(|key| ![MESSAGE_TYPE, "queue.type", "cleanup.policy"].contains(&key.as_str()));
     remarks.extend(changed.map(|key| format!("without its attribute {key}")));
     let topic = TopicConfig {
         topic_name: name.to_owned(),
@@ -101,7 +117,10 @@ fn group_here(
     let mut remarks = Vec::new();
     if !(0..=RETRIES_MAX).contains(&config.retry_max_times) {
         let without_end = config.retry_max_times < 0;
-        remarks.push(format!("{RETRIES_MAX} retries instead of {}", if without_end { "no limit" } else { "more" }));
+        remarks.push(format!(
+            "{RETRIES_MAX} retries instead of {}",
+            if without_end { "no limit" } else { "more" }
+        ));
         config.retry_max_times = RETRIES_MAX;
     }
     name.clone_into(&mut config.group_name);
@@ -113,7 +132,12 @@ mod tests {
     use super::*;
 
     fn topic(perm: i32, read: i32, write: i32) -> TopicConfig {
-        TopicConfig { perm, read_queue_nums: read, write_queue_nums: write, ..TopicConfig::default() }
+        TopicConfig {
+            perm,
+            read_queue_nums: read,
+            write_queue_nums: write,
+            ..TopicConfig::default()
+        }
     }
 
     #[test]
@@ -125,34 +149,52 @@ mod tests {
             ((2, 4, 4), (2, 4, 4)),
             ((6, 0, 3), (2, 3, 3)),
         ] {
-            let (here, remarks) =
-                topic_here("t", topic(given.0, given.1, given.2), "NORMAL").expect("it can be brought");
-            assert_eq!((here.perm, here.read_queue_nums, here.write_queue_nums), wanted, "{given:?}");
+            let (here, remarks) = topic_here("t", topic(given.0, given.1, given.2), "NORMAL")
+                .expect("it can be brought");
+            assert_eq!(
+                (here.perm, here.read_queue_nums, here.write_queue_nums),
+                wanted,
+                "{given:?}"
+            );
             assert!(remarks.is_empty());
         }
         let with = |key: &str, value: &str| {
             let attributes = BTreeMap::from([(key.to_owned(), value.to_owned())]);
             topic_here("t", TopicConfig { attributes, ..topic(6, 1, 1) }, "MIXED")
         };
-        assert!(with(MESSAGE_TYPE, "FIFO").is_ok_and(|(topic, _)| topic.attributes[MESSAGE_TYPE] == "FIFO"));
-        assert!(with("x", "y").is_ok_and(|(topic, said)| topic.attributes[MESSAGE_TYPE] == "MIXED" && said.len() == 1));
+        assert!(
+            with(MESSAGE_TYPE, "FIFO")
+                .is_ok_and(|(topic, _)| topic.attributes[MESSAGE_TYPE] == "FIFO")
+        );
+        assert!(with("x", "y").is_ok_and(|(topic, said)| topic.attributes[MESSAGE_TYPE]
+            == "MIXED"
+            && said.len() == 1));
         assert!(with(MESSAGE_TYPE, "LITE").is_err_and(|reason| reason.contains("LITE")));
     }
 
     #[test]
     fn what_brokers_make_for_themselves_stays_there() {
-        for name in ["%RETRY%g", "%DLQ%g", "TBW102", "SCHEDULE_TOPIC_XXXX", "rmq_sys_x", "c_REPLY_TOPIC"] {
+        for name in
+            ["%RETRY%g", "%DLQ%g", "TBW102", "SCHEDULE_TOPIC_XXXX", "rmq_sys_x", "c_REPLY_TOPIC"]
+        {
             assert!(topic_here(name, topic(6, 1, 1), "NORMAL").is_err(), "{name}");
         }
-        assert!(topic_here("DefaultCluster", topic(7, 16, 16), "NORMAL").is_err(), "named like the cluster");
+        assert!(
+            topic_here("DefaultCluster", topic(7, 16, 16), "NORMAL").is_err(),
+            "named like the cluster"
+        );
         assert!(group_here("TOOLS_CONSUMER", SubscriptionGroupConfig::default()).is_err());
         assert!(topic_here("t", topic(6, 1, 1025), "NORMAL").is_err());
     }
 
     #[test]
     fn a_group_without_a_limit_gets_the_highest() {
-        let config = SubscriptionGroupConfig { retry_max_times: -1, ..SubscriptionGroupConfig::default() };
+        let config =
+            SubscriptionGroupConfig { retry_max_times: -1, ..SubscriptionGroupConfig::default() };
         let (group, remarks) = group_here("g", config).expect("it can be brought");
-        assert_eq!((group.group_name.as_str(), group.retry_max_times, remarks.len()), ("g", 10_000, 1));
+        assert_eq!(
+            (group.group_name.as_str(), group.retry_max_times, remarks.len()),
+            ("g", 10_000, 1)
+        );
     }
 }

@@ -28,7 +28,11 @@ pub(super) fn write(args: &Args, plan: &Plan, file: &Path) -> Result<Vec<Outcome
     }
     let names = Names::new(plan.groups.iter().map(|(group, _)| group.group_name.as_str()));
     for (group, remarks) in &plan.groups {
-        documents.push(resource("ConsumerGroup", &names.of(&group.group_name), of_group(group, &broker)));
+        documents.push(resource(
+            "ConsumerGroup",
+            &names.of(&group.group_name),
+            of_group(group, &broker),
+        ));
         written.push((Kind::Group, &group.group_name, remarks));
     }
     let names = Names::new(plan.users.iter().map(|(user, _)| user.access_key.as_str()));
@@ -46,7 +50,10 @@ pub(super) fn write(args: &Args, plan: &Plan, file: &Path) -> Result<Vec<Outcome
     }
     let text: Vec<String> = documents.iter().map(yaml::document).collect();
     let done = write_file(file, &text.join("---\n"), args)?;
-    Ok(written.into_iter().map(|(kind, name, remarks)| Outcome::new(kind, name, done, remarks.clone())).collect())
+    Ok(written
+        .into_iter()
+        .map(|(kind, name, remarks)| Outcome::new(kind, name, done, remarks.clone()))
+        .collect())
 }
 
 fn resource(kind: &str, name: &str, spec: Value) -> Value {
@@ -75,10 +82,15 @@ fn of_group(group: &SubscriptionGroupConfig, broker: &Value) -> Value {
         GroupRetryPolicyType::Customized => {
             policy.customized_retry_policy.as_ref().map(|list| ("delaysMs", json!(list.next)))
         }
-        GroupRetryPolicyType::Exponential => policy.exponential_retry_policy.as_ref().map(|formula| {
-            let (initial, max) = (formula.initial, formula.max);
-            ("exponential", json!({ "initialMs": initial, "maxMs": max, "multiplier": formula.multiplier }))
-        }),
+        GroupRetryPolicyType::Exponential => {
+            policy.exponential_retry_policy.as_ref().map(|formula| {
+                let (initial, max) = (formula.initial, formula.max);
+                (
+                    "exponential",
+                    json!({ "initialMs": initial, "maxMs": max, "multiplier": formula.multiplier }),
+                )
+            })
+        }
     };
     if let (Some(retry), Some((key, delays))) = (retry.as_object_mut(), delays) {
         retry.insert(key.to_owned(), delays);
@@ -110,8 +122,9 @@ impl Names {
     fn of(&self, name: &str) -> String {
         let plain = plain(name);
         if self.0.get(&plain).is_some_and(|count| *count > 1) && plain != name {
-            let number =
-                name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+            let number = name.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
+                (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+            });
             return format!("{plain}-{number:08x}");
         }
         plain
@@ -135,9 +148,15 @@ mod tests {
     fn each_resource_has_a_name_of_its_own() {
         let all = ["ORDER_PAID", "order_paid", "order-paid", "Stock", "%%", "-a-"];
         let names = Names::new(all.into_iter());
-        let made: std::collections::BTreeSet<String> = all.iter().map(|name| names.of(name)).collect();
+        let made: std::collections::BTreeSet<String> =
+            all.iter().map(|name| names.of(name)).collect();
         assert_eq!(made.len(), all.len(), "{made:?}");
-        assert!(made.contains("order-paid") && made.contains("stock") && made.contains("a"), "{made:?}");
-        assert!(made.iter().all(|name| name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')));
+        assert!(
+            made.contains("order-paid") && made.contains("stock") && made.contains("a"),
+            "{made:?}"
+        );
+        assert!(made.iter().all(|name| {
+            name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
+        }));
     }
 }

@@ -13,7 +13,8 @@ use super::access::PlainAcl;
 use crate::exit::Failure;
 
 /// What a broker keeps in its folder `config`, and access rules in `conf`.
-const NAMES: [&str; 4] = ["topics.json", "subscriptionGroup.json", "consumerOffset.json", "plain_acl.yml"];
+const NAMES: [&str; 4] =
+    ["topics.json", "subscriptionGroup.json", "consumerOffset.json", "plain_acl.yml"];
 
 /// The largest file that is read, in bytes: some 300,000 topics.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -62,8 +63,11 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, String> {
     }
     // The store, and the folder of RocketMQ itself, have them one level below.
     let folders = [path.to_owned(), path.join("config"), path.join("conf")];
-    let files: Vec<PathBuf> =
-        folders.iter().flat_map(|folder| NAMES.map(|name| folder.join(name))).filter(|file| file.is_file()).collect();
+    let files: Vec<PathBuf> = folders
+        .iter()
+        .flat_map(|folder| NAMES.map(|name| folder.join(name)))
+        .filter(|file| file.is_file())
+        .collect();
     match files.is_empty() {
         true => Err(format!("{} has none of {}", path.display(), NAMES.join(", "))),
         false => Ok(files),
@@ -77,14 +81,20 @@ impl Found {
         let has = |key: &str| text.contains(key);
         let wrong = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
         if has("\"topicConfigTable\"") {
-            let table = TopicConfigTable::from_json(text.as_bytes()).map_err(|error| wrong(&error))?;
+            let table =
+                TopicConfigTable::from_json(text.as_bytes()).map_err(|error| wrong(&error))?;
             self.topics.extend(table.topic_config_table);
         } else if has("\"subscriptionGroupTable\"") {
-            let table = SubscriptionGroupTable::from_json(text.as_bytes()).map_err(|error| wrong(&error))?;
+            let table = SubscriptionGroupTable::from_json(text.as_bytes())
+                .map_err(|error| wrong(&error))?;
             self.groups.extend(table.subscription_group_table);
         } else if has("\"offsetTable\"") {
             let table = Offsets::from_json(text.as_bytes()).map_err(|error| wrong(&error))?;
-            let groups = table.offset_table.keys().filter_map(|key| key.rsplit_once('@')).map(|(_topic, group)| group);
+            let groups = table
+                .offset_table
+                .keys()
+                .filter_map(|key| key.rsplit_once('@'))
+                .map(|(_topic, group)| group);
             self.positions += groups.collect::<std::collections::BTreeSet<_>>().len();
         } else if text.lines().any(|line| line.starts_with("accounts:")) {
             self.access.push(config::read(path).map_err(|error| error.to_string())?);

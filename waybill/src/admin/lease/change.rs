@@ -68,7 +68,8 @@ pub(super) async fn run(args: ChangeArgs, wish: Wish, format: Format) -> Result<
     let mut after = None;
     loop {
         let listed = broker.leases(&args.filters, after.as_ref()).await?;
-        let live: Vec<&Lease> = listed.leases.iter().filter(|lease| lease.deadline > listed.now).collect();
+        let live: Vec<&Lease> =
+            listed.leases.iter().filter(|lease| lease.deadline > listed.now).collect();
         outcome.found += live.len();
         if !args.dry_run {
             change(&broker, &listed, &live, wish, &mut outcome).await?;
@@ -173,7 +174,10 @@ fn text(outcome: &Outcome, wish: Wish) -> String {
     }
     let mut text = format!("{} of {} {}\n", outcome.changed, leases(outcome.found), wish.done());
     if outcome.ended > 0 {
-        text.push_str(&format!("{} over before\n", output::counted(outcome.ended as u64, "was", "were")));
+        text.push_str(&format!(
+            "{} over before\n",
+            output::counted(outcome.ended as u64, "was", "were")
+        ));
     }
     for (reason, count) in &outcome.failed {
         text.push_str(&format!("{count} failed: {reason}\n"));
@@ -188,7 +192,8 @@ mod tests {
     #[test]
     fn every_lease_is_counted_once() {
         let mut outcome = Outcome::default();
-        let codes = [response::SUCCESS, response::NO_MESSAGE, response::SYSTEM_BUSY, response::SUCCESS];
+        let codes =
+            [response::SUCCESS, response::NO_MESSAGE, response::SYSTEM_BUSY, response::SUCCESS];
         outcome.count(5, codes.into_iter());
         outcome.count(1, [response::SUCCESS; 3].into_iter());
         assert_eq!((outcome.changed, outcome.ended), (3, 1));
@@ -203,7 +208,10 @@ mod tests {
     fn durations_count_from_now_or_from_the_end() {
         let lease = Lease { pop_time: 1_000, deadline: 11_000, ..Lease::default() };
         let ms = |wish: Wish| wish.invisible_ms(&lease, 4_000);
-        assert_eq!((ms(Wish::Release), ms(Wish::By(5_000)), ms(Wish::For(5_000))), (0, 12_000, 5_000));
+        assert_eq!(
+            (ms(Wish::Release), ms(Wish::By(5_000)), ms(Wish::For(5_000))),
+            (0, 12_000, 5_000)
+        );
         assert_eq!(ms(Wish::By(i64::MAX)), i64::MAX);
     }
 }

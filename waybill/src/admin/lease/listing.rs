@@ -69,12 +69,18 @@ pub(super) struct Lease {
 
 impl Broker {
     /// The leases that are wanted, as many as the broker gives at once; those behind `after` if there is one.
-    pub(super) async fn leases(&self, filters: &Filters, after: Option<&Lease>) -> Result<Leases, Failure> {
+    pub(super) async fn leases(
+        &self,
+        filters: &Filters,
+        after: Option<&Lease>,
+    ) -> Result<Leases, Failure> {
         let mut question = Remoting::request(own::LIST_LEASES);
         let ext = &mut question.ext;
-        for (name, text) in
-            [("consumerGroup", &filters.group), ("topic", &filters.topic), ("clientId", &filters.client)]
-        {
+        for (name, text) in [
+            ("consumerGroup", &filters.group),
+            ("topic", &filters.topic),
+            ("clientId", &filters.client),
+        ] {
             if let Some(text) = text {
                 ext.set(name, text);
             }
@@ -93,12 +99,15 @@ impl Broker {
         }
         let answer = self.ask(question).await?;
         if answer.code == response::REQUEST_CODE_NOT_SUPPORTED {
-            return Err(Failure::failed("this broker does not list leases: only Waybill's brokers do"));
+            return Err(Failure::failed(
+                "this broker does not list leases: only Waybill's brokers do",
+            ));
         }
         if answer.code != response::SUCCESS {
             return Err(self.refused(&answer));
         }
-        serde_json::from_slice(&answer.body)
-            .map_err(|error| Failure::failed(format!("the broker's answer cannot be read: {error}")))
+        serde_json::from_slice(&answer.body).map_err(|error| {
+            Failure::failed(format!("the broker's answer cannot be read: {error}"))
+        })
     }
 }

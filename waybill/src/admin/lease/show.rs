@@ -16,7 +16,11 @@ pub(super) fn table(leases: &Leases) -> String {
             if lease.holder.is_empty() { "-".to_owned() } else { printable(&lease.holder) },
             lease.attempts.to_string(),
             millis(now_ms - lease.pop_time),
-            if lease.deadline > now_ms { millis(lease.deadline - now_ms) } else { "over".to_owned() },
+            if lease.deadline > now_ms {
+                millis(lease.deadline - now_ms)
+            } else {
+                "over".to_owned()
+            },
             lease.changes.to_string(),
             lease.renewals.to_string(),
             why(leases, lease).to_owned(),
@@ -37,7 +41,11 @@ pub(super) fn table(leases: &Leases) -> String {
         "WHY",
         "HEARD",
     ];
-    let more = if leases.truncated { "and more: --group, --topic and --client narrow the list\n" } else { "" };
+    let more = if leases.truncated {
+        "and more: --group, --topic and --client narrow the list\n"
+    } else {
+        ""
+    };
     format!("{}{more}{}", output::table(heading, rows), groups(leases))
 }
 
@@ -47,7 +55,11 @@ fn printable(name: &str) -> String {
     for c in name.chars() {
         match c {
             // Marks, embeddings, overrides and isolates of Unicode's bidirectional algorithm.
-            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+            '\u{61c}'
+            | '\u{200e}'
+            | '\u{200f}'
+            | '\u{202a}'..='\u{202e}'
+            | '\u{2066}'..='\u{2069}' => {
                 printable.extend(c.escape_unicode());
             }
             c if c.is_control() => printable.extend(c.escape_debug()),
@@ -66,7 +78,9 @@ fn groups(leases: &Leases) -> String {
     let rows = leases.groups.iter().map(|(name, group)| {
         [
             printable(name),
-            group.renew.map_or_else(of_sidecar, |renew| if renew { "on" } else { "off" }.to_owned()),
+            group
+                .renew
+                .map_or_else(of_sidecar, |renew| if renew { "on" } else { "off" }.to_owned()),
             group.invisible_time.map_or_else(of_sidecar, millis),
             group.batch_max.map_or_else(of_sidecar, |max| max.to_string()),
             format!("{}m", group.consume_timeout_minutes),
@@ -95,7 +109,9 @@ fn why(leases: &Leases, lease: &Lease) -> &'static str {
 fn is_whole(leases: &Leases, lease: &Lease) -> bool {
     let minutes = leases.groups.get(&lease.group).map(|group| group.consume_timeout_minutes);
     // The pop time can be some milliseconds later than the clock, so that it is later than the one before.
-    minutes.is_some_and(|minutes| lease.invisible_time.abs_diff(minutes.saturating_mul(60_000)) < 1_000)
+    minutes.is_some_and(|minutes| {
+        lease.invisible_time.abs_diff(minutes.saturating_mul(60_000)) < 1_000
+    })
 }
 
 #[cfg(test)]
@@ -121,8 +137,14 @@ mod tests {
         );
         let text = table(&leases);
         let lines = lines(&text);
-        assert_eq!(lines[1], ["g", "orders", "3", "17", "pod-1", "2", "30s", "30s", "4", "3", "renewed", "2s"]);
-        assert_eq!(lines[2], ["h", "t", "0", "0", "-", "0", "30s", "over", "0", "0", "as", "received", "-"]);
+        assert_eq!(
+            lines[1],
+            ["g", "orders", "3", "17", "pod-1", "2", "30s", "30s", "4", "3", "renewed", "2s"]
+        );
+        assert_eq!(
+            lines[2],
+            ["h", "t", "0", "0", "-", "0", "30s", "over", "0", "0", "as", "received", "-"]
+        );
         assert!(lines[3].ends_with(&["narrow", "the", "list"]));
         assert_eq!(lines[6], ["g", "off", "sidecar's", "sidecar's", "15m"]);
         assert_eq!(lines[7], ["h", "sidecar's", "30s", "7", "5m"]);
@@ -142,7 +164,16 @@ mod tests {
         let leases = leases(r#"{"groups":{"g":{"consumeTimeoutMinutes":15}}}"#);
         let lease = |changes, changed_by: Option<&str>, invisible_time| {
             let changed_by = changed_by.map(str::to_owned);
-            why(&leases, &Lease { group: "g".to_owned(), changes, changed_by, invisible_time, ..Lease::default() })
+            why(
+                &leases,
+                &Lease {
+                    group: "g".to_owned(),
+                    changes,
+                    changed_by,
+                    invisible_time,
+                    ..Lease::default()
+                },
+            )
         };
         assert_eq!(lease(0, None, 60_000), "as received");
         assert_eq!(lease(0, None, 899_997), "consume timeout", "short of it by the pop time");

@@ -92,9 +92,11 @@ pub(crate) async fn run(args: DescribeArgs, format: Format) -> Result<(), Failur
         answer = broker.describe(&args, since, until).await?;
     }
     if answer.messages.is_empty() {
-        let missing = Failure::failed(format!("no message {} is found in topic {}", args.id, args.topic));
+        let missing =
+            Failure::failed(format!("no message {} is found in topic {}", args.id, args.topic));
         return Err(match answer.held_cut {
-            true => missing.hint("many messages wait for their time, and not all of them were looked at"),
+            true => missing
+                .hint("many messages wait for their time, and not all of them were looked at"),
             false => missing,
         });
     }
@@ -107,13 +109,23 @@ fn text(message: &Message) -> String {
     line(
         "state",
         match message.state.as_str() {
-            "Timing" => format!("Timing, until {}", message.due.map(moment::text).unwrap_or_default()),
+            "Timing" => {
+                format!("Timing, until {}", message.due.map(moment::text).unwrap_or_default())
+            }
             "Half" => "Half: its transaction is not decided".to_owned(),
             state => state.to_owned(),
         },
     );
-    let offset = message.offset.map_or_else(|| "no offset yet".to_owned(), |offset| format!("offset {offset}"));
-    line("at", format!("topic {}, queue {}, {offset}, position {}", message.topic, message.queue_id, message.position));
+    let offset = message
+        .offset
+        .map_or_else(|| "no offset yet".to_owned(), |offset| format!("offset {offset}"));
+    line(
+        "at",
+        format!(
+            "topic {}, queue {}, {offset}, position {}",
+            message.topic, message.queue_id, message.position
+        ),
+    );
     line("id", message.offset_message_id.clone());
     line("born", format!("{} by {}", moment::text(message.born_timestamp), message.born_host));
     line("stored", moment::text(message.store_timestamp));
@@ -127,17 +139,30 @@ fn text(message: &Message) -> String {
     }
     let rows = message.groups.iter().map(|of| {
         let until = of.until.map_or_else(|| "-".to_owned(), moment::text);
-        let letter = of.dead_letter_offset.map(|offset| format!(" at offset {offset}")).unwrap_or_default();
+        let letter =
+            of.dead_letter_offset.map(|offset| format!(" at offset {offset}")).unwrap_or_default();
         let blocked = if of.blocked { ", behind another of its message group" } else { "" };
-        let holder = of.holder.clone().filter(|holder| !holder.is_empty()).unwrap_or_else(|| "-".to_owned());
-        [of.group.clone(), format!("{}{letter}{blocked}", of.state), of.attempts.to_string(), holder, until]
+        let holder =
+            of.holder.clone().filter(|holder| !holder.is_empty()).unwrap_or_else(|| "-".to_owned());
+        [
+            of.group.clone(),
+            format!("{}{letter}{blocked}", of.state),
+            of.attempts.to_string(),
+            holder,
+            until,
+        ]
     });
     out.push_str(&output::table(["GROUP", "STATE", "DELIVERIES", "HOLDER", "UNTIL"], rows));
     out
 }
 
 impl Broker {
-    async fn describe(&self, args: &DescribeArgs, since: i64, until: i64) -> Result<Answer, Failure> {
+    async fn describe(
+        &self,
+        args: &DescribeArgs,
+        since: i64,
+        until: i64,
+    ) -> Result<Answer, Failure> {
         let mut question = Remoting::request(own::DESCRIBE_MESSAGE);
         question.ext.set("topic", &args.topic);
         question.ext.set("messageId", &args.id);
@@ -145,12 +170,13 @@ impl Broker {
         question.ext.set_number("endTimestamp", until);
         let answer = self.ask(question).await?;
         match answer.code {
-            response::SUCCESS => serde_json::from_slice(&answer.body)
-                .map_err(|error| Failure::failed(format!("the broker's answer cannot be read: {error}"))),
-            response::REQUEST_CODE_NOT_SUPPORTED => {
-                Err(Failure::failed("this broker does not describe messages: only Waybill's brokers do")
-                    .hint("waybill message query"))
-            }
+            response::SUCCESS => serde_json::from_slice(&answer.body).map_err(|error| {
+                Failure::failed(format!("the broker's answer cannot be read: {error}"))
+            }),
+            response::REQUEST_CODE_NOT_SUPPORTED => Err(Failure::failed(
+                "this broker does not describe messages: only Waybill's brokers do",
+            )
+            .hint("waybill message query")),
             _refused => Err(self.refused(&answer)),
         }
     }

@@ -6,7 +6,9 @@ use clap::ArgGroup;
 use serde::Serialize;
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::remoting::codes::{request, response};
-use waybill_protocol::remoting::{Command as Remoting, QueryMessageRequestHeader, UNIQUE_KEY_QUERY};
+use waybill_protocol::remoting::{
+    Command as Remoting, QueryMessageRequestHeader, UNIQUE_KEY_QUERY,
+};
 
 use crate::admin::{Address, Broker};
 use crate::body::Body;
@@ -63,10 +65,13 @@ struct Message {
 pub(crate) async fn run(args: QueryArgs, format: Format) -> Result<(), Failure> {
     let broker = args.address.broker();
     let (mut since, mut until) = (args.since.unwrap_or(0), args.until.unwrap_or(i64::MAX));
-    let (mut seen, mut messages): (HashSet<(i32, i64)>, Vec<Message>) = (HashSet::new(), Vec::new());
+    let (mut seen, mut messages): (HashSet<(i32, i64)>, Vec<Message>) =
+        (HashSet::new(), Vec::new());
     for _round in 0..ROUNDS_MAX {
         let (found, cut) = broker.query(&args, since, until).await?;
-        let fresh = found.into_iter().filter(|message| seen.insert((message.queue_id, message.queue_offset)));
+        let fresh = found
+            .into_iter()
+            .filter(|message| seen.insert((message.queue_id, message.queue_offset)));
         messages.extend(fresh.map(Message::from));
         messages.truncate(usize::try_from(args.max).unwrap_or(usize::MAX));
         let Some(cut) = cut.filter(|_| (messages.len() as u64) < args.max) else { break };
@@ -77,7 +82,10 @@ pub(crate) async fn run(args: QueryArgs, format: Format) -> Result<(), Failure> 
             until = cut.at
         }
         if (since, until) == before {
-            output::progress(format, "too many messages were stored in one millisecond to look at all of them");
+            output::progress(
+                format,
+                "too many messages were stored in one millisecond to look at all of them",
+            );
             break;
         }
         output::progress(format, &format!("looked as far as {} …", moment::text(cut.at)));
@@ -105,7 +113,10 @@ fn text(messages: &[Message]) -> String {
     let mut out = String::new();
     for message in messages {
         out.push_str(&format!("message {}\n", message.message_id));
-        out.push_str(&format!("  at       queue {}, offset {}\n", message.queue_id, message.offset));
+        out.push_str(&format!(
+            "  at       queue {}, offset {}\n",
+            message.queue_id, message.offset
+        ));
         out.push_str(&format!("  born     {}\n", moment::text(message.born_timestamp)));
         out.push_str(&format!("  stored   {}\n", moment::text(message.store_timestamp)));
         if let Some(tag) = &message.tag {
@@ -130,7 +141,8 @@ fn text(messages: &[Message]) -> String {
 impl From<StoredMessage> for Message {
     fn from(message: StoredMessage) -> Self {
         let property = |name| properties::get(&message.properties, name);
-        let user = properties::iter(&message.properties).filter(|(name, _)| !properties::is_reserved(name));
+        let user = properties::iter(&message.properties)
+            .filter(|(name, _)| !properties::is_reserved(name));
         Self {
             message_id: property(properties::UNIQ_KEY).unwrap_or_default().to_owned(),
             topic: message.topic.clone(),
@@ -139,7 +151,11 @@ impl From<StoredMessage> for Message {
             born_timestamp: message.born_timestamp,
             store_timestamp: message.store_timestamp,
             tag: property(properties::TAGS).map(str::to_owned),
-            keys: property(properties::KEYS).unwrap_or_default().split_whitespace().map(str::to_owned).collect(),
+            keys: property(properties::KEYS)
+                .unwrap_or_default()
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect(),
             properties: user.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             body: Body::from(&message.body[..]),
         }
@@ -175,16 +191,19 @@ impl Broker {
         question.ext.set(UNIQUE_KEY_QUERY, by_id);
         let answer = self.ask(question).await?;
         let messages = match answer.code {
-            response::SUCCESS => StoredMessage::decode_all(answer.body.clone())
-                .map_err(|error| Failure::failed(format!("the broker's answer cannot be read: {error}")))?,
+            response::SUCCESS => {
+                StoredMessage::decode_all(answer.body.clone()).map_err(|error| {
+                    Failure::failed(format!("the broker's answer cannot be read: {error}"))
+                })?
+            }
             response::QUERY_NOT_FOUND => Vec::new(),
             _refused => return Err(self.refused(&answer)),
         };
         let cut = answer.ext.get("cutAt").and_then(|at| at.parse().ok());
         let oldest_first = answer.ext.get("oldestFirst") == Some("true");
         // An answer that is as full as it may be was cut there.
-        let full =
-            (messages.len() >= 64).then(|| messages.last().map(|last| Cut { at: last.store_timestamp, oldest_first }));
+        let full = (messages.len() >= 64)
+            .then(|| messages.last().map(|last| Cut { at: last.store_timestamp, oldest_first }));
         Ok((messages, cut.map(|at| Cut { at, oldest_first }).or(full.flatten())))
     }
 }

@@ -121,7 +121,10 @@ fn text(done: &Done) -> String {
             letter.message_id.clone(),
             letter.topic.clone(),
             moment::text(letter.died_at),
-            letter.refused.as_ref().map_or_else(|| "goes back".to_owned(), |why| format!("stays: {why}")),
+            letter
+                .refused
+                .as_ref()
+                .map_or_else(|| "goes back".to_owned(), |why| format!("stays: {why}")),
         ]
     });
     let table = match done.letters.is_empty() {
@@ -162,11 +165,12 @@ impl Broker {
         }
         let answer = self.ask(question).await?;
         match answer.code {
-            response::SUCCESS => serde_json::from_slice(&answer.body)
-                .map_err(|error| Failure::failed(format!("the broker's answer cannot be read: {error}"))),
-            response::REQUEST_CODE_NOT_SUPPORTED => {
-                Err(Failure::failed("this broker does not redrive dead letters: only Waybill's brokers do"))
-            }
+            response::SUCCESS => serde_json::from_slice(&answer.body).map_err(|error| {
+                Failure::failed(format!("the broker's answer cannot be read: {error}"))
+            }),
+            response::REQUEST_CODE_NOT_SUPPORTED => Err(Failure::failed(
+                "this broker does not redrive dead letters: only Waybill's brokers do",
+            )),
             _refused => Err(self.refused(&answer)),
         }
     }

@@ -72,14 +72,20 @@ impl Args {
             }
         }
         let seconds = from.elapsed().as_secs_f64();
-        let report = Report::new("age", &self.namesrv, &record, seconds, &before.until_now().await?);
+        let report =
+            Report::new("age", &self.namesrv, &record, seconds, &before.until_now().await?);
         direct.hold(self.leased as usize).await?;
         conclude(format, &report, record)
     }
 }
 
 /// Sends some, receives some, acknowledges them, over and over.
-async fn turn(direct: Arc<Direct>, done: Arc<AtomicU64>, all: u64, window: u64) -> Result<Record, Failure> {
+async fn turn(
+    direct: Arc<Direct>,
+    done: Arc<AtomicU64>,
+    all: u64,
+    window: u64,
+) -> Result<Record, Failure> {
     let mut record = Record::default();
     while done.load(Ordering::Relaxed) < all {
         direct.send_many(AT_ONCE, None).await?;

@@ -36,21 +36,30 @@ impl Args {
         fill(options, u64::from(options.load.in_flight), format).await?;
         let held = super::hold(&consumers, &what, wanted).await?;
 
-        let mut run =
-            Measurement::new("change", Plan::new(options.load.warmup, options.load.duration, self.rate, None));
+        let mut run = Measurement::new(
+            "change",
+            Plan::new(options.load.warmup, options.load.duration, self.rate, None),
+        );
         for (client, delivery) in consumers.dealt(wanted).zip(held) {
             run.workers.spawn(worker(run.plan.clone(), client, what.clone(), delivery));
         }
-        let (report, record) = run.finish(&options.load, &options.endpoint.endpoint, format).await?;
+        let (report, record) =
+            run.finish(&options.load, &options.endpoint.endpoint, format).await?;
         consumers.close().await;
         conclude(format, &report, record)
     }
 }
 
-async fn worker(plan: Arc<Plan>, client: Client, what: Receive, delivery: (String, String)) -> Record {
+async fn worker(
+    plan: Arc<Plan>,
+    client: Client,
+    what: Receive,
+    delivery: (String, String),
+) -> Record {
     let (mut record, (id, mut handle)) = (Record::default(), delivery);
     while let Some(due) = plan.next().await {
-        match client.change(&what.topic, &what.group, (id.clone(), handle.clone()), INVISIBLE).await {
+        match client.change(&what.topic, &what.group, (id.clone(), handle.clone()), INVISIBLE).await
+        {
             Ok(new) => {
                 handle = new;
                 record.done(&plan, "change", due, 1);

@@ -79,7 +79,8 @@ impl Args {
         let count = if self.leave { 0 } else { self.messages };
         output::progress(format, &format!("receiving {count} …"));
         let from_ms = due_ms.unwrap_or_else(clock::now_ms);
-        let (before, received) = (Before::sample(&self.load).await?, self.receive_all(&direct, count, from_ms).await?);
+        let (before, received) =
+            (Before::sample(&self.load).await?, self.receive_all(&direct, count, from_ms).await?);
         let seconds = (received.last_ms - from_ms).max(1) as f64 / 1e3;
         let usage = before.until_now().await?;
         let mut record = received.record;
@@ -94,7 +95,9 @@ impl Args {
         let mut report = Report::new("delay", &self.namesrv, &record, seconds, &usage);
         report.more.insert("early", received.early);
         report.more.insert("missing", u64::from(count).saturating_sub(received.count));
-        report.more.insert("acceptedPerSecond", (f64::from(self.messages) / sending.as_secs_f64()) as u64);
+        report
+            .more
+            .insert("acceptedPerSecond", (f64::from(self.messages) / sending.as_secs_f64()) as u64);
         if self.leave {
             return output::print(format, &report, Report::text);
         }
@@ -116,7 +119,12 @@ impl Args {
         workers.join_all().await.into_iter().collect()
     }
 
-    async fn receive_all(&self, direct: &Arc<Direct>, count: u32, from_ms: i64) -> Result<Received, Failure> {
+    async fn receive_all(
+        &self,
+        direct: &Arc<Direct>,
+        count: u32,
+        from_ms: i64,
+    ) -> Result<Received, Failure> {
         let left = Arc::new(AtomicI64::new(i64::from(count)));
         let mut workers = JoinSet::new();
         for _ in 0..self.receivers {
@@ -163,10 +171,16 @@ impl Received {
     }
 }
 
-async fn receive(direct: Arc<Direct>, left: Arc<AtomicI64>, due_ms: i64) -> Result<Received, Failure> {
+async fn receive(
+    direct: Arc<Direct>,
+    left: Arc<AtomicI64>,
+    due_ms: i64,
+) -> Result<Received, Failure> {
     let mut received = Received::default();
     let mut heard = Instant::now();
-    while left.load(Ordering::Relaxed) > 0 && (clock::now_ms() < due_ms || heard.elapsed() < SILENCE) {
+    while left.load(Ordering::Relaxed) > 0
+        && (clock::now_ms() < due_ms || heard.elapsed() < SILENCE)
+    {
         let messages = direct.receive(POLL_MS, INVISIBLE_MS, false).await?;
         if messages.is_empty() {
             continue;

@@ -65,7 +65,10 @@ impl Args {
                     match received {
                         Ok(messages) => {
                             let got = super::deliveries(messages);
-                            let found = got.iter().filter(|(id, _handle)| missing.lock().remove(id)).count();
+                            let found = got
+                                .iter()
+                                .filter(|(id, _handle)| missing.lock().remove(id))
+                                .count();
                             (0..found).for_each(|_| record.done(plan, "visible", decided, 1));
                             deliveries.lock().extend(got);
                             if missing.lock().is_empty() {
@@ -82,7 +85,8 @@ impl Args {
         join_all(receivers).await.into_iter().for_each(|seen| record.merge(seen));
         let seconds = decided.elapsed().as_secs_f64();
         let usage = before.until_now().await?;
-        let mut report = Report::new("disconnect", &options.endpoint.endpoint, &record, seconds, &usage);
+        let mut report =
+            Report::new("disconnect", &options.endpoint.endpoint, &record, seconds, &usage);
         report.more.insert("missing", missing.into_inner().len() as u64);
         let acks = deliveries.into_inner();
         let acks = acks.chunks(ACKS_AT_ONCE).zip(others.dealt(usize::MAX));

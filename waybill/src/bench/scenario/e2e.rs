@@ -56,7 +56,10 @@ impl Args {
         let producers = Clients::producers(options).await?;
         let messages = Arc::new(Messages::new(options));
 
-        let mut run = Measurement::new("e2e", Plan::new(options.load.warmup, options.load.duration, self.rate, None));
+        let mut run = Measurement::new(
+            "e2e",
+            Plan::new(options.load.warmup, options.load.duration, self.rate, None),
+        );
         let shared = Arc::new(Shared {
             plan: run.plan.clone(),
             epoch: Instant::now(),
@@ -69,10 +72,12 @@ impl Args {
         for client in producers.dealt(options.load.in_flight as usize) {
             run.workers.spawn(send(shared.clone(), client, messages.clone()));
         }
-        let (mut report, record) = run.finish(&options.load, &options.endpoint.endpoint, format).await?;
+        let (mut report, record) =
+            run.finish(&options.load, &options.endpoint.endpoint, format).await?;
         producers.close().await;
         consumers.close().await;
-        let (sent, received) = (shared.sent.load(Ordering::Relaxed), shared.received.load(Ordering::Relaxed));
+        let (sent, received) =
+            (shared.sent.load(Ordering::Relaxed), shared.received.load(Ordering::Relaxed));
         report.more.insert("sent", sent);
         report.more.insert("received", received);
         report.more.insert("missing", sent.saturating_sub(received));
@@ -104,7 +109,8 @@ async fn receive(shared: Arc<Shared>, client: Client, what: Receive) -> Record {
         // After the end, wait for what is on its way, but not for ever and not for messages that were never sent.
         if plan.over() {
             let end = *end.get_or_insert_with(|| Instant::now() + LAST_MESSAGES);
-            let all = shared.received.load(Ordering::Relaxed) >= shared.sent.load(Ordering::Relaxed);
+            let all =
+                shared.received.load(Ordering::Relaxed) >= shared.sent.load(Ordering::Relaxed);
             if all || Instant::now() >= end {
                 return record;
             }
@@ -136,18 +142,28 @@ async fn all_received(shared: &Shared) {
 
 /// When the message should have been sent; None for a message of somebody else, or one that is delivered again.
 fn due(message: &v2::Message) -> Option<Duration> {
-    let first = message.system_properties.as_ref().is_none_or(|system| system.delivery_attempt.unwrap_or(1) <= 1);
+    let first = message
+        .system_properties
+        .as_ref()
+        .is_none_or(|system| system.delivery_attempt.unwrap_or(1) <= 1);
     let micros = message.user_properties.get(DUE)?.parse().ok()?;
     first.then(|| Duration::from_micros(micros))
 }
 
-async fn acknowledge(client: &Client, what: &Receive, messages: Vec<v2::Message>, record: &mut Record) {
+async fn acknowledge(
+    client: &Client,
+    what: &Receive,
+    messages: Vec<v2::Message>,
+    record: &mut Record,
+) {
     let deliveries = super::deliveries(messages);
     if deliveries.is_empty() {
         return;
     }
     match client.ack(&what.topic, &what.group, deliveries).await {
-        Ok(results) => results.into_iter().filter_map(Result::err).for_each(|error| record.error(error)),
+        Ok(results) => {
+            results.into_iter().filter_map(Result::err).for_each(|error| record.error(error))
+        }
         Err(error) => record.error(error),
     }
 }

@@ -51,7 +51,8 @@ impl Args {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         self.load.check()?;
         let direct = Arc::new(Direct::open(&self.namesrv, &self.load).await?);
-        let groups: Vec<_> = (0..self.message_groups).map(|number| format!("group-{number}")).collect();
+        let groups: Vec<_> =
+            (0..self.message_groups).map(|number| format!("group-{number}")).collect();
         let Some((first, others)) = groups.split_first() else { return Ok(()) };
         if self.stuck {
             direct.send_many(1, Some(first.clone())).await?;
@@ -82,7 +83,8 @@ impl Args {
             last = last.max(at);
         }
         let seconds = last.duration_since(from).as_secs_f64();
-        let mut report = Report::new("fifo", &self.namesrv, &record, seconds, &before.until_now().await?);
+        let mut report =
+            Report::new("fifo", &self.namesrv, &record, seconds, &before.until_now().await?);
         report.more.insert("missing", (count as u64).saturating_sub(record.messages));
         report.more.insert("tooMany", record.messages.saturating_sub(count as u64));
         conclude(format, &report, record)

@@ -28,7 +28,8 @@ impl Args {
         let options = &self.options;
         options.load.check()?;
         if options.load.pids.is_empty() {
-            return Err(Failure::usage("there is nothing to measure").hint("--pid with the server's process id"));
+            return Err(Failure::usage("there is nothing to measure")
+                .hint("--pid with the server's process id"));
         }
         let consumers = match self.no_clients {
             true => None,
@@ -43,18 +44,27 @@ impl Args {
             wait: Duration::from_secs(20),
             renew: false,
         };
-        let mut run = Measurement::new("idle", Plan::new(options.load.warmup, options.load.duration, None, None));
+        let mut run = Measurement::new(
+            "idle",
+            Plan::new(options.load.warmup, options.load.duration, None, None),
+        );
         // Without receivers one worker waits for the end, so that the measurement does not end at once.
         let plan = run.plan.clone();
         run.workers.spawn(async move {
             plan.finished().await;
             Record::default()
         });
-        for client in consumers.iter().flat_map(|consumers| consumers.dealt(self.receivers as usize)) {
+        for client in
+            consumers.iter().flat_map(|consumers| consumers.dealt(self.receivers as usize))
+        {
             run.workers.spawn(wait(run.plan.clone(), client, what.clone()));
         }
-        let (mut report, _record) = run.finish(&options.load, &options.endpoint.endpoint, format).await?;
-        report.more.insert("clients", if self.no_clients { 0 } else { u64::from(options.load.connections) });
+        let (mut report, _record) =
+            run.finish(&options.load, &options.endpoint.endpoint, format).await?;
+        report.more.insert(
+            "clients",
+            if self.no_clients { 0 } else { u64::from(options.load.connections) },
+        );
         report.more.insert("receivers", u64::from(self.receivers));
         if let Some(consumers) = consumers {
             consumers.close().await;

@@ -34,8 +34,16 @@ pub(crate) struct Args {
 
 /// Who is asked, and the deliveries that wait to be acknowledged.
 enum Way {
-    Sidecar { clients: Clients, messages: Messages, what: Receive, held: Mutex<Vec<(String, String)>> },
-    Broker { direct: Direct, held: Mutex<Vec<Held>> },
+    Sidecar {
+        clients: Clients,
+        messages: Messages,
+        what: Receive,
+        held: Mutex<Vec<(String, String)>>,
+    },
+    Broker {
+        direct: Direct,
+        held: Mutex<Vec<Held>>,
+    },
 }
 
 impl Args {
@@ -46,10 +54,15 @@ impl Args {
         let held = ((load.warmup + load.duration).as_secs_f64() * self.rate).ceil() as usize + 1;
         let (way, at) = match &self.direct {
             Some(namesrv) => (Way::broker(namesrv, load, held).await?, namesrv),
-            None => (Way::sidecar(&self.options, held, format).await?, &self.options.endpoint.endpoint),
+            None => {
+                (Way::sidecar(&self.options, held, format).await?, &self.options.endpoint.endpoint)
+            }
         };
         let way = Arc::new(way);
-        let mut run = Measurement::new("latency", Plan::new(load.warmup, load.duration, Some(self.rate), None));
+        let mut run = Measurement::new(
+            "latency",
+            Plan::new(load.warmup, load.duration, Some(self.rate), None),
+        );
         for number in 0..load.in_flight as usize {
             run.workers.spawn(worker(run.plan.clone(), way.clone(), number));
         }
@@ -112,7 +125,8 @@ impl Way {
             }
             Self::Sidecar { clients, what, held, .. } => {
                 let one = held.lock().pop().ok_or_else(nothing_left)?;
-                let results = client(clients, worker)?.ack(&what.topic, &what.group, vec![one]).await?;
+                let results =
+                    client(clients, worker)?.ack(&what.topic, &what.group, vec![one]).await?;
                 results.into_iter().try_for_each(|result| Ok(result?))
             }
         }
@@ -124,5 +138,8 @@ fn client(clients: &Clients, worker: usize) -> Result<Client, Problem> {
 }
 
 fn nothing_left() -> Problem {
-    Problem { label: "nothing left".to_owned(), failure: Failure::failed("nothing is left to acknowledge") }
+    Problem {
+        label: "nothing left".to_owned(),
+        failure: Failure::failed("nothing is left to acknowledge"),
+    }
 }

@@ -53,7 +53,8 @@ impl Args {
         let done = Arc::new(Mutex::new(Vec::new()));
         let mut run = Measurement::new("leases", Plan::new(load.warmup, load.duration, None, None));
         for (number, held) in held.chunks(each).enumerate() {
-            let (plan, direct, held, done) = (run.plan.clone(), direct.clone(), held.to_vec(), done.clone());
+            let (plan, direct, held, done) =
+                (run.plan.clone(), direct.clone(), held.to_vec(), done.clone());
             run.workers.spawn(Worker { plan, direct, number, held, done }.run(self.how));
         }
         let (mut report, record) = run.finish(load, &self.namesrv, format).await?;

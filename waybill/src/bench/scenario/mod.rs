@@ -57,7 +57,11 @@ fn deliveries(messages: Vec<v2::Message>) -> Vec<(String, String)> {
 }
 
 /// Receives, all clients at once, until so many messages are out.
-async fn hold(consumers: &Clients, what: &Receive, count: usize) -> Result<Vec<(String, String)>, Failure> {
+async fn hold(
+    consumers: &Clients,
+    what: &Receive,
+    count: usize,
+) -> Result<Vec<(String, String)>, Failure> {
     let (held, mut empty) = (Mutex::new(Vec::new()), 0);
     while held.lock().len() < count && empty < EMPTY_RECEIVES_MAX {
         let before = held.lock().len();
@@ -72,7 +76,10 @@ async fn hold(consumers: &Clients, what: &Receive, count: usize) -> Result<Vec<(
     }
     let held = held.into_inner();
     if held.len() < count {
-        return Err(Failure::failed(format!("sent {count} messages, but could receive only {}", held.len())));
+        return Err(Failure::failed(format!(
+            "sent {count} messages, but could receive only {}",
+            held.len()
+        )));
     }
     Ok(held)
 }

@@ -86,8 +86,10 @@ impl Args {
         format: Format,
     ) -> Result<(Report, Record), Failure> {
         let left = Arc::new(AtomicI64::new(i64::try_from(messages).unwrap_or(i64::MAX)));
-        let mut run =
-            Measurement::new("receive-ack", Plan::new(Duration::ZERO, self.options.load.duration, None, None));
+        let mut run = Measurement::new(
+            "receive-ack",
+            Plan::new(Duration::ZERO, self.options.load.duration, None, None),
+        );
         for client in consumers.dealt(self.options.load.in_flight as usize) {
             let (plan, what, left) = (run.plan.clone(), what.clone(), left.clone());
             run.workers.spawn(Consumer { plan, client, what, left, ack: self.ack }.run());
@@ -138,13 +140,17 @@ impl Consumer {
             Ack::Batch => std::iter::once(deliveries).filter(|all| !all.is_empty()).collect(),
         };
         let from = Instant::now();
-        let calls = calls.into_iter().map(|call| self.client.ack(&self.what.topic, &self.what.group, call));
+        let calls =
+            calls.into_iter().map(|call| self.client.ack(&self.what.topic, &self.what.group, call));
         for result in futures::future::join_all(calls).await {
             match result {
                 Ok(entries) => {
                     let acked = entries.iter().filter(|entry| entry.is_ok()).count();
                     record.done(&self.plan, "ack", from, acked as u64);
-                    entries.into_iter().filter_map(Result::err).for_each(|error| record.error(error));
+                    entries
+                        .into_iter()
+                        .filter_map(Result::err)
+                        .for_each(|error| record.error(error));
                 }
                 Err(error) => record.error(error),
             }

@@ -66,19 +66,25 @@ impl Args {
                 "sent {count} messages, but received {received} 10 s before --end-in"
             )));
         }
-        let rest = Duration::from_millis(u64::try_from(end_ms - clock::now_ms()).unwrap_or_default());
+        let rest =
+            Duration::from_millis(u64::try_from(end_ms - clock::now_ms()).unwrap_or_default());
         output::progress(format, &format!("waiting {} s for the leases to end …", rest.as_secs()));
         tokio::time::sleep(rest).await;
         let before = Before::sample(&self.load).await?;
         let (record, last_ms) = self.receive_all(&direct, Until::Again).await?;
         let seconds = (last_ms - end_ms).max(1) as f64 / 1e3;
-        let mut report = Report::new("redeliver", &self.namesrv, &record, seconds, &before.until_now().await?);
+        let mut report =
+            Report::new("redeliver", &self.namesrv, &record, seconds, &before.until_now().await?);
         report.more.insert("missing", u64::from(self.messages).saturating_sub(record.messages));
         conclude(format, &report, record)
     }
 
     /// Receives all messages with several receives at once; what each saw, and when the last came.
-    async fn receive_all(&self, direct: &Arc<Direct>, until: Until) -> Result<(Record, i64), Failure> {
+    async fn receive_all(
+        &self,
+        direct: &Arc<Direct>,
+        until: Until,
+    ) -> Result<(Record, i64), Failure> {
         let left = Arc::new(AtomicI64::new(i64::from(self.messages)));
         let mut workers = JoinSet::new();
         for _ in 0..self.receivers {
@@ -103,7 +109,11 @@ enum Until {
     Again,
 }
 
-async fn receive(direct: Arc<Direct>, left: Arc<AtomicI64>, until: Until) -> Result<(Record, i64), Failure> {
+async fn receive(
+    direct: Arc<Direct>,
+    left: Arc<AtomicI64>,
+    until: Until,
+) -> Result<(Record, i64), Failure> {
     let (mut record, mut last_ms, mut heard) = (Record::default(), 0, Instant::now());
     while left.load(Ordering::Relaxed) > 0 && heard.elapsed() < SILENCE {
         let invisible_ms = match until {

@@ -33,12 +33,15 @@ impl Args {
         if let Some(client) = producers.for_worker(0) {
             client.send(vec![messages.next()]).await?;
         }
-        let mut run =
-            Measurement::new("send", Plan::new(options.load.warmup, options.load.duration, self.rate, self.count));
+        let mut run = Measurement::new(
+            "send",
+            Plan::new(options.load.warmup, options.load.duration, self.rate, self.count),
+        );
         for client in producers.dealt(options.load.in_flight as usize) {
             run.workers.spawn(worker(run.plan.clone(), client, messages.clone()));
         }
-        let (report, record) = run.finish(&options.load, &options.endpoint.endpoint, format).await?;
+        let (report, record) =
+            run.finish(&options.load, &options.endpoint.endpoint, format).await?;
         producers.close().await;
         conclude(format, &report, record)
     }
