@@ -190,7 +190,9 @@ impl Index {
                     Some(true) => {}
                     Some(false) => break,
                     None => {
-                        return Err(IndexError::Damaged(format!("the row {key:?} is not readable")));
+                        return Err(IndexError::Damaged(format!(
+                            "the row {key:?} is not readable"
+                        )));
                     }
                 }
             }

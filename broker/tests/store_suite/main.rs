@@ -10,7 +10,7 @@ mod basics;
 mod commits;
 mod corruption;
 mod disk_full;
-#[path = "../support/files.rs"]
+#[path = "../broker/support/files.rs"]
 mod files;
 mod kill;
 mod model;

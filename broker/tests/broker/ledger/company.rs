@@ -1,0 +1,148 @@
+//! Messages that kill their holders, and those that were only beside them.
+
+use crate::ledger::support::{Topic, World, attempts, offsets, refs};
+use proptest::prelude::*;
+use waybill_broker::lease::LeaseRef;
+
+/// What became of the messages of one group.
+#[derive(Default)]
+struct Outcome {
+    done: Vec<(u32, u64)>,
+    dead: Vec<(u32, u64)>,
+    /// Deliveries that ended in the death of the client.
+    killed: usize,
+}
+
+/// Clients one after the other, each of which holds as many messages as it is given, up to `cache`, and works on the oldest `threads` of
+/// them. Each message of `killers` ends the client before it has finished any of these.
+fn live(w: &mut World, cache: usize, threads: usize, killers: &[(u32, u64)]) -> Outcome {
+    let mut outcome = Outcome::default();
+    for client in 1.. {
+        w.args.holder = client;
+        let mut held: Vec<LeaseRef> = Vec::new();
+        loop {
+            loop {
+                let popped = w.pop_max(32.min(cache - held.len()));
+                outcome.dead.extend(popped.dead.iter().map(|dead| (dead.queue, dead.offset)));
+                held.extend(refs(&popped));
+                if popped.messages.len() + popped.dead.len() == 0 || held.len() == cache {
+                    break;
+                }
+            }
+            if held.is_empty() {
+                return outcome;
+            }
+            let working = held.len().min(threads);
+            if held[..working].iter().any(|lease| killers.contains(&(lease.queue, lease.offset))) {
+                break;
+            }
+            for lease in held.drain(..working).collect::<Vec<_>>() {
+                w.ack(lease);
+                outcome.done.push((lease.queue, lease.offset));
+            }
+        }
+        outcome.killed += 1;
+        let all = held.len() as u32;
+        w.with(|w, changes| {
+            w.ledger.release_held_by(
+                w.now,
+                |lease| (lease.holder == client).then_some(all),
+                0,
+                changes,
+            )
+        });
+        w.now += 1;
+        if client % 3 == 0 {
+            w.restart(w.ledger.is_ordered());
+        }
+    }
+    outcome
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+
+    /// The killer is a dead letter after about as many deliveries as any message gets, and everything else is done.
+    #[test]
+    fn a_killer_takes_nobody_along(
+        counts in proptest::collection::vec(0..60_usize, 1..4), at in any::<prop::sample::Index>(), cache in 1..64_usize,
+        threads in prop_oneof![Just(1), Just(20), Just(usize::MAX)], max_attempts in 1..18_u32, ordered: bool,
+    ) {
+        let all: Vec<(u32, u64)> =
+            (0..).zip(&counts).flat_map(|(queue, count)| (0..*count as u64).map(move |offset| (queue, offset))).collect();
+        prop_assume!(!all.is_empty());
+        let killer = all[at.index(all.len())];
+        let mut w = World::new(Topic::with(&counts), ordered);
+        (w.args.max_attempts, w.args.invisible_ms) = (max_attempts, 1_000_000);
+        let mut outcome = live(&mut w, cache, threads, &[killer]);
+        prop_assert_eq!(&outcome.dead, &[killer]);
+        outcome.done.push(killer);
+        outcome.done.sort();
+        prop_assert_eq!(outcome.done, all);
+        prop_assert!((outcome.killed as u32) <= max_attempts + 1, "{} clients died", outcome.killed);
+    }
+}
+
+/// Also if there are several, and although they die of each other.
+#[test]
+fn several_killers_take_nobody_along() {
+    let mut w = World::new(Topic::with(&[200]), false);
+    w.args.invisible_ms = 1_000_000;
+    let killers = [(0, 0), (0, 1), (0, 77), (0, 150)];
+    let mut outcome = live(&mut w, 64, 20, &killers);
+    outcome.dead.sort();
+    assert_eq!(outcome.dead, killers);
+    assert_eq!(outcome.done.len(), 196);
+}
+
+/// What is held alone counts as it always did, and the dead letter says how many died of it. What failed in another way says nothing.
+#[test]
+fn a_dead_letter_says_that_its_holders_died() {
+    for died in [true, false] {
+        let mut w = World::new(Topic::with(&[1]), false);
+        for attempt in 1..=3 {
+            assert_eq!(attempts(&w.pop()), [(0, attempt)]);
+            if died {
+                w.with(|w, changes| w.ledger.release_held_by(w.now, |_| Some(1), 0, changes));
+            } else {
+                w.now += 100;
+            }
+        }
+        let dead = w.pop().dead;
+        assert_eq!((dead[0].attempts, dead[0].deaths), (3, if died { 3 } else { 0 }));
+    }
+}
+
+/// Clients that always have their hands full: after a minute one of them gets nothing new until it can take what must be held alone.
+#[test]
+fn a_suspect_does_not_wait_for_ever_for_a_client_with_free_hands() {
+    let mut w = World::new(Topic::with(&[4_000]), false);
+    (w.args.max_attempts, w.args.invisible_ms, w.args.holder) = (2, 1_000_000, 3);
+    w.pop_max(2);
+    let mut held = [Vec::new(), Vec::new()];
+    let (start, mut suspects) = (w.now, 0);
+    while suspects < 2 {
+        for (client, held) in (1..).zip(&mut held) {
+            w.args.holder = client;
+            let popped = w.pop_max(10 - held.len());
+            suspects += offsets(&popped).iter().filter(|offset| **offset < 2).count();
+            held.extend(refs(&popped));
+            if !held.is_empty() {
+                w.ack(held.remove(0));
+            }
+        }
+        if w.now == start {
+            w.with(|w, changes| {
+                w.ledger.release_held_by(
+                    w.now,
+                    |lease| (lease.holder == 3).then_some(2),
+                    0,
+                    changes,
+                )
+            });
+        }
+        w.now += 1_000;
+        assert!(w.now <= start + 90_000, "{suspects} of 2 were delivered");
+    }
+    assert!(w.now > start + 60_000, "until then everybody works on");
+}

@@ -1,0 +1,42 @@
+//! Tests of the broker through its requests and its program, one module for each subject.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::print_stdout,
+    reason = "test helpers fail like tests"
+)]
+
+mod bad_batches;
+mod batches;
+mod configuration;
+mod counts;
+mod crash;
+mod delay;
+mod delay_crash;
+mod deletion;
+mod every_request;
+mod filters;
+mod gone_clients;
+mod hostile;
+mod kv_defects;
+mod leases;
+mod ledger;
+mod order;
+mod polls;
+mod query;
+mod queue_numbers;
+mod reconfigure;
+mod redrive;
+mod requests;
+mod reset;
+mod retention;
+mod retention_crash;
+mod retry;
+mod slow_disk;
+mod small_log;
+mod start;
+mod support;
+mod timer;
+mod tls;
+mod transactions;

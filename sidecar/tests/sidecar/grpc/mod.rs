@@ -1,0 +1,14 @@
+//! The gRPC service, against a broker in memory.
+
+mod access;
+mod apache_answers;
+mod bodies;
+mod common;
+mod garbage;
+mod namespaces;
+mod receive;
+mod reload;
+mod retry;
+mod service;
+mod session;
+mod transactions;
