@@ -12,7 +12,7 @@ build: ## Build everything once, tests included
 	cargo build --locked --workspace --all-targets
 
 release: ## Build the release binaries
-	cargo build --locked --release --workspace --bins
+	cargo build --locked --release --bins
 
 run: ## Build, start waybill standalone, and show a client at work
 	@scripts/demo
