@@ -13,7 +13,6 @@ pub mod limits;
 mod namespace;
 mod readiness;
 pub mod receipts;
-pub mod route;
 pub mod serve;
 pub mod session;
 

@@ -12,7 +12,7 @@ use super::{
     error::{BackendError, Subject, from_response, unreadable},
     service::MessageService,
 };
-use crate::route::{Ages, seconds};
+use crate::backend::routes::{Ages, seconds};
 
 /// How long a broker may take to look up settings.
 const LOOKUP: Duration = Duration::from_secs(3);

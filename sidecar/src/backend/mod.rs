@@ -23,6 +23,7 @@ mod pop_call;
 mod recall;
 mod receipts;
 mod remote;
+pub mod routes;
 mod send;
 mod service;
 mod signing;

@@ -18,7 +18,7 @@ use super::{
     service::{MessageService, millis},
     types::{PopRequest, PopResult, PopStatus},
 };
-use crate::route::TopicRoute;
+use crate::backend::routes::TopicRoute;
 
 /// How long a broker is listened to with one request.
 const LISTEN: Duration = Duration::from_secs(20);

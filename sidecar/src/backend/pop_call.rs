@@ -13,8 +13,8 @@ use super::{
     service::{MessageService, Unanswered, millis},
     types::{ChangeEntry, LeaseRef, PopRequest, PopResult},
 };
+use crate::backend::routes::TopicRoute;
 use crate::batching::Caller;
-use crate::route::TopicRoute;
 
 /// The broker takes any of its queues.
 pub(super) const ALL_QUEUES: i32 = -1;

@@ -17,7 +17,7 @@ use super::{
     service::{MessageService, Unanswered},
     types::{OutgoingMessage, SendRequest, SendResult, SendStatus},
 };
-use crate::route::{TopicRoute, WriteQueue};
+use crate::backend::routes::{TopicRoute, WriteQueue};
 
 /// The template of topics that are created by being sent to, and how many queues such a topic asks for: more than any
 /// broker gives. Brokers take the lesser of this and their own `defaultTopicQueueNums`, so a topic has the same number of

@@ -15,10 +15,10 @@ use super::{
     transport::{Transport, TransportError},
 };
 use crate::{
+    backend::routes::{Cache, Routes, TopicRoute},
     batching::{Gatherer, core::Limits},
     config::Config,
     limits,
-    route::{Cache, Routes, TopicRoute},
 };
 
 /// All that may be asked of brokers. Cheap to clone. Must be used within a tokio runtime.

@@ -9,9 +9,9 @@ use waybill_protocol::grpc::v2::{
 use super::query_route::{permission, reachable};
 use super::{Room, errors, errors::Problem, metadata::Caller, validate};
 use crate::backend::BackendError;
+use crate::backend::routes::{MASTER, TopicRoute};
 use crate::limits;
 use crate::namespace;
-use crate::route::{MASTER, TopicRoute};
 
 /// Stands for all queues of a broker.
 const ANY_QUEUE: i32 = -1;

@@ -10,10 +10,10 @@ use waybill_protocol::{
 };
 
 use super::{Room, errors, errors::Problem, metadata::Caller, validate};
+use crate::backend::routes::TopicRoute;
 use crate::config::Config;
 use crate::limits;
 use crate::namespace;
-use crate::route::TopicRoute;
 
 /// Permission bits of a topic on a broker.
 const READ: i32 = 4;

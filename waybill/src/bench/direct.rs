@@ -22,7 +22,7 @@ use waybill_sidecar::backend::{
     TransportError,
 };
 use waybill_sidecar::config::Config;
-use waybill_sidecar::route::MASTER;
+use waybill_sidecar::backend::routes::MASTER;
 
 use super::load::Problem;
 use super::options::Load;

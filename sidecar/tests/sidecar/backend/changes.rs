@@ -25,7 +25,7 @@ use waybill_sidecar::{
     },
     config::Config,
     limits,
-    route::TopicRoute,
+    backend::routes::TopicRoute,
 };
 
 use crate::backend::{

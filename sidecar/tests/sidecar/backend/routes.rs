@@ -18,7 +18,7 @@ use waybill_protocol::remoting::{
 use waybill_sidecar::{
     backend::{BackendError, BackendMetrics, MessageService, SendRequest, TransportError},
     config::Config,
-    route::{TopicRoute, WriteQueue},
+    backend::routes::{TopicRoute, WriteQueue},
 };
 
 use crate::backend::{

@@ -2,7 +2,7 @@
 
 mod cache;
 mod cluster;
-mod namesakes;
+mod duplicate_names;
 mod sources;
 mod topic;
 
@@ -21,7 +21,7 @@ pub(crate) use self::{
     cache::{Ages, Cache},
     cluster::Cluster,
 };
-use self::{namesakes::Namesakes, sources::Sources};
+use self::{duplicate_names::Namesakes, sources::Sources};
 use crate::{
     backend::{BackendError, BackendMetrics, Outcome, Subject, Transport, from_response},
     config::Config,
@@ -261,7 +261,7 @@ impl Routes {
 
     /// One name must stand for one broker: what is sent to the others of that name would be lost to those who ask by name.
     fn tell_apart<'a>(&self, said: impl IntoIterator<Item = &'a BrokerData>) {
-        for (name, used, other) in namesakes::find(said) {
+        for (name, used, other) in duplicate_names::find(said) {
             self.inner.metrics.namesake();
             if self.inner.namesakes.is_new(name, used, other) {
                 tracing::warn!(
