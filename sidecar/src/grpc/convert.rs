@@ -12,7 +12,7 @@ use waybill_protocol::{
 };
 
 use super::errors::Problem;
-use super::{body, validate};
+use super::{decompress, validate};
 use crate::backend::{OutgoingMessage, PoppedMessage};
 
 /// The stored form of a message. `peer` is the client's host, for messages that do not name theirs.
@@ -194,7 +194,7 @@ fn readable(stored: &StoredMessage, message_id: &str, body_max: usize) -> (Bytes
     if stored.sys_flag & sys_flag::COMPRESSED == 0 {
         return (stored.body.clone(), Encoding::Identity);
     }
-    match body::decompressed(&stored.body, body_max) {
+    match decompress::decompressed(&stored.body, body_max) {
         Ok(Some(body)) => (body, Encoding::Identity),
         Ok(None) => (stored.body.clone(), Encoding::Gzip),
         Err(error) => {

@@ -4,31 +4,19 @@
 //! on the way is a `Problem`, and what that means to a client is said in `errors` and nowhere else. The gRPC status of
 //! an answer is OK even then: the code is in the body.
 
-mod ack_message;
-mod adoption;
-mod body;
-mod change_invisible_duration;
+mod call_limits;
 mod convert;
-mod end_transaction;
+mod decompress;
 mod errors;
-mod forward_to_dlq;
-mod gates;
-mod heartbeat;
+mod implicit_settings;
 mod metadata;
 mod metrics;
-mod named;
-mod needs;
-mod notify_client_termination;
-mod orphans;
-mod query_assignment;
-mod query_route;
-mod recall_message;
-mod receive_message;
-mod send_message;
+mod permissions;
+mod resource_names;
+mod rpc;
 mod server;
 mod service;
-mod telemetry;
-mod unsupported;
+mod transaction_checks;
 mod validate;
 
 use std::sync::Arc;
@@ -38,13 +26,13 @@ use tokio_util::sync::CancellationToken;
 use waybill_ops::{clock::Clock, config::Live};
 use waybill_protocol::remoting::RetrySchedule;
 
+use self::call_limits::Gates;
 use self::errors::Problem;
-use self::gates::Gates;
 use self::metadata::Caller;
 pub use self::metrics::Metrics;
-pub use self::orphans::Orphans;
 pub use self::server::{SERVICE, Served, router};
 pub use self::service::Messaging;
+pub use self::transaction_checks::Orphans;
 use crate::access::Access;
 use crate::backend::MessageService;
 use crate::config::Config;
@@ -87,14 +75,14 @@ struct Room {
     draining: CancellationToken,
     stop: CancellationToken,
     gates: Gates,
-    refusals: receive_message::Refusals,
+    refusals: rpc::receive_message::Refusals,
 }
 
 impl Room {
     fn new(parts: Parts) -> Self {
         let Parts { messages, receipts, sessions, access, config, clock, metrics, draining, stop } =
             parts;
-        let (gates, refusals) = (Gates::default(), receive_message::Refusals::default());
+        let (gates, refusals) = (Gates::default(), rpc::receive_message::Refusals::default());
         Self {
             messages,
             receipts,
@@ -116,7 +104,7 @@ impl Room {
             return Ok(());
         }
         let group = self.sessions.profile(&caller.client_id).and_then(|profile| profile.group);
-        Ok(self.access.authorize(&caller.pass, group.as_deref().map(needs::in_group))?)
+        Ok(self.access.authorize(&caller.pass, group.as_deref().map(permissions::in_group))?)
     }
 
     /// Takes a call as a sign of life of the client that it names, which only that client may give: a user that could keep another's

@@ -8,15 +8,16 @@ use futures::FutureExt as _;
 use tonic::{Request, Response, Streaming};
 use waybill_protocol::grpc::v2::{self, Code, Status, messaging_service_server::MessagingService};
 
-use super::gates::Family;
+use super::call_limits::Family;
 use super::metadata::Caller;
-use super::named::Named;
-use super::needs::Needs;
-use super::{
-    Parts, Room, ack_message, change_invisible_duration, end_transaction, errors::Problem,
-    forward_to_dlq, heartbeat, notify_client_termination, query_assignment, query_route,
-    recall_message, receive_message, send_message, telemetry, unsupported,
+use super::permissions::Needs;
+use super::resource_names::Named;
+use super::rpc::{
+    ack_message, change_invisible_duration, end_transaction, forward_to_dlq, heartbeat,
+    notify_client_termination, query_assignment, query_route, recall_message, receive_message,
+    send_message, sync_lite_subscription, telemetry,
 };
+use super::{Parts, Room, errors::Problem};
 use crate::serve::ClientInfo;
 
 /// `apache.rocketmq.v2.MessagingService`. Cheap to clone.
@@ -37,7 +38,7 @@ impl Messaging {
         &self,
         request: &Request<Q>,
         family: Family,
-    ) -> Result<(Caller, super::gates::Permit), Problem> {
+    ) -> Result<(Caller, super::call_limits::Permit), Problem> {
         let caller = Caller::admit(request, &self.room.access)?;
         let permit = self.room.gates.call(family)?;
         self.room.hear(&caller)?;
@@ -255,7 +256,13 @@ impl MessagingService for Messaging {
         &self,
         request: Request<v2::SyncLiteSubscriptionRequest>,
     ) -> Reply<v2::SyncLiteSubscriptionResponse> {
-        unary!(self, request, "SyncLiteSubscription", Client, unsupported::sync_lite_subscription)
+        unary!(
+            self,
+            request,
+            "SyncLiteSubscription",
+            Client,
+            sync_lite_subscription::sync_lite_subscription
+        )
     }
 
     async fn pull_message(

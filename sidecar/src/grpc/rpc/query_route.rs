@@ -9,9 +9,9 @@ use waybill_protocol::{
     remoting::{QueueData, TopicConfig},
 };
 
-use super::{Room, errors, errors::Problem, metadata::Caller, validate};
 use crate::backend::routes::TopicRoute;
 use crate::config::Config;
+use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
 use crate::limits;
 use crate::namespace;
 
@@ -19,7 +19,7 @@ use crate::namespace;
 const READ: i32 = 4;
 const WRITE: i32 = 2;
 
-pub(super) async fn answer(
+pub(in crate::grpc) async fn answer(
     room: &Room,
     _caller: &Caller,
     request: QueryRouteRequest,
@@ -34,7 +34,7 @@ pub(super) async fn answer(
 }
 
 /// The client's endpoints as they shall be used from now on.
-pub(super) fn reachable(mut endpoints: Endpoints, config: &Config) -> Endpoints {
+pub(in crate::grpc) fn reachable(mut endpoints: Endpoints, config: &Config) -> Endpoints {
     if !config.use_endpoint_port_from_request && config.grpc_server_port != 0 {
         let port = i32::try_from(config.grpc_server_port).unwrap_or_default();
         for address in &mut endpoints.addresses {
@@ -46,7 +46,7 @@ pub(super) fn reachable(mut endpoints: Endpoints, config: &Config) -> Endpoints 
 
 /// The type of a topic. One that says nothing, or something this version does not know, takes normal messages: an
 /// unknown type must not stop clients from starting.
-pub(super) fn topic_type(config: &TopicConfig) -> &'static str {
+pub(in crate::grpc) fn topic_type(config: &TopicConfig) -> &'static str {
     const TYPES: [&str; 7] =
         ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED", "LITE", "PRIORITY"];
     let said = config.attributes.get("message.type").map_or("NORMAL", String::as_str);
@@ -122,7 +122,7 @@ fn counts(data: &QueueData) -> [(Permission, i32); 4] {
 }
 
 /// What may be done with a broker's queues of a topic.
-pub(super) fn permission(data: &QueueData) -> Permission {
+pub(in crate::grpc) fn permission(data: &QueueData) -> Permission {
     match (data.perm & READ != 0, data.perm & WRITE != 0) {
         (true, true) => Permission::ReadWrite,
         (true, false) => Permission::Read,

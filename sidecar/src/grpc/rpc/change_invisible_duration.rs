@@ -6,13 +6,13 @@ use waybill_protocol::{
     handle::ReceiptHandle,
 };
 
-use super::{Room, errors, errors::Problem, gates::Permit, metadata::Caller, validate};
 use crate::backend::{BackendError, ChangeEntry, LeaseRef};
 use crate::batching;
+use crate::grpc::{Room, call_limits::Permit, errors, errors::Problem, metadata::Caller, validate};
 use crate::receipts::{ChangeOutcome, Holder};
 
 /// `permit`: a message that a client gives back while too much is under way is not kept for it any longer all the same.
-pub(super) async fn answer(
+pub(in crate::grpc) async fn answer(
     room: &Room,
     caller: &Caller,
     request: ChangeInvisibleDurationRequest,

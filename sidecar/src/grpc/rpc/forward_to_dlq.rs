@@ -4,11 +4,11 @@ use waybill_protocol::grpc::v2::{
     ForwardMessageToDeadLetterQueueRequest, ForwardMessageToDeadLetterQueueResponse,
 };
 
-use super::{Room, ack_message, errors, errors::Problem, metadata::Caller, validate};
 use crate::backend::{ForwardRequest, LeaseRef};
+use crate::grpc::{Room, ack_message, errors, errors::Problem, metadata::Caller, validate};
 use crate::receipts::Holder;
 
-pub(super) async fn answer(
+pub(in crate::grpc) async fn answer(
     room: &Room,
     caller: &Caller,
     request: ForwardMessageToDeadLetterQueueRequest,

@@ -17,19 +17,19 @@ use waybill_protocol::{
     remoting::{GroupOverrides, SubscriptionGroupConfig},
 };
 
-pub(super) use self::delivery::ReceiveStream;
+pub(in crate::grpc) use self::delivery::ReceiveStream;
 use self::delivery::{Delivery, Outcome};
-pub(super) use self::refused::Refusals;
-use super::{
-    Room, adoption, errors, errors::Problem, gates::Permit, metadata::Caller, named::Named as _,
-    needs, needs::Needs as _, validate,
-};
+pub(in crate::grpc) use self::refused::Refusals;
 use crate::access::Pass;
 use crate::backend::{
     BackendError, ForwardRequest, LeaseRef, PopRequest, PopResult, PopStatus, PoppedMessage,
 };
 use crate::batching;
 use crate::config::Config;
+use crate::grpc::{
+    Room, call_limits::Permit, errors, errors::Problem, implicit_settings, metadata::Caller,
+    permissions, permissions::Needs as _, resource_names::Named as _, validate,
+};
 use crate::namespace;
 use crate::receipts::{self, ChannelKind, Holder, Mode, PromiseSettings, Received};
 use crate::session::{Profile, is_fifo, max_attempts};
@@ -53,7 +53,7 @@ struct Receive {
 const LOOK_AGAIN: Duration = Duration::from_secs(2);
 
 /// The answer. It begins at once with an error, or when the poll has ended.
-pub(super) async fn answer(
+pub(in crate::grpc) async fn answer(
     room: &Arc<Room>,
     caller: Result<Caller, Problem>,
     mut request: ReceiveMessageRequest,
@@ -99,7 +99,7 @@ async fn check(
     // Before the settings: a client whose names are illegal has none, and is to hear why.
     let topic = validate::topic(queue.topic.as_ref())?;
     let group = validate::group(request.group.as_ref())?;
-    let profile = adoption::profile(room, caller, (group, topic), &request).await?;
+    let profile = implicit_settings::profile(room, caller, (group, topic), &request).await?;
     let config = room.config.get();
     let poll_ms = validate::polling_ms(
         request.long_polling_timeout.as_ref(),
@@ -244,7 +244,7 @@ async fn poll(room: Arc<Room>, receive: Receive) -> Outcome {
             return Outcome::refused(&Problem::NoNewMessage);
         }
         // The poll that is given up gives back what it finds.
-        refusal = room.access.revoked(&pass, needs::consuming(&pop.topic, &pop.group)) => {
+        refusal = room.access.revoked(&pass, permissions::consuming(&pop.topic, &pop.group)) => {
             return Outcome::refused(&refusal.into());
         }
         // The client asks again, and gets messages as they are to be given out now.

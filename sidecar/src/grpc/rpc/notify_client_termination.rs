@@ -2,9 +2,9 @@
 
 use waybill_protocol::grpc::v2::{NotifyClientTerminationRequest, NotifyClientTerminationResponse};
 
-use super::{Room, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
 
-pub(super) async fn answer(
+pub(in crate::grpc) async fn answer(
     room: &Room,
     caller: &Caller,
     request: NotifyClientTerminationRequest,

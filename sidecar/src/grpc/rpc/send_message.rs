@@ -10,13 +10,13 @@ use waybill_protocol::{
 };
 
 use super::query_route::topic_type;
-use super::{Room, convert, errors, errors::Problem, validate};
 use crate::backend::{SendRequest, SendResult, SendStatus};
+use crate::grpc::{Room, convert, errors, errors::Problem, validate};
 
 /// Topics of retries and dead letters take messages of every type.
 const UNTYPED_PREFIXES: [&str; 2] = ["%RETRY%", "%DLQ%"];
 
-pub(super) async fn answer(
+pub(in crate::grpc) async fn answer(
     room: &Room,
     request: SendMessageRequest,
     peer: &str,
@@ -121,7 +121,7 @@ fn requests(
 }
 
 /// The type of each message must be the topic's, where that is looked at.
-pub(super) async fn check_types(
+pub(in crate::grpc) async fn check_types(
     room: &Room,
     topic: &str,
     types: impl IntoIterator<Item = &'static str>,

@@ -7,10 +7,10 @@ use waybill_protocol::{
     transaction::TransactionId,
 };
 
-use super::{Room, errors, errors::Problem, metadata::Caller, validate};
 use crate::backend::{BackendError, EndTransaction};
+use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
 
-pub(super) async fn answer(
+pub(in crate::grpc) async fn answer(
     room: &Room,
     _caller: &Caller,
     request: EndTransactionRequest,

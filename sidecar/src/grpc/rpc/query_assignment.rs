@@ -7,16 +7,16 @@ use waybill_protocol::grpc::v2::{
 };
 
 use super::query_route::{permission, reachable};
-use super::{Room, errors, errors::Problem, metadata::Caller, validate};
 use crate::backend::BackendError;
 use crate::backend::routes::{MASTER, TopicRoute};
+use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
 use crate::limits;
 use crate::namespace;
 
 /// Stands for all queues of a broker.
 const ANY_QUEUE: i32 = -1;
 
-pub(super) async fn answer(
+pub(in crate::grpc) async fn answer(
     room: &Room,
     _caller: &Caller,
     request: QueryAssignmentRequest,

@@ -5,10 +5,10 @@ use waybill_protocol::{
     recall::RecallHandle,
 };
 
-use super::{Room, errors, errors::Problem, metadata::Caller, send_message, validate};
 use crate::backend::BackendError;
+use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, send_message, validate};
 
-pub(super) async fn answer(
+pub(in crate::grpc) async fn answer(
     room: &Room,
     _caller: &Caller,
     request: RecallMessageRequest,

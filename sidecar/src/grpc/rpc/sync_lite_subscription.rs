@@ -2,9 +2,9 @@
 
 use waybill_protocol::grpc::v2::{SyncLiteSubscriptionRequest, SyncLiteSubscriptionResponse};
 
-use super::{Room, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{Room, errors::Problem, metadata::Caller, validate};
 
-pub(super) async fn sync_lite_subscription(
+pub(in crate::grpc) async fn sync_lite_subscription(
     _room: &Room,
     _caller: &Caller,
     request: SyncLiteSubscriptionRequest,

@@ -10,12 +10,12 @@ use waybill_protocol::grpc::v2::{
     AckMessageRequest, AckMessageResponse, AckMessageResultEntry, Status,
 };
 
-use super::{Room, errors, errors::Problem, metadata::Caller, validate};
 use crate::backend::{BackendError, LeaseRef};
+use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
 use crate::limits;
 use crate::receipts::{AckOutcome, Holder};
 
-pub(super) async fn answer(
+pub(in crate::grpc) async fn answer(
     room: &Room,
     caller: &Caller,
     request: AckMessageRequest,
@@ -69,7 +69,7 @@ async fn ack(room: &Room, holder: Holder<'_>, handles: &[&str]) -> Vec<Status> {
 }
 
 /// What an ack's result means for the handle that is kept.
-pub(super) fn outcome(result: &Result<(), BackendError>) -> AckOutcome {
+pub(in crate::grpc) fn outcome(result: &Result<(), BackendError>) -> AckOutcome {
     match result {
         Ok(()) => AckOutcome::Done,
         Err(BackendError::InvalidReceiptHandle(_)) => AckOutcome::Gone,

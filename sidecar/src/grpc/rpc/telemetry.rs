@@ -15,18 +15,19 @@ use waybill_protocol::{
     remoting::SubscriptionGroupConfig,
 };
 
-use super::{
-    Room, errors::Problem, metadata::Caller, named::Named as _, needs::Needs as _, validate,
-};
 use crate::backend::BackendError;
+use crate::grpc::{
+    Room, errors::Problem, metadata::Caller, permissions::Needs as _, resource_names::Named as _,
+    validate,
+};
 use crate::limits;
 use crate::session::{CommandSender, Profile, carry_over, merge, settings_command};
 
 /// What the client gets.
-pub(super) type TelemetryStream = ReceiverStream<Result<TelemetryCommand, tonic::Status>>;
+pub(in crate::grpc) type TelemetryStream = ReceiverStream<Result<TelemetryCommand, tonic::Status>>;
 
 /// Answers at once, before the client has said anything: some clients wait for the headers before they speak.
-pub(super) fn answer(
+pub(in crate::grpc) fn answer(
     room: &Arc<Room>,
     caller: Caller,
     inbound: Streaming<TelemetryCommand>,
@@ -168,7 +169,7 @@ fn check(own: &Settings) -> Result<Option<Arc<str>>, Problem> {
 }
 
 /// A topic of a consumer, by which the brokers that know its group are found.
-pub(super) fn first_topic(own: &Settings) -> Option<&str> {
+pub(in crate::grpc) fn first_topic(own: &Settings) -> Option<&str> {
     let Some(PubSub::Subscription(subscription)) = &own.pub_sub else { return None };
     subscription.subscriptions.first()?.topic.as_ref().map(|topic| topic.name.as_str())
 }

@@ -7,10 +7,10 @@ use waybill_protocol::grpc::v2::{
     ClientType, HeartbeatRequest, HeartbeatResponse, settings::PubSub,
 };
 
-use super::{Room, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
 use crate::session::{Profile, merge};
 
-pub(super) async fn answer(
+pub(in crate::grpc) async fn answer(
     room: &Room,
     caller: &Caller,
     request: HeartbeatRequest,
