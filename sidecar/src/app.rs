@@ -21,7 +21,7 @@ use crate::{
     access::Access,
     backend::{BackendMetrics, MessageService, Transport, Voucher},
     config::{Config, ShutdownPolicy, effective, report_changes},
-    effective::with_groups,
+    effective_config::with_groups,
     grpc::{self, Messaging, Orphans, Parts, Served},
     readiness::Readiness,
     receipts::{DrainPolicy, Policy, Receipts},

@@ -7,7 +7,7 @@ mod app;
 pub mod backend;
 pub mod batching;
 pub mod config;
-mod effective;
+mod effective_config;
 pub mod grpc;
 pub mod limits;
 mod namespace;

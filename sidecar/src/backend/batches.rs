@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::{
+    broker_features::Feature,
     change::WantedChange,
     error::BackendError,
     leases::{Handed, LeaseResult, Wish},
     metrics::{Fallback, LeaseOutcome},
-    peers::Feature,
     service::MessageService,
 };
 use crate::{

@@ -1,197 +1,221 @@
-//! Reading the answer to a pop: messages, and the handle of each.
+//! Taking messages.
 
-use std::collections::HashMap;
+use std::{sync::Arc, time::Duration};
 
-use waybill_protocol::{
-    handle::{ReceiptHandle, TopicType},
-    message::{StoredMessage, offset_msg_id, properties},
-    remoting::{
-        Command, PopMessageResponseHeader,
-        codes::response,
-        pop_info::{PopInfoError, decode_msg_offsets, decode_order_counts, decode_start_offsets},
-    },
+use tokio::{sync::oneshot, time::Instant};
+use waybill_protocol::remoting::{
+    Command, PopMessageRequestHeader, SUBSCRIBED_TOPICS, codes::request,
 };
 
 use super::{
-    error::{BackendError, unreadable},
-    metrics::BackendMetrics,
-    types::{PopResult, PopStatus, PoppedMessage},
+    error::{BackendError, Subject, from_response},
+    pop_response::read_answer,
+    service::{MessageService, Unanswered, millis},
+    types::{ChangeEntry, LeaseRef, PopRequest, PopResult},
 };
+use crate::backend::routes::TopicRoute;
+use crate::batching::Caller;
 
-/// A queue of the topic or of one of its retry topics.
-type Queue = (TopicType, i32);
+/// The broker takes any of its queues.
+pub(super) const ALL_QUEUES: i32 = -1;
+/// A group without progress starts at the newest message, as in Apache's proxy.
+const FROM_NEWEST: i32 = 1;
+/// The broker fills in its own time, so that no clock but its own decides whether the request came too late.
+pub(super) const BORN_NOW: i64 = 0;
 
-/// What the header of an answer says of its messages.
-struct Deliveries {
-    pop_time: i64,
-    invisible_time: i64,
-    revive_qid: i32,
-    /// Where each queue's pop began. Empty: at the first message of the queue in the answer.
-    starts: HashMap<Queue, i64>,
-    /// The offset to put into the handle, for each message of a queue in ascending order.
-    offsets: HashMap<Queue, Vec<i64>>,
-    /// Earlier deliveries, of single messages …
-    counts: HashMap<(Queue, i64), i32>,
-    /// … and of all others of a queue.
-    queue_counts: HashMap<Queue, i32>,
+/// How long an answer that comes too late for the client is still waited for: a broker that stood still for a while gives
+/// messages out afterwards, and they must not stay hidden for their whole lease.
+const LATE_ANSWER: Duration = Duration::from_secs(120);
+
+pub(super) type Answer = Result<PopResult, BackendError>;
+
+/// Waits for what a spawned pop brings. If nobody waits any longer, what it brings is given back.
+struct Waiting {
+    answer: oneshot::Receiver<Answer>,
+    service: MessageService,
+    request: Arc<PopRequest>,
 }
 
-/// Reads an answer with one of the codes that are no error. `None`: it is an error.
-pub(super) fn read_answer(
-    answer: Command,
-    broker: &str,
-    topic: &str,
-    metrics: &BackendMetrics,
-) -> Option<Result<PopResult, BackendError>> {
-    let nothing = |status| Some(Ok(PopResult { status, messages: Vec::new(), rest: 0 }));
-    match answer.code {
-        response::SUCCESS => Some(read_messages(answer, broker, topic, metrics)),
-        response::POLLING_FULL => nothing(PopStatus::PollingFull),
-        response::POLLING_TIMEOUT | response::PULL_NOT_FOUND | response::PULL_RETRY_IMMEDIATELY => {
-            nothing(PopStatus::NoNewMessage)
+impl MessageService {
+    /// Takes messages, waiting for them up to the request's `poll_ms`.
+    ///
+    /// May be dropped at any time: messages that the broker gives out afterwards are given back at once and do not
+    /// count as delivered. So are those of an answer that comes too late.
+    ///
+    /// # Errors
+    /// `TopicNotFound`, `GroupNotFound`, `NoPermission` (nothing to read from, or the group may not), `IllegalFilter`,
+    /// and the temporary ones.
+    pub async fn pop(&self, request: PopRequest) -> Result<PopResult, BackendError> {
+        let request = Arc::new(request);
+        let patience = self.poll_timeout(request.poll_ms);
+        let popping = async {
+            if request.anywhere {
+                let route = self.route(&request.topic).await?;
+                if route.readable_brokers().len() > 1 {
+                    return Box::pin(self.pop_anywhere(route, request)).await;
+                }
+            }
+            let (service, asked) = (self.clone(), Arc::clone(&request));
+            self.detached(&request, async move { service.pop_from_some_broker(&asked).await }).await
+        };
+        tokio::time::timeout(patience, popping).await.unwrap_or(Err(BackendError::Timeout))
+    }
+
+    /// Pops in a task of its own. What that brings is given back if nobody waits for it any more.
+    pub(super) fn detached(
+        &self,
+        request: &Arc<PopRequest>,
+        popping: impl Future<Output = Answer> + Send + 'static,
+    ) -> impl Future<Output = Answer> + Send {
+        let (sender, answer) = oneshot::channel();
+        let waiting = Waiting { answer, service: self.clone(), request: Arc::clone(request) };
+        let (service, asked) = (self.clone(), Arc::clone(request));
+        tokio::spawn(async move {
+            if let Err(unwanted) = sender.send(popping.await) {
+                service.give_back(&asked, unwanted).await;
+            }
+        });
+        waiting.receive()
+    }
+
+    /// Once more, for the rest of the time, if the broker refuses and there is a newer route.
+    async fn pop_from_some_broker(&self, request: &PopRequest) -> Answer {
+        let begin = Instant::now();
+        let route = self.route(&request.topic).await?;
+        let refusal = match self.pop_along(&route, request).await {
+            Err(refusal) => refusal,
+            popped => return popped,
+        };
+        match self.newer_route(&request.topic, &route, &refusal).await? {
+            Some(newer) => {
+                let waited = i64::try_from(begin.elapsed().as_millis()).unwrap_or(i64::MAX);
+                let poll_ms = request.poll_ms.saturating_sub(waited).max(0);
+                self.pop_along(&newer, &PopRequest { poll_ms, ..request.clone() }).await
+            }
+            None => Err(refusal),
         }
-        _ => None,
     }
-}
 
-fn read_messages(
-    answer: Command,
-    broker: &str,
-    topic: &str,
-    metrics: &BackendMetrics,
-) -> Result<PopResult, BackendError> {
-    if answer.body.is_empty() {
-        return Ok(PopResult { status: PopStatus::NoNewMessage, messages: Vec::new(), rest: 0 });
-    }
-    let header: PopMessageResponseHeader = answer.header().map_err(unreadable)?;
-    let mut deliveries = Deliveries::read(&header).map_err(unreadable)?;
-    let stored = StoredMessage::decode_all(answer.body).map_err(unreadable)?;
-    let places = places(&stored, &mut deliveries.starts);
-    let mut messages = Vec::with_capacity(stored.len());
-    for message in stored {
-        let (queue_id, offset) = (message.queue_id, message.queue_offset);
-        match deliveries.deliver(message, &places, broker, topic) {
-            Some(message) => messages.push(message),
-            None => {
-                metrics.lost_handle();
-                tracing::warn!(
-                    broker,
-                    topic,
-                    queue_id,
-                    offset,
-                    "a broker gave out a message without saying what its handle is"
-                );
+    /// The broker that was asked for, or the next one; another one if it cannot be reached.
+    async fn pop_along(&self, route: &TopicRoute, request: &PopRequest) -> Answer {
+        let brokers = route.readable_brokers();
+        let asked_for = request
+            .broker_name
+            .as_deref()
+            .and_then(|name| brokers.iter().position(|known| known == name));
+        if let Some(name) = asked_for.and_then(|index| brokers.get(index)) {
+            return self.pop_from(name, request).await.map_err(BackendError::from)?;
+        }
+        let first = route.next_pop();
+        let mut failure =
+            BackendError::NoPermission(format!("topic {} has no readable queue", request.topic));
+        for step in 0..brokers.len() {
+            let Some(name) = brokers.get(first.wrapping_add(step) % brokers.len()) else { break };
+            match self.pop_from(name, request).await {
+                Err(unanswered) if unanswered.not_sent => failure = unanswered.error,
+                answer => return answer?,
             }
         }
+        Err(failure)
     }
-    let status = if messages.is_empty() { PopStatus::NoNewMessage } else { PopStatus::Found };
-    Ok(PopResult { status, messages, rest: u64::try_from(header.rest_num).unwrap_or(0) })
-}
 
-fn queue_of(message: &StoredMessage) -> Queue {
-    (TopicType::of(&message.topic), message.queue_id)
-}
-
-/// The offsets of each queue's messages, ascending. Fills in the starts if the answer had none.
-fn places(stored: &[StoredMessage], starts: &mut HashMap<Queue, i64>) -> HashMap<Queue, Vec<i64>> {
-    let without_starts = starts.is_empty();
-    let mut places: HashMap<Queue, Vec<i64>> = HashMap::new();
-    for message in stored {
-        let queue = queue_of(message);
-        if without_starts {
-            starts.entry(queue).or_insert(message.queue_offset);
+    pub(super) async fn pop_from(
+        &self,
+        broker: &str,
+        request: &PopRequest,
+    ) -> Result<Answer, Unanswered> {
+        let header = PopMessageRequestHeader {
+            consumer_group: request.group.clone(),
+            topic: request.topic.clone(),
+            queue_id: ALL_QUEUES,
+            max_msg_nums: request.max_messages,
+            invisible_time: request.invisible_ms,
+            poll_time: request.poll_ms,
+            born_time: BORN_NOW,
+            init_mode: FROM_NEWEST,
+            exp_type: Some(request.filter.kind.as_str().to_owned()),
+            exp: Some(request.filter.expression.clone()),
+            order: Some(request.fifo),
+            attempt_id: request.attempt_id.clone(),
+            client_id: Some(request.client_id.clone()),
+        };
+        let mut command = Command::request(request::POP_MESSAGE).with_header(&header);
+        if let Some(topics) = &request.subscribed_topics {
+            command.ext.set(SUBSCRIBED_TOPICS, &**topics);
         }
-        places.entry(queue).or_default().push(message.queue_offset);
+        let timeout = self.poll_timeout(request.poll_ms).saturating_add(LATE_ANSWER);
+        let answer = self.ask(broker, &request.topic, command, timeout).await?;
+        let error = from_response(
+            &answer,
+            Subject { topic: &request.topic, group: &request.group, by_handle: false },
+        );
+        let answer =
+            read_answer(answer, broker, &request.topic, &self.inner.metrics).unwrap_or(Err(error));
+        if let Ok(PopResult { messages, .. }) = &answer
+            && let Some(message) = messages.first()
+        {
+            self.inner
+                .peers
+                .heard_time(broker, message.handle.pop_time, || self.inner.clock.steady_ms());
+        }
+        Ok(answer)
     }
-    for offsets in places.values_mut() {
-        offsets.sort_unstable();
-    }
-    places
-}
 
-impl Deliveries {
-    fn read(header: &PopMessageResponseHeader) -> Result<Self, PopInfoError> {
-        let text = |list: &Option<String>| list.clone().unwrap_or_default();
-        let mut counts = HashMap::new();
-        let mut queue_counts = HashMap::new();
-        for entry in decode_order_counts(&text(&header.order_count_info))? {
-            let queue = (entry.kind, entry.queue_id);
-            match entry.offset {
-                Some(offset) => counts.insert((queue, offset), entry.count),
-                None => queue_counts.insert(queue, entry.count),
+    /// The broker ends the poll; this only notices that it does not.
+    pub(super) fn poll_timeout(&self, poll_ms: i64) -> Duration {
+        millis(poll_ms).saturating_add(self.request_timeout())
+    }
+
+    /// Nobody wants these messages any more. They become visible at once, and the delivery does not count.
+    async fn give_back(&self, request: &PopRequest, unwanted: Answer) {
+        let Ok(PopResult { messages, .. }) = unwanted else { return };
+        if messages.is_empty() {
+            return;
+        }
+        self.inner.metrics.gave_back(messages.len());
+        let (group, topic): (Arc<str>, Arc<str>) =
+            (request.group.as_str().into(), request.topic.as_str().into());
+        let entries = messages.into_iter().map(|message| {
+            let lease = LeaseRef {
+                group: Arc::clone(&group),
+                topic: Arc::clone(&topic),
+                handle: message.handle,
             };
+            (Caller::Filter, ChangeEntry { lease, invisible_ms: 0, suspend: true })
+        });
+        let failed = self
+            .change_for(entries.collect())
+            .await
+            .iter()
+            .filter(|result| result.is_err())
+            .count();
+        if failed > 0 {
+            tracing::warn!(
+                group = request.group,
+                topic = request.topic,
+                failed,
+                "messages could not be given back; they come again when their lease ends"
+            );
         }
-        Ok(Self {
-            pop_time: header.pop_time,
-            invisible_time: header.invisible_time,
-            revive_qid: header.revive_qid,
-            starts: decode_start_offsets(&text(&header.start_offset_info))?
-                .into_iter()
-                .map(|start| ((start.kind, start.queue_id), start.offset))
-                .collect(),
-            offsets: decode_msg_offsets(&text(&header.msg_offset_info))?
-                .into_iter()
-                .map(|queue| ((queue.kind, queue.queue_id), queue.offsets))
-                .collect(),
-            counts,
-            queue_counts,
-        })
     }
+}
 
-    /// The message as clients see it. `None` if nothing says what its handle is.
-    fn deliver(
-        &self,
-        mut message: StoredMessage,
-        places: &HashMap<Queue, Vec<i64>>,
-        broker: &str,
-        topic: &str,
-    ) -> Option<PoppedMessage> {
-        let mut handle = match properties::get(&message.properties, properties::POP_CK) {
-            // The broker says it itself, as Apache does for retried messages, whose topic it has put right already.
-            Some(handle) => handle.parse().ok()?,
-            None => self.handle(&message, places, broker)?,
-        };
-        handle.commit_log_offset = Some(message.physical_offset);
-        if let Some(count) = self.earlier_deliveries(queue_of(&message), handle.offset) {
-            message.reconsume_times = count;
+impl Waiting {
+    async fn receive(mut self) -> Answer {
+        match (&mut self.answer).await {
+            Ok(answer) => answer,
+            Err(_) => Err(BackendError::Unavailable("the pop was aborted".to_owned())),
         }
-        let message_id = match properties::get(&message.properties, properties::UNIQ_KEY) {
-            Some(id) if !id.is_empty() => id.to_owned(),
-            _ => offset_msg_id(message.store_host, message.physical_offset),
-        };
-        message.topic = topic.to_owned();
-        Some(PoppedMessage { message, handle, message_id })
     }
+}
 
-    /// The handle by the place of the message among those of its queue: for a queue that was moved between brokers the
-    /// message's own offset is not the one that counts.
-    fn handle(
-        &self,
-        message: &StoredMessage,
-        places: &HashMap<Queue, Vec<i64>>,
-        broker: &str,
-    ) -> Option<ReceiptHandle> {
-        let queue = queue_of(message);
-        let place = places.get(&queue)?.binary_search(&message.queue_offset).ok()?;
-        Some(ReceiptHandle {
-            start_offset: *self.starts.get(&queue)?,
-            pop_time: self.pop_time,
-            invisible_time: self.invisible_time,
-            revive_queue_id: self.revive_qid,
-            topic_type: queue.0,
-            broker_name: broker.to_owned(),
-            queue_id: message.queue_id,
-            offset: *self.offsets.get(&queue)?.get(place)?,
-            commit_log_offset: None,
-        })
-    }
-
-    /// FIFO groups are redelivered from the same queue, so the message itself does not know its count.
-    fn earlier_deliveries(&self, queue: Queue, offset: i64) -> Option<i32> {
-        self.counts
-            .get(&(queue, offset))
-            .or_else(|| self.queue_counts.get(&queue))
-            .copied()
-            .filter(|count| *count > 0)
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        // The answer may have been sent in the moment between the last poll and now.
+        self.answer.close();
+        if let Ok(unwanted) = self.answer.try_recv() {
+            let (service, request) = (self.service.clone(), Arc::clone(&self.request));
+            tokio::spawn(async move { service.give_back(&request, unwanted).await });
+        }
     }
 }

@@ -14,7 +14,7 @@ use waybill_protocol::remoting::{
 use super::{
     arrivals::Listener,
     error::{BackendError, Subject, from_response, unreadable},
-    pop_call::{ALL_QUEUES, Answer, BORN_NOW},
+    pop::{ALL_QUEUES, Answer, BORN_NOW},
     service::{MessageService, millis},
     types::{PopRequest, PopResult, PopStatus},
 };

@@ -7,11 +7,11 @@ use waybill_protocol::remoting::{Command, SubscriptionGroupConfig, TopicConfig};
 
 use super::{
     arrivals::AllArrivals,
+    broker_features::{Feature, Peers},
     error::BackendError,
     leases::Handed,
     metrics::{BackendMetrics, Outcome},
-    peers::{Feature, Peers},
-    superseded::Superseded,
+    replaced_handles::Superseded,
     transport::{Transport, TransportError},
 };
 use crate::{

@@ -10,7 +10,7 @@ use waybill_protocol::remoting::{
     codes::{own, response},
 };
 
-use super::{peers::Feature, service::MessageService};
+use super::{broker_features::Feature, service::MessageService};
 use crate::limits;
 use crate::session::{Heard, Vouch, Words};
 

@@ -2,12 +2,12 @@
 //! client leaves.
 
 mod changer;
-mod complain;
 pub mod core;
 mod driver;
-mod facade;
+mod manager;
 mod metrics;
-mod outlived;
+mod outlived_log;
+mod overload_log;
 mod policy;
 mod shared;
 mod ticket;
@@ -15,7 +15,7 @@ mod types;
 
 pub use self::{
     changer::{Change, ChangeError, Changer},
-    facade::Receipts,
+    manager::Receipts,
     policy::{
         DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, MAX_HANDLES, MAX_REQUESTS_PER_BROKER,
         Policy, PromiseSettings, lease_of_group, promise,

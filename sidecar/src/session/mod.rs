@@ -1,9 +1,9 @@
 //! The clients of this sidecar: their settings, their telemetry streams, and whether they are still there.
 
+mod liveness;
 mod registry;
 mod settings;
-mod strangers;
-mod vouching;
+mod unconfigured;
 
 use std::collections::{BTreeSet, HashMap};
 use std::pin::pin;
@@ -17,14 +17,14 @@ use tokio_util::sync::CancellationToken;
 use waybill_ops::{clock::Clock, config::Live};
 use waybill_protocol::grpc::v2::{Resource, Settings, TelemetryCommand};
 
+use self::liveness::Vouching;
+pub use self::liveness::{Heard, Vouch, Words};
 use self::registry::{Departure, Patience, Registry};
 pub use self::registry::{Full, Profile};
 pub(crate) use self::settings::{
     carry_over, command as settings_command, is_fifo, max_attempts, merge,
 };
-use self::strangers::{Call, Strangers};
-use self::vouching::Vouching;
-pub use self::vouching::{Heard, Vouch, Words};
+use self::unconfigured::{Call, Strangers};
 use crate::config::Config;
 use crate::limits;
 use crate::receipts::Receipts;

@@ -4,8 +4,9 @@ use waybill_protocol::grpc::v2::{
     ForwardMessageToDeadLetterQueueRequest, ForwardMessageToDeadLetterQueueResponse,
 };
 
+use super::ack_message;
 use crate::backend::{ForwardRequest, LeaseRef};
-use crate::grpc::{Room, ack_message, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
 use crate::receipts::Holder;
 
 pub(in crate::grpc) async fn answer(

@@ -5,8 +5,9 @@ use waybill_protocol::{
     recall::RecallHandle,
 };
 
+use super::send_message;
 use crate::backend::BackendError;
-use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, send_message, validate};
+use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
 
 pub(in crate::grpc) async fn answer(
     room: &Room,

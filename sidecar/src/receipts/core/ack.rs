@@ -2,7 +2,7 @@
 
 use waybill_protocol::handle::ReceiptHandle;
 
-use super::{Core, Dropped, Find, Id, entry::Duty, timetable::Handles};
+use super::{Core, Dropped, Find, Id, entry::Duty, schedule::Handles};
 use crate::receipts::{
     changer::ChangeError,
     types::{AckOutcome, ChangeOutcome, Holder},

@@ -2,7 +2,7 @@
 
 use waybill_protocol::handle::ReceiptHandle;
 
-use super::{names::Target, work::Order};
+use super::{interner::Target, work::Order};
 use crate::receipts::types::Mode;
 
 /// No slot: the end of a list.

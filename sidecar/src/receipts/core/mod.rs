@@ -20,13 +20,13 @@
 mod ack;
 mod counters;
 mod entry;
-mod hold;
-mod latest;
-mod leave;
-mod names;
+mod interner;
 mod overload;
+mod register;
+mod release;
 mod renew;
-mod timetable;
+mod schedule;
+mod shed_order;
 mod work;
 
 use std::{
@@ -45,10 +45,10 @@ pub use self::{
 };
 use self::{
     entry::{Duty, Entry, NONE, Place, Slab},
-    latest::Latest,
-    names::Names,
+    interner::Names,
     overload::Overload,
-    timetable::Timetable,
+    schedule::Timetable,
+    shed_order::Latest,
     work::Order,
 };
 use super::{

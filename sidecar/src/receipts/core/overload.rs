@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{
     Core, Dropped,
-    timetable::{at_of, slot_of},
+    schedule::{at_of, slot_of},
 };
 use crate::receipts::types::Holder;
 

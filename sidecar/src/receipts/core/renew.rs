@@ -7,7 +7,7 @@ use waybill_protocol::handle::ReceiptHandle;
 use super::{
     Core, Dropped, Flight,
     entry::{Duty, Place},
-    timetable::Handles,
+    schedule::Handles,
 };
 use crate::receipts::{changer::ChangeError, types::DrainPolicy};
 

@@ -19,13 +19,13 @@ use waybill_protocol::remoting::{
     codes::{request, response},
 };
 use waybill_sidecar::{
+    backend::routes::TopicRoute,
     backend::{
         BackendError, BackendMetrics, Filter, FilterKind, MessageService, PopRequest, PopStatus,
         SendRequest, Transport, TransportError,
     },
     config::Config,
     limits,
-    backend::routes::TopicRoute,
 };
 
 use crate::backend::{

@@ -16,9 +16,9 @@ use waybill_protocol::remoting::{
     codes::{request, response},
 };
 use waybill_sidecar::{
+    backend::routes::{TopicRoute, WriteQueue},
     backend::{BackendError, BackendMetrics, MessageService, SendRequest, TransportError},
     config::Config,
-    backend::routes::{TopicRoute, WriteQueue},
 };
 
 use crate::backend::{

@@ -3,8 +3,8 @@
 mod cases;
 mod common;
 mod driver;
-mod leave;
 mod model;
 mod overload;
 mod races;
+mod release;
 mod rules;

@@ -11,8 +11,8 @@ use waybill_protocol::grpc::v2::{
 };
 use waybill_protocol::handle::ReceiptHandle;
 
-use super::super::{Room, convert, errors::Problem};
 use crate::backend::{PopRequest, PoppedMessage};
+use crate::grpc::{Room, convert, errors::Problem};
 use crate::namespace;
 use crate::receipts::{ChannelKind, Holder};
 use crate::session::WaitingCall;

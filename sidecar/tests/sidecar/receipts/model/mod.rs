@@ -6,9 +6,9 @@
 #![allow(unreachable_pub)]
 
 mod broker;
-mod dice;
 mod oracle;
 mod overload;
+mod rng;
 mod traffic;
 mod world;
 

@@ -11,8 +11,8 @@ use waybill_sidecar::receipts::{
 
 use super::{
     broker::{Broker, Shape},
-    dice::Dice,
     oracle::Delivery,
+    rng::Dice,
 };
 
 const CLIENTS: [&str; 4] = ["client-0", "client-1", "client-2", "client-3"];

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::{
     Core,
-    timetable::{pack, slot_of},
+    schedule::{pack, slot_of},
 };
 use crate::receipts::MAX_HANDLES;
 

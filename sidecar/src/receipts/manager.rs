@@ -9,11 +9,10 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     changer::Changer,
-    complain,
     core::{Dropped, Find, Intent},
     driver,
     metrics::Scrape,
-    outlived,
+    outlived_log, overload_log,
     policy::Policy,
     shared::Shared,
     ticket::{AckTicket, ChangeTicket, Ticket},
@@ -37,8 +36,8 @@ impl Receipts {
     #[must_use]
     pub fn start(policy: Policy, changer: Arc<dyn Changer>, stop: CancellationToken) -> Self {
         let shared = Arc::new(Shared::new(policy));
-        tokio::spawn(complain::run(shared.clone(), stop.clone()));
-        tokio::spawn(outlived::run(shared.clone(), changer.clone(), stop.clone()));
+        tokio::spawn(overload_log::run(shared.clone(), stop.clone()));
+        tokio::spawn(outlived_log::run(shared.clone(), changer.clone(), stop.clone()));
         tokio::spawn(driver::run(shared.clone(), changer.clone(), stop));
         Self { shared, changer }
     }

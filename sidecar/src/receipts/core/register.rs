@@ -5,7 +5,7 @@ use waybill_protocol::handle::ReceiptHandle;
 use super::{
     Core, Dropped,
     entry::{Duty, Entry, NONE},
-    names::Target,
+    interner::Target,
 };
 use crate::receipts::types::{ChannelKind, DrainPolicy, Holder, Mode, Received, Registered};
 
