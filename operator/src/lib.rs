@@ -4,10 +4,10 @@
 //! - [`api`]: the custom resources
 //! - [`crds`]: their definitions, as files
 //! - [`place`]: the names of things in a cluster
-//! - [`build`]: from resources to Kubernetes objects; pure
+//! - [`manifests`]: from resources to Kubernetes objects; pure
 //! - [`admin`]: brokers and sidecars, as their own ports show them
 //! - [`reconcile`]: from a resource to what it asks for
-//! - [`inject`]: a webhook that gives pods their sidecar
+//! - [`webhook`]: a webhook that gives pods their sidecar
 //! - [`leader`]: which of several operators works
 //! - [`term`]: for how long one certainly does
 //! - [`metrics`]: what is counted
@@ -17,10 +17,10 @@
 
 pub mod admin;
 pub mod api;
-pub mod build;
+pub mod manifests;
 pub mod crds;
 pub mod hash;
-pub mod inject;
+pub mod webhook;
 pub mod leader;
 pub mod metrics;
 mod noticed;

@@ -21,8 +21,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 use waybill_operator::admin::{self, Hanging, Limits};
 use waybill_operator::api::ImagePullPolicy;
-use waybill_operator::build::{Images, Policies};
-use waybill_operator::inject::{self, Source, Webhook};
+use waybill_operator::manifests::{Images, Policies};
+use waybill_operator::webhook::{self, Source, Webhook};
 use waybill_operator::leader::{Election, Timing};
 use waybill_operator::metrics::Metrics;
 use waybill_operator::reconcile::{Context, Deleting, Events, Pace, Rollouts, UnwrittenUsers};
@@ -227,7 +227,7 @@ async fn start(args: RunArgs) -> Result<(), String> {
     let (webhook, webhook_listener) = webhook.unzip();
     let answering = webhook.clone().zip(webhook_listener).zip(can_answer).map(
         |((webhook, listener), ready)| {
-            let serving = inject::serve(
+            let serving = webhook::serve(
                 listener,
                 context.clone(),
                 scope.clone(),
@@ -248,7 +248,7 @@ async fn start(args: RunArgs) -> Result<(), String> {
                 context.metrics.leads();
                 let certificates = async {
                     if let Some(webhook) = webhook {
-                        inject::keep_certificates(context.clone(), webhook, stop.clone()).await;
+                        webhook::keep_certificates(context.clone(), webhook, stop.clone()).await;
                     }
                 };
                 futures::future::join(run(scope, context.clone(), stop.clone()), certificates)

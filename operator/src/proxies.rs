@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::api::{Broker, FIELD_MANAGER, Proxy};
-use crate::build::{
+use crate::manifests::{
     INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, PROXY, PROXY_NAMESPACE, proxy_of,
 };
 use crate::noticed::{Noticed, those};

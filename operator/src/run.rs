@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::api::{Broker, ConsumerGroup, FIELD_MANAGER, Proxy, Topic};
-use crate::build::{INSTANCE, MANAGED_BY, uses};
+use crate::manifests::{INSTANCE, MANAGED_BY, uses};
 use crate::noticed::{Noticed, those};
 use crate::proxies::look_after_proxies;
 use crate::reconcile::{

@@ -9,7 +9,7 @@ use kube::{Resource, ResourceExt};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{Proxy, User};
-use crate::build::users::concerns;
+use crate::manifests::users::concerns;
 use crate::noticed::{Noticed, those};
 use crate::reconcile::{
     Context, Kind, Proxies, on_proxy_users_error, on_user_error, reconcile_proxy_users,

@@ -8,7 +8,7 @@ use super::objects::Refusal;
 use super::status::Outcome;
 use super::{ApiError, Context, while_doing};
 use crate::api::{Broker, Reason};
-use crate::build::backups::{claims, plan, selector, snapshots};
+use crate::manifests::backups::{claims, plan, selector, snapshots};
 
 /// Makes the backups that are due and deletes those that have had their time. Returns what is wrong with them; the brokers go on all the same.
 ///

@@ -17,7 +17,7 @@ use super::rollouts::waits_for;
 use super::status::{self, Outcome};
 use super::{ApiError, Context, backups, claims, key, list, policies, quotas, while_doing};
 use crate::api::{Broker, BrokerStatus, Proxy, Reason, Told};
-use crate::build::{self, Policies, Standing};
+use crate::manifests::{self, Policies, Standing};
 use crate::place::{BROKER_ADMIN_PORT, broker_set};
 
 /// Makes the pods of a Broker as the resource says, and tells in its status how far they are.
@@ -184,14 +184,14 @@ async fn converge(broker: &Broker, context: &Context, before: &Counts) -> Result
     let namespace = broker.namespace().unwrap_or_default();
     let standing = Standing { quotas: quotas(context, &namespace).await?, ..before.standing() };
     let build = |replicas| {
-        build::broker(broker, &context.images, &standing, replicas)
+        manifests::broker(broker, &context.images, &standing, replicas)
             .map_err(|invalid| Stopped::Invalid(invalid.to_string()))
     };
     let wanted = broker.spec.replicas;
     let objects = build(wanted.max(before.asked))?;
     objects::apply_all(broker, context, &objects.around).await?;
     protect(broker, context).await?;
-    let selector = build::selector("broker", &broker.name_any());
+    let selector = manifests::selector("broker", &broker.name_any());
     let pods = pods::look_at(context, &namespace, &selector, BROKER_ADMIN_PORT).await?;
     pods::hurry(context, &pods, &objects.configuration).await?;
     let drained = drain::step(broker, context, before.asked).await;
@@ -378,7 +378,7 @@ async fn tell(broker: &Broker, context: &Context, came: &Came) -> Result<(), Api
         replicas: came.counts.there,
         ready_replicas: came.counts.ready,
         updated_replicas: came.counts.updated,
-        selector: build::selector("broker", &broker.name_any()),
+        selector: manifests::selector("broker", &broker.name_any()),
         configuration,
         tls: speaks_tls(broker, came.outcome.reason),
         pods,

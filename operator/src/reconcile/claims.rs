@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::objects::Refusal;
 use super::{Context, while_doing};
 use crate::api::{Broker, FIELD_MANAGER};
-use crate::build::{self, INSTANCE, OF_BROKER};
+use crate::manifests::{self, INSTANCE, OF_BROKER};
 use crate::place::broker_set;
 use crate::quantity;
 use crate::run::LAST_APPLIED;
@@ -78,7 +78,7 @@ fn is_of(claim: &PersistentVolumeClaim, broker: &Broker) -> bool {
 fn changes(claim: &PersistentVolumeClaim, broker: &Broker) -> Value {
     let mut changes = json!({});
     let name = broker.name_any();
-    for (key, value) in build::labels_without_owner("broker", OF_BROKER, &name) {
+    for (key, value) in manifests::labels_without_owner("broker", OF_BROKER, &name) {
         if claim.labels().get(&key) != Some(&value) {
             changes["metadata"]["labels"][key] = json!(value);
         }

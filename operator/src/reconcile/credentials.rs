@@ -12,7 +12,7 @@ use super::ownership::{Ownership, adopt, ownership};
 use super::status::Outcome;
 use super::{ApiError, Context, while_doing};
 use crate::api::{FIELD_MANAGER, Reason, User};
-use crate::build::MANAGED_BY;
+use crate::manifests::MANAGED_BY;
 
 const ACCESS_KEY: &str = "accessKey";
 const SECRET_KEY: &str = "secretKey";

@@ -15,7 +15,7 @@ use super::proxy::Proxies;
 use super::shared_users;
 use super::{ApiError, Context, key, status, while_doing};
 use crate::api::{FIELD_MANAGER, InjectedStatus, PodState, Proxy, Reason};
-use crate::build::{
+use crate::manifests::{
     self, INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, Object, PROXY_NAMESPACE, SIDECAR,
     Sources, UNUSED_SINCE,
 };
@@ -56,7 +56,7 @@ pub(super) async fn keep(
     let namespaces: BTreeSet<String> = has.iter().filter_map(ResourceExt::namespace).collect();
     for namespace in &namespaces {
         // It is the same in all of them.
-        let (object, configuration) = build::injected(proxy, namespace, sources)
+        let (object, configuration) = manifests::injected(proxy, namespace, sources)
             .map_err(|invalid| Refusal::Refused(invalid.to_string()))?;
         hash = configuration.hash;
         match make(&object, context).await {
@@ -235,7 +235,7 @@ async fn ensure(proxy: &Proxy, namespace: &str, context: &Context) -> Result<(),
         Some(_live) => {}
         None => {
             let sources = super::proxy::sources_or_first(proxy, context).await?;
-            let (object, _configuration) = build::injected(proxy, namespace, &sources)
+            let (object, _configuration) = manifests::injected(proxy, namespace, &sources)
                 .map_err(|invalid| Refusal::Refused(invalid.to_string()))?;
             make(&object, context).await?;
         }
@@ -272,7 +272,7 @@ pub async fn sweep(context: &Context, scope: &Scope) -> Result<(), ApiError> {
 async fn sweep_one(context: &Context, config_map: &ConfigMap) -> Result<(), ApiError> {
     let label = |name: &str| config_map.labels().get(name).map(String::as_str).unwrap_or_default();
     let (proxy, home) =
-        (build::proxy_of(config_map.labels()).unwrap_or_default(), label(PROXY_NAMESPACE));
+        (manifests::proxy_of(config_map.labels()).unwrap_or_default(), label(PROXY_NAMESPACE));
     let namespace = config_map.namespace().unwrap_or_default();
     let pods: Api<PartialObjectMeta<Pod>> = Api::namespaced(context.client.clone(), &namespace);
     let running = "status.phase!=Succeeded,status.phase!=Failed";

@@ -47,7 +47,7 @@ use waybill_ops::clock::Clock;
 
 use crate::admin::{Hanging, InForce, Limits};
 use crate::api::Broker;
-use crate::build::{Images, Policies};
+use crate::manifests::{Images, Policies};
 use crate::metrics::Metrics;
 use crate::run::Scope;
 use crate::term::Term;

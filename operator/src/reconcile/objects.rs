@@ -9,7 +9,7 @@ use tracing::warn;
 use super::compare::{covers, surplus};
 use super::{ApiError, Context, key, while_doing};
 use crate::api::FIELD_MANAGER;
-use crate::build::Object;
+use crate::manifests::Object;
 use crate::hash;
 
 /// The annotation with the hash of what was applied: tells that a field is to go, which a comparison cannot see.

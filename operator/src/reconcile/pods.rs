@@ -11,7 +11,7 @@ use super::obstacles::{newest_warning, with_advice};
 use super::{ApiError, Context, key, status, while_doing};
 use crate::admin::InForce;
 use crate::api::{FIELD_MANAGER, PodState};
-use crate::build::CONFIGURATION;
+use crate::manifests::CONFIGURATION;
 
 /// The annotation of pods with the time at which their kubelet was last hurried.
 const HURRIED: &str = "waybill.dev/configuration-hurried";

@@ -5,7 +5,7 @@ use tracing::warn;
 
 use super::objects::{self, Refusal};
 use super::{ApiError, Context, key};
-use crate::build::Object;
+use crate::manifests::Object;
 
 /// Makes the policy of `owner` so, or takes it away where none is wanted.
 ///

@@ -16,7 +16,7 @@ use super::pods::{self, Seen};
 use super::status::{self, Outcome};
 use super::{ApiError, Context, key, policies, quotas, secured, while_doing};
 use crate::api::{InjectedStatus, PodState, Proxy, ProxyStatus, Reason, Told};
-use crate::build::{self, Object, PROXY, Policies, ProxyObjects, Sources};
+use crate::manifests::{self, Object, PROXY, Policies, ProxyObjects, Sources};
 use crate::place;
 use crate::run::Scope;
 
@@ -110,7 +110,7 @@ async fn converge(proxy: &Proxy, proxies: &Proxies) -> Result<Came, Refusal> {
         return Ok(Came::unmade(proxy, Reason::BrokerNotFound, message));
     };
     let quotas = quotas(context, &proxy.namespace().unwrap_or_default()).await?;
-    let wanted = match build::proxy(proxy, &sources, &context.images, &quotas) {
+    let wanted = match manifests::proxy(proxy, &sources, &context.images, &quotas) {
         Ok(wanted) => wanted,
         Err(invalid) => return Ok(Came::unmade(proxy, Reason::InvalidSpec, invalid.to_string())),
     };
@@ -121,7 +121,7 @@ async fn converge(proxy: &Proxy, proxies: &Proxies) -> Result<Came, Refusal> {
     policies::keep(proxy, context, &policy, context.policies.as_ref().is_some_and(concerns))
         .await?;
     let (namespace, selector) =
-        (proxy.namespace().unwrap_or_default(), build::selector(PROXY, &proxy.name_any()));
+        (proxy.namespace().unwrap_or_default(), manifests::selector(PROXY, &proxy.name_any()));
     let mut pods = pods::look_at(context, &namespace, &selector, place::SIDECAR_ADMIN_PORT).await?;
     pods.retain(|pod| !pod.ends());
     let hash = &wanted.configuration.hash;

@@ -21,8 +21,8 @@ use super::status::Outcome;
 use super::user::file_of;
 use super::{ApiError, Context, after_api_error, key, list, while_doing};
 use crate::api::{FIELD_MANAGER, Proxy, Reason, User};
-use crate::build::users::{self, Known, OWNERS_FILE, USERS_FILE};
-use crate::build::{self, MANAGED_BY};
+use crate::manifests::users::{self, Known, OWNERS_FILE, USERS_FILE};
+use crate::manifests::{self, MANAGED_BY};
 
 /// The annotation of pods with the version of the Secret that they are to have.
 const USERS_VERSION: &str = "waybill.dev/users";
@@ -119,10 +119,10 @@ pub async fn reconcile_proxy_users(
 async fn hurry(proxy: &Proxy, context: &Context, namespace: &str, version: &str) {
     let pods: Api<Pod> = Api::namespaced(context.client.clone(), namespace);
     let (home, name) = (proxy.namespace().unwrap_or_default(), proxy.name_any());
-    let of_proxy = (home == namespace).then(|| build::selector("proxy", &name));
+    let of_proxy = (home == namespace).then(|| manifests::selector("proxy", &name));
     let injected = match home == namespace {
-        true => format!("{}={name}", build::INJECT),
-        false => format!("{}={name},{}={home}", build::INJECT, build::INJECT_NAMESPACE),
+        true => format!("{}={name}", manifests::INJECT),
+        false => format!("{}={name},{}={home}", manifests::INJECT, manifests::INJECT_NAMESPACE),
     };
     for selector in of_proxy.into_iter().chain([injected]) {
         let found = match pods.list_metadata(&ListParams::default().labels(&selector)).await {
@@ -217,8 +217,8 @@ async fn unwritten(proxy: &Proxy, context: &Context, reason: Reason, message: St
 }
 
 fn secret(proxy: &Proxy, name: &str, file: &str, owners: &str) -> Value {
-    let metadata = build::metadata(name, &build::labels("proxy", &proxy.name_any()), proxy);
+    let metadata = manifests::metadata(name, &manifests::labels("proxy", &proxy.name_any()), proxy);
     let bytes = |text: &str| ByteString(text.as_bytes().to_vec());
     let data = json!({ USERS_FILE: bytes(file), OWNERS_FILE: bytes(owners) });
-    build::object::<Secret>(&metadata, json!({ "type": "Opaque", "data": data })).value
+    manifests::object::<Secret>(&metadata, json!({ "type": "Opaque", "data": data })).value
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::compare::covers;
 use super::{Context, key, status};
 use crate::api::{Broker, ConditionStatus, Told};
-use crate::build::Object;
+use crate::manifests::Object;
 
 /// Who has not been seen for so long has no turn any more: its resource is gone, milliseconds.
 const FORGOTTEN_MS: i64 = 180_000;

@@ -7,7 +7,7 @@ use waybill_ops::tls::{Connector, Trust};
 use super::{ApiError, Context, while_doing};
 use crate::admin::Way;
 use crate::api::Broker;
-use crate::build::Authorities;
+use crate::manifests::Authorities;
 
 /// What of the Secret tells whom to believe.
 const AUTHORITIES: &str = "ca.crt";

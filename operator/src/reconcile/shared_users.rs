@@ -17,8 +17,8 @@ use super::proxy_users;
 use super::user::file_of;
 use super::{ApiError, Context, key, while_doing};
 use crate::api::{FIELD_MANAGER, Proxy};
-use crate::build::users::{USERS_FILE, users_elsewhere, users_secret};
-use crate::build::{self, INJECTION, MANAGED_BY, OF_PROXY, PROXY_NAMESPACE};
+use crate::manifests::users::{USERS_FILE, users_elsewhere, users_secret};
+use crate::manifests::{self, INJECTION, MANAGED_BY, OF_PROXY, PROXY_NAMESPACE};
 
 /// Brings the users of a Proxy, which are `file`, to all namespaces that may have them, and takes them from those that may not any more.
 /// Answers where something changed and what the Secret's version is now, and whether the API server did its part: one namespace where it
@@ -85,7 +85,7 @@ async fn elsewhere(
     }
     maps.retain(|map| {
         map.namespace().as_deref() != Some(home.as_str())
-            && build::proxy_of(map.labels()) == Some(name.as_str())
+            && manifests::proxy_of(map.labels()) == Some(name.as_str())
     });
     Ok(maps)
 }
@@ -154,7 +154,7 @@ pub(super) async fn bind(map: &ConfigMap, context: &Context) -> Result<(), ApiEr
 }
 
 fn secret(proxy: &Proxy, map: &impl ResourceExt, name: &str, file: Option<&str>) -> Value {
-    let mut labels = build::labels_without_owner(INJECTION, OF_PROXY, &proxy.name_any());
+    let mut labels = manifests::labels_without_owner(INJECTION, OF_PROXY, &proxy.name_any());
     labels.insert(PROXY_NAMESPACE.to_owned(), proxy.namespace().unwrap_or_default());
     let metadata = json!({
         "name": name,
@@ -164,7 +164,7 @@ fn secret(proxy: &Proxy, map: &impl ResourceExt, name: &str, file: Option<&str>)
     });
     let data =
         file.map(|file| json!({ USERS_FILE: k8s_openapi::ByteString(file.as_bytes().to_vec()) }));
-    build::object::<Secret>(
+    manifests::object::<Secret>(
         &metadata,
         json!({ "type": "Opaque", "data": data.unwrap_or_else(|| json!({})) }),
     )

@@ -12,7 +12,7 @@ use super::credentials::{Without, credentials};
 use super::status::{self, Outcome};
 use super::{ApiError, Context, Kind, after_api_error, key, list, while_doing};
 use crate::api::{Proxy, Reason, Told, User, UserStatus};
-use crate::build::users::{self, Known, USERS_FILE};
+use crate::manifests::users::{self, Known, USERS_FILE};
 
 /// What came of it.
 struct Came {

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use waybill_broker::{BrokerConfig, DYNAMIC};
 use waybill_operator::api::{Broker, ImagePullPolicy};
-use waybill_operator::build::{self, BROKER_KEYS, BrokerKeyTakes, BrokerObjects, Images, Standing};
+use waybill_operator::manifests::{self, BROKER_KEYS, BrokerKeyTakes, BrokerObjects, Images, Standing};
 use waybill_ops::config::Validate;
 
 /// Specifications of Brokers that are valid.
@@ -89,7 +89,7 @@ fn images() -> Images {
 fn built(spec: Value) -> BrokerObjects {
     let broker = broker(spec);
     let replicas = broker.spec.replicas;
-    build::broker(&broker, &images(), &Standing::default(), replicas).expect("valid")
+    manifests::broker(&broker, &images(), &Standing::default(), replicas).expect("valid")
 }
 
 fn around<'a>(objects: &'a BrokerObjects, kind: &str) -> &'a Value {
@@ -221,7 +221,7 @@ fn brokers_announce_a_name_that_stays_on_the_nodes_network_too_or_the_one_that_i
     );
     let with_port = broker(json!({ "announcedHost": "broker.example:10911" }));
     let refused =
-        build::broker(&with_port, &images(), &Standing::default(), 1).expect_err("it is no host");
+        manifests::broker(&with_port, &images(), &Standing::default(), 1).expect_err("it is no host");
     assert!(refused.to_string().contains("spec.announcedHost"), "{refused}");
 }
 
@@ -254,7 +254,7 @@ fn brokers_that_are_to_go_are_named_until_they_are_gone() {
     let resource = broker(json!({ "replicas": 1 }));
     let read_only = |pods| {
         let standing = Standing { pods, ..Standing::default() };
-        configuration(&build::broker(&resource, &images(), &standing, pods).expect("valid"))
+        configuration(&manifests::broker(&resource, &images(), &standing, pods).expect("valid"))
             .read_only_brokers
     };
     assert_eq!(read_only(3), ["main-broker-1", "main-broker-2"]);
@@ -268,7 +268,7 @@ fn a_volume_that_is_there_keeps_the_size_of_its_template() {
         broker(json!({ "storage": { "size": "2Gi", "className": "fast", "reclaim": "Delete" } }));
     let size = |there: Option<&str>| {
         let standing = Standing { pods: 1, volume_size: there.map(str::to_owned) };
-        let set = build::broker(&resource, &images(), &standing, 1).expect("valid").set.value;
+        let set = manifests::broker(&resource, &images(), &standing, 1).expect("valid").set.value;
         assert_eq!(
             set["spec"]["persistentVolumeClaimRetentionPolicy"],
             json!({ "whenDeleted": "Delete", "whenScaled": "Delete" })
@@ -323,12 +323,12 @@ fn what_cannot_be_is_refused_by_its_field() {
     ] {
         let resource = broker(json!({ field: value }));
         let invalid =
-            build::broker(&resource, &images(), &Standing::default(), 1).expect_err("refused");
+            manifests::broker(&resource, &images(), &Standing::default(), 1).expect_err("refused");
         assert_eq!(invalid.field, told, "{invalid}");
     }
     let none = Images { broker: String::new(), ..images() };
     let invalid =
-        build::broker(&broker(json!({})), &none, &Standing::default(), 1).expect_err("refused");
+        manifests::broker(&broker(json!({})), &none, &Standing::default(), 1).expect_err("refused");
     assert_eq!(invalid.field, "spec.image");
 }
 

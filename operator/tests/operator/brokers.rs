@@ -528,7 +528,7 @@ async fn no_claim_looks_as_if_it_were_a_part_of_an_application_in_git() {
         (&Value::Null, &json!("main"))
     );
     // As an older operator made them: the template cannot be changed, the claims can.
-    let older = json!(waybill_operator::build::labels("broker", "main"));
+    let older = json!(waybill_operator::manifests::labels("broker", "main"));
     rig.api.edit("statefulsets", SET, |set| {
         set["spec"]["volumeClaimTemplates"][0]["metadata"]["labels"] = older.clone()
     });
@@ -570,7 +570,7 @@ async fn claims_grow_where_the_size_of_the_resource_is_larger_than_that_of_the_t
     let rig = rig(&json!({ "storage": { "size": "1Gi" } }));
     rig.settle().await;
     let claim = |name: &str, size: &str| {
-        let labels = waybill_operator::build::labels("broker", "main");
+        let labels = waybill_operator::manifests::labels("broker", "main");
         json!({ "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": { "name": name, "labels": labels },
                 "spec": { "resources": { "requests": { "storage": size } } } })
     };

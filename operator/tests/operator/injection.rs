@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use waybill_operator::Scope;
-use waybill_operator::inject::answer;
+use waybill_operator::webhook::answer;
 
 use crate::fake_api::Fault;
 use crate::proxies::restricted;

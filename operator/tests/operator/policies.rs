@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use waybill_operator::build::Policies;
+use waybill_operator::manifests::Policies;
 
 use crate::fake_api::Fault;
 use crate::proxy_rig::{PROXIES, ProxyRig};

@@ -17,7 +17,7 @@ use waybill_operator::admin::{Hanging, Limits};
 use waybill_operator::api::{
     AppliedStatus, Condition, ConditionType, ConsumerGroup, ImagePullPolicy, Reason, Topic,
 };
-use waybill_operator::build::{Images, Policies};
+use waybill_operator::manifests::{Images, Policies};
 use waybill_operator::metrics::Metrics;
 use waybill_operator::reconcile::{
     ApiError, Context, Deleting, Events, Kind, OnBrokers, Pace, Rollouts, UnwrittenUsers,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use waybill_operator::build::users::USERS_FILE;
-use waybill_operator::inject::answer;
+use waybill_operator::manifests::users::USERS_FILE;
+use waybill_operator::webhook::answer;
 use waybill_operator::reconcile::{Proxies, reconcile_proxy_users};
 use waybill_sidecar::access;
 

@@ -8,7 +8,7 @@ use kube::runtime::{reflector, watcher};
 use serde_json::{Value, json};
 use waybill_operator::Scope;
 use waybill_operator::api::{ConditionStatus, ConditionType, Proxy, Reason, User, UserStatus};
-use waybill_operator::build::users::{USERS_FILE, users_secret};
+use waybill_operator::manifests::users::{USERS_FILE, users_secret};
 use waybill_operator::reconcile::{ApiError, Kind, Proxies, reconcile_proxy_users, reconcile_user};
 use waybill_sidecar::access;
 

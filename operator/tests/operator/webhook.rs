@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
-use waybill_operator::inject::{Source, Webhook, keep, serve};
+use waybill_operator::webhook::{Source, Webhook, keep, serve};
 use waybill_operator::reconcile::Context;
 use waybill_ops::clock::{Clock, SystemClock};
 

@@ -8,7 +8,7 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::{RootCertStore, crypto::ring};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use waybill_operator::inject::Certificates;
+use waybill_operator::webhook::Certificates;
 
 use crate::rig::START_MS;
 

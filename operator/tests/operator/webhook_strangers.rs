@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
-use waybill_operator::inject::{Source, keep};
+use waybill_operator::webhook::{Source, keep};
 use waybill_ops::clock::{Clock, SystemClock};
 
 use crate::injection::{plain, review};

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use super::patch::{has, patch};
 use super::resources::{ranged, resources};
 use crate::api::Proxy;
-use crate::build::{self, INJECT, INJECT_NAMESPACE, SIDECAR, Sidecar};
+use crate::manifests::{self, INJECT, INJECT_NAMESPACE, SIDECAR, Sidecar};
 use crate::metrics::Admission;
 use crate::reconcile::{Context, provide};
 use crate::run::Scope;
@@ -177,6 +177,6 @@ async fn sidecar(
     };
     let resources = resources(&proxy.spec.injection.resources, pod, &ranged(&ranges));
     let user = pod["spec"]["securityContext"]["runAsUser"].as_i64();
-    build::sidecar(proxy, namespace, &context.images, &resources, user)
+    manifests::sidecar(proxy, namespace, &context.images, &resources, user)
         .map_err(|invalid| format!("the Proxy {} cannot be used: {invalid}", proxy.name_any()))
 }

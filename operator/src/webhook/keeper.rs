@@ -16,7 +16,7 @@ use tracing::{info, warn};
 use super::Webhook;
 use super::certificates::Certificates;
 use crate::api::FIELD_MANAGER;
-use crate::build::MANAGED_BY;
+use crate::manifests::MANAGED_BY;
 use crate::reconcile::Context;
 
 /// The certificate in the Secret.

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::build::{ENDPOINTS, SIDECAR, Sidecar};
+use crate::manifests::{ENDPOINTS, SIDECAR, Sidecar};
 
 const PULL_SECRETS: &str = "/spec/imagePullSecrets";
 
