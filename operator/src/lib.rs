@@ -3,13 +3,13 @@
 //!
 //! - [`api`]: the custom resources
 //! - [`crds`]: their definitions, as files
-//! - [`place`]: the names of things in a cluster
+//! - [`names`]: the names of things in a cluster
 //! - [`manifests`]: from resources to Kubernetes objects; pure
 //! - [`admin`]: brokers and sidecars, as their own ports show them
 //! - [`reconcile`]: from a resource to what it asks for
 //! - [`webhook`]: a webhook that gives pods their sidecar
-//! - [`leader`]: which of several operators works
-//! - [`term`]: for how long one certainly does
+//! - [`leader_election`]: which of several operators works
+//! - [`leadership_fence`]: for how long one certainly does
 //! - [`metrics`]: what is counted
 //! - [`run`]: watches, and one controller for each kind
 
@@ -21,16 +21,16 @@ pub mod manifests;
 pub mod crds;
 pub mod hash;
 pub mod webhook;
-pub mod leader;
+pub mod leader_election;
 pub mod metrics;
 mod noticed;
-pub mod place;
+pub mod names;
 mod proxies;
 pub mod quantity;
 pub mod reconcile;
 mod resync;
 mod run;
-pub mod term;
+pub mod leadership_fence;
 mod triggers;
 mod users;
 

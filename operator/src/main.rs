@@ -23,11 +23,11 @@ use waybill_operator::admin::{self, Hanging, Limits};
 use waybill_operator::api::ImagePullPolicy;
 use waybill_operator::manifests::{Images, Policies};
 use waybill_operator::webhook::{self, Source, Webhook};
-use waybill_operator::leader::{Election, Timing};
+use waybill_operator::leader_election::{Election, Timing};
 use waybill_operator::metrics::Metrics;
 use waybill_operator::reconcile::{Context, Deleting, Events, Pace, Rollouts, UnwrittenUsers};
-use waybill_operator::term::Term;
-use waybill_operator::{Scope, crds, place, run};
+use waybill_operator::leadership_fence::Term;
+use waybill_operator::{Scope, crds, names, run};
 use waybill_ops::admin::Admin;
 use waybill_ops::clock::SystemClock;
 use waybill_ops::listen::listen;
@@ -200,7 +200,7 @@ async fn start(args: RunArgs) -> Result<(), String> {
         unwritten_users: UnwrittenUsers::default(),
         rollouts: Rollouts::default(),
         term: Term::default(),
-        address: Arc::new(place::remoting),
+        address: Arc::new(names::remoting),
         configuration: Arc::new(|address| {
             async move { admin::configuration(&address).await }.boxed()
         }),

@@ -4,17 +4,17 @@
 mod connection;
 mod counts;
 pub(crate) mod group;
-mod hanging;
-mod http;
-mod left;
+mod unresponsive;
+mod config_endpoint;
+mod drain_report;
 pub(crate) mod topic;
 
 pub use connection::{Connection, Limits, Way};
 pub(crate) use counts::counts;
 pub use group::GroupSettings;
-pub use hanging::Hanging;
-pub use http::{InForce, configuration};
-pub(crate) use left::{in_words, left};
+pub use unresponsive::Hanging;
+pub use config_endpoint::{InForce, configuration};
+pub(crate) use drain_report::{in_words, left};
 pub use topic::TopicSettings;
 
 /// What became of a thing on a broker.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{OF_BROKER, labels_without_owner};
 use crate::api::{Backup, Broker};
-use crate::place::broker_name;
+use crate::names::broker_name;
 
 /// The label of a snapshot with the name of its backup: its time.
 pub const BACKUP: &str = "waybill.dev/backup";

@@ -16,7 +16,7 @@ use super::{
     labels_without_owner, metadata, object, pods,
 };
 use crate::api::{Broker, Flush, ImagePullPolicy, Reclaim, TlsMode};
-use crate::place::{
+use crate::names::{
     BROKER_ADMIN_PORT, REMOTING_PORT, broker_host, broker_name, broker_set, cluster_name,
 };
 use crate::{hash, quantity};

@@ -14,7 +14,7 @@ use super::{
     labels_without_owner, object, pods,
 };
 use crate::api::{Proxy, Resources};
-use crate::place::{CONFIGURATION_DIR, SIDECAR_FILE, injected_configuration};
+use crate::names::{CONFIGURATION_DIR, SIDECAR_FILE, injected_configuration};
 
 /// The name of the sidecar in a pod, and of its volume.
 pub const SIDECAR: &str = "waybill-sidecar";

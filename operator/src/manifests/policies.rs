@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{INJECT, INJECT_NAMESPACE, Object, PROXY, labels, metadata, object};
 use crate::api::{Broker, FIELD_MANAGER, Proxy};
-use crate::place::{
+use crate::names::{
     BROKER_ADMIN_PORT, REMOTING_PORT, SIDECAR_ADMIN_PORT, SIDECAR_PORT, broker_set, proxy_name,
 };
 

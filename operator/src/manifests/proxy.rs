@@ -17,7 +17,7 @@ use super::{
     labels, metadata, object, pods,
 };
 use crate::api::{Proxy, Resources};
-use crate::place::{CONFIGURATION_DIR, SIDECAR_ADMIN_PORT, SIDECAR_FILE, SIDECAR_PORT, proxy_name};
+use crate::names::{CONFIGURATION_DIR, SIDECAR_ADMIN_PORT, SIDECAR_FILE, SIDECAR_PORT, proxy_name};
 
 /// What objects of proxies have as `app.kubernetes.io/component`.
 pub const PROXY: &str = "proxy";

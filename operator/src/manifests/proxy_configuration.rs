@@ -11,7 +11,7 @@ use super::Invalid;
 use super::users::{USERS_DIRECTORY, USERS_FILE};
 use crate::api::Proxy;
 use crate::hash;
-use crate::place::{CONFIGURATION_DIR, SIDECAR_ADMIN_PORT, SIDECAR_FILE, SIDECAR_PORT};
+use crate::names::{CONFIGURATION_DIR, SIDECAR_ADMIN_PORT, SIDECAR_FILE, SIDECAR_PORT};
 
 /// Where the certificate of a Proxy is in its pods.
 pub(super) const TLS_DIR: &str = "/etc/waybill-tls";

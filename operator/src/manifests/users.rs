@@ -10,7 +10,7 @@ use waybill_sidecar::access;
 
 use crate::api::{Proxy, User, UserPermission};
 use crate::hash;
-use crate::place::injected_configuration;
+use crate::names::injected_configuration;
 
 /// The key of the file in a Secret, and so its name where it is mounted.
 pub const USERS_FILE: &str = "users.yaml";

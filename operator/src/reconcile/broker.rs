@@ -15,10 +15,10 @@ use super::pause::is_paused;
 use super::pods::{self, Seen};
 use super::rollouts::waits_for;
 use super::status::{self, Outcome};
-use super::{ApiError, Context, backups, claims, key, list, policies, quotas, while_doing};
+use super::{ApiError, Context, backups, volume_claims, key, list, policies, quotas, while_doing};
 use crate::api::{Broker, BrokerStatus, Proxy, Reason, Told};
 use crate::manifests::{self, Policies, Standing};
-use crate::place::{BROKER_ADMIN_PORT, broker_set};
+use crate::names::{BROKER_ADMIN_PORT, broker_set};
 
 /// Makes the pods of a Broker as the resource says, and tells in its status how far they are.
 ///
@@ -211,7 +211,7 @@ async fn converge(broker: &Broker, context: &Context, before: &Counts) -> Result
             applied.into_iter().next().unwrap_or_default()
         }
     };
-    let grown = claims::keep(broker, context).await?;
+    let grown = volume_claims::keep(broker, context).await?;
     let backup = backups::keep(broker, before.there, context).await?;
     let counts = Counts::of(serde_json::from_value(live).ok().as_ref());
     clear_the_way(context, &namespace, &pods, &counts).await?;

@@ -5,10 +5,10 @@ use kube::ResourceExt;
 use tracing::{info, warn};
 use waybill_protocol::remoting::LeftBody;
 
-use super::{Context, key, secured};
+use super::{Context, key, broker_tls};
 use crate::admin::{AdminError, in_words, left};
 use crate::api::Broker;
-use crate::place::broker_name;
+use crate::names::broker_name;
 
 /// The annotation of a Broker with the name of a broker that is to go at once, whatever is left in it. Its volume stays if
 /// `spec.storage.reclaim` does not say otherwise.
@@ -68,7 +68,7 @@ fn goes(replicas: i32, wanted: i32, name: &str) -> Drained {
 }
 
 async fn ask(broker: &Broker, address: &str, context: &Context) -> Result<LeftBody, AdminError> {
-    let way = secured::way(broker, context)
+    let way = broker_tls::way(broker, context)
         .await
         .map_err(|error| AdminError::Unreachable(error.to_string()))?;
     left(&mut way.open(address).await?).await

@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::on_brokers::{Brokers, OnBrokers, brokers, each};
+use super::broker_resource::{Brokers, OnBrokers, brokers, each};
 use super::{ApiError, Context, Kind, key, status, while_doing};
 use crate::admin::counts;
 use crate::api::{ConditionStatus, ConsumerGroup, FIELD_MANAGER, GroupCounts, GroupStatus};

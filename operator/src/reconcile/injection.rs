@@ -225,7 +225,7 @@ pub(crate) async fn provide(
 
 async fn ensure(proxy: &Proxy, namespace: &str, context: &Context) -> Result<(), Refusal> {
     let home = proxy.namespace().unwrap_or_default();
-    let name = crate::place::injected_configuration(&home, &proxy.name_any(), namespace);
+    let name = crate::names::injected_configuration(&home, &proxy.name_any(), namespace);
     let api: Api<ConfigMap> = Api::namespaced(context.client.clone(), namespace);
     match api.get_opt(&name).await.map_err(while_doing("read a ConfigMap"))? {
         Some(live) if !is_ours(&json!(live)) => return Err(taken(namespace, &name)),

@@ -14,10 +14,10 @@ use super::obstacles::with_advice;
 use super::pause::is_paused;
 use super::pods::{self, Seen};
 use super::status::{self, Outcome};
-use super::{ApiError, Context, key, policies, quotas, secured, while_doing};
+use super::{ApiError, Context, key, policies, quotas, broker_tls, while_doing};
 use crate::api::{InjectedStatus, PodState, Proxy, ProxyStatus, Reason, Told};
 use crate::manifests::{self, Object, PROXY, Policies, ProxyObjects, Sources};
-use crate::place;
+use crate::names;
 use crate::run::Scope;
 
 /// Who owns the number of proxies from the moment that an autoscaler is to decide it until that does.
@@ -122,7 +122,7 @@ async fn converge(proxy: &Proxy, proxies: &Proxies) -> Result<Came, Refusal> {
         .await?;
     let (namespace, selector) =
         (proxy.namespace().unwrap_or_default(), manifests::selector(PROXY, &proxy.name_any()));
-    let mut pods = pods::look_at(context, &namespace, &selector, place::SIDECAR_ADMIN_PORT).await?;
+    let mut pods = pods::look_at(context, &namespace, &selector, names::SIDECAR_ADMIN_PORT).await?;
     pods.retain(|pod| !pod.ends());
     let hash = &wanted.configuration.hash;
     pods::hurry(context, &pods, hash).await?;
@@ -168,8 +168,8 @@ pub(super) async fn sources(proxy: &Proxy, context: &Context) -> Result<Option<S
     let there = broker.status.as_ref().map_or(0, |status| status.replicas);
     let number = broker.spec.replicas.max(there).max(1);
     let addresses = (0..number).map(|number| (context.address)(&broker, number)).collect();
-    let tls = secured::authorities(&broker, context).await?;
-    Ok(Some(Sources { addresses, cluster: place::cluster_name(&namespace, &broker_ref.name), tls }))
+    let tls = broker_tls::authorities(&broker, context).await?;
+    Ok(Some(Sources { addresses, cluster: names::cluster_name(&namespace, &broker_ref.name), tls }))
 }
 
 /// The same, with the first broker of a Broker that is not there yet.
@@ -182,10 +182,10 @@ pub(super) async fn sources_or_first(
     }
     let namespace = proxy.namespace().unwrap_or_default();
     let name = proxy.spec.broker_ref.as_ref().map_or("", |broker| &broker.name);
-    let first = format!("{}:{}", place::broker_host(&namespace, name, 0), place::REMOTING_PORT);
+    let first = format!("{}:{}", names::broker_host(&namespace, name, 0), names::REMOTING_PORT);
     Ok(Sources {
         addresses: vec![first],
-        cluster: place::cluster_name(&namespace, name),
+        cluster: names::cluster_name(&namespace, name),
         tls: None,
     })
 }

@@ -34,8 +34,8 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, info, warn};
 use waybill_ops::listen::canonical;
 
-use super::bounds::{Bounds, is_bounded};
-use super::keeper::{CERTIFICATE, KEY};
+use super::limits::{Bounds, is_bounded};
+use super::certificate_secret::{CERTIFICATE, KEY};
 use super::review::answer;
 use super::{Source, Webhook};
 use crate::metrics::Admission;

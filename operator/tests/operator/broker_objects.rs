@@ -178,7 +178,7 @@ fn a_broker_in_recovery_is_let_be_and_its_pods_are_found_by_names_that_stay() {
         args[2..6],
         ["--name", "$(POD_NAME)", "--host", "$(POD_NAME).main-broker.default.svc"]
     );
-    let addresses = waybill_operator::place::addresses(&broker(json!({ "replicas": 2 })));
+    let addresses = waybill_operator::names::addresses(&broker(json!({ "replicas": 2 })));
     let expected = [
         "main-broker-0.main-broker.default.svc:10911",
         "main-broker-1.main-broker.default.svc:10911",

@@ -15,7 +15,7 @@ mod generated;
 mod group_counts;
 mod injection;
 mod injection_hostile;
-mod leader;
+mod leader_election;
 mod metrics;
 mod policies;
 mod proxies;

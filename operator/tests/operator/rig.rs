@@ -23,7 +23,7 @@ use waybill_operator::reconcile::{
     ApiError, Context, Deleting, Events, Kind, OnBrokers, Pace, Rollouts, UnwrittenUsers,
     count_groups, reconcile, reconcile_broker,
 };
-use waybill_operator::term::Term;
+use waybill_operator::leadership_fence::Term;
 use waybill_ops::clock::ManualClock;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{

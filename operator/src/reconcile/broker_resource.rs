@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::status::{self, Outcome};
-use super::{ApiError, Context, Kind, finalizer, key, secured};
+use super::{ApiError, Context, Kind, finalizer, key, broker_tls};
 use crate::admin::{AdminError, Applied, Connection, Gone, Way};
 use crate::api::{AppliedStatus, BrokerRef, ConditionStatus, DeletionPolicy, Reason, Told};
 
@@ -250,7 +250,7 @@ pub(super) async fn brokers<K: OnBrokers>(
     let numbers = 0..broker.spec.replicas.max(there);
     let addresses = numbers.map(|number| (context.address)(&broker, number)).collect();
     let staying = usize::try_from(broker.spec.replicas).unwrap_or(0);
-    Ok(Some(Brokers { addresses, staying, way: secured::way(&broker, context).await? }))
+    Ok(Some(Brokers { addresses, staying, way: broker_tls::way(&broker, context).await? }))
 }
 
 /// Writes the status if it says something new, and tells people what happened.

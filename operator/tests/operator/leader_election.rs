@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use waybill_operator::leader::{Election, Lost, Timing};
+use waybill_operator::leader_election::{Election, Lost, Timing};
 use waybill_ops::clock::{Clock, ManualClock};
 
 use crate::fake_api::{FakeApi, Fault};

@@ -9,7 +9,7 @@ use super::objects::Refusal;
 use super::{Context, while_doing};
 use crate::api::{Broker, FIELD_MANAGER};
 use crate::manifests::{self, INSTANCE, OF_BROKER};
-use crate::place::broker_set;
+use crate::names::broker_set;
 use crate::quantity;
 use crate::run::LAST_APPLIED;
 

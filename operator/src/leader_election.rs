@@ -16,7 +16,7 @@ use tracing::{debug, info, warn};
 use waybill_ops::clock::Clock;
 
 use crate::api::FIELD_MANAGER;
-use crate::term::{Asked, Term};
+use crate::leadership_fence::{Asked, Term};
 
 /// The name of the Lease.
 pub const LEASE: &str = "waybill-operator";
