@@ -23,15 +23,10 @@ pub mod hash;
 pub mod webhook;
 pub mod leader_election;
 pub mod metrics;
-mod noticed;
 pub mod names;
-mod proxies;
 pub mod quantity;
 pub mod reconcile;
-mod resync;
-mod run;
+mod controllers;
 pub mod leadership_fence;
-mod triggers;
-mod users;
 
-pub use run::{Scope, run};
+pub use controllers::{Scope, run};

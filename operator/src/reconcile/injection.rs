@@ -19,7 +19,7 @@ use crate::manifests::{
     self, INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, Object, PROXY_NAMESPACE, SIDECAR,
     Sources, UNUSED_SINCE,
 };
-use crate::run::Scope;
+use crate::controllers::Scope;
 
 /// A ConfigMap that nobody needs goes after so long: a pod may be on its way.
 const UNUSED_MS: i64 = 60_000;

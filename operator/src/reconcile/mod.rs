@@ -49,7 +49,7 @@ use crate::admin::{Hanging, InForce, Limits};
 use crate::api::Broker;
 use crate::manifests::{Images, Policies};
 use crate::metrics::Metrics;
-use crate::run::Scope;
+use crate::controllers::Scope;
 use crate::leadership_fence::Term;
 
 pub use broker::{on_broker_error, reconcile_broker};

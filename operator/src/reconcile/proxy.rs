@@ -18,7 +18,7 @@ use super::{ApiError, Context, key, policies, quotas, broker_tls, while_doing};
 use crate::api::{InjectedStatus, PodState, Proxy, ProxyStatus, Reason, Told};
 use crate::manifests::{self, Object, PROXY, Policies, ProxyObjects, Sources};
 use crate::names;
-use crate::run::Scope;
+use crate::controllers::Scope;
 
 /// Who owns the number of proxies from the moment that an autoscaler is to decide it until that does.
 const HANDS_OVER: &str = "waybill-operator-scale";

@@ -14,7 +14,7 @@ use crate::api::Proxy;
 use crate::manifests::{self, INJECT, INJECT_NAMESPACE, SIDECAR, Sidecar};
 use crate::metrics::Admission;
 use crate::reconcile::{Context, provide};
-use crate::run::Scope;
+use crate::controllers::Scope;
 
 /// What kubelets write on pods that show what they run by files of their own.
 const MIRROR: &str = "kubernetes.io/config.mirror";

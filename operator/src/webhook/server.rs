@@ -40,7 +40,7 @@ use super::review::answer;
 use super::{Source, Webhook};
 use crate::metrics::Admission;
 use crate::reconcile::Context;
-use crate::run::Scope;
+use crate::controllers::Scope;
 
 /// Where questions about pods go.
 const PATH: &str = "/inject";

@@ -10,7 +10,7 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::noticed::those;
+use super::change_filter::those;
 use crate::reconcile::key;
 
 /// A round has so many parts, and each resource is in one of them.

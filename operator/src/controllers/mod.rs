@@ -1,5 +1,11 @@
 //! Watches, and one controller for each kind.
 
+mod change_filter;
+mod proxies;
+mod resync;
+mod triggers;
+mod users;
+
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -20,15 +26,15 @@ use tracing::{info, warn};
 
 use crate::api::{Broker, ConsumerGroup, FIELD_MANAGER, Proxy, Topic};
 use crate::manifests::{INSTANCE, MANAGED_BY, uses};
-use crate::noticed::{Noticed, those};
-use crate::proxies::look_after_proxies;
+use self::change_filter::{Noticed, those};
+use self::proxies::look_after_proxies;
 use crate::reconcile::{
     Context, Kind, OnBrokers, Unreadable, on_api_error, on_broker_error, reconcile,
     reconcile_broker,
 };
-use crate::resync::resync;
-use crate::triggers::{by_metadata, by_resource};
-use crate::users::look_after_users;
+use self::resync::resync;
+use self::triggers::{by_metadata, by_resource};
+use self::users::look_after_users;
 
 /// Resources of one kind and namespace that are worked on at once.
 pub(crate) const AT_ONCE: u16 = 8;

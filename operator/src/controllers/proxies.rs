@@ -22,10 +22,10 @@ use crate::api::{Broker, FIELD_MANAGER, Proxy};
 use crate::manifests::{
     INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, PROXY, PROXY_NAMESPACE, proxy_of,
 };
-use crate::noticed::{Noticed, those};
+use super::change_filter::{Noticed, those};
 use crate::reconcile::{Context, Proxies, on_proxy_error, reconcile_proxy, sweep};
-use crate::run::{Scope, controller_of, watch_over};
-use crate::triggers::{by_metadata, by_resource};
+use crate::controllers::{Scope, controller_of, watch_over};
+use super::triggers::{by_metadata, by_resource};
 
 /// How often ConfigMaps that nobody needs are looked for.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
