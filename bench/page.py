@@ -33,7 +33,7 @@ COLUMNS = ["measured", "Waybill", "Apache (store: a plain file)", "ratio", "bar"
 HISTORY = ["when", "commit", "command", "medians of the rows with a bar: Waybill's, or the ratio (×)"]
 HISTORY_MAX = 12
 # What a result depends on.
-MEASURED = ["protocol", "ops", "broker", "sidecar", "waybill", "Cargo.toml", "Cargo.lock", "bench/run", "bench/*.py", "scripts",
+MEASURED = ["protocol", "ops", "net", "broker", "sidecar", "waybill", "Cargo.toml", "Cargo.lock", "bench/run", "bench/*.py", "scripts",
             "conformance/apache"]
 OTHER = " †"
 

@@ -14,7 +14,7 @@ use tracing::{error, info, warn};
 use waybill_ops::address::with_port;
 use waybill_ops::clock::{Clock, SystemClock};
 use waybill_ops::config::{Invalid, Validate};
-use waybill_ops::tls::Acceptor;
+use waybill_net::tls::Acceptor;
 use waybill_protocol::remoting::{Command, VouchBody};
 
 use crate::clients::Clients;

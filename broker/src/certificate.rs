@@ -1,6 +1,6 @@
 //! The certificate of the remoting port.
 
-use waybill_ops::tls::{Acceptor, CertificateError, CertificateSource};
+use waybill_net::tls::{Acceptor, CertificateError, CertificateSource};
 
 use crate::BrokerConfig;
 

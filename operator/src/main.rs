@@ -30,7 +30,7 @@ use waybill_operator::leadership_fence::Term;
 use waybill_operator::{Scope, crds, names, run};
 use waybill_ops::admin::Admin;
 use waybill_ops::clock::SystemClock;
-use waybill_ops::listen::listen;
+use waybill_net::listen::listen;
 use waybill_ops::logs::{self, LogFormat};
 use waybill_ops::signal;
 

@@ -10,12 +10,8 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use waybill_ops::{
-    admin::Admin,
-    clock::Clock,
-    config::{ConfigError, Live},
-    tls::{CertificateError, CertificateSource},
-};
+use waybill_net::{tls::{CertificateError, CertificateSource}};
+use waybill_ops::{admin::Admin, clock::Clock, config::{ConfigError, Live}};
 
 use crate::{
     access::Access,

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
-use waybill_ops::tls::{ReadHalf, Stream, WriteHalf};
+use waybill_net::tls::{ReadHalf, Stream, WriteHalf};
 use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{self, Command};
 

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
-use waybill_ops::tls::{Acceptor, Stream, TLS_HANDSHAKE};
+use waybill_net::tls::{Acceptor, Stream, TLS_HANDSHAKE};
 
 use super::connection::IDLE;
 use crate::config::TlsServerMode;

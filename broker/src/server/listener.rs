@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info, warn};
-use waybill_ops::listen::canonical;
+use waybill_net::listen::canonical;
 
 use super::connection;
 use super::door::Door;

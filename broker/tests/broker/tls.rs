@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use waybill_broker::{Broker, BrokerConfig, TlsServerMode};
-use waybill_ops::tls::{Connector, ReadHalf, Stream, Trust, WriteHalf};
+use waybill_net::tls::{Connector, ReadHalf, Stream, Trust, WriteHalf};
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{self, Command};
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
-use waybill_ops::connect::connect as reach;
-use waybill_ops::tls::{Connector, ReadHalf, Stream, WriteHalf};
+use waybill_net::connect::connect as reach;
+use waybill_net::tls::{Connector, ReadHalf, Stream, WriteHalf};
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{self, Command};
 

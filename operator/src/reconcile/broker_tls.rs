@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, ResourceExt};
-use waybill_ops::tls::{Connector, Trust};
+use waybill_net::tls::{Connector, Trust};
 
 use super::{ApiError, Context, while_doing};
 use crate::admin::Way;

@@ -32,7 +32,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info, warn};
-use waybill_ops::listen::canonical;
+use waybill_net::listen::canonical;
 
 use super::limits::{Bounds, is_bounded};
 use super::certificate_secret::{CERTIFICATE, KEY};

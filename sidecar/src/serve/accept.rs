@@ -16,7 +16,7 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
-use waybill_ops::{listen::canonical, tls::TLS_HANDSHAKE};
+use waybill_net::{listen::canonical, tls::TLS_HANDSHAKE};
 
 use super::{
     io::{ClientIo, PREFACE},

@@ -5,7 +5,7 @@ use std::{io, time::Duration};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
-use waybill_ops::tls::{Acceptor, CertificateError, CertificateSource};
+use waybill_net::tls::{Acceptor, CertificateError, CertificateSource};
 
 /// The only protocol spoken inside TLS.
 const ALPN: &[u8] = b"h2";

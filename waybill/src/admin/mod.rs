@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use waybill_ops::tls::{Connector, Trust};
+use waybill_net::tls::{Connector, Trust};
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{Command, DEFAULT_MAX_FRAME, JsonBody};
 use waybill_sidecar::backend::{RemoteOptions, RemoteTransport, TlsNow, Transport, TransportError};

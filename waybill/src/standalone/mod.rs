@@ -18,7 +18,7 @@ use waybill_ops::address::to_listen_on;
 use waybill_ops::admin::Admin;
 use waybill_ops::clock::SystemClock;
 use waybill_ops::config::{ConfigError, Invalid, Live, Validate};
-use waybill_ops::listen::listen;
+use waybill_net::listen::listen;
 use waybill_ops::logs::{self, LogFormat};
 use waybill_ops::signal::shutdown_requested;
 use waybill_protocol::remoting::Command;

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use waybill_broker::Peer;
 use waybill_ops::clock::SystemClock;
 use waybill_ops::config::Live;
-use waybill_ops::listen::listen;
+use waybill_net::listen::listen;
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
     BatchAckBody, Command, JsonBody, SubscriptionGroupConfig, VouchBody,

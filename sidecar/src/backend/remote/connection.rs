@@ -17,7 +17,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use waybill_ops::tls::{ReadHalf, Stream, WriteHalf};
+use waybill_net::tls::{ReadHalf, Stream, WriteHalf};
 use waybill_protocol::remoting::{
     self, Command, HeartbeatData, Language, SerializeType,
     codes::{request, response},

@@ -3,10 +3,8 @@
 use std::{path::PathBuf, sync::Arc};
 
 use parking_lot::Mutex;
-use waybill_ops::{
-    config::Live,
-    tls::{CertificateError, Connector, Trust},
-};
+use waybill_net::{tls::{CertificateError, Connector, Trust}};
+use waybill_ops::{config::Live};
 
 use crate::config::Config;
 

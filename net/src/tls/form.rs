@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::path::Path;
 
-use crate::text;
+use waybill_ops::text;
 
 /// A PEM text without what editors and copying add: marks at its beginning, other line ends, blanks around lines.
 pub(super) fn tidy(bytes: &[u8]) -> Cow<'_, [u8]> {

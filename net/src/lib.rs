@@ -1,0 +1,9 @@
+//! Everything with a socket: listening, connecting, TLS and both ends of the remoting protocol.
+//!
+//! The crate names no program and no metric. Callers pass in their handlers and limits.
+
+#![forbid(unsafe_code)]
+
+pub mod connect;
+pub mod listen;
+pub mod tls;
