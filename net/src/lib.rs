@@ -6,4 +6,5 @@
 
 pub mod connect;
 pub mod listen;
+pub mod remoting;
 pub mod tls;

@@ -16,7 +16,7 @@ use waybill_net::{listen::listen};
 use waybill_ops::{address::to_listen_on, clock::SystemClock, config::{Live, Validate}, logs::LogFormat, signal::shutdown_requested};
 use waybill_sidecar::{
     App, BuildError, Listeners,
-    backend::{RemoteOptions, RemoteTransport, Signing, Transport, tls_of},
+    backend::{remote_options, RemoteTransport, Signing, Transport, tls_of},
     config::{Config, Value},
 };
 
@@ -125,7 +125,7 @@ fn transport(
         }
         Ok(_) => {}
     }
-    let remote = Arc::new(RemoteTransport::new(RemoteOptions::of(&config)).with_tls(tls));
+    let remote = Arc::new(RemoteTransport::new(remote_options(&config)).with_tls(tls));
     if config.broker_credentials_path.is_empty() {
         return Ok(remote);
     }

@@ -11,12 +11,9 @@ use std::{
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use tokio::time::timeout;
+use waybill_net::remoting::{FromBrokers, OnRequest, Transport, TransportError};
 use waybill_protocol::remoting::{Command, FLAG_ONEWAY};
 
-use super::{
-    from_brokers::{FromBrokers, OnRequest},
-    transport::{Transport, TransportError},
-};
 
 type Handler = dyn Fn(Command) -> BoxFuture<'static, Command> + Send + Sync;
 

@@ -11,7 +11,6 @@ mod change;
 mod consistent_hash;
 mod error;
 mod forward;
-mod from_brokers;
 mod handles;
 mod lease_changer;
 mod leases;
@@ -29,20 +28,22 @@ mod send;
 mod service;
 mod signing;
 mod transactions;
-mod transport;
 mod types;
 mod vouch;
 
+pub use waybill_net::remoting::{
+    FromBrokers, OnRequest, Transport, TransportError,
+    client::{RemoteOptions, RemoteTransport},
+};
+
 pub use self::{
     error::BackendError,
-    from_brokers::{FromBrokers, OnRequest},
     local::LocalTransport,
     metrics::BackendMetrics,
-    remote::{RemoteOptions, RemoteTransport, TlsNow, tls_of},
+    remote::{remote_options, tls_of},
     service::MessageService,
     signing::Signing,
     transactions::{Announcer, EndTransaction},
-    transport::{Transport, TransportError},
     types::*,
     vouch::Voucher,
 };

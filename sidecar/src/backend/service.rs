@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use waybill_net::remoting::{Transport, TransportError};
 use waybill_ops::{clock::Clock, config::Live};
 use waybill_protocol::remoting::{Command, SubscriptionGroupConfig, TopicConfig};
 
@@ -12,7 +13,6 @@ use super::{
     leases::Handed,
     metrics::{BackendMetrics, Outcome},
     replaced_handles::Superseded,
-    transport::{Transport, TransportError},
 };
 use crate::{
     backend::routes::{Cache, Routes, TopicRoute},

@@ -10,11 +10,10 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ring::hmac;
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
+use waybill_net::remoting::{OnRequest, Transport, TransportError};
 use waybill_ops::config::{ConfigError, Invalid, Live, Validate};
 use waybill_protocol::remoting::Command;
 
-use super::from_brokers::OnRequest;
-use super::transport::{Transport, TransportError};
 use crate::access::SecretKey;
 
 const ACCESS_KEY: &str = "AccessKey";

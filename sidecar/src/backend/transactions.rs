@@ -7,6 +7,7 @@ use std::{
 };
 
 use tokio::time::Instant;
+use waybill_net::remoting::{OnRequest};
 use waybill_protocol::{
     message::sys_flag,
     remoting::{
@@ -18,7 +19,6 @@ use waybill_protocol::{
 
 use super::{
     error::{BackendError, Subject, from_response},
-    from_brokers::OnRequest,
     service::{MessageService, Unanswered},
 };
 use crate::limits;

@@ -18,7 +18,7 @@ use waybill_protocol::remoting::{
 };
 use waybill_sidecar::backend::{
     BackendError, BackendMetrics, Filter, FilterKind, LeaseRef, MessageService, OutgoingMessage,
-    PopRequest, PoppedMessage, RemoteOptions, RemoteTransport, SendRequest, Transport,
+    PopRequest, PoppedMessage, remote_options, RemoteTransport, SendRequest, Transport,
     TransportError,
 };
 use waybill_sidecar::config::Config;
@@ -72,7 +72,7 @@ impl Direct {
             enable_batch_ack: true,
             ..Config::default()
         };
-        let link = || RemoteTransport::new(RemoteOptions::of(&config));
+        let link = || RemoteTransport::new(remote_options(&config));
         let links = (0..load.connections).map(|_| link()).collect();
         let (metrics, clock) = (BackendMetrics::default(), Arc::new(SystemClock::new()));
         let service = MessageService::new(

@@ -11,7 +11,7 @@ use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::request;
 use waybill_sidecar::backend::{
     BackendMetrics, ChangeEntry, Filter, FilterKind, LeaseRef, MessageService, OutgoingMessage,
-    PopRequest, PoppedMessage, RemoteOptions, RemoteTransport, SendRequest, Transport,
+    PopRequest, PoppedMessage, remote_options, RemoteTransport, SendRequest, Transport,
 };
 use waybill_sidecar::config::Config;
 
@@ -55,7 +55,7 @@ impl BrokerRig {
     }
 
     pub(crate) fn remote(&self) -> Arc<dyn Transport> {
-        Arc::new(RemoteTransport::new(RemoteOptions::of(&self.config())))
+        Arc::new(RemoteTransport::new(remote_options(&self.config())))
     }
 
     pub(crate) fn service(

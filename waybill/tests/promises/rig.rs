@@ -19,7 +19,7 @@ use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
     BatchAckBody, Command, JsonBody, SubscriptionGroupConfig, VouchBody,
 };
-use waybill_sidecar::backend::{RemoteOptions, RemoteTransport, Transport, TransportError};
+use waybill_sidecar::backend::{remote_options, RemoteTransport, Transport, TransportError};
 use waybill_sidecar::{App, Ended, Listeners, config::Config};
 
 use crate::support::PATIENCE;
@@ -62,7 +62,7 @@ impl BrokerRig {
         std::fs::write(&file, format!("{header}{lines}")).expect("a file");
         let live: Arc<Live<Config>> = Arc::new(Live::load(&file).expect("a configuration"));
         let said = Arc::new(Said {
-            inner: RemoteTransport::new(RemoteOptions::of(&live.get())),
+            inner: RemoteTransport::new(remote_options(&live.get())),
             vouches: Mutex::default(),
             acks_of_batches: Mutex::default(),
         });

@@ -29,7 +29,7 @@ use waybill_protocol::grpc::v2::{
 };
 use waybill_protocol::remoting::{Command, codes::response};
 use waybill_sidecar::backend::{
-    FromBrokers, LocalTransport, RemoteOptions, RemoteTransport, Transport,
+    FromBrokers, LocalTransport, remote_options, RemoteTransport, Transport,
 };
 use waybill_sidecar::{App, Ended, Listeners, config::Config};
 
@@ -69,7 +69,7 @@ impl Sidecar {
     }
 
     async fn remote(broker: &BrokerRig) -> Self {
-        Self::over(Arc::new(RemoteTransport::new(RemoteOptions::of(&Config::default()))), broker)
+        Self::over(Arc::new(RemoteTransport::new(remote_options(&Config::default()))), broker)
             .await
     }
 

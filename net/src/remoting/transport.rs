@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use waybill_protocol::remoting::Command;
 
-use super::from_brokers::OnRequest;
+use super::incoming::OnRequest;
 
 /// Why no answer came back.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

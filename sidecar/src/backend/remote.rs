@@ -1,15 +1,12 @@
 //! Whether connections to brokers are TLS, and whom to believe there: as the configuration says at the time.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use waybill_net::{tls::{CertificateError, Connector, Trust}};
+use waybill_net::{remoting::client::{RemoteOptions, TlsNow}, tls::{Connector, Trust}};
 use waybill_ops::{config::Live};
 
 use crate::config::Config;
-
-/// Asked before each connection: how to speak TLS there, or `None` for plain text.
-pub type TlsNow = Arc<dyn Fn() -> Result<Option<Connector>, CertificateError> + Send + Sync>;
 
 /// What the configuration says of it. A changed file with authorities is read again; connections that are there stay as they are.
 #[must_use]
@@ -35,3 +32,15 @@ pub fn tls_of(config: Arc<Live<Config>>) -> TlsNow {
         Ok(Some(connector))
     })
 }
+
+    /// The limits that the configuration asks for.
+    #[must_use]
+    pub fn remote_options(config: &Config) -> RemoteOptions {
+        RemoteOptions {
+            connect_timeout: Duration::from_millis(
+                u64::try_from(config.backend_connect_timeout_ms).unwrap_or_default(),
+            ),
+            max_in_flight: usize::try_from(config.backend_max_in_flight_requests).unwrap_or(1),
+            max_frame: usize::try_from(config.backend_max_frame_size).unwrap_or_default(),
+        }
+    }

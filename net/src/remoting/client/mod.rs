@@ -3,7 +3,6 @@
 mod connection;
 mod silence;
 mod socket;
-mod tls;
 
 use std::{
     collections::HashMap,
@@ -21,12 +20,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 use waybill_protocol::remoting::{Command, FLAG_ONEWAY};
 
 use self::connection::{Connection, NotSent};
-pub use self::tls::{TlsNow, tls_of};
 use super::{
-    from_brokers::{FromBrokers, OnRequest},
+    incoming::{FromBrokers, OnRequest},
     transport::{Transport, TransportError},
 };
-use crate::config::Config;
+use crate::tls::{CertificateError, Connector};
 
 /// The first wait after a failed connect; each further failure doubles it up to [`BACKOFF_MAX`]. During the wait
 /// requests fail at once.
@@ -45,19 +43,8 @@ pub struct RemoteOptions {
     pub max_frame: usize,
 }
 
-impl RemoteOptions {
-    /// The limits that the configuration asks for.
-    #[must_use]
-    pub fn of(config: &Config) -> Self {
-        Self {
-            connect_timeout: Duration::from_millis(
-                u64::try_from(config.backend_connect_timeout_ms).unwrap_or_default(),
-            ),
-            max_in_flight: usize::try_from(config.backend_max_in_flight_requests).unwrap_or(1),
-            max_frame: usize::try_from(config.backend_max_frame_size).unwrap_or_default(),
-        }
-    }
-}
+/// Asked before each connection: how to speak TLS there, or `None` for plain text.
+pub type TlsNow = Arc<dyn Fn() -> Result<Option<Connector>, CertificateError> + Send + Sync>;
 
 /// Talks to brokers and name servers over TCP.
 ///

@@ -17,7 +17,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use waybill_net::tls::{ReadHalf, Stream, WriteHalf};
+use crate::tls::{ReadHalf, Stream, WriteHalf};
 use waybill_protocol::remoting::{
     self, Command, HeartbeatData, Language, SerializeType,
     codes::{request, response},
@@ -27,7 +27,7 @@ use super::{
     RemoteOptions,
     silence::{self, Silence, Step},
 };
-use crate::backend::{from_brokers::FromBrokers, transport::TransportError};
+use crate::remoting::{incoming::FromBrokers, transport::TransportError};
 
 /// Requests that wait for the writer. Callers wait beyond that.
 const OUTBOX: usize = 1_024;
