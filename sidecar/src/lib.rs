@@ -6,7 +6,6 @@ pub mod access;
 mod app;
 pub mod backend;
 pub mod batching;
-pub mod config;
 mod effective_config;
 pub mod grpc;
 pub mod limits;
@@ -17,3 +16,5 @@ pub mod serve;
 pub mod session;
 
 pub use self::app::{App, BuildError, Ended, Listeners};
+
+pub use waybill_ops::config::sidecar as config;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 use waybill_ops::config::Validate;
-use waybill_sidecar::config::{Config, Effect};
+use waybill_ops::config::{Effect, sidecar::Config};
 
 use super::Invalid;
 use super::users::{USERS_DIRECTORY, USERS_FILE};

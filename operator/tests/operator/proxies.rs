@@ -7,7 +7,7 @@ use proptest::test_runner::{Config, TestRunner};
 use serde_json::{Value, json};
 use waybill_operator::reconcile::{Proxies, reconcile_proxy_users};
 use waybill_ops::config::Validate;
-use waybill_sidecar::config::Config as SidecarConfig;
+use waybill_ops::config::sidecar::Config as SidecarConfig;
 
 use crate::fake_api::Fault;
 use crate::proxy_rig::{PROXIES, ProxyRig};

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use waybill_broker::TlsServerMode;
 use waybill_operator::api::Reason;
 use waybill_ops::config::Validate;
-use waybill_sidecar::config::Config as SidecarConfig;
+use waybill_ops::config::sidecar::Config as SidecarConfig;
 
 use crate::proxy_rig::ProxyRig;
 use crate::rig::{Rig, TOPICS, TestBroker, topic};

@@ -5,10 +5,12 @@
 
 mod error;
 mod file;
+mod key;
 mod nearest;
 mod parse;
 mod properties;
 mod rocketmq;
+pub mod sidecar;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use error::{ConfigError, Invalid};
 use file::{Fingerprint, Hasher, Poller, Step};
+pub use key::{Allowed, Effect, Key, Value};
 use parse::parse;
 pub use rocketmq::Guide;
 

@@ -1,5 +1,7 @@
 //! The settings of the receipt manager, and what a client is promised at a pop.
 
+pub use waybill_ops::config::sidecar::{DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, MAX_HANDLES};
+
 use waybill_protocol::remoting::GroupOverrides;
 
 use super::types::{ChannelKind, Mode};
@@ -36,15 +38,6 @@ pub struct Policy {
 
 /// Requests of the receipt manager to one broker at the same time, unless a policy says otherwise.
 pub const MAX_REQUESTS_PER_BROKER: usize = 8;
-
-/// `receiptHandleMaxNum`, unless the configuration says otherwise.
-pub const DEFAULT_MAX_HANDLES: u32 = 1_200_000;
-
-/// `receiptHandleMaxNumPerClient`, unless the configuration says otherwise.
-pub const DEFAULT_MAX_HANDLES_PER_CLIENT: u32 = 100_000;
-
-/// No sidecar can hold more handles than this.
-pub const MAX_HANDLES: u32 = 1 << 24;
 
 const SECOND: i64 = 1_000;
 const MINUTE: i64 = 60 * SECOND;

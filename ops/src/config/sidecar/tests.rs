@@ -1,7 +1,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tokio_util::sync::CancellationToken;
-use waybill_ops::config::Live;
+use crate::config::{Live, Value};
 
 use super::*;
 

@@ -1,17 +1,15 @@
 //! The configuration of a sidecar: one table of keys, from which come the struct, the validation and the documentation.
 
 mod document;
-mod key;
 mod keys;
 mod reload;
 mod rocketmq;
 
-use waybill_ops::config::{Guide, Invalid, Validate};
+use crate::config::{Guide, Invalid, Validate};
 
 pub use self::{
     document::document,
-    key::{Allowed, Effect, Key, ShutdownPolicy, Value},
-    keys::Config,
+    keys::{Config, DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, MAX_HANDLES, ShutdownPolicy},
     reload::{effective, report_changes},
 };
 

@@ -2,8 +2,6 @@
 
 use std::{fmt, net::IpAddr};
 
-use serde::{Deserialize, Serialize};
-use waybill_ops::address;
 
 /// The value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,31 +80,6 @@ impl fmt::Display for Allowed {
     }
 }
 
-/// What becomes of the messages that clients still hold when the sidecar stops.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum ShutdownPolicy {
-    /// They stay with their clients until their leases end.
-    Leave,
-    /// They go back to the brokers.
-    Release,
-}
-
-impl ShutdownPolicy {
-    /// As the file has them.
-    pub(super) const WORDS: [&str; 2] = ["leave", "release"];
-}
-
-impl From<ShutdownPolicy> for Value {
-    fn from(policy: ShutdownPolicy) -> Self {
-        let [leave, release] = ShutdownPolicy::WORDS;
-        Self::Text(match policy {
-            ShutdownPolicy::Leave => leave.to_owned(),
-            ShutdownPolicy::Release => release.to_owned(),
-        })
-    }
-}
-
 /// When a change of a key in the file takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
@@ -143,8 +116,3 @@ pub(super) fn ip_address(text: &str) -> bool {
     text.parse::<IpAddr>().is_ok()
 }
 
-/// One or more `host:port`.
-pub(super) fn address_list(text: &str) -> bool {
-    let addresses = super::addresses(text);
-    !addresses.is_empty() && addresses.iter().all(|address| address::check(address).is_ok())
-}

@@ -2,7 +2,8 @@
 
 use std::fmt::Write;
 
-use super::{Config, Effect};
+use super::Config;
+use crate::config::Effect;
 
 /// `docs/configuration-sidecar.md`, whole.
 #[must_use]

@@ -4,9 +4,48 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::receipts::{DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, MAX_HANDLES};
+use crate::address;
+use crate::config::key::{Allowed, Effect, Key, Value, any_text, ip_address};
 
-use super::key::{Allowed, Effect, Key, ShutdownPolicy, Value, address_list, any_text};
+/// `receiptHandleMaxNum`, unless the configuration says otherwise.
+pub const DEFAULT_MAX_HANDLES: u32 = 1_200_000;
+
+/// `receiptHandleMaxNumPerClient`, unless the configuration says otherwise.
+pub const DEFAULT_MAX_HANDLES_PER_CLIENT: u32 = 100_000;
+
+/// No sidecar can hold more handles than this.
+pub const MAX_HANDLES: u32 = 1 << 24;
+
+/// What becomes of the messages that clients still hold when the sidecar stops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ShutdownPolicy {
+    /// They stay with their clients until their leases end.
+    Leave,
+    /// They go back to the brokers.
+    Release,
+}
+
+impl ShutdownPolicy {
+    /// As the file has them.
+    const WORDS: [&str; 2] = ["leave", "release"];
+}
+
+impl From<ShutdownPolicy> for Value {
+    fn from(policy: ShutdownPolicy) -> Self {
+        let [leave, release] = ShutdownPolicy::WORDS;
+        Self::Text(match policy {
+            ShutdownPolicy::Leave => leave.to_owned(),
+            ShutdownPolicy::Release => release.to_owned(),
+        })
+    }
+}
+
+/// One or more `host:port`.
+fn address_list(text: &str) -> bool {
+    let addresses = super::addresses(text);
+    !addresses.is_empty() && addresses.iter().all(|address| address::check(address).is_ok())
+}
 
 const SECOND: i64 = 1_000;
 const MINUTE: i64 = 60 * SECOND;
@@ -74,11 +113,11 @@ keys! {
     cluster_name: String = "rocketMQClusterName", "DefaultCluster", Allowed::Text(any_text, "a name"), "", Dynamic;
     /// The address that gRPC clients connect to. `::` is every address, IPv6 and IPv4, or every one of IPv4 where there is no IPv6;
     /// `0.0.0.0` is every one of IPv4 alone.
-    grpc_server_host: String = "grpcServerHost", "::", Allowed::Text(super::key::ip_address, "an IP address"), "", Restart;
+    grpc_server_host: String = "grpcServerHost", "::", Allowed::Text(ip_address, "an IP address"), "", Restart;
     /// The port that gRPC clients connect to, with TLS or without. 0 takes any free one.
     grpc_server_port: i64 = "grpcServerPort", 8081, Allowed::Number(0, 65_535), "", Restart;
     /// The address of the admin port (health, metrics, effective configuration), as `grpcServerHost` has it.
-    admin_server_host: String = "adminServerHost", "::", Allowed::Text(super::key::ip_address, "an IP address"), "", Restart;
+    admin_server_host: String = "adminServerHost", "::", Allowed::Text(ip_address, "an IP address"), "", Restart;
     /// The admin port. 0 takes any free one.
     admin_server_port: i64 = "adminServerPort", 8082, Allowed::Number(0, 65_535), "", Restart;
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use serde_json::{Value as Json, json};
 use tokio_util::sync::CancellationToken;
-use waybill_ops::config::Live;
+use crate::config::Live;
 
-use super::{Config, Effect};
+use super::Config;
+use crate::config::Effect;
 
 /// The names of the keys that `new` changes and that only count after a restart.
 fn waiting_for_restart(running: &Config, new: &Config) -> Vec<&'static str> {

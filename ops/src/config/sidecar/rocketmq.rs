@@ -1,6 +1,6 @@
 //! What becomes of the keys of RocketMQ's `rmq-proxy.json` that the sidecar does not have.
 
-use waybill_ops::config::Guide;
+use crate::config::Guide;
 
 const ONE_PORT: &str = "nothing replaces it: clients of the remoting protocol (4.x) are not served";
 
