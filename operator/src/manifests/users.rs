@@ -6,7 +6,7 @@ use std::fmt;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use waybill_sidecar::access;
+use waybill_ops::access;
 
 use crate::api::{Proxy, User, UserPermission};
 use crate::hash;

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use waybill_operator::manifests::users::USERS_FILE;
 use waybill_operator::webhook::answer;
 use waybill_operator::reconcile::{Proxies, reconcile_proxy_users};
-use waybill_sidecar::access;
+use waybill_ops::access;
 
 use crate::fake_api::Fault;
 use crate::injection::{admitted, pod, review};

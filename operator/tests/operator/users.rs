@@ -10,7 +10,7 @@ use waybill_operator::Scope;
 use waybill_operator::api::{ConditionStatus, ConditionType, Proxy, Reason, User, UserStatus};
 use waybill_operator::manifests::users::{USERS_FILE, users_secret};
 use waybill_operator::reconcile::{ApiError, Kind, Proxies, reconcile_proxy_users, reconcile_user};
-use waybill_sidecar::access;
+use waybill_ops::access;
 
 use crate::fake_api::Fault;
 use crate::rig::Rig;

@@ -6,13 +6,8 @@
 //! ends when its user may no longer have it: [`Access::revoked`].
 
 mod metrics;
-mod refusal;
-mod rules;
-mod secret;
-mod signature;
 #[cfg(test)]
 mod tests;
-mod users;
 
 use std::future::pending;
 use std::sync::Arc;
@@ -20,16 +15,11 @@ use std::sync::Arc;
 use prometheus_client::registry::Registry;
 use serde_json::{Value as Json, json};
 use tokio_util::sync::CancellationToken;
+pub use waybill_ops::access::{Action, Need, Refusal, Resource, authorization};
+use waybill_ops::access::{Signed, Users};
 use waybill_ops::config::{ConfigError, Live};
 
 use self::metrics::Metrics;
-pub(crate) use self::secret::SecretKey;
-pub use self::{
-    refusal::Refusal,
-    rules::{Action, Decision, Need, Permission, Resource},
-    signature::{Signed, authorization},
-    users::{User, Users, mistake},
-};
 use crate::config::Config;
 
 /// What a caller has shown: nothing where nobody is asked, or who it is.

@@ -11,10 +11,10 @@ use ring::hmac;
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 use waybill_net::remoting::{OnRequest, Transport, TransportError};
+use waybill_ops::access::SecretKey;
 use waybill_ops::config::{ConfigError, Invalid, Live, Validate};
 use waybill_protocol::remoting::Command;
 
-use crate::access::SecretKey;
 
 const ACCESS_KEY: &str = "AccessKey";
 const SIGNATURE: &str = "Signature";

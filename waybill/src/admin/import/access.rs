@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use waybill_ops::config::{Invalid, Validate};
 use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX};
-use waybill_sidecar::access;
+use waybill_ops::access;
 
 use super::yaml;
 use crate::exit::Failure;
@@ -223,7 +223,7 @@ pub(super) fn file(users: &[(User, Vec<String>)]) -> Result<String, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use waybill_sidecar::access::{Action, Need, Resource};
+    use waybill_ops::access::{Action, Need, Resource};
 
     use super::*;
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use ring::hmac;
 use serde::Deserialize;
-use waybill_ops::config::{Invalid, Validate};
+use crate::config::{Invalid, Validate};
 
 use super::Refusal;
 use super::rules::{Need, Permission, permit};
@@ -53,7 +53,7 @@ pub struct Users {
 
 impl Users {
     /// To be called once when all users are known.
-    pub(super) fn index(&mut self) {
+    pub fn index(&mut self) {
         self.places = self.users.iter().map(|user| user.access_key.clone()).zip(0..).collect();
     }
 

@@ -1,0 +1,14 @@
+//! Users, permissions and signatures. Pure: the caller reads the files and counts rejections.
+
+mod error;
+mod rules;
+mod secret;
+mod signature;
+mod users;
+
+pub use self::{
+    error::Refusal, secret::SecretKey,
+    rules::{Action, Decision, Need, Permission, Resource},
+    signature::{Signed, authorization},
+    users::{User, Users, mistake},
+};
