@@ -91,7 +91,7 @@ impl Broker {
         config.validate().map_err(|invalid| {
             BrokerError::InvalidParameter(format!("{} {}", invalid.key, invalid.reason))
         })?;
-        let tls = config.tls().map_err(|error| {
+        let tls = crate::config::tls_acceptor(&config).map_err(|error| {
             BrokerError::InvalidParameter(format!("tlsServerCertPath: {error}"))
         })?;
         let config = Arc::new(config);

@@ -13,7 +13,6 @@
 
 mod broker;
 pub mod catalog;
-mod certificate;
 mod clients;
 pub mod config;
 pub mod core;
@@ -22,7 +21,6 @@ pub mod lease;
 pub mod limits;
 mod liveness;
 mod metrics;
-mod permission;
 pub mod retention;
 pub mod server;
 pub mod store;

@@ -17,8 +17,6 @@ pub const POLL_MS_MAX: i64 = 5 * 60_000;
 pub const INVISIBLE_MS_MAX: i64 = 7 * 24 * 3_600_000;
 /// Bytes of the encoded properties of a message: the wire has a signed 16-bit length.
 pub const PROPERTIES_BYTES_MAX: usize = 32_767;
-/// The most that `batchMaxEntries` may be set to: that many entries fit into the body's bytes.
-pub const BATCH_ENTRIES_MAX: u64 = 16_384;
 /// Bytes of the JSON body of a batch request.
 pub const BATCH_BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Messages in one SEND_BATCH_MESSAGE.

@@ -80,7 +80,7 @@ fn main() -> ExitCode {
         error!("{reason}");
         return ExitCode::from(BAD_CONFIG);
     }
-    if let Err(reason) = file.get().tls() {
+    if let Err(reason) = waybill_broker::config::tls_acceptor(&file.get()) {
         error!("{reason}; see tlsServerCertPath and tlsServerKeyPath");
         return ExitCode::from(BAD_CONFIG);
     }

@@ -242,7 +242,7 @@ async fn without_a_certificate_it_does_not_start_and_without_being_told_it_is_pl
         ..BrokerConfig::default()
     };
     assert!(Broker::open(config).is_err_and(|error| error.to_string().contains("tls.crt")));
-    assert!(BrokerConfig::default().tls().unwrap().is_none());
+    assert!(waybill_broker::config::tls_acceptor(&BrokerConfig::default()).unwrap().is_none());
 
     let file = dir.path().join("broker.yaml");
     std::fs::write(

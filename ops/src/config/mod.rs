@@ -3,6 +3,7 @@
 //! The file is YAML (and so may be JSON), or RocketMQ's own ([`Guide`]). A file that cannot be read, parsed or validated changes
 //! nothing: the last good one stays in force and all mistakes are reported at once, with file, line and key.
 
+pub mod broker;
 mod error;
 mod file;
 mod key;

@@ -349,7 +349,7 @@ fn open(config: BrokerConfig, data_dir: &std::path::Path) -> Result<Arc<Broker>,
     let failed = |reason: String| {
         Failure::failed(format!("the store in {} cannot be opened: {reason}", data_dir.display()))
     };
-    config.tls().map_err(|error| {
+    waybill_broker::config::tls_acceptor(&config).map_err(|error| {
         Failure::config(error.to_string())
             .hint("tlsServerCertPath and tlsServerKeyPath in the file of --broker-config")
     })?;

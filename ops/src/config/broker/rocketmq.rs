@@ -1,6 +1,6 @@
 //! What becomes of the keys of RocketMQ's `broker.conf` that Waybill's broker does not have.
 
-use waybill_ops::config::Guide;
+use crate::config::Guide;
 
 const ROOT: &str = "everything is stored under storePathRootDir";
 const NO_NAME_SERVER: &str =
