@@ -11,10 +11,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
+use waybill_net::tls::Acceptor;
 use waybill_ops::address::with_port;
 use waybill_ops::clock::{Clock, SystemClock};
 use waybill_ops::config::{Invalid, Validate};
-use waybill_net::tls::Acceptor;
 use waybill_protocol::remoting::{Command, VouchBody};
 
 use crate::clients::Clients;

@@ -13,10 +13,10 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 use waybill_broker::{Broker, BrokerConfig, FlushDiskType};
+use waybill_net::listen::listen;
 use waybill_ops::address::to_listen_on;
 use waybill_ops::admin::Admin;
 use waybill_ops::config::{self, ConfigError, Live, Validate};
-use waybill_net::listen::listen;
 use waybill_ops::logs::{self, LogFormat};
 use waybill_ops::signal;
 

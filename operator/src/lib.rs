@@ -17,16 +17,16 @@
 
 pub mod admin;
 pub mod api;
-pub mod manifests;
+mod controllers;
 pub mod crds;
 pub mod hash;
-pub mod webhook;
 pub mod leader_election;
+pub mod leadership_fence;
+pub mod manifests;
 pub mod metrics;
 pub mod names;
 pub mod quantity;
 pub mod reconcile;
-mod controllers;
-pub mod leadership_fence;
+pub mod webhook;
 
 pub use controllers::{Scope, run};

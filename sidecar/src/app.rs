@@ -10,8 +10,12 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use waybill_net::{tls::{CertificateError, CertificateSource}};
-use waybill_ops::{admin::Admin, clock::Clock, config::{ConfigError, Live}};
+use waybill_net::tls::{CertificateError, CertificateSource};
+use waybill_ops::{
+    admin::Admin,
+    clock::Clock,
+    config::{ConfigError, Live},
+};
 
 use crate::{
     access::Access,

@@ -12,11 +12,17 @@ use std::{
 use clap::Parser;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use waybill_net::{listen::listen};
-use waybill_ops::{address::to_listen_on, clock::SystemClock, config::{Live, Validate}, logs::LogFormat, signal::shutdown_requested};
+use waybill_net::listen::listen;
+use waybill_ops::{
+    address::to_listen_on,
+    clock::SystemClock,
+    config::{Live, Validate},
+    logs::LogFormat,
+    signal::shutdown_requested,
+};
 use waybill_sidecar::{
     App, BuildError, Listeners,
-    backend::{remote_options, RemoteTransport, Signing, Transport, tls_of},
+    backend::{RemoteTransport, Signing, Transport, remote_options, tls_of},
     config::{Config, Value},
 };
 

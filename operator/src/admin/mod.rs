@@ -1,21 +1,21 @@
 //! Brokers and sidecars as their own ports show them: topics and groups of one broker over the remoting protocol, which Apache's
 //! brokers understand too; what is left in a broker; and the configuration that is in force.
 
+mod config_endpoint;
 mod connection;
 mod counts;
-pub(crate) mod group;
-mod unresponsive;
-mod config_endpoint;
 mod drain_report;
+pub(crate) mod group;
 pub(crate) mod topic;
+mod unresponsive;
 
+pub use config_endpoint::{InForce, configuration};
 pub use connection::{Connection, Limits, Way};
 pub(crate) use counts::counts;
-pub use group::GroupSettings;
-pub use unresponsive::Hanging;
-pub use config_endpoint::{InForce, configuration};
 pub(crate) use drain_report::{in_words, left};
+pub use group::GroupSettings;
 pub use topic::TopicSettings;
+pub use unresponsive::Hanging;
 
 /// What became of a thing on a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -24,17 +24,17 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::api::{Broker, ConsumerGroup, FIELD_MANAGER, Proxy, Topic};
-use crate::manifests::{INSTANCE, MANAGED_BY, uses};
 use self::change_filter::{Noticed, those};
 use self::proxies::look_after_proxies;
+use self::resync::resync;
+use self::triggers::{by_metadata, by_resource};
+use self::users::look_after_users;
+use crate::api::{Broker, ConsumerGroup, FIELD_MANAGER, Proxy, Topic};
+use crate::manifests::{INSTANCE, MANAGED_BY, uses};
 use crate::reconcile::{
     Context, Kind, OnBrokers, Unreadable, on_api_error, on_broker_error, reconcile,
     reconcile_broker,
 };
-use self::resync::resync;
-use self::triggers::{by_metadata, by_resource};
-use self::users::look_after_users;
 
 /// Resources of one kind and namespace that are worked on at once.
 pub(crate) const AT_ONCE: u16 = 8;

@@ -18,14 +18,14 @@ use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::change_filter::{Noticed, those};
+use super::triggers::{by_metadata, by_resource};
 use crate::api::{Broker, FIELD_MANAGER, Proxy};
+use crate::controllers::{Scope, controller_of, watch_over};
 use crate::manifests::{
     INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, PROXY, PROXY_NAMESPACE, proxy_of,
 };
-use super::change_filter::{Noticed, those};
 use crate::reconcile::{Context, Proxies, on_proxy_error, reconcile_proxy, sweep};
-use crate::controllers::{Scope, controller_of, watch_over};
-use super::triggers::{by_metadata, by_resource};
 
 /// How often ConfigMaps that nobody needs are looked for.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);

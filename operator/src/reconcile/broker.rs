@@ -15,7 +15,7 @@ use super::pause::is_paused;
 use super::pods::{self, Seen};
 use super::rollouts::waits_for;
 use super::status::{self, Outcome};
-use super::{ApiError, Context, backups, volume_claims, key, list, policies, quotas, while_doing};
+use super::{ApiError, Context, backups, key, list, policies, quotas, volume_claims, while_doing};
 use crate::api::{Broker, BrokerStatus, Proxy, Reason, Told};
 use crate::manifests::{self, Policies, Standing};
 use crate::names::{BROKER_ADMIN_PORT, broker_set};

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::status::{self, Outcome};
-use super::{ApiError, Context, Kind, finalizer, key, broker_tls};
+use super::{ApiError, Context, Kind, broker_tls, finalizer, key};
 use crate::admin::{AdminError, Applied, Connection, Gone, Way};
 use crate::api::{AppliedStatus, BrokerRef, ConditionStatus, DeletionPolicy, Reason, Told};
 

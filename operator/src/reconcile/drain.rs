@@ -5,7 +5,7 @@ use kube::ResourceExt;
 use tracing::{info, warn};
 use waybill_protocol::remoting::LeftBody;
 
-use super::{Context, key, broker_tls};
+use super::{Context, broker_tls, key};
 use crate::admin::{AdminError, in_words, left};
 use crate::api::Broker;
 use crate::names::broker_name;

@@ -15,11 +15,11 @@ use super::proxy::Proxies;
 use super::shared_users;
 use super::{ApiError, Context, key, status, while_doing};
 use crate::api::{FIELD_MANAGER, InjectedStatus, PodState, Proxy, Reason};
+use crate::controllers::Scope;
 use crate::manifests::{
     self, INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, Object, PROXY_NAMESPACE, SIDECAR,
     Sources, UNUSED_SINCE,
 };
-use crate::controllers::Scope;
 
 /// A ConfigMap that nobody needs goes after so long: a pod may be on its way.
 const UNUSED_MS: i64 = 60_000;

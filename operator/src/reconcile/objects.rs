@@ -9,8 +9,8 @@ use tracing::warn;
 use super::compare::{covers, surplus};
 use super::{ApiError, Context, key, while_doing};
 use crate::api::FIELD_MANAGER;
-use crate::manifests::Object;
 use crate::hash;
+use crate::manifests::Object;
 
 /// The annotation with the hash of what was applied: tells that a field is to go, which a comparison cannot see.
 const APPLIED: &str = "waybill.dev/applied";

@@ -14,11 +14,11 @@ use super::obstacles::with_advice;
 use super::pause::is_paused;
 use super::pods::{self, Seen};
 use super::status::{self, Outcome};
-use super::{ApiError, Context, key, policies, quotas, broker_tls, while_doing};
+use super::{ApiError, Context, broker_tls, key, policies, quotas, while_doing};
 use crate::api::{InjectedStatus, PodState, Proxy, ProxyStatus, Reason, Told};
+use crate::controllers::Scope;
 use crate::manifests::{self, Object, PROXY, Policies, ProxyObjects, Sources};
 use crate::names;
-use crate::controllers::Scope;
 
 /// Who owns the number of proxies from the moment that an autoscaler is to decide it until that does.
 const HANDS_OVER: &str = "waybill-operator-scale";

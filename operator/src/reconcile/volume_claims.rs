@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use super::objects::Refusal;
 use super::{Context, while_doing};
 use crate::api::{Broker, FIELD_MANAGER};
+use crate::controllers::LAST_APPLIED;
 use crate::manifests::{self, INSTANCE, OF_BROKER};
 use crate::names::broker_set;
 use crate::quantity;
-use crate::controllers::LAST_APPLIED;
 
 /// Gives the claims their labels, and asks for the size of the resource where a claim asks for less. They are found by their names, so those that were
 /// made from snapshots are among them, and those of brokers that are gone. Returns whether all volumes have that size.

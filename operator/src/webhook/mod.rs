@@ -3,9 +3,9 @@
 //! Every operator answers the API server's questions ([`serve`]); the leader keeps certificates ([`keep_certificates`]). A pod that
 //! cannot have a sidecar is let in without it, with a warning, and its Proxy says so.
 
-mod limits;
-mod certificates;
 mod certificate_secret;
+mod certificates;
+mod limits;
 mod patch;
 mod resources;
 mod review;
@@ -17,8 +17,8 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-pub use certificates::Certificates;
 pub use certificate_secret::keep;
+pub use certificates::Certificates;
 pub use patch::patch;
 pub use review::answer;
 pub use server::serve;

@@ -34,13 +34,13 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, info, warn};
 use waybill_net::listen::canonical;
 
-use super::limits::{Bounds, is_bounded};
 use super::certificate_secret::{CERTIFICATE, KEY};
+use super::limits::{Bounds, is_bounded};
 use super::review::answer;
 use super::{Source, Webhook};
+use crate::controllers::Scope;
 use crate::metrics::Admission;
 use crate::reconcile::Context;
-use crate::controllers::Scope;
 
 /// Where questions about pods go.
 const PATH: &str = "/inject";

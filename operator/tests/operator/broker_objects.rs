@@ -4,7 +4,9 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use waybill_broker::{BrokerConfig, DYNAMIC};
 use waybill_operator::api::{Broker, ImagePullPolicy};
-use waybill_operator::manifests::{self, BROKER_KEYS, BrokerKeyTakes, BrokerObjects, Images, Standing};
+use waybill_operator::manifests::{
+    self, BROKER_KEYS, BrokerKeyTakes, BrokerObjects, Images, Standing,
+};
 use waybill_ops::config::Validate;
 
 /// Specifications of Brokers that are valid.
@@ -220,8 +222,8 @@ fn brokers_announce_a_name_that_stays_on_the_nodes_network_too_or_the_one_that_i
         "2001:db8::1"
     );
     let with_port = broker(json!({ "announcedHost": "broker.example:10911" }));
-    let refused =
-        manifests::broker(&with_port, &images(), &Standing::default(), 1).expect_err("it is no host");
+    let refused = manifests::broker(&with_port, &images(), &Standing::default(), 1)
+        .expect_err("it is no host");
     assert!(refused.to_string().contains("spec.announcedHost"), "{refused}");
 }
 

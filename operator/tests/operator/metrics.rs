@@ -8,8 +8,8 @@ use prometheus_client::registry::Registry;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tower::{Layer, Service};
-use waybill_operator::webhook::answer;
 use waybill_operator::metrics::Metrics;
+use waybill_operator::webhook::answer;
 use waybill_operator::{Scope, run};
 
 use crate::fake_api::Fault;

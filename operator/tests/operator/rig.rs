@@ -17,13 +17,13 @@ use waybill_operator::admin::{Hanging, Limits};
 use waybill_operator::api::{
     AppliedStatus, Condition, ConditionType, ConsumerGroup, ImagePullPolicy, Reason, Topic,
 };
+use waybill_operator::leadership_fence::Term;
 use waybill_operator::manifests::{Images, Policies};
 use waybill_operator::metrics::Metrics;
 use waybill_operator::reconcile::{
     ApiError, Context, Deleting, Events, Kind, OnBrokers, Pace, Rollouts, UnwrittenUsers,
     count_groups, reconcile, reconcile_broker,
 };
-use waybill_operator::leadership_fence::Term;
 use waybill_ops::clock::ManualClock;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{

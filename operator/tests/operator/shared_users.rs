@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use waybill_operator::manifests::users::USERS_FILE;
-use waybill_operator::webhook::answer;
 use waybill_operator::reconcile::{Proxies, reconcile_proxy_users};
+use waybill_operator::webhook::answer;
 use waybill_ops::access;
 
 use crate::fake_api::Fault;

@@ -14,8 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
-use waybill_operator::webhook::{Source, Webhook, keep, serve};
 use waybill_operator::reconcile::Context;
+use waybill_operator::webhook::{Source, Webhook, keep, serve};
 use waybill_ops::clock::{Clock, SystemClock};
 
 use crate::injection::{admitted, pod, review};

@@ -7,8 +7,9 @@ mod signature;
 mod users;
 
 pub use self::{
-    error::Refusal, secret::SecretKey,
+    error::Refusal,
     rules::{Action, Decision, Need, Permission, Resource},
+    secret::SecretKey,
     signature::{Signed, authorization},
     users::{User, Users, mistake},
 };

@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 
+use crate::config::{Invalid, Validate};
 use ring::hmac;
 use serde::Deserialize;
-use crate::config::{Invalid, Validate};
 
 use super::Refusal;
 use super::rules::{Need, Permission, permit};

@@ -2,7 +2,6 @@
 
 use std::{fmt, net::IpAddr};
 
-
 /// The value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
@@ -115,4 +114,3 @@ pub(super) fn any_text(_: &str) -> bool {
 pub(super) fn ip_address(text: &str) -> bool {
     text.parse::<IpAddr>().is_ok()
 }
-

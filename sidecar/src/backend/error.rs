@@ -1,9 +1,9 @@
 //! What can go wrong between this process and a broker, and the one place that reads remoting response codes.
 
-use waybill_net::remoting::{TransportError};
+use waybill_net::remoting::TransportError;
 use waybill_protocol::remoting::{Command, codes::response};
 
-use super::{ types::LeaseRef};
+use super::types::LeaseRef;
 
 /// Why a broker did not do what was asked.
 ///

@@ -14,7 +14,6 @@ use tokio::time::timeout;
 use waybill_net::remoting::{FromBrokers, OnRequest, Transport, TransportError};
 use waybill_protocol::remoting::{Command, FLAG_ONEWAY};
 
-
 type Handler = dyn Fn(Command) -> BoxFuture<'static, Command> + Send + Sync;
 
 /// Hands every command, whatever its address, to one function.

@@ -3,8 +3,11 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use waybill_net::{remoting::client::{RemoteOptions, TlsNow}, tls::{Connector, Trust}};
-use waybill_ops::{config::Live};
+use waybill_net::{
+    remoting::client::{RemoteOptions, TlsNow},
+    tls::{Connector, Trust},
+};
+use waybill_ops::config::Live;
 
 use crate::config::Config;
 
@@ -33,14 +36,14 @@ pub fn tls_of(config: Arc<Live<Config>>) -> TlsNow {
     })
 }
 
-    /// The limits that the configuration asks for.
-    #[must_use]
-    pub fn remote_options(config: &Config) -> RemoteOptions {
-        RemoteOptions {
-            connect_timeout: Duration::from_millis(
-                u64::try_from(config.backend_connect_timeout_ms).unwrap_or_default(),
-            ),
-            max_in_flight: usize::try_from(config.backend_max_in_flight_requests).unwrap_or(1),
-            max_frame: usize::try_from(config.backend_max_frame_size).unwrap_or_default(),
-        }
+/// The limits that the configuration asks for.
+#[must_use]
+pub fn remote_options(config: &Config) -> RemoteOptions {
+    RemoteOptions {
+        connect_timeout: Duration::from_millis(
+            u64::try_from(config.backend_connect_timeout_ms).unwrap_or_default(),
+        ),
+        max_in_flight: usize::try_from(config.backend_max_in_flight_requests).unwrap_or(1),
+        max_frame: usize::try_from(config.backend_max_frame_size).unwrap_or_default(),
     }
+}

@@ -15,7 +15,6 @@ use waybill_ops::access::SecretKey;
 use waybill_ops::config::{ConfigError, Invalid, Live, Validate};
 use waybill_protocol::remoting::Command;
 
-
 const ACCESS_KEY: &str = "AccessKey";
 const SIGNATURE: &str = "Signature";
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use tokio::time::Instant;
-use waybill_net::remoting::{OnRequest};
+use waybill_net::remoting::OnRequest;
 use waybill_protocol::{
     message::sys_flag,
     remoting::{

@@ -1,6 +1,8 @@
 //! The settings of the receipt manager, and what a client is promised at a pop.
 
-pub use waybill_ops::config::sidecar::{DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, MAX_HANDLES};
+pub use waybill_ops::config::sidecar::{
+    DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, MAX_HANDLES,
+};
 
 use waybill_protocol::remoting::GroupOverrides;
 

@@ -12,11 +12,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use waybill_net::remoting::client::{RemoteOptions, RemoteTransport, TlsNow};
+use waybill_net::remoting::{Transport, TransportError};
 use waybill_net::tls::{Connector, Trust};
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{Command, DEFAULT_MAX_FRAME, JsonBody};
-use waybill_net::remoting::client::{RemoteOptions, RemoteTransport, TlsNow};
-use waybill_net::remoting::{Transport, TransportError};
 
 use crate::address;
 use crate::exit::Failure;

@@ -16,13 +16,13 @@ use waybill_protocol::remoting::{
     ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader, Command,
     SendMessageRequestHeader,
 };
+use waybill_sidecar::backend::routes::MASTER;
 use waybill_sidecar::backend::{
     BackendError, BackendMetrics, Filter, FilterKind, LeaseRef, MessageService, OutgoingMessage,
-    PopRequest, PoppedMessage, remote_options, RemoteTransport, SendRequest, Transport,
-    TransportError,
+    PopRequest, PoppedMessage, RemoteTransport, SendRequest, Transport, TransportError,
+    remote_options,
 };
 use waybill_sidecar::config::Config;
-use waybill_sidecar::backend::routes::MASTER;
 
 use super::load::Problem;
 use super::options::Load;

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
-use waybill_ops::clock;
 use waybill_ops::access;
+use waybill_ops::clock;
 
 /// 2021-01-01T00:00:00Z, from which message ids count their seconds.
 const MESSAGE_ID_EPOCH_MS: i64 = 1_609_459_200_000;

@@ -11,7 +11,7 @@ use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::request;
 use waybill_sidecar::backend::{
     BackendMetrics, ChangeEntry, Filter, FilterKind, LeaseRef, MessageService, OutgoingMessage,
-    PopRequest, PoppedMessage, remote_options, RemoteTransport, SendRequest, Transport,
+    PopRequest, PoppedMessage, RemoteTransport, SendRequest, Transport, remote_options,
 };
 use waybill_sidecar::config::Config;
 

@@ -12,14 +12,14 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use waybill_broker::Peer;
+use waybill_net::listen::listen;
 use waybill_ops::clock::SystemClock;
 use waybill_ops::config::Live;
-use waybill_net::listen::listen;
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
     BatchAckBody, Command, JsonBody, SubscriptionGroupConfig, VouchBody,
 };
-use waybill_sidecar::backend::{remote_options, RemoteTransport, Transport, TransportError};
+use waybill_sidecar::backend::{RemoteTransport, Transport, TransportError, remote_options};
 use waybill_sidecar::{App, Ended, Listeners, config::Config};
 
 use crate::support::PATIENCE;

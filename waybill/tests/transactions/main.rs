@@ -29,7 +29,7 @@ use waybill_protocol::grpc::v2::{
 };
 use waybill_protocol::remoting::{Command, codes::response};
 use waybill_sidecar::backend::{
-    FromBrokers, LocalTransport, remote_options, RemoteTransport, Transport,
+    FromBrokers, LocalTransport, RemoteTransport, Transport, remote_options,
 };
 use waybill_sidecar::{App, Ended, Listeners, config::Config};
 
@@ -69,8 +69,7 @@ impl Sidecar {
     }
 
     async fn remote(broker: &BrokerRig) -> Self {
-        Self::over(Arc::new(RemoteTransport::new(remote_options(&Config::default()))), broker)
-            .await
+        Self::over(Arc::new(RemoteTransport::new(remote_options(&Config::default()))), broker).await
     }
 
     /// Within this process, as `waybill standalone` does it.

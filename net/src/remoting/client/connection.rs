@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use crate::tls::{ReadHalf, Stream, WriteHalf};
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use tokio::{
@@ -17,7 +18,6 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use crate::tls::{ReadHalf, Stream, WriteHalf};
 use waybill_protocol::remoting::{
     self, Command, HeartbeatData, Language, SerializeType,
     codes::{request, response},

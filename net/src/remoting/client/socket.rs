@@ -2,9 +2,12 @@
 
 use std::{io, time::Duration};
 
+use crate::{
+    connect::connect as reach,
+    tls::{Connector, Stream},
+};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::time::timeout;
-use crate::{connect::connect as reach, tls::{Connector, Stream}};
 
 /// A silent connection is asked for a sign of life after so long, …
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);

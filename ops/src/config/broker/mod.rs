@@ -5,9 +5,9 @@ mod rocketmq;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
-use serde::{Deserialize, Serialize};
 use crate::address;
 use crate::config::{Guide, Invalid, Validate};
+use serde::{Deserialize, Serialize};
 
 /// The most that `batchMaxEntries` may be set to: that many entries fit into the body's bytes.
 pub const BATCH_ENTRIES_MAX: u64 = 16_384;

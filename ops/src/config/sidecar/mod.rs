@@ -9,7 +9,9 @@ use crate::config::{Guide, Invalid, Validate};
 
 pub use self::{
     document::document,
-    keys::{Config, DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, MAX_HANDLES, ShutdownPolicy},
+    keys::{
+        Config, DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, MAX_HANDLES, ShutdownPolicy,
+    },
     reload::{effective, report_changes},
 };
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use crate::config::Live;
 use serde_json::{Value as Json, json};
 use tokio_util::sync::CancellationToken;
-use crate::config::Live;
 
 use super::Config;
 use crate::config::Effect;

@@ -1,7 +1,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use tokio_util::sync::CancellationToken;
 use crate::config::{Live, Value};
+use tokio_util::sync::CancellationToken;
 
 use super::*;
 

@@ -15,8 +15,8 @@ use tokio::{
     net::TcpListener,
     time::timeout,
 };
-use waybill_net::{tls::{Acceptor, CertificateSource, Stream, TLS_HANDSHAKE}};
-use waybill_ops::{config::Live};
+use waybill_net::tls::{Acceptor, CertificateSource, Stream, TLS_HANDSHAKE};
+use waybill_ops::config::Live;
 use waybill_protocol::remoting::{self, Command, codes::response};
 use waybill_sidecar::{
     backend::{RemoteOptions, RemoteTransport, Transport, TransportError, tls_of},

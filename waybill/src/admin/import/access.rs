@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use waybill_ops::access;
 use waybill_ops::config::{Invalid, Validate};
 use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX};
-use waybill_ops::access;
 
 use super::yaml;
 use crate::exit::Failure;
