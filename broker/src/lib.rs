@@ -22,6 +22,7 @@ pub mod limits;
 mod liveness;
 mod metrics;
 pub mod retention;
+pub mod rows;
 pub mod server;
 pub mod store;
 pub mod timer;

@@ -20,11 +20,11 @@ use super::lock::DirLock;
 use super::options::{Drive, Flush, Options};
 use super::range;
 use super::recovery::{self, Recovered};
-use super::schema;
 use super::shared::Shared;
 use super::state::after;
 use super::stats::Stats;
-use super::types::{Admit, Entry, Health, Keyspace, QueueKey};
+use super::types::{Admit, Health};
+use crate::rows::{self, Entry, Keyspace, QueueKey};
 
 /// A handle to an open store; clones share it. It is closed with the last one, or by [`Store::close`].
 #[derive(Clone)]
@@ -185,7 +185,7 @@ impl Store {
         if let Some(change) = self.shared().state.read().get(keyspace, key) {
             return Ok(change.as_deref().map(Bytes::copy_from_slice));
         }
-        self.indexed(self.shared().index.get(&schema::user_key(keyspace, key)))
+        self.indexed(self.shared().index.get(&rows::index::user_key(keyspace, key)))
     }
 
     /// Every committed key that starts with `prefix`, in order, with its value. Reads all of them: for start-up and administration.
@@ -200,7 +200,8 @@ impl Store {
         self.check_open()?;
         // Held until the end: the index must not get what is changed meanwhile.
         let state = self.shared().state.read();
-        let rows = self.indexed(self.shared().index.scan(&schema::user_key(keyspace, prefix)))?;
+        let rows =
+            self.indexed(self.shared().index.scan(&rows::index::user_key(keyspace, prefix)))?;
         let mut changes = state.changes(keyspace, prefix).peekable();
         if changes.peek().is_none() {
             return Ok(rows.into_iter().map(|(key, value)| (key.slice(1..), value)).collect());
@@ -275,12 +276,12 @@ impl Store {
         let sought = self.shared().state.read().queues.seek(queue, from, max);
         let Some(range) = sought.indexed.filter(|_| max > 0) else { return Ok(sought.tail) };
         let mut entries = Vec::new();
-        let prefix = schema::block_prefix(queue);
+        let prefix = rows::index::block_prefix(queue);
         let visited = self.shared().index.visit(
             &prefix,
-            &schema::block_key(queue, range.start),
+            &rows::index::block_key(queue, range.start),
             |key, block| {
-                let block = blocks::decode(schema::block_first(key)?, block)?;
+                let block = blocks::decode(rows::index::block_first(key)?, block)?;
                 entries.extend(block.into_iter().filter(|entry| range.contains(&entry.offset)));
                 Some(entries.len() < max)
             },

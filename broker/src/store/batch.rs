@@ -1,8 +1,9 @@
 //! A batch: what shall change together. It is encoded as it is built, by the caller, so that the committer only adds a header.
 
-use super::held::HeldRow;
 use super::record::{self, HEADER, Header};
-use super::types::{Entry, EntryMeta, Keyspace, QueueKey};
+use super::types::EntryMeta;
+use crate::rows::parked::HeldRow;
+use crate::rows::{Entry, Keyspace, QueueKey};
 
 /// Changes that are made together or not at all.
 #[derive(Debug, Default)]

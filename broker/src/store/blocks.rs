@@ -6,8 +6,7 @@
 //! ```
 //! "Last" starts at the block's first offset minus 1, and at 0 otherwise.
 
-use super::record::u32_at;
-use super::types::Entry;
+use crate::rows::{Entry, u32_at};
 
 /// Entries in a block, at most.
 pub(super) const BLOCK_ENTRIES: usize = 256;

@@ -13,10 +13,9 @@ use super::error::StoreError;
 use super::index::{Index, IndexError};
 use super::options::Flush;
 use super::queues::QueueChange;
-use super::schema;
 use super::shared::Shared;
 use super::state::Snapshot;
-use super::types::Keyspace;
+use crate::rows::{self, Keyspace};
 
 /// Wakes the checkpoint thread.
 #[derive(Debug, Default)]
@@ -174,7 +173,7 @@ pub(super) fn write(index: &Index, snapshot: &Snapshot, disk: &dyn Disk) -> Resu
     let user_rows = Keyspace::ALL.into_iter().flat_map(|keyspace| {
         let changes = snapshot.overlay.range(keyspace, &[]);
         changes.filter_map(move |(key, change)| {
-            let key = schema::user_key(keyspace, key);
+            let key = rows::index::user_key(keyspace, key);
             match change {
                 Some(value) => Some(Ok((key, Some(value.to_vec())))),
                 // Most of these were in the index; to look costs more than to say it once too often.
@@ -191,8 +190,8 @@ pub(super) fn write(index: &Index, snapshot: &Snapshot, disk: &dyn Disk) -> Resu
         })
     });
     let applied = (
-        schema::APPLIED_KEY.to_vec(),
-        Some(schema::applied_value(snapshot.applied, snapshot.start)),
+        rows::index::APPLIED_KEY.to_vec(),
+        Some(rows::index::applied_value(snapshot.applied, snapshot.start)),
     );
     index.write(user_rows.chain(queue_rows.into_iter().map(Ok)).chain([Ok(applied)]))
 }
@@ -204,37 +203,37 @@ fn queue_rows(
 ) -> Result<BTreeMap<Vec<u8>, Option<Vec<u8>>>, IndexError> {
     let mut rows = BTreeMap::new();
     for topic in snapshot.overlay.dropped_topics() {
-        for prefix in schema::topic_prefixes(topic) {
+        for prefix in rows::index::topic_prefixes(topic) {
             rows.extend(index.scan(&prefix)?.into_iter().map(|(key, _)| (key.to_vec(), None)));
         }
     }
     if snapshot.start > 0 {
         let old = index.between(
-            &schema::all_segments(),
-            &schema::segment_key(snapshot.start),
+            &rows::index::all_segments(),
+            &rows::index::segment_key(snapshot.start),
             usize::MAX,
         )?;
         rows.extend(old.into_iter().map(|(key, _)| (key.to_vec(), None)));
     }
     for (base, facts) in &snapshot.facts {
         if *base >= snapshot.start {
-            rows.insert(schema::segment_key(*base), Some(schema::segment_value(*facts)));
+            rows.insert(rows::index::segment_key(*base), Some(rows::index::segment_value(*facts)));
         }
     }
     if let Some(waiting) = &snapshot.waiting {
-        let value = schema::waiting_value(snapshot.applied.position, waiting);
-        rows.insert(schema::WAITING_KEY.to_vec(), Some(value));
+        let value = rows::index::waiting_value(snapshot.applied.position, waiting);
+        rows.insert(rows::index::WAITING_KEY.to_vec(), Some(value));
     }
     for change in &snapshot.queues {
         rows.extend(trimmed_blocks(index, change)?.into_iter().map(|key| (key, None)));
         rows.insert(
-            schema::bounds_key(change.queue),
-            Some(schema::bounds_value(change.min, change.next)),
+            rows::index::bounds_key(change.queue),
+            Some(rows::index::bounds_value(change.min, change.next)),
         );
         for block in change.entries.chunks(BLOCK_ENTRIES) {
             if let Some(first) = block.first() {
                 rows.insert(
-                    schema::block_key(change.queue, first.offset),
+                    rows::index::block_key(change.queue, first.offset),
                     Some(blocks::encode(block)),
                 );
             }
@@ -250,9 +249,9 @@ fn trimmed_blocks(index: &Index, change: &QueueChange) -> Result<Vec<Vec<u8>>, I
     };
     let mut blocks = Vec::new();
     let (prefix, from) =
-        (schema::block_prefix(change.queue), schema::block_key(change.queue, before));
+        (rows::index::block_prefix(change.queue), rows::index::block_key(change.queue, before));
     index.visit(&prefix, &from, |key, _| {
-        let begins_below = schema::block_first(key)? <= change.min;
+        let begins_below = rows::index::block_first(key)? <= change.min;
         if begins_below {
             blocks.push(key.to_vec());
         }

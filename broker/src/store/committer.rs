@@ -12,8 +12,8 @@ use super::inbox::{Arrived, Late, Submission};
 use super::options::Flush;
 use super::record::{Operation, Operations};
 use super::shared::Shared;
-use super::types::{Entry, QueueKey};
 use super::writer::Writer;
+use crate::rows::{Entry, QueueKey};
 
 /// The committer's own.
 pub(super) struct Committer {

@@ -3,15 +3,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The messages whose payloads lie in one segment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Facts {
-    /// When the first of them was taken, milliseconds since 1970; the times mean nothing where there are no messages.
-    pub(super) first_ms: i64,
-    /// When the newest of them was taken, or came into its queue, milliseconds since 1970.
-    pub(super) newest_ms: i64,
-    pub(super) messages: u64,
-}
+use crate::rows::index::Facts;
 
 /// The facts by the first position of the segment.
 #[derive(Debug, Default)]

@@ -18,7 +18,6 @@ mod api;
 mod batch;
 mod commit;
 mod error;
-mod held;
 mod options;
 mod stats;
 mod types;
@@ -47,7 +46,6 @@ mod waiting;
 mod blocks;
 mod checkpoint;
 mod index;
-mod schema;
 
 // Opening.
 mod lock;
@@ -64,9 +62,11 @@ pub use batch::Batch;
 pub use commit::{Commit, Committed};
 pub use disk::{Disk, DiskUsage, RealDisk};
 pub use error::StoreError;
-pub use held::HeldRow;
 pub use living::Living;
 pub use options::{Drive, Flush, Options};
 pub use shorten::{Cut, Held, Shortened};
 pub use stats::Stats;
-pub use types::{Admit, Entry, EntryMeta, Health, Keyspace, QueueKey, SegmentInfo};
+pub use types::{Admit, EntryMeta, Health, SegmentInfo};
+
+pub use crate::rows::parked::HeldRow;
+pub use crate::rows::{Entry, Keyspace, QueueKey};

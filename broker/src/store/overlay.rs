@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use super::types::Keyspace;
+use crate::rows::Keyspace;
 
 /// About what a key costs in memory beside its bytes.
 const KEY_OVERHEAD: u64 = 64;

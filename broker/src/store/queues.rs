@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::mem::size_of;
 
-use super::types::{Entry, QueueKey};
+use crate::rows::{Entry, QueueKey};
 
 /// One queue.
 #[derive(Debug)]

@@ -4,9 +4,8 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 
 use super::index::{Index, IndexError};
-use super::schema;
 use super::state::{Changes, State, after};
-use super::types::Keyspace;
+use crate::rows::{self, Keyspace};
 
 /// Rows that are read from the index at a time, at least.
 const CHUNK: usize = 16;
@@ -68,12 +67,13 @@ fn merge(
     max: usize,
     rows: &mut Vec<(Bytes, Bytes)>,
 ) -> Result<(), IndexError> {
-    let end = if to.is_empty() { vec![keyspace as u8 + 1] } else { schema::user_key(keyspace, to) };
+    let end =
+        if to.is_empty() { vec![keyspace as u8 + 1] } else { rows::index::user_key(keyspace, to) };
     let mut indexed = Indexed {
         index,
         to: end,
         chunk: Vec::new().into_iter(),
-        next: Some(schema::user_key(keyspace, from)),
+        next: Some(rows::index::user_key(keyspace, from)),
         size: (max - rows.len()).max(CHUNK),
     };
     let frozen = changes.frozen.iter().flat_map(|frozen| frozen.between(keyspace, from, to));

@@ -20,7 +20,8 @@
 //!             with the segment's seed, so that it is valid in its own place only and nobody who writes a payload can make one up.
 //! ```
 
-use super::types::{Entry, EntryMeta, Keyspace, QueueKey};
+use super::types::EntryMeta;
+use crate::rows::{Entry, Keyspace, QueueKey, u16_at, u32_at, u64_at};
 
 /// Bytes of a record's header.
 pub(super) const HEADER: usize = 40;
@@ -274,16 +275,4 @@ pub(super) fn verify(header: &Header, body: &[u8], seed: u32) -> bool {
         count += 1;
     }
     operations.rest() == 0 && count == header.operations && digest == header.digest
-}
-
-pub(super) fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
-    bytes.get(at..)?.first_chunk().copied().map(u16::from_le_bytes)
-}
-
-pub(super) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    bytes.get(at..)?.first_chunk().copied().map(u32::from_le_bytes)
-}
-
-pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    bytes.get(at..)?.first_chunk().copied().map(u64::from_le_bytes)
 }

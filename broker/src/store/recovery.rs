@@ -20,14 +20,15 @@ use super::queues::Queues;
 use super::record::{Operation, Operations};
 use super::repair;
 use super::scan::{self, End, Scanner, Step};
-use super::schema;
 use super::segment::{self, Segment};
 use super::segments::{self, Segments};
 use super::shared::{Indexed, Shared};
 use super::space::Space;
-use super::state::{Applied, State};
+use super::state::State;
 use super::waiting::{self, Waiting};
 use super::writer::Writer;
+use crate::rows;
+use crate::rows::index::Applied;
 
 /// A store that is ready to run.
 pub(super) struct Recovered {
@@ -199,15 +200,15 @@ fn open_index(dir: &Path, segments: &[Arc<Segment>]) -> Result<Option<Usable>, S
 }
 
 fn load_applied(index: &Index) -> Result<Option<(Applied, u64)>, IndexError> {
-    let Some(value) = index.get(schema::APPLIED_KEY)? else { return Ok(None) };
-    let applied = schema::decode_applied(&value);
+    let Some(value) = index.get(rows::index::APPLIED_KEY)? else { return Ok(None) };
+    let applied = rows::index::decode_applied(&value);
     applied.map(Some).ok_or_else(|| IndexError::Damaged("its position is not readable".into()))
 }
 
 fn load_queues(index: &Index) -> Result<Queues, IndexError> {
     let mut queues = Queues::default();
-    for (key, value) in index.scan(&schema::all_bounds())? {
-        let (queue, min, next) = schema::decode_bounds(&key, &value)
+    for (key, value) in index.scan(&rows::index::all_bounds())? {
+        let (queue, min, next) = rows::index::decode_bounds(&key, &value)
             .ok_or_else(|| IndexError::Damaged("the bounds of a queue are not readable".into()))?;
         queues.restore(queue, min, next);
     }
@@ -216,8 +217,8 @@ fn load_queues(index: &Index) -> Result<Queues, IndexError> {
 
 fn load_facts(index: &Index) -> Result<AllFacts, IndexError> {
     let mut all = AllFacts::default();
-    for (key, value) in index.scan(&schema::all_segments())? {
-        let (base, facts) = schema::decode_segment(&key, &value).ok_or_else(|| {
+    for (key, value) in index.scan(&rows::index::all_segments())? {
+        let (base, facts) = rows::index::decode_segment(&key, &value).ok_or_else(|| {
             IndexError::Damaged("what is known about a segment is not readable".into())
         })?;
         all.restore(base, facts);
@@ -228,8 +229,8 @@ fn load_facts(index: &Index) -> Result<AllFacts, IndexError> {
 /// What was counted when the index came to where it is; counted again later if it does not say.
 fn load_waiting(index: &Index, applied: Option<(Applied, u64)>) -> Result<Waiting, IndexError> {
     let Some((applied, _)) = applied else { return Ok(Waiting::default()) };
-    let written = index.get(schema::WAITING_KEY)?;
-    let counted = written.and_then(|value| schema::decode_waiting(&value, applied.position));
+    let written = index.get(rows::index::WAITING_KEY)?;
+    let counted = written.and_then(|value| rows::index::decode_waiting(&value, applied.position));
     Ok(counted.map_or_else(Waiting::default, Waiting::new))
 }
 

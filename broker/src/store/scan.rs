@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use rustix::fs::{Advice, SeekFrom};
 
-use super::record::{self, ALIGN, HEADER, Header, MAGIC, u32_at};
+use super::record::{self, ALIGN, HEADER, Header, MAGIC};
 use super::segment::Segment;
+use crate::rows::u32_at;
 
 /// What is read from a file at once.
 const CHUNK: usize = 1024 * 1024;

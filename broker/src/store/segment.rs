@@ -13,7 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::disk::{Disk, write_all};
-use super::record::{u32_at, u64_at};
+use crate::rows::{u32_at, u64_at};
 
 /// Bytes before the first record.
 pub(super) const SEGMENT_HEADER: u64 = 32;

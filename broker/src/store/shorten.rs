@@ -21,11 +21,12 @@ use parking_lot::Mutex;
 use super::api::Store;
 use super::batch::Batch;
 use super::error::StoreError;
-use super::held::HeldRow;
 use super::range;
 use super::shared::Shared;
 use super::state::after;
-use super::types::{Keyspace, QueueKey, SegmentInfo};
+use super::types::SegmentInfo;
+use crate::rows::parked::HeldRow;
+use crate::rows::{Keyspace, QueueKey};
 
 /// Rows that are read at a time.
 const ROWS: usize = 256;

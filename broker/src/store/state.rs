@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use super::facts::{AllFacts, Facts};
-use super::held::HeldRow;
+use super::facts::AllFacts;
 use super::overlay::{Change, Overlay};
 use super::queues::{QueueChange, Queues};
 use super::record::{HEADER, Operation, Operations};
-use super::types::{Entry, Keyspace};
 use super::waiting::{COUNTED, Waiting};
+use crate::rows::index::{Applied, Facts};
+use crate::rows::parked::HeldRow;
+use crate::rows::{Entry, Keyspace};
 
 /// The part of the store that is not only in the index. Behind one lock, so that a batch is seen as a whole or not at all.
 #[derive(Debug, Default)]
@@ -25,15 +26,6 @@ pub(super) struct State {
     lowest_held: Option<(u64, Keyspace)>,
     /// The end of the last record that is in here, and its start.
     applied: Applied,
-}
-
-/// How far a copy of the state goes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Applied {
-    /// Everything before this log position is in the copy.
-    pub(super) position: u64,
-    /// Where the last record of it starts.
-    pub(super) last_record: u64,
 }
 
 /// What a checkpoint writes.

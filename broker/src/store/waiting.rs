@@ -3,11 +3,10 @@
 
 use std::collections::HashMap;
 
-use super::held::HeldRow;
 use super::index::{Index, IndexError};
-use super::schema;
 use super::state::State;
-use super::types::Keyspace;
+use crate::rows::parked::HeldRow;
+use crate::rows::{self, Keyspace};
 
 /// The rows that are counted.
 pub(super) const COUNTED: Keyspace = Keyspace::Timer;
@@ -74,7 +73,7 @@ pub(super) fn count(state: &State, index: &Index) -> Result<Waiting, IndexError>
             waiting.came(row.queue.topic);
         }
     };
-    let prefix = schema::user_key(COUNTED, &[]);
+    let prefix = rows::index::user_key(COUNTED, &[]);
     index.visit(&prefix, &prefix, |key, value| {
         let key = key.get(prefix.len()..)?;
         if state.get(COUNTED, key).is_none() {
@@ -139,8 +138,12 @@ mod tests {
     fn written(dir: &Path) -> Option<HashMap<u32, u64>> {
         let index = Index::open(dir).expect("the index opens");
         let (applied, _) =
-            schema::decode_applied(&index.get(schema::APPLIED_KEY).unwrap().unwrap()).unwrap();
-        schema::decode_waiting(&index.get(schema::WAITING_KEY).unwrap()?, applied.position)
+            rows::index::decode_applied(&index.get(rows::index::APPLIED_KEY).unwrap().unwrap())
+                .unwrap();
+        rows::index::decode_waiting(
+            &index.get(rows::index::WAITING_KEY).unwrap()?,
+            applied.position,
+        )
     }
 
     #[test]
@@ -154,10 +157,10 @@ mod tests {
         store.close().expect("it closes");
         drop(store);
         // That version would have left no such row, or one of an earlier position.
-        for left in [None, Some(schema::waiting_value(7, &[(9, 9)]))] {
+        for left in [None, Some(rows::index::waiting_value(7, &[(9, 9)]))] {
             let index = Index::open(dir.path()).expect("the index opens");
             index
-                .write([Ok((schema::WAITING_KEY.to_vec(), left))].into_iter())
+                .write([Ok((rows::index::WAITING_KEY.to_vec(), left))].into_iter())
                 .expect("it is written");
             drop(index);
             assert_eq!(written(dir.path()), None);

@@ -1,7 +1,6 @@
 //! Messages that are in the log and in no queue yet: delayed ones, and halves of transactions.
 
-use super::record::{u32_at, u64_at};
-use super::types::{Entry, Keyspace, QueueKey};
+use super::{Entry, Keyspace, QueueKey, u32_at, u64_at};
 
 /// The row of a message that waits, as it stands in [`super::Keyspace::Timer`] or [`super::Keyspace::Half`].
 ///
@@ -13,7 +12,7 @@ use super::types::{Entry, Keyspace, QueueKey};
 pub struct HeldRow {
     /// What orders the rows; for whoever holds the message to say, e.g. when it is due, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The place of the payload in the log; what [`super::Store::read`] takes.
+    /// The place of the payload in the log; what [`crate::store::Store::read`] takes.
     pub position: u64,
     /// The payload's length in bytes.
     pub len: u32,
@@ -51,17 +50,17 @@ impl HeldRow {
     }
 
     /// The place of the payload that the key of a row names; `None` if it is none.
-    pub(super) fn position(key: &[u8]) -> Option<u64> {
+    pub(crate) fn position(key: &[u8]) -> Option<u64> {
         let (_time, position) = key.split_first_chunk::<8>()?;
         Some(u64::from_be_bytes(position.try_into().ok()?))
     }
 
     /// The keyspaces whose rows are those of held messages.
-    pub(super) const KEYSPACES: [Keyspace; 2] = [Keyspace::Timer, Keyspace::Half];
+    pub(crate) const KEYSPACES: [Keyspace; 2] = [Keyspace::Timer, Keyspace::Half];
 
     /// The position from which on the log is needed for this row, if it is that of a held message: where the payload is. The row was
     /// written with the payload or later. Of a row in another form nothing is known, so all of the log is needed.
-    pub(super) fn needs(keyspace: Keyspace, key: &[u8], value: &[u8]) -> Option<u64> {
+    pub(crate) fn needs(keyspace: Keyspace, key: &[u8], value: &[u8]) -> Option<u64> {
         Self::KEYSPACES
             .contains(&keyspace)
             .then(|| Self::read(key, value).map_or(0, |row| row.position))

@@ -18,10 +18,7 @@
 
 use std::collections::HashMap;
 
-use super::facts::Facts;
-use super::record::{u32_at, u64_at};
-use super::state::Applied;
-use super::types::{Keyspace, QueueKey};
+use super::{Keyspace, QueueKey, u32_at, u64_at};
 
 const BOUNDS: u8 = 0x10;
 const BLOCK: u8 = 0x11;
@@ -32,12 +29,31 @@ const VERSION: u8 = 1;
 const VERSION_WITH_START: u8 = 2;
 
 /// The key of how much of the log is in the index; the last of all keys.
-pub(super) const APPLIED_KEY: &[u8] = &[APPLIED];
+pub(crate) const APPLIED_KEY: &[u8] = &[APPLIED];
 
 /// The key of how many delayed messages wait.
-pub(super) const WAITING_KEY: &[u8] = &[WAITING];
+pub(crate) const WAITING_KEY: &[u8] = &[WAITING];
 
-pub(super) fn user_key(keyspace: Keyspace, key: &[u8]) -> Vec<u8> {
+/// How far a copy of the state goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Applied {
+    /// Everything before this log position is in the copy.
+    pub(crate) position: u64,
+    /// Where the last record of it starts.
+    pub(crate) last_record: u64,
+}
+
+/// The messages whose payloads lie in one segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Facts {
+    /// When the first of them was taken, milliseconds since 1970; the times mean nothing where there are no messages.
+    pub(crate) first_ms: i64,
+    /// When the newest of them was taken, or came into its queue, milliseconds since 1970.
+    pub(crate) newest_ms: i64,
+    pub(crate) messages: u64,
+}
+
+pub(crate) fn user_key(keyspace: Keyspace, key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(1 + key.len());
     out.push(keyspace as u8);
     out.extend_from_slice(key);
@@ -45,12 +61,12 @@ pub(super) fn user_key(keyspace: Keyspace, key: &[u8]) -> Vec<u8> {
 }
 
 /// The prefix of the bounds of all queues.
-pub(super) fn all_bounds() -> Vec<u8> {
+pub(crate) fn all_bounds() -> Vec<u8> {
     vec![BOUNDS]
 }
 
 /// The prefixes of everything about the queues of a topic.
-pub(super) fn topic_prefixes(topic: u32) -> [Vec<u8>; 2] {
+pub(crate) fn topic_prefixes(topic: u32) -> [Vec<u8>; 2] {
     [BOUNDS, BLOCK].map(|kind| [&[kind], &topic.to_be_bytes()[..]].concat())
 }
 
@@ -58,15 +74,15 @@ fn queue_key(kind: u8, queue: QueueKey) -> Vec<u8> {
     [&[kind], &queue.topic.to_be_bytes()[..], &queue.queue.to_be_bytes()[..]].concat()
 }
 
-pub(super) fn bounds_key(queue: QueueKey) -> Vec<u8> {
+pub(crate) fn bounds_key(queue: QueueKey) -> Vec<u8> {
     queue_key(BOUNDS, queue)
 }
 
-pub(super) fn bounds_value(min: u64, next: u64) -> Vec<u8> {
+pub(crate) fn bounds_value(min: u64, next: u64) -> Vec<u8> {
     [min.to_le_bytes(), next.to_le_bytes()].concat()
 }
 
-pub(super) fn decode_bounds(key: &[u8], value: &[u8]) -> Option<(QueueKey, u64, u64)> {
+pub(crate) fn decode_bounds(key: &[u8], value: &[u8]) -> Option<(QueueKey, u64, u64)> {
     let (topic, rest) = key.strip_prefix(&[BOUNDS])?.split_first_chunk()?;
     let queue = QueueKey {
         topic: u32::from_be_bytes(*topic),
@@ -76,36 +92,36 @@ pub(super) fn decode_bounds(key: &[u8], value: &[u8]) -> Option<(QueueKey, u64, 
 }
 
 /// The prefix of the blocks of a queue.
-pub(super) fn block_prefix(queue: QueueKey) -> Vec<u8> {
+pub(crate) fn block_prefix(queue: QueueKey) -> Vec<u8> {
     queue_key(BLOCK, queue)
 }
 
-pub(super) fn block_key(queue: QueueKey, first: u64) -> Vec<u8> {
+pub(crate) fn block_key(queue: QueueKey, first: u64) -> Vec<u8> {
     let mut key = block_prefix(queue);
     key.extend_from_slice(&first.to_be_bytes());
     key
 }
 
 /// The first offset of a block, from its key.
-pub(super) fn block_first(key: &[u8]) -> Option<u64> {
+pub(crate) fn block_first(key: &[u8]) -> Option<u64> {
     key.last_chunk().copied().map(u64::from_be_bytes)
 }
 
 /// The prefix of the facts about all segments.
-pub(super) fn all_segments() -> Vec<u8> {
+pub(crate) fn all_segments() -> Vec<u8> {
     vec![SEGMENT]
 }
 
-pub(super) fn segment_key(base: u64) -> Vec<u8> {
+pub(crate) fn segment_key(base: u64) -> Vec<u8> {
     [&[SEGMENT], &base.to_be_bytes()[..]].concat()
 }
 
-pub(super) fn segment_value(facts: Facts) -> Vec<u8> {
+pub(crate) fn segment_value(facts: Facts) -> Vec<u8> {
     [facts.first_ms.to_le_bytes(), facts.newest_ms.to_le_bytes(), facts.messages.to_le_bytes()]
         .concat()
 }
 
-pub(super) fn decode_segment(key: &[u8], value: &[u8]) -> Option<(u64, Facts)> {
+pub(crate) fn decode_segment(key: &[u8], value: &[u8]) -> Option<(u64, Facts)> {
     let base = u64::from_be_bytes(key.strip_prefix(&[SEGMENT])?.try_into().ok()?);
     let facts = Facts {
         first_ms: u64_at(value, 0)?.cast_signed(),
@@ -116,7 +132,7 @@ pub(super) fn decode_segment(key: &[u8], value: &[u8]) -> Option<(u64, Facts)> {
 }
 
 /// `position` is how much of the log is in the index.
-pub(super) fn waiting_value(position: u64, by_topic: &[(u32, u64)]) -> Vec<u8> {
+pub(crate) fn waiting_value(position: u64, by_topic: &[(u32, u64)]) -> Vec<u8> {
     let mut value = position.to_le_bytes().to_vec();
     for (topic, messages) in by_topic {
         value.extend_from_slice(&topic.to_le_bytes());
@@ -127,14 +143,14 @@ pub(super) fn waiting_value(position: u64, by_topic: &[(u32, u64)]) -> Vec<u8> {
 
 /// How many delayed messages wait, by topic, in an index that goes to `position`. `None` if nobody wrote that, or for another
 /// position: an older version did not.
-pub(super) fn decode_waiting(value: &[u8], position: u64) -> Option<HashMap<u32, u64>> {
+pub(crate) fn decode_waiting(value: &[u8], position: u64) -> Option<HashMap<u32, u64>> {
     let (written, rows) = value.split_first_chunk()?;
     let rows = rows.chunks(12).map(|row| Some((u32_at(row, 0)?, u64_at(row, 4)?)));
     (u64::from_le_bytes(*written) == position).then(|| rows.collect())?
 }
 
 /// `start` is where the log starts.
-pub(super) fn applied_value(applied: Applied, start: u64) -> Vec<u8> {
+pub(crate) fn applied_value(applied: Applied, start: u64) -> Vec<u8> {
     let (position, last_record) =
         (applied.position.to_le_bytes(), applied.last_record.to_le_bytes());
     match start {
@@ -146,7 +162,7 @@ pub(super) fn applied_value(applied: Applied, start: u64) -> Vec<u8> {
 }
 
 /// How much of the log is in the index, and where the log starts.
-pub(super) fn decode_applied(value: &[u8]) -> Option<(Applied, u64)> {
+pub(crate) fn decode_applied(value: &[u8]) -> Option<(Applied, u64)> {
     let start = match *value.first()? {
         VERSION => 0,
         VERSION_WITH_START => u64_at(value, 17)?,
