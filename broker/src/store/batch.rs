@@ -1,6 +1,6 @@
 //! A batch: what shall change together. It is encoded as it is built, by the caller, so that the committer only adds a header.
 
-use super::record::{self, HEADER, Header};
+use super::log::record::{self, HEADER, Header};
 use super::types::EntryMeta;
 use crate::rows::parked::HeldRow;
 use crate::rows::{Entry, Keyspace, QueueKey};

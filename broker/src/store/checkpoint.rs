@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use tracing::{debug, info, warn};
 
-use super::blocks::{self, BLOCK_ENTRIES};
-use super::disk::Disk;
 use super::error::StoreError;
+use super::index::blocks::{self, BLOCK_ENTRIES};
 use super::index::{Index, IndexError};
+use super::log::disk::Disk;
 use super::options::Flush;
 use super::queues::QueueChange;
 use super::shared::Shared;

@@ -7,12 +7,12 @@ use std::time::Instant;
 
 use super::batch::{Batch, Record};
 use super::commit::Committed;
+use super::commit_queue::{Arrived, Late, Submission};
 use super::error::StoreError;
-use super::inbox::{Arrived, Late, Submission};
+use super::log::record::{Operation, Operations};
+use super::log::writer::Writer;
 use super::options::Flush;
-use super::record::{Operation, Operations};
 use super::shared::Shared;
-use super::writer::Writer;
 use crate::rows::{Entry, QueueKey};
 
 /// The committer's own.

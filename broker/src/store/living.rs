@@ -2,8 +2,8 @@
 
 use super::api::Store;
 use super::error::StoreError;
-use super::record::{Operation, Operations};
-use super::scan::{NOTHING_WRITTEN, Scanner, Step};
+use super::log::record::{Operation, Operations};
+use super::log::scan::{NOTHING_WRITTEN, Scanner, Step};
 
 /// How far the log was looked through.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -22,50 +22,37 @@ mod options;
 mod stats;
 mod types;
 
-// The log.
-mod disk;
-mod facts;
-mod flusher;
-mod record;
-mod segment;
-mod segments;
-mod space;
-mod writer;
-
 // Committing and reading.
+mod commit_queue;
 mod committer;
-mod inbox;
+mod delayed_counts;
 mod overlay;
 mod queues;
-mod range;
 mod shared;
 mod state;
-mod waiting;
 
-// The index.
-mod blocks;
+// On disk.
 mod checkpoint;
 mod index;
+mod log;
 
 // Opening.
 mod lock;
 mod recovery;
-mod repair;
-mod scan;
 
 // Shortening.
 mod living;
-mod shorten;
+mod truncate;
 
 pub use api::Store;
 pub use batch::Batch;
 pub use commit::{Commit, Committed};
-pub use disk::{Disk, DiskUsage, RealDisk};
 pub use error::StoreError;
 pub use living::Living;
+pub use log::disk::{Disk, DiskUsage, RealDisk};
 pub use options::{Drive, Flush, Options};
-pub use shorten::{Cut, Held, Shortened};
 pub use stats::Stats;
+pub use truncate::{Cut, Held, Shortened};
 pub use types::{Admit, EntryMeta, Health, SegmentInfo};
 
 pub use crate::rows::parked::HeldRow;

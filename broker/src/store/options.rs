@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::disk::{Disk, RealDisk};
 use super::error::StoreError;
+use super::log::disk::{Disk, RealDisk};
 
 const MIB: u64 = 1024 * 1024;
 

@@ -11,22 +11,22 @@ use parking_lot::RwLock;
 use tracing::{info, warn};
 
 use super::checkpoint;
+use super::delayed_counts::{self, Waiting};
 use super::error::StoreError;
-use super::facts::AllFacts;
 use super::index::{Index, IndexError};
 use super::lock::DirLock;
+use super::log::record::{Operation, Operations};
+use super::log::repair;
+use super::log::scan::{self, End, Scanner, Step};
+use super::log::segment::{self, Segment};
+use super::log::segment_stats::AllFacts;
+use super::log::segments::{self, Segments};
+use super::log::space::Space;
+use super::log::writer::Writer;
 use super::options::Options;
 use super::queues::Queues;
-use super::record::{Operation, Operations};
-use super::repair;
-use super::scan::{self, End, Scanner, Step};
-use super::segment::{self, Segment};
-use super::segments::{self, Segments};
 use super::shared::{Indexed, Shared};
-use super::space::Space;
 use super::state::State;
-use super::waiting::{self, Waiting};
-use super::writer::Writer;
 use crate::rows;
 use crate::rows::index::Applied;
 
@@ -239,7 +239,7 @@ fn count_waiting(state: &RwLock<State>, index: &Index) -> Result<(), StoreError>
     if state.read().waiting.is_certain() {
         return Ok(());
     }
-    let counted = waiting::count(&state.read(), index)?;
+    let counted = delayed_counts::count(&state.read(), index)?;
     let messages: u64 = counted.all().map(|(_, messages)| messages).sum();
     if messages > 0 {
         info!(messages, "delayed messages counted");

@@ -6,18 +6,18 @@ use std::sync::atomic::AtomicBool;
 use parking_lot::RwLock;
 
 use super::checkpoint::Alarm;
+use super::commit_queue::Inbox;
 use super::error::StoreError;
-use super::flusher::Flusher;
-use super::inbox::Inbox;
 use super::index::Index;
+use super::log::flusher::Flusher;
+use super::log::segment::SEGMENT_HEADER;
+use super::log::segments::Segments;
+use super::log::space::Space;
+use super::log::writer::Writer;
 use super::options::{Drive, Options};
-use super::segment::SEGMENT_HEADER;
-use super::segments::Segments;
-use super::space::Space;
 use super::state::{Snapshot, State};
 use super::stats::{Counter, Counters};
 use super::types::Admit;
-use super::writer::Writer;
 
 /// Messages are refused while more than this many times the memory that triggers a checkpoint waits for one.
 const OVERLAY_LIMIT: u64 = 8;

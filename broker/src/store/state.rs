@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::facts::AllFacts;
+use super::delayed_counts::{COUNTED, Waiting};
+use super::log::record::{HEADER, Operation, Operations};
+use super::log::segment_stats::AllFacts;
 use super::overlay::{Change, Overlay};
 use super::queues::{QueueChange, Queues};
-use super::record::{HEADER, Operation, Operations};
-use super::waiting::{COUNTED, Waiting};
 use crate::rows::index::{Applied, Facts};
 use crate::rows::parked::HeldRow;
 use crate::rows::{Entry, Keyspace};

@@ -10,9 +10,9 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, RwLock};
 
 use super::disk::Disk;
-use super::error::StoreError;
 use super::record::{self, APPEND_HEAD};
 use super::segment::Segment;
+use crate::store::error::StoreError;
 
 /// Files that are kept open for reading, at most.
 const OPEN_FILES: usize = 64;
@@ -21,7 +21,7 @@ const FIRST_READ: usize = 4096;
 
 /// The segments, by position.
 #[derive(Debug, Default)]
-pub(super) struct Segments {
+pub(in crate::store) struct Segments {
     list: RwLock<Vec<Arc<Segment>>>,
     /// The most recently read last.
     files: Mutex<Vec<(u64, Arc<File>)>>,
@@ -31,37 +31,37 @@ pub(super) struct Segments {
 
 impl Segments {
     /// The segments of a log that is committed up to a position.
-    pub(super) fn new(list: Vec<Arc<Segment>>, committed: u64) -> Self {
+    pub(in crate::store) fn new(list: Vec<Arc<Segment>>, committed: u64) -> Self {
         Self { list: RwLock::new(list), committed: AtomicU64::new(committed), ..Self::default() }
     }
 
     /// Adds the segment after the last one.
-    pub(super) fn push(&self, segment: Arc<Segment>) {
+    pub(in crate::store) fn push(&self, segment: Arc<Segment>) {
         self.list.write().push(segment);
     }
 
     /// The first position of the segment that a position lies in; 0 if it lies before all.
-    pub(super) fn base_of(&self, position: u64) -> u64 {
+    pub(in crate::store) fn base_of(&self, position: u64) -> u64 {
         base_of(&self.list.read(), position)
     }
 
     /// The first position of the first segment.
-    pub(super) fn first_base(&self) -> u64 {
+    pub(in crate::store) fn first_base(&self) -> u64 {
         self.list.read().first().map_or(0, |segment| segment.base)
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::store) fn len(&self) -> usize {
         self.list.read().len()
     }
 
     /// All of them, in order; the last one is being written.
-    pub(super) fn all(&self) -> Vec<Arc<Segment>> {
+    pub(in crate::store) fn all(&self) -> Vec<Arc<Segment>> {
         self.list.read().clone()
     }
 
     /// Removes the first segment if it ends at or before `until`: readers find nothing there from now on, and its file is gone from the
     /// disk when this returns. `None` if there is nothing to remove.
-    pub(super) fn remove_first(
+    pub(in crate::store) fn remove_first(
         &self,
         until: u64,
         disk: &dyn Disk,
@@ -82,17 +82,17 @@ impl Segments {
     }
 
     /// Lets readers see the log up to here.
-    pub(super) fn set_committed(&self, position: u64) {
+    pub(in crate::store) fn set_committed(&self, position: u64) {
         self.committed.store(position, Ordering::Release);
     }
 
     /// The end of what is committed.
-    pub(super) fn committed(&self) -> u64 {
+    pub(in crate::store) fn committed(&self) -> u64 {
         self.committed.load(Ordering::Acquire)
     }
 
     /// The payload that was appended or held at this position.
-    pub(super) fn read(&self, position: u64) -> Result<Bytes, StoreError> {
+    pub(in crate::store) fn read(&self, position: u64) -> Result<Bytes, StoreError> {
         let none = || StoreError::NotFound(position);
         let segment = self.find(position).ok_or_else(none)?;
         let file = self.file(&segment).map_err(|error| match self.has(&segment) {
@@ -174,7 +174,7 @@ impl Segments {
 }
 
 /// The first position of the segment that a position lies in; 0 if it lies before all.
-pub(super) fn base_of(segments: &[Arc<Segment>], position: u64) -> u64 {
+pub(in crate::store) fn base_of(segments: &[Arc<Segment>], position: u64) -> u64 {
     let after = segments.partition_point(|segment| segment.base <= position);
     after.checked_sub(1).and_then(|at| segments.get(at)).map_or(0, |segment| segment.base)
 }

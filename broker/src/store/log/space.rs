@@ -13,7 +13,7 @@ use super::disk::Disk;
 use super::segment::Segment;
 
 /// A segment and its file, open for writing.
-pub(super) type Writable = (Arc<Segment>, Arc<File>);
+pub(in crate::store) type Writable = (Arc<Segment>, Arc<File>);
 
 /// What is known about the segment after the current one.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ enum Next {
 
 /// Reserves the next segment.
 #[derive(Debug)]
-pub(super) struct Space {
+pub(in crate::store) struct Space {
     dir: PathBuf,
     segment_bytes: u64,
     retry: Duration,
@@ -40,7 +40,7 @@ pub(super) struct Space {
 
 impl Space {
     /// `existing` is a next segment that is there already; else one is wanted at `base`.
-    pub(super) fn new(
+    pub(in crate::store) fn new(
         dir: PathBuf,
         segment_bytes: u64,
         retry: Duration,
@@ -61,12 +61,12 @@ impl Space {
     }
 
     /// True while the next segment could not be reserved.
-    pub(super) fn is_full(&self) -> bool {
+    pub(in crate::store) fn is_full(&self) -> bool {
         self.full.load(Ordering::Relaxed)
     }
 
     /// Takes the next segment, waiting for it if need be; `None` if there is no space for one.
-    pub(super) fn take(&self) -> Option<Writable> {
+    pub(in crate::store) fn take(&self) -> Option<Writable> {
         let mut next = self.next.lock();
         loop {
             match &*next {
@@ -85,7 +85,7 @@ impl Space {
     }
 
     /// Reserves the next segment if one is wanted; for a store without threads.
-    pub(super) fn reserve(&self) {
+    pub(in crate::store) fn reserve(&self) {
         let mut next = self.next.lock();
         let (Next::Wanted(base) | Next::Full(base)) = *next else { return };
         let created = Segment::create(&self.dir, base, self.segment_bytes, &*self.disk);
@@ -97,7 +97,7 @@ impl Space {
     }
 
     /// The reserving thread; returns after [`Space::stop`].
-    pub(super) fn run(&self) {
+    pub(in crate::store) fn run(&self) {
         let mut next = self.next.lock();
         loop {
             let base = match &*next {
@@ -142,7 +142,7 @@ impl Space {
     }
 
     /// Ends the reserving thread and everybody who waits.
-    pub(super) fn stop(&self) {
+    pub(in crate::store) fn stop(&self) {
         *self.next.lock() = Next::Stopped;
         self.changed.notify_all();
     }

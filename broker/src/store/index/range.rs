@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use super::index::{Index, IndexError};
-use super::state::{Changes, State, after};
+use super::{Index, IndexError};
 use crate::rows::{self, Keyspace};
+use crate::store::state::{Changes, State, after};
 
 /// Rows that are read from the index at a time, at least.
 const CHUNK: usize = 16;
@@ -35,7 +35,7 @@ impl Indexed<'_> {
 }
 
 /// At most `max` rows from `from` on to before `to`. Each is one that was there at some time while this was running.
-pub(super) fn read(
+pub(in crate::store) fn read(
     state: &RwLock<State>,
     index: &Index,
     keyspace: Keyspace,

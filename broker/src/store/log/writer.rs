@@ -4,16 +4,16 @@ use std::fs::File;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
-use super::batch::{Place, Record};
 use super::disk::{Disk, write_all};
 use super::flusher::Flusher;
 use super::segment::Segment;
 use super::segments::Segments;
 use super::space::{Space, Writable};
+use crate::store::batch::{Place, Record};
 
 /// The end of the log. Used by one thread.
 #[derive(Debug)]
-pub(super) struct Writer {
+pub(in crate::store) struct Writer {
     disk: Arc<dyn Disk>,
     segment: Arc<Segment>,
     file: Arc<File>,
@@ -25,22 +25,22 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Continues a log at `end`.
-    pub(super) fn new(disk: Arc<dyn Disk>, (segment, file): Writable, end: u64) -> Self {
+    pub(in crate::store) fn new(disk: Arc<dyn Disk>, (segment, file): Writable, end: u64) -> Self {
         Self { disk, segment, file, next: end, end }
     }
 
     /// Where the last record ended.
-    pub(super) fn end(&self) -> u64 {
+    pub(in crate::store) fn end(&self) -> u64 {
         self.end
     }
 
     /// The end of the current segment.
-    pub(super) fn segment_end(&self) -> u64 {
+    pub(in crate::store) fn segment_end(&self) -> u64 {
         self.segment.end()
     }
 
     /// Places and writes records in order; answers how many had room. An error means that the log has failed.
-    pub(super) fn write<'a>(
+    pub(in crate::store) fn write<'a>(
         &mut self,
         records: impl Iterator<Item = &'a mut Record>,
         space: &Space,

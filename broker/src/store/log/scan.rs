@@ -17,11 +17,11 @@ use crate::rows::u32_at;
 const CHUNK: usize = 1024 * 1024;
 
 /// Why there is no record where the log ends, or where a segment does that is the last of those that are read.
-pub(super) const NOTHING_WRITTEN: &str = "nothing is written";
+pub(in crate::store) const NOTHING_WRITTEN: &str = "nothing is written";
 
 /// What comes next in the log.
 #[derive(Debug)]
-pub(super) enum Step<'a> {
+pub(in crate::store) enum Step<'a> {
     /// A good record.
     Record { header: Header, body: &'a [u8] },
     /// No good record.
@@ -30,16 +30,16 @@ pub(super) enum Step<'a> {
 
 /// Where good records end, and why there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct End {
-    pub(super) position: u64,
+pub(in crate::store) struct End {
+    pub(in crate::store) position: u64,
     /// Which of the segments the position is in.
-    pub(super) segment: usize,
-    pub(super) reason: &'static str,
+    pub(in crate::store) segment: usize,
+    pub(in crate::store) reason: &'static str,
 }
 
 /// Reads records one by one, checking everything about each.
 #[derive(Debug)]
-pub(super) struct Scanner<'a> {
+pub(in crate::store) struct Scanner<'a> {
     segments: &'a [Arc<Segment>],
     window: Window,
     /// Which of the segments the next record is looked for in.
@@ -51,7 +51,11 @@ pub(super) struct Scanner<'a> {
 
 impl<'a> Scanner<'a> {
     /// Starts after a record that ends at `position` in segment number `at`.
-    pub(super) fn new(segments: &'a [Arc<Segment>], at: usize, position: u64) -> io::Result<Self> {
+    pub(in crate::store) fn new(
+        segments: &'a [Arc<Segment>],
+        at: usize,
+        position: u64,
+    ) -> io::Result<Self> {
         let segment = segments.get(at).ok_or(io::ErrorKind::NotFound)?;
         Ok(Self {
             segments,
@@ -63,7 +67,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// The next record.
-    pub(super) fn next(&mut self) -> io::Result<Step<'_>> {
+    pub(in crate::store) fn next(&mut self) -> io::Result<Step<'_>> {
         let (seed, header) = match self.find_header()? {
             Ok(found) => found,
             Err(reason) => {
@@ -126,7 +130,10 @@ impl<'a> Scanner<'a> {
 }
 
 /// The header of the record at a position, if there is one.
-pub(super) fn header_at(segment: &Arc<Segment>, position: u64) -> io::Result<Option<Header>> {
+pub(in crate::store) fn header_at(
+    segment: &Arc<Segment>,
+    position: u64,
+) -> io::Result<Option<Header>> {
     let mut window = Window::open(segment.clone())?;
     let header = Header::decode(window.bytes(position, HEADER)?, segment.seed);
     Ok(header.filter(|header| header.position == position))
@@ -134,15 +141,15 @@ pub(super) fn header_at(segment: &Arc<Segment>, position: u64) -> io::Result<Opt
 
 /// What there is after the end of the good records.
 #[derive(Debug, Default)]
-pub(super) struct Survey {
+pub(in crate::store) struct Survey {
     /// A record that says that the end had been on the disk when it was written: its file and position.
-    pub(super) proof_of_loss: Option<(PathBuf, u64)>,
+    pub(in crate::store) proof_of_loss: Option<(PathBuf, u64)>,
     /// Log positions between which there is something else than zeros, in order.
-    pub(super) written: Vec<Range<u64>>,
+    pub(in crate::store) written: Vec<Range<u64>>,
 }
 
 /// Looks at everything after `end`.
-pub(super) fn survey(segments: &[Arc<Segment>], end: End) -> io::Result<Survey> {
+pub(in crate::store) fn survey(segments: &[Arc<Segment>], end: End) -> io::Result<Survey> {
     let mut survey = Survey::default();
     for (number, segment) in segments.iter().enumerate().skip(end.segment) {
         let start = if number == end.segment { end.position } else { segment.first() };
@@ -172,7 +179,7 @@ fn find_durable_beyond(position: u64, segment: &Segment, at: u64, chunk: &[u8]) 
 }
 
 /// Shows what is in the file from log position `start` on, in chunks that overlap by a header, until `each` says false.
-pub(super) fn for_each_chunk(
+pub(in crate::store) fn for_each_chunk(
     segment: &Segment,
     start: u64,
     mut each: impl FnMut(u64, &[u8]) -> io::Result<bool>,

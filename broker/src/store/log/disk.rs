@@ -94,7 +94,7 @@ impl Disk for RealDisk {}
 const MAX_PARTS: usize = 1024;
 
 /// Writes all of `parts`, one after the other, at `offset`.
-pub(super) fn write_all<D: Disk + ?Sized>(
+pub(in crate::store) fn write_all<D: Disk + ?Sized>(
     disk: &D,
     file: &File,
     mut parts: &mut [IoSlice<'_>],
@@ -116,7 +116,7 @@ pub(super) fn write_all<D: Disk + ?Sized>(
 }
 
 /// Writes zeros from `from` up to `to`.
-pub(super) fn write_zeros<D: Disk + ?Sized>(
+pub(in crate::store) fn write_zeros<D: Disk + ?Sized>(
     disk: &D,
     file: &File,
     from: u64,
@@ -134,6 +134,6 @@ pub(super) fn write_zeros<D: Disk + ?Sized>(
 }
 
 /// True if the error says that there is no space.
-pub(super) fn is_full(error: &io::Error) -> bool {
+pub(in crate::store) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -13,16 +13,16 @@ use super::space::Writable;
 
 /// The end of a repaired log.
 #[derive(Debug)]
-pub(super) struct Tail {
+pub(in crate::store) struct Tail {
     /// The segment that is written next.
-    pub(super) current: Writable,
+    pub(in crate::store) current: Writable,
     /// The segment after it, if it was there and blank.
-    pub(super) next: Option<Writable>,
+    pub(in crate::store) next: Option<Writable>,
 }
 
 /// Removes what is after `end`, so that it can never be taken for valid again, and makes what is before it durable: everything up
 /// to `durable` is so already. `torn` is what is after `end`; that nothing of it had been durable was checked before.
-pub(super) fn repair(
+pub(in crate::store) fn repair(
     dir: &Path,
     segments: &mut Vec<Arc<Segment>>,
     end: End,

@@ -9,10 +9,10 @@
 use crate::rows::{Entry, u32_at};
 
 /// Entries in a block, at most.
-pub(super) const BLOCK_ENTRIES: usize = 256;
+pub(in crate::store) const BLOCK_ENTRIES: usize = 256;
 
 /// Packs entries, which are in order.
-pub(super) fn encode(entries: &[Entry]) -> Vec<u8> {
+pub(in crate::store) fn encode(entries: &[Entry]) -> Vec<u8> {
     let mut out = Vec::with_capacity(entries.len() * 12);
     let mut last = Last::new(entries.first().map_or(0, |entry| entry.offset));
     for entry in entries {
@@ -29,7 +29,7 @@ pub(super) fn encode(entries: &[Entry]) -> Vec<u8> {
 }
 
 /// Unpacks a block whose key says `first`; `None` if it is damaged.
-pub(super) fn decode(first: u64, mut block: &[u8]) -> Option<Vec<Entry>> {
+pub(in crate::store) fn decode(first: u64, mut block: &[u8]) -> Option<Vec<Entry>> {
     let mut entries = Vec::new();
     let mut last = Last::new(first);
     while !block.is_empty() {

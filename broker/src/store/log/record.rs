@@ -20,43 +20,43 @@
 //!             with the segment's seed, so that it is valid in its own place only and nobody who writes a payload can make one up.
 //! ```
 
-use super::types::EntryMeta;
 use crate::rows::{Entry, Keyspace, QueueKey, u16_at, u32_at, u64_at};
+use crate::store::types::EntryMeta;
 
 /// Bytes of a record's header.
-pub(super) const HEADER: usize = 40;
+pub(in crate::store) const HEADER: usize = 40;
 /// Records start at multiples of this.
-pub(super) const ALIGN: usize = 8;
+pub(in crate::store) const ALIGN: usize = 8;
 /// Bytes of an append, or of a hold, before its payload.
-pub(super) const APPEND_HEAD: usize = 40;
+pub(in crate::store) const APPEND_HEAD: usize = 40;
 /// Bytes of a link.
-pub(super) const LINK_LEN: usize = 48;
+pub(in crate::store) const LINK_LEN: usize = 48;
 
-pub(super) const PUT: u8 = 1;
-pub(super) const DELETE: u8 = 2;
-pub(super) const APPEND: u8 = 3;
-pub(super) const DROP_TOPIC: u8 = 4;
-pub(super) const HOLD: u8 = 5;
-pub(super) const LINK: u8 = 6;
-pub(super) const TRIM: u8 = 7;
-pub(super) const START: u8 = 8;
+pub(in crate::store) const PUT: u8 = 1;
+pub(in crate::store) const DELETE: u8 = 2;
+pub(in crate::store) const APPEND: u8 = 3;
+pub(in crate::store) const DROP_TOPIC: u8 = 4;
+pub(in crate::store) const HOLD: u8 = 5;
+pub(in crate::store) const LINK: u8 = 6;
+pub(in crate::store) const TRIM: u8 = 7;
+pub(in crate::store) const START: u8 = 8;
 
-pub(super) const MAGIC: u32 = u32::from_le_bytes(*b"WBr1");
+pub(in crate::store) const MAGIC: u32 = u32::from_le_bytes(*b"WBr1");
 
 /// What a record says about itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Header {
-    pub(super) body_len: u32,
-    pub(super) operations: u32,
-    pub(super) digest: u32,
-    pub(super) position: u64,
-    pub(super) durable: u64,
-    pub(super) gap: u32,
+pub(in crate::store) struct Header {
+    pub(in crate::store) body_len: u32,
+    pub(in crate::store) operations: u32,
+    pub(in crate::store) digest: u32,
+    pub(in crate::store) position: u64,
+    pub(in crate::store) durable: u64,
+    pub(in crate::store) gap: u32,
 }
 
 impl Header {
     /// The header as it stands in the log.
-    pub(super) fn encode(&self, seed: u32) -> [u8; HEADER] {
+    pub(in crate::store) fn encode(&self, seed: u32) -> [u8; HEADER] {
         let mut out = [0; HEADER];
         out[0..4].copy_from_slice(&MAGIC.to_le_bytes());
         out[4..8].copy_from_slice(&self.body_len.to_le_bytes());
@@ -71,7 +71,7 @@ impl Header {
     }
 
     /// Reads a header; `None` if these bytes are none.
-    pub(super) fn decode(bytes: &[u8], seed: u32) -> Option<Self> {
+    pub(in crate::store) fn decode(bytes: &[u8], seed: u32) -> Option<Self> {
         let bytes = bytes.get(..HEADER)?;
         let header = Self {
             body_len: u32_at(bytes, 4)?,
@@ -87,29 +87,29 @@ impl Header {
     }
 
     /// Bytes of the whole record.
-    pub(super) fn record_len(&self) -> u64 {
+    pub(in crate::store) fn record_len(&self) -> u64 {
         padded(HEADER + self.body_len as usize) as u64
     }
 
     /// Where the record before ended.
-    pub(super) fn previous_end(&self) -> Option<u64> {
+    pub(in crate::store) fn previous_end(&self) -> Option<u64> {
         self.position.checked_sub(u64::from(self.gap))
     }
 }
 
 /// Rounds up to where the next record may start.
-pub(super) fn padded(len: usize) -> usize {
+pub(in crate::store) fn padded(len: usize) -> usize {
     len.next_multiple_of(ALIGN)
 }
 
 /// What the checksum of an append is XORed with in its place.
-pub(super) fn seal(seed: u32, position: u64) -> u32 {
+pub(in crate::store) fn seal(seed: u32, position: u64) -> u32 {
     crc32c::crc32c_append(seed, &position.to_le_bytes())
 }
 
 /// One operation of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Operation<'a> {
+pub(in crate::store) enum Operation<'a> {
     Put {
         keyspace: Keyspace,
         key: &'a [u8],
@@ -153,30 +153,30 @@ pub(super) enum Operation<'a> {
 
 /// An operation and what is needed to check it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Located<'a> {
+pub(in crate::store) struct Located<'a> {
     /// Where it starts within the body.
-    pub(super) at: usize,
+    pub(in crate::store) at: usize,
     /// The checksum as stored.
-    pub(super) stored: u32,
+    pub(in crate::store) stored: u32,
     /// What the checksum covers.
-    pub(super) covered: &'a [u8],
-    pub(super) operation: Operation<'a>,
+    pub(in crate::store) covered: &'a [u8],
+    pub(in crate::store) operation: Operation<'a>,
 }
 
 /// The operations of a body, in order. Ends early where the bytes are none; [`Operations::rest`] tells.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Operations<'a> {
+pub(in crate::store) struct Operations<'a> {
     body: &'a [u8],
     at: usize,
 }
 
 impl<'a> Operations<'a> {
-    pub(super) fn new(body: &'a [u8]) -> Self {
+    pub(in crate::store) fn new(body: &'a [u8]) -> Self {
         Self { body, at: 0 }
     }
 
     /// Bytes that were not understood; 0 at the end of a good body.
-    pub(super) fn rest(&self) -> usize {
+    pub(in crate::store) fn rest(&self) -> usize {
         self.body.len() - self.at
     }
 }
@@ -252,12 +252,12 @@ fn decode(bytes: &[u8]) -> Option<(Operation<'_>, usize)> {
 }
 
 /// The length of the payload if an append or a hold starts here, by the looks of it.
-pub(super) fn payload_len(bytes: &[u8]) -> Option<u32> {
+pub(in crate::store) fn payload_len(bytes: &[u8]) -> Option<u32> {
     matches!(bytes.get(4..8)?, [APPEND, 0, 0, 0] | [HOLD, _, 0, 0]).then_some(u32_at(bytes, 8)?)
 }
 
 /// Checks every operation of a body, and that the header speaks of these.
-pub(super) fn verify(header: &Header, body: &[u8], seed: u32) -> bool {
+pub(in crate::store) fn verify(header: &Header, body: &[u8], seed: u32) -> bool {
     let mut operations = Operations::new(body);
     let (mut count, mut digest) = (0u32, 0u32);
     for located in operations.by_ref() {

@@ -2,6 +2,9 @@
 //!
 //! A checkpoint is one sorted table that appears as a whole or not at all.
 
+pub(super) mod blocks;
+pub(super) mod range;
+
 use std::fs;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,9 +20,9 @@ use lsm_tree::{
 };
 use parking_lot::RwLock;
 
-use super::disk::is_full;
 use super::error::StoreError;
-use super::segment::sync_dir;
+use super::log::disk::is_full;
+use super::log::segment::sync_dir;
 
 /// Blocks of tables that are kept in memory, in bytes.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;

@@ -2,7 +2,7 @@
 //!
 //! The index can be lost and is then built from the log. So whatever only the oldest segments say, and still holds, is said again at the
 //! end of the log first: every row, and the bounds of every queue. When that is done, a record says from where on the log is complete
-//! ([`super::record`]: Start). Until it is on the disk nothing has changed; from then on the segments before it are not needed by
+//! ([`super::log::record`]: Start). Until it is on the disk nothing has changed; from then on the segments before it are not needed by
 //! anything, and go after the next checkpoint (`checkpoint.rs`). Wherever a crash comes, the log is complete from its first segment on.
 //!
 //! Rows are said again by the committer, which alone knows that nobody changes them meanwhile, in small batches between those of others.
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use super::api::Store;
 use super::batch::Batch;
 use super::error::StoreError;
-use super::range;
+use super::index::range;
 use super::shared::Shared;
 use super::state::after;
 use super::types::SegmentInfo;

@@ -16,7 +16,7 @@ use super::disk::{Disk, write_all};
 use crate::rows::{u32_at, u64_at};
 
 /// Bytes before the first record.
-pub(super) const SEGMENT_HEADER: u64 = 32;
+pub(in crate::store) const SEGMENT_HEADER: u64 = 32;
 const MAGIC: u32 = u32::from_le_bytes(*b"WBs1");
 const VERSION: u32 = 1;
 const EXTENSION: &str = "log";
@@ -25,27 +25,27 @@ const UNFINISHED: &str = "next.tmp";
 
 /// What is known about a segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Segment {
-    pub(super) path: PathBuf,
+pub(in crate::store) struct Segment {
+    pub(in crate::store) path: PathBuf,
     /// The log position of the file's first byte.
-    pub(super) base: u64,
-    pub(super) size: u64,
-    pub(super) seed: u32,
+    pub(in crate::store) base: u64,
+    pub(in crate::store) size: u64,
+    pub(in crate::store) seed: u32,
 }
 
 impl Segment {
     /// Where the first record may start.
-    pub(super) fn first(&self) -> u64 {
+    pub(in crate::store) fn first(&self) -> u64 {
         self.base + SEGMENT_HEADER
     }
 
     /// The position after the last byte; the base of the next segment.
-    pub(super) fn end(&self) -> u64 {
+    pub(in crate::store) fn end(&self) -> u64 {
         self.base + self.size
     }
 
     /// Creates a segment, on the disk when this returns; nothing is left behind if it fails.
-    pub(super) fn create(
+    pub(in crate::store) fn create(
         dir: &Path,
         base: u64,
         size: u64,
@@ -113,15 +113,15 @@ impl Segment {
 
 /// A file that claims to be a segment.
 #[derive(Debug)]
-pub(super) struct Found {
-    pub(super) path: PathBuf,
-    pub(super) base: u64,
+pub(in crate::store) struct Found {
+    pub(in crate::store) path: PathBuf,
+    pub(in crate::store) base: u64,
     /// `None` if its header is damaged.
-    pub(super) segment: Option<Segment>,
+    pub(in crate::store) segment: Option<Segment>,
 }
 
 /// Every segment in a directory, in order.
-pub(super) fn list(dir: &Path) -> io::Result<Vec<Found>> {
+pub(in crate::store) fn list(dir: &Path) -> io::Result<Vec<Found>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
@@ -138,6 +138,6 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<Found>> {
 }
 
 /// Makes created, renamed and removed names durable.
-pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
+pub(in crate::store) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }

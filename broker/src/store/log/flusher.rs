@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::{Condvar, Mutex};
 
 use super::disk::Disk;
-use super::shared::Shared;
+use crate::store::shared::Shared;
 
 /// What was written and is not on the disk yet.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ struct Written {
 
 /// Knows what is on the disk.
 #[derive(Debug)]
-pub(super) struct Flusher {
+pub(in crate::store) struct Flusher {
     disk: Arc<dyn Disk>,
     written: Mutex<Written>,
     stop: Condvar,
@@ -33,7 +33,7 @@ pub(super) struct Flusher {
 
 impl Flusher {
     /// Everything before `end` is on the disk.
-    pub(super) fn new(disk: Arc<dyn Disk>, end: u64) -> Self {
+    pub(in crate::store) fn new(disk: Arc<dyn Disk>, end: u64) -> Self {
         Self {
             disk,
             written: Mutex::new(Written { files: Vec::new(), end, stopped: false }),
@@ -45,7 +45,7 @@ impl Flusher {
     }
 
     /// Says that this file was written, and that the log is written up to `end`.
-    pub(super) fn wrote(&self, file: &Arc<File>, end: u64) {
+    pub(in crate::store) fn wrote(&self, file: &Arc<File>, end: u64) {
         let mut written = self.written.lock();
         if !written.files.last().is_some_and(|last| Arc::ptr_eq(last, file)) {
             written.files.push(file.clone());
@@ -54,17 +54,17 @@ impl Flusher {
     }
 
     /// Everything before this position is on the disk.
-    pub(super) fn durable(&self) -> u64 {
+    pub(in crate::store) fn durable(&self) -> u64 {
         self.durable.load(Ordering::Acquire)
     }
 
     /// Files that were synced.
-    pub(super) fn syncs(&self) -> u64 {
+    pub(in crate::store) fn syncs(&self) -> u64 {
         self.syncs.load(Ordering::Relaxed)
     }
 
     /// Brings everything that was written to the disk. An error means that the log has failed.
-    pub(super) fn sync(&self) -> io::Result<()> {
+    pub(in crate::store) fn sync(&self) -> io::Result<()> {
         let _turn = self.turn.lock();
         let (files, end) = {
             let mut written = self.written.lock();
@@ -79,7 +79,7 @@ impl Flusher {
     }
 
     /// The thread of `Flush::Async`; returns after [`Flusher::stop`].
-    pub(super) fn run(&self, shared: &Shared) {
+    pub(in crate::store) fn run(&self, shared: &Shared) {
         loop {
             let mut written = self.written.lock();
             if !written.stopped {
@@ -101,7 +101,7 @@ impl Flusher {
     }
 
     /// Ends the thread.
-    pub(super) fn stop(&self) {
+    pub(in crate::store) fn stop(&self) {
         self.written.lock().stopped = true;
         self.stop.notify_all();
     }
