@@ -12,6 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use super::disk::Disk;
 use super::record::{self, APPEND_HEAD};
 use super::segment::Segment;
+use crate::rows::u32_at;
 use crate::store::error::StoreError;
 
 /// Files that are kept open for reading, at most.
@@ -111,7 +112,7 @@ impl Segments {
             return Err(none());
         }
         let stored =
-            record::u32_at(first, 0).ok_or_else(none)? ^ record::seal(segment.seed, position);
+            u32_at(first, 0).ok_or_else(none)? ^ record::seal(segment.seed, position);
         let corrupt = |reason: &str| StoreError::Corrupt {
             file: segment.path.clone(),
             position,
