@@ -1,8 +1,8 @@
 //! The arguments of the program.
 
-use crate::exit::{EXIT_CODES, Failure};
+use crate::failure::{EXIT_CODES, Failure};
 use crate::output::Format;
-use crate::{admin, bench, ending, standalone};
+use crate::{admin, bench, shutdown, standalone};
 
 /// RocketMQ 5 messaging: run it, look after it, try it, measure it
 #[derive(Debug, clap::Parser)]
@@ -44,7 +44,7 @@ impl Cli {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         // What it has in hand it brings to an end.
         if !matches!(self.command, Command::Standalone(_)) {
-            ending::at_once();
+            shutdown::at_once();
         }
         match self.command {
             Command::Standalone(args) => args.run(self.output).await,

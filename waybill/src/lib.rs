@@ -8,16 +8,16 @@ mod admin;
 mod bench;
 mod body;
 mod cli;
-mod ending;
-mod exit;
-mod grpc;
+mod client;
+mod failure;
 mod message;
-mod moment;
 mod names;
 mod output;
-mod peer;
+mod protocol_probe;
 mod quantity;
+mod shutdown;
 mod standalone;
+mod timestamp;
 
 use std::process::ExitCode;
 
@@ -33,15 +33,15 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(cli: cli::Cli) -> Result<(), exit::Failure> {
+fn run(cli: cli::Cli) -> Result<(), failure::Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
-        .map_err(|error| exit::Failure::failed(format!("cannot start the runtime: {error}")))?;
+        .map_err(|error| failure::Failure::failed(format!("cannot start the runtime: {error}")))?;
     runtime.block_on(async {
         match cli.run().await {
             Ok(()) => Ok(()),
-            Err(failure) => Err(peer::explain(failure).await),
+            Err(failure) => Err(protocol_probe::explain(failure).await),
         }
     })
 }

@@ -12,13 +12,13 @@ use waybill_protocol::grpc::v2;
 
 use crate::address;
 use crate::body::Body;
-use crate::exit::Failure;
-use crate::grpc::{self, Client, Identity, MessageIds, Receive, Session, resource};
-use crate::moment;
+use crate::client::{self, Client, Identity, MessageIds, Receive, Session, resource};
+use crate::failure::Failure;
 use crate::names;
 use crate::output::{self, Format};
-use crate::peer::Protocol;
+use crate::protocol_probe::Protocol;
 use crate::quantity;
+use crate::timestamp;
 
 /// Largest body, in bytes, that is read from a file: the server's own limit is 4 MiB unless it is set higher.
 const BODY_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -214,7 +214,7 @@ async fn send(args: SendArgs, format: Format) -> Result<(), Failure> {
         return output::print(format, &printed, |_json| {
             let due = due_ms.map_or_else(
                 || "later".to_owned(),
-                |due_ms| format!("at {}", moment::text(due_ms)),
+                |due_ms| format!("at {}", timestamp::text(due_ms)),
             );
             format!(
                 "sent {message_id} to {}, to be delivered {due}\n  recall handle {recall_handle}",
@@ -292,7 +292,7 @@ fn message(args: &SendArgs, body: Bytes) -> v2::Message {
 
 async fn receive(args: ReceiveArgs, format: Format) -> Result<(), Failure> {
     let client = Client::connect(&args.endpoint.endpoint, Identity::new("receive", 0)).await?;
-    let filter = args.sql.as_deref().map_or_else(|| grpc::tags(&args.tags), grpc::sql);
+    let filter = args.sql.as_deref().map_or_else(|| client::tags(&args.tags), client::sql);
     let session =
         Session::consumer_where(&client, &args.topic, &args.group, filter.clone()).await?;
     output::progress(

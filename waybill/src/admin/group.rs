@@ -15,7 +15,7 @@ use waybill_protocol::remoting::{
 use self::counts::Counts;
 use super::overrides::{self, LeaseArgs, Overrides};
 use super::{Address, Broker};
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::names;
 use crate::output::{self, Format};
 

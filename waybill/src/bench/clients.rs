@@ -3,9 +3,9 @@
 use futures::future::try_join_all;
 
 use super::options::Options;
-use crate::exit::Failure;
-use crate::grpc::{CallError, Client, Identity, Session};
-use crate::peer::Protocol;
+use crate::client::{CallError, Client, Identity, Session};
+use crate::failure::Failure;
+use crate::protocol_probe::Protocol;
 
 /// Clients that are connected and known to the server.
 pub(crate) struct Clients {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::exit::Failure;
+use crate::failure::Failure;
 
 const LIMIT: Duration = Duration::from_secs(5);
 /// A page of metrics is some tens of KiB.

@@ -26,8 +26,8 @@ use waybill_sidecar::config::Config;
 
 use super::load::Problem;
 use super::options::Load;
-use crate::exit::Failure;
-use crate::grpc::MessageIds;
+use crate::client::MessageIds;
+use crate::failure::Failure;
 
 /// The property that says when a message is due, milliseconds since 1970; brokers leave it alone.
 pub(crate) const DUE: &str = "due";

@@ -8,8 +8,8 @@ use waybill_protocol::grpc::v2;
 
 use super::clients::Clients;
 use super::options::Options;
-use crate::exit::Failure;
-use crate::grpc::{MessageIds, resource};
+use crate::client::{MessageIds, resource};
+use crate::failure::Failure;
 use crate::output::{self, Format};
 
 /// Makes messages that differ in their ids only.

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::histogram::Histogram;
-use crate::exit::Failure;
-use crate::grpc::CallError;
+use crate::client::CallError;
+use crate::failure::Failure;
 
 /// Wait after an error, so that a server that fails at once is not asked in a tight loop.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(20);

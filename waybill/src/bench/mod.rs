@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::output::{self, Format};
 use load::{Plan, Record};
 use options::Load;

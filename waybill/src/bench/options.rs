@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::address;
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::message::Endpoint;
 use crate::quantity;
 

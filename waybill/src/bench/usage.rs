@@ -7,7 +7,7 @@ use waybill_ops::{clock, process};
 
 use super::counters;
 use super::options::Load;
-use crate::exit::Failure;
+use crate::failure::Failure;
 
 /// What a server process used during a measurement.
 #[derive(Debug, Clone, Serialize)]

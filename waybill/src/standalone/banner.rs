@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 
 use super::{Addresses, reachable};
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::output::{self, Format};
 
 /// A running standalone Waybill, for people and for programs that started it.

@@ -27,7 +27,7 @@ use waybill_sidecar::backend::{FromBrokers, LocalTransport};
 use waybill_sidecar::config::Config as SidecarConfig;
 use waybill_sidecar::{App, BuildError, Ended, Listeners};
 
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::output::{self, Format};
 
 /// How often to look whether the start is over.

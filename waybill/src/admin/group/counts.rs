@@ -5,7 +5,7 @@ use waybill_protocol::remoting::Command as Remoting;
 use waybill_protocol::remoting::codes::{own, response};
 
 use crate::admin::Broker;
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::output;
 
 /// Messages of one topic that are not done, by state. Ready, in flight, waiting for a retry, blocked and limited are all of the lag.

@@ -9,9 +9,9 @@ use waybill_protocol::remoting::{
 };
 
 use crate::admin::{Address, Broker, body};
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::output::{self, Format};
-use crate::{moment, names};
+use crate::{names, timestamp};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ResetArgs {
@@ -47,7 +47,7 @@ fn whereto(text: &str) -> Result<Where, String> {
     match text {
         "earliest" => Ok(Where::Earliest),
         "latest" => Ok(Where::Latest),
-        time => moment::parse(time)
+        time => timestamp::parse(time)
             .map(Where::Time)
             .map_err(|said| format!("it is earliest, latest or a time; {said}")),
     }

@@ -8,7 +8,7 @@ use waybill_ops::config::{Invalid, Validate};
 use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX};
 
 use super::yaml;
-use crate::exit::Failure;
+use crate::failure::Failure;
 
 /// The file. Other keys on this level are about the file itself.
 #[derive(Debug, Default, Deserialize)]

@@ -18,7 +18,7 @@ use waybill_protocol::remoting::{
 };
 
 use super::{Address, Broker, overrides, topic};
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::output::{self, Format};
 use plan::Plan;
 

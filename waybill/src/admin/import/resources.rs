@@ -9,7 +9,7 @@ use waybill_protocol::remoting::{GroupRetryPolicyType, SubscriptionGroupConfig, 
 use super::access::User;
 use super::plan::Plan;
 use super::{Args, Kind, Outcome, write as write_file, yaml};
-use crate::exit::Failure;
+use crate::failure::Failure;
 
 /// The longest name of a resource that is also that of a Secret.
 const NAME_MAX: usize = 100;

@@ -10,7 +10,7 @@ use waybill_protocol::remoting::{
 };
 
 use super::access::PlainAcl;
-use crate::exit::Failure;
+use crate::failure::Failure;
 
 /// What a broker keeps in its folder `config`, and access rules in `conf`.
 const NAMES: [&str; 4] =

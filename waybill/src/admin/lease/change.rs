@@ -13,7 +13,7 @@ use waybill_protocol::remoting::{
 use super::ChangeArgs;
 use super::listing::{Lease, Leases};
 use crate::admin::{Broker, body};
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::output::{self, Format};
 
 /// The most entries of one request, also of a broker that takes more: its body stays far below the broker's limit.

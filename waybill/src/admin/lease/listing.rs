@@ -8,7 +8,7 @@ use waybill_protocol::remoting::codes::{own, response};
 
 use super::Filters;
 use crate::admin::Broker;
-use crate::exit::Failure;
+use crate::failure::Failure;
 
 /// What the broker answers. Moments in milliseconds since the Unix epoch.
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use clap::builder::NonEmptyStringValueParser;
 
 use self::listing::Leases;
 use super::Address;
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::names;
 use crate::output::{self, Format};
 use crate::quantity;

@@ -7,9 +7,9 @@ use waybill_protocol::remoting::Command as Remoting;
 use waybill_protocol::remoting::codes::{own, response};
 
 use crate::admin::{Address, Broker};
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::output::{self, Format};
-use crate::{moment, names};
+use crate::{names, timestamp};
 
 /// Searches of one command: a broker looks at tens of thousands of messages in each.
 const ROUNDS_MAX: usize = 100_000;
@@ -88,7 +88,7 @@ pub(crate) async fn run(args: DescribeArgs, format: Format) -> Result<(), Failur
         if (since, until) == before {
             break;
         }
-        output::progress(format, &format!("looked as far as {} …", moment::text(cut_at)));
+        output::progress(format, &format!("looked as far as {} …", timestamp::text(cut_at)));
         answer = broker.describe(&args, since, until).await?;
     }
     if answer.messages.is_empty() {
@@ -110,7 +110,7 @@ fn text(message: &Message) -> String {
         "state",
         match message.state.as_str() {
             "Timing" => {
-                format!("Timing, until {}", message.due.map(moment::text).unwrap_or_default())
+                format!("Timing, until {}", message.due.map(timestamp::text).unwrap_or_default())
             }
             "Half" => "Half: its transaction is not decided".to_owned(),
             state => state.to_owned(),
@@ -127,8 +127,8 @@ fn text(message: &Message) -> String {
         ),
     );
     line("id", message.offset_message_id.clone());
-    line("born", format!("{} by {}", moment::text(message.born_timestamp), message.born_host));
-    line("stored", moment::text(message.store_timestamp));
+    line("born", format!("{} by {}", timestamp::text(message.born_timestamp), message.born_host));
+    line("stored", timestamp::text(message.store_timestamp));
     line("body", format!("{} bytes", message.body_bytes));
     for (name, value) in &message.properties {
         line("property", format!("{name}={value}"));
@@ -138,7 +138,7 @@ fn text(message: &Message) -> String {
         return out;
     }
     let rows = message.groups.iter().map(|of| {
-        let until = of.until.map_or_else(|| "-".to_owned(), moment::text);
+        let until = of.until.map_or_else(|| "-".to_owned(), timestamp::text);
         let letter =
             of.dead_letter_offset.map(|offset| format!(" at offset {offset}")).unwrap_or_default();
         let blocked = if of.blocked { ", behind another of its message group" } else { "" };

@@ -5,7 +5,7 @@ mod describe;
 mod query;
 mod redrive;
 
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::message;
 use crate::output::Format;
 

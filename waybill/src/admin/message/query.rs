@@ -12,9 +12,9 @@ use waybill_protocol::remoting::{
 
 use crate::admin::{Address, Broker};
 use crate::body::Body;
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::output::{self, Format};
-use crate::{moment, names};
+use crate::{names, timestamp};
 
 /// Searches of one command: a broker looks at tens of thousands of messages in each.
 const ROUNDS_MAX: usize = 100_000;
@@ -34,10 +34,10 @@ pub(crate) struct QueryArgs {
     #[arg(long)]
     key: Option<String>,
     /// Only those stored at this time or later: 2026-11-30T16:00:00Z, milliseconds since 1970, or 2h for two hours ago
-    #[arg(long, value_name = "TIME", value_parser = moment::parse)]
+    #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
     since: Option<i64>,
     /// Only those stored at this time or earlier
-    #[arg(long, value_name = "TIME", value_parser = moment::parse)]
+    #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
     until: Option<i64>,
     /// At most so many
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u64).range(1..=10_000))]
@@ -88,7 +88,7 @@ pub(crate) async fn run(args: QueryArgs, format: Format) -> Result<(), Failure> 
             );
             break;
         }
-        output::progress(format, &format!("looked as far as {} …", moment::text(cut.at)));
+        output::progress(format, &format!("looked as far as {} …", timestamp::text(cut.at)));
     }
     output::print(format, &messages, |messages| text(messages))?;
     if messages.is_empty() && format == Format::Text {
@@ -117,8 +117,8 @@ fn text(messages: &[Message]) -> String {
             "  at       queue {}, offset {}\n",
             message.queue_id, message.offset
         ));
-        out.push_str(&format!("  born     {}\n", moment::text(message.born_timestamp)));
-        out.push_str(&format!("  stored   {}\n", moment::text(message.store_timestamp)));
+        out.push_str(&format!("  born     {}\n", timestamp::text(message.born_timestamp)));
+        out.push_str(&format!("  stored   {}\n", timestamp::text(message.store_timestamp)));
         if let Some(tag) = &message.tag {
             out.push_str(&format!("  tag      {tag}\n"));
         }

@@ -6,9 +6,9 @@ use waybill_protocol::remoting::Command as Remoting;
 use waybill_protocol::remoting::codes::{own, response};
 
 use crate::admin::{Address, Broker};
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::output::{self, Format};
-use crate::{moment, names};
+use crate::{names, timestamp};
 
 /// Letters that are told one by one; of more there are only numbers.
 const TOLD_MAX: usize = 1_000;
@@ -120,7 +120,7 @@ fn text(done: &Done) -> String {
         [
             letter.message_id.clone(),
             letter.topic.clone(),
-            moment::text(letter.died_at),
+            timestamp::text(letter.died_at),
             letter
                 .refused
                 .as_ref()

@@ -8,8 +8,8 @@ use crate::bench::fill::fill;
 use crate::bench::load::{Plan, Record};
 use crate::bench::options::Options;
 use crate::bench::{Measurement, conclude};
-use crate::exit::Failure;
-use crate::grpc::{Client, Receive};
+use crate::client::{Client, Receive};
+use crate::failure::Failure;
 use crate::output::Format;
 
 /// Long enough that no message comes back during a run.

@@ -14,7 +14,7 @@ use crate::bench::load::{Plan, Record};
 use crate::bench::options::Options;
 use crate::bench::report::Report;
 use crate::bench::usage::Before;
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::output::{self, Format};
 
 /// Longer than any run: nothing comes back by itself.

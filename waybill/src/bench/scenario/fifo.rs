@@ -14,7 +14,7 @@ use crate::bench::load::Record;
 use crate::bench::options::Load;
 use crate::bench::report::Report;
 use crate::bench::usage::Before;
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::output::{self, Format};
 
 /// Messages of one send.

@@ -7,8 +7,8 @@ use crate::bench::Measurement;
 use crate::bench::clients::Clients;
 use crate::bench::load::{Plan, Record};
 use crate::bench::options::Options;
-use crate::exit::Failure;
-use crate::grpc::{Client, Receive};
+use crate::client::{Client, Receive};
+use crate::failure::Failure;
 use crate::output::{self, Format};
 
 #[derive(Debug, clap::Args)]

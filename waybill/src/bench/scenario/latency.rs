@@ -13,8 +13,8 @@ use crate::bench::fill::{Messages, fill};
 use crate::bench::load::{Plan, Problem, Record};
 use crate::bench::options::{Load, Options};
 use crate::bench::{Measurement, conclude};
-use crate::exit::Failure;
-use crate::grpc::{Client, Receive};
+use crate::client::{Client, Receive};
+use crate::failure::Failure;
 use crate::output::Format;
 
 /// Long enough for any run; a sidecar that renews replaces it by its own.

@@ -9,7 +9,7 @@ use crate::bench::direct::{Direct, Held};
 use crate::bench::load::{Plan, Record};
 use crate::bench::options::Load;
 use crate::bench::{Measurement, conclude};
-use crate::exit::Failure;
+use crate::failure::Failure;
 use crate::output::{self, Format};
 
 #[derive(Debug, clap::Args)]

@@ -21,8 +21,8 @@ use waybill_protocol::grpc::v2;
 
 use super::clients::Clients;
 use super::options::Load;
-use crate::exit::Failure;
-use crate::grpc::Receive;
+use crate::client::Receive;
+use crate::failure::Failure;
 
 /// Receives under way at once while a measurement is prepared.
 const RECEIVES_AT_ONCE: usize = 8;

@@ -12,8 +12,8 @@ use crate::bench::load::{Plan, Record};
 use crate::bench::options::Options;
 use crate::bench::report::Report;
 use crate::bench::{Measurement, conclude};
-use crate::exit::Failure;
-use crate::grpc::{Client, Receive};
+use crate::client::{Client, Receive};
+use crate::failure::Failure;
 use crate::output::Format;
 use crate::quantity;
 

@@ -7,8 +7,8 @@ use crate::bench::fill::Messages;
 use crate::bench::load::{Plan, Record};
 use crate::bench::options::Options;
 use crate::bench::{Measurement, conclude};
-use crate::exit::Failure;
-use crate::grpc::Client;
+use crate::client::Client;
+use crate::failure::Failure;
 use crate::output::Format;
 
 #[derive(Debug, clap::Args)]

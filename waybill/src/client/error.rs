@@ -4,7 +4,7 @@ use std::error::Error;
 
 use waybill_protocol::grpc::v2;
 
-use crate::exit::Failure;
+use crate::failure::Failure;
 
 /// How tonic begins its message about an answer that does not come from a gRPC server.
 const NOT_GRPC: &str = "grpc-status header missing";

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::{self, Command};
 
-use crate::exit::Failure;
+use crate::failure::Failure;
 
 /// How long each of the three questions may take: whoever is there answers at once.
 const PATIENCE: Duration = Duration::from_secs(1);

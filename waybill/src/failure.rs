@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use serde_json::json;
 
 use crate::output::Format;
-use crate::peer::Protocol;
+use crate::protocol_probe::Protocol;
 
 /// Explained in `--help` of the program.
 pub(crate) const EXIT_CODES: &str = "\
