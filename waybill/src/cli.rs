@@ -2,7 +2,7 @@
 
 use crate::failure::{EXIT_CODES, Failure};
 use crate::output::Format;
-use crate::{admin, bench, shutdown, standalone};
+use crate::{bench, commands, shutdown, standalone};
 
 /// RocketMQ 5 messaging: run it, look after it, try it, measure it
 #[derive(Debug, clap::Parser)]
@@ -21,19 +21,19 @@ enum Command {
     Standalone(standalone::Args),
     /// Topics of a broker
     #[command(subcommand, arg_required_else_help = true)]
-    Topic(admin::topic::Command),
+    Topic(commands::topic::Command),
     /// Consumer groups of a broker
     #[command(subcommand, arg_required_else_help = true)]
-    Group(admin::group::Command),
+    Group(commands::group::Command),
     /// Bring topics, consumer groups and users of a RocketMQ cluster, from its own files
     #[command(arg_required_else_help = true)]
-    Import(admin::import::Args),
+    Import(commands::import::Args),
     /// Send, receive and acknowledge messages by hand; find them; send dead letters back
     #[command(subcommand, arg_required_else_help = true)]
-    Message(admin::message::Command),
+    Message(commands::message::Command),
     /// Messages that are out with consumers
     #[command(subcommand, arg_required_else_help = true)]
-    Lease(admin::lease::Command),
+    Lease(commands::lease::Command),
     /// Put load on an endpoint and measure it
     #[command(subcommand, arg_required_else_help = true)]
     Bench(bench::Command),
@@ -50,7 +50,7 @@ impl Cli {
             Command::Standalone(args) => args.run(self.output).await,
             Command::Topic(command) => command.run(self.output).await,
             Command::Group(command) => command.run(self.output).await,
-            Command::Import(args) => admin::import::run(args, self.output).await,
+            Command::Import(args) => commands::import::run(args, self.output).await,
             Command::Message(command) => command.run(self.output).await,
             Command::Lease(command) => command.run(self.output).await,
             Command::Bench(command) => command.run(self.output).await,

@@ -4,13 +4,13 @@
 #![forbid(unsafe_code)]
 
 mod address;
-mod admin;
 mod bench;
 mod body;
+mod broker;
 mod cli;
 mod client;
+mod commands;
 mod failure;
-mod message;
 mod names;
 mod output;
 mod protocol_probe;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::address;
+use crate::commands::message::client::Endpoint;
 use crate::failure::Failure;
-use crate::message::Endpoint;
 use crate::quantity;
 
 /// For what goes over gRPC.

@@ -12,7 +12,7 @@ use waybill_protocol::remoting::{
 };
 
 use super::retention::{self, Retention};
-use super::{Address, Broker, body};
+use crate::broker::{Address, Broker, body};
 use crate::failure::Failure;
 use crate::names;
 use crate::output::{self, Format};

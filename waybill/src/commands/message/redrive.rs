@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use waybill_protocol::remoting::Command as Remoting;
 use waybill_protocol::remoting::codes::{own, response};
 
-use crate::admin::{Address, Broker};
+use crate::broker::{Address, Broker};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::{names, timestamp};

@@ -17,7 +17,9 @@ use waybill_protocol::remoting::{
     Command as Remoting, CreateTopicRequestHeader, SubscriptionGroupConfig, TopicConfig,
 };
 
-use super::{Address, Broker, overrides, topic};
+use super::group::overrides;
+use super::topic;
+use crate::broker::{Address, Broker};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use plan::Plan;

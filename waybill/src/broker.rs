@@ -1,13 +1,5 @@
 //! Administration of one broker over the remoting protocol; Apache's brokers understand it too.
 
-pub(crate) mod group;
-pub(crate) mod import;
-pub(crate) mod lease;
-pub(crate) mod message;
-mod overrides;
-mod retention;
-pub(crate) mod topic;
-
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +24,7 @@ const PAGES_MAX: usize = 1_000;
 pub(crate) struct Address {
     /// The broker: host:port of its remoting port
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911", value_parser = address::parse)]
-    broker: String,
+    pub(crate) broker: String,
     /// Speak TLS with the broker; without --tls-ca any certificate is believed
     #[arg(long)]
     tls: bool,
@@ -45,13 +37,13 @@ pub(crate) struct Address {
 /// A broker that can be asked.
 pub(crate) struct Broker {
     transport: Arc<dyn Transport>,
-    address: String,
+    pub(crate) address: String,
     speaks_tls: bool,
 }
 
 impl Address {
     /// Nothing is connected before the first question.
-    fn broker(&self) -> Broker {
+    pub(crate) fn broker(&self) -> Broker {
         let options = RemoteOptions {
             connect_timeout: CONNECT_TIMEOUT,
             max_in_flight: 8,
@@ -75,7 +67,7 @@ impl Address {
 
 impl Broker {
     /// Asks, and gives the answer whatever its code.
-    async fn ask(&self, request: Command) -> Result<Command, Failure> {
+    pub(crate) async fn ask(&self, request: Command) -> Result<Command, Failure> {
         let failure = |error| match error {
             TransportError::Timeout | TransportError::Silent(_) => Failure::unavailable(format!(
                 "the broker at {} does not answer in time",
@@ -95,13 +87,13 @@ impl Broker {
     }
 
     /// Asks, and takes every code but SUCCESS as a failure.
-    async fn demand(&self, request: Command) -> Result<Command, Failure> {
+    pub(crate) async fn demand(&self, request: Command) -> Result<Command, Failure> {
         let answer = self.ask(request).await?;
         if answer.code == response::SUCCESS { Ok(answer) } else { Err(self.refused(&answer)) }
     }
 
     /// The failure that an answer stands for.
-    fn refused(&self, answer: &Command) -> Failure {
+    pub(crate) fn refused(&self, answer: &Command) -> Failure {
         let name =
             response::name(answer.code).map_or_else(|| answer.code.to_string(), str::to_owned);
         let remark = answer.remark.as_deref().unwrap_or("no reason given").trim();
@@ -118,7 +110,7 @@ impl Broker {
     }
 
     /// Collects a list that brokers may cut into pages: `total` names the field of the answer that tells its length.
-    async fn pages<T: JsonBody>(
+    pub(crate) async fn pages<T: JsonBody>(
         &self,
         page: impl Fn(usize) -> Command,
         total: &str,
@@ -140,7 +132,7 @@ impl Broker {
 }
 
 /// The JSON body of an answer.
-fn body<T: JsonBody>(answer: &Command) -> Result<T, Failure> {
+pub(crate) fn body<T: JsonBody>(answer: &Command) -> Result<T, Failure> {
     answer
         .json()
         .map_err(|error| Failure::failed(format!("the broker's answer cannot be read: {error}")))

@@ -1,6 +1,7 @@
 //! `waybill group`.
 
 mod counts;
+pub(super) mod overrides;
 mod reset;
 
 use std::collections::BTreeMap;
@@ -13,8 +14,8 @@ use waybill_protocol::remoting::{
 };
 
 use self::counts::Counts;
-use super::overrides::{self, LeaseArgs, Overrides};
-use super::{Address, Broker};
+use self::overrides::{LeaseArgs, Overrides};
+use crate::broker::{Address, Broker};
 use crate::failure::Failure;
 use crate::names;
 use crate::output::{self, Format};

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use waybill_protocol::remoting::Command as Remoting;
 use waybill_protocol::remoting::codes::{own, response};
 
-use crate::admin::Broker;
+use crate::broker::Broker;
 use crate::failure::Failure;
 use crate::output;
 

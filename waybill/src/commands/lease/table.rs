@@ -1,6 +1,6 @@
 //! Leases as a table for people.
 
-use super::listing::{Lease, Leases};
+use super::list::{Lease, Leases};
 use crate::output;
 use crate::quantity::millis;
 

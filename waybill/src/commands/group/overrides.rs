@@ -97,7 +97,7 @@ impl LeaseArgs {
 }
 
 /// Attributes travel as changes: `+key` with a value sets, `-key` removes; what is not named stays.
-pub(super) fn changes(
+pub(crate) fn changes(
     before: &BTreeMap<String, String>,
     after: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {

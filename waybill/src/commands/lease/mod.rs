@@ -1,16 +1,16 @@
 //! `waybill lease`: which messages are out with consumers, and for how long; only Waybill's brokers tell.
 
 mod change;
-mod listing;
-mod show;
+mod list;
+mod table;
 
 use std::time::Duration;
 
 use clap::ArgGroup;
 use clap::builder::NonEmptyStringValueParser;
 
-use self::listing::Leases;
-use super::Address;
+use self::list::Leases;
+use crate::broker::Address;
 use crate::failure::Failure;
 use crate::names;
 use crate::output::{self, Format};
@@ -144,5 +144,5 @@ fn millis(duration: Duration) -> i64 {
 
 async fn list(args: ListArgs, format: Format) -> Result<(), Failure> {
     let leases: Leases = args.address.broker().leases(&args.filters, None).await?;
-    output::print(format, &leases, show::table)
+    output::print(format, &leases, table::table)
 }

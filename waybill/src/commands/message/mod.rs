@@ -1,18 +1,18 @@
 //! `waybill message`: by hand over gRPC, as every client does; and what only brokers tell: where messages are, and dead letters that
 //! go back.
 
+pub(crate) mod client;
 mod describe;
 mod query;
 mod redrive;
 
 use crate::failure::Failure;
-use crate::message;
 use crate::output::Format;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     #[command(flatten)]
-    ByHand(message::Command),
+    ByHand(client::Command),
     /// Find messages by id or by key
     #[command(after_help = "\
 There is no index of ids and keys: the broker looks through the messages of the topic, the newest first. An id of the official clients

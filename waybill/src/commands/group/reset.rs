@@ -8,7 +8,7 @@ use waybill_protocol::remoting::{
     SearchOffsetRequestHeader, TopicConfig, queue_table,
 };
 
-use crate::admin::{Address, Broker, body};
+use crate::broker::{Address, Broker, body};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::{names, timestamp};

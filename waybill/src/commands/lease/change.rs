@@ -11,8 +11,8 @@ use waybill_protocol::remoting::{
 };
 
 use super::ChangeArgs;
-use super::listing::{Lease, Leases};
-use crate::admin::{Broker, body};
+use super::list::{Lease, Leases};
+use crate::broker::{Broker, body};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 

@@ -10,8 +10,8 @@ use waybill_protocol::remoting::{
     Command as Remoting, QueryMessageRequestHeader, UNIQUE_KEY_QUERY,
 };
 
-use crate::admin::{Address, Broker};
 use crate::body::Body;
+use crate::broker::{Address, Broker};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::{names, timestamp};

@@ -7,7 +7,7 @@ use waybill_protocol::remoting::Command as Remoting;
 use waybill_protocol::remoting::codes::{own, response};
 
 use super::Filters;
-use crate::admin::Broker;
+use crate::broker::Broker;
 use crate::failure::Failure;
 
 /// What the broker answers. Moments in milliseconds since the Unix epoch.

@@ -1,0 +1,8 @@
+//! The subcommands that administer a broker or handle single messages.
+
+pub(crate) mod group;
+pub(crate) mod import;
+pub(crate) mod lease;
+pub(crate) mod message;
+mod retention;
+pub(crate) mod topic;
