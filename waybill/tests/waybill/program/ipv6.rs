@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::support::{Dir, Standalone};
+use crate::support::process::{Dir, Standalone};
 
 const RECEIVE: [&str; 9] =
     ["message", "receive", "--topic", "orders", "--group", "billing", "--ack", "--output", "json"];

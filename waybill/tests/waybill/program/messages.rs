@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use waybill_ops::clock;
 
-use crate::support::{Dir, Standalone, run};
+use crate::support::process::{Dir, Standalone, run};
 
 const HOUR_MS: i64 = 3_600_000;
 

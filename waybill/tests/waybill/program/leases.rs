@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Dir, Standalone, run, until};
+use crate::support::process::{Dir, Standalone, run, until};
 
 fn receive(waybill: &Standalone, topic: &str, wanted: usize) -> Vec<Value> {
     let mut received = Vec::new();

@@ -12,7 +12,7 @@ use waybill_protocol::grpc::v2::receive_message_response::Content;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{Command, CreateTopicRequestHeader};
 
-use crate::rig::{BrokerRig, Sidecar};
+use super::rig::{BrokerRig, Sidecar};
 use crate::support::PATIENCE;
 use crate::support::client::{Grpc, ack, announce, resource, seconds, signed};
 

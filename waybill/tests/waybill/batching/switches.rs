@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use waybill_ops::config::Live;
 use waybill_protocol::grpc::v2;
 
-use crate::grpc::{Client, Sidecar, ack, announce, receive, resource, seconds, signed, write};
-use crate::rig::{BrokerRig, send, take, until};
+use super::grpc::{Client, Sidecar, ack, announce, receive, resource, seconds, signed, write};
+use super::rig::{BrokerRig, send, take, until};
 
 const WORKERS: usize = 32;
 

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use waybill_protocol::grpc::v2::Code;
 
-use crate::client::Client;
-use crate::rig::{BrokerRig, Sidecar, until};
+use super::client::Client;
+use super::rig::{BrokerRig, Sidecar, until};
 
 const MINUTE: i64 = 60_000;
 /// The broker may put a deadline some milliseconds off; everything compared here is seconds apart.

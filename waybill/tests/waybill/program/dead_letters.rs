@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Dir, Standalone};
+use crate::support::process::{Dir, Standalone};
 
 struct Shop {
     waybill: Standalone,

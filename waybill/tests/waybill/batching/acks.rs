@@ -6,9 +6,9 @@ use waybill_protocol::grpc::v2::Code;
 use waybill_protocol::remoting::codes::request;
 use waybill_sidecar::config::Config;
 
-use crate::gates::Gate;
-use crate::grpc::{Sidecar, ack};
-use crate::rig::{BrokerRig, give_back, handles, introduce, send, stale, take};
+use super::gates::Gate;
+use super::grpc::{Sidecar, ack};
+use super::rig::{BrokerRig, give_back, handles, introduce, send, stale, take};
 
 const COUNT: usize = 1_000;
 const STALE: usize = 10;

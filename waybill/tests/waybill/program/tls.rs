@@ -1,6 +1,6 @@
 //! The command line and a broker that takes nothing but TLS.
 
-use crate::support::{Dir, Standalone};
+use crate::support::process::{Dir, Standalone};
 
 #[test]
 fn a_broker_with_tls_is_asked_over_tls() {
@@ -54,6 +54,6 @@ fn a_certificate_that_is_none_is_told_before_anything_starts() {
         "--admin-listen",
         "127.0.0.1:0",
     ];
-    crate::support::run(&[&words[..], &free].concat())
+    crate::support::process::run(&[&words[..], &free].concat())
         .fails(64, &["/nowhere/tls.crt", "tlsServerCertPath"]);
 }

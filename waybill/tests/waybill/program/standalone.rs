@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::support::{Dir, Standalone};
+use crate::support::process::{Dir, Standalone};
 
 #[test]
 fn what_was_answered_is_there_after_a_restart() {
@@ -54,7 +54,7 @@ fn one_admin_port_tells_of_both_halves() {
 #[test]
 fn an_address_to_listen_on_is_told_how_it_looks() {
     for option in ["--listen", "--broker-listen", "--admin-listen"] {
-        crate::support::run(&["standalone", option, "9081"])
+        crate::support::process::run(&["standalone", option, "9081"])
             .fails(2, &[option, "HOST:PORT", "127.0.0.1:9081"]);
     }
 }

@@ -1,11 +1,11 @@
 //! What goes wrong says what is wrong, what to do, and an exit code that scripts can rely on.
 
-use crate::support::{Dir, Standalone, options, run};
+use crate::support::process::{Dir, Standalone, options, run};
 
 /// Runs of the program that take well over a second together.
 const TRIES_MAX: usize = 1_000;
 
-fn standalone(dir: &Dir, more: &[&str]) -> crate::support::Ran {
+fn standalone(dir: &Dir, more: &[&str]) -> crate::support::process::Ran {
     let options = options(dir.path());
     let words: Vec<&str> = options.iter().map(String::as_str).chain(more.iter().copied()).collect();
     run(&words)
@@ -63,7 +63,7 @@ fn the_port_next_door() {
     let (remoting, grpc) = ("not a broker's remoting port", "not a gRPC endpoint");
     list(endpoint).fails(69, &["a gRPC server", endpoint, remoting, "--broker"]);
     list(admin).fails(69, &["a web server", admin, remoting, "--broker"]);
-    for wrong in [&send as &dyn Fn(&str) -> crate::support::Ran, &ack] {
+    for wrong in [&send as &dyn Fn(&str) -> crate::support::process::Ran, &ack] {
         wrong(broker).fails(69, &["a broker", broker, grpc, "--endpoint"]);
         wrong(admin).fails(69, &["a web server", admin, grpc, "--endpoint"]);
     }

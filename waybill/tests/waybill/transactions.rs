@@ -1,23 +1,13 @@
 //! Transactions of gRPC clients over a real sidecar and a real broker, over TCP and within one process, in real time with short settings.
 
-#![allow(
-    clippy::expect_used,
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "tests say what they expect"
-)]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::support::PATIENCE;
+use crate::support::broker::BrokerRig;
+use crate::support::client::{Grpc, announce, resource, seconds, signed};
 use futures::{FutureExt, StreamExt, stream};
-use support::PATIENCE;
-use support::broker::BrokerRig;
-use support::client::{Grpc, announce, resource, seconds, signed};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use waybill_broker::{Channel, Peer};

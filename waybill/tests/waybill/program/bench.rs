@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::support::{Dir, Standalone, run, run_and_end};
+use crate::support::process::{Dir, Standalone, run, run_and_end};
 
 fn bench(waybill: &Standalone, words: &[&str]) -> Value {
     let common = ["--output", "json", "--in-flight", "8", "--connections", "2", "--size", "100"];

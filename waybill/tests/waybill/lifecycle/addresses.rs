@@ -4,8 +4,8 @@ use waybill_ops::address::with_port;
 use waybill_protocol::grpc::v2;
 use waybill_protocol::grpc::v2::Code;
 
-use crate::client::Client;
-use crate::rig::BrokerRig;
+use super::client::Client;
+use super::rig::BrokerRig;
 use crate::support::client::{Grpc, received, resource, signed};
 
 /// Whether this machine has an address of IPv6. Says so if it has none.

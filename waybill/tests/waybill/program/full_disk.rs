@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use crate::support::{Dir, Ran, Standalone, small_disks_can_be_had};
+use crate::support::process::{Dir, Ran, Standalone, small_disks_can_be_had};
 
 /// What the issue allows.
 const RESUME_WITHIN: Duration = Duration::from_secs(60);

@@ -1,6 +1,6 @@
 //! `waybill topic`, `waybill group`.
 
-use crate::support::{Dir, Standalone};
+use crate::support::process::{Dir, Standalone};
 
 #[test]
 fn a_topic_is_made_changed_shown_and_deleted() {
@@ -225,6 +225,6 @@ fn names_that_cannot_be_are_refused_before_anything_is_sent() {
         &["lease", "list", "--group", "a b"],
         &["group", "reset", "--group", "g", "--topic", "", "--to", "latest"],
     ] {
-        crate::support::run(words).fails(2, &["letters, digits"]);
+        crate::support::process::run(words).fails(2, &["letters, digits"]);
     }
 }

@@ -3,8 +3,8 @@
 use waybill_protocol::grpc::v2::Code;
 use waybill_sidecar::Ended;
 
-use crate::client::{Client, receive};
-use crate::rig::{BrokerRig, Sidecar, until};
+use super::client::{Client, receive};
+use super::rig::{BrokerRig, Sidecar, until};
 
 /// Three messages are held and a fourth waits when the sidecar is told to stop; one of the three is acknowledged while it
 /// drains. Answers the handles of the other two, and the sidecar, which goes on draining.

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use waybill_protocol::grpc::v2;
 
-use crate::support::{Dir, Standalone};
+use crate::support::process::{Dir, Standalone};
 
 /// Calls with a payload that means nothing, or hardly anything.
 const CALLS: u64 = 100_000;

@@ -11,7 +11,7 @@ use waybill_protocol::remoting::codes::request;
 use waybill_sidecar::backend::{MessageService, PoppedMessage, Transport, TransportError};
 use waybill_sidecar::receipts::{ChannelKind, Holder, Mode, Policy, Receipts, Received};
 
-use crate::rig::{
+use super::rig::{
     BrokerRig, introduce, pop_of, pop_request, send, send_to, take, take_of, until, waiting,
 };
 

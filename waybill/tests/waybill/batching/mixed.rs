@@ -5,8 +5,8 @@ use waybill_protocol::grpc::v2::Code;
 use waybill_sidecar::backend::MessageService;
 use waybill_sidecar::config::Config;
 
-use crate::grpc::{Sidecar, ack, announce, receive};
-use crate::rig::{BrokerRig, give_back, handles, introduce, pop_request, send, take};
+use super::grpc::{Sidecar, ack, announce, receive};
+use super::rig::{BrokerRig, give_back, handles, introduce, pop_request, send, take};
 
 /// One message of another's: the lease of the first has ended.
 async fn overtaken(service: &MessageService) -> String {

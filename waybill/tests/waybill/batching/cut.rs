@@ -7,9 +7,9 @@ use waybill_protocol::grpc::v2::{ReceiveMessageRequest, ReceiveMessageResponse};
 use waybill_protocol::remoting::codes::request;
 use waybill_sidecar::config::Config;
 
-use crate::gates::Gate;
-use crate::grpc::{Client, Sidecar, announce, receive_request, signed};
-use crate::rig::{BrokerRig, introduce, send_to, take};
+use super::gates::Gate;
+use super::grpc::{Client, Sidecar, announce, receive_request, signed};
+use super::rig::{BrokerRig, introduce, send_to, take};
 
 const COUNT: usize = 1_000;
 const OF_RECEIVE: usize = 32;

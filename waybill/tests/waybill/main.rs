@@ -1,0 +1,14 @@
+//! Tests of the `waybill` program, and of a real broker and a real sidecar together.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::print_stdout,
+    reason = "test helpers fail like tests"
+)]
+
+mod batching;
+mod lifecycle;
+mod program;
+mod support;
+mod transactions;
