@@ -11,8 +11,7 @@ use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{Command, DEFAULT_MAX_FRAME, JsonBody};
 
 use crate::address;
-use crate::failure::Failure;
-use crate::protocol_probe::Protocol;
+use crate::failure::{Failure, Protocol};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

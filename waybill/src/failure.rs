@@ -4,9 +4,6 @@ use std::process::ExitCode;
 
 use serde_json::json;
 
-use crate::output::Format;
-use crate::protocol_probe::Protocol;
-
 /// Explained in `--help` of the program.
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
@@ -15,6 +12,27 @@ Exit codes:
   2   wrong usage
   64  the configuration file is wrong
   69  no server of the right kind can be reached, or it does not answer in time";
+
+/// How a command prints its result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
+pub(crate) enum Format {
+    /// For people.
+    #[default]
+    Text,
+    /// For programs: one JSON document.
+    Json,
+}
+
+/// What can be spoken at an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    /// HTTP/2, on which gRPC is: where clients connect.
+    Grpc,
+    /// RocketMQ's own, of brokers and name servers.
+    Remoting,
+    /// HTTP/1: a web server, such as an admin port.
+    Http,
+}
 
 /// Which exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,16 +5,7 @@ use std::io::Write;
 use serde::Serialize;
 
 use crate::failure::Failure;
-
-/// How a command prints its result.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
-pub(crate) enum Format {
-    /// For people.
-    #[default]
-    Text,
-    /// For programs: one JSON document.
-    Json,
-}
+pub(crate) use crate::failure::Format;
 
 /// Prints `value` as JSON, or `text` of it.
 pub(crate) fn print<T: Serialize>(

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::{self, Command};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Protocol};
 
 /// How long each of the three questions may take: whoever is there answers at once.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -22,17 +22,6 @@ const HTTP1: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
 const HTTP2_HEAD: usize = 9;
 const HTTP2_KIND_AT: usize = 3;
 const HTTP2_SETTINGS: u8 = 4;
-
-/// What can be spoken at an address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Protocol {
-    /// HTTP/2, on which gRPC is: where clients connect.
-    Grpc,
-    /// RocketMQ's own, of brokers and name servers.
-    Remoting,
-    /// HTTP/1: a web server, such as an admin port.
-    Http,
-}
 
 impl Protocol {
     fn answers(self) -> &'static str {

@@ -4,8 +4,7 @@ use futures::future::try_join_all;
 
 use super::options::Options;
 use crate::client::{CallError, Client, Identity, Session};
-use crate::failure::Failure;
-use crate::protocol_probe::Protocol;
+use crate::failure::{Failure, Protocol};
 
 /// Clients that are connected and known to the server.
 pub(crate) struct Clients {

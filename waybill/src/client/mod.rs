@@ -16,8 +16,7 @@ pub(crate) use error::CallError;
 pub(crate) use identity::{Identity, MessageIds};
 pub(crate) use session::Session;
 
-use crate::failure::Failure;
-use crate::protocol_probe::Protocol;
+use crate::failure::{Failure, Protocol};
 
 /// How long a call may take, long polls aside.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,10 +13,9 @@ use waybill_protocol::grpc::v2;
 use crate::address;
 use crate::body::Body;
 use crate::client::{self, Client, Identity, MessageIds, Receive, Session, resource};
-use crate::failure::Failure;
+use crate::failure::{Failure, Protocol};
 use crate::names;
 use crate::output::{self, Format};
-use crate::protocol_probe::Protocol;
 use crate::quantity;
 use crate::timestamp;
 
