@@ -27,6 +27,8 @@ pub mod metrics;
 pub mod names;
 pub mod quantity;
 pub mod reconcile;
+mod scope;
 pub mod webhook;
 
-pub use controllers::{Scope, run};
+pub use controllers::run;
+pub use scope::Scope;

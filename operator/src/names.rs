@@ -73,3 +73,11 @@ pub fn injected_configuration(home: &str, proxy: &str, namespace: &str) -> Strin
     let of = format!("waybill-sidecar-{proxy}");
     if home == namespace { of } else { format!("{of}.{home}") }
 }
+
+/// The annotation in which kubectl keeps a copy of what was applied.
+pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+/// `namespace/name`.
+pub(crate) fn key(object: &impl ResourceExt) -> String {
+    format!("{}/{}", object.namespace().unwrap_or_default(), object.name_any())
+}

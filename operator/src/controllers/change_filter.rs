@@ -7,7 +7,7 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use kube::{Resource, ResourceExt};
 use parking_lot::Mutex;
 
-use crate::reconcile::key;
+use crate::names::key;
 
 /// What was seen of resources last, by namespace and name: what matters to others, and all that the status said.
 pub(crate) struct Noticed<M, S>(Mutex<HashMap<String, (M, S)>>);

@@ -20,12 +20,13 @@ use tracing::warn;
 
 use super::change_filter::{Noticed, those};
 use super::triggers::{by_metadata, by_resource};
+use super::watch::{controller_of, watch_over};
 use crate::api::{Broker, FIELD_MANAGER, Proxy};
-use crate::controllers::{Scope, controller_of, watch_over};
 use crate::manifests::{
     INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, PROXY, PROXY_NAMESPACE, proxy_of,
 };
 use crate::reconcile::{Context, Proxies, on_proxy_error, reconcile_proxy, sweep};
+use crate::scope::Scope;
 
 /// How often ConfigMaps that nobody needs are looked for.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);

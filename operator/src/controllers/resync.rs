@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::change_filter::those;
-use crate::reconcile::key;
+use crate::names::key;
 
 /// A round has so many parts, and each resource is in one of them.
 const PARTS: u32 = 64;

@@ -10,13 +10,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::change_filter::{Noticed, those};
 use super::triggers::by_resource;
+use super::watch::{controller_of, watch_over};
 use crate::api::{Proxy, User};
-use crate::controllers::{Scope, controller_of, watch_over};
 use crate::manifests::users::concerns;
 use crate::reconcile::{
     Context, Kind, Proxies, on_proxy_users_error, on_user_error, reconcile_proxy_users,
     reconcile_user,
 };
+use crate::scope::Scope;
 
 /// Looks after the Users of `scope`, and the users of its Proxies, until `stop`. Secrets are not watched, so that no right to list
 /// them is needed: a given one that changes is read again at the next resync, or when its User changes.

@@ -15,10 +15,10 @@ use super::pause::is_paused;
 use super::pods::{self, Seen};
 use super::rollouts::waits_for;
 use super::status::{self, Outcome};
-use super::{ApiError, Context, backups, key, list, policies, quotas, volume_claims, while_doing};
+use super::{ApiError, Context, backups, list, policies, quotas, volume_claims, while_doing};
 use crate::api::{Broker, BrokerStatus, Proxy, Reason, Told};
 use crate::manifests::{self, Policies, Standing};
-use crate::names::{BROKER_ADMIN_PORT, broker_set};
+use crate::names::{BROKER_ADMIN_PORT, broker_set, key};
 
 /// Makes the pods of a Broker as the resource says, and tells in its status how far they are.
 ///

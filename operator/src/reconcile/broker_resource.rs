@@ -15,9 +15,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::status::{self, Outcome};
-use super::{ApiError, Context, Kind, broker_tls, finalizer, key};
+use super::{ApiError, Context, Kind, broker_tls, finalizer};
 use crate::admin::{AdminError, Applied, Connection, Gone, Way};
 use crate::api::{AppliedStatus, BrokerRef, ConditionStatus, DeletionPolicy, Reason, Told};
+use crate::names::key;
 
 /// Brokers that are asked at once for one resource.
 const BROKERS_AT_ONCE: usize = 8;

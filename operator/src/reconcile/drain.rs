@@ -5,10 +5,10 @@ use kube::ResourceExt;
 use tracing::{info, warn};
 use waybill_protocol::remoting::LeftBody;
 
-use super::{Context, broker_tls, key};
+use super::{Context, broker_tls};
 use crate::admin::{AdminError, in_words, left};
 use crate::api::Broker;
-use crate::names::broker_name;
+use crate::names::{broker_name, key};
 
 /// The annotation of a Broker with the name of a broker that is to go at once, whatever is left in it. Its volume stays if
 /// `spec.storage.reclaim` does not say otherwise.

@@ -12,9 +12,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::broker_resource::{Brokers, OnBrokers, brokers, each};
-use super::{ApiError, Context, Kind, key, status, while_doing};
+use super::{ApiError, Context, Kind, status, while_doing};
 use crate::admin::counts;
 use crate::api::{ConditionStatus, ConsumerGroup, FIELD_MANAGER, GroupCounts, GroupStatus};
+use crate::names::key;
 
 /// Brokers (the resources) that are asked at once.
 const AT_ONCE: usize = 16;

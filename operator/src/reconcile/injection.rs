@@ -11,15 +11,16 @@ use tracing::info;
 
 use super::objects::{self, Refusal};
 use super::pods::{self, Seen};
-use super::proxy::Proxies;
+use super::proxy_sources::Proxies;
 use super::shared_users;
-use super::{ApiError, Context, key, status, while_doing};
+use super::{ApiError, Context, status, while_doing};
 use crate::api::{FIELD_MANAGER, InjectedStatus, PodState, Proxy, Reason};
-use crate::controllers::Scope;
 use crate::manifests::{
     self, INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, Object, PROXY_NAMESPACE, SIDECAR,
     Sources, UNUSED_SINCE,
 };
+use crate::names::key;
+use crate::scope::Scope;
 
 /// A ConfigMap that nobody needs goes after so long: a pod may be on its way.
 const UNUSED_MS: i64 = 60_000;
@@ -234,7 +235,7 @@ async fn ensure(proxy: &Proxy, namespace: &str, context: &Context) -> Result<(),
         }
         Some(_live) => {}
         None => {
-            let sources = super::proxy::sources_or_first(proxy, context).await?;
+            let sources = super::proxy_sources::sources_or_first(proxy, context).await?;
             let (object, _configuration) = manifests::injected(proxy, namespace, &sources)
                 .map_err(|invalid| Refusal::Refused(invalid.to_string()))?;
             make(&object, context).await?;

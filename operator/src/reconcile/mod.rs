@@ -20,6 +20,7 @@ mod pending_deletions;
 mod pods;
 mod policies;
 mod proxy;
+mod proxy_sources;
 mod proxy_users;
 mod rollouts;
 mod shared_users;
@@ -27,6 +28,7 @@ mod status;
 mod topic;
 mod unreadable;
 mod user;
+mod users_file;
 mod volume_claims;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,16 +43,16 @@ use kube::api::ListParams;
 use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action;
 use kube::runtime::reflector::Store;
-use kube::{Api, Client, ResourceExt};
+use kube::{Api, Client};
 use serde::de::DeserializeOwned;
 use waybill_ops::clock::Clock;
 
 use crate::admin::{Hanging, InForce, Limits};
 use crate::api::Broker;
-use crate::controllers::Scope;
 use crate::leadership_fence::Term;
 use crate::manifests::{Images, Policies};
 use crate::metrics::Metrics;
+use crate::scope::Scope;
 
 pub use broker::{on_broker_error, reconcile_broker};
 pub use broker_resource::{OnBrokers, on_api_error, reconcile};
@@ -59,7 +61,8 @@ pub use group_counts::count_groups;
 pub(crate) use injection::provide;
 pub use injection::sweep;
 pub use pending_deletions::Deleting;
-pub use proxy::{Proxies, on_proxy_error, reconcile_proxy};
+pub use proxy::{on_proxy_error, reconcile_proxy};
+pub use proxy_sources::Proxies;
 pub use proxy_users::{UnwrittenUsers, on_proxy_users_error, reconcile_proxy_users};
 pub use rollouts::Rollouts;
 pub(crate) use unreadable::Unreadable;
@@ -249,9 +252,4 @@ async fn quotas(context: &Context, namespace: &str) -> Result<BTreeSet<String>, 
 /// Names what failed.
 fn while_doing(doing: &'static str) -> impl FnOnce(kube::Error) -> ApiError {
     move |source| ApiError { doing, source }
-}
-
-/// `namespace/name`.
-pub(crate) fn key(object: &impl ResourceExt) -> String {
-    format!("{}/{}", object.namespace().unwrap_or_default(), object.name_any())
 }

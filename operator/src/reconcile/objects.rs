@@ -7,10 +7,11 @@ use serde_json::{Value, json};
 use tracing::warn;
 
 use super::compare::{covers, surplus};
-use super::{ApiError, Context, key, while_doing};
+use super::{ApiError, Context, while_doing};
 use crate::api::FIELD_MANAGER;
 use crate::hash;
 use crate::manifests::Object;
+use crate::names::key;
 
 /// The annotation with the hash of what was applied: tells that a field is to go, which a comparison cannot see.
 const APPLIED: &str = "waybill.dev/applied";

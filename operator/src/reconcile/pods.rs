@@ -8,10 +8,11 @@ use serde_json::json;
 use waybill_ops::address::with_port;
 
 use super::obstacles::{newest_warning, with_advice};
-use super::{ApiError, Context, key, status, while_doing};
+use super::{ApiError, Context, status, while_doing};
 use crate::admin::InForce;
 use crate::api::{FIELD_MANAGER, PodState};
 use crate::manifests::CONFIGURATION;
+use crate::names::key;
 
 /// The annotation of pods with the time at which their kubelet was last hurried.
 const HURRIED: &str = "waybill.dev/configuration-hurried";

@@ -4,8 +4,9 @@ use kube::Resource;
 use tracing::warn;
 
 use super::objects::{self, Refusal};
-use super::{ApiError, Context, key};
+use super::{ApiError, Context};
 use crate::manifests::Object;
+use crate::names::key;
 
 /// Makes the policy of `owner` so, or takes it away where none is wanted.
 ///

@@ -6,9 +6,10 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::compare::covers;
-use super::{Context, key, status};
+use super::{Context, status};
 use crate::api::{Broker, ConditionStatus, Told};
 use crate::manifests::Object;
+use crate::names::key;
 
 /// Who has not been seen for so long has no turn any more: its resource is gone, milliseconds.
 const FORGOTTEN_MS: i64 = 180_000;

@@ -12,13 +12,13 @@ use tracing::warn;
 use super::compare::covers;
 use super::objects::Refusal;
 use super::ownership::{Ownership, adopt, ownership};
-use super::proxy::Proxies;
-use super::proxy_users;
-use super::user::file_of;
-use super::{ApiError, Context, key, while_doing};
+use super::proxy_sources::Proxies;
+use super::users_file::{self, file_of};
+use super::{ApiError, Context, while_doing};
 use crate::api::{FIELD_MANAGER, Proxy};
 use crate::manifests::users::{USERS_FILE, users_elsewhere, users_secret};
 use crate::manifests::{self, INJECTION, MANAGED_BY, OF_PROXY, PROXY_NAMESPACE};
+use crate::names::key;
 
 /// Brings the users of a Proxy, which are `file`, to all namespaces that may have them, and takes them from those that may not any more.
 /// Answers where something changed and what the Secret's version is now, and whether the API server did its part: one namespace where it
@@ -65,7 +65,7 @@ pub(super) async fn provide(
         .await
         .map_err(while_doing("read a Secret"))?;
     // Whose Secret cannot be read now comes with the next change.
-    let file = proxy_users::file(proxy, at_home.as_ref(), context).await?;
+    let file = users_file::file(proxy, at_home.as_ref(), context).await?;
     put(proxy, map, Some(&file.text), context).await.map(drop)
 }
 

@@ -11,8 +11,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::info;
 
-use super::{ApiError, Context, key, while_doing};
+use super::{ApiError, Context, while_doing};
 use crate::api::{Condition, ConditionStatus, ConditionType, FIELD_MANAGER, Reason};
+use crate::names::key;
 
 /// What came of a reconciliation.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,9 +12,10 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use tracing::warn;
 
+use super::Context;
 use super::status::{Outcome, conditions};
-use super::{Context, key};
 use crate::api::{FIELD_MANAGER, Reason};
+use crate::names::key;
 
 /// Resources that are remembered, at most; others are reported at each of their changes.
 const REMEMBERED_MAX: usize = 4096;

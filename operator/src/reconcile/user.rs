@@ -10,9 +10,11 @@ use tracing::warn;
 
 use super::credentials::{Without, credentials};
 use super::status::{self, Outcome};
-use super::{ApiError, Context, Kind, after_api_error, key, list, while_doing};
+use super::users_file::file_of;
+use super::{ApiError, Context, Kind, after_api_error, list, while_doing};
 use crate::api::{Proxy, Reason, Told, User, UserStatus};
-use crate::manifests::users::{self, Known, USERS_FILE};
+use crate::manifests::users::{self, Known};
+use crate::names::key;
 
 /// What came of it.
 struct Came {
@@ -107,12 +109,6 @@ async fn look(user: &User, kind: &Kind<User>) -> Result<Came, ApiError> {
         }
     };
     Ok(Came { outcome, known: Some((proxies, applied)) })
-}
-
-/// The file in a Secret.
-pub(super) fn file_of(secret: &Secret) -> Option<String> {
-    let bytes = secret.data.as_ref()?.get(USERS_FILE)?;
-    String::from_utf8(bytes.0.clone()).ok()
 }
 
 /// An older User that has the same access key at the Proxy.

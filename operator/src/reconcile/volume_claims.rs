@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::objects::Refusal;
 use super::{Context, while_doing};
 use crate::api::{Broker, FIELD_MANAGER};
-use crate::controllers::LAST_APPLIED;
 use crate::manifests::{self, INSTANCE, OF_BROKER};
+use crate::names::LAST_APPLIED;
 use crate::names::broker_set;
 use crate::quantity;
 

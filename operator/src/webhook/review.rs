@@ -11,10 +11,10 @@ use tracing::{info, warn};
 use super::patch::{has, patch};
 use super::resources::{ranged, resources};
 use crate::api::Proxy;
-use crate::controllers::Scope;
 use crate::manifests::{self, INJECT, INJECT_NAMESPACE, SIDECAR, Sidecar};
 use crate::metrics::Admission;
 use crate::reconcile::{Context, provide};
+use crate::scope::Scope;
 
 /// What kubelets write on pods that show what they run by files of their own.
 const MIRROR: &str = "kubernetes.io/config.mirror";

@@ -38,9 +38,9 @@ use super::certificate_secret::{CERTIFICATE, KEY};
 use super::limits::{Bounds, is_bounded};
 use super::review::answer;
 use super::{Source, Webhook};
-use crate::controllers::Scope;
 use crate::metrics::Admission;
 use crate::reconcile::Context;
+use crate::scope::Scope;
 
 /// Where questions about pods go.
 const PATH: &str = "/inject";

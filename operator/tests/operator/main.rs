@@ -12,6 +12,7 @@ mod deletion;
 mod drain;
 mod fake_api;
 mod generated;
+mod generated_proxies;
 mod group_counts;
 mod injection;
 mod injection_hostile;

@@ -1,0 +1,53 @@
+//! What all parts of a Proxy's reconciliation share: its context and the addresses of its brokers.
+
+use kube::ResourceExt;
+
+use super::{ApiError, Context, broker_tls};
+use crate::api::Proxy;
+use crate::manifests::Sources;
+use crate::names;
+use crate::scope::Scope;
+
+/// What reconciliations of Proxies need.
+#[derive(Clone)]
+pub struct Proxies {
+    /// What all kinds need.
+    pub context: Context,
+    /// Where injected pods may be.
+    pub scope: Scope,
+}
+
+/// Where the brokers of a Proxy are. None: there is no such Broker.
+pub(super) async fn sources(proxy: &Proxy, context: &Context) -> Result<Option<Sources>, ApiError> {
+    if let Some(addresses) = &proxy.spec.name_servers {
+        return Ok(Some(Sources { addresses: addresses.clone(), ..Sources::default() }));
+    }
+    let Some(broker_ref) = &proxy.spec.broker_ref else { return Ok(None) };
+    let namespace = proxy.namespace().unwrap_or_default();
+    let broker = super::broker_of(context, &namespace, &broker_ref.name).await?;
+    let Some(broker) = broker else { return Ok(None) };
+    // Brokers that are to go still give out what they have.
+    let there = broker.status.as_ref().map_or(0, |status| status.replicas);
+    let number = broker.spec.replicas.max(there).max(1);
+    let addresses = (0..number).map(|number| (context.address)(&broker, number)).collect();
+    let tls = broker_tls::authorities(&broker, context).await?;
+    Ok(Some(Sources { addresses, cluster: names::cluster_name(&namespace, &broker_ref.name), tls }))
+}
+
+/// The same, with the first broker of a Broker that is not there yet.
+pub(super) async fn sources_or_first(
+    proxy: &Proxy,
+    context: &Context,
+) -> Result<Sources, ApiError> {
+    if let Some(sources) = sources(proxy, context).await? {
+        return Ok(sources);
+    }
+    let namespace = proxy.namespace().unwrap_or_default();
+    let name = proxy.spec.broker_ref.as_ref().map_or("", |broker| &broker.name);
+    let first = format!("{}:{}", names::broker_host(&namespace, name, 0), names::REMOTING_PORT);
+    Ok(Sources {
+        addresses: vec![first],
+        cluster: names::cluster_name(&namespace, name),
+        tls: None,
+    })
+}
