@@ -12,7 +12,6 @@
 #![forbid(unsafe_code)]
 
 mod broker;
-pub mod catalog;
 mod clients;
 pub mod config;
 pub mod core;

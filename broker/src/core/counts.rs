@@ -6,8 +6,8 @@ use std::sync::Arc;
 use serde::Serialize;
 use waybill_protocol::names::dlq_topic;
 
+use super::topics::catalog::{GroupInfo, TopicInfo};
 use super::{Core, GroupTopic};
-use crate::catalog::{GroupInfo, TopicInfo};
 use crate::error::BrokerError;
 use crate::lease::Counts;
 use crate::store::QueueKey;

@@ -9,11 +9,11 @@ use tracing::{info, warn};
 use waybill_protocol::message::{StoredMessage, offset_msg_id, properties, sys_flag};
 use waybill_protocol::names::dlq_topic;
 
-use super::queues::TopicQueues;
-use super::send::{Encoded, encode};
 use super::source::Messages;
+use super::topics::catalog::GroupInfo;
+use super::topics::queues::TopicQueues;
+use super::topics::send::{Encoded, encode};
 use super::{Core, HandleRef};
-use crate::catalog::GroupInfo;
 use crate::error::BrokerError;
 use crate::lease::{AckOutcome, Taken, schema};
 use crate::limits;

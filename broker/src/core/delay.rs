@@ -11,9 +11,9 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tracing::warn;
 
-use super::queues::{TopicQueues, link, queue_now};
+use super::topics::catalog::TopicInfo;
+use super::topics::queues::{TopicQueues, link, queue_now};
 use super::{Core, OutgoingMessage};
-use crate::catalog::TopicInfo;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::store::{Admit, Batch, Commit, HeldRow, Keyspace, QueueKey};

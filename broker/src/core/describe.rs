@@ -6,8 +6,8 @@ use waybill_protocol::message::{
 };
 use waybill_protocol::names::dlq_topic;
 
+use super::topics::catalog::TopicInfo;
 use super::{Core, Match, Query, Wanted};
-use crate::catalog::TopicInfo;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::store::{HeldRow, Keyspace};

@@ -14,19 +14,19 @@ use tracing::warn;
 use waybill_protocol::message::{Delivery, StoredMessage, java_hash, patch_delivery};
 use waybill_protocol::names::RETRY_PREFIX;
 
+pub use notification::Notice;
+
 use super::dead_letters::{Buried, letters};
 use super::filter::Filter;
 use super::last_attempts::max_attempts;
 use super::source::Messages;
+use super::topics::catalog::{GroupInfo, TopicInfo};
 use super::wake::{For, Waiting};
 use super::{Core, GroupTopic};
-use crate::catalog::{GroupInfo, TopicInfo};
 use crate::error::BrokerError;
 use crate::lease::{Company, Ledger, PopArgs, Popped, schema};
 use crate::limits;
 use crate::store::{Admit, Batch, Entry};
-
-pub use notification::Notice;
 
 /// Messages examined in one pop before others get their turn at the ledger.
 const SCAN_MAX: usize = 800;

@@ -13,7 +13,7 @@ use waybill_protocol::message::{
 };
 
 use super::Core;
-use crate::catalog::TopicInfo;
+use super::topics::catalog::TopicInfo;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::store::{Entry, QueueKey, StoreError};

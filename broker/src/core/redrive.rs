@@ -12,8 +12,8 @@ use waybill_protocol::names::{DLQ_PREFIX, dlq_topic};
 
 use super::Core;
 use super::redriven::Marks;
-use super::send::{Encoded, check_queue, encode};
-use crate::catalog::TopicInfo;
+use super::topics::catalog::TopicInfo;
+use super::topics::send::{Encoded, check_queue, encode};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::store::{Admit, Batch, Commit, Entry, QueueKey, StoreError};

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use super::topics::catalog::{TopicInfo, reserved_hours};
 use super::transaction::GIVEN_UP_TOPIC;
 use super::{Core, GroupTopic};
-use crate::catalog::{TopicInfo, reserved_hours};
 use crate::error::BrokerError;
 use crate::retention::Lived;
 use crate::store::{Admit, Commit, QueueKey, StoreError};

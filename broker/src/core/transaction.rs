@@ -5,8 +5,8 @@ use bytes::Bytes;
 use tracing::{info, warn};
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 
-use super::queues::{link, queue_now};
-use super::send::{Encoded, Target, forget_delivery};
+use super::topics::queues::{link, queue_now};
+use super::topics::send::{Encoded, Target, forget_delivery};
 use super::{Core, Send, Sent};
 use crate::config::BrokerConfig;
 use crate::error::BrokerError;
@@ -136,7 +136,7 @@ impl Core {
                 .topic(&message.topic)
                 .filter(|now| now.id == topic.id)
                 .ok_or_else(gone)?;
-            super::send::check_queue(&now, queue)?;
+            super::topics::send::check_queue(&now, queue)?;
             let (mut changes, mut batch) = (Vec::new(), Batch::new());
             let ended = transactions.end(self.date(), row.position, Decision::Commit, &mut changes);
             matches!(ended, Ended::Now(_)).then(|| {

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 use tracing::warn;
 use waybill_protocol::names::DLQ_PREFIX;
 
+use super::topics::catalog::{TopicInfo, reserved_hours};
 use super::{Core, GroupTopic};
-use crate::catalog::{TopicInfo, reserved_hours};
 use crate::error::BrokerError;
 use crate::retention::Lived;
 use crate::store::QueueKey;

@@ -7,7 +7,7 @@ use waybill_protocol::remoting::{
 
 use super::{Answer, ok, ok_json, route};
 use crate::Broker;
-use crate::catalog::apply_attributes;
+use crate::core::topics::catalog::apply_attributes;
 use crate::error::BrokerError;
 
 pub(super) async fn create(broker: &Broker, command: &Command) -> Answer {

@@ -111,8 +111,7 @@ impl Segments {
         if position.saturating_add(len as u64) > segment.end().min(self.committed()) {
             return Err(none());
         }
-        let stored =
-            u32_at(first, 0).ok_or_else(none)? ^ record::seal(segment.seed, position);
+        let stored = u32_at(first, 0).ok_or_else(none)? ^ record::seal(segment.seed, position);
         let corrupt = |reason: &str| StoreError::Corrupt {
             file: segment.path.clone(),
             position,

@@ -4,23 +4,23 @@ use std::collections::HashMap;
 
 use waybill_protocol::remoting::TopicConfig;
 
-use super::{Core, GroupTopic, Slot};
-use crate::catalog::TopicInfo;
+use super::catalog::TopicInfo;
+use crate::core::{Core, GroupTopic, Slot};
 use crate::error::BrokerError;
 use crate::store::QueueKey;
 
 /// A topic's number of queues that can be read, and how many it shall have.
 #[derive(Clone, Copy)]
-pub(super) struct ReadQueues {
-    pub(super) now: u32,
-    pub(super) wanted: u32,
+pub(in crate::core) struct ReadQueues {
+    pub(in crate::core) now: u32,
+    pub(in crate::core) wanted: u32,
     /// Queues that shall be written to.
     write: u32,
 }
 
 impl ReadQueues {
     /// How the number changes if it becomes less.
-    pub(super) fn lowered(now: &TopicConfig, wanted: &TopicConfig) -> Option<Self> {
+    pub(in crate::core) fn lowered(now: &TopicConfig, wanted: &TopicConfig) -> Option<Self> {
         let number = |number: i32| u32::try_from(number).unwrap_or(0);
         let write = number(wanted.write_queue_nums);
         let change = Self {
@@ -33,15 +33,15 @@ impl ReadQueues {
 }
 
 /// A group that reads the topic, and what its ledger says. The caller holds the ledger's lock.
-pub(super) struct Reader<'a> {
-    pub(super) consumer: &'a GroupTopic,
-    pub(super) slot: &'a Slot,
+pub(in crate::core) struct Reader<'a> {
+    pub(in crate::core) consumer: &'a GroupTopic,
+    pub(in crate::core) slot: &'a Slot,
 }
 
 impl Core {
     /// Checks that no queue that would go is still written to, or holds a message that a group has not finished, or, if no
     /// group reads the topic yet, any message at all. `ends`: the next offset of each queue, whose counters the caller holds.
-    pub(super) fn check_emptied(
+    pub(in crate::core) fn check_emptied(
         &self,
         topic: &TopicInfo,
         change: ReadQueues,

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use tracing::{info, warn};
-use waybill_protocol::names::{self, dlq_topic, validate_group, validate_topic};
+use waybill_protocol::names;
+use waybill_protocol::names::{dlq_topic, validate_group, validate_topic};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
+use super::catalog::{GroupInfo, MESSAGE_TYPE, TopicInfo, Writer, reserved_hours};
 use super::shrink::{ReadQueues, Reader};
-use super::{Core, GroupTopic, Slot};
-use crate::catalog::{GroupInfo, MESSAGE_TYPE, TopicInfo, Writer, reserved_hours};
+use crate::core::{Core, GroupTopic, Slot};
 use crate::error::BrokerError;
 use crate::lease::{Ledger, schema};
 use crate::store::{Admit, Batch, Commit, Keyspace, QueueKey};
@@ -345,7 +346,7 @@ impl Core {
     }
 
     /// The number of a group's dead-letter topic; its rows go into `batch` if it is new.
-    pub(super) fn dead_letter_topic(
+    pub(in crate::core) fn dead_letter_topic(
         &self,
         writer: &mut Writer<'_>,
         group: &str,
@@ -362,12 +363,12 @@ impl Core {
     }
 
     /// The number of the topic of messages whose transactions were given up; its rows go into `batch` if it is new.
-    pub(super) fn given_up_topic(
+    pub(in crate::core) fn given_up_topic(
         &self,
         writer: &mut Writer<'_>,
         batch: &mut Batch,
     ) -> Result<u32, BrokerError> {
-        let name = super::transaction::GIVEN_UP_TOPIC;
+        let name = crate::core::transaction::GIVEN_UP_TOPIC;
         if let Some(topic) = self.catalog.topic(name) {
             return Ok(topic.id);
         }
@@ -421,7 +422,7 @@ impl Core {
     }
 
     /// The ledgers of a group, in the order of locks.
-    pub(super) fn consumers_of(&self, group: u32) -> Vec<Arc<GroupTopic>> {
+    pub(in crate::core) fn consumers_of(&self, group: u32) -> Vec<Arc<GroupTopic>> {
         let mut consumers: Vec<_> = self
             .ledgers
             .read()
@@ -453,7 +454,7 @@ fn lock_all(consumers: &[Arc<GroupTopic>]) -> Vec<MutexGuard<'_, Slot>> {
     consumers.iter().map(|consumer| consumer.ledger.lock()).collect()
 }
 
-pub(super) fn topic_config(
+pub(in crate::core) fn topic_config(
     name: &str,
     queues: i32,
     attributes: BTreeMap<String, String>,

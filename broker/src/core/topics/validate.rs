@@ -2,7 +2,8 @@
 
 use waybill_protocol::remoting::{GroupOverrides, SubscriptionGroupConfig, TopicConfig};
 
-use super::{QUEUES_MAX, attributes};
+use super::attributes;
+use super::catalog::QUEUES_MAX;
 use crate::error::BrokerError;
 
 /// Longest delay between two attempts, in milliseconds: seven days.

@@ -6,10 +6,8 @@
 //! Rows: keyspace Topic, Group. Key: the name, UTF-8. Value: JSON `{"id":u32,"createdMs":i64,"config":{…as on the wire}}`.
 //! Keyspace Meta. Key: `next-id`. Value: u32 big-endian, the next number to give.
 
-mod attributes;
 #[cfg(test)]
 mod tests;
-mod validate;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -20,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use waybill_protocol::names::DLQ_PREFIX;
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
-pub use attributes::{MESSAGE_TYPE, apply_attributes, message_type, reserved_hours};
+pub use super::attributes::{MESSAGE_TYPE, apply_attributes, message_type, reserved_hours};
 
 use crate::error::BrokerError;
 use crate::store::{Batch, Keyspace, Store};

@@ -7,8 +7,10 @@ use bytes::{Bytes, BytesMut};
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 use waybill_protocol::remoting::TopicConfig;
 
-use super::{Core, filter::tag_hash, queues::TopicQueues};
-use crate::catalog::TopicInfo;
+use super::catalog::TopicInfo;
+use super::queues::TopicQueues;
+use crate::core::Core;
+use crate::core::filter::tag_hash;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::store::{Admit, Batch, EntryMeta, Keyspace, QueueKey};
@@ -59,16 +61,16 @@ pub struct Sent {
 }
 
 /// Where messages go.
-pub(super) struct Target {
-    pub(super) topic: Arc<TopicInfo>,
-    pub(super) queues: Arc<TopicQueues>,
-    pub(super) queue: u32,
+pub(in crate::core) struct Target {
+    pub(in crate::core) topic: Arc<TopicInfo>,
+    pub(in crate::core) queues: Arc<TopicQueues>,
+    pub(in crate::core) queue: u32,
 }
 
 /// A message as the store keeps it. Offset, position and attempts are filled in when it is delivered.
-pub(super) struct Encoded {
-    pub(super) meta: EntryMeta,
-    pub(super) payload: BytesMut,
+pub(in crate::core) struct Encoded {
+    pub(in crate::core) meta: EntryMeta,
+    pub(in crate::core) payload: BytesMut,
 }
 
 impl Core {
@@ -129,13 +131,17 @@ impl Core {
     }
 
     /// Whether the topic was not deleted meanwhile.
-    pub(super) fn still_there(&self, topic: &TopicInfo, name: &str) -> Result<(), BrokerError> {
+    pub(in crate::core) fn still_there(
+        &self,
+        topic: &TopicInfo,
+        name: &str,
+    ) -> Result<(), BrokerError> {
         let now = self.topic(name)?;
         if now.id == topic.id { Ok(()) } else { Err(BrokerError::TopicNotFound(name.to_owned())) }
     }
 
     /// Whether these messages may be sent, and where they go. A topic may be created for them.
-    pub(super) async fn target(&self, send: &Send) -> Result<Target, BrokerError> {
+    pub(in crate::core) async fn target(&self, send: &Send) -> Result<Target, BrokerError> {
         let body_max = self.may_send()?;
         if send.messages.is_empty() || send.messages.len() > limits::SEND_BATCH_MAX {
             return Err(BrokerError::Illegal(format!(
@@ -188,7 +194,7 @@ impl Core {
         )))
     }
 
-    pub(super) fn encode_message(
+    pub(in crate::core) fn encode_message(
         &self,
         send: &Send,
         queue: u32,
@@ -217,7 +223,7 @@ impl Core {
 }
 
 /// A message that was received and is sent on says how it was delivered: whoever gets it next would take that for its own handle.
-pub(super) fn forget_delivery(messages: &mut [OutgoingMessage]) {
+pub(in crate::core) fn forget_delivery(messages: &mut [OutgoingMessage]) {
     for message in messages {
         // Nearly none has it, and to look for the word is quicker than to tell all properties apart.
         if message.properties.contains(properties::POP_CK) {
@@ -227,7 +233,7 @@ pub(super) fn forget_delivery(messages: &mut [OutgoingMessage]) {
 }
 
 /// Whether the topic has the queue.
-pub(super) fn check_queue(topic: &TopicInfo, queue: u32) -> Result<(), BrokerError> {
+pub(in crate::core) fn check_queue(topic: &TopicInfo, queue: u32) -> Result<(), BrokerError> {
     let TopicConfig { topic_name, read_queue_nums, write_queue_nums, .. } = &topic.config;
     if i64::from(queue) < i64::from(*read_queue_nums.max(write_queue_nums)) {
         return Ok(());
@@ -238,7 +244,7 @@ pub(super) fn check_queue(topic: &TopicInfo, queue: u32) -> Result<(), BrokerErr
 }
 
 /// Encodes a message for the store.
-pub(super) fn encode(message: &StoredMessage) -> Result<Encoded, BrokerError> {
+pub(in crate::core) fn encode(message: &StoredMessage) -> Result<Encoded, BrokerError> {
     let mut payload = BytesMut::with_capacity(
         message.body.len() + message.properties.len() + message.topic.len() + 128,
     );

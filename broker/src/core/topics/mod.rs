@@ -1,0 +1,9 @@
+//! Topics and consumer groups: their settings, their queues, and sending to them.
+
+pub(super) mod attributes;
+pub mod catalog;
+pub(super) mod create;
+pub(super) mod queues;
+pub(super) mod send;
+pub(super) mod shrink;
+pub(super) mod validate;
