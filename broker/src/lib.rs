@@ -24,7 +24,6 @@ pub mod retention;
 pub mod rows;
 pub mod server;
 pub mod store;
-pub mod timer;
 pub mod transaction;
 
 pub use broker::Broker;

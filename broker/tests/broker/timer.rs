@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
+use waybill_broker::core::delay::{Look, Refusal, Timer};
 use waybill_broker::store::{HeldRow, QueueKey};
-use waybill_broker::timer::{Look, Refusal, Timer};
 
 const START_MS: u64 = 1_800_000_000_000;
 /// Messages of the last step that go with a batch of a backlog.

@@ -4,12 +4,12 @@
 use waybill_protocol::message::{peek_properties, properties};
 use waybill_protocol::recall::RecallHandle;
 
-use super::Core;
-use super::delay::readable;
+use super::Refusal;
+use super::deliver::readable;
+use crate::core::Core;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::store::{Admit, Batch, Commit, HeldRow, Keyspace, StoreError};
-use crate::timer::Refusal;
 
 /// Messages that are taken back.
 struct Taken {
@@ -161,7 +161,7 @@ impl Core {
     ///
     /// # Errors
     /// A store that cannot be read.
-    pub(super) async fn forget_delayed(&self, topic: u32) -> Result<(), BrokerError> {
+    pub(in crate::core) async fn forget_delayed(&self, topic: u32) -> Result<(), BrokerError> {
         if self.store.waiting(topic) == 0 {
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! Delayed messages. They are in the log, and in no queue: a row in the keyspace Timer says where they are to go and when. When they
 //! are due, one batch links many of them into their queues and deletes their rows; no body is copied, and a crash finds each message
-//! in one place or in the other. What is moved when is decided by [`crate::timer`]; how they are taken back is in `recall.rs`.
+//! in one place or in the other. What is moved when is decided by [`crate::core::delay`]; how they are taken back is in `recall.rs`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -11,18 +11,18 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tracing::warn;
 
-use super::topics::catalog::TopicInfo;
-use super::topics::queues::{TopicQueues, link, queue_now};
-use super::{Core, OutgoingMessage};
+use super::{Look, Timer, properties};
+use crate::core::topics::catalog::TopicInfo;
+use crate::core::topics::queues::{TopicQueues, link, queue_now};
+use crate::core::{Core, OutgoingMessage};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::store::{Admit, Batch, Commit, HeldRow, Keyspace, QueueKey};
-use crate::timer::{Look, Timer, ask};
 
 /// What the core knows of delayed messages.
 #[derive(Debug)]
-pub(super) struct Delays {
-    pub(super) timer: Mutex<Timer>,
+pub(in crate::core) struct Delays {
+    pub(in crate::core) timer: Mutex<Timer>,
     /// Rings when a message is due sooner than any before.
     sooner: Notify,
 }
@@ -54,7 +54,7 @@ struct Linked {
 
 impl Delays {
     /// Nothing was looked at yet. `precision_ms`: how late a message may be.
-    pub(super) fn new(precision_ms: u64) -> Self {
+    pub(in crate::core) fn new(precision_ms: u64) -> Self {
         // Half of the precision is for the step, and half for the work at it.
         Self { timer: Mutex::new(Timer::new(precision_ms / 2)), sooner: Notify::new() }
     }
@@ -75,7 +75,7 @@ impl Delays {
 impl Core {
     /// When each of these is to be delivered, milliseconds since 1970; `None`: at once. What they say of it becomes what they shall say
     /// when they are delivered.
-    pub(super) fn delays_of(
+    pub(in crate::core) fn delays_of(
         &self,
         messages: &mut [OutgoingMessage],
     ) -> Result<Vec<Option<u64>>, BrokerError> {
@@ -94,13 +94,17 @@ impl Core {
     }
 
     /// The longest delay that may be asked for, in milliseconds.
-    pub(super) fn delay_max_ms(&self) -> i64 {
+    pub(in crate::core) fn delay_max_ms(&self) -> i64 {
         i64::try_from(self.config.load().timer_max_delay_sec.saturating_mul(1_000))
             .unwrap_or(i64::MAX)
     }
 
     /// Messages with these due times are committed.
-    pub(super) fn held(&self, topic: &TopicInfo, due_ms: impl Iterator<Item = u64> + Clone) {
+    pub(in crate::core) fn held(
+        &self,
+        topic: &TopicInfo,
+        due_ms: impl Iterator<Item = u64> + Clone,
+    ) {
         let count = due_ms.clone().count() as u64;
         if count > 0 {
             self.delays.held(due_ms);
@@ -276,13 +280,16 @@ impl Core {
         self.delays.timer.lock().overdue_ms(self.now_unsigned())
     }
 
-    pub(super) fn now_unsigned(&self) -> u64 {
+    pub(in crate::core) fn now_unsigned(&self) -> u64 {
         u64::try_from(self.date()).unwrap_or(0)
     }
 }
 
 /// The rows that can be read; keys of the others go to `damaged`.
-pub(super) fn readable(found: Vec<(Bytes, Bytes)>, damaged: &mut Vec<Bytes>) -> Vec<HeldRow> {
+pub(in crate::core) fn readable(
+    found: Vec<(Bytes, Bytes)>,
+    damaged: &mut Vec<Bytes>,
+) -> Vec<HeldRow> {
     let mut rows = Vec::with_capacity(found.len());
     for (key, value) in found {
         match HeldRow::read(&key, &value) {

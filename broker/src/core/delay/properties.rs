@@ -1,7 +1,8 @@
 //! What the properties of a message say about its delivery.
 
+use waybill_protocol::message::properties;
 use waybill_protocol::message::properties::{
-    self, DELAY, TIMER_DELAY_LEVEL, TIMER_DELAY_MS, TIMER_DELAY_SEC, TIMER_DELIVER_MS, TIMER_OUT_MS,
+    DELAY, TIMER_DELAY_LEVEL, TIMER_DELAY_MS, TIMER_DELAY_SEC, TIMER_DELIVER_MS, TIMER_OUT_MS,
 };
 
 const SECOND: i64 = 1_000;

@@ -24,7 +24,7 @@ pub(crate) struct RecallKey {
 
 impl RecallKey {
     /// The key of a store, made if it has none.
-    pub(super) fn load(store: &Store) -> Result<Self, BrokerError> {
+    pub(in crate::core) fn load(store: &Store) -> Result<Self, BrokerError> {
         let row = store.get(Keyspace::Meta, KEY)?;
         let known = row.as_deref().and_then(|row| row.split_first_chunk::<SECRET_BYTES>());
         if let Some((secret, since)) =
@@ -55,7 +55,7 @@ impl RecallKey {
     }
 
     /// The messages that the bearer of this text may take back.
-    pub(super) fn allowed(&self, text: &str, mut rows: Vec<HeldRow>) -> Vec<HeldRow> {
+    pub(in crate::core) fn allowed(&self, text: &str, mut rows: Vec<HeldRow>) -> Vec<HeldRow> {
         let signed = RecallHandle::signature(text);
         if !signed.is_some_and(|(words, signature)| {
             hmac::verify(&self.key, words.as_bytes(), &signature).is_ok()
