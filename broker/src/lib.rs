@@ -24,7 +24,6 @@ pub mod retention;
 pub mod rows;
 pub mod server;
 pub mod store;
-pub mod transaction;
 
 pub use broker::Broker;
 pub use config::{BrokerConfig, DYNAMIC, FlushDiskType, TlsServerMode};

@@ -13,15 +13,14 @@ use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
-
 use waybill_protocol::remoting::codes;
 
 use crate::Broker;
 use crate::core::Unread;
+use crate::core::transactions::state::Decision;
 use crate::lease::Counts;
 use crate::retention::{By, Cause};
 use crate::store::{Entry, Health};
-use crate::transaction::Decision;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByTopic {

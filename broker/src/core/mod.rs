@@ -30,7 +30,7 @@ mod source;
 mod subscriptions;
 mod suspects;
 pub mod topics;
-mod transaction;
+pub mod transactions;
 mod unread;
 mod wake;
 
@@ -56,7 +56,7 @@ pub use reset::{Reset, ResetTo};
 pub(crate) use restore::store_options;
 pub use send_back::SendBack;
 pub use topics::send::{OutgoingMessage, Send, Sent};
-pub use transaction::{End, Question};
+pub use transactions::{End, Question};
 pub use unread::Unread;
 
 use crate::config::InForce;
@@ -65,7 +65,6 @@ use crate::lease::Ledger;
 use crate::lease::schema::CHANGE_BYTES_MAX;
 use crate::metrics::Metrics;
 use crate::store::Store;
-use crate::transaction::Transactions;
 use delay::deliver::Delays;
 use delay::recall_key::RecallKey;
 use holders::Holders;
@@ -77,6 +76,7 @@ use subscriptions::Subscriptions;
 use suspects::Suspects;
 use topics::catalog::{Catalog, GroupInfo, TopicInfo};
 use topics::queues::TopicQueues;
+use transactions::state::Transactions;
 use wake::Waiters;
 
 /// A ledger, unless its topic or group was deleted: then nothing may be written for it any more.

@@ -81,7 +81,7 @@ impl Core {
         let delays = Delays::new(config.timer_precision_ms);
         let redriven =
             Redriven::load(&store, &catalog.topics().iter().map(|topic| topic.id).collect())?;
-        let transactions = Mutex::new(super::transaction::restore(&config, &store)?);
+        let transactions = Mutex::new(super::transactions::restore(&config, &store)?);
         let core = Self {
             store_host: SocketAddr::new(
                 without_brackets(&config.broker_host)

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::topics::catalog::{TopicInfo, reserved_hours};
-use super::transaction::GIVEN_UP_TOPIC;
+use super::transactions::GIVEN_UP_TOPIC;
 use super::{Core, GroupTopic};
 use crate::error::BrokerError;
 use crate::retention::Lived;

@@ -11,11 +11,11 @@ use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
 use super::catalog::{GroupInfo, MESSAGE_TYPE, TopicInfo, Writer, reserved_hours};
 use super::shrink::{ReadQueues, Reader};
+use crate::core::transactions::state::Transactions;
 use crate::core::{Core, GroupTopic, Slot};
 use crate::error::BrokerError;
 use crate::lease::{Ledger, schema};
 use crate::store::{Admit, Batch, Commit, Keyspace, QueueKey};
-use crate::transaction::Transactions;
 
 impl Core {
     /// Creates a topic or replaces its settings by what `make` says, which is shown the old ones.
@@ -368,7 +368,7 @@ impl Core {
         writer: &mut Writer<'_>,
         batch: &mut Batch,
     ) -> Result<u32, BrokerError> {
-        let name = crate::core::transaction::GIVEN_UP_TOPIC;
+        let name = crate::core::transactions::GIVEN_UP_TOPIC;
         if let Some(topic) = self.catalog.topic(name) {
             return Ok(topic.id);
         }

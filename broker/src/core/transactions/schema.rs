@@ -8,7 +8,7 @@
 //! ```
 //! Numbers in values are little-endian, times in milliseconds since 1970.
 
-use super::{Change, Decision, Row};
+use super::state::{Change, Decision, Row};
 use crate::store::{Batch, HeldRow, Keyspace};
 
 /// Writes changes into a batch.

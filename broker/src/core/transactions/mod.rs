@@ -1,6 +1,9 @@
 //! Transactions: a half is held in the log; its decision moves it to its queue or lets go of it, in one batch, and is in that batch
 //! itself. The body is written once. It is stored as it will be delivered: a half is known by its row.
 
+pub mod schema;
+pub mod state;
+
 use bytes::Bytes;
 use tracing::{info, warn};
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
@@ -12,7 +15,7 @@ use crate::config::BrokerConfig;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::store::{Admit, Batch, Committed, HeldRow, Keyspace, QueueKey};
-use crate::transaction::{Change, Decision, Due, Ended, Row, Rules, Transactions, schema};
+use state::{Change, Decision, Due, Ended, Row, Rules, Transactions};
 
 /// What a producer decided about a half.
 #[derive(Debug, Clone)]

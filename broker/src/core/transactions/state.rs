@@ -4,7 +4,6 @@
 //! The first decision is final. It is remembered for a while, so that whoever decides again hears what holds; afterwards, and
 //! whatever happens, a half that was decided is not open, so no second decision can have an effect.
 
-pub mod schema;
 #[cfg(test)]
 mod tests;
 
