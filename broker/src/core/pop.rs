@@ -16,9 +16,9 @@ use waybill_protocol::names::RETRY_PREFIX;
 
 pub use notification::Notice;
 
-use super::dead_letters::{Buried, letters};
+use super::dead_letters::forward::{Buried, letters};
+use super::dead_letters::last_attempts::max_attempts;
 use super::filter::Filter;
-use super::last_attempts::max_attempts;
 use super::source::Messages;
 use super::topics::catalog::{GroupInfo, TopicInfo};
 use super::wake::{For, Waiting};

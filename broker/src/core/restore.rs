@@ -11,13 +11,13 @@ use tracing::{info, warn};
 use waybill_ops::address::without_brackets;
 use waybill_ops::clock::Clock;
 
+use super::dead_letters::last_attempts::LastAttempts;
+use super::dead_letters::marks::Redriven;
 use super::delay::deliver::Delays;
 use super::delay::recall_key::RecallKey;
 use super::holders::Holders;
-use super::last_attempts::LastAttempts;
 use super::lease_clock::LeaseClock;
 use super::left_behind::LeftBehind;
-use super::redriven::Redriven;
 use super::suspects::Suspects;
 use super::topics::catalog::Catalog;
 use super::{Core, GroupTopic};

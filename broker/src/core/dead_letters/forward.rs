@@ -9,28 +9,28 @@ use tracing::{info, warn};
 use waybill_protocol::message::{StoredMessage, offset_msg_id, properties, sys_flag};
 use waybill_protocol::names::dlq_topic;
 
-use super::source::Messages;
-use super::topics::catalog::GroupInfo;
-use super::topics::queues::TopicQueues;
-use super::topics::send::{Encoded, encode};
-use super::{Core, HandleRef};
+use crate::core::source::Messages;
+use crate::core::topics::catalog::GroupInfo;
+use crate::core::topics::queues::TopicQueues;
+use crate::core::topics::send::{Encoded, encode};
+use crate::core::{Core, HandleRef};
 use crate::error::BrokerError;
 use crate::lease::{AckOutcome, Taken, schema};
 use crate::limits;
 use crate::store::{Admit, Batch, Commit, QueueKey, StoreError};
 
 /// A message on its way to the dead-letter topic.
-pub(super) struct DeadLetter {
-    pub(super) payload: Bytes,
+pub(in crate::core) struct DeadLetter {
+    pub(in crate::core) payload: Bytes,
     /// Where it lies in the log.
-    pub(super) position: u64,
-    pub(super) attempts: u32,
+    pub(in crate::core) position: u64,
+    pub(in crate::core) attempts: u32,
     /// Holders that died of it.
-    pub(super) deaths: u32,
+    pub(in crate::core) deaths: u32,
 }
 
 /// What is dead, with the messages as the source found them good.
-pub(super) fn letters(source: &mut Messages<'_>, dead: &[Taken]) -> Vec<DeadLetter> {
+pub(in crate::core) fn letters(source: &mut Messages<'_>, dead: &[Taken]) -> Vec<DeadLetter> {
     let letter = |taken: &Taken| {
         let (entry, payload) = source.take(taken.queue, taken.offset)?;
         Some(DeadLetter {
@@ -44,14 +44,14 @@ pub(super) fn letters(source: &mut Messages<'_>, dead: &[Taken]) -> Vec<DeadLett
 }
 
 /// A batch on its way to the log, perhaps with dead letters in it.
-pub(super) struct Buried {
+pub(in crate::core) struct Buried {
     commit: Commit,
     dead_letters: Option<Arc<TopicQueues>>,
 }
 
 impl Buried {
     /// Waits until the batch is durable, then wakes those who wait for dead letters.
-    pub(super) async fn done(self) -> Result<(), StoreError> {
+    pub(in crate::core) async fn done(self) -> Result<(), StoreError> {
         self.commit.await?;
         if let Some(queues) = self.dead_letters {
             queues.arrived(0);
@@ -149,7 +149,7 @@ impl Core {
     }
 
     /// The message at a position, if the group can have received it: it is in a queue, and the group has come past it.
-    pub(super) async fn read_received(
+    pub(in crate::core) async fn read_received(
         &self,
         group: &GroupInfo,
         position: u64,
@@ -169,7 +169,7 @@ impl Core {
 
     /// Adds copies in the dead-letter topic to `batch`, creating the topic if need be, and submits it.
     /// The caller holds the ledger's lock, if the batch has changes of it.
-    pub(super) fn bury_and_submit(
+    pub(in crate::core) fn bury_and_submit(
         &self,
         group: &str,
         dead: Vec<DeadLetter>,

@@ -12,12 +12,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::dead_letters::{Buried, letters};
-use super::filter::Filter;
-use super::pop::Asked;
-use super::source::Messages;
-use super::topics::catalog::GroupInfo;
-use super::{Core, GroupTopic, Step};
+use super::forward::{Buried, letters};
+use crate::core::filter::Filter;
+use crate::core::pop::Asked;
+use crate::core::source::Messages;
+use crate::core::topics::catalog::GroupInfo;
+use crate::core::{Core, GroupTopic, Step};
 use crate::error::BrokerError;
 use crate::lease::{Change, schema};
 use crate::store::{Admit, Batch};
@@ -40,7 +40,7 @@ struct Times {
 
 /// When ledgers are to be looked at.
 #[derive(Debug, Default)]
-pub(super) struct LastAttempts {
+pub(in crate::core) struct LastAttempts {
     times: Mutex<Times>,
     /// Rings when one is to be looked at sooner than any before.
     sooner: Notify,
@@ -82,19 +82,19 @@ impl LastAttempts {
 
 impl GroupTopic {
     /// The group's settings say how many deliveries a message gets.
-    pub(super) fn set_attempts(&self, group: &GroupInfo) {
+    pub(in crate::core) fn set_attempts(&self, group: &GroupInfo) {
         self.max_attempts.store(max_attempts(group), Ordering::Relaxed);
     }
 }
 
 /// Deliveries that a message gets in a group.
-pub(super) fn max_attempts(group: &GroupInfo) -> u32 {
+pub(in crate::core) fn max_attempts(group: &GroupInfo) -> u32 {
     u32::try_from(group.config.retry_max_times).unwrap_or(0).saturating_add(1)
 }
 
 impl Core {
     /// Notes when those of these leases end that are on their last attempt.
-    pub(super) fn note_last_attempts(&self, consumer: &GroupTopic, changes: &[Change]) {
+    pub(in crate::core) fn note_last_attempts(&self, consumer: &GroupTopic, changes: &[Change]) {
         let max_attempts = consumer.max_attempts.load(Ordering::Relaxed);
         let ends = changes.iter().filter_map(|change| match change {
             Change::Put(_, _, lease) if lease.is_exhausted(max_attempts) => {
@@ -108,7 +108,7 @@ impl Core {
     }
 
     /// The group's limit of attempts may have changed, or its ledgers come from the store.
-    pub(super) fn look_for_last_attempts(&self, consumer: &GroupTopic, group: &GroupInfo) {
+    pub(in crate::core) fn look_for_last_attempts(&self, consumer: &GroupTopic, group: &GroupInfo) {
         consumer.set_attempts(group);
         self.last_attempts.note((consumer.group, consumer.topic), self.now());
     }

@@ -10,10 +10,10 @@ use tracing::info;
 use waybill_protocol::message::{StoredMessage, java_hash, properties, sys_flag};
 use waybill_protocol::names::{DLQ_PREFIX, dlq_topic};
 
-use super::Core;
-use super::redriven::Marks;
-use super::topics::catalog::TopicInfo;
-use super::topics::send::{Encoded, check_queue, encode};
+use super::marks::Marks;
+use crate::core::Core;
+use crate::core::topics::catalog::TopicInfo;
+use crate::core::topics::send::{Encoded, check_queue, encode};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::store::{Admit, Batch, Commit, Entry, QueueKey, StoreError};

@@ -20,17 +20,17 @@ type Blocks = BTreeMap<(u32, u64), Bits>;
 
 /// All marks of a broker, by topic. Locked after the catalog's writer and before the counters of queues.
 #[derive(Debug, Default)]
-pub(super) struct Redriven(pub(super) Mutex<Marks>);
+pub(in crate::core) struct Redriven(pub(in crate::core) Mutex<Marks>);
 
 /// See [`Redriven`].
 #[derive(Debug, Default)]
-pub(super) struct Marks {
+pub(in crate::core) struct Marks {
     topics: HashMap<u32, Blocks>,
 }
 
 impl Redriven {
     /// Reads the marks of the topics that are there, and removes the rows of those that are not.
-    pub(super) fn load(store: &Store, topics: &HashSet<u32>) -> Result<Self, BrokerError> {
+    pub(in crate::core) fn load(store: &Store, topics: &HashSet<u32>) -> Result<Self, BrokerError> {
         let (mut marks, mut gone) = (Marks::default(), Vec::new());
         for (key, value) in store.scan(Keyspace::Redriven, &[])? {
             match (read_key(&key), Bits::try_from(value.as_ref())) {
@@ -47,7 +47,7 @@ impl Redriven {
 
 impl Marks {
     /// Whether the letter at this offset went back.
-    pub(super) fn has(&self, queue: QueueKey, offset: u64) -> bool {
+    pub(in crate::core) fn has(&self, queue: QueueKey, offset: u64) -> bool {
         let bits = self
             .topics
             .get(&queue.topic)
@@ -58,7 +58,7 @@ impl Marks {
     }
 
     /// How many of the letters from `min` on went back.
-    pub(super) fn count(&self, queue: QueueKey, min: u64) -> u64 {
+    pub(in crate::core) fn count(&self, queue: QueueKey, min: u64) -> u64 {
         let Some(blocks) = self.topics.get(&queue.topic) else { return 0 };
         let all = blocks.range((queue.queue, min / BLOCK)..=(queue.queue, u64::MAX));
         let ones: u64 = all
@@ -69,7 +69,13 @@ impl Marks {
     }
 
     /// Marks letters of one queue, whose oldest is at `min`; what was marked before that is forgotten.
-    pub(super) fn mark(&mut self, queue: QueueKey, min: u64, offsets: &[u64], batch: &mut Batch) {
+    pub(in crate::core) fn mark(
+        &mut self,
+        queue: QueueKey,
+        min: u64,
+        offsets: &[u64],
+        batch: &mut Batch,
+    ) {
         let blocks = self.topics.entry(queue.topic).or_default();
         let old: Vec<_> = blocks
             .range((queue.queue, 0)..(queue.queue, min / BLOCK))
@@ -93,7 +99,7 @@ impl Marks {
     }
 
     /// Forgets a topic.
-    pub(super) fn forget(&mut self, topic: u32, batch: &mut Batch) {
+    pub(in crate::core) fn forget(&mut self, topic: u32, batch: &mut Batch) {
         for ((queue, block), _) in self.topics.remove(&topic).unwrap_or_default() {
             batch.delete(Keyspace::Redriven, &key(QueueKey { topic, queue }, block));
         }

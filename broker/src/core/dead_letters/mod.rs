@@ -1,0 +1,6 @@
+//! Dead letters: moving messages to a group's dead-letter topic, and redriving them.
+
+pub(super) mod forward;
+pub(super) mod last_attempts;
+pub(super) mod marks;
+pub(super) mod redrive;
