@@ -19,13 +19,14 @@ use waybill_protocol::remoting::{Command, VouchBody};
 
 use crate::clients::Clients;
 use crate::config::{BrokerConfig, InForce};
+use crate::core::retention::Memory;
 use crate::core::{Core, Question, Step, store_options};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::liveness::{Gone, Liveness};
 use crate::metrics::Metrics;
-use crate::retention::Memory;
-use crate::server::{self, Peer};
+use crate::server;
+use crate::server::Peer;
 use crate::store::{Health, Options};
 
 /// How often the health of the store and silent clients are looked after.

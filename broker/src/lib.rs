@@ -20,7 +20,6 @@ pub mod lease;
 pub mod limits;
 mod liveness;
 mod metrics;
-pub mod retention;
 pub mod rows;
 pub mod server;
 pub mod store;

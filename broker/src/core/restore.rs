@@ -17,7 +17,7 @@ use super::delay::deliver::Delays;
 use super::delay::recall_key::RecallKey;
 use super::holders::Holders;
 use super::lease_clock::LeaseClock;
-use super::left_behind::LeftBehind;
+use super::retention::floor::LeftBehind;
 use super::suspects::Suspects;
 use super::topics::catalog::Catalog;
 use super::{Core, GroupTopic};

@@ -8,8 +8,8 @@ use waybill_protocol::message::{java_hash, peek_properties, peek_sys_flag, prope
 
 use super::Core;
 use super::filter::Filter;
-use super::left_behind::LeftBehind;
 use super::pop::Asked;
+use super::retention::floor::LeftBehind;
 use crate::lease::{Source, Verdict};
 use crate::limits;
 use crate::metrics::Metrics;

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, HashMap};
 use tracing::warn;
 use waybill_protocol::names::DLQ_PREFIX;
 
-use super::topics::catalog::{TopicInfo, reserved_hours};
-use super::{Core, GroupTopic};
+use super::Lived;
+use crate::core::topics::catalog::{TopicInfo, reserved_hours};
+use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
-use crate::retention::Lived;
 use crate::store::QueueKey;
 
 /// Messages that a group has not finished.
@@ -85,7 +85,7 @@ impl Core {
     }
 
     /// Says that these are gone for their groups.
-    pub(super) fn tell_dropped(&self, unread: &[Unread]) {
+    pub(in crate::core) fn tell_dropped(&self, unread: &[Unread]) {
         for Unread { topic, group, messages } in unread {
             self.metrics.unread_dropped(topic, group, *messages);
             warn!(topic, group, messages, "unread messages were dropped by retention");

@@ -21,12 +21,15 @@
 //! - A twentieth of the disk the log may always take. So where others fill it beyond the ratio by themselves, it does not shrink to
 //!   nothing, which would not help.
 
-mod lived;
+pub(super) mod floor;
+pub(super) mod forecast;
+pub(super) mod leases;
 mod pass;
 mod plan;
-mod unread;
+pub(super) mod unread;
+pub(super) mod uptime;
 
-pub use lived::Lived;
 pub(crate) use pass::Memory;
 pub use pass::Retained;
 pub use plan::{By, Cause, Plan, Policy, Promise, arrival, plan};
+pub use uptime::Lived;

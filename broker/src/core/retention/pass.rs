@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-use super::lived::Lived;
+use super::forecast::Foreseen;
 use super::plan::{By, Cause, Plan, Policy, Promise, arrival, plan};
-use super::unread::Foreseen;
+use super::uptime::Lived;
 use crate::Broker;
 use crate::config::BrokerConfig;
 use crate::core::Core;
@@ -206,7 +206,7 @@ impl Broker {
         }
     }
 
-    /// Drops the messages that are to go by the rules of [`crate::retention`]. [`Broker::keep_house`] calls it when it is time.
+    /// Drops the messages that are to go by the rules of [`crate::core::retention`]. [`Broker::keep_house`] calls it when it is time.
     ///
     /// # Errors
     /// The store takes no writes or cannot be read. It can be tried again.

@@ -12,7 +12,7 @@ use crate::store::{QueueKey, Store};
 
 /// The offsets below which nothing is given out for the first time any more, by queue; of queues that are not here the store knows.
 #[derive(Debug, Default)]
-pub(super) struct LeftBehind {
+pub(in crate::core) struct LeftBehind {
     mins: ArcSwap<HashMap<QueueKey, u64>>,
     /// Held by who changes it.
     writer: Mutex<()>,
@@ -20,7 +20,7 @@ pub(super) struct LeftBehind {
 
 impl LeftBehind {
     /// What lies below these offsets is to go. Whoever takes a ledger's lock after this sees it.
-    pub(super) fn raise(&self, mins: &HashMap<QueueKey, u64>, store: &Store) {
+    pub(in crate::core) fn raise(&self, mins: &HashMap<QueueKey, u64>, store: &Store) {
         let _writer = self.writer.lock();
         let mut all = HashMap::clone(&self.mins.load());
         for (key, min) in mins {
@@ -36,7 +36,7 @@ impl LeftBehind {
     }
 
     /// From where to where a queue can be read by who has not read it.
-    pub(super) fn bounds(&self, key: QueueKey, store: &Store) -> (u64, u64) {
+    pub(in crate::core) fn bounds(&self, key: QueueKey, store: &Store) -> (u64, u64) {
         let (min, next) = store.bounds(key);
         (self.mins.load().get(&key).map_or(min, |left| min.max(*left)), next)
     }

@@ -3,11 +3,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::topics::catalog::{TopicInfo, reserved_hours};
-use super::transactions::GIVEN_UP_TOPIC;
-use super::{Core, GroupTopic};
+use super::Lived;
+use crate::core::topics::catalog::{TopicInfo, reserved_hours};
+use crate::core::transactions::GIVEN_UP_TOPIC;
+use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
-use crate::retention::Lived;
 use crate::store::{Admit, Commit, QueueKey, StoreError};
 
 /// Entries of a queue that are read at a time.
