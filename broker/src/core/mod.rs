@@ -6,18 +6,14 @@
 
 mod ack;
 mod by_time;
-mod counts;
 mod dead_letters;
 pub mod delay;
-mod describe;
 mod filter;
 mod gone;
 mod holders;
 mod inspect;
 mod lease_clock;
-mod left;
 mod pop;
-mod query;
 mod reset;
 mod restore;
 pub mod retention;
@@ -39,14 +35,14 @@ use tokio_util::sync::CancellationToken;
 use waybill_ops::clock::Clock;
 
 pub use ack::{ChangeEntry, HandleRef};
-pub use counts::{GroupCounts, QueueStats, TopicCounts};
 pub use dead_letters::forward::Forward;
 pub use dead_letters::redrive::{Letter, Redrive, RedriveAnswer};
 pub use delay::deliver::Step;
-pub use describe::{DescribeAnswer, Described, GroupState};
-pub use inspect::{LeaseQuery, LeaseView};
+pub use inspect::counts::{GroupCounts, QueueStats, TopicCounts};
+pub use inspect::describe::{DescribeAnswer, Described, GroupState};
+pub use inspect::leases::{LeaseQuery, LeaseView};
+pub use inspect::query::{Match, Query, QueryAnswer, Wanted};
 pub use pop::{Delivered, Notice, Pop, PopAnswer};
-pub use query::{Match, Query, QueryAnswer, Wanted};
 pub use reset::{Reset, ResetTo};
 pub(crate) use restore::store_options;
 pub use retention::unread::Unread;

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::Core;
+use crate::core::Core;
 use crate::error::BrokerError;
 use crate::lease::{Lease, schema};
 use crate::store::{Admit, Batch, Keyspace, QueueKey};

@@ -5,8 +5,8 @@ use std::collections::{HashMap, HashSet};
 use waybill_protocol::names::{dlq_topic, is_system_topic};
 use waybill_protocol::remoting::LeftBody;
 
-use super::Core;
 use super::counts::queues;
+use crate::core::Core;
 use crate::limits;
 use crate::store::QueueKey;
 

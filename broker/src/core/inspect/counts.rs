@@ -6,8 +6,8 @@ use std::sync::Arc;
 use serde::Serialize;
 use waybill_protocol::names::dlq_topic;
 
-use super::topics::catalog::{GroupInfo, TopicInfo};
-use super::{Core, GroupTopic};
+use crate::core::topics::catalog::{GroupInfo, TopicInfo};
+use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
 use crate::lease::Counts;
 use crate::store::QueueKey;
@@ -235,6 +235,6 @@ impl Core {
 }
 
 /// Queues that may hold messages for somebody.
-pub(super) fn queues(topic: &TopicInfo) -> u32 {
+pub(in crate::core) fn queues(topic: &TopicInfo) -> u32 {
     u32::try_from(topic.config.read_queue_nums).unwrap_or(0)
 }

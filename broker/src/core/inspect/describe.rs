@@ -6,8 +6,8 @@ use waybill_protocol::message::{
 };
 use waybill_protocol::names::dlq_topic;
 
-use super::topics::catalog::TopicInfo;
-use super::{Core, Match, Query, Wanted};
+use crate::core::topics::catalog::TopicInfo;
+use crate::core::{Core, Match, Query, Wanted};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::store::{HeldRow, Keyspace};
@@ -81,11 +81,11 @@ pub struct DescribeAnswer {
     pub messages: Vec<Described>,
     /// Messages looked at.
     pub looked_at: usize,
-    /// See [`super::QueryAnswer::oldest_first`].
+    /// See [`crate::core::QueryAnswer::oldest_first`].
     pub oldest_first: bool,
-    /// See [`super::QueryAnswer::since_ms`].
+    /// See [`crate::core::QueryAnswer::since_ms`].
     pub since: i64,
-    /// See [`super::QueryAnswer::cut_at`].
+    /// See [`crate::core::QueryAnswer::cut_at`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cut_at: Option<i64>,
     /// Not all delayed messages and halves could be looked at.

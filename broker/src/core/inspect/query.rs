@@ -12,8 +12,8 @@ use waybill_protocol::message::{
     properties,
 };
 
-use super::Core;
-use super::topics::catalog::TopicInfo;
+use crate::core::Core;
+use crate::core::topics::catalog::TopicInfo;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::store::{Entry, QueueKey, StoreError};
@@ -88,7 +88,7 @@ impl Core {
     }
 
     /// As [`Core::query`]; looks at `look_max` messages at most.
-    pub(super) async fn search(
+    pub(in crate::core) async fn search(
         &self,
         query: &Query,
         look_max: usize,
@@ -223,7 +223,11 @@ impl Core {
 
 impl Wanted {
     /// Whether it is a message with these properties, or the one whose place is in the broker's id.
-    pub(super) fn names(&self, payload: &[u8], message_id: impl FnOnce() -> String) -> bool {
+    pub(in crate::core) fn names(
+        &self,
+        payload: &[u8],
+        message_id: impl FnOnce() -> String,
+    ) -> bool {
         self.is(peek_properties(payload).unwrap_or_default())
             || matches!(self, Self::Id(id) if message_id().eq_ignore_ascii_case(id))
     }
