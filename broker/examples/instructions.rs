@@ -14,7 +14,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use waybill_broker::lease::{
+use waybill_broker::core::delivery::ledger::{
     Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Source, Verdict,
 };
 use waybill_broker::{Broker, BrokerConfig, FlushDiskType, Peer};

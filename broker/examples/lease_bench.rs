@@ -9,8 +9,8 @@
 
 use std::hint::black_box;
 
-use waybill_broker::lease::schema::{LEASE_VALUE_MAX, write_lease};
-use waybill_broker::lease::{
+use waybill_broker::core::delivery::ledger::schema::{LEASE_VALUE_MAX, write_lease};
+use waybill_broker::core::delivery::ledger::{
     Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Source, Verdict,
 };
 

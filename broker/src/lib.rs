@@ -16,7 +16,6 @@ mod clients;
 pub mod config;
 pub mod core;
 mod error;
-pub mod lease;
 pub mod limits;
 mod liveness;
 mod metrics;

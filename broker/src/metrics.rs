@@ -17,9 +17,9 @@ use waybill_protocol::remoting::codes;
 
 use crate::Broker;
 use crate::core::Unread;
+use crate::core::delivery::ledger::Counts;
 use crate::core::retention::{By, Cause};
 use crate::core::transactions::state::Decision;
-use crate::lease::Counts;
 use crate::store::{Entry, Health};
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]

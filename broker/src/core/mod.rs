@@ -4,26 +4,14 @@
 //! in the log is the order of the changes. An answer waits for its batch. If a batch fails, the whole core is thrown away and
 //! built again from the store (see [`crate::Broker`]), so nothing ever has to be undone.
 
-mod ack;
-mod by_time;
 mod dead_letters;
 pub mod delay;
-mod filter;
-mod gone;
-mod holders;
+pub mod delivery;
 mod inspect;
-mod lease_clock;
-mod pop;
-mod reset;
 mod restore;
 pub mod retention;
-mod send_back;
-mod source;
-mod subscriptions;
-mod suspects;
 pub mod topics;
 pub mod transactions;
-mod wake;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -34,41 +22,42 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock};
 use tokio_util::sync::CancellationToken;
 use waybill_ops::clock::Clock;
 
-pub use ack::{ChangeEntry, HandleRef};
 pub use dead_letters::forward::Forward;
 pub use dead_letters::redrive::{Letter, Redrive, RedriveAnswer};
 pub use delay::deliver::Step;
+pub use delivery::ack::{ChangeEntry, HandleRef};
+pub use delivery::notification::Notice;
+pub use delivery::pop::{Delivered, Pop, PopAnswer};
+pub use delivery::reset::{Reset, ResetTo};
+pub use delivery::send_back::SendBack;
 pub use inspect::counts::{GroupCounts, QueueStats, TopicCounts};
 pub use inspect::describe::{DescribeAnswer, Described, GroupState};
 pub use inspect::leases::{LeaseQuery, LeaseView};
 pub use inspect::query::{Match, Query, QueryAnswer, Wanted};
-pub use pop::{Delivered, Notice, Pop, PopAnswer};
-pub use reset::{Reset, ResetTo};
 pub(crate) use restore::store_options;
 pub use retention::unread::Unread;
-pub use send_back::SendBack;
 pub use topics::send::{OutgoingMessage, Send, Sent};
 pub use transactions::{End, Question};
 
 use crate::config::InForce;
 use crate::error::BrokerError;
-use crate::lease::Ledger;
-use crate::lease::schema::CHANGE_BYTES_MAX;
 use crate::metrics::Metrics;
 use crate::store::Store;
 use dead_letters::last_attempts::LastAttempts;
 use dead_letters::marks::Redriven;
 use delay::deliver::Delays;
 use delay::recall_key::RecallKey;
-use holders::Holders;
-use lease_clock::LeaseClock;
+use delivery::holders::Holders;
+use delivery::lease_clock::LeaseClock;
+use delivery::ledger::Ledger;
+use delivery::ledger::schema::CHANGE_BYTES_MAX;
+use delivery::subscriptions::Subscriptions;
+use delivery::suspects::Suspects;
+use delivery::waiters::Waiters;
 use retention::floor::LeftBehind;
-use subscriptions::Subscriptions;
-use suspects::Suspects;
 use topics::catalog::{Catalog, GroupInfo, TopicInfo};
 use topics::queues::TopicQueues;
 use transactions::state::Transactions;
-use wake::Waiters;
 
 /// A ledger, unless its topic or group was deleted: then nothing may be written for it any more.
 #[derive(Debug)]

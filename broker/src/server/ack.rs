@@ -16,9 +16,9 @@ use waybill_protocol::remoting::{
 use super::pop::number;
 use super::{Answer, ok, ok_json, ok_with};
 use crate::Broker;
+use crate::core::delivery::ledger::{AckOutcome, ChangeOutcome};
 use crate::core::{ChangeEntry, HandleRef};
 use crate::error::BrokerError;
-use crate::lease::{AckOutcome, ChangeOutcome};
 use crate::limits;
 
 /// Asks for one code per entry in the answer to BATCH_ACK_MESSAGE; without it the answer is upstream's.

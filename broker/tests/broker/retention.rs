@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::support::{Got, Rig, START_MS};
+use waybill_broker::core::delivery::ledger::Counts;
 use waybill_broker::core::retention::{By, Retained};
-use waybill_broker::lease::Counts;
 use waybill_broker::store::{Batch, Disk, DiskUsage, EntryMeta, HeldRow, Keyspace, QueueKey};
 use waybill_broker::{Broker, BrokerConfig, Peer};
 use waybill_ops::clock::ManualClock;

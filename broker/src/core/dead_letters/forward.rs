@@ -9,13 +9,13 @@ use tracing::{info, warn};
 use waybill_protocol::message::{StoredMessage, offset_msg_id, properties, sys_flag};
 use waybill_protocol::names::dlq_topic;
 
-use crate::core::source::Messages;
+use crate::core::delivery::candidates::Messages;
+use crate::core::delivery::ledger::{AckOutcome, Taken, schema};
 use crate::core::topics::catalog::GroupInfo;
 use crate::core::topics::queues::TopicQueues;
 use crate::core::topics::send::{Encoded, encode};
 use crate::core::{Core, HandleRef};
 use crate::error::BrokerError;
-use crate::lease::{AckOutcome, Taken, schema};
 use crate::limits;
 use crate::store::{Admit, Batch, Commit, QueueKey, StoreError};
 

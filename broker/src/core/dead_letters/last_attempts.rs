@@ -13,13 +13,13 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::forward::{Buried, letters};
-use crate::core::filter::Filter;
-use crate::core::pop::Asked;
-use crate::core::source::Messages;
+use crate::core::delivery::candidates::Messages;
+use crate::core::delivery::filter::Filter;
+use crate::core::delivery::ledger::{Change, schema};
+use crate::core::delivery::pop::Asked;
 use crate::core::topics::catalog::GroupInfo;
 use crate::core::{Core, GroupTopic, Step};
 use crate::error::BrokerError;
-use crate::lease::{Change, schema};
 use crate::store::{Admit, Batch};
 
 /// Ends within so many milliseconds share one look at the ledger.

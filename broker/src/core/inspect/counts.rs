@@ -6,10 +6,10 @@ use std::sync::Arc;
 use serde::Serialize;
 use waybill_protocol::names::dlq_topic;
 
+use crate::core::delivery::ledger::Counts;
 use crate::core::topics::catalog::{GroupInfo, TopicInfo};
 use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
-use crate::lease::Counts;
 use crate::store::QueueKey;
 
 /// What a group has before it on one topic. Ready, in flight, waiting for a retry, blocked and limited are all of the lag.

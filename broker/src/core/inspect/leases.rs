@@ -3,8 +3,8 @@
 use serde::Serialize;
 
 use crate::core::Core;
+use crate::core::delivery::ledger::{Lease, schema};
 use crate::error::BrokerError;
-use crate::lease::{Lease, schema};
 use crate::store::{Admit, Batch, Keyspace, QueueKey};
 
 /// One open lease, as `waybill lease list` shows it.

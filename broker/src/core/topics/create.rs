@@ -11,10 +11,10 @@ use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
 use super::catalog::{GroupInfo, MESSAGE_TYPE, TopicInfo, Writer, reserved_hours};
 use super::shrink::{ReadQueues, Reader};
+use crate::core::delivery::ledger::{Ledger, schema};
 use crate::core::transactions::state::Transactions;
 use crate::core::{Core, GroupTopic, Slot};
 use crate::error::BrokerError;
-use crate::lease::{Ledger, schema};
 use crate::store::{Admit, Batch, Commit, Keyspace, QueueKey};
 
 impl Core {

@@ -10,7 +10,7 @@ use waybill_protocol::remoting::TopicConfig;
 use super::catalog::TopicInfo;
 use super::queues::TopicQueues;
 use crate::core::Core;
-use crate::core::filter::tag_hash;
+use crate::core::delivery::filter::tag_hash;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::store::{Admit, Batch, EntryMeta, Keyspace, QueueKey};

@@ -2,7 +2,7 @@
 
 use crate::ledger::support::{Topic, World, attempts, offsets, refs};
 use proptest::prelude::*;
-use waybill_broker::lease::LeaseRef;
+use waybill_broker::core::delivery::ledger::LeaseRef;
 
 /// What became of the messages of one group.
 #[derive(Default)]

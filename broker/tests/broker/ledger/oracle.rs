@@ -5,7 +5,7 @@
 
 use crate::ledger::support::{Topic, lease_ref};
 use std::collections::{BTreeMap, BTreeSet};
-use waybill_broker::lease::{
+use waybill_broker::core::delivery::ledger::{
     AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, LeaseRef, Ledger, MAX_MS, PopArgs, Popped,
     Verdict,
 };

@@ -1,7 +1,7 @@
 //! One test per rule of unordered consumption.
 
 use crate::ledger::support::{Topic, World, attempts, offsets, refs};
-use waybill_broker::lease::{
+use waybill_broker::core::delivery::ledger::{
     AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, Counts, LeaseRef, Ledger, MAX_MS, Verdict,
 };
 

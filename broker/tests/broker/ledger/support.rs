@@ -2,10 +2,10 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use waybill_broker::lease::schema::{
+use waybill_broker::core::delivery::ledger::schema::{
     lease_key, progress_key, read_lease, read_progress, write_lease, write_progress,
 };
-use waybill_broker::lease::{
+use waybill_broker::core::delivery::ledger::{
     Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Popped, Source, Taken,
     Verdict,
 };
@@ -188,7 +188,10 @@ impl World {
         self.pop()
     }
 
-    pub(crate) fn ack(&mut self, lease: LeaseRef) -> waybill_broker::lease::AckOutcome {
+    pub(crate) fn ack(
+        &mut self,
+        lease: LeaseRef,
+    ) -> waybill_broker::core::delivery::ledger::AckOutcome {
         self.with(|world, changes| world.ledger.ack(world.now, lease, changes))
     }
 
@@ -196,7 +199,7 @@ impl World {
         &mut self,
         lease: LeaseRef,
         invisible_ms: i64,
-    ) -> waybill_broker::lease::ChangeOutcome {
+    ) -> waybill_broker::core::delivery::ledger::ChangeOutcome {
         let args = ChangeArgs {
             lease,
             invisible_ms,
@@ -212,7 +215,7 @@ impl World {
         &mut self,
         lease: LeaseRef,
         invisible_ms: i64,
-    ) -> waybill_broker::lease::ChangeOutcome {
+    ) -> waybill_broker::core::delivery::ledger::ChangeOutcome {
         let args = ChangeArgs {
             lease,
             invisible_ms,

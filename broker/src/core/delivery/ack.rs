@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::{Core, GroupTopic};
+use super::ledger::{AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, LeaseRef, schema};
+use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
-use crate::lease::{AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, LeaseRef, schema};
 use crate::store::{Admit, Batch, Commit};
 
 /// The delivery that a receipt handle names.
@@ -105,7 +105,7 @@ impl Core {
     }
 
     /// Changes leases in memory and hands the batch to the store. A poll whose timer would now be too late looks again.
-    pub(super) fn submit_changes(
+    pub(in crate::core) fn submit_changes(
         &self,
         consumer: &Arc<GroupTopic>,
         entries: &[ChangeEntry],
@@ -155,10 +155,10 @@ impl Core {
 
     /// Submits changes of which each counts by itself: as one batch, unless they are too many for one. What is answered is the last of
     /// them; it is committed only if all are.
-    pub(super) fn submit_if_any(
+    pub(in crate::core) fn submit_if_any(
         &self,
         consumer: &GroupTopic,
-        changes: &[crate::lease::Change],
+        changes: &[super::ledger::Change],
     ) -> Option<Commit> {
         self.note_last_attempts(consumer, changes);
         let parts = changes.chunks(self.rows_at_once());
@@ -171,7 +171,7 @@ impl Core {
     }
 
     /// The ledger that handles of this group and topic belong to; `None` if the group never read the topic.
-    pub(super) fn consumer(
+    pub(in crate::core) fn consumer(
         &self,
         group: &str,
         topic: &str,

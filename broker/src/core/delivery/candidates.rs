@@ -6,11 +6,11 @@ use bytes::Bytes;
 use tracing::error;
 use waybill_protocol::message::{java_hash, peek_properties, peek_sys_flag, properties, sys_flag};
 
-use super::Core;
 use super::filter::Filter;
+use super::ledger::{Source, Verdict};
 use super::pop::Asked;
-use super::retention::floor::LeftBehind;
-use crate::lease::{Source, Verdict};
+use crate::core::Core;
+use crate::core::retention::floor::LeftBehind;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::store::{Entry, QueueKey, Store, StoreError};
@@ -19,7 +19,7 @@ use crate::store::{Entry, QueueKey, Store, StoreError};
 const CHUNK: usize = limits::POP_MAX_MESSAGES;
 
 /// Messages of one topic as one pop sees them.
-pub(super) struct Messages<'a> {
+pub(in crate::core) struct Messages<'a> {
     store: &'a Store,
     left_behind: &'a LeftBehind,
     metrics: &'a Metrics,
@@ -34,7 +34,7 @@ pub(super) struct Messages<'a> {
 }
 
 impl<'a> Messages<'a> {
-    pub(super) fn new(core: &'a Core, asked: &'a Asked, bytes_max: usize) -> Self {
+    pub(in crate::core) fn new(core: &'a Core, asked: &'a Asked, bytes_max: usize) -> Self {
         let Core { store, left_behind, metrics, .. } = core;
         let Asked { group, topic, filter, .. } = asked;
         let (topic, group) = (topic.id, group.config.group_name.as_str());
@@ -54,7 +54,7 @@ impl<'a> Messages<'a> {
     }
 
     /// The entry and the payload of a message that was found good; `None` for any other.
-    pub(super) fn take(&mut self, queue: u32, offset: u64) -> Option<(Entry, Bytes)> {
+    pub(in crate::core) fn take(&mut self, queue: u32, offset: u64) -> Option<(Entry, Bytes)> {
         self.found.remove(&(queue, offset))
     }
 

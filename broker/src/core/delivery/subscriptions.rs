@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::filter::Filter;
 use super::pop::{Asked, Pop};
-use super::{Core, GroupTopic};
+use crate::core::{Core, GroupTopic};
 
 /// Filters that are told apart; more differ all the same.
 const FILTERS_MAX: usize = 8;
@@ -57,7 +57,7 @@ impl Seen {
 
 /// What members of a group ask with: filters on a topic, or lists of topics.
 #[derive(Debug, Default)]
-pub(super) struct Subscriptions(Mutex<State>);
+pub(in crate::core) struct Subscriptions(Mutex<State>);
 
 impl Subscriptions {
     /// A client asks with a filter. Answers whether the group's filters differ, if that is news, and which there are.
@@ -117,7 +117,7 @@ impl Subscriptions {
     }
 
     /// What is in use, if it is not the same for all.
-    pub(super) fn differing(&self, now_ms: i64) -> Vec<String> {
+    pub(in crate::core) fn differing(&self, now_ms: i64) -> Vec<String> {
         let now = self.now(now_ms);
         if now.len() > 1 { now } else { Vec::new() }
     }
@@ -132,7 +132,7 @@ impl GroupTopic {
 
 impl Core {
     /// Notes what a client asks for. Said once when members begin to differ, and once when they are alike again.
-    pub(super) fn note_subscription(&self, pop: &Pop, asked: &Asked) {
+    pub(in crate::core) fn note_subscription(&self, pop: &Pop, asked: &Asked) {
         let Some(client) = pop.client_id.as_deref().filter(|client| !client.is_empty()) else {
             return;
         };
@@ -197,7 +197,7 @@ impl Core {
     }
 
     /// The topics that members of a group subscribe to.
-    pub(super) fn subscribed_by(&self, group: u32) -> Arc<Subscriptions> {
+    pub(in crate::core) fn subscribed_by(&self, group: u32) -> Arc<Subscriptions> {
         Arc::clone(self.subscribed.lock().entry(group).or_default())
     }
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use waybill_ops::clock::Clock;
 
-use super::Core;
+use crate::core::Core;
 use crate::store::{Admit, Batch, Keyspace, Store, StoreError};
 
 const KEY: &[u8] = b"lease-clock";
@@ -34,7 +34,7 @@ struct Row {
 }
 
 /// See above.
-pub(super) struct LeaseClock {
+pub(in crate::core) struct LeaseClock {
     clock: Arc<dyn Clock>,
     anchor_ms: i64,
     written: Mutex<Option<Row>>,
@@ -42,7 +42,7 @@ pub(super) struct LeaseClock {
 
 impl LeaseClock {
     /// Goes on with what the store says. `latest_ms`: the latest time that a lease or a reset names. `idle`: there are no leases.
-    pub(super) fn restore(
+    pub(in crate::core) fn restore(
         clock: Arc<dyn Clock>,
         store: &Store,
         latest_ms: i64,
@@ -55,7 +55,7 @@ impl LeaseClock {
         Ok(Self { clock, anchor_ms, written: Mutex::new(row) })
     }
 
-    pub(super) fn now(&self) -> i64 {
+    pub(in crate::core) fn now(&self) -> i64 {
         self.clock.steady_ms().saturating_add(self.anchor_ms)
     }
 

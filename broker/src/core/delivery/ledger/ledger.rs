@@ -1,13 +1,14 @@
 //! The ledger: acknowledge, change, reset, count. Giving out is in `pop`.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use super::company::KeptFree;
 use super::queue::Queue;
 use super::types::{
     AckOutcome, Change, ChangeArgs, ChangeOutcome, ChangedBy, Counts, Lease, LeaseRef, MAX_COUNT,
     MAX_MS, Progress, Source,
 };
-use std::collections::BTreeMap;
-use std::ops::Range;
 
 /// The leases of one consumer group on one topic.
 #[derive(Clone, Debug)]

@@ -1,18 +1,22 @@
 //! Offsets by store time.
 
-use super::Core;
+use crate::core::Core;
 use crate::error::BrokerError;
 use crate::store::{Entry, QueueKey, StoreError};
 
 impl Core {
     /// The first offset of a queue whose message was stored at `time_ms` or later; one past the highest if there is none. Senders that
     /// store at the same time may swap by as much as their writes took: then one of the neighbours is found.
-    pub(super) fn offset_at(&self, key: QueueKey, time_ms: i64) -> Result<u64, StoreError> {
+    pub(in crate::core) fn offset_at(
+        &self,
+        key: QueueKey,
+        time_ms: i64,
+    ) -> Result<u64, StoreError> {
         self.first_after(key, |stored_ms| stored_ms < time_ms)
     }
 
     /// The first offset of a queue whose message was not stored early; one past the highest if there is none.
-    pub(super) fn first_after(
+    pub(in crate::core) fn first_after(
         &self,
         key: QueueKey,
         is_early: impl Fn(i64) -> bool,
@@ -31,7 +35,11 @@ impl Core {
     }
 
     /// The entry at an offset, or the first one behind it.
-    pub(super) fn entry(&self, key: QueueKey, offset: u64) -> Result<Option<Entry>, StoreError> {
+    pub(in crate::core) fn entry(
+        &self,
+        key: QueueKey,
+        offset: u64,
+    ) -> Result<Option<Entry>, StoreError> {
         Ok(self.store.entries(key, offset, 1)?.into_iter().next())
     }
 

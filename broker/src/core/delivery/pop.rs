@@ -1,7 +1,5 @@
 //! Giving messages out, and waiting for them.
 
-mod notification;
-
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,17 +12,15 @@ use tracing::warn;
 use waybill_protocol::message::{Delivery, StoredMessage, java_hash, patch_delivery};
 use waybill_protocol::names::RETRY_PREFIX;
 
-pub use notification::Notice;
-
-use super::dead_letters::forward::{Buried, letters};
-use super::dead_letters::last_attempts::max_attempts;
+use super::candidates::Messages;
 use super::filter::Filter;
-use super::source::Messages;
-use super::topics::catalog::{GroupInfo, TopicInfo};
-use super::wake::{For, Waiting};
-use super::{Core, GroupTopic};
+use super::ledger::{Company, Ledger, PopArgs, Popped, schema};
+use super::waiters::{For, Waiting};
+use crate::core::dead_letters::forward::{Buried, letters};
+use crate::core::dead_letters::last_attempts::max_attempts;
+use crate::core::topics::catalog::{GroupInfo, TopicInfo};
+use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
-use crate::lease::{Company, Ledger, PopArgs, Popped, schema};
 use crate::limits;
 use crate::store::{Admit, Batch, Entry};
 
@@ -94,16 +90,16 @@ pub struct PopAnswer {
 }
 
 /// A pop whose names are resolved.
-pub(super) struct Asked {
-    pub(super) group: Arc<GroupInfo>,
-    pub(super) topic: Arc<TopicInfo>,
-    pub(super) queues: Range<u32>,
-    pub(super) filter: Filter,
-    pub(super) consumer: Arc<GroupTopic>,
+pub(in crate::core) struct Asked {
+    pub(in crate::core) group: Arc<GroupInfo>,
+    pub(in crate::core) topic: Arc<TopicInfo>,
+    pub(in crate::core) queues: Range<u32>,
+    pub(in crate::core) filter: Filter,
+    pub(in crate::core) consumer: Arc<GroupTopic>,
 }
 
 impl Asked {
-    fn open_ledger(&self) -> Result<MappedMutexGuard<'_, Ledger>, BrokerError> {
+    pub(super) fn open_ledger(&self) -> Result<MappedMutexGuard<'_, Ledger>, BrokerError> {
         let gone = || BrokerError::TopicNotFound(self.topic.config.topic_name.clone());
         self.consumer.open_ledger().ok_or_else(gone)
     }
@@ -192,7 +188,7 @@ impl Core {
     }
 
     /// A place among those who wait.
-    fn enter(&self, asked: &Asked, what: For) -> Result<Waiting, BrokerError> {
+    pub(super) fn enter(&self, asked: &Asked, what: For) -> Result<Waiting, BrokerError> {
         let config = self.config.load();
         let (here, everywhere) = (config.pop_polling_size, config.max_pop_polling_size);
         asked
@@ -213,7 +209,7 @@ impl Core {
         )))
     }
 
-    async fn resolve(&self, pop: &Pop) -> Result<Asked, BrokerError> {
+    pub(super) async fn resolve(&self, pop: &Pop) -> Result<Asked, BrokerError> {
         self.may_read()?;
         if pop.max == 0 || pop.max > limits::POP_MAX_MESSAGES {
             return Err(BrokerError::InvalidParameter(format!(
@@ -384,7 +380,7 @@ impl Core {
         }
     }
 
-    pub(super) fn in_flight_max(&self) -> usize {
+    pub(in crate::core) fn in_flight_max(&self) -> usize {
         match self.config.load().pop_inflight_message_threshold {
             0 => usize::MAX,
             limit => limit,
@@ -396,14 +392,14 @@ impl Core {
         let entries: Vec<_> = popped
             .messages
             .iter()
-            .map(|taken| super::ChangeEntry {
-                handle: super::HandleRef {
+            .map(|taken| crate::core::ChangeEntry {
+                handle: crate::core::HandleRef {
                     queue: taken.queue,
                     offset: taken.offset,
                     pop_time_ms: popped.pop_time_ms,
                 },
                 invisible_ms: 0,
-                by: crate::lease::ChangedBy::Return,
+                by: super::ledger::ChangedBy::Return,
                 count: false,
                 named: None,
                 died_with: None,

@@ -1,9 +1,10 @@
 //! The open rows of one queue: by offset, and by deadline.
 
-use super::order::Order;
-use super::types::{Lease, Progress};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+
+use super::order::Order;
+use super::types::{Lease, Progress};
 
 #[derive(Clone, Debug)]
 pub(super) struct Queue {

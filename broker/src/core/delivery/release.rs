@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 
-use super::Core;
+use super::ledger::Lease;
+use crate::core::Core;
 use crate::error::BrokerError;
-use crate::lease::Lease;
 use crate::liveness::Gone;
 use crate::store::Admit;
 

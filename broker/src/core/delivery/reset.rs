@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use tracing::info;
 
-use super::{Core, GroupTopic};
+use super::ledger::{Change, Progress, schema};
+use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
-use crate::lease::{Change, Progress, schema};
 use crate::store::{Admit, Batch, Commit, Keyspace, QueueKey};
 
 /// Where a group goes on.
@@ -110,7 +110,7 @@ impl Core {
 
     /// Removes the leases (queue, offset) that a reset has made void, in as many batches as that takes, and says with the last of them that
     /// it is done.
-    pub(super) fn end_reset(
+    pub(in crate::core) fn end_reset(
         &self,
         group: u32,
         topic: u32,

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::{Asked, Pop};
+use super::candidates::Messages;
+use super::pop::{Asked, Pop};
+use super::waiters::For;
 use crate::core::Core;
-use crate::core::source::Messages;
-use crate::core::wake::For;
 use crate::error::BrokerError;
 use crate::limits;
 

@@ -10,12 +10,12 @@ use waybill_protocol::message::{StoredMessage, offset_msg_id, properties};
 use waybill_protocol::names::retry_topic_of_group;
 use waybill_protocol::remoting::RetrySchedule;
 
-use super::delay::level_ms;
-use super::topics::catalog::GroupInfo;
-use super::topics::create::topic_config;
-use super::{ChangeEntry, Core, Forward, OutgoingMessage, Send};
+use super::ledger::{ChangeOutcome, ChangedBy};
+use crate::core::delay::level_ms;
+use crate::core::topics::catalog::GroupInfo;
+use crate::core::topics::create::topic_config;
+use crate::core::{ChangeEntry, Core, Forward, OutgoingMessage, Send};
 use crate::error::BrokerError;
-use crate::lease::{ChangeOutcome, ChangedBy};
 
 /// What a consumer asks for that gives a message back.
 #[derive(Debug, Clone)]

@@ -16,9 +16,10 @@
 //!
 //! Group and topic are the catalog's numbers, so all rows of a group on a topic have one prefix. What does not fit exactly is refused.
 
+use thiserror::Error;
+
 use super::types::{Change, ChangedBy, Lease, MAX_COUNT, MAX_MS, Progress};
 use crate::store::{Batch, Keyspace};
-use thiserror::Error;
 
 /// Most bytes of a lease's value.
 pub const LEASE_VALUE_MAX: usize = 51;

@@ -1,6 +1,6 @@
 //! Suspects, over all topics of a group: a client that holds a message whose holder died may hold only few others, whatever topic they are of.
 //!
-//! Each ledger keeps company small for itself ([`crate::lease`]). While a group has suspects, a poll also looks at what its client holds of
+//! Each ledger keeps company small for itself ([`super::ledger`]). While a group has suspects, a poll also looks at what its client holds of
 //! the group's other topics; otherwise that costs a look at one number.
 
 use std::collections::HashSet;
@@ -8,24 +8,24 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use super::{Core, GroupTopic};
-use crate::lease::Company;
+use super::ledger::Company;
+use crate::core::{Core, GroupTopic};
 
 /// Groups that may have suspects.
 #[derive(Debug, Default)]
-pub(super) struct Suspects {
+pub(in crate::core) struct Suspects {
     groups: Mutex<HashSet<u32>>,
     count: AtomicUsize,
 }
 
 impl Suspects {
     /// Whether the group may have suspects.
-    pub(super) fn has(&self, group: u32) -> bool {
+    pub(in crate::core) fn has(&self, group: u32) -> bool {
         self.count.load(Ordering::Relaxed) > 0 && self.groups.lock().contains(&group)
     }
 
     /// A holder died. The caller holds no ledger's lock.
-    pub(super) fn add(&self, group: u32) {
+    pub(in crate::core) fn add(&self, group: u32) {
         let mut groups = self.groups.lock();
         groups.insert(group);
         self.count.store(groups.len(), Ordering::Relaxed);
@@ -34,7 +34,11 @@ impl Suspects {
 
 impl Core {
     /// What a client holds of the group's other topics, and how many messages it may hold because of them.
-    pub(super) fn company_elsewhere(&self, consumer: &GroupTopic, client: Option<&str>) -> Company {
+    pub(in crate::core) fn company_elsewhere(
+        &self,
+        consumer: &GroupTopic,
+        client: Option<&str>,
+    ) -> Company {
         let mut company = Company::ANY;
         if !self.suspects.has(consumer.group) {
             return company;
@@ -75,7 +79,7 @@ impl Core {
     }
 
     /// A client has fewer messages than before. Which poll may take more now depends on who waits, so all of the group look again.
-    pub(super) fn wake_group(&self, group: u32) {
+    pub(in crate::core) fn wake_group(&self, group: u32) {
         self.consumers_of(group).iter().for_each(|consumer| consumer.waiters.release_everyone());
     }
 }

@@ -1,0 +1,20 @@
+//! Delivery: leasing messages to consumers, and ending or extending the leases.
+//!
+//! The pure [`ledger`] makes the decisions. The other modules lock it, submit its changes to the
+//! store and wake waiting polls.
+
+pub(super) mod ack;
+pub(super) mod candidates;
+pub(super) mod filter;
+pub(super) mod holders;
+pub(super) mod lease_clock;
+pub mod ledger;
+pub(super) mod notification;
+pub(super) mod offsets;
+pub(super) mod pop;
+pub(super) mod release;
+pub(super) mod reset;
+pub(super) mod send_back;
+pub(super) mod subscriptions;
+pub(super) mod suspects;
+pub(super) mod waiters;
