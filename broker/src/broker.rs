@@ -17,13 +17,13 @@ use waybill_ops::clock::{Clock, SystemClock};
 use waybill_ops::config::{Invalid, Validate};
 use waybill_protocol::remoting::{Command, VouchBody};
 
-use crate::clients::Clients;
+use crate::clients::liveness::{Gone, Liveness};
+use crate::clients::registry::Clients;
 use crate::config::{BrokerConfig, InForce};
 use crate::core::retention::Memory;
 use crate::core::{Core, Question, Step, store_options};
 use crate::error::BrokerError;
 use crate::limits;
-use crate::liveness::{Gone, Liveness};
 use crate::metrics::Metrics;
 use crate::server;
 use crate::server::Peer;

@@ -17,7 +17,6 @@ pub mod config;
 pub mod core;
 mod error;
 pub mod limits;
-mod liveness;
 mod metrics;
 pub mod rows;
 pub mod server;

@@ -7,7 +7,7 @@ use waybill_protocol::remoting::{
 
 use super::{Answer, Peer, ok, ok_json};
 use crate::Broker;
-use crate::clients::Way;
+use crate::clients::registry::Way;
 use crate::error::BrokerError;
 use crate::limits;
 

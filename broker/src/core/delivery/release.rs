@@ -6,9 +6,9 @@ use std::sync::Arc;
 use futures::future::join_all;
 
 use super::ledger::Lease;
+use crate::clients::liveness::Gone;
 use crate::core::Core;
 use crate::error::BrokerError;
-use crate::liveness::Gone;
 use crate::store::Admit;
 
 impl Core {
