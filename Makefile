@@ -1,6 +1,6 @@
 # Two commands are enough: `make run` shows it at work, `make test` proves it. Both install what is missing.
 .DEFAULT_GOAL := help
-.PHONY: help setup build release run demo test unit conformance conformance-release lint fmt docs bench sim e2e
+.PHONY: help setup build release run demo test check soak unit conformance conformance-release lint fmt docs bench sim e2e
 
 help: ## Show this list
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 22
@@ -22,7 +22,14 @@ demo: run ## The same as run
 test: ## Lint, every test, the published clients, the demonstration
 	@scripts/test
 
-unit: setup ## The Rust tests only
+check: ## Format, clippy and unit tests of the crates that changed
+	@scripts/check
+
+soak: setup ## The checks that take long and seldom fail
+	@scripts/test --soak
+
+unit: ## The Rust tests only
+	@scripts/setup unit
 	@scripts/test build rust
 
 conformance: setup ## The published clients against Waybill
@@ -37,7 +44,8 @@ e2e: setup ## Waybill on a real Kubernetes, brought up for it (root; the first t
 sim: ## A thousand runs of broker and sidecar under simulated time, network and disk
 	@scripts/sim
 
-lint: setup ## Format, clippy, licences, docs, and what no tool checks
+lint: ## Format, clippy, licences, rustdoc, Python, and rules of this tree
+	@scripts/setup lint
 	@scripts/lint
 
 fmt: ## Format the Rust code

@@ -1,4 +1,5 @@
 """Connections that lead nowhere though nobody closed them, and a topic that lies on several brokers."""
+
 import base64
 import itertools
 import signal
@@ -39,31 +40,47 @@ def held_through(folder, kind, fail):
         expect(back <= BACK_WITHIN_S + late_s(), f"sends work again after {back:.1f} s")
         held.until(32)
         took = held.release()
-        return Seen(note=f"sends work again after {back:.1f} s, all leases held, acks done in {took:.1f} s")
+        return Seen(
+            note=f"sends work again after {back:.1f} s, all leases held, acks done in {took:.1f} s"
+        )
 
 
-@row("the far side of all connections to the broker is lost", kinds=("python", "node"), seconds=50, modes=(ON,))
+@row(
+    "the far side of all connections to the broker is lost",
+    kinds=("python", "node"),
+    seconds=50,
+    modes=(ON,),
+)
 def far_side_lost(folder, kind, mode):
     """As behind a relay whose other node is gone: connections stay, swallow everything and say nothing. New ones work."""
+
     def fail(_, network):
         network.lose()
         return time.time()
+
     return held_through(folder, kind, fail)
 
 
 @row("the broker stands still for 11 s", seconds=50, modes=(ON,))
 def broker_stands_still(folder, kind, mode):
     """It takes connections meanwhile, and answers nothing."""
+
     def fail(house, _):
         broker = house.broker.server.process
         broker.send_signal(signal.SIGSTOP)
         time.sleep(11)
         broker.send_signal(signal.SIGCONT)
         return time.time()
+
     return held_through(folder, kind, fail)
 
 
-@row("a simple consumer waits, the message lies on any of three brokers", kinds=("python", "node", "java"), seconds=25, modes=(ON,))
+@row(
+    "a simple consumer waits, the message lies on any of three brokers",
+    kinds=("python", "node", "java"),
+    seconds=25,
+    modes=(ON,),
+)
 def any_broker(folder, kind, mode):
     """Each message is sent to the next broker while the consumer waits for it."""
     with House(folder, broker={"brokerName": "broker-0"}) as house:
@@ -72,15 +89,40 @@ def any_broker(folder, kind, mode):
             place = folder / f"broker-{n}"
             place.mkdir()
             (place / "broker.yaml").write_text(f"brokerName: broker-{n}\n")
-            more = house._program("waybill-broker", f"broker-{n}", ["--config", place / "broker.yaml", "--store", place / "data", "--listen", listen,
-                                                                    "--admin-listen", admin, "--host", "127.0.0.1"], admin)
+            more = house._program(
+                "waybill-broker",
+                f"broker-{n}",
+                [
+                    "--config",
+                    place / "broker.yaml",
+                    "--store",
+                    place / "data",
+                    "--listen",
+                    listen,
+                    "--admin-listen",
+                    admin,
+                    "--host",
+                    "127.0.0.1",
+                ],
+                admin,
+            )
             more.start()
             house.admin.brokers.append(listen)
         house.announced = ";".join(house.admin.brokers)
         sidecar = house.sidecar("a")
         topic, group = house.topic_and_group("any")
-        client, sender = house.client(kind, sidecar.endpoint), house.client("python", sidecar.endpoint)
-        client.call("consumer", name="c", group=group, topic=topic, filter="*", await_s=client.client.await_s)
+        client, sender = (
+            house.client(kind, sidecar.endpoint),
+            house.client("python", sidecar.endpoint),
+        )
+        client.call(
+            "consumer",
+            name="c",
+            group=group,
+            topic=topic,
+            filter="*",
+            await_s=client.client.await_s,
+        )
         sender.call("producer", name="p", topics=[topic])
         late = []
         for n in itertools.count():
@@ -95,5 +137,8 @@ def any_broker(folder, kind, mode):
             late.append(time.time() - sent)
             expect(len(messages) == 1, f"{len(messages)} messages")
             client.call("ack", name="c", ref=messages[0]["ref"])
-        expect(max(late) <= DELIVERED_WITHIN_S * max(1, late_s() / 3), f"they came after {', '.join(f'{s:.2f}' for s in late)} s")
+        expect(
+            max(late) <= DELIVERED_WITHIN_S * max(1, late_s() / 3),
+            f"they came after {', '.join(f'{s:.2f}' for s in late)} s",
+        )
         return Seen(note=f"{len(late)} messages, each within {max(late):.2f} s")

@@ -1,4 +1,5 @@
 """Clusters as companies run them: clients from outside, quotas, users that the cluster chooses, and pods that never come."""
+
 from house import PATIENCE_S, check, expect, is_ready, wait_for
 from kube import ADDRESS
 from load import pod_spec
@@ -57,9 +58,18 @@ def with_sidecar(cluster, namespace, resources=None):
     spec = pod_spec(["sleep", "600"], grace_s=1)
     if resources:
         spec["containers"][0]["resources"] = resources
-    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "app", "labels": {"waybill.dev/inject": "main"}}, "spec": spec}
+    pod = {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": "app", "labels": {"waybill.dev/inject": "main"}},
+        "spec": spec,
+    }
     cluster.api.create("pods", namespace, pod)
-    wait_for("the application runs beside its sidecar", PATIENCE_S, lambda: is_ready(cluster.api.get("pods", namespace, "app")))
+    wait_for(
+        "the application runs beside its sidecar",
+        PATIENCE_S,
+        lambda: is_ready(cluster.api.get("pods", namespace, "app")),
+    )
     [sidecar] = cluster.api.get("pods", namespace, "app")["spec"]["initContainers"]
     return sidecar["resources"]
 
@@ -67,20 +77,34 @@ def with_sidecar(cluster, namespace, resources=None):
 @check("node-port", needs=["shop"])
 def node_port(cluster):
     """A published client sends and receives through the port of a node"""
-    cluster.apply(f"""
+    cluster.apply(
+        f"""
 apiVersion: waybill.dev/v1alpha1
 kind: Proxy
 metadata: {{name: {OUTSIDE}}}
 spec: {{brokerRef: {{name: main}}, replicas: 1, service: {{type: NodePort}}}}
-""", SHOP)
+""",
+        SHOP,
+    )
     new_topic(cluster, OUTSIDE)
     new_group(cluster, OUTSIDE)
     cluster.wait_ready("proxies", SHOP, OUTSIDE)
     port = cluster.api.get("services", SHOP, f"{OUTSIDE}-proxy")["spec"]["ports"][0]["nodePort"]
     at = {"name": OUTSIDE, "endpoint": f"{ADDRESS}:{port}"}
-    with published_client("produce", count=MESSAGES, **at) as producer, published_client("consume", group=OUTSIDE, **at) as consumer:
-        wait_for(lambda: f"{MESSAGES} are sent: {producer.lines()}", PATIENCE_S, lambda: len(producer.ids("sent")) == MESSAGES)
-        wait_for(lambda: f"all are acknowledged: {consumer.lines()}", PATIENCE_S, lambda: producer.ids("sent").keys() <= consumer.ids("acked").keys())
+    with (
+        published_client("produce", count=MESSAGES, **at) as producer,
+        published_client("consume", group=OUTSIDE, **at) as consumer,
+    ):
+        wait_for(
+            lambda: f"{MESSAGES} are sent: {producer.lines()}",
+            PATIENCE_S,
+            lambda: len(producer.ids("sent")) == MESSAGES,
+        )
+        wait_for(
+            lambda: f"all are acknowledged: {consumer.lines()}",
+            PATIENCE_S,
+            lambda: producer.ids("sent").keys() <= consumer.ids("acked").keys(),
+        )
     cluster.kubectl("delete", "-n", SHOP, f"proxy.waybill.dev/{OUTSIDE}")
     return f"at {ADDRESS}:{port}"
 
@@ -93,7 +117,11 @@ def quota(cluster):
     cluster.apply(BOTH, "quota")
     cluster.wait_ready("brokers", "quota", "main")
     cluster.wait_ready("proxies", "quota", "main")
-    has = with_sidecar(cluster, "quota", {"requests": {"cpu": "50m", "memory": "32Mi"}, "limits": {"cpu": "100m", "memory": "64Mi"}})
+    has = with_sidecar(
+        cluster,
+        "quota",
+        {"requests": {"cpu": "50m", "memory": "32Mi"}, "limits": {"cpu": "100m", "memory": "64Mi"}},
+    )
     expect(has["requests"] == {"cpu": "10m", "memory": "32Mi"}, f"the sidecar asks for {has}")
     cluster.kubectl("delete", "namespace", "quota", "--wait=false")
     return f"the sidecar may have {has['limits']}"
@@ -105,8 +133,15 @@ def chosen_users(cluster):
     make_namespace(cluster, "chosen", "{users: chosen}")
     cluster.apply(CHOOSES)
     # A policy counts when the API server has seen it.
-    root = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "root"}, "spec": {
-        "securityContext": {"runAsUser": 1}, "containers": [{"name": "root", "image": "none"}]}}
+    root = {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": "root"},
+        "spec": {
+            "securityContext": {"runAsUser": 1},
+            "containers": [{"name": "root", "image": "none"}],
+        },
+    }
     tried = cluster.api.path("pods", "chosen", dryRun="All")
 
     def refuses():
@@ -115,24 +150,36 @@ def chosen_users(cluster):
         except Exception as e:
             return "range" in str(e)
         return False
+
     wait_for("the policy counts", PATIENCE_S, refuses)
     cluster.apply(BOTH, "chosen")
-    wait_for(lambda: f"the reason is told: {cluster.condition('brokers', 'chosen', 'main')}", 60,
-             lambda: "not in the range of this namespace" in (cluster.condition("brokers", "chosen", "main")[2] or ""))
+    wait_for(
+        lambda: f"the reason is told: {cluster.condition('brokers', 'chosen', 'main')}",
+        60,
+        lambda: (
+            "not in the range of this namespace"
+            in (cluster.condition("brokers", "chosen", "main")[2] or "")
+        ),
+    )
     why = cluster.condition("brokers", "chosen", "main")[2]
     expect("spec.pod.securityContext" in why, f"it does not say what helps: {why}")
     cluster.api.patch("brokers", "chosen", "main", {"spec": {"pod": {"securityContext": {}}}})
     cluster.wait_ready("brokers", "chosen", "main")
     cluster.wait_ready("proxies", "chosen", "main")
     with_sidecar(cluster, "chosen")
-    cluster.kubectl("delete", "validatingadmissionpolicybinding,validatingadmissionpolicy", "users-of-the-namespace")
+    cluster.kubectl(
+        "delete",
+        "validatingadmissionpolicybinding,validatingadmissionpolicy",
+        "users-of-the-namespace",
+    )
     cluster.kubectl("delete", "namespace", "chosen", "--wait=false")
 
 
 @check("drain", needs=["shop"])
 def drain(cluster):
     """Proxies that end again and again hold up no drain of a node, and their Proxy has their last words"""
-    cluster.apply("""
+    cluster.apply(
+        """
 apiVersion: v1
 kind: Secret
 metadata: {name: no-certificate}
@@ -142,12 +189,23 @@ apiVersion: waybill.dev/v1alpha1
 kind: Proxy
 metadata: {name: broken}
 spec: {brokerRef: {name: main}, tls: {secretName: no-certificate}}
-""", SHOP)
-    wait_for(lambda: f"its last words are told: {cluster.condition('proxies', SHOP, 'broken')}", PATIENCE_S,
-             lambda: "certificate" in (cluster.condition("proxies", SHOP, "broken")[2] or ""))
-    pods = cluster.pods(SHOP, "app.kubernetes.io/name=waybill-proxy,app.kubernetes.io/instance=broken")
+""",
+        SHOP,
+    )
+    wait_for(
+        lambda: f"its last words are told: {cluster.condition('proxies', SHOP, 'broken')}",
+        PATIENCE_S,
+        lambda: "certificate" in (cluster.condition("proxies", SHOP, "broken")[2] or ""),
+    )
+    pods = cluster.pods(
+        SHOP, "app.kubernetes.io/name=waybill-proxy,app.kubernetes.io/instance=broken"
+    )
     for pod in pods:
         name = pod["metadata"]["name"]
-        cluster.api.call("POST", cluster.api.path("pods", SHOP, name, "eviction"), {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}})
+        cluster.api.call(
+            "POST",
+            cluster.api.path("pods", SHOP, name, "eviction"),
+            {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}},
+        )
     cluster.kubectl("delete", "-n", SHOP, "proxy.waybill.dev/broken", "secret/no-certificate")
     return f"{len(pods)} were evicted"
