@@ -1,5 +1,7 @@
 //! Every bound of the broker in one place. A limit that upstream names keeps upstream's value.
 
+use std::time::Duration;
+
 /// Messages one pop may take (upstream refuses more with INVALID_PARAMETER).
 pub const POP_MAX_MESSAGES: usize = 32;
 /// Bytes of message payload one pop answer may carry; a pop always gives at least one message.

@@ -64,7 +64,7 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         request::BATCH_ACK_MESSAGE => ack::batch_ack(broker, command).await,
         request::CHANGE_MESSAGE_INVISIBLETIME => ack::change(broker, command).await,
         request::BATCH_CHANGE_MESSAGE_INVISIBLETIME => ack::batch_change(broker, command).await,
-        request::GET_ROUTEINFO_BY_TOPIC => route::route(broker, command).await,
+        request::GET_ROUTEINFO_BY_TOPIC => route::route(broker, command),
         request::GET_BROKER_CLUSTER_INFO => Ok(route::cluster_info(broker)),
         request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER => Ok(topics::names(broker)),
         request::UPDATE_AND_CREATE_TOPIC => topics::create(broker, command).await,

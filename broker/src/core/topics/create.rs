@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
-use waybill_protocol::names;
-use waybill_protocol::names::{dlq_topic, validate_group, validate_topic};
+use waybill_protocol::names::{self, dlq_topic, validate_group, validate_topic};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
 use super::catalog::{GroupInfo, MESSAGE_TYPE, TopicInfo, Writer, reserved_hours};
@@ -15,6 +16,7 @@ use crate::core::delivery::ledger::{Ledger, schema};
 use crate::core::transactions::state::Transactions;
 use crate::core::{Core, GroupTopic, Slot};
 use crate::error::BrokerError;
+use crate::limits;
 use crate::store::{Admit, Batch, Commit, Keyspace, QueueKey};
 
 impl Core {
