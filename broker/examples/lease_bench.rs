@@ -9,10 +9,10 @@
 
 use std::hint::black_box;
 
-use waybill_broker::core::delivery::ledger::schema::{LEASE_VALUE_MAX, write_lease};
 use waybill_broker::core::delivery::ledger::{
     Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Source, Verdict,
 };
+use waybill_broker::rows::lease::{LEASE_VALUE_MAX, write_lease};
 
 const QUEUES: u32 = 8;
 const MINUTE: i64 = 60_000;

@@ -19,7 +19,7 @@ use crate::Broker;
 use crate::core::Unread;
 use crate::core::delivery::ledger::Counts;
 use crate::core::retention::{By, Cause};
-use crate::core::transactions::state::Decision;
+use crate::rows::decision::Decision;
 use crate::store::{Entry, Health};
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]

@@ -17,7 +17,7 @@ use super::delay::deliver::Delays;
 use super::delay::recall_key::RecallKey;
 use super::delivery::holders::Holders;
 use super::delivery::lease_clock::LeaseClock;
-use super::delivery::ledger::{Lease, Ledger, Progress, schema};
+use super::delivery::ledger::{Lease, Ledger, Progress};
 use super::delivery::suspects::Suspects;
 use super::retention::floor::LeftBehind;
 use super::topics::catalog::Catalog;
@@ -25,6 +25,7 @@ use super::{Core, GroupTopic};
 use crate::config::{BrokerConfig, FlushDiskType, InForce};
 use crate::error::BrokerError;
 use crate::metrics::Metrics;
+use crate::rows::lease::{lease_key, progress_key, read_lease, read_progress};
 use crate::store::{Flush, Keyspace, Options, Store};
 
 #[derive(Default)]
@@ -54,7 +55,7 @@ impl Core {
         let catalog = Catalog::load(&store)?;
         let mut rows: HashMap<(u32, u32), Rows> = HashMap::new();
         for (key, value) in store.scan(Keyspace::Progress, &[])? {
-            let row = schema::read_progress(&key, &value)
+            let row = read_progress(&key, &value)
                 .map_err(|error| BrokerError::Internal(error.to_string()))?;
             let of_ledger = rows.entry((row.group, row.topic)).or_default();
             of_ledger.progress.push((row.queue, row.progress));
@@ -64,7 +65,7 @@ impl Core {
         }
         let mut holders = HashSet::new();
         for (key, value) in store.scan(Keyspace::Lease, &[])? {
-            let row = schema::read_lease(&key, &value)
+            let row = read_lease(&key, &value)
                 .map_err(|error| BrokerError::Internal(error.to_string()))?;
             let of_ledger = rows.entry((row.group, row.topic)).or_default();
             if of_ledger.being_reset.iter().any(|(queue, _)| *queue == row.queue) {
@@ -154,15 +155,14 @@ impl Core {
 impl Core {
     /// A pop that met the deletion of its topic or group may have written these rows after it; numbers are never reused.
     fn sweep(&self, group: u32, topic: u32, rows: &Rows) {
-        let progress =
-            rows.progress.iter().map(|(queue, _)| schema::progress_key(group, topic, *queue));
+        let progress = rows.progress.iter().map(|(queue, _)| progress_key(group, topic, *queue));
         let leases = rows
             .leases
             .iter()
             .map(|(queue, offset, _)| (*queue, *offset))
             .chain(rows.void.iter().copied());
         let leases: Vec<_> =
-            leases.map(|(queue, offset)| schema::lease_key(group, topic, queue, offset)).collect();
+            leases.map(|(queue, offset)| lease_key(group, topic, queue, offset)).collect();
         warn!(group, topic, leases = leases.len(), "rows of a deleted group or topic are removed");
         self.store.clean_up(Keyspace::Progress, progress);
         self.store.clean_up(Keyspace::Lease, leases);

@@ -2,8 +2,17 @@
 //!
 //! Rows only encode and decode. The feature that owns a row adds it to a batch.
 
+pub mod decision;
+pub mod group;
+pub(crate) mod holder;
 pub(crate) mod index;
+pub mod lease;
+pub(crate) mod meta;
+pub(crate) mod offset;
 pub mod parked;
+pub(crate) mod redriven;
+mod settings;
+pub mod topic;
 
 /// A part of the store with an order of keys of its own. The numbers are written to disk and stay the same for ever.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -9,9 +9,9 @@ use waybill_protocol::remoting::{
 
 use super::{Answer, ok};
 use crate::Broker;
-use crate::core::transactions::state::Decision;
 use crate::core::{End, Question};
 use crate::error::BrokerError;
+use crate::rows::decision::Decision;
 
 /// The topic that questions are said to be about, as upstream has it. There is none of this name here.
 const HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";

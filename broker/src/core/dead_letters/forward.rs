@@ -10,13 +10,14 @@ use waybill_protocol::message::{StoredMessage, offset_msg_id, properties, sys_fl
 use waybill_protocol::names::dlq_topic;
 
 use crate::core::delivery::candidates::Messages;
-use crate::core::delivery::ledger::{AckOutcome, Taken, schema};
-use crate::core::topics::catalog::GroupInfo;
+use crate::core::delivery::ledger::{AckOutcome, Taken};
+use crate::core::delivery::record::record_changes;
 use crate::core::topics::queues::TopicQueues;
 use crate::core::topics::send::{Encoded, encode};
 use crate::core::{Core, HandleRef};
 use crate::error::BrokerError;
 use crate::limits;
+use crate::rows::group::GroupInfo;
 use crate::store::{Admit, Batch, Commit, QueueKey, StoreError};
 
 /// A message on its way to the dead-letter topic.
@@ -118,7 +119,7 @@ impl Core {
             let outcome = ledger.ack(self.now(), handle, &mut changes);
             let commit = matches!(outcome, AckOutcome::Acked { .. }).then(|| {
                 let mut batch = Batch::new();
-                schema::record(&mut batch, consumer.group, consumer.topic, &changes);
+                record_changes(&mut batch, consumer.group, consumer.topic, &changes);
                 let letter = DeadLetter { payload, position: entry.position, attempts, deaths: 0 };
                 self.bury_and_submit(&group.config.group_name, vec![letter], batch)
             });

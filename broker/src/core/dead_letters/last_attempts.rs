@@ -15,11 +15,12 @@ use tokio::sync::Notify;
 use super::forward::{Buried, letters};
 use crate::core::delivery::candidates::Messages;
 use crate::core::delivery::filter::Filter;
-use crate::core::delivery::ledger::{Change, schema};
+use crate::core::delivery::ledger::Change;
 use crate::core::delivery::pop::Asked;
-use crate::core::topics::catalog::GroupInfo;
+use crate::core::delivery::record::record_changes;
 use crate::core::{Core, GroupTopic, Step};
 use crate::error::BrokerError;
+use crate::rows::group::GroupInfo;
 use crate::store::{Admit, Batch};
 
 /// Ends within so many milliseconds share one look at the ledger.
@@ -174,7 +175,7 @@ impl Core {
             return None;
         }
         let mut batch = Batch::new();
-        schema::record(&mut batch, asked.group.id, asked.topic.id, &changes);
+        record_changes(&mut batch, asked.group.id, asked.topic.id, &changes);
         let dead = letters(&mut source, &ended.dead);
         Some((ended.dead.len(), self.bury_and_submit(&asked.group.config.group_name, dead, batch)))
     }

@@ -8,13 +8,9 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use parking_lot::Mutex;
 
 use crate::error::BrokerError;
+use crate::rows::redriven::{BLOCK, BYTES, Bits, bit_of, byte_of, key, read_key};
 use crate::store::{Batch, Keyspace, QueueKey, Store};
 
-/// Offsets of a block.
-const BLOCK: u64 = 1_024;
-const BYTES: usize = BLOCK as usize / 8;
-
-type Bits = [u8; BYTES];
 /// The blocks of a topic, by queue and number.
 type Blocks = BTreeMap<(u32, u64), Bits>;
 
@@ -104,29 +100,6 @@ impl Marks {
             batch.delete(Keyspace::Redriven, &key(QueueKey { topic, queue }, block));
         }
     }
-}
-
-fn byte_of(offset: u64) -> usize {
-    (offset % BLOCK / 8) as usize
-}
-
-fn bit_of(offset: u64) -> u8 {
-    1 << (offset % 8)
-}
-
-fn key(queue: QueueKey, block: u64) -> [u8; 16] {
-    let mut key = [0; 16];
-    key[..4].copy_from_slice(&queue.topic.to_be_bytes());
-    key[4..8].copy_from_slice(&queue.queue.to_be_bytes());
-    key[8..].copy_from_slice(&block.to_be_bytes());
-    key
-}
-
-fn read_key(key: &[u8]) -> Option<(QueueKey, u64)> {
-    let (topic, rest) = key.split_first_chunk()?;
-    let (queue, block) = rest.split_first_chunk()?;
-    let queue = QueueKey { topic: u32::from_be_bytes(*topic), queue: u32::from_be_bytes(*queue) };
-    Some((queue, u64::from_be_bytes(block.try_into().ok()?)))
 }
 
 #[cfg(test)]

@@ -12,10 +12,10 @@ use waybill_protocol::names::{DLQ_PREFIX, dlq_topic};
 
 use super::marks::Marks;
 use crate::core::Core;
-use crate::core::topics::catalog::TopicInfo;
 use crate::core::topics::send::{Encoded, check_queue, encode};
 use crate::error::BrokerError;
 use crate::limits;
+use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Batch, Commit, Entry, QueueKey, StoreError};
 
 /// Which dead letters are to go back.

@@ -11,12 +11,12 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tracing::warn;
 
-use super::{Look, Timer, properties};
-use crate::core::topics::catalog::TopicInfo;
+use super::{Look, Timer};
 use crate::core::topics::queues::{TopicQueues, link, queue_now};
 use crate::core::{Core, OutgoingMessage};
 use crate::error::BrokerError;
 use crate::limits;
+use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Batch, Commit, HeldRow, Keyspace, QueueKey};
 
 /// What the core knows of delayed messages.

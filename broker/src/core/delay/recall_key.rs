@@ -10,10 +10,8 @@ use ring::rand::{SecureRandom, SystemRandom};
 use waybill_protocol::recall::RecallHandle;
 
 use crate::error::BrokerError;
+use crate::rows::meta::{self, RECALL_KEY, SECRET_BYTES};
 use crate::store::{Admit, Batch, HeldRow, Keyspace, Store};
-
-const KEY: &[u8] = b"recall-key";
-const SECRET_BYTES: usize = 32;
 
 /// See above.
 pub(crate) struct RecallKey {
@@ -25,12 +23,9 @@ pub(crate) struct RecallKey {
 impl RecallKey {
     /// The key of a store, made if it has none.
     pub(in crate::core) fn load(store: &Store) -> Result<Self, BrokerError> {
-        let row = store.get(Keyspace::Meta, KEY)?;
-        let known = row.as_deref().and_then(|row| row.split_first_chunk::<SECRET_BYTES>());
-        if let Some((secret, since)) =
-            known.and_then(|(secret, since)| Some((secret, since.try_into().ok()?)))
-        {
-            return Ok(Self::new(secret, u64::from_be_bytes(since)));
+        let row = store.get(Keyspace::Meta, RECALL_KEY)?;
+        if let Some((secret, since)) = row.as_deref().and_then(meta::read_recall_key) {
+            return Ok(Self::new(secret, since));
         }
         let mut secret = [0; SECRET_BYTES];
         let unable = |_| BrokerError::Internal("the system gives no random numbers".into());
@@ -38,7 +33,7 @@ impl RecallKey {
         let since = store.stats().log_end;
         if store.admit(Admit::State).is_ok() {
             let mut batch = Batch::new();
-            batch.put(Keyspace::Meta, KEY, &[&secret[..], &since.to_be_bytes()].concat());
+            batch.put(Keyspace::Meta, RECALL_KEY, &meta::recall_key_value(&secret, since));
             // In the log before any message whose handle it signs.
             drop(store.submit(batch));
         }

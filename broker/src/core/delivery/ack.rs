@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::ledger::{AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, LeaseRef, schema};
+use super::ledger::{AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, LeaseRef};
+use super::record::record_changes;
 use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
 use crate::store::{Admit, Batch, Commit};
@@ -164,7 +165,7 @@ impl Core {
         let parts = changes.chunks(self.rows_at_once());
         let submit = |part| {
             let mut batch = Batch::new();
-            schema::record(&mut batch, consumer.group, consumer.topic, part);
+            record_changes(&mut batch, consumer.group, consumer.topic, part);
             self.store.submit(batch)
         };
         parts.map(submit).last()

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::rows::holder;
 use crate::store::{Batch, Keyspace, Store, StoreError};
 
 /// Client ids are cut to this many bytes, and at most this many different ones are told apart.
@@ -36,7 +37,7 @@ impl Holders {
         };
         let mut forgotten = Vec::new();
         for (key, value) in store.scan(Keyspace::Holder, &[])? {
-            let Ok(number) = <[u8; 4]>::try_from(key.as_ref()).map(u32::from_be_bytes) else {
+            let Some(number) = holder::read_key(&key) else {
                 continue;
             };
             table.next = table.next.max(number.saturating_add(1));
@@ -69,7 +70,7 @@ impl Holders {
         let number = table.next;
         table.next += 1;
         let name: Arc<str> = name.into();
-        batch.put(Keyspace::Holder, &number.to_be_bytes(), name.as_bytes());
+        batch.put(Keyspace::Holder, &holder::key(number), name.as_bytes());
         table.by_name.insert(Arc::clone(&name), number);
         table.by_number.insert(number, name);
         number

@@ -9,35 +9,20 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use waybill_ops::clock::Clock;
 
 use crate::core::Core;
+use crate::rows::meta::{LEASE_CLOCK, LeaseClockRow};
 use crate::store::{Admit, Batch, Keyspace, Store, StoreError};
 
-const KEY: &[u8] = b"lease-clock";
 /// The wall clock may differ so much from what is written before it is written again, in milliseconds.
 const DRIFT_MS: i64 = 200;
-
-/// What the next start has to know.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Row {
-    /// The boot in which `anchor_ms` is right.
-    boot: String,
-    /// Lease time minus steady time.
-    anchor_ms: i64,
-    /// Lease time minus wall time.
-    ahead_ms: i64,
-    /// The lease time at which this was written.
-    seen_ms: i64,
-}
 
 /// See above.
 pub(in crate::core) struct LeaseClock {
     clock: Arc<dyn Clock>,
     anchor_ms: i64,
-    written: Mutex<Option<Row>>,
+    written: Mutex<Option<LeaseClockRow>>,
 }
 
 impl LeaseClock {
@@ -48,9 +33,9 @@ impl LeaseClock {
         latest_ms: i64,
         idle: bool,
     ) -> Result<Self, StoreError> {
-        let row = store.get(Keyspace::Meta, KEY)?;
+        let row = store.get(Keyspace::Meta, LEASE_CLOCK)?;
         // A row that cannot be read is from a later version; the wall clock is good enough then.
-        let row: Option<Row> = row.and_then(|row| serde_json::from_slice(&row).ok());
+        let row: Option<LeaseClockRow> = row.and_then(|row| serde_json::from_slice(&row).ok());
         let anchor_ms = anchor(&*clock, row.as_ref(), latest_ms, idle);
         Ok(Self { clock, anchor_ms, written: Mutex::new(row) })
     }
@@ -60,9 +45,9 @@ impl LeaseClock {
     }
 
     /// The row to write, if the written one would mislead the next start, or in any case if `anyway`.
-    fn row(&self, anyway: bool) -> Option<Row> {
+    fn row(&self, anyway: bool) -> Option<LeaseClockRow> {
         let now = self.now();
-        let row = Row {
+        let row = LeaseClockRow {
             boot: self.clock.boot().to_owned(),
             anchor_ms: self.anchor_ms,
             ahead_ms: now.saturating_sub(self.clock.wall_ms()),
@@ -78,7 +63,7 @@ impl LeaseClock {
 }
 
 /// Lease time minus steady time, from this start on.
-fn anchor(clock: &dyn Clock, row: Option<&Row>, latest_ms: i64, idle: bool) -> i64 {
+fn anchor(clock: &dyn Clock, row: Option<&LeaseClockRow>, latest_ms: i64, idle: bool) -> i64 {
     let (steady, wall) = (clock.steady_ms(), clock.wall_ms());
     let goes_on = match row {
         Some(row) if !row.boot.is_empty() && row.boot == clock.boot() => {
@@ -102,7 +87,7 @@ impl Core {
         let row = self.lease_clock.row(anyway).and_then(|row| serde_json::to_vec(&row).ok());
         if let Some(row) = row {
             let mut batch = Batch::new();
-            batch.put(Keyspace::Meta, KEY, &row);
+            batch.put(Keyspace::Meta, LEASE_CLOCK, &row);
             // Nobody waits for it: if it fails, the store does.
             drop(self.store.submit(batch));
         }
@@ -118,8 +103,8 @@ mod tests {
     const HOUR: i64 = 3_600_000;
     const START: i64 = 1_800_000_000_000;
 
-    fn row(clock: &ManualClock, lease_ms: i64, boot: &str) -> Row {
-        Row {
+    fn row(clock: &ManualClock, lease_ms: i64, boot: &str) -> LeaseClockRow {
+        LeaseClockRow {
             boot: boot.to_owned(),
             anchor_ms: lease_ms - clock.steady_ms(),
             ahead_ms: lease_ms - clock.wall_ms(),
@@ -128,7 +113,7 @@ mod tests {
     }
 
     /// What a clock shows that starts now.
-    fn starts(clock: &ManualClock, row: Option<&Row>, latest_ms: i64, idle: bool) -> i64 {
+    fn starts(clock: &ManualClock, row: Option<&LeaseClockRow>, latest_ms: i64, idle: bool) -> i64 {
         clock.steady_ms() + anchor(clock, row, latest_ms, idle)
     }
 
@@ -170,7 +155,7 @@ mod tests {
         assert_eq!(starts(&clock, Some(&before), 0, false), START, "never backwards");
         assert_eq!(starts(&clock, Some(&before), 0, true), START);
         assert_eq!(
-            starts(&clock, Some(&Row { boot: String::new(), ..before }), 0, false),
+            starts(&clock, Some(&LeaseClockRow { boot: String::new(), ..before }), 0, false),
             START,
             "no boot is no boot"
         );

@@ -12,6 +12,7 @@ pub mod ledger;
 pub(super) mod notification;
 pub(super) mod offsets;
 pub(super) mod pop;
+pub(super) mod record;
 pub(super) mod release;
 pub(super) mod reset;
 pub(super) mod send_back;

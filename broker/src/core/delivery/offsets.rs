@@ -2,7 +2,8 @@
 
 use crate::core::Core;
 use crate::error::BrokerError;
-use crate::store::{Entry, QueueKey, StoreError};
+use crate::rows::offset;
+use crate::store::{Admit, Batch, Entry, Keyspace, QueueKey, StoreError};
 
 impl Core {
     /// The first offset of a queue whose message was stored at `time_ms` or later; one past the highest if there is none. Senders that
@@ -70,5 +71,64 @@ impl Core {
     pub fn earliest_store_time(&self, topic: &str, queue: u32) -> Result<Option<i64>, BrokerError> {
         let key = QueueKey { topic: self.topic(topic)?.id, queue };
         Ok(self.entry(key, self.store.bounds(key).0)?.map(|entry| entry.store_time_ms))
+    }
+
+    /// Lowest offset and one past the highest of a queue.
+    ///
+    /// # Errors
+    /// [`BrokerError::TopicNotFound`].
+    pub fn bounds(&self, topic: &str, queue: u32) -> Result<(u64, u64), BrokerError> {
+        let topic = self.topic(topic)?;
+        Ok(self.store.bounds(QueueKey { topic: topic.id, queue }))
+    }
+
+    /// The offset below which a group is done: what a pull consumer committed, else what the group's ledger says.
+    ///
+    /// # Errors
+    /// [`BrokerError::TopicNotFound`], [`BrokerError::GroupNotFound`], a store that cannot be read.
+    pub fn consumer_offset(
+        &self,
+        group: &str,
+        topic: &str,
+        queue: u32,
+    ) -> Result<Option<u64>, BrokerError> {
+        let (group, topic) = (self.group(group)?, self.topic(topic)?);
+        let committed =
+            self.store.get(Keyspace::Offset, &offset::key(group.id, topic.id, queue))?;
+        if let Some(offset) = committed.and_then(|value| offset::read(&value)) {
+            return Ok(Some(offset));
+        }
+        Ok(self
+            .existing_ledger(group.id, topic.id)
+            .and_then(|consumer| consumer.open_ledger()?.committed(queue)))
+    }
+
+    /// Remembers the offset that a pull consumer commits. Key as of the group's progress; value: offset u64 big-endian.
+    ///
+    /// # Errors
+    /// As [`Core::consumer_offset`].
+    pub async fn set_consumer_offset(
+        &self,
+        group: &str,
+        topic: &str,
+        queue: u32,
+        offset: u64,
+    ) -> Result<(), BrokerError> {
+        let (group, topic) = (self.group(group)?, self.topic(topic)?);
+        if queue >= u32::try_from(topic.config.read_queue_nums).unwrap_or(0) {
+            return Err(BrokerError::InvalidParameter(format!(
+                "{} has no queue {queue}",
+                topic.config.topic_name
+            )));
+        }
+        self.store.admit(Admit::State)?;
+        let mut batch = Batch::new();
+        batch.put(
+            Keyspace::Offset,
+            &offset::key(group.id, topic.id, queue),
+            &offset::value(offset),
+        );
+        self.store.submit(batch).await?;
+        Ok(())
     }
 }

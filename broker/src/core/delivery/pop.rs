@@ -14,14 +14,16 @@ use waybill_protocol::names::RETRY_PREFIX;
 
 use super::candidates::Messages;
 use super::filter::Filter;
-use super::ledger::{Company, Ledger, PopArgs, Popped, schema};
+use super::ledger::{Company, Ledger, PopArgs, Popped};
+use super::record::record_changes;
 use super::waiters::{For, Waiting};
 use crate::core::dead_letters::forward::{Buried, letters};
 use crate::core::dead_letters::last_attempts::max_attempts;
-use crate::core::topics::catalog::{GroupInfo, TopicInfo};
 use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
 use crate::limits;
+use crate::rows::group::GroupInfo;
+use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Batch, Entry};
 
 /// Messages examined in one pop before others get their turn at the ledger.
@@ -348,7 +350,7 @@ impl Core {
                 Attempt::Nothing { next_deadline_ms }
             });
         }
-        schema::record(&mut batch, asked.group.id, asked.topic.id, &changes);
+        record_changes(&mut batch, asked.group.id, asked.topic.id, &changes);
         self.note_last_attempts(&asked.consumer, &changes);
         let dead = letters(&mut source, &popped.dead);
         let commit = self.bury_and_submit(&asked.group.config.group_name, dead, batch);

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use tracing::info;
 
-use super::ledger::{Change, Progress, schema};
+use super::ledger::{Change, Progress};
+use super::record::{record_changes, record_reset};
 use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
+use crate::rows::lease::{lease_key, progress_key};
 use crate::store::{Admit, Batch, Commit, Keyspace, QueueKey};
 
 /// Where a group goes on.
@@ -89,15 +91,15 @@ impl Core {
         });
         for (queue, _) in moved.clone() {
             // What a pull consumer committed would hide the new place.
-            first.delete(Keyspace::Offset, &schema::progress_key(*group, *topic, queue));
+            first.delete(Keyspace::Offset, &progress_key(*group, *topic, queue));
         }
         if changes.len() <= self.rows_max() {
-            schema::record(&mut first, *group, *topic, changes);
+            record_changes(&mut first, *group, *topic, changes);
             return self.store.submit(first);
         }
         let moved: Vec<(u32, Progress)> = moved.collect();
         for (queue, progress) in &moved {
-            schema::record_reset(&mut first, *group, *topic, *queue, progress);
+            record_reset(&mut first, *group, *topic, *queue, progress);
         }
         // Nobody has to wait for any but the last.
         drop(self.store.submit(first));
@@ -119,14 +121,14 @@ impl Core {
     ) -> Commit {
         let mut batch = Batch::new();
         for (number, (queue, offset)) in (1..).zip(void) {
-            batch.delete(Keyspace::Lease, &schema::lease_key(group, topic, queue, offset));
+            batch.delete(Keyspace::Lease, &lease_key(group, topic, queue, offset));
             if number % self.rows_at_once() == 0 {
                 drop(self.store.submit(std::mem::take(&mut batch)));
             }
         }
         let done: Vec<Change> =
             moved.iter().map(|(queue, progress)| Change::Progress(*queue, *progress)).collect();
-        schema::record(&mut batch, group, topic, &done);
+        record_changes(&mut batch, group, topic, &done);
         self.store.submit(batch)
     }
 

@@ -12,10 +12,10 @@ use waybill_protocol::remoting::RetrySchedule;
 
 use super::ledger::{ChangeOutcome, ChangedBy};
 use crate::core::delay::level_ms;
-use crate::core::topics::catalog::GroupInfo;
 use crate::core::topics::create::topic_config;
 use crate::core::{ChangeEntry, Core, Forward, OutgoingMessage, Send};
 use crate::error::BrokerError;
+use crate::rows::group::GroupInfo;
 
 /// What a consumer asks for that gives a message back.
 #[derive(Debug, Clone)]

@@ -7,9 +7,10 @@ use serde::Serialize;
 use waybill_protocol::names::dlq_topic;
 
 use crate::core::delivery::ledger::Counts;
-use crate::core::topics::catalog::{GroupInfo, TopicInfo};
 use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
+use crate::rows::group::GroupInfo;
+use crate::rows::topic::TopicInfo;
 use crate::store::QueueKey;
 
 /// What a group has before it on one topic. Ready, in flight, waiting for a retry, blocked and limited are all of the lag.

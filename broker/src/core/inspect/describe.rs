@@ -6,10 +6,10 @@ use waybill_protocol::message::{
 };
 use waybill_protocol::names::dlq_topic;
 
-use crate::core::topics::catalog::TopicInfo;
 use crate::core::{Core, Match, Query, Wanted};
 use crate::error::BrokerError;
 use crate::limits;
+use crate::rows::topic::TopicInfo;
 use crate::store::{HeldRow, Keyspace};
 
 /// What a group has done with a message.

@@ -3,9 +3,8 @@
 use serde::Serialize;
 
 use crate::core::Core;
-use crate::core::delivery::ledger::{Lease, schema};
+use crate::core::delivery::ledger::Lease;
 use crate::error::BrokerError;
-use crate::store::{Admit, Batch, Keyspace, QueueKey};
 
 /// One open lease, as `waybill lease list` shows it.
 #[derive(Debug, Clone, Serialize)]
@@ -126,64 +125,5 @@ impl Core {
             }
         }
         Ok(views)
-    }
-
-    /// Lowest offset and one past the highest of a queue.
-    ///
-    /// # Errors
-    /// [`BrokerError::TopicNotFound`].
-    pub fn bounds(&self, topic: &str, queue: u32) -> Result<(u64, u64), BrokerError> {
-        let topic = self.topic(topic)?;
-        Ok(self.store.bounds(QueueKey { topic: topic.id, queue }))
-    }
-
-    /// The offset below which a group is done: what a pull consumer committed, else what the group's ledger says.
-    ///
-    /// # Errors
-    /// [`BrokerError::TopicNotFound`], [`BrokerError::GroupNotFound`], a store that cannot be read.
-    pub fn consumer_offset(
-        &self,
-        group: &str,
-        topic: &str,
-        queue: u32,
-    ) -> Result<Option<u64>, BrokerError> {
-        let (group, topic) = (self.group(group)?, self.topic(topic)?);
-        let committed =
-            self.store.get(Keyspace::Offset, &schema::progress_key(group.id, topic.id, queue))?;
-        if let Some(offset) = committed.and_then(|value| <[u8; 8]>::try_from(value.as_ref()).ok()) {
-            return Ok(Some(u64::from_be_bytes(offset)));
-        }
-        Ok(self
-            .existing_ledger(group.id, topic.id)
-            .and_then(|consumer| consumer.open_ledger()?.committed(queue)))
-    }
-
-    /// Remembers the offset that a pull consumer commits. Key as of the group's progress; value: offset u64 big-endian.
-    ///
-    /// # Errors
-    /// As [`Core::consumer_offset`].
-    pub async fn set_consumer_offset(
-        &self,
-        group: &str,
-        topic: &str,
-        queue: u32,
-        offset: u64,
-    ) -> Result<(), BrokerError> {
-        let (group, topic) = (self.group(group)?, self.topic(topic)?);
-        if queue >= u32::try_from(topic.config.read_queue_nums).unwrap_or(0) {
-            return Err(BrokerError::InvalidParameter(format!(
-                "{} has no queue {queue}",
-                topic.config.topic_name
-            )));
-        }
-        self.store.admit(Admit::State)?;
-        let mut batch = Batch::new();
-        batch.put(
-            Keyspace::Offset,
-            &schema::progress_key(group.id, topic.id, queue),
-            &offset.to_be_bytes(),
-        );
-        self.store.submit(batch).await?;
-        Ok(())
     }
 }

@@ -13,9 +13,9 @@ use waybill_protocol::message::{
 };
 
 use crate::core::Core;
-use crate::core::topics::catalog::TopicInfo;
 use crate::error::BrokerError;
 use crate::limits;
+use crate::rows::topic::TopicInfo;
 use crate::store::{Entry, QueueKey, StoreError};
 
 /// Entries of a queue that are fetched at a time.

@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::Lived;
-use crate::core::topics::catalog::{TopicInfo, reserved_hours};
+use crate::core::topics::catalog::reserved_hours;
 use crate::core::transactions::GIVEN_UP_TOPIC;
 use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
+use crate::rows::meta::Lived;
+use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Commit, QueueKey, StoreError};
 
 /// Entries of a queue that are read at a time.

@@ -29,7 +29,7 @@ mod plan;
 pub(super) mod unread;
 pub(super) mod uptime;
 
+pub use crate::rows::meta::Lived;
 pub(crate) use pass::Memory;
 pub use pass::Retained;
 pub use plan::{By, Cause, Plan, Policy, Promise, arrival, plan};
-pub use uptime::Lived;

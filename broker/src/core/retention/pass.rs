@@ -8,11 +8,11 @@ use tracing::{debug, info, warn};
 
 use super::forecast::Foreseen;
 use super::plan::{By, Cause, Plan, Policy, Promise, arrival, plan};
-use super::uptime::Lived;
 use crate::Broker;
 use crate::config::BrokerConfig;
 use crate::core::Core;
 use crate::error::BrokerError;
+use crate::rows::meta::{Lived, UPTIME};
 use crate::store::{Admit, Batch, Health, Keyspace, Living, SegmentInfo, Store, StoreError};
 
 /// How often it is looked whether anything may go. Costs next to nothing.
@@ -29,8 +29,6 @@ const TELL: Duration = Duration::from_secs(60);
 const KEEP: Duration = Duration::from_secs(600);
 /// After a longer pause than this the process stood still, milliseconds: nobody could read meanwhile.
 const ASLEEP_MS: i64 = 60_000;
-/// The row of [`Keyspace::Meta`] with it, JSON.
-const LIVED: &[u8] = b"lived";
 /// Bytes of the log that are looked through at once for messages of topics that are still there.
 const LIVING_BYTES: u64 = 4 * 1024 * 1024;
 /// What goes must be so many times what is said again for it; else the log would grow by being shortened.
@@ -69,7 +67,7 @@ pub(crate) struct Memory {
 impl Memory {
     /// Goes on with what the store says.
     pub(crate) fn restore(core: &Core) -> Result<Self, StoreError> {
-        let row = core.store().get(Keyspace::Meta, LIVED)?;
+        let row = core.store().get(Keyspace::Meta, UPTIME)?;
         let lived = row.and_then(|row| serde_json::from_slice(&row).ok()).unwrap_or_else(|| {
             // An older version wrote nothing down. It was there when it took its last message.
             let newest =
@@ -114,7 +112,7 @@ impl Memory {
         }
         if let Ok(row) = serde_json::to_vec(&self.lived) {
             let mut batch = Batch::new();
-            batch.put(Keyspace::Meta, LIVED, &row);
+            batch.put(Keyspace::Meta, UPTIME, &row);
             // Nobody waits for it: if it fails, the store does.
             drop(core.store().submit(batch));
         }

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, HashMap};
 use tracing::warn;
 use waybill_protocol::names::DLQ_PREFIX;
 
-use super::Lived;
-use crate::core::topics::catalog::{TopicInfo, reserved_hours};
+use crate::core::topics::catalog::reserved_hours;
 use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
+use crate::rows::meta::Lived;
+use crate::rows::topic::TopicInfo;
 use crate::store::QueueKey;
 
 /// Messages that a group has not finished.

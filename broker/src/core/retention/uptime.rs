@@ -4,32 +4,12 @@
 //! retention must not count that, else a store would lose what nobody had the time to read. So it is written down which dates the broker has
 //! lived through. Pure: it is given the date.
 
-use serde::{Deserialize, Serialize};
+use crate::rows::meta::{Lived, Span};
 
 /// The date may run away by so much from the time that passes before it counts as a jump, milliseconds: clocks are corrected all the time.
 const JUMP_MS: i64 = 60_000;
 /// Spans that are told apart; then those with the least between them become one.
 const SPANS: usize = 128;
-
-/// A span of dates that the broker has lived through without a jump.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Span {
-    /// Its first date, milliseconds since 1970.
-    date_ms: i64,
-    /// For how long the broker had lived by then, milliseconds.
-    lived_ms: i64,
-}
-
-/// The dates that the broker has lived through.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Lived {
-    /// In the order in which they were lived through. Of the first it is not known when it began. There is at least one.
-    spans: Vec<Span>,
-    /// The last date that was seen, milliseconds since 1970: the end of the last span.
-    seen_ms: i64,
-}
 
 impl Lived {
     /// Nothing is written down yet; the broker was certainly there at `seen_ms`.

@@ -13,17 +13,19 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use waybill_protocol::names::DLQ_PREFIX;
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
 pub use super::attributes::{MESSAGE_TYPE, apply_attributes, message_type, reserved_hours};
 
 use crate::error::BrokerError;
+use crate::rows;
+use crate::rows::group::GroupInfo;
+use crate::rows::meta::{self, NEXT_ID};
+use crate::rows::topic::TopicInfo;
 use crate::store::{Batch, Keyspace, Store};
 
-const NEXT_ID: &[u8] = b"next-id";
 /// Read or write queues of one topic.
 pub const QUEUES_MAX: i32 = 1024;
 /// Topics of a broker, dead-letter topics not counted before they are there.
@@ -32,30 +34,6 @@ pub const TOPICS_MAX: usize = 100_000;
 pub const GROUPS_MAX: usize = 100_000;
 /// Bytes of a row: of all settings of a topic or group.
 const ROW_BYTES_MAX: usize = 64 * 1024;
-
-/// A topic.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct TopicInfo {
-    /// Number of the topic.
-    pub id: u32,
-    /// When it was created, milliseconds since 1970.
-    pub created_ms: i64,
-    /// Its settings.
-    pub config: TopicConfig,
-}
-
-/// A consumer group.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct GroupInfo {
-    /// Number of the group.
-    pub id: u32,
-    /// When it was created, milliseconds since 1970.
-    pub created_ms: i64,
-    /// Its settings.
-    pub config: SubscriptionGroupConfig,
-}
 
 /// All topics and groups.
 #[derive(Debug)]
@@ -92,23 +70,17 @@ impl Catalog {
         let catalog = Self::new();
         let mut next_id = match store.get(Keyspace::Meta, NEXT_ID)? {
             None => 1,
-            Some(value) => u32::from_be_bytes(
-                value
-                    .as_ref()
-                    .try_into()
-                    .map_err(|_| BrokerError::Internal("row next-id is malformed".into()))?,
-            ),
+            Some(value) => meta::read_next_id(&value)
+                .ok_or_else(|| BrokerError::Internal("row next-id is malformed".into()))?,
         };
         for (key, value) in store.scan(Keyspace::Topic, &[])? {
-            let info: TopicInfo =
-                parse(&key, &value, |info: &TopicInfo| info.config.topic_name.as_str())?;
+            let info = rows::topic::read(&key, &value).map_err(BrokerError::Internal)?;
             next_id = next_id.max(info.id.saturating_add(1));
             catalog.topic_names.write().insert(info.id, info.config.topic_name.clone());
             catalog.topics.write().insert(info.config.topic_name.clone(), Arc::new(info));
         }
         for (key, value) in store.scan(Keyspace::Group, &[])? {
-            let info: GroupInfo =
-                parse(&key, &value, |info: &GroupInfo| info.config.group_name.as_str())?;
+            let info = rows::group::read(&key, &value).map_err(BrokerError::Internal)?;
             next_id = next_id.max(info.id.saturating_add(1));
             catalog.groups.write().insert(info.config.group_name.clone(), Arc::new(info));
         }
@@ -235,7 +207,7 @@ impl Writer<'_> {
     fn take_id(&mut self, id: u32, batch: &mut Batch) {
         if id == *self.next_id {
             *self.next_id += 1;
-            batch.put(Keyspace::Meta, NEXT_ID, &self.next_id.to_be_bytes());
+            batch.put(Keyspace::Meta, NEXT_ID, &meta::next_id_value(*self.next_id));
         }
     }
 }
@@ -249,22 +221,4 @@ fn to_row(info: &impl Serialize) -> Result<Vec<u8>, BrokerError> {
         )));
     }
     Ok(row)
-}
-
-fn parse<T: DeserializeOwned>(
-    key: &[u8],
-    value: &[u8],
-    name: impl Fn(&T) -> &str,
-) -> Result<T, BrokerError> {
-    let damaged = |why: String| {
-        BrokerError::Internal(format!(
-            "the row of {:?} is not understood: {why}",
-            String::from_utf8_lossy(key)
-        ))
-    };
-    let info = serde_json::from_slice(value).map_err(|error| damaged(error.to_string()))?;
-    match name(&info) {
-        name if name.as_bytes() == key => Ok(info),
-        other => Err(damaged(format!("it is about {other:?}"))),
-    }
 }

@@ -10,13 +10,16 @@ use tracing::{info, warn};
 use waybill_protocol::names::{self, dlq_topic, validate_group, validate_topic};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
-use super::catalog::{GroupInfo, MESSAGE_TYPE, TopicInfo, Writer, reserved_hours};
+use super::catalog::{MESSAGE_TYPE, Writer, reserved_hours};
 use super::shrink::{ReadQueues, Reader};
-use crate::core::delivery::ledger::{Ledger, schema};
+use crate::core::delivery::ledger::Ledger;
 use crate::core::transactions::state::Transactions;
 use crate::core::{Core, GroupTopic, Slot};
 use crate::error::BrokerError;
 use crate::limits;
+use crate::rows::group::GroupInfo;
+use crate::rows::lease::{lease_key, progress_key};
+use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Batch, Commit, Keyspace, QueueKey};
 
 impl Core {
@@ -388,7 +391,7 @@ impl Core {
         self.ledgers.write().remove(&(consumer.group, consumer.topic));
         slot.closed = true;
         for (queue, _) in slot.ledger.progress() {
-            let key = schema::progress_key(consumer.group, consumer.topic, queue);
+            let key = progress_key(consumer.group, consumer.topic, queue);
             batch.delete(Keyspace::Progress, &key);
             batch.delete(Keyspace::Offset, &key);
         }
@@ -416,9 +419,7 @@ impl Core {
     /// the next start removes.
     fn forget_leases(&self, consumers: &[Arc<GroupTopic>], slots: &[MutexGuard<'_, Slot>]) {
         for (consumer, slot) in consumers.iter().zip(slots) {
-            let key = |(queue, offset, _)| {
-                schema::lease_key(consumer.group, consumer.topic, queue, offset)
-            };
+            let key = |(queue, offset, _)| lease_key(consumer.group, consumer.topic, queue, offset);
             self.store.clean_up(Keyspace::Lease, slot.ledger.iter().map(key));
         }
     }

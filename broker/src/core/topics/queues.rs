@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
-use super::catalog::TopicInfo;
 use crate::core::GroupTopic;
+use crate::rows::topic::TopicInfo;
 use crate::store::{Batch, HeldRow, QueueKey, Store};
 
 /// The queue a message goes to that was sent to `queue`: another one if the topic has fewer by now.

@@ -7,12 +7,12 @@ use bytes::{Bytes, BytesMut};
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 use waybill_protocol::remoting::TopicConfig;
 
-use super::catalog::TopicInfo;
 use super::queues::TopicQueues;
 use crate::core::Core;
 use crate::core::delivery::filter::tag_hash;
 use crate::error::BrokerError;
 use crate::limits;
+use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Batch, EntryMeta, Keyspace, QueueKey};
 
 /// One message to store.

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 
 use waybill_protocol::remoting::TopicConfig;
 
-use super::catalog::TopicInfo;
 use crate::core::{Core, GroupTopic, Slot};
 use crate::error::BrokerError;
+use crate::rows::topic::TopicInfo;
 use crate::store::QueueKey;
 
 /// A topic's number of queues that can be read, and how many it shall have.

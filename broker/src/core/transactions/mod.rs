@@ -1,7 +1,6 @@
 //! Transactions: a half is held in the log; its decision moves it to its queue or lets go of it, in one batch, and is in that batch
 //! itself. The body is written once. It is stored as it will be delivered: a half is known by its row.
 
-pub mod schema;
 pub mod state;
 
 use bytes::Bytes;
@@ -14,8 +13,9 @@ use super::{Core, Send, Sent};
 use crate::config::BrokerConfig;
 use crate::error::BrokerError;
 use crate::limits;
+use crate::rows::decision::{self, Decision, Row};
 use crate::store::{Admit, Batch, Committed, HeldRow, Keyspace, QueueKey};
-use state::{Change, Decision, Due, Ended, Row, Rules, Transactions};
+use state::{Change, Due, Ended, Rules, Transactions};
 
 /// What a producer decided about a half.
 #[derive(Debug, Clone)]
@@ -143,7 +143,7 @@ impl Core {
             let (mut changes, mut batch) = (Vec::new(), Batch::new());
             let ended = transactions.end(self.date(), row.position, Decision::Commit, &mut changes);
             matches!(ended, Ended::Now(_)).then(|| {
-                schema::record(&mut batch, &changes);
+                record(&mut batch, &changes);
                 link(&mut batch, &row, QueueKey { topic: topic.id, queue }, &mut next, self.date());
                 self.store.submit(batch)
             })
@@ -229,7 +229,7 @@ impl Core {
             for position in asked {
                 transactions.asked(now, *position, &mut changes);
             }
-            schema::record(&mut batch, &changes);
+            record(&mut batch, &changes);
             self.store.submit(batch)
         };
         commit.await?;
@@ -242,7 +242,7 @@ impl Core {
             let (mut transactions, mut changes, mut batch) =
                 (self.transactions.lock(), Vec::new(), Batch::new());
             let ended = transactions.end(self.date(), row.position, decision, &mut changes);
-            schema::record(&mut batch, &changes);
+            record(&mut batch, &changes);
             (ended, self.store.submit(batch))
         };
         commit.await?;
@@ -270,7 +270,7 @@ impl Core {
             let ended =
                 transactions.end(self.date(), row.position, Decision::GivenUp, &mut changes);
             if let Ended::Now(_) = ended {
-                schema::record(&mut batch, &changes);
+                record(&mut batch, &changes);
                 link(&mut batch, &row, QueueKey { topic, queue: 0 }, &mut next, self.date());
             }
             (ended, self.store.submit(batch), queues)
@@ -302,10 +302,7 @@ impl Core {
             let first = transactions.decided(end.position);
             if let Some((decision, at_ms)) = first {
                 // The same row once more, behind the first in the log: on disk with it or after it.
-                schema::record(
-                    &mut batch,
-                    &[Change::Put(end.position, Row::Decided { decision, at_ms })],
-                );
+                record(&mut batch, &[Change::Put(end.position, Row::Decided { decision, at_ms })]);
             }
             (first, self.store.submit(batch))
         };
@@ -360,7 +357,7 @@ pub(super) fn restore(
     let mut rows = Vec::new();
     for (key, value) in store.scan(Keyspace::Decision, &[])? {
         rows.push(
-            schema::read(&key, &value).ok_or_else(|| damaged("decisions about transactions"))?,
+            decision::read(&key, &value).ok_or_else(|| damaged("decisions about transactions"))?,
         );
     }
     Ok(Transactions::restore(rules(config), halves, rows))
@@ -391,4 +388,19 @@ fn check_owner(message: &StoredMessage, end: &End) -> Result<(), BrokerError> {
         )));
     }
     Ok(())
+}
+
+/// Writes changes into a batch.
+fn record(batch: &mut Batch, changes: &[Change]) {
+    for change in changes {
+        match change {
+            Change::Release(row) => {
+                batch.delete(Keyspace::Half, &HeldRow::key(row.time_ms, row.position))
+            }
+            Change::Put(position, row) => {
+                batch.put(Keyspace::Decision, &decision::key(*position), &decision::value(*row))
+            }
+            Change::Forget(position) => batch.delete(Keyspace::Decision, &decision::key(*position)),
+        }
+    }
 }

@@ -9,6 +9,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
+use crate::rows::decision::{Decision, Row};
 use crate::store::HeldRow;
 
 /// When producers are asked, and how much is remembered. Times are in milliseconds.
@@ -40,36 +41,6 @@ impl Rules {
         };
         now_ms.saturating_add(wait)
     }
-}
-
-/// What became of a half.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Decision {
-    /// The message goes to its queue.
-    Commit,
-    /// It never does, says its producer.
-    Rollback,
-    /// It never does, for its producer did not say.
-    GivenUp,
-}
-
-/// What is written about a transaction, under the position of its half.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Row {
-    /// It is open, and its producer was asked.
-    Asked {
-        /// How often.
-        checks: u32,
-        /// When it is asked next.
-        next_check_ms: i64,
-    },
-    /// It is decided.
-    Decided {
-        /// How.
-        decision: Decision,
-        /// When.
-        at_ms: i64,
-    },
 }
 
 /// What is to be written, in one batch.

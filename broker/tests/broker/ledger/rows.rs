@@ -1,11 +1,11 @@
 //! Rows in the store: what is written is read back, and nothing else is taken.
 
 use proptest::prelude::*;
-use waybill_broker::core::delivery::ledger::schema::{
+use waybill_broker::core::delivery::ledger::{ChangedBy, Lease, MAX_COUNT, MAX_MS, Progress};
+use waybill_broker::rows::lease::{
     LEASE_VALUE_MAX, RowError, lease_key, prefix, progress_key, read_lease, read_progress,
     write_lease, write_progress,
 };
-use waybill_broker::core::delivery::ledger::{ChangedBy, Lease, MAX_COUNT, MAX_MS, Progress};
 
 fn lease() -> impl Strategy<Value = Lease> {
     let count = || prop_oneof![0..4_u32, 0..=MAX_COUNT];

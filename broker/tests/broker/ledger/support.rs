@@ -2,12 +2,12 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use waybill_broker::core::delivery::ledger::schema::{
-    lease_key, progress_key, read_lease, read_progress, write_lease, write_progress,
-};
 use waybill_broker::core::delivery::ledger::{
     Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Popped, Source, Taken,
     Verdict,
+};
+use waybill_broker::rows::lease::{
+    lease_key, progress_key, read_lease, read_progress, write_lease, write_progress,
 };
 
 /// A message of the fake topic.

@@ -4,7 +4,7 @@
 //! suspects, and the more holders died, the fewer messages may be held together with one. So the killer is soon held alone, and the others
 //! are done meanwhile. What was held alone when its holder died is lethal, and all its deaths are attempts.
 
-use super::ledger::Ledger;
+use super::Ledger;
 use super::pop::Pop;
 use super::queue::Queue;
 use super::types::{Company, Lease, MAX_COUNT, PopArgs};

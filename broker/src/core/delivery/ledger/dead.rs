@@ -1,6 +1,6 @@
 //! Messages without attempts left, whether anybody asks for messages or not.
 
-use super::ledger::Ledger;
+use super::Ledger;
 use super::types::{Change, Exhausted, Lease, Source, Taken, Verdict};
 
 /// How long to wait if the store cannot tell now.

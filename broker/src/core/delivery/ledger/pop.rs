@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::ledger::{Ledger, takeable};
 use super::queue::Queue;
 use super::types::{
     Change, ChangedBy, Company, Lease, MAX_COUNT, MAX_MS, NO_GROUP, PopArgs, Popped, Progress,
     Source, Taken, Verdict,
 };
+use super::{Ledger, takeable};
 
 /// Every such pop looks for new messages first, the others for expired leases.
 const NEW_FIRST_EVERY: u64 = 4;

@@ -2,49 +2,13 @@
 
 use std::ops::Range;
 
+pub use crate::rows::lease::{Lease, MAX_COUNT, MAX_MS, Progress};
 pub use waybill_protocol::remoting::ChangedBy;
 
-/// Longest time or duration that is told apart from longer ones (about 8,900 years); what is longer counts as this.
-pub const MAX_MS: i64 = 1 << 48;
-/// Counters of attempts and changes stop here.
-pub const MAX_COUNT: u32 = (1 << 28) - 1;
 /// Deaths beyond twice its attempts after which a message is dead that was never held alone.
 const SHARED_DEATHS: u32 = 16;
 /// The order group of messages that have no message group.
 pub const NO_GROUP: u32 = 0;
-
-/// One open row: the latest delivery of a message that is not done, or a message that waits for its predecessors (`attempts` 0).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lease {
-    /// When it was given out; with queue and offset the identity of the delivery. Kept by changes of the invisible duration.
-    pub pop_time_ms: i64,
-    /// Deadline − pop time. Can be negative, when the pop time had to be put later than the clock.
-    pub invisible_ms: i64,
-    /// When the message was first given out.
-    pub first_pop_ms: i64,
-    /// Deliveries so far, this one included; 0 = not yet given out (deferred).
-    pub attempts: u32,
-    /// Changes of the invisible duration of this delivery.
-    pub changes: u32,
-    /// So many of them were renewals by a sidecar that said so; 255 = 255 or more.
-    pub renewals: u8,
-    /// Who made the last change.
-    pub changed_by: ChangedBy,
-    /// Number of the client that holds it, 0 = unknown.
-    pub holder: u32,
-    /// Hash of the message group; `None` = taken while consumption was not ordered.
-    pub order_group: Option<u32>,
-    /// This delivery is not to be counted once the message is taken again (`suspend`).
-    pub uncounted: bool,
-    /// Names the receive that took it; 0 = it had no name.
-    pub attempt: u32,
-    /// Deliveries that ended because their holder died. Those that the holder died in while it held other messages, too, are no attempts.
-    pub deaths: u32,
-    /// A holder died that held nothing but this message: from then on its deaths are attempts.
-    pub lethal: bool,
-    /// The client itself named the invisible duration of this delivery, so its silence does not end the lease early.
-    pub named: bool,
-}
 
 impl Lease {
     /// The instant from which the message can be taken again.
@@ -90,15 +54,6 @@ impl Lease {
     pub(super) fn has_failed(&self) -> bool {
         self.counted() > 0 || self.deaths > 0
     }
-}
-
-/// How far a group has come in a queue.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
-    /// First offset never considered.
-    pub next: u64,
-    /// Pop times in this queue are later than this (set by a reset, so that handles from before it name nothing).
-    pub pop_floor_ms: i64,
 }
 
 /// One row to write; all of one call belong into one batch, in order.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
+use crate::rows::decision;
 use crate::store::QueueKey;
 
 const RULES: Rules = Rules {
@@ -179,7 +180,7 @@ impl Written {
 
     fn restored(&self) -> Transactions {
         let rows = self.rows.iter().map(|(position, row)| {
-            schema::read(&position.to_be_bytes(), &schema::value(*row))
+            decision::read(&position.to_be_bytes(), &decision::value(*row))
                 .filter(|read| *read == (*position, *row))
         });
         Transactions::restore(RULES, self.halves.values().copied(), rows.map(Option::unwrap))
@@ -253,6 +254,6 @@ proptest! {
 
     #[test]
     fn any_row_is_survived(key: Vec<u8>, value: Vec<u8>) {
-        let _ = schema::read(&key, &value);
+        let _ = decision::read(&key, &value);
     }
 }

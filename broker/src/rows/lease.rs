@@ -17,9 +17,7 @@
 //! Group and topic are the catalog's numbers, so all rows of a group on a topic have one prefix. What does not fit exactly is refused.
 
 use thiserror::Error;
-
-use super::types::{Change, ChangedBy, Lease, MAX_COUNT, MAX_MS, Progress};
-use crate::store::{Batch, Keyspace};
+use waybill_protocol::remoting::ChangedBy;
 
 /// Most bytes of a lease's value.
 pub const LEASE_VALUE_MAX: usize = 51;
@@ -48,6 +46,54 @@ const CHANGED_BY: [ChangedBy; 7] = [
 ];
 /// Pop times can be later than the clock by some milliseconds, and the clock is at most [`MAX_MS`].
 const MAX_POP_MS: u64 = (MAX_MS as u64) * 2 - 1;
+
+/// Longest time or duration that is told apart from longer ones (about 8,900 years); what is longer counts as this.
+pub const MAX_MS: i64 = 1 << 48;
+
+/// Counters of attempts and changes stop here.
+pub const MAX_COUNT: u32 = (1 << 28) - 1;
+
+/// One open row: the latest delivery of a message that is not done, or a message that waits for its predecessors (`attempts` 0).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    /// When it was given out; with queue and offset the identity of the delivery. Kept by changes of the invisible duration.
+    pub pop_time_ms: i64,
+    /// Deadline − pop time. Can be negative, when the pop time had to be put later than the clock.
+    pub invisible_ms: i64,
+    /// When the message was first given out.
+    pub first_pop_ms: i64,
+    /// Deliveries so far, this one included; 0 = not yet given out (deferred).
+    pub attempts: u32,
+    /// Changes of the invisible duration of this delivery.
+    pub changes: u32,
+    /// So many of them were renewals by a sidecar that said so; 255 = 255 or more.
+    pub renewals: u8,
+    /// Who made the last change.
+    pub changed_by: ChangedBy,
+    /// Number of the client that holds it, 0 = unknown.
+    pub holder: u32,
+    /// Hash of the message group; `None` = taken while consumption was not ordered.
+    pub order_group: Option<u32>,
+    /// This delivery is not to be counted once the message is taken again (`suspend`).
+    pub uncounted: bool,
+    /// Names the receive that took it; 0 = it had no name.
+    pub attempt: u32,
+    /// Deliveries that ended because their holder died. Those that the holder died in while it held other messages, too, are no attempts.
+    pub deaths: u32,
+    /// A holder died that held nothing but this message: from then on its deaths are attempts.
+    pub lethal: bool,
+    /// The client itself named the invisible duration of this delivery, so its silence does not end the lease early.
+    pub named: bool,
+}
+
+/// How far a group has come in a queue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// First offset never considered.
+    pub next: u64,
+    /// Pop times in this queue are later than this (set by a reset, so that handles from before it name nothing).
+    pub pop_floor_ms: i64,
+}
 
 /// Why a row cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -91,37 +137,6 @@ pub struct ProgressRow {
     pub progress: Progress,
     /// A reset to here has begun and was not ended: all leases of the queue are void.
     pub being_reset: bool,
-}
-
-/// Adds the changes of a group's ledger on a topic to a batch, in order.
-pub fn record(batch: &mut Batch, group: u32, topic: u32, changes: &[Change]) {
-    let mut value = Vec::with_capacity(LEASE_VALUE_MAX);
-    for change in changes {
-        value.clear();
-        match change {
-            Change::Put(queue, offset, lease) => {
-                write_lease(lease, &mut value);
-                batch.put(Keyspace::Lease, &lease_key(group, topic, *queue, *offset), &value);
-            }
-            Change::Delete(queue, offset) => {
-                batch.delete(Keyspace::Lease, &lease_key(group, topic, *queue, *offset))
-            }
-            Change::Progress(queue, progress) => {
-                write_progress(progress, &mut value);
-                batch.put(Keyspace::Progress, &progress_key(group, topic, *queue), &value);
-            }
-        }
-    }
-}
-
-/// Adds to a batch that a reset of the queue to this place has begun. What [`record`] writes of the queue's progress ends it.
-pub fn record_reset(batch: &mut Batch, group: u32, topic: u32, queue: u32, progress: &Progress) {
-    let mut value = Vec::new();
-    write_progress(progress, &mut value);
-    if let Some(head) = value.first_mut() {
-        *head |= BEING_RESET;
-    }
-    batch.put(Keyspace::Progress, &progress_key(group, topic, queue), &value);
 }
 
 /// What the keys of a group on a topic begin with, in both keyspaces.
@@ -275,6 +290,15 @@ pub fn write_progress(progress: &Progress, out: &mut Vec<u8>) {
     out.push(VERSION);
     varint(progress.next, out);
     varint(progress.pop_floor_ms.cast_unsigned(), out);
+}
+
+/// Appends a progress value that marks a reset as begun. The next plain value completes it.
+pub fn write_reset(progress: &Progress, out: &mut Vec<u8>) {
+    let start = out.len();
+    write_progress(progress, out);
+    if let Some(head) = out.get_mut(start) {
+        *head |= BEING_RESET;
+    }
 }
 
 fn varint(mut n: u64, out: &mut Vec<u8>) {

@@ -8,22 +8,40 @@
 //! ```
 //! Numbers in values are little-endian, times in milliseconds since 1970.
 
-use super::state::{Change, Decision, Row};
-use crate::store::{Batch, HeldRow, Keyspace};
+/// What became of a half.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Decision {
+    /// The message goes to its queue.
+    Commit,
+    /// It never does, says its producer.
+    Rollback,
+    /// It never does, for its producer did not say.
+    GivenUp,
+}
 
-/// Writes changes into a batch.
-pub fn record(batch: &mut Batch, changes: &[Change]) {
-    for change in changes {
-        match change {
-            Change::Release(row) => {
-                batch.delete(Keyspace::Half, &HeldRow::key(row.time_ms, row.position))
-            }
-            Change::Put(position, row) => {
-                batch.put(Keyspace::Decision, &position.to_be_bytes(), &value(*row))
-            }
-            Change::Forget(position) => batch.delete(Keyspace::Decision, &position.to_be_bytes()),
-        }
-    }
+/// What is written about a transaction, under the position of its half.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Row {
+    /// It is open, and its producer was asked.
+    Asked {
+        /// How often.
+        checks: u32,
+        /// When it is asked next.
+        next_check_ms: i64,
+    },
+    /// It is decided.
+    Decided {
+        /// How.
+        decision: Decision,
+        /// When.
+        at_ms: i64,
+    },
+}
+
+/// Returns the key for the half message at `position`.
+#[must_use]
+pub fn key(position: u64) -> [u8; 8] {
+    position.to_be_bytes()
 }
 
 /// Reads a row of [`Keyspace::Decision`]; `None` if it is damaged or of a newer version.

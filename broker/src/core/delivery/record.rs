@@ -1,0 +1,46 @@
+//! Turns a ledger's changes into rows of a batch.
+
+use super::ledger::Change;
+use crate::rows::lease::{
+    LEASE_VALUE_MAX, Progress, lease_key, progress_key, write_lease, write_progress, write_reset,
+};
+use crate::store::{Batch, Keyspace};
+
+/// Adds the changes of a group's ledger on a topic to a batch, in order.
+pub(in crate::core) fn record_changes(
+    batch: &mut Batch,
+    group: u32,
+    topic: u32,
+    changes: &[Change],
+) {
+    let mut value = Vec::with_capacity(LEASE_VALUE_MAX);
+    for change in changes {
+        value.clear();
+        match change {
+            Change::Put(queue, offset, lease) => {
+                write_lease(lease, &mut value);
+                batch.put(Keyspace::Lease, &lease_key(group, topic, *queue, *offset), &value);
+            }
+            Change::Delete(queue, offset) => {
+                batch.delete(Keyspace::Lease, &lease_key(group, topic, *queue, *offset))
+            }
+            Change::Progress(queue, progress) => {
+                write_progress(progress, &mut value);
+                batch.put(Keyspace::Progress, &progress_key(group, topic, *queue), &value);
+            }
+        }
+    }
+}
+
+/// Adds to a batch that a reset of the queue to this place has begun. What [`record`] writes of the queue's progress ends it.
+pub(in crate::core) fn record_reset(
+    batch: &mut Batch,
+    group: u32,
+    topic: u32,
+    queue: u32,
+    progress: &Progress,
+) {
+    let mut value = Vec::new();
+    write_reset(progress, &mut value);
+    batch.put(Keyspace::Progress, &progress_key(group, topic, queue), &value);
+}

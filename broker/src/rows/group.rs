@@ -1,0 +1,26 @@
+//! Keyspace `Group`: one row per group.
+//!
+//! - Key: the name, UTF-8.
+//! - Value: [`GroupInfo`] as JSON, `{"id":u32,"createdMs":i64,"config":{…as on the wire}}`.
+
+use serde::{Deserialize, Serialize};
+use waybill_protocol::remoting::SubscriptionGroupConfig;
+
+use super::settings;
+
+/// A consumer group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct GroupInfo {
+    /// Number of the group.
+    pub id: u32,
+    /// When it was created, milliseconds since 1970.
+    pub created_ms: i64,
+    /// Its settings.
+    pub config: SubscriptionGroupConfig,
+}
+
+/// Decodes a row, or returns the reason why it is unreadable.
+pub(crate) fn read(key: &[u8], value: &[u8]) -> Result<GroupInfo, String> {
+    settings::read(key, value, |info: &GroupInfo| info.config.group_name.as_str())
+}

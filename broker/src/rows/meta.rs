@@ -1,0 +1,69 @@
+//! Keyspace `Meta`: single rows about the broker itself.
+//!
+//! | Key | Value |
+//! |---|---|
+//! | `next-id` | the next topic or group id, u32 big-endian |
+//! | `lease-clock` | [`LeaseClockRow`] as JSON |
+//! | `lived` | [`Lived`] as JSON |
+//! | `recall-key` | a secret of 32 bytes, then the end of the log at its creation, u64 big-endian |
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) const NEXT_ID: &[u8] = b"next-id";
+pub(crate) const LEASE_CLOCK: &[u8] = b"lease-clock";
+pub(crate) const UPTIME: &[u8] = b"lived";
+pub(crate) const RECALL_KEY: &[u8] = b"recall-key";
+
+/// Length of the secret that signs recall handles.
+pub(crate) const SECRET_BYTES: usize = 32;
+
+/// What the next start has to know.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct LeaseClockRow {
+    /// The boot in which `anchor_ms` is right.
+    pub(crate) boot: String,
+    /// Lease time minus steady time.
+    pub(crate) anchor_ms: i64,
+    /// Lease time minus wall time.
+    pub(crate) ahead_ms: i64,
+    /// The lease time at which this was written.
+    pub(crate) seen_ms: i64,
+}
+
+/// A span of dates that the broker has lived through without a jump.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Span {
+    /// Its first date, milliseconds since 1970.
+    pub(crate) date_ms: i64,
+    /// For how long the broker had lived by then, milliseconds.
+    pub(crate) lived_ms: i64,
+}
+
+/// The dates that the broker has lived through.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Lived {
+    /// In the order in which they were lived through. Of the first it is not known when it began. There is at least one.
+    pub(crate) spans: Vec<Span>,
+    /// The last date that was seen, milliseconds since 1970: the end of the last span.
+    pub(crate) seen_ms: i64,
+}
+
+pub(crate) fn next_id_value(id: u32) -> [u8; 4] {
+    id.to_be_bytes()
+}
+
+pub(crate) fn read_next_id(value: &[u8]) -> Option<u32> {
+    value.try_into().ok().map(u32::from_be_bytes)
+}
+
+pub(crate) fn recall_key_value(secret: &[u8; SECRET_BYTES], since: u64) -> Vec<u8> {
+    [&secret[..], &since.to_be_bytes()].concat()
+}
+
+pub(crate) fn read_recall_key(value: &[u8]) -> Option<(&[u8; SECRET_BYTES], u64)> {
+    let (secret, since) = value.split_first_chunk()?;
+    Some((secret, u64::from_be_bytes(since.try_into().ok()?)))
+}
