@@ -16,9 +16,9 @@ pub mod transactions;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU32, AtomicUsize};
+use std::sync::atomic::AtomicUsize;
 
-use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, RwLock};
 use tokio_util::sync::CancellationToken;
 use waybill_ops::clock::Clock;
 
@@ -50,72 +50,16 @@ use dead_letters::last_attempts::LastAttempts;
 use dead_letters::marks::Redriven;
 use delay::deliver::Delays;
 use delay::recall_key::RecallKey;
+use delivery::group_topic::GroupTopic;
 use delivery::holders::Holders;
 use delivery::lease_clock::LeaseClock;
 use delivery::ledger::Ledger;
 use delivery::subscriptions::Subscriptions;
 use delivery::suspects::Suspects;
-use delivery::waiters::Waiters;
 use retention::floor::LeftBehind;
 use topics::catalog::Catalog;
 use topics::queues::TopicQueues;
 use transactions::state::Transactions;
-
-/// A ledger, unless its topic or group was deleted: then nothing may be written for it any more.
-#[derive(Debug)]
-struct Slot {
-    ledger: Ledger,
-    closed: bool,
-}
-
-/// One consumer group on one topic: its leases and the polls that wait.
-///
-/// Order of locks: ledgers (by group and topic, if several), then the catalog's writer, then what was redriven, then the counters of
-/// queues (by topic and queue, if several).
-#[derive(Debug)]
-pub(crate) struct GroupTopic {
-    pub(crate) group: u32,
-    pub(crate) topic: u32,
-    group_name: String,
-    /// Deliveries that a message gets.
-    max_attempts: AtomicU32,
-    ledger: Mutex<Slot>,
-    pub(crate) waiters: Arc<Waiters>,
-    /// The earliest lease deadline for which a waiting poll has set its timer, milliseconds since 1970.
-    armed_ms: AtomicI64,
-    /// When it was last logged that the in-flight limit is full.
-    limit_logged_ms: AtomicI64,
-    /// The filters that members of the group use on the topic.
-    filters: Subscriptions,
-    /// The topics that members of the group subscribe to; one for the group.
-    topics: Arc<Subscriptions>,
-}
-
-impl GroupTopic {
-    fn new(group: &GroupInfo, topic: u32, ledger: Ledger, topics: Arc<Subscriptions>) -> Self {
-        let slot = Slot { ledger, closed: false };
-        Self {
-            group: group.id,
-            topic,
-            group_name: group.config.group_name.clone(),
-            max_attempts: AtomicU32::new(last_attempts::max_attempts(group)),
-            ledger: Mutex::new(slot),
-            waiters: Arc::default(),
-            armed_ms: AtomicI64::new(i64::MAX),
-            limit_logged_ms: AtomicI64::new(i64::MIN),
-            filters: Subscriptions::default(),
-            topics,
-        }
-    }
-}
-
-impl GroupTopic {
-    /// The ledger; `None` if its topic or group is gone.
-    fn open_ledger(&self) -> Option<MappedMutexGuard<'_, Ledger>> {
-        MutexGuard::try_map(self.ledger.lock(), |slot| (!slot.closed).then_some(&mut slot.ledger))
-            .ok()
-    }
-}
 
 /// Everything a broker knows, in memory and on disk.
 pub struct Core {
@@ -237,5 +181,18 @@ impl Core {
         ledgers.insert((group.id, topic.id), Arc::clone(&fresh));
         self.topic_queues(topic.id).add_consumer(Arc::clone(&fresh));
         Ok(fresh)
+    }
+
+    /// The ledgers of a group, in the order of locks.
+    fn consumers_of(&self, group: u32) -> Vec<Arc<GroupTopic>> {
+        let mut consumers: Vec<_> = self
+            .ledgers
+            .read()
+            .values()
+            .filter(|consumer| consumer.group == group)
+            .cloned()
+            .collect();
+        consumers.sort_by_key(|consumer| consumer.topic);
+        consumers
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! The copy into `%DLQ%<group>` and the end of the lease are one batch, so a message is in exactly one of both places.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,6 +13,8 @@ use waybill_protocol::names::dlq_topic;
 use crate::core::delivery::candidates::Messages;
 use crate::core::delivery::ledger::{AckOutcome, Taken};
 use crate::core::delivery::record::record_changes;
+use crate::core::topics::catalog::Writer;
+use crate::core::topics::create::topic_config;
 use crate::core::topics::queues::TopicQueues;
 use crate::core::topics::send::{Encoded, encode};
 use crate::core::{Core, HandleRef};
@@ -245,5 +248,22 @@ impl Core {
         message.reconsume_times =
             i32::try_from(letter.attempts.saturating_sub(1)).unwrap_or(i32::MAX);
         encode(&message).ok()
+    }
+
+    /// The number of a group's dead-letter topic; its rows go into `batch` if it is new.
+    fn dead_letter_topic(
+        &self,
+        writer: &mut Writer<'_>,
+        group: &str,
+        batch: &mut Batch,
+    ) -> Result<u32, BrokerError> {
+        let name = dlq_topic(group);
+        if let Some(topic) = self.catalog.topic(&name) {
+            return Ok(topic.id);
+        }
+        let topic =
+            writer.put_topic(topic_config(&name, 1, BTreeMap::new()), self.date(), batch)?;
+        info!(topic = name, "dead-letter topic created");
+        Ok(topic.id)
     }
 }

@@ -13,12 +13,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::forward::{Buried, letters};
-use crate::core::delivery::candidates::Messages;
+use crate::core::delivery::candidates::{Asked, Messages};
 use crate::core::delivery::filter::Filter;
+use crate::core::delivery::group_topic::{GroupTopic, max_attempts};
 use crate::core::delivery::ledger::Change;
-use crate::core::delivery::pop::Asked;
 use crate::core::delivery::record::record_changes;
-use crate::core::{Core, GroupTopic, Step};
+use crate::core::{Core, Step};
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::store::{Admit, Batch};
@@ -79,18 +79,6 @@ impl LastAttempts {
             first => Err(first.map(|(end_ms, _)| end_ms)),
         }
     }
-}
-
-impl GroupTopic {
-    /// The group's settings say how many deliveries a message gets.
-    pub(in crate::core) fn set_attempts(&self, group: &GroupInfo) {
-        self.max_attempts.store(max_attempts(group), Ordering::Relaxed);
-    }
-}
-
-/// Deliveries that a message gets in a group.
-pub(in crate::core) fn max_attempts(group: &GroupInfo) -> u32 {
-    u32::try_from(group.config.retry_max_times).unwrap_or(0).saturating_add(1)
 }
 
 impl Core {

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::group_topic::GroupTopic;
 use super::ledger::{AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, LeaseRef};
 use super::record::record_changes;
-use crate::core::{Core, GroupTopic};
+use crate::core::Core;
 use crate::error::BrokerError;
 use crate::store::{Admit, Batch, Commit};
 

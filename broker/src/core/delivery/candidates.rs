@@ -1,22 +1,44 @@
 //! What a ledger asks about messages, answered from the store.
 
 use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::MappedMutexGuard;
 use tracing::error;
 use waybill_protocol::message::{java_hash, peek_properties, peek_sys_flag, properties, sys_flag};
 
 use super::filter::Filter;
-use super::ledger::{Source, Verdict};
-use super::pop::Asked;
+use super::group_topic::GroupTopic;
+use super::ledger::{Ledger, Source, Verdict};
 use crate::core::Core;
 use crate::core::retention::floor::LeftBehind;
+use crate::error::BrokerError;
 use crate::limits;
 use crate::metrics::Metrics;
+use crate::rows::group::GroupInfo;
+use crate::rows::topic::TopicInfo;
 use crate::store::{Entry, QueueKey, Store, StoreError};
 
 /// Index entries fetched at a time; a pop takes at most as many messages.
 const CHUNK: usize = limits::POP_MAX_MESSAGES;
+
+/// A pop whose names are resolved.
+pub(in crate::core) struct Asked {
+    pub(in crate::core) group: Arc<GroupInfo>,
+    pub(in crate::core) topic: Arc<TopicInfo>,
+    pub(in crate::core) queues: Range<u32>,
+    pub(in crate::core) filter: Filter,
+    pub(in crate::core) consumer: Arc<GroupTopic>,
+}
+
+impl Asked {
+    pub(super) fn open_ledger(&self) -> Result<MappedMutexGuard<'_, Ledger>, BrokerError> {
+        let gone = || BrokerError::TopicNotFound(self.topic.config.topic_name.clone());
+        self.consumer.open_ledger().ok_or_else(gone)
+    }
+}
 
 /// Messages of one topic as one pop sees them.
 pub(in crate::core) struct Messages<'a> {

@@ -6,9 +6,11 @@
 pub(super) mod ack;
 pub(super) mod candidates;
 pub(super) mod filter;
+pub(super) mod group_topic;
 pub(super) mod holders;
 pub(super) mod lease_clock;
 pub mod ledger;
+mod members;
 pub(super) mod notification;
 pub(super) mod offsets;
 pub(super) mod pop;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::candidates::Messages;
-use super::pop::{Asked, Pop};
+use super::candidates::{Asked, Messages};
+use super::pop::Pop;
 use super::waiters::For;
 use crate::core::Core;
 use crate::error::BrokerError;

@@ -1,29 +1,25 @@
 //! Giving messages out, and waiting for them.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use parking_lot::MappedMutexGuard;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 use waybill_protocol::message::{Delivery, StoredMessage, java_hash, patch_delivery};
 use waybill_protocol::names::RETRY_PREFIX;
 
-use super::candidates::Messages;
+use super::candidates::{Asked, Messages};
 use super::filter::Filter;
-use super::ledger::{Company, Ledger, PopArgs, Popped};
+use super::group_topic::max_attempts;
+use super::ledger::{Company, PopArgs, Popped};
 use super::record::record_changes;
 use super::waiters::{For, Waiting};
+use crate::core::Core;
 use crate::core::dead_letters::forward::{Buried, letters};
-use crate::core::dead_letters::last_attempts::max_attempts;
-use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
 use crate::limits;
-use crate::rows::group::GroupInfo;
-use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Batch, Entry};
 
 /// Messages examined in one pop before others get their turn at the ledger.
@@ -89,22 +85,6 @@ pub struct PopAnswer {
     pub body: Bytes,
     /// The most messages that the client may hold in all while it holds these.
     pub held_max: Option<usize>,
-}
-
-/// A pop whose names are resolved.
-pub(in crate::core) struct Asked {
-    pub(in crate::core) group: Arc<GroupInfo>,
-    pub(in crate::core) topic: Arc<TopicInfo>,
-    pub(in crate::core) queues: Range<u32>,
-    pub(in crate::core) filter: Filter,
-    pub(in crate::core) consumer: Arc<GroupTopic>,
-}
-
-impl Asked {
-    pub(super) fn open_ledger(&self) -> Result<MappedMutexGuard<'_, Ledger>, BrokerError> {
-        let gone = || BrokerError::TopicNotFound(self.topic.config.topic_name.clone());
-        self.consumer.open_ledger().ok_or_else(gone)
-    }
 }
 
 enum Attempt {

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use tracing::info;
 
+use super::group_topic::GroupTopic;
 use super::ledger::{Change, Progress};
 use super::record::{record_changes, record_reset};
-use crate::core::{Core, GroupTopic};
+use crate::core::Core;
 use crate::error::BrokerError;
 use crate::rows::lease::{lease_key, progress_key};
 use crate::store::{Admit, Batch, Commit, Keyspace, QueueKey};

@@ -4,14 +4,10 @@
 
 use std::borrow::Cow;
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tracing::{info, warn};
 
 use super::filter::Filter;
-use super::pop::{Asked, Pop};
-use crate::core::{Core, GroupTopic};
 
 /// Filters that are told apart; more differ all the same.
 const FILTERS_MAX: usize = 8;
@@ -61,7 +57,12 @@ pub(in crate::core) struct Subscriptions(Mutex<State>);
 
 impl Subscriptions {
     /// A client asks with a filter. Answers whether the group's filters differ, if that is news, and which there are.
-    fn asked(&self, now_ms: i64, client: &str, filter: &str) -> Option<(bool, Vec<String>)> {
+    pub(super) fn asked(
+        &self,
+        now_ms: i64,
+        client: &str,
+        filter: &str,
+    ) -> Option<(bool, Vec<String>)> {
         let (client, filter) = (cut(client), cut(filter));
         let mut state = self.0.lock();
         let state = &mut *state;
@@ -88,7 +89,7 @@ impl Subscriptions {
     }
 
     /// A client asks for messages.
-    fn note_member(&self, now_ms: i64, client: &str) {
+    pub(super) fn note_member(&self, now_ms: i64, client: &str) {
         let client = cut(client);
         let members = &mut self.0.lock().members;
         if let Some(at_ms) = members.get_mut(client) {
@@ -104,7 +105,7 @@ impl Subscriptions {
     }
 
     /// Clients that asked for messages a moment ago, or earlier and are alive. Others are forgotten.
-    fn members(&self, now_ms: i64, alive: &dyn Fn(&str) -> bool) -> usize {
+    pub(super) fn members(&self, now_ms: i64, alive: &dyn Fn(&str) -> bool) -> usize {
         let members = &mut self.0.lock().members;
         members.retain(|client, at_ms| is_fresh(*at_ms, now_ms) || alive(client));
         members.len()
@@ -123,104 +124,8 @@ impl Subscriptions {
     }
 }
 
-impl GroupTopic {
-    /// The filters that members use, if they differ: what one of them does not want is done for the group.
-    pub(crate) fn differing_filters(&self, now_ms: i64) -> Vec<String> {
-        self.filters.differing(now_ms)
-    }
-}
-
-impl Core {
-    /// Notes what a client asks for. Said once when members begin to differ, and once when they are alike again.
-    pub(in crate::core) fn note_subscription(&self, pop: &Pop, asked: &Asked) {
-        let Some(client) = pop.client_id.as_deref().filter(|client| !client.is_empty()) else {
-            return;
-        };
-        let group = &asked.group.config.group_name;
-        asked.consumer.topics.note_member(self.now(), client);
-        if let Some(topics) = &pop.subscribed_topics
-            && let Some((differ, topics)) = asked.consumer.topics.asked(self.now(), client, topics)
-        {
-            if differ {
-                warn!(
-                    group,
-                    ?topics,
-                    "members of a group subscribe to different topics: not all of them work on each"
-                );
-            } else {
-                info!(group, "all members of the group subscribe to the same topics again");
-            }
-        }
-        let text = text(&asked.filter, pop.expression.as_deref());
-        let Some((differ, filters)) = asked.consumer.filters.asked(self.now(), client, &text)
-        else {
-            return;
-        };
-        let topic = &asked.topic.config.topic_name;
-        if differ {
-            warn!(
-                group,
-                topic,
-                ?filters,
-                "members of a group ask with different filters: each misses what another passes over"
-            );
-        } else {
-            info!(group, topic, "all members of the group ask with the same filter again");
-        }
-    }
-
-    /// Groups whose members use different filters on a topic: topic, group, how many filters.
-    pub fn differing_filters(&self) -> Vec<(String, String, usize)> {
-        let now = self.now();
-        let consumers: Vec<_> = self.ledgers.read().values().cloned().collect();
-        let differing = consumers.into_iter().filter_map(|consumer| {
-            match consumer.differing_filters(now).len() {
-                0 => None,
-                filters => Some((consumer, filters)),
-            }
-        });
-        let named = differing.filter_map(|(consumer, filters)| {
-            let topic =
-                self.catalog.topics().into_iter().find(|topic| topic.id == consumer.topic)?;
-            let group =
-                self.catalog.groups().into_iter().find(|group| group.id == consumer.group)?;
-            Some((topic.config.topic_name.clone(), group.config.group_name.clone(), filters))
-        });
-        named.collect()
-    }
-
-    /// How many clients consume in a group: those that asked for messages a moment ago, and those that did so earlier and are `alive`.
-    pub(crate) fn members(&self, group: &str, alive: &dyn Fn(&str) -> bool) -> usize {
-        let Some(id) = self.catalog.group(group).map(|group| group.id) else { return 0 };
-        let subscribed = self.subscribed.lock().get(&id).cloned();
-        subscribed.map_or(0, |members| members.members(self.now(), alive))
-    }
-
-    /// The topics that members of a group subscribe to.
-    pub(in crate::core) fn subscribed_by(&self, group: u32) -> Arc<Subscriptions> {
-        Arc::clone(self.subscribed.lock().entry(group).or_default())
-    }
-
-    /// Groups whose members subscribe to different topics: group, how many lists of topics there are.
-    pub fn differing_topics(&self) -> Vec<(String, usize)> {
-        let now = self.now();
-        let subscribed: Vec<_> =
-            self.subscribed.lock().iter().map(|(group, of)| (*group, Arc::clone(of))).collect();
-        let differing: Vec<_> = subscribed
-            .iter()
-            .map(|(group, of)| (*group, of.differing(now).len()))
-            .filter(|(_, lists)| *lists > 0)
-            .collect();
-        let named = |(id, lists)| {
-            let group = self.catalog.groups().into_iter().find(|group| group.id == id)?;
-            Some((group.config.group_name.clone(), lists))
-        };
-        differing.into_iter().filter_map(named).collect()
-    }
-}
-
 /// Equal for filters that take the same: the tags in their order, each once.
-fn text<'a>(filter: &Filter, expression: Option<&str>) -> Cow<'a, str> {
+pub(super) fn text<'a>(filter: &Filter, expression: Option<&str>) -> Cow<'a, str> {
     match filter {
         Filter::All => "*".into(),
         Filter::Tags(tags) => {

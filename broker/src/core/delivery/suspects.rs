@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
+use super::group_topic::GroupTopic;
 use super::ledger::Company;
-use crate::core::{Core, GroupTopic};
+use crate::core::Core;
 
 /// Groups that may have suspects.
 #[derive(Debug, Default)]

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use serde::Serialize;
 use waybill_protocol::names::dlq_topic;
 
+use crate::core::Core;
+use crate::core::delivery::group_topic::GroupTopic;
 use crate::core::delivery::ledger::Counts;
-use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;

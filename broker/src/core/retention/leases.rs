@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use crate::core::Core;
+use crate::core::delivery::group_topic::GroupTopic;
 use crate::core::topics::catalog::reserved_hours;
 use crate::core::transactions::GIVEN_UP_TOPIC;
-use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
 use crate::rows::meta::Lived;
 use crate::rows::topic::TopicInfo;

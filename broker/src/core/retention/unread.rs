@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use tracing::warn;
 use waybill_protocol::names::DLQ_PREFIX;
 
+use crate::core::Core;
+use crate::core::delivery::group_topic::GroupTopic;
 use crate::core::topics::catalog::reserved_hours;
-use crate::core::{Core, GroupTopic};
 use crate::error::BrokerError;
 use crate::rows::meta::Lived;
 use crate::rows::topic::TopicInfo;

@@ -18,7 +18,9 @@ use waybill_protocol::names::DLQ_PREFIX;
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
 pub use super::attributes::{MESSAGE_TYPE, apply_attributes, message_type, reserved_hours};
+pub use super::validate::QUEUES_MAX;
 
+use super::validate;
 use crate::error::BrokerError;
 use crate::rows;
 use crate::rows::group::GroupInfo;
@@ -26,8 +28,6 @@ use crate::rows::meta::{self, NEXT_ID};
 use crate::rows::topic::TopicInfo;
 use crate::store::{Batch, Keyspace, Store};
 
-/// Read or write queues of one topic.
-pub const QUEUES_MAX: i32 = 1024;
 /// Topics of a broker, dead-letter topics not counted before they are there.
 pub const TOPICS_MAX: usize = 100_000;
 /// Consumer groups of a broker.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
-use crate::core::GroupTopic;
+use crate::core::delivery::group_topic::GroupTopic;
 use crate::rows::topic::TopicInfo;
 use crate::store::{Batch, HeldRow, QueueKey, Store};
 

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 
 use waybill_protocol::remoting::TopicConfig;
 
-use crate::core::{Core, GroupTopic, Slot};
+use crate::core::Core;
+use crate::core::delivery::group_topic::{GroupTopic, Slot};
 use crate::error::BrokerError;
 use crate::rows::topic::TopicInfo;
 use crate::store::QueueKey;

@@ -3,8 +3,10 @@
 use waybill_protocol::remoting::{GroupOverrides, SubscriptionGroupConfig, TopicConfig};
 
 use super::attributes;
-use super::catalog::QUEUES_MAX;
 use crate::error::BrokerError;
+
+/// Read or write queues of one topic.
+pub const QUEUES_MAX: i32 = 1024;
 
 /// Longest delay between two attempts, in milliseconds: seven days.
 const DELAY_MS_MAX: i64 = 7 * 24 * 3_600_000;

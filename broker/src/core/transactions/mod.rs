@@ -3,10 +3,14 @@
 
 pub mod state;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use tracing::{info, warn};
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 
+use super::topics::catalog::Writer;
+use super::topics::create::topic_config;
 use super::topics::queues::{link, queue_now};
 use super::topics::send::{Encoded, Target, forget_delivery};
 use super::{Core, Send, Sent};
@@ -322,6 +326,21 @@ impl Core {
         Err(BrokerError::Decided(format!(
             "the transaction was {word} before, and the first decision holds"
         )))
+    }
+
+    /// The number of the topic of messages whose transactions were given up; its rows go into `batch` if it is new.
+    fn given_up_topic(
+        &self,
+        writer: &mut Writer<'_>,
+        batch: &mut Batch,
+    ) -> Result<u32, BrokerError> {
+        let name = GIVEN_UP_TOPIC;
+        if let Some(topic) = self.catalog.topic(name) {
+            return Ok(topic.id);
+        }
+        let topic = writer.put_topic(topic_config(name, 1, BTreeMap::new()), self.date(), batch)?;
+        info!(topic = name, "topic of given-up transactions created");
+        Ok(topic.id)
     }
 }
 

@@ -5,7 +5,6 @@
 //! are done meanwhile. What was held alone when its holder died is lethal, and all its deaths are attempts.
 
 use super::Ledger;
-use super::pop::Pop;
 use super::queue::Queue;
 use super::types::{Company, Lease, MAX_COUNT, PopArgs};
 
@@ -25,7 +24,7 @@ impl Lease {
     }
 
     /// The most messages that a client may hold together with this one, of which `failed` deliveries count; this one included.
-    fn company(&self, failed: u32, max_attempts: u32) -> usize {
+    pub(super) fn company(&self, failed: u32, max_attempts: u32) -> usize {
         if !self.is_suspect() {
             return usize::MAX;
         }
@@ -125,36 +124,5 @@ impl Ledger {
         }
         self.kept_free = Some(KeptFree { holder: args.holder, held: company.held, seen_ms: now });
         true
-    }
-}
-
-impl Pop<'_> {
-    /// Suspects first: a client that has just begun can still take what must be held alone.
-    pub(super) fn take_suspects(&mut self, id: u32, queue: &mut Queue) {
-        let mut cursor = None;
-        while self.has_room(queue) {
-            let Some(row) = queue.next_suspect(cursor) else { return };
-            cursor = Some(row);
-            self.redeliver(id, queue, row.1);
-        }
-    }
-
-    /// Whether the holder may have one more message …
-    pub(super) fn may_hold_more(&self) -> bool {
-        self.company.held + self.taken.len() < self.company.max
-    }
-
-    /// … and whether it may have this one.
-    pub(super) fn may_hold(&self, lease: &Lease) -> bool {
-        self.company.held + self.taken.len()
-            < lease.company(lease.counted(), self.args.max_attempts)
-    }
-
-    /// Notes that the holder has a message that was in this state before.
-    pub(super) fn keep_company(&mut self, before: &Lease) {
-        if before.is_suspect() {
-            let max = before.company(before.counted(), self.args.max_attempts);
-            self.company.max = self.company.max.min(max);
-        }
     }
 }

@@ -20,8 +20,8 @@ enum Kind {
 }
 
 /// One pop at work.
-pub(super) struct Pop<'a> {
-    pub(super) args: &'a PopArgs,
+struct Pop<'a> {
+    args: &'a PopArgs,
     source: &'a mut dyn Source,
     changes: &'a mut Vec<Change>,
     number: u64,
@@ -29,9 +29,9 @@ pub(super) struct Pop<'a> {
     deadline: i64,
     /// Later than the clock if a message was given out in this very millisecond before.
     pop_time: i64,
-    pub(super) taken: Vec<(u32, u64, Lease)>,
+    taken: Vec<(u32, u64, Lease)>,
     dead: Vec<Taken>,
-    pub(super) company: Company,
+    company: Company,
     examined: usize,
     stopped: bool,
     more: bool,
@@ -322,7 +322,7 @@ impl Pop<'_> {
     }
 
     /// Takes an open row again, or ends it; `false` if it stays where it is.
-    pub(super) fn redeliver(&mut self, id: u32, queue: &mut Queue, offset: u64) -> bool {
+    fn redeliver(&mut self, id: u32, queue: &mut Queue, offset: u64) -> bool {
         let Some(lease) = queue.get(offset).copied() else { return false };
         let exhausted = lease.is_exhausted(self.args.max_attempts);
         let allowed = if exhausted { self.args.dead_letter } else { self.may_hold(&lease) };
@@ -377,7 +377,7 @@ impl Pop<'_> {
         self.taken.push((id, offset, lease));
     }
 
-    pub(super) fn has_room(&mut self, queue: &mut Queue) -> bool {
+    fn has_room(&mut self, queue: &mut Queue) -> bool {
         let room = queue.in_flight() < self.args.in_flight_max;
         queue.limited |= !room;
         self.limited |= !room && queue.available_rows() > 0;
@@ -394,5 +394,34 @@ impl Pop<'_> {
         let verdict = self.source.examine(id, offset);
         self.stopped |= verdict == Verdict::Stop;
         verdict
+    }
+
+    /// Suspects first: a client that has just begun can still take what must be held alone.
+    fn take_suspects(&mut self, id: u32, queue: &mut Queue) {
+        let mut cursor = None;
+        while self.has_room(queue) {
+            let Some(row) = queue.next_suspect(cursor) else { return };
+            cursor = Some(row);
+            self.redeliver(id, queue, row.1);
+        }
+    }
+
+    /// Whether the holder may have one more message …
+    fn may_hold_more(&self) -> bool {
+        self.company.held + self.taken.len() < self.company.max
+    }
+
+    /// … and whether it may have this one.
+    fn may_hold(&self, lease: &Lease) -> bool {
+        self.company.held + self.taken.len()
+            < lease.company(lease.counted(), self.args.max_attempts)
+    }
+
+    /// Notes that the holder has a message that was in this state before.
+    fn keep_company(&mut self, before: &Lease) {
+        if before.is_suspect() {
+            let max = before.company(before.counted(), self.args.max_attempts);
+            self.company.max = self.company.max.min(max);
+        }
     }
 }

@@ -1,0 +1,180 @@
+//! Deleting topics and consumer groups, with all state that refers to them.
+
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+use tracing::{info, warn};
+
+use crate::core::Core;
+use crate::core::delivery::group_topic::{GroupTopic, Slot, lock_all};
+use crate::core::transactions::state::Transactions;
+use crate::error::BrokerError;
+use crate::rows::lease::{lease_key, progress_key};
+use crate::rows::topic::TopicInfo;
+use crate::store::{Admit, Batch, Keyspace, QueueKey};
+
+impl Core {
+    /// Deletes a topic with its messages and everything that groups know about it. Nothing happens if it does not exist.
+    ///
+    /// # Errors
+    /// A store that takes no writes.
+    pub async fn delete_topic(&self, name: &str) -> Result<(), BrokerError> {
+        self.delete_topic_if(name, false).await
+    }
+
+    /// The same if it has no messages, not even delayed ones or such of open transactions. Nothing that is answered as sent is lost: a message
+    /// that comes at the same time either keeps the topic, or is refused.
+    ///
+    /// # Errors
+    /// [`BrokerError::TopicNotEmpty`]; a store that takes no writes.
+    pub async fn delete_empty_topic(&self, name: &str) -> Result<(), BrokerError> {
+        self.delete_topic_if(name, true).await
+    }
+
+    async fn delete_topic_if(&self, name: &str, only_empty: bool) -> Result<(), BrokerError> {
+        self.store.admit(Admit::State)?;
+        let Some(topic) = self.catalog.topic(name) else { return Ok(()) };
+        let commit = {
+            let mut batch = Batch::new();
+            let mut consumers = self.topic_queues(topic.id).consumers();
+            consumers.sort_by_key(|consumer| consumer.group);
+            let mut slots = lock_all(&consumers);
+            let mut writer = self.catalog.writer();
+            // As it is now; another one of the name has other consumers.
+            let topic = match self.catalog.topic(name) {
+                Some(now) if now.id == topic.id => now,
+                Some(_another) => {
+                    return Err(BrokerError::Busy(format!(
+                        "{name} was replaced by another topic just now, try again"
+                    )));
+                }
+                None => return Ok(()),
+            };
+            // All three are held until nobody finds the topic any more: nothing comes between the look and the deletion.
+            let transactions = only_empty.then(|| self.transactions.lock());
+            let mut redriven = self.redriven.0.lock();
+            let counters = if only_empty { self.counters_of(&topic) } else { Vec::new() };
+            let ends: Vec<_> = counters.iter().map(|counter| counter.lock()).collect();
+            if let Some(transactions) = &transactions {
+                let ends: Vec<u64> = ends.iter().map(|end| **end).collect();
+                if self.has_messages(&topic, &ends, transactions) {
+                    return Err(BrokerError::TopicNotEmpty(name.to_owned()));
+                }
+            }
+            if writer.delete_topic(name, &mut batch).is_none() {
+                return Ok(());
+            }
+            for (consumer, slot) in consumers.iter().zip(&mut slots) {
+                self.forget(consumer, slot, &mut batch);
+            }
+            redriven.forget(topic.id, &mut batch);
+            let commit = self.store.submit(batch);
+            self.forget_leases(&consumers, &slots);
+            let held: usize = slots.iter().map(|slot| slot.ledger.live(self.now()).count()).sum();
+            if held > 0 {
+                self.metrics.held_of_deleted(held as u64);
+                warn!(
+                    topic = name,
+                    messages = held,
+                    "the deleted topic had messages that consumers held"
+                );
+            }
+            commit
+        };
+        self.forget_late(|consumer| consumer.topic == topic.id);
+        self.topics.write().remove(&topic.id);
+        let groups: Vec<_> = self.catalog.groups();
+        self.metrics
+            .topic_deleted(name, groups.iter().map(|group| group.config.group_name.as_str()));
+        commit.await?;
+        self.store.drop_topic(topic.id).await?;
+        self.forget_delayed(topic.id).await?;
+        info!(topic = name, "topic deleted");
+        Ok(())
+    }
+
+    /// The counters of all queues of a topic.
+    fn counters_of(&self, topic: &TopicInfo) -> Vec<Arc<Mutex<u64>>> {
+        let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
+        self.topic_queues(topic.id).counters(u32::try_from(queues).unwrap_or(0), &self.store)
+    }
+
+    /// Whether a topic has messages. `ends`: the next offset of each queue, whose counters the caller holds.
+    fn has_messages(&self, topic: &TopicInfo, ends: &[u64], transactions: &Transactions) -> bool {
+        let bounds = |queue| self.store.bounds(QueueKey { topic: topic.id, queue });
+        (0..).zip(ends).any(|(queue, end)| *end > bounds(queue).0)
+            || self.delayed(topic) > 0
+            || transactions.iter().any(|half| half.queue.topic == topic.id)
+    }
+
+    /// Deletes a consumer group with its leases and its progress. Nothing happens if it does not exist.
+    ///
+    /// # Errors
+    /// A store that takes no writes.
+    pub async fn delete_group(&self, name: &str) -> Result<(), BrokerError> {
+        self.store.admit(Admit::State)?;
+        let Some(group) = self.catalog.group(name) else { return Ok(()) };
+        let commit = {
+            let mut batch = Batch::new();
+            let consumers = self.consumers_of(group.id);
+            let mut slots = lock_all(&consumers);
+            let mut writer = self.catalog.writer();
+            if writer.delete_group(name, &mut batch).is_none() {
+                return Ok(());
+            }
+            for (consumer, slot) in consumers.iter().zip(&mut slots) {
+                self.forget(consumer, slot, &mut batch);
+                self.topic_queues(consumer.topic).remove_consumer(group.id);
+            }
+            let commit = self.store.submit(batch);
+            self.forget_leases(&consumers, &slots);
+            commit
+        };
+        self.forget_late(|consumer| consumer.group == group.id);
+        let topics: Vec<_> = self.catalog.topics();
+        self.subscribed.lock().remove(&group.id);
+        self.metrics
+            .group_deleted(name, topics.iter().map(|topic| topic.config.topic_name.as_str()));
+        commit.await?;
+        info!(group = name, "consumer group deleted");
+        Ok(())
+    }
+
+    /// Takes a ledger out of memory and its progress out of the store; nothing is written for it any more.
+    fn forget(&self, consumer: &Arc<GroupTopic>, slot: &mut Slot, batch: &mut Batch) {
+        self.ledgers.write().remove(&(consumer.group, consumer.topic));
+        slot.closed = true;
+        for (queue, _) in slot.ledger.progress() {
+            let key = progress_key(consumer.group, consumer.topic, queue);
+            batch.delete(Keyspace::Progress, &key);
+            batch.delete(Keyspace::Offset, &key);
+        }
+        consumer.waiters.release_everyone();
+    }
+
+    /// A receive that came just before the deletion of its topic or group may have begun a ledger that the deletion did not see. None begins
+    /// one afterwards.
+    fn forget_late(&self, is_deleted: impl Fn(&GroupTopic) -> bool) {
+        let mut late: Vec<_> =
+            self.ledgers.read().values().filter(|consumer| is_deleted(consumer)).cloned().collect();
+        late.sort_by_key(|consumer| (consumer.group, consumer.topic));
+        let mut batch = Batch::new();
+        let mut slots = lock_all(&late);
+        for (consumer, slot) in late.iter().zip(&mut slots) {
+            self.forget(consumer, slot, &mut batch);
+            self.topic_queues(consumer.topic).remove_consumer(consumer.group);
+        }
+        // If this fails the core is built anew, and what is left over is removed then.
+        drop(self.submit_if_changed(batch));
+        self.forget_leases(&late, &slots);
+    }
+
+    /// Removes the leases of ledgers whose topic or group is deleted. There may be more than one batch can hold; what a crash leaves of them,
+    /// the next start removes.
+    fn forget_leases(&self, consumers: &[Arc<GroupTopic>], slots: &[MutexGuard<'_, Slot>]) {
+        for (consumer, slot) in consumers.iter().zip(slots) {
+            let key = |(queue, offset, _)| lease_key(consumer.group, consumer.topic, queue, offset);
+            self.store.clean_up(Keyspace::Lease, slot.ledger.iter().map(key));
+        }
+    }
+}
