@@ -4,36 +4,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 use waybill_net::tls::Acceptor;
 use waybill_ops::address::with_port;
-use waybill_ops::clock::{Clock, SystemClock};
+use waybill_ops::clock::Clock;
 use waybill_ops::config::{Invalid, Validate};
-use waybill_protocol::remoting::{Command, VouchBody};
+use waybill_protocol::remoting::VouchBody;
 
 use crate::clients::liveness::{Gone, Liveness};
 use crate::clients::registry::Clients;
 use crate::config::{BrokerConfig, InForce};
-use crate::core::retention::Memory;
-use crate::core::{Core, Question, Step, store_options};
+use crate::core::retention::{Memory, Retention};
+use crate::core::{Core, store_options};
 use crate::error::BrokerError;
-use crate::limits;
 use crate::metrics::Metrics;
-use crate::server;
 use crate::server::Peer;
 use crate::store::{Health, Options};
-
-/// How often the health of the store and silent clients are looked after.
-const HOUSEKEEPING: Duration = Duration::from_secs(1);
-
-/// How often it is looked whether the certificate has changed.
-const CERTIFICATE_LOOK: Duration = Duration::from_secs(1);
 
 /// One broker. Its requests come over TCP ([`Broker::serve`]) or from this process ([`Broker::handle`]).
 pub struct Broker {
@@ -61,34 +51,12 @@ impl std::fmt::Debug for Broker {
 }
 
 impl Broker {
-    /// Opens the store and everything in it.
-    ///
-    /// # Errors
-    /// A bad configuration; a store that is in use by another process, damaged or unreadable.
-    pub fn open(config: BrokerConfig) -> Result<Arc<Self>, BrokerError> {
-        Self::open_with_clock(config, Arc::new(SystemClock::new()))
-    }
-
-    /// The same with a clock of the caller's, so that tests can move the time.
-    ///
-    /// # Errors
-    /// As [`Broker::open`].
-    pub fn open_with_clock(
-        config: BrokerConfig,
-        clock: Arc<dyn Clock>,
-    ) -> Result<Arc<Self>, BrokerError> {
-        Self::open_with(config, clock, |_| {})
-    }
-
-    /// The same with changes to how the store is opened, for tests and simulation: with a disk that fails, say.
-    ///
-    /// # Errors
-    /// As [`Broker::open`].
-    pub fn open_with(
+    /// Validates the configuration and opens the core.
+    pub(crate) fn new(
         config: BrokerConfig,
         clock: Arc<dyn Clock>,
         adjust: impl FnOnce(&mut Options),
-    ) -> Result<Arc<Self>, BrokerError> {
+    ) -> Result<Self, BrokerError> {
         config.validate().map_err(|invalid| {
             BrokerError::InvalidParameter(format!("{} {}", invalid.key, invalid.reason))
         })?;
@@ -109,7 +77,7 @@ impl Broker {
         )?;
         let liveness = watch(&config, core.now(), &core);
         let retention = Mutex::new(Memory::restore(&core)?);
-        let broker = Arc::new(Self {
+        Ok(Self {
             port: AtomicU16::new(config.listen_port),
             tls,
             config,
@@ -122,35 +90,7 @@ impl Broker {
             liveness,
             retention,
             stop: CancellationToken::new(),
-        });
-        broker.metrics.watch_store(&broker);
-        Ok(broker)
-    }
-
-    /// Serves the remoting port until `stop`, then answers what is in hand and closes the store.
-    pub async fn serve(self: &Arc<Self>, listener: TcpListener, stop: CancellationToken) {
-        if let Ok(address) = listener.local_addr() {
-            self.port.store(address.port(), Ordering::Relaxed);
-            info!(name = self.config.broker_name, %address, announced = self.announced_address(), "broker listens");
-        }
-        let housekeeping = tokio::spawn(Arc::clone(self).keep_house());
-        if let Some(tls) = self.tls.clone() {
-            tokio::spawn(tls.watch(CERTIFICATE_LOOK, stop.clone()));
-        }
-        let accepting = CancellationToken::new();
-        let grace = Duration::from_secs(self.config.shutdown_grace_seconds);
-        let serving =
-            tokio::spawn(server::serve(Arc::clone(self), listener, accepting.clone(), grace));
-        stop.cancelled().await;
-        // Long polls end first, so that the requests in hand are short ones.
-        self.stop.cancel();
-        self.core().stop_polls();
-        accepting.cancel();
-        if let Err(error) = serving.await {
-            error!(%error, "the listener failed");
-        }
-        housekeeping.abort();
-        self.close();
+        })
     }
 
     /// Writes what is left to write and gives the store's directory back. Later requests are answered SERVICE_NOT_AVAILABLE.
@@ -158,20 +98,13 @@ impl Broker {
         self.stop.cancel();
         self.core().stop_polls();
         self.core().keep_lease_clock(true);
-        self.live(true);
+        self.retention().live(true);
         match self.core().store().close() {
             Ok(()) => info!("the store is closed"),
             Err(error) => {
                 warn!(%error, "the store could not be closed cleanly; it recovers when it is opened")
             }
         }
-    }
-
-    /// Answers one request; `None` for one that wants no answer.
-    pub async fn handle(&self, peer: &Peer, request: Command) -> Option<Command> {
-        let oneway = request.is_oneway();
-        let answer = server::dispatch(self, peer, &request).await;
-        (!oneway).then_some(answer)
     }
 
     /// Whether the broker can serve.
@@ -252,8 +185,13 @@ impl Broker {
         &self.stop
     }
 
-    pub(crate) fn retention(&self) -> &Mutex<Memory> {
-        &self.retention
+    pub(crate) fn retention(&self) -> Retention<'_> {
+        Retention { core: self.core(), state: &self.retention }
+    }
+
+    /// Records the port that the listener is bound to, which may have been chosen by the system.
+    pub(crate) fn set_port(&self, port: u16) {
+        self.port.store(port, Ordering::Relaxed);
     }
 
     pub(crate) fn clients(&self) -> MutexGuard<'_, Clients> {
@@ -348,50 +286,6 @@ impl Broker {
         }
     }
 
-    /// Asks producers about transactions that are open for long, and gives up those about which they were asked often enough. Answers how
-    /// many questions were asked.
-    ///
-    /// # Errors
-    /// The store takes no writes; the next call tries once more.
-    pub async fn check_transactions(&self) -> Result<u64, BrokerError> {
-        let mut told = 0;
-        loop {
-            let core = self.core();
-            let due = core.transactions_due(limits::CHECKS_PER_BATCH).await?;
-            if due.is_empty() {
-                return Ok(told);
-            }
-            let (mut asked, mut postponed) = (Vec::new(), Vec::new());
-            // It may have been decided meanwhile.
-            for question in
-                due.iter().filter(|question| core.open_half(question.position).is_some())
-            {
-                let list = if self.ask(question) { &mut asked } else { &mut postponed };
-                list.push(question.position);
-            }
-            self.metrics.transaction_checks(asked.len() as u64);
-            self.metrics.nobody_to_ask(postponed.len() as u64);
-            told += asked.len() as u64;
-            // What nobody was told does not count as a question. (After a crash right here one is asked once more than is counted.)
-            core.asked(&asked, &postponed).await?;
-        }
-    }
-
-    /// Asks a producer what became of a transaction. False if none can be told.
-    fn ask(&self, question: &Question) -> bool {
-        let producers = self.clients().producers(&question.producer_group);
-        let Some(request) = server::question(self, question).filter(|_| !producers.is_empty())
-        else {
-            return false;
-        };
-        // Another one each time, as far as there are others.
-        let first = question.checks as usize % producers.len();
-        producers[first..]
-            .iter()
-            .chain(&producers[..first])
-            .any(|producer| producer.tell(request.clone()))
-    }
-
     /// Those of these clients that are watched, and when somebody last vouched for them, milliseconds since 1970.
     pub(crate) fn vouched_for<'a>(
         &self,
@@ -416,111 +310,15 @@ impl Broker {
         self.liveness.as_ref().map_or(0, |liveness| liveness.lock().len())
     }
 
-    /// Moves the delayed messages that are due now to their queues. Answers how many that were.
-    ///
-    /// # Errors
-    /// The store takes no writes, or cannot be read; the next call goes on with the same messages.
-    pub async fn deliver_due(&self) -> Result<usize, BrokerError> {
-        let mut messages = 0;
-        loop {
-            match self.core().deliver_due().await? {
-                Step::Moved(more) => messages += more,
-                Step::Wait(_) => return Ok(messages),
+    /// Reopens the store if it has failed or its directory has disappeared.
+    pub(crate) fn reopen_if_failed(&self) {
+        match self.core().store().health() {
+            Health::Failed(reason) => self.reopen(&reason),
+            // What is written to files without a name is lost.
+            Health::Ok | Health::DiskFull if !self.store_options.is_there() => {
+                self.reopen("its directory is gone")
             }
-        }
-    }
-
-    /// Delivers delayed messages when they are due, drops old ones, and looks after the store and after silent clients once a second,
-    /// until the broker stops. [`Broker::serve`] does it; whoever only calls [`Broker::handle`] runs it beside.
-    pub async fn keep_house(self: Arc<Self>) {
-        tokio::join!(
-            self.deliver_delayed(),
-            self.end_last_attempts(),
-            self.keep_log_short(),
-            self.look_after()
-        );
-    }
-
-    /// One batch after the other while messages are due, and other work between them.
-    async fn deliver_delayed(&self) {
-        while !self.is_stopping() {
-            let core = self.core();
-            let wait = match core.deliver_due().await {
-                Ok(Step::Moved(_)) => {
-                    tokio::task::yield_now().await;
-                    continue;
-                }
-                Ok(Step::Wait(None)) => HOUSEKEEPING,
-                Ok(Step::Wait(Some(at))) => {
-                    let now = u64::try_from(core.date()).unwrap_or(0);
-                    Duration::from_millis(at.saturating_sub(now)).min(HOUSEKEEPING)
-                }
-                Err(error) => {
-                    if !self.is_stopping() {
-                        warn!(%error, "delayed messages could not be delivered; tried again in a second");
-                    }
-                    HOUSEKEEPING
-                }
-            };
-            tokio::select! {
-                () = self.stop.cancelled() => return,
-                () = core.until_sooner(wait) => {}
-            }
-        }
-    }
-
-    /// Dead letters go to their topics when the last attempt is over.
-    async fn end_last_attempts(&self) {
-        while !self.is_stopping() {
-            let core = self.core();
-            let wait = match core.end_last_attempts().await {
-                Ok(Step::Moved(_)) => {
-                    tokio::task::yield_now().await;
-                    continue;
-                }
-                Ok(Step::Wait(None)) => HOUSEKEEPING,
-                Ok(Step::Wait(Some(at))) => {
-                    let now = u64::try_from(self.now()).unwrap_or(0);
-                    Duration::from_millis(at.saturating_sub(now)).min(HOUSEKEEPING)
-                }
-                Err(error) => {
-                    if !self.is_stopping() {
-                        warn!(%error, "cannot move messages to the dead-letter topic, retrying");
-                    }
-                    HOUSEKEEPING
-                }
-            };
-            tokio::select! {
-                () = self.stop.cancelled() => return,
-                () = core.until_sooner_end(wait) => {}
-            }
-        }
-    }
-
-    async fn look_after(&self) {
-        let expiry = i64::try_from(self.config.channel_expired_timeout).unwrap_or(i64::MAX);
-        loop {
-            tokio::select! {
-                () = self.stop.cancelled() => return,
-                () = tokio::time::sleep(HOUSEKEEPING) => {}
-            }
-            let now = self.now();
-            self.clients.lock().expire(now, expiry);
-            self.core().keep_lease_clock(false);
-            match self.core().store().health() {
-                Health::Failed(reason) => self.reopen(&reason),
-                // What is written to files without a name is lost.
-                Health::Ok | Health::DiskFull if !self.store_options.is_there() => {
-                    self.reopen("its directory is gone")
-                }
-                Health::Ok | Health::DiskFull => {}
-            }
-            if let Err(error) = self.release_gone_clients().await {
-                warn!(%error, "what gone clients hold could not be given back; tried again in a second");
-            }
-            if let Err(error) = self.check_transactions().await {
-                warn!(%error, "producers could not be asked about open transactions; tried again in a second");
-            }
+            Health::Ok | Health::DiskFull => {}
         }
     }
 

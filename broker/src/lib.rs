@@ -19,6 +19,8 @@ mod error;
 pub mod limits;
 mod metrics;
 pub mod rows;
+mod run;
+mod scrape;
 pub mod server;
 pub mod store;
 

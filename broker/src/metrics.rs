@@ -1,41 +1,32 @@
 //! What the broker counts. Upstream's names where upstream has the metric.
 
-use std::collections::HashMap;
-use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use waybill_protocol::remoting::codes;
 
-use crate::Broker;
-use crate::core::Unread;
-use crate::core::delivery::ledger::Counts;
-use crate::core::retention::{By, Cause};
 use crate::rows::decision::Decision;
-use crate::store::{Entry, Health};
+use crate::store::Entry;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ByTopic {
-    topic: String,
+pub(crate) struct ByTopic {
+    pub(crate) topic: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ByTopicAndGroup {
-    topic: String,
-    consumer_group: String,
+pub(crate) struct ByTopicAndGroup {
+    pub(crate) topic: String,
+    pub(crate) consumer_group: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ByGroup {
-    consumer_group: String,
+pub(crate) struct ByGroup {
+    pub(crate) consumer_group: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -47,11 +38,6 @@ struct ByCode {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByCause {
     cause: &'static str,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ByPromise {
-    promised: &'static str,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -323,11 +309,6 @@ impl Metrics {
         Arc::clone(&self.registry)
     }
 
-    /// Shows the counters of whatever store the broker has open at the time.
-    pub(crate) fn watch_store(&self, broker: &Arc<Broker>) {
-        self.registry.lock().register_collector(Box::new(StoreMetrics(Arc::downgrade(broker))));
-    }
-
     pub(crate) fn request(&self, request_code: i32, response_code: i32) {
         // A peer may invent request codes without end; they are told apart only if they have a name.
         let known =
@@ -471,13 +452,8 @@ impl Metrics {
     }
 
     /// Retention has dropped a segment.
-    pub(crate) fn dropped(&self, cause: Cause, bytes: u64, messages: u64) {
-        let label = ByCause {
-            cause: match cause {
-                Cause::Age => "age",
-                Cause::Disk => "disk",
-            },
-        };
+    pub(crate) fn dropped(&self, cause: &'static str, bytes: u64, messages: u64) {
+        let label = ByCause { cause };
         self.segments_dropped.get_or_create(&label).inc();
         self.bytes_dropped.get_or_create(&label).inc_by(bytes);
         self.messages_dropped.get_or_create(&label).inc_by(messages);
@@ -495,226 +471,5 @@ impl Metrics {
 
     pub(crate) fn store_reopened(&self) {
         self.reopened.inc();
-    }
-}
-
-/// What each consumer group has before it, counted at each scrape.
-fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-    let counts: Vec<(ByTopicAndGroup, Counts)> = broker
-        .core()
-        .group_counts()
-        .into_iter()
-        .map(|(topic, consumer_group, counts)| (ByTopicAndGroup { topic, consumer_group }, counts))
-        .collect();
-    type Value = fn(&Counts) -> u64;
-    let gauges: [(&str, &str, Value); 6] = [
-        (
-            "rocketmq_consumer_lag_messages",
-            "Messages not done: never delivered, or delivered and open",
-            |c| c.lag,
-        ),
-        ("rocketmq_consumer_inflight_messages", "Messages that a consumer holds", |c| c.in_flight),
-        (
-            "rocketmq_consumer_ready_messages",
-            "Messages that could be delivered now",
-            Counts::takeable,
-        ),
-        (
-            "waybill_consumer_waiting_retry_messages",
-            "Messages given back that are delivered again later",
-            |c| c.waiting,
-        ),
-        (
-            "waybill_consumer_blocked_messages",
-            "Messages that wait because somebody holds another one of their message group",
-            |c| c.blocked,
-        ),
-        (
-            "waybill_consumer_limited_messages",
-            "Messages that wait because consumers hold as many of their queue as they may",
-            |c| c.limited,
-        ),
-    ];
-    for (name, help, value) in gauges {
-        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for (labels, counts) in &counts {
-            let gauge = ConstGauge::new(i64::try_from(value(counts)).unwrap_or(i64::MAX));
-            gauge.encode(family.encode_family(labels)?)?;
-        }
-    }
-    let (name, help) = (
-        "waybill_consumer_dead_letters",
-        "Messages in the dead-letter topic that were not redriven",
-    );
-    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-    for group in broker.core().catalog().groups() {
-        let consumer_group = group.config.group_name.clone();
-        let letters =
-            i64::try_from(broker.core().dead_letters(&consumer_group)).unwrap_or(i64::MAX);
-        ConstGauge::new(letters).encode(family.encode_family(&ByGroup { consumer_group })?)?;
-    }
-    Ok(())
-}
-
-/// Delayed messages that wait, and how late the first of them is, at each scrape.
-fn encode_delays(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-    let core = broker.core();
-    let help = "Delayed messages that wait for their time";
-    let mut family =
-        encoder.encode_descriptor("rocketmq_timing_messages", help, None, MetricType::Gauge)?;
-    for (topic, count) in core.all_delayed() {
-        let gauge = ConstGauge::new(i64::try_from(count).unwrap_or(i64::MAX));
-        gauge.encode(family.encode_family(&ByTopic { topic })?)?;
-    }
-    let overdue = i64::try_from(core.overdue_ms()).unwrap_or(i64::MAX);
-    let help = "For how long the first delayed message that is not in its queue yet has been due";
-    let metric = encoder.encode_descriptor(
-        "waybill_timer_overdue_milliseconds",
-        help,
-        None,
-        MetricType::Gauge,
-    )?;
-    ConstGauge::new(overdue).encode(metric)
-}
-
-/// How long the log is, and what keeps it from getting shorter.
-fn encode_log(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-    let segments = broker.core().store().segments();
-    let bytes: u64 = segments.iter().map(|segment| segment.end.saturating_sub(segment.base)).sum();
-    let oldest = segments.iter().find_map(|segment| segment.first_ms);
-    let age_ms = oldest.map_or(0, |oldest| broker.core().date().saturating_sub(oldest).max(0));
-    for (name, help, value) in [
-        (
-            "waybill_store_segments",
-            "Segments of the log",
-            i64::try_from(segments.len()).unwrap_or(i64::MAX),
-        ),
-        (
-            "waybill_store_log_bytes",
-            "Bytes of disk that the log takes",
-            i64::try_from(bytes).unwrap_or(i64::MAX),
-        ),
-        (
-            "waybill_store_oldest_message_seconds",
-            "Age of the oldest message in the log",
-            age_ms / 1000,
-        ),
-    ] {
-        ConstGauge::new(value).encode(encoder.encode_descriptor(
-            name,
-            help,
-            None,
-            MetricType::Gauge,
-        )?)?;
-    }
-    let help = "Messages that retention drops soon though the group has not finished them";
-    let mut family = encoder.encode_descriptor(
-        "waybill_retention_unread_soon",
-        help,
-        None,
-        MetricType::Gauge,
-    )?;
-    for Unread { topic, group, messages } in broker.expiring() {
-        let labels = ByTopicAndGroup { topic, consumer_group: group };
-        ConstGauge::new(i64::try_from(messages).unwrap_or(i64::MAX))
-            .encode(family.encode_family(&labels)?)?;
-    }
-    let retained = broker.retained();
-    let help = "Segments that stay only because messages in them, or before them, are promised";
-    let mut family = encoder.encode_descriptor(
-        "waybill_retention_segments_held_back",
-        help,
-        None,
-        MetricType::Gauge,
-    )?;
-    for by in By::ALL {
-        let held_back = if retained.held_by == Some(by) { retained.held_back } else { 0 };
-        let gauge = ConstGauge::new(i64::try_from(held_back).unwrap_or(i64::MAX));
-        gauge.encode(family.encode_family(&ByPromise { promised: by.word() })?)?;
-    }
-    Ok(())
-}
-
-/// The store's own numbers, read at each scrape.
-struct StoreMetrics(Weak<Broker>);
-
-impl fmt::Debug for StoreMetrics {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("StoreMetrics")
-    }
-}
-
-impl Collector for StoreMetrics {
-    fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
-        let Some(broker) = self.0.upgrade() else { return Ok(()) };
-        let stats = broker.core().store().stats();
-        for (name, help, value) in [
-            ("waybill_store_records", "Batches written to the log", stats.records),
-            ("waybill_store_bytes", "Bytes written to the log", stats.bytes),
-            ("waybill_store_syncs", "Syncs of the log", stats.syncs),
-            ("waybill_store_groups", "Groups of batches committed together", stats.groups),
-        ] {
-            ConstCounter::new(value).encode(encoder.encode_descriptor(
-                name,
-                help,
-                None,
-                MetricType::Counter,
-            )?)?;
-        }
-        let full = i64::from(broker.core().store().health() == Health::DiskFull);
-        let help = "1 while messages are refused because the disk is full";
-        let metric =
-            encoder.encode_descriptor("waybill_store_disk_full", help, None, MetricType::Gauge)?;
-        ConstGauge::new(full).encode(metric)?;
-        let watched = i64::try_from(broker.clients_watched()).unwrap_or(i64::MAX);
-        let help = "Clients whose life is watched because they come through sidecars";
-        let metric = encoder.encode_descriptor(
-            "waybill_broker_clients_watched",
-            help,
-            None,
-            MetricType::Gauge,
-        )?;
-        ConstGauge::new(watched).encode(metric)?;
-        let mut halves: HashMap<u32, i64> = HashMap::new();
-        for half in broker.core().open_halves() {
-            *halves.entry(half.queue.topic).or_default() += 1;
-        }
-        let mut family = encoder.encode_descriptor(
-            "rocketmq_half_messages",
-            "Messages of open transactions, by the topic they are for",
-            None,
-            MetricType::Gauge,
-        )?;
-        for topic in broker.core().catalog().topics() {
-            if let Some(open) = halves.get(&topic.id) {
-                let labels = ByTopic { topic: topic.config.topic_name.clone() };
-                ConstGauge::new(*open).encode(family.encode_family(&labels)?)?;
-            }
-        }
-        let mut family = encoder.encode_descriptor(
-            "waybill_consumer_differing_filters",
-            "Filters that members of a group use on a topic at the same time, where they are not alike",
-            None,
-            MetricType::Gauge,
-        )?;
-        for (topic, consumer_group, filters) in broker.core().differing_filters() {
-            let labels = ByTopicAndGroup { topic, consumer_group };
-            ConstGauge::new(i64::try_from(filters).unwrap_or(i64::MAX))
-                .encode(family.encode_family(&labels)?)?;
-        }
-        let mut family = encoder.encode_descriptor(
-            "waybill_consumer_differing_topics",
-            "Lists of topics that members of a group subscribe to at the same time, where they are not alike",
-            None,
-            MetricType::Gauge,
-        )?;
-        for (consumer_group, lists) in broker.core().differing_topics() {
-            let labels = ByGroup { consumer_group };
-            ConstGauge::new(i64::try_from(lists).unwrap_or(i64::MAX))
-                .encode(family.encode_family(&labels)?)?;
-        }
-        encode_log(&broker, &mut encoder)?;
-        encode_groups(&broker, &mut encoder)?;
-        encode_delays(&broker, &mut encoder)
     }
 }

@@ -23,7 +23,6 @@ mod transaction;
 pub use channel::Channel;
 pub use connection::Peer;
 pub(crate) use listener::serve;
-pub(crate) use transaction::question;
 
 use waybill_protocol::remoting::codes::{canonical, own, request, response};
 use waybill_protocol::remoting::{BodyError, Command, Header, HeaderError, JsonBody};
@@ -43,6 +42,15 @@ impl From<HeaderError> for BrokerError {
 impl From<BodyError> for BrokerError {
     fn from(error: BodyError) -> Self {
         Self::InvalidParameter(error.to_string())
+    }
+}
+
+impl Broker {
+    /// Answers one request; `None` for one that wants no answer.
+    pub async fn handle(&self, peer: &Peer, request: Command) -> Option<Command> {
+        let oneway = request.is_oneway();
+        let answer = dispatch(self, peer, &request).await;
+        (!oneway).then_some(answer)
     }
 }
 

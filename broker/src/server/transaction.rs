@@ -11,6 +11,7 @@ use super::{Answer, ok};
 use crate::Broker;
 use crate::core::{End, Question};
 use crate::error::BrokerError;
+use crate::limits;
 use crate::rows::decision::Decision;
 
 /// The topic that questions are said to be about, as upstream has it. There is none of this name here.
@@ -48,7 +49,7 @@ pub(super) async fn end(broker: &Broker, command: &Command) -> Answer {
 }
 
 /// The request that asks a producer. `None` for a message that cannot be written.
-pub(crate) fn question(broker: &Broker, question: &Question) -> Option<Command> {
+fn check_request(broker: &Broker, question: &Question) -> Option<Command> {
     let position = question.position.cast_signed();
     let message = StoredMessage {
         queue_offset: position,
@@ -72,4 +73,49 @@ pub(crate) fn question(broker: &Broker, question: &Question) -> Option<Command> 
             .with_header(&header)
             .with_body(body.freeze()),
     )
+}
+
+impl Broker {
+    /// Asks producers about transactions that are open for long, and gives up those about which they were asked often enough. Answers how
+    /// many questions were asked.
+    ///
+    /// # Errors
+    /// The store takes no writes; the next call tries once more.
+    pub async fn check_transactions(&self) -> Result<u64, BrokerError> {
+        let mut told = 0;
+        loop {
+            let core = self.core();
+            let due = core.transactions_due(limits::CHECKS_PER_BATCH).await?;
+            if due.is_empty() {
+                return Ok(told);
+            }
+            let (mut asked, mut postponed) = (Vec::new(), Vec::new());
+            // It may have been decided meanwhile.
+            for question in
+                due.iter().filter(|question| core.open_half(question.position).is_some())
+            {
+                let list = if self.ask(question) { &mut asked } else { &mut postponed };
+                list.push(question.position);
+            }
+            self.metrics.transaction_checks(asked.len() as u64);
+            self.metrics.nobody_to_ask(postponed.len() as u64);
+            told += asked.len() as u64;
+            // What nobody was told does not count as a question. (After a crash right here one is asked once more than is counted.)
+            core.asked(&asked, &postponed).await?;
+        }
+    }
+
+    /// Asks a producer what became of a transaction. False if none can be told.
+    fn ask(&self, question: &Question) -> bool {
+        let producers = self.clients().producers(&question.producer_group);
+        let Some(request) = check_request(self, question).filter(|_| !producers.is_empty()) else {
+            return false;
+        };
+        // Another one each time, as far as there are others.
+        let first = question.checks as usize % producers.len();
+        producers[first..]
+            .iter()
+            .chain(&producers[..first])
+            .any(|producer| producer.tell(request.clone()))
+    }
 }

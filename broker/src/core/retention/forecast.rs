@@ -1,15 +1,14 @@
 //! What goes soon that a group has not read yet: told before it goes, while there is time to read it or to keep it longer.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::pass::policy;
+use super::pass::{Retention, policy};
 use super::plan::{Cause, Plan, Policy, plan};
-use crate::Broker;
 use crate::core::Unread;
 use crate::error::BrokerError;
 use crate::store::QueueKey;
@@ -20,44 +19,15 @@ const SOON: i64 = 6;
 const SPACE: u64 = 20;
 /// How often it is looked for them.
 const LOOK: Duration = Duration::from_secs(30);
-/// How often the same is told again.
-const AGAIN: Duration = Duration::from_secs(3600);
 
-/// What was found the last time.
-#[derive(Debug, Default)]
-pub(crate) struct Foreseen {
-    looked: Option<Instant>,
-    /// Where the log will start soon, and what the queues lose by that.
-    cut: Option<(u64, Arc<HashMap<QueueKey, u64>>)>,
-    pub(super) unread: Vec<Unread>,
-    told: BTreeMap<(String, String), Instant>,
-}
-
-impl Foreseen {
-    /// Those of which nothing was said for long; from now on it was.
-    fn to_tell(&mut self) -> Vec<Unread> {
-        let now = Instant::now();
-        self.told.retain(|_, told| now.duration_since(*told) < AGAIN);
-        let name = |unread: &Unread| (unread.topic.clone(), unread.group.clone());
-        let untold: Vec<Unread> = self
-            .unread
-            .iter()
-            .filter(|unread| !self.told.contains_key(&name(unread)))
-            .cloned()
-            .collect();
-        self.told.extend(untold.iter().map(|unread| (name(unread), now)));
-        untold
-    }
-}
-
-impl Broker {
+impl Retention<'_> {
     /// Looks now and then for what goes soon unread, and tells of it.
-    pub(super) async fn foresee(&self) {
-        let looked = self.retention().lock().foreseen.looked;
+    pub(crate) async fn foresee(&self) {
+        let looked = self.state.lock().foreseen.looked;
         if looked.is_some_and(|looked| looked.elapsed() < LOOK) {
             return;
         }
-        self.retention().lock().foreseen.looked = Some(Instant::now());
+        self.state.lock().foreseen.looked = Some(Instant::now());
         if let Err(error) = self.tell_what_goes_soon().await {
             warn!(%error, "cannot find out which unread messages go soon, retrying");
         }
@@ -68,12 +38,12 @@ impl Broker {
     ///
     /// # Errors
     /// A store that cannot be read.
-    pub async fn tell_what_goes_soon(&self) -> Result<Vec<Unread>, BrokerError> {
-        let core = self.core();
+    pub(crate) async fn tell_what_goes_soon(&self) -> Result<Vec<Unread>, BrokerError> {
+        let core = &*self.core;
         let store = core.store();
-        let policy = policy(&self.in_force());
-        let lived = self.lived(&core);
-        let segments = self.segments_to_judge(&core, &lived).await?;
+        let policy = policy(&core.config.load());
+        let lived = self.lived(core);
+        let segments = self.segments_to_judge(core, &lived).await?;
         let disk = if policy.disk_max_percent < 100 { Some(store.disk_usage()?) } else { None };
         let soon_ms = policy.age_ms / SOON;
         let soon = plan(lived.now().saturating_add(soon_ms), sooner(policy), &segments, disk, None);
@@ -83,7 +53,7 @@ impl Broker {
         };
         unread.extend(core.unread_of_topics(&lived, SOON)?);
         let to_tell = {
-            let mut memory = self.retention().lock();
+            let mut memory = self.state.lock();
             memory.foreseen.unread.clone_from(&unread);
             memory.foreseen.to_tell()
         };
@@ -102,18 +72,18 @@ impl Broker {
 
     /// What the queues lose if the log starts there; looked for once.
     async fn cut_at(&self, start: u64) -> Result<Arc<HashMap<QueueKey, u64>>, BrokerError> {
-        let known = self.retention().lock().foreseen.cut.clone();
+        let known = self.state.lock().foreseen.cut.clone();
         if let Some((_, mins)) = known.filter(|(known, _)| *known == start) {
             return Ok(mins);
         }
-        let mins = Arc::new(self.core().store().mins_from(start).await?);
-        self.retention().lock().foreseen.cut = Some((start, Arc::clone(&mins)));
+        let mins = Arc::new(self.core.store().mins_from(start).await?);
+        self.state.lock().foreseen.cut = Some((start, Arc::clone(&mins)));
         Ok(mins)
     }
 
     /// Messages that go soon though a group has not read them.
     pub(crate) fn expiring(&self) -> Vec<Unread> {
-        self.retention().lock().foreseen.unread.clone()
+        self.state.lock().foreseen.unread.clone()
     }
 }
 

@@ -26,10 +26,12 @@ pub(super) mod forecast;
 pub(super) mod leases;
 mod pass;
 mod plan;
+mod state;
 pub(super) mod unread;
 pub(super) mod uptime;
 
 pub use crate::rows::meta::Lived;
-pub(crate) use pass::Memory;
-pub use pass::Retained;
+pub(crate) use pass::Retention;
 pub use plan::{By, Cause, Plan, Policy, Promise, arrival, plan};
+pub(crate) use state::Memory;
+pub use state::Retained;

@@ -33,6 +33,17 @@ pub enum Cause {
     Disk,
 }
 
+impl Cause {
+    /// Returns the value of the `cause` label in metrics.
+    #[must_use]
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Age => "age",
+            Self::Disk => "disk",
+        }
+    }
+}
+
 /// What a message is promised for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum By {
