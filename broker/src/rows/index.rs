@@ -1,20 +1,27 @@
 //! The rows of the index.
 //!
 //! ```text
-//! Key:   keyspace u8 (0 to 11) · key                                 what users put
-//! Value: value
-//! Key:   0x10 · topic u32 · queue u32                                the bounds of a queue
-//! Value: min offset u64 · next offset u64
-//! Key:   0x11 · topic u32 · queue u32 · first offset u64             at most 256 entries of a queue
-//! Value: block, see `blocks.rs`
-//! Key:   0x12 · base u64                                            the messages of the segment at this position
-//! Value: first time i64 · newest time i64 · messages u64
-//! Key:   0x13                                                      how many delayed messages wait; holds if the index goes to this position
-//! Value: position u64, then, for each topic that has some: topic u32 · messages u64
-//! Key:   0xff                                                       how much of the log is in the index
-//! Value: version u8 (1) · position u64 · start of the last record u64; version 2, if the log does not start at 0: · its start u64
+//! A row of a keyspace
+//!   Key:   keyspace u8 (0 to 11) · key
+//!   Value: value
+//! The bounds of a queue
+//!   Key:   0x10 · topic u32 · queue u32
+//!   Value: min offset u64 · next offset u64
+//! Up to 256 entries of a queue
+//!   Key:   0x11 · topic u32 · queue u32 · first offset u64
+//!   Value: a block, see store/index/blocks.rs
+//! The statistics of a segment
+//!   Key:   0x12 · base u64
+//!   Value: first time i64 · newest time i64 · messages u64
+//! The delayed message counts, valid only if the index ends at this position
+//!   Key:   0x13
+//!   Value: position u64, then for each topic with messages: topic u32 · messages u64
+//! The part of the log that is indexed (version 2 if the log does not start at 0)
+//!   Key:   0xff
+//!   Value: 1u8 · position u64 · start of the last record u64
+//!          2u8 · position u64 · start of the last record u64 · start of the log u64
 //! ```
-//! Numbers in keys are big-endian, so that their order is that of the numbers; in values little-endian.
+//! Numbers are big-endian in keys, so that keys sort numerically, and little-endian in values.
 
 use std::collections::HashMap;
 
@@ -28,27 +35,27 @@ const APPLIED: u8 = 0xff;
 const VERSION: u8 = 1;
 const VERSION_WITH_START: u8 = 2;
 
-/// The key of how much of the log is in the index; the last of all keys.
+/// The key of the row that records how much of the log is indexed. It sorts last.
 pub(crate) const APPLIED_KEY: &[u8] = &[APPLIED];
 
-/// The key of how many delayed messages wait.
+/// The key of the delayed message counts.
 pub(crate) const WAITING_KEY: &[u8] = &[WAITING];
 
-/// How far a copy of the state goes.
+/// The last record applied to a copy of the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Applied {
     /// Everything before this log position is in the copy.
     pub(crate) position: u64,
-    /// Where the last record of it starts.
+    /// The position of the last record.
     pub(crate) last_record: u64,
 }
 
-/// The messages whose payloads lie in one segment.
+/// Statistics of the messages whose payloads are in one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Facts {
-    /// When the first of them was taken, milliseconds since 1970; the times mean nothing where there are no messages.
+    /// The first store time, in Unix milliseconds. Both times are meaningless without messages.
     pub(crate) first_ms: i64,
-    /// When the newest of them was taken, or came into its queue, milliseconds since 1970.
+    /// The latest time at which a message was stored or joined a queue, in Unix milliseconds.
     pub(crate) newest_ms: i64,
     pub(crate) messages: u64,
 }
@@ -60,12 +67,12 @@ pub(crate) fn user_key(keyspace: Keyspace, key: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The prefix of the bounds of all queues.
+/// Returns the key prefix of all queue bounds.
 pub(crate) fn all_bounds() -> Vec<u8> {
     vec![BOUNDS]
 }
 
-/// The prefixes of everything about the queues of a topic.
+/// Returns the key prefixes of a topic's bounds and blocks.
 pub(crate) fn topic_prefixes(topic: u32) -> [Vec<u8>; 2] {
     [BOUNDS, BLOCK].map(|kind| [&[kind], &topic.to_be_bytes()[..]].concat())
 }
@@ -91,7 +98,7 @@ pub(crate) fn decode_bounds(key: &[u8], value: &[u8]) -> Option<(QueueKey, u64, 
     Some((queue, u64_at(value, 0)?, u64_at(value, 8)?))
 }
 
-/// The prefix of the blocks of a queue.
+/// Returns the key prefix of a queue's blocks.
 pub(crate) fn block_prefix(queue: QueueKey) -> Vec<u8> {
     queue_key(BLOCK, queue)
 }
@@ -102,12 +109,12 @@ pub(crate) fn block_key(queue: QueueKey, first: u64) -> Vec<u8> {
     key
 }
 
-/// The first offset of a block, from its key.
+/// Extracts a block's first offset from its key.
 pub(crate) fn block_first(key: &[u8]) -> Option<u64> {
     key.last_chunk().copied().map(u64::from_be_bytes)
 }
 
-/// The prefix of the facts about all segments.
+/// Returns the key prefix of all segment statistics.
 pub(crate) fn all_segments() -> Vec<u8> {
     vec![SEGMENT]
 }
@@ -131,7 +138,7 @@ pub(crate) fn decode_segment(key: &[u8], value: &[u8]) -> Option<(u64, Facts)> {
     Some((base, facts))
 }
 
-/// `position` is how much of the log is in the index.
+/// Encodes the delayed counts of an index that covers the log up to `position`.
 pub(crate) fn waiting_value(position: u64, by_topic: &[(u32, u64)]) -> Vec<u8> {
     let mut value = position.to_le_bytes().to_vec();
     for (topic, messages) in by_topic {
@@ -141,15 +148,16 @@ pub(crate) fn waiting_value(position: u64, by_topic: &[(u32, u64)]) -> Vec<u8> {
     value
 }
 
-/// How many delayed messages wait, by topic, in an index that goes to `position`. `None` if nobody wrote that, or for another
-/// position: an older version did not.
+/// Decodes the delayed counts of an index that covers the log up to `position`.
+///
+/// Returns `None` if they are damaged or stale: older versions did not update them.
 pub(crate) fn decode_waiting(value: &[u8], position: u64) -> Option<HashMap<u32, u64>> {
     let (written, rows) = value.split_first_chunk()?;
     let rows = rows.chunks(12).map(|row| Some((u32_at(row, 0)?, u64_at(row, 4)?)));
     (u64::from_le_bytes(*written) == position).then(|| rows.collect())?
 }
 
-/// `start` is where the log starts.
+/// Encodes the last indexed record and the start of the log.
 pub(crate) fn applied_value(applied: Applied, start: u64) -> Vec<u8> {
     let (position, last_record) =
         (applied.position.to_le_bytes(), applied.last_record.to_le_bytes());
@@ -161,7 +169,7 @@ pub(crate) fn applied_value(applied: Applied, start: u64) -> Vec<u8> {
     }
 }
 
-/// How much of the log is in the index, and where the log starts.
+/// Decodes the last indexed record and the start of the log.
 pub(crate) fn decode_applied(value: &[u8]) -> Option<(Applied, u64)> {
     let start = match *value.first()? {
         VERSION => 0,

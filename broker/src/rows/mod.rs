@@ -14,37 +14,37 @@ pub(crate) mod redriven;
 mod settings;
 pub mod topic;
 
-/// A part of the store with an order of keys of its own. The numbers are written to disk and stay the same for ever.
+/// A separately ordered set of keys. The numbers are stored on disk and must never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Keyspace {
-    /// What the broker knows about itself.
+    /// The broker's own state.
     Meta = 0,
     /// Topics and their settings.
     Topic = 1,
     /// Consumer groups and their settings.
     Group = 2,
-    /// How far a group has been given each queue.
+    /// The delivery progress of each group in each queue.
     Progress = 3,
-    /// Leases of messages that are with a consumer.
+    /// The leases of delivered messages.
     Lease = 4,
-    /// Who holds leases.
+    /// The clients that hold leases.
     Holder = 5,
-    /// Offsets that consumers commit by themselves.
+    /// Offsets committed by consumers.
     Offset = 6,
-    /// Delayed messages that wait for their time ([`parked::HeldRow`]).
+    /// Delayed messages awaiting their due time ([`parked::ParkedMessage`]).
     Timer = 7,
-    /// Halves of transactions that wait for a decision ([`parked::HeldRow`]).
+    /// Half messages awaiting a decision ([`parked::ParkedMessage`]).
     Half = 8,
-    /// Decisions about transactions, which are final, and how often producers were asked about open ones.
+    /// Final transaction decisions, and the check counts of open transactions.
     Decision = 9,
     // 10 was never written by any version.
-    /// Which dead letters went back to where they came from.
+    /// Marks for the dead letters that were redriven.
     Redriven = 11,
 }
 
 impl Keyspace {
-    /// Every keyspace, in the order of their numbers.
+    /// All keyspaces in numeric order.
     pub const ALL: [Keyspace; 11] = [
         Keyspace::Meta,
         Keyspace::Topic,
@@ -59,10 +59,10 @@ impl Keyspace {
         Keyspace::Redriven,
     ];
 
-    /// All numbers are less than this.
+    /// One more than the highest keyspace number.
     pub(crate) const NUMBERS: usize = Self::Redriven as usize + 1;
 
-    /// The keyspace with this number, if there is one.
+    /// Returns the keyspace with this number, if any.
     #[must_use]
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|keyspace| *keyspace as u8 == number)
@@ -72,24 +72,24 @@ impl Keyspace {
 /// One queue of one topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct QueueKey {
-    /// The catalog's number of the topic; never given to another topic.
+    /// The topic's number in the catalog, which is never reused.
     pub topic: u32,
     /// The number of the queue within the topic.
     pub queue: u32,
 }
 
-/// One message of a queue: where it is and what is known without reading it.
+/// A queue entry: the location and metadata of one message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry {
-    /// The place in the queue.
+    /// The offset in the queue.
     pub offset: u64,
-    /// The place in the log; what [`crate::store::Store::read`] takes.
+    /// The log position, for [`crate::store::Store::read`].
     pub position: u64,
     /// The payload's length in bytes.
     pub len: u32,
     /// Hash of the tag; 0 for a message without one.
     pub tag_hash: u32,
-    /// When the broker took the message, in milliseconds since 1970.
+    /// The time at which the broker stored the message, in Unix milliseconds.
     pub store_time_ms: i64,
 }
 

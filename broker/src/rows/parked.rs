@@ -1,8 +1,8 @@
-//! Messages that are in the log and in no queue yet: delayed ones, and halves of transactions.
+//! Parked messages, which are in the log but in no queue yet: delayed and half messages.
 
 use super::{Entry, Keyspace, QueueKey, u32_at, u64_at};
 
-/// The row of a message that waits, as it stands in [`super::Keyspace::Timer`] or [`super::Keyspace::Half`].
+/// The row of a parked message in [`Keyspace::Timer`] or [`Keyspace::Half`].
 ///
 /// ```text
 /// Key:   time u64 · position u64, big-endian, so that rows are in the order of their time
@@ -10,22 +10,23 @@ use super::{Entry, Keyspace, QueueKey, u32_at, u64_at};
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HeldRow {
-    /// What orders the rows; for whoever holds the message to say, e.g. when it is due, in milliseconds since 1970.
+    /// The time that orders the rows, in Unix milliseconds: the due time of a delayed message, or
+    /// the time of the first transaction check.
     pub time_ms: u64,
-    /// The place of the payload in the log; what [`crate::store::Store::read`] takes.
+    /// The log position of the payload, for [`crate::store::Store::read`].
     pub position: u64,
     /// The payload's length in bytes.
     pub len: u32,
     /// Hash of the tag; 0 for a message without one.
     pub tag_hash: u32,
-    /// Where it is to go.
+    /// The destination queue.
     pub queue: QueueKey,
-    /// When the broker took the message, in milliseconds since 1970.
+    /// The time at which the broker stored the message, in Unix milliseconds.
     pub store_time_ms: i64,
 }
 
 impl HeldRow {
-    /// The key of a row.
+    /// Encodes the key of a row.
     #[must_use]
     pub fn key(time_ms: u64, position: u64) -> [u8; 16] {
         let mut key = [0; 16];
@@ -34,7 +35,7 @@ impl HeldRow {
         key
     }
 
-    /// Reads a row; `None` if it is damaged.
+    /// Decodes a row. Returns `None` if it is damaged.
     #[must_use]
     pub fn read(key: &[u8], value: &[u8]) -> Option<Self> {
         let (time, position) = key.split_first_chunk()?;
@@ -49,24 +50,26 @@ impl HeldRow {
         })
     }
 
-    /// The place of the payload that the key of a row names; `None` if it is none.
+    /// Extracts the payload position from a key. Returns `None` if the key is malformed.
     pub(crate) fn position(key: &[u8]) -> Option<u64> {
         let (_time, position) = key.split_first_chunk::<8>()?;
         Some(u64::from_be_bytes(position.try_into().ok()?))
     }
 
-    /// The keyspaces whose rows are those of held messages.
+    /// The keyspaces that contain parked messages.
     pub(crate) const KEYSPACES: [Keyspace; 2] = [Keyspace::Timer, Keyspace::Half];
 
-    /// The position from which on the log is needed for this row, if it is that of a held message: where the payload is. The row was
-    /// written with the payload or later. Of a row in another form nothing is known, so all of the log is needed.
+    /// Returns the log position that a row pins, or `None` if it is not a parked message.
+    ///
+    /// This is the payload's position, since the row is never older than its payload. An unreadable
+    /// row pins the whole log.
     pub(crate) fn needs(keyspace: Keyspace, key: &[u8], value: &[u8]) -> Option<u64> {
         Self::KEYSPACES
             .contains(&keyspace)
             .then(|| Self::read(key, value).map_or(0, |row| row.position))
     }
 
-    /// The value of the row.
+    /// Encodes the value of the row.
     #[must_use]
     pub fn value(&self) -> [u8; 24] {
         let mut value = [0; 24];
@@ -78,7 +81,7 @@ impl HeldRow {
         value
     }
 
-    /// The entry of a queue that points at the message, as taken at `store_time_ms`.
+    /// Returns a queue entry that points to this message, with a new store time.
     #[must_use]
     pub fn entry(&self, offset: u64, store_time_ms: i64) -> Entry {
         Entry {

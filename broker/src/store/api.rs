@@ -1,4 +1,4 @@
-//! The store as its users see it.
+//! The public interface of the store.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
@@ -26,7 +26,9 @@ use super::stats::Stats;
 use super::types::{Admit, Health};
 use crate::rows::{self, Entry, Keyspace, QueueKey};
 
-/// A handle to an open store; clones share it. It is closed with the last one, or by [`Store::close`].
+/// A handle to an open store. Clones share the store.
+///
+/// The store closes when the last handle is dropped, or on [`Store::close`].
 #[derive(Clone)]
 pub struct Store(Arc<Running>);
 
@@ -36,7 +38,7 @@ struct Running {
     engine: Mutex<Option<Engine>>,
 }
 
-/// What does the work.
+/// Runs the store's background work, as chosen by [`Drive`].
 enum Engine {
     Threads(Threads),
     ByHand { committer: Box<Committer>, lock: DirLock },
@@ -51,15 +53,15 @@ struct Threads {
 }
 
 impl Store {
-    /// Opens the store, recovering what a crash left.
+    /// Opens the store, recovering from a crash if necessary.
     ///
     /// # Errors
-    /// [`StoreError::Locked`], [`StoreError::Corrupt`] (the log is as it was), [`StoreError::Options`], [`StoreError::Io`],
-    /// [`StoreError::Index`].
+    /// [`StoreError::Locked`], [`StoreError::Corrupt`] (the log is left untouched),
+    /// [`StoreError::Options`], [`StoreError::Io`], [`StoreError::Index`].
     pub fn open(options: Options) -> Result<Self, StoreError> {
         let Recovered { lock, shared, writer } = recovery::recover(options)?;
         let shared = Arc::new(shared);
-        // Whether the disk is full is known from the beginning.
+        // Reserving now reveals a full disk before the first request.
         shared.space.reserve();
         let committer = Committer::new(shared.clone(), writer);
         if let Drive::ByHand { .. } = shared.options.drive {
@@ -81,7 +83,9 @@ impl Store {
         Ok(Self(Arc::new(Running { shared, engine: Mutex::new(Some(Engine::Threads(threads))) })))
     }
 
-    /// With [`Drive::ByHand`]: commits what waits, as one group, and makes the next segment ready. Nothing otherwise.
+    /// Commits all queued batches as one group and reserves the next segment.
+    ///
+    /// Has no effect without [`Drive::Manual`].
     pub fn work(&self) {
         if let Some(Engine::ByHand { committer, .. }) = &mut *self.0.engine.lock() {
             let mut arrived = self.shared().inbox.take_now();
@@ -90,10 +94,12 @@ impl Store {
         }
     }
 
-    /// With [`Drive::ByHand`]: writes to the index what was committed since the last time. Nothing otherwise.
+    /// Writes everything committed since the last checkpoint to the index.
+    ///
+    /// Has no effect without [`Drive::Manual`].
     ///
     /// # Errors
-    /// [`StoreError::Index`]; the store has failed then.
+    /// [`StoreError::Index`], which also fails the store.
     pub fn checkpoint(&self) -> Result<(), StoreError> {
         match &*self.0.engine.lock() {
             Some(Engine::ByHand { .. }) => Ok(checkpoint::take(self.shared())?),
@@ -101,15 +107,16 @@ impl Store {
         }
     }
 
-    /// Whether a change of this kind would be taken now; ask before changing anything.
+    /// Checks that a change of this kind would be accepted now. Call it before changing anything.
     ///
     /// # Errors
-    /// [`StoreError::DiskFull`], [`StoreError::Busy`], [`StoreError::Failed`], [`StoreError::Closed`].
+    /// [`StoreError::DiskFull`], [`StoreError::Busy`], [`StoreError::Failed`],
+    /// [`StoreError::Closed`].
     pub fn admit(&self, kind: Admit) -> Result<(), StoreError> {
         self.shared().admit(kind)
     }
 
-    /// How full the disk is that the store is on.
+    /// Returns the usage of the store's disk.
     ///
     /// # Errors
     /// [`StoreError::Io`].
@@ -121,7 +128,9 @@ impl Store {
         options.disk.usage(&options.dir).map_err(asking)
     }
 
-    /// Hands a batch to the committer. The order of calls is the order in the log. An empty batch is answered at once.
+    /// Queues a batch for commit. Batches enter the log in the order of the calls.
+    ///
+    /// An empty batch completes at once.
     pub fn submit(&self, batch: Batch) -> Commit {
         if batch.is_empty() {
             return Commit::answered(Ok(Committed::default()));
@@ -137,27 +146,29 @@ impl Store {
         }
     }
 
-    /// Waits until everything that was submitted before has been committed; costs nothing when nothing waits. For answers that rest on what is in
-    /// memory, which is ahead of the disk.
+    /// Waits until all batches submitted so far are committed. Costs nothing if none is pending.
+    ///
+    /// Use it before sending a response that relies on memory, which is ahead of the disk.
     pub fn settled(&self) -> Commit {
         self.shared().inbox.settled()
     }
 
-    /// Bytes that a batch may have.
+    /// Returns the largest batch size. Check it before changing state in memory.
     #[must_use]
     pub fn batch_bytes_max(&self) -> u64 {
         self.shared().record_max()
     }
 
-    /// Removes keys, in as many batches as that takes. Nobody hears when it is done: for what nobody needs any longer, which whoever
-    /// finds it later removes again.
+    /// Deletes obsolete keys in the background, in as many batches as needed.
+    ///
+    /// This is best effort: a caller that finds such a key later must delete it again.
     pub fn clean_up(&self, keyspace: Keyspace, keys: impl IntoIterator<Item = impl AsRef<[u8]>>) {
         let enough = usize::try_from(self.batch_bytes_max() / 32).unwrap_or(usize::MAX);
         let mut batch = Batch::new();
         for key in keys {
             batch.delete(keyspace, key.as_ref());
             if batch.len() >= enough {
-                // Not at the cost of others when there is little room.
+                // When space is short, other changes have priority.
                 if self.admit(Admit::State).is_err() {
                     return;
                 }
@@ -169,14 +180,14 @@ impl Store {
         }
     }
 
-    /// Forgets all queues of a topic; as durable and as ordered as a batch.
+    /// Removes all queues of a topic, with the durability and ordering of a batch.
     pub fn drop_topic(&self, topic: u32) -> Commit {
         let mut batch = Batch::new();
         batch.drop_topic(topic);
         self.submit(batch)
     }
 
-    /// The committed value of a key.
+    /// Returns the committed value of a key.
     ///
     /// # Errors
     /// [`StoreError::Index`], [`StoreError::Closed`].
@@ -188,7 +199,9 @@ impl Store {
         self.indexed(self.shared().index.get(&rows::index::user_key(keyspace, key)))
     }
 
-    /// Every committed key that starts with `prefix`, in order, with its value. Reads all of them: for start-up and administration.
+    /// Returns all committed rows whose keys start with `prefix`, in order.
+    ///
+    /// The result is unbounded, so this is for start-up and administration only.
     ///
     /// # Errors
     /// [`StoreError::Index`], [`StoreError::Closed`].
@@ -198,7 +211,7 @@ impl Store {
         prefix: &[u8],
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         self.check_open()?;
-        // Held until the end: the index must not get what is changed meanwhile.
+        // Keep the lock throughout, so that newer changes cannot reach the index during the scan.
         let state = self.shared().state.read();
         let rows =
             self.indexed(self.shared().index.scan(&rows::index::user_key(keyspace, prefix)))?;
@@ -219,9 +232,10 @@ impl Store {
         Ok(merged.into_iter().collect())
     }
 
-    /// At most `max` committed rows whose keys lie from `from` on to before `to`, in order; an empty `to` is the end. What it costs
-    /// grows with `max`, and with the rows between that were deleted since the last checkpoint: whoever deletes what it has read goes
-    /// on from there.
+    /// Returns up to `max` committed rows in `from..to`, in order. An empty `to` means no limit.
+    ///
+    /// The cost grows with `max` and with the rows in the range that were deleted since the last
+    /// checkpoint. A caller that deletes the rows it reads should therefore resume after them.
     ///
     /// # Errors
     /// [`StoreError::Index`], [`StoreError::Closed`].
@@ -242,8 +256,10 @@ impl Store {
         ))
     }
 
-    /// All committed rows of a keyspace in order, so many at a time. Each time it goes on behind the last row before, and shows what is there
-    /// then. Ends after an error.
+    /// Iterates over the committed rows of a keyspace in order, `size` rows at a time.
+    ///
+    /// There is no snapshot: each page shows the current rows after the last key of the previous
+    /// page. The iterator ends after an error.
     ///
     /// Errors: [`StoreError::Index`], [`StoreError::Closed`].
     pub fn pages(
@@ -262,7 +278,7 @@ impl Store {
         })
     }
 
-    /// At most `max` committed entries of a queue, from offset `from` on, in order.
+    /// Returns up to `max` committed entries of a queue in order, starting at offset `from`.
     ///
     /// # Errors
     /// [`StoreError::Index`], [`StoreError::Closed`].
@@ -292,34 +308,37 @@ impl Store {
         Ok(entries)
     }
 
-    /// The lowest offset that is there and the one that comes next; equal for an empty queue, (0, 0) for an unknown one.
+    /// Returns the lowest offset and the next offset of a queue, as committed.
+    ///
+    /// They are equal for an empty queue, and both 0 for an unknown one.
     #[must_use]
     pub fn bounds(&self, queue: QueueKey) -> (u64, u64) {
         self.shared().state.read().queues.bounds(queue)
     }
 
-    /// How many messages of a topic are held in [`Keyspace::Timer`].
+    /// Returns the number of a topic's messages that are parked in [`Keyspace::Timer`].
     #[must_use]
     pub fn waiting(&self, topic: u32) -> u64 {
         self.shared().state.read().waiting.of(topic)
     }
 
-    /// The topics of the messages that are held in [`Keyspace::Timer`], and how many there are of each.
+    /// Returns [`Store::delayed_count`] for every topic that has delayed messages.
     #[must_use]
     pub fn all_waiting(&self) -> Vec<(u32, u64)> {
         self.shared().state.read().waiting.all().collect()
     }
 
-    /// The payload at a log position, its checksum verified.
+    /// Reads the payload at a log position and verifies its checksum.
     ///
     /// # Errors
-    /// [`StoreError::NotFound`] for a position that is none, [`StoreError::Corrupt`], [`StoreError::Io`], [`StoreError::Closed`].
+    /// [`StoreError::NotFound`] if no message starts at `position`, [`StoreError::Corrupt`],
+    /// [`StoreError::Io`], [`StoreError::Closed`].
     pub fn read(&self, position: u64) -> Result<Bytes, StoreError> {
         self.check_open()?;
         self.shared().segments.read(position)
     }
 
-    /// What happened since the store was opened, and where it stands.
+    /// Returns the store's counters and current log positions.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let shared = self.shared();
@@ -344,7 +363,7 @@ impl Store {
         }
     }
 
-    /// Whether the store can take changes.
+    /// Returns whether the store accepts changes.
     #[must_use]
     pub fn health(&self) -> Health {
         let shared = self.shared();
@@ -356,11 +375,13 @@ impl Store {
         }
     }
 
-    /// Commits what waits, writes a last checkpoint and gives the directory back. All handles answer `Closed` from then on.
-    /// Blocks for as long as that takes.
+    /// Commits pending batches, writes a final checkpoint and unlocks the directory.
+    ///
+    /// Blocks until done. Afterwards all handles return [`StoreError::Closed`].
     ///
     /// # Errors
-    /// [`StoreError::Failed`], [`StoreError::Index`]; the directory is given back all the same, and nothing that was answered is lost.
+    /// [`StoreError::Failed`], [`StoreError::Index`]. The directory is still unlocked, and no
+    /// committed batch is lost.
     pub fn close(&self) -> Result<(), StoreError> {
         self.0.close()
     }
@@ -376,7 +397,7 @@ impl Store {
         }
     }
 
-    /// What the index answered; the store fails if the index turns out to be damaged.
+    /// Passes on a result from the index, and fails the store if the index is damaged.
     fn indexed<T>(&self, answer: Result<T, IndexError>) -> Result<T, StoreError> {
         if answer.is_err() && self.shared().index.is_damaged() {
             self.shared().fail("the index is damaged; it is built again when the store is opened");
@@ -402,7 +423,8 @@ impl Running {
                 return Ok(checkpointed?);
             }
         };
-        // In this order: the committer may wait for space, and the last checkpoint comes after the last commit.
+        // The order matters: the committer may be waiting for space, and the final checkpoint must
+        // follow the final commit.
         shared.inbox.close();
         let committed = threads.committer.join();
         shared.space.stop();
@@ -429,12 +451,12 @@ impl Drop for Running {
         if let Some(Engine::ByHand { .. }) = self.engine.get_mut() {
             return;
         }
-        // Nobody is left to hear of it, and nothing that was answered is lost.
+        // There is no caller to report to, and an error loses no committed batch.
         let _ = self.close();
     }
 }
 
-/// Starts a thread. If it panics, the store fails rather than leaving everybody waiting.
+/// Starts a thread. A panic in it fails the store, so that callers do not wait forever.
 fn spawn<T: Send + 'static>(
     name: &str,
     shared: &Arc<Shared>,

@@ -1,31 +1,31 @@
-//! A batch: what shall change together. It is encoded as it is built, by the caller, so that the committer only adds a header.
+//! Batches are encoded as the caller builds them, so that the committer only adds a header.
 
 use super::log::record::{self, HEADER, Header};
 use super::types::EntryMeta;
 use crate::rows::parked::HeldRow;
 use crate::rows::{Entry, Keyspace, QueueKey};
 
-/// Changes that are made together or not at all.
+/// A set of changes that is committed atomically.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// Room for the header, then the operations.
+    /// Space for the header, followed by the operations.
     record: Vec<u8>,
     operations: u32,
     digest: u32,
-    /// Where the payloads (appended and held) start within the record.
+    /// The offsets of the Append and Park operations in the record.
     appends: Vec<u64>,
     /// The size of a key, value or payload that is larger than the format allows.
     too_large: Option<u64>,
 }
 
 impl Batch {
-    /// An empty batch.
+    /// Creates an empty batch.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Sets `key` to `value`. A key may have 65,535 bytes.
+    /// Sets `key` to `value`. A key is limited to 65,535 bytes.
     pub fn put(&mut self, keyspace: Keyspace, key: &[u8], value: &[u8]) {
         let (Some(key_len), Some(value_len)) = (self.limited(key), self.limited::<u32>(value))
         else {
@@ -40,7 +40,7 @@ impl Batch {
         self.end(start);
     }
 
-    /// Removes `key`; nothing happens if it is not there.
+    /// Deletes `key` if it exists.
     pub fn delete(&mut self, keyspace: Keyspace, key: &[u8]) {
         let Some(key_len) = self.limited(key) else { return };
         let start = self.begin(record::DELETE, 8 + key.len());
@@ -50,21 +50,24 @@ impl Batch {
         self.end(start);
     }
 
-    /// Removes the row of a message that is held and goes to no queue. It says the row once more before, so that who only reads the log
-    /// knows whose it was.
+    /// Deletes the row of a parked message without adding the message to a queue.
+    ///
+    /// The row is restated first, so that a replay of the log can tell which topic it belonged to.
     pub fn let_go(&mut self, keyspace: Keyspace, row: &HeldRow) {
         let key = HeldRow::key(row.time_ms, row.position);
         self.put(keyspace, &key, &row.value());
         self.delete(keyspace, &key);
     }
 
-    /// Adds a message to a queue. Offsets of a queue must grow; the first one of a queue is its lower bound.
+    /// Adds a message to a queue. Offsets must ascend; the first becomes the queue's lower bound.
     pub fn append(&mut self, queue: QueueKey, offset: u64, meta: EntryMeta, payload: &[u8]) {
         self.payload(record::APPEND, 0, queue, offset, meta, payload);
     }
 
-    /// Writes a message that is in no queue yet, and its [`HeldRow`] in `keyspace`, which is Timer or Half. `queue` is where it is to
-    /// go. Its position is among [`super::Committed::positions`], like that of an append.
+    /// Stores a message in the log but in no queue, with a [`ParkedMessage`] row in `keyspace`.
+    ///
+    /// `keyspace` is Timer or Half, and `queue` is the message's destination. As with an append,
+    /// the position is reported in [`super::Committed::positions`].
     pub fn hold(
         &mut self,
         keyspace: Keyspace,
@@ -76,8 +79,9 @@ impl Batch {
         self.payload(record::HOLD, keyspace as u8, queue, time_ms, meta, payload);
     }
 
-    /// Adds to a queue a message that is in the log already: one that was held, and whose row is deleted by what comes next. Offsets of
-    /// a queue must grow.
+    /// Adds a parked message to a queue without copying its payload. Offsets must ascend.
+    ///
+    /// The next operation must delete the message's row.
     pub fn link(&mut self, queue: QueueKey, entry: Entry) {
         let start = self.begin(record::LINK, record::LINK_LEN);
         self.record.extend_from_slice(&[0; 3]);
@@ -114,7 +118,7 @@ impl Batch {
         self.end(start);
     }
 
-    /// Forgets all queues of a topic.
+    /// Removes all queues of a topic.
     pub(super) fn drop_topic(&mut self, topic: u32) {
         let start = self.begin(record::DROP_TOPIC, 12);
         self.record.extend_from_slice(&[0; 3]);
@@ -122,7 +126,7 @@ impl Batch {
         self.end(start);
     }
 
-    /// Says again that a queue is there, and how far it goes; raises its lower bound.
+    /// Restates a queue's bounds, possibly raising the lower one.
     pub(super) fn trim(&mut self, queue: QueueKey, min: u64, next: u64) {
         let start = self.begin(record::TRIM, 32);
         self.record.extend_from_slice(&[0; 3]);
@@ -133,7 +137,7 @@ impl Batch {
         self.end(start);
     }
 
-    /// Says that the log is complete from this position on.
+    /// Declares that the log is complete from `position` on.
     pub(super) fn start(&mut self, position: u64) {
         let start = self.begin(record::START, 16);
         self.record.extend_from_slice(&[0; 3]);
@@ -141,18 +145,18 @@ impl Batch {
         self.end(start);
     }
 
-    /// Bytes so far.
+    /// Returns the encoded size so far.
     pub(super) fn len(&self) -> usize {
         self.record.len()
     }
 
-    /// True if there is nothing to change.
+    /// Returns true if the batch changes nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.operations == 0 && self.too_large.is_none()
     }
 
-    /// The finished record, which must not be longer than `max` bytes; else how long it is.
+    /// Finishes the record. Fails with the offending size if it exceeds `max` or a format limit.
     pub(super) fn finish(mut self, max: u64) -> Result<Record, u64> {
         if let Some(bytes) = self.too_large {
             return Err(bytes);
@@ -172,7 +176,7 @@ impl Batch {
         })
     }
 
-    /// The length of a key, value or payload, if the format can say it.
+    /// Returns the length of a key, value or payload if it fits the format's length field.
     fn limited<T: TryFrom<usize>>(&mut self, bytes: &[u8]) -> Option<T> {
         let len = T::try_from(bytes.len()).ok();
         if len.is_none() {
@@ -181,7 +185,7 @@ impl Batch {
         len
     }
 
-    /// Starts an operation of about this many bytes, all told; answers where.
+    /// Starts an operation of about `bytes` bytes. Returns its offset in the record.
     fn begin(&mut self, kind: u8, bytes: usize) -> usize {
         if self.record.is_empty() {
             self.record.reserve(record::padded(HEADER + bytes));
@@ -192,7 +196,7 @@ impl Batch {
         start
     }
 
-    /// Ends the operation that starts here: its checksum.
+    /// Finishes the operation at `start` by writing its checksum.
     fn end(&mut self, start: usize) {
         let Some((checksum, covered)) =
             self.record.get_mut(start..).and_then(|bytes| bytes.split_first_chunk_mut())
@@ -205,7 +209,7 @@ impl Batch {
     }
 }
 
-/// A finished batch that has no place in the log yet.
+/// An encoded batch. Its header is blank until [`Record::seal_at`] assigns a position.
 #[derive(Debug)]
 pub(super) struct Record {
     bytes: Vec<u8>,
@@ -216,13 +220,13 @@ pub(super) struct Record {
     appends: Vec<u64>,
 }
 
-/// A record's place in the log.
+/// The parts of a header that depend on where and when the record is written.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Place {
     pub(super) position: u64,
-    /// What is on the disk by now.
+    /// The end of the durable part of the log.
     pub(super) durable: u64,
-    /// Bytes left out since the record before.
+    /// The number of bytes skipped since the previous record.
     pub(super) gap: u32,
     /// The seed of the segment.
     pub(super) seed: u32,
@@ -237,17 +241,17 @@ impl Record {
         &self.bytes
     }
 
-    /// Where it starts in the log, once placed.
+    /// Returns the log position of a sealed record.
     pub(super) fn position(&self) -> u64 {
         self.position
     }
 
-    /// The operations.
+    /// Returns the encoded operations.
     pub(super) fn body(&self) -> &[u8] {
         self.bytes.get(HEADER..HEADER + self.body_len as usize).unwrap_or_default()
     }
 
-    /// Gives the record its place: the header, and the seals of the appends. Once.
+    /// Writes the header and binds the payload checksums to their positions. Call it only once.
     pub(super) fn place(&mut self, place: Place) {
         self.position = place.position;
         for start in &mut self.appends {
@@ -273,7 +277,7 @@ impl Record {
         }
     }
 
-    /// The positions of the appends, once placed.
+    /// Returns the log positions of a sealed record's payloads.
     pub(super) fn into_positions(self) -> Vec<u64> {
         self.appends
     }

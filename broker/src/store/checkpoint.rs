@@ -1,4 +1,4 @@
-//! Writing to the index what was committed since the last time.
+//! Checkpoints: writing recent commits from memory to the index.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,14 +27,14 @@ pub(super) struct Alarm {
 }
 
 impl Alarm {
-    /// Makes the thread look whether a checkpoint is due.
+    /// Wakes the thread to check whether a checkpoint is due.
     pub(super) fn ring(&self) {
-        // Taken, so that the thread is either waiting or has yet to look.
+        // Taking the lock prevents a lost wake-up between the thread's check and its wait.
         drop(self.closing.lock());
         self.rung.notify_all();
     }
 
-    /// Makes the thread write a last checkpoint and end.
+    /// Asks the thread to write a final checkpoint and exit.
     pub(super) fn close(&self) {
         *self.closing.lock() = true;
         self.rung.notify_all();
@@ -46,11 +46,11 @@ impl Alarm {
     }
 }
 
-/// The checkpoint thread; returns after [`Alarm::close`] and a last checkpoint, with the error of that one.
+/// Runs the checkpoint thread until [`Alarm::close`]. Returns the result of the final checkpoint.
 pub(super) fn run(shared: &Shared) -> Result<(), IndexError> {
     let mut failed: Option<Snapshot> = None;
     let mut last = Instant::now();
-    // A crash may have come before it was done.
+    // A crash may have interrupted an earlier removal.
     remove_old_segments(shared);
     loop {
         let closing = wait_until_due(shared, failed.is_some(), last);
@@ -81,7 +81,7 @@ pub(super) fn run(shared: &Shared) -> Result<(), IndexError> {
     }
 }
 
-/// Takes a checkpoint if there is anything to write; for a store without threads.
+/// Takes a checkpoint if anything has changed. Used by a store without threads.
 pub(super) fn take(shared: &Shared) -> Result<(), IndexError> {
     remove_old_segments(shared);
     if !shared.is_changed()
@@ -90,13 +90,13 @@ pub(super) fn take(shared: &Shared) -> Result<(), IndexError> {
         return Ok(());
     }
     let snapshot = shared.state.write().freeze();
-    // What was set aside cannot be taken back, so the store is to be opened again.
+    // Freezing cannot be undone, so the store must be reopened after a failure.
     attempt(shared, &snapshot).inspect_err(|_| shared.fail("a checkpoint of the index failed"))?;
     remove_old_segments(shared);
     Ok(())
 }
 
-/// Removes the segments from before where the log starts. The index says so, too, and needs nothing of them.
+/// Removes the segments before the log start recorded in the index, which no longer needs them.
 fn remove_old_segments(shared: &Shared) {
     while let Some(removed) =
         shared.segments.remove_first(shared.indexed_start(), &*shared.options.disk)
@@ -113,7 +113,7 @@ fn remove_old_segments(shared: &Shared) {
     }
 }
 
-/// Waits for the next checkpoint to be due; true if it is the last.
+/// Waits until a checkpoint is due. Returns true if it is the final one.
 fn wait_until_due(shared: &Shared, failed: bool, last: Instant) -> bool {
     let options = &shared.options;
     let mut closing = shared.alarm.closing.lock();
@@ -145,7 +145,7 @@ fn attempt(shared: &Shared, snapshot: &Snapshot) -> Result<(), IndexError> {
     Ok(())
 }
 
-/// The index must not be ahead of what the disk has of the log.
+/// Waits for the log to be synced up to `position`: the index must never be ahead of the disk.
 fn wait_until_durable(shared: &Shared, position: u64) -> Result<(), IndexError> {
     let mut closing = shared.alarm.closing.lock();
     while shared.options.flush == Flush::Async && shared.flusher.durable() < position {
@@ -157,7 +157,7 @@ fn wait_until_durable(shared: &Shared, position: u64) -> Result<(), IndexError> 
     Ok(())
 }
 
-/// Opens the index anew, which tidies up after a failed write, or gives up.
+/// Reopens the index to clean up after a failed write. Fails the store if the index is damaged.
 fn recover(shared: &Shared) {
     if shared.index.is_damaged() {
         shared.fail("the index is damaged; it is built again when the store is opened");
@@ -176,11 +176,12 @@ pub(super) fn write(index: &Index, snapshot: &Snapshot, disk: &dyn Disk) -> Resu
             let key = rows::index::user_key(keyspace, key);
             match change {
                 Some(value) => Some(Ok((key, Some(value.to_vec())))),
-                // Most of these were in the index; to look costs more than to say it once too often.
+                // Most of these keys are in the index, and a lookup costs more than a needless
+                // tombstone.
                 None if matches!(keyspace, Keyspace::Timer | Keyspace::Half) => {
                     Some(Ok((key, None)))
                 }
-                // What never reached the index need not be removed from it.
+                // A key that never reached the index needs no tombstone.
                 None => match index.contains(&key) {
                     Ok(true) => Some(Ok((key, None))),
                     Ok(false) => None,
@@ -196,7 +197,7 @@ pub(super) fn write(index: &Index, snapshot: &Snapshot, disk: &dyn Disk) -> Resu
     index.write(user_rows.chain(queue_rows.into_iter().map(Ok)).chain([Ok(applied)]))
 }
 
-/// The rows about queues, segments and counts, in order.
+/// Returns the changed rows for queues, segments and delayed counts, in key order.
 fn queue_rows(
     index: &Index,
     snapshot: &Snapshot,
@@ -242,7 +243,7 @@ fn queue_rows(
     Ok(rows)
 }
 
-/// The blocks of a queue in the index of which nothing is left.
+/// Returns the keys of the blocks that lie entirely below a queue's new lower bound.
 fn trimmed_blocks(index: &Index, change: &QueueChange) -> Result<Vec<Vec<u8>>, IndexError> {
     let Some(before) = change.written_min.filter(|before| *before < change.min) else {
         return Ok(Vec::new());
@@ -257,7 +258,7 @@ fn trimmed_blocks(index: &Index, change: &QueueChange) -> Result<Vec<Vec<u8>>, I
         }
         Some(begins_below)
     })?;
-    // The last one may go on above.
+    // The last block may extend past the bound.
     if change.min < change.indexed {
         blocks.pop();
     }

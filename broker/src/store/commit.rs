@@ -1,4 +1,4 @@
-//! The answer to a submitted batch.
+//! The result of a submitted batch.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -11,32 +11,33 @@ use super::error::StoreError;
 /// A batch that was committed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Committed {
-    /// The log positions of the appended payloads, in the order of the batch.
+    /// The log positions of the appended and parked payloads, in batch order.
     pub positions: Vec<u64>,
 }
 
-/// How a batch ended.
+/// The outcome of a batch.
 pub(super) type Answer = Result<Committed, StoreError>;
 
-/// Waits for a submitted batch. The work goes on if it is dropped.
+/// A future for the outcome of a submitted batch. Dropping it does not cancel the batch.
 ///
-/// Errors: [`StoreError::Failed`] if the log failed, [`StoreError::TooLarge`] or [`StoreError::OutOfOrder`] if the batch was
-/// not acceptable, [`StoreError::DiskFull`] if there was no room for it, [`StoreError::Closed`] if the store was closed before.
-/// Unless it is `Failed`, nothing of the batch was changed.
+/// Errors: [`StoreError::Failed`] if the log failed, [`StoreError::TooLarge`] or
+/// [`StoreError::OutOfOrder`] for an invalid batch, [`StoreError::DiskFull`] if it did not fit,
+/// [`StoreError::Closed`] if the store was already closed. After any error other than `Failed`, the
+/// batch has had no effect.
 #[derive(Debug)]
 pub struct Commit(oneshot::Receiver<Answer>);
 
 impl Commit {
-    /// A commit that will be answered.
+    /// Creates a commit and the sender that completes it.
     pub(super) fn pending() -> (oneshot::Sender<Answer>, Self) {
         let (sender, receiver) = oneshot::channel();
         (sender, Self(receiver))
     }
 
-    /// A commit that is already answered.
+    /// Creates a commit that is already complete.
     pub(super) fn answered(answer: Answer) -> Self {
         let (sender, commit) = Self::pending();
-        // The receiver is right here, so the answer arrives.
+        // Sending cannot fail while we own the receiver.
         let _ = sender.send(answer);
         commit
     }

@@ -1,4 +1,4 @@
-//! Where batches wait for the committer, in the order in which they were submitted.
+//! The queue in which batches wait for the committer, in submission order.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,17 +13,17 @@ use super::commit::{Answer, Commit, Committed};
 use super::error::StoreError;
 use super::shared::Shared;
 
-/// A batch on its way into the log.
+/// A submitted batch and the channel for its result.
 #[derive(Debug)]
 pub(super) struct Submission {
     pub(super) record: Record,
     pub(super) answer: oneshot::Sender<Answer>,
 }
 
-/// Makes a batch of what can be read then.
+/// Builds a batch from the committed state.
 type Make = Box<dyn FnOnce(&Shared) -> Result<Batch, StoreError> + Send>;
 
-/// A batch that is made when everything before it has been committed and can be read.
+/// A batch that is built only after all earlier batches are committed and visible.
 pub(super) struct Late {
     pub(super) make: Make,
     pub(super) answer: oneshot::Sender<Answer>,
@@ -43,11 +43,11 @@ enum Phase {
     Failed(Arc<str>),
 }
 
-/// What the committer takes at once.
+/// The work that the committer takes from the queue in one step.
 #[derive(Debug, Default)]
 pub(super) struct Arrived {
     pub(super) submissions: Vec<Submission>,
-    /// Who waits until all of them, and all before, have been committed.
+    /// Callers waiting for these submissions, and all earlier ones, to be committed.
     pub(super) settled: Vec<oneshot::Sender<Answer>>,
 }
 
@@ -56,7 +56,7 @@ struct Waiting {
     arrived: Arrived,
     late: VecDeque<Late>,
     phase: Phase,
-    /// The committer sleeps and must be woken.
+    /// True if the committer is asleep and needs a wake-up.
     asleep: bool,
 }
 
@@ -65,19 +65,19 @@ struct Waiting {
 pub(super) struct Inbox {
     waiting: Mutex<Waiting>,
     arrived: Condvar,
-    /// Rings instead of waking the committer's thread, where there is none.
+    /// Notified of new work when there is no committer thread.
     bell: Option<Arc<Notify>>,
-    /// Bytes that were submitted and are not answered yet.
+    /// The size of all batches that are submitted and not yet complete.
     pending_bytes: AtomicU64,
 }
 
 impl Inbox {
-    /// An open inbox that rings a bell when something arrives.
+    /// Creates an open queue that notifies `bell` of new work.
     pub(super) fn with_bell(bell: Option<Arc<Notify>>) -> Self {
         Self { bell, ..Self::default() }
     }
 
-    /// Puts a record at the end.
+    /// Adds a record to the end of the queue.
     pub(super) fn submit(&self, record: Record) -> Commit {
         let bytes = record.len();
         self.put(|waiting, answer| {
@@ -86,7 +86,9 @@ impl Inbox {
         })
     }
 
-    /// Has a batch made and committed when everything before it has been. Where there is much to do, others come in between.
+    /// Queues a batch that is built and committed after all earlier batches.
+    ///
+    /// Under load, later submissions may overtake it.
     pub(super) fn submit_late(
         &self,
         make: impl FnOnce(&Shared) -> Result<Batch, StoreError> + Send + 'static,
@@ -94,7 +96,7 @@ impl Inbox {
         self.put(|waiting, answer| waiting.late.push_back(Late { make: Box::new(make), answer }))
     }
 
-    /// Answers when everything that was submitted before has been committed; at once if nothing waits.
+    /// Returns a commit that completes after all earlier submissions, at once if there are none.
     pub(super) fn settled(&self) -> Commit {
         match self.pending_bytes() {
             0 => Commit::answered(Ok(Committed::default())),
@@ -124,17 +126,19 @@ impl Inbox {
         commit
     }
 
-    /// Everything that waits.
+    /// Takes all queued work without blocking.
     pub(super) fn take_now(&self) -> Arrived {
         std::mem::take(&mut self.waiting.lock().arrived)
     }
 
-    /// The batch to be made next, if there is one.
+    /// Takes the next deferred batch, if any.
     pub(super) fn take_late(&self) -> Option<Late> {
         self.waiting.lock().late.pop_front()
     }
 
-    /// Everything that waits, which may be a batch to be made only; else waits itself. `None` if nothing will come. `emptied` is room for what comes next.
+    /// Blocks until there is work and takes it. Returns `None` if no more work can arrive.
+    ///
+    /// The result is empty if only a deferred batch is queued. The buffers of `emptied` are reused.
     pub(super) fn take(&self, emptied: Arrived) -> Option<Arrived> {
         let mut waiting = self.waiting.lock();
         loop {
@@ -150,22 +154,22 @@ impl Inbox {
         }
     }
 
-    /// Says that this many bytes will be answered.
+    /// Counts `bytes` as pending.
     pub(super) fn expect(&self, bytes: u64) {
         self.pending_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Says that this many bytes were answered.
+    /// Stops counting `bytes` as pending.
     pub(super) fn answered(&self, bytes: u64) {
         self.pending_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes that were submitted and are not answered yet.
+    /// The size of all batches that are submitted and not yet complete.
     pub(super) fn pending_bytes(&self) -> u64 {
         self.pending_bytes.load(Ordering::Relaxed)
     }
 
-    /// Takes nothing more; what waits is still committed.
+    /// Rejects new batches. Queued batches are still committed.
     pub(super) fn close(&self) {
         let mut waiting = self.waiting.lock();
         if matches!(waiting.phase, Phase::Open) {
@@ -175,7 +179,7 @@ impl Inbox {
         self.arrived.notify_all();
     }
 
-    /// Answers everything that waits, and everything that comes, with `Failed`. The first reason stays.
+    /// Completes all queued and future batches with `Failed`. The first reason is kept.
     pub(super) fn fail(&self, reason: Arc<str>) {
         let mut waiting = self.waiting.lock();
         if !matches!(waiting.phase, Phase::Failed(_)) {
@@ -190,12 +194,12 @@ impl Inbox {
         }
         for submission in refused {
             self.answered(submission.record.len());
-            // Nobody needs to be interested any longer.
+            // The caller may have stopped waiting.
             let _ = submission.answer.send(Err(StoreError::Failed(reason.clone())));
         }
     }
 
-    /// Why nothing is taken any longer, if so.
+    /// Returns the reason why new batches are rejected, if they are.
     pub(super) fn refuses(&self) -> Option<StoreError> {
         match &self.waiting.lock().phase {
             Phase::Open => None,

@@ -1,4 +1,4 @@
-//! The thread that commits: takes everything that waits, writes it, syncs once, applies it, answers all of it, and repeats.
+//! Group commit: take all queued batches, write them, sync once, apply them, report the results.
 
 use std::collections::HashMap;
 use std::io;
@@ -15,15 +15,15 @@ use super::options::Flush;
 use super::shared::Shared;
 use crate::rows::{Entry, QueueKey};
 
-/// The committer's own.
+/// The state of the committer thread.
 pub(super) struct Committer {
     shared: Arc<Shared>,
     writer: Writer,
-    /// Where the log ended when the store was opened.
+    /// The end of the log when the store was opened.
     opened_at: u64,
-    /// The lowest offset that may be appended to each queue, after what is being committed.
+    /// The next free offset of each queue, counting the group being committed.
     next: HashMap<QueueKey, u64>,
-    /// The group that is being committed; kept for its room.
+    /// The group being committed. It is a field so that its allocation is reused.
     group: Vec<Submission>,
 }
 
@@ -33,7 +33,7 @@ impl Committer {
         Self { opened_at: writer.end(), shared, writer, next, group: Vec::new() }
     }
 
-    /// Commits until the inbox is closed and empty, or has failed.
+    /// Commits until the queue is closed and empty, or the store fails.
     pub(super) fn run(mut self) {
         let mut arrived = Arrived::default();
         while let Some(found) = self.shared.inbox.take(arrived) {
@@ -43,7 +43,7 @@ impl Committer {
         self.end();
     }
 
-    /// Commits what has arrived, as one group unless some of it is refused.
+    /// Commits the submissions as one group. A rejected batch splits the group.
     pub(super) fn turn(&mut self, Arrived { submissions: arrived, settled }: &mut Arrived) {
         while !arrived.is_empty() {
             let refused = self.accept(arrived);
@@ -67,7 +67,7 @@ impl Committer {
                 _ => Ok(Committed::default()),
             };
             for waiting in settled.drain(..) {
-                // Nobody needs to be interested any longer.
+                // The caller may have stopped waiting.
                 let _ = waiting.send(answer.clone());
             }
         }
@@ -80,7 +80,7 @@ impl Committer {
         matches!(self.shared.inbox.refuses(), Some(StoreError::Failed(_)))
     }
 
-    /// Answers what cannot be committed; the store fails first, if that is to be.
+    /// Completes batches with `error`, after failing the store if rejections are fatal.
     fn refuse(&mut self, refused: Vec<Submission>, error: &StoreError) {
         if !refused.is_empty() && !self.has_failed() {
             self.shared.refused(error);
@@ -90,7 +90,7 @@ impl Committer {
         }
     }
 
-    /// Commits a batch that had to wait for everything before it, if there is one, as a group of its own.
+    /// Builds the next deferred batch, if any, and commits it as a group of its own.
     fn make_late(&mut self) -> io::Result<()> {
         let shared = self.shared.clone();
         let Some(Late { make, answer: caller }) = shared.inbox.take_late() else { return Ok(()) };
@@ -107,20 +107,20 @@ impl Committer {
                 shared.inbox.expect(record.len());
                 self.group.push(Submission { record, answer: caller });
                 for submission in self.commit()? {
-                    // Nobody's memory is ahead of it.
+                    // Never fatal: no state in memory depends on a deferred batch.
                     answer(&shared, submission, |_| Err(StoreError::DiskFull));
                 }
                 Ok(())
             }
             Err(nothing) => {
-                // Nobody needs to be interested any longer.
+                // The caller may have stopped waiting.
                 let _ = caller.send(nothing);
                 Ok(())
             }
         }
     }
 
-    /// Nothing more will come: says in the log that everything is on the disk, unless the log has failed.
+    /// Records at shutdown that the whole log is durable, unless the log has failed.
     pub(super) fn end(&mut self) {
         if !self.has_failed()
             && self.writer.end() > self.opened_at
@@ -130,7 +130,7 @@ impl Committer {
         }
     }
 
-    /// Moves what has arrived into the group, up to the first that is not acceptable, and answers why not.
+    /// Moves submissions into the group up to the first invalid one, returning it with its error.
     fn accept(&mut self, arrived: &mut Vec<Submission>) -> Option<(StoreError, Submission)> {
         let (log_start, mut refusal) = (self.shared.log_start(), None);
         let is_fine = |submission: &&Submission| {
@@ -142,7 +142,7 @@ impl Committer {
         refusal.map(|error| (error, arrived.remove(0)))
     }
 
-    /// Commits the group and answers it. What there is no room for is given back.
+    /// Commits the group and reports the results. Returns the batches that found no space.
     fn commit(&mut self) -> io::Result<Vec<Submission>> {
         if self.group.is_empty() {
             return Ok(Vec::new());
@@ -170,16 +170,16 @@ impl Committer {
             });
         }
         if !without_room.is_empty() {
-            // The offsets they had claimed are free again.
+            // Free the offsets that these batches had claimed.
             self.next = shared.state.read().queues.nexts().collect();
         }
         Ok(without_room)
     }
 
-    /// Shows the written group to the readers.
+    /// Makes the written group visible to readers.
     fn apply(&self) {
         let shared = &*self.shared;
-        // First, so that what is found can be read.
+        // This comes first, so that a reader that finds an entry can read its payload.
         shared.segments.set_committed(self.writer.end());
         shared.segment_end.set(self.writer.segment_end());
         let mut state = shared.state.write();
@@ -194,7 +194,7 @@ impl Committer {
         }
     }
 
-    /// Writes an empty record, which says that everything before it is on the disk.
+    /// Writes an empty record whose header marks everything before it as durable.
     fn finish(&mut self) -> io::Result<()> {
         let shared = self.shared.clone();
         shared.flusher.sync()?;
@@ -214,7 +214,7 @@ impl Committer {
         Ok(())
     }
 
-    /// The log cannot be trusted any longer.
+    /// Fails the store and the current group: the log can no longer be trusted.
     fn fail(&mut self, error: &io::Error) {
         let reason = error.to_string();
         self.shared.fail(&reason);
@@ -224,7 +224,7 @@ impl Committer {
     }
 }
 
-/// Checks that a batch's appends are above all earlier ones, and that what it links is there, and reserves their offsets.
+/// Reserves a batch's offsets, checking that they ascend and that linked payloads still exist.
 fn claim(
     next: &mut HashMap<QueueKey, u64>,
     log_start: u64,
@@ -243,7 +243,7 @@ fn claim(
                     }
                     _ => None,
                 };
-                // The last offset of all has none after it.
+                // `u64::MAX` would leave no next offset.
                 if gone.is_some() || offset < free || offset == u64::MAX {
                     for (queue, before) in claimed.into_iter().rev() {
                         match before {
@@ -262,9 +262,9 @@ fn claim(
                 next.insert(queue, offset + 1);
                 claimed.push((queue, before));
             }
-            // Always alone in its batch, so there is nothing to take back.
+            // This operation is always alone in its batch, so it never needs undoing.
             Operation::DropTopic { topic } => next.retain(|queue, _| queue.topic != topic),
-            // Those that say something again do not pass here.
+            // Trim and Start occur only in deferred batches, which skip this check.
             Operation::Put { .. }
             | Operation::Delete { .. }
             | Operation::Hold { .. }
@@ -281,6 +281,6 @@ fn answer(
     say: impl FnOnce(Record) -> Result<Committed, StoreError>,
 ) {
     shared.inbox.answered(submission.record.len());
-    // Nobody needs to be interested any longer.
+    // The caller may have stopped waiting.
     let _ = submission.answer.send(say(submission.record));
 }

@@ -1,5 +1,7 @@
-//! How many delayed messages wait, by topic: counted as they come and go, and written with each checkpoint, so that nobody has to look
-//! at all of them when the store is opened.
+//! The number of delayed messages per topic.
+//!
+//! The counts are updated by every commit and saved with every checkpoint, so that opening the
+//! store does not have to read all rows.
 
 use std::collections::HashMap;
 
@@ -8,14 +10,15 @@ use super::state::State;
 use crate::rows::parked::HeldRow;
 use crate::rows::{self, Keyspace};
 
-/// The rows that are counted.
+/// The keyspace whose rows are counted.
 pub(super) const COUNTED: Keyspace = Keyspace::Timer;
 
-/// The rows of [`COUNTED`] that can be read, by the topic that they name.
+/// The number of readable rows in [`COUNTED`], by topic.
 ///
-/// A row comes into being with its payload only (Hold); a Put says one again. A row that is deleted must say of which topic it was: by the
-/// link before it, which moves its message to a queue; or because it was said since the last checkpoint ([`super::Batch::let_go`] says it
-/// once more for that). Of one that does neither the topic is not known: then the next who opens the store counts all of them.
+/// Only a Park operation creates a row; a Put merely restates one. A Delete carries no topic, so
+/// the topic comes from the preceding Link, or from a row written since the last checkpoint (which
+/// is why [`super::Batch::unpark`] restates it). With neither, the counts become uncertain, and the
+/// next start recounts all rows.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     by_topic: HashMap<u32, u64>,
@@ -23,32 +26,32 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    /// What was counted of all rows.
+    /// Creates counts that are known to be exact.
     pub(super) fn new(by_topic: HashMap<u32, u64>) -> Self {
         Self { by_topic, is_certain: true }
     }
 
-    /// False if there may be others than these: after rows of which nobody knows of which topic they were.
+    /// Returns false if the counts may be wrong, as after deleting a row of unknown topic.
     pub(super) fn is_certain(&self) -> bool {
         self.is_certain
     }
 
-    /// How many rows there are of a topic.
+    /// Returns the count of a topic.
     pub(super) fn of(&self, topic: u32) -> u64 {
         self.by_topic.get(&topic).copied().unwrap_or(0)
     }
 
-    /// Topics with rows, and how many.
+    /// Returns every topic that has rows, with its count.
     pub(super) fn all(&self) -> impl Iterator<Item = (u32, u64)> {
         self.by_topic.iter().map(|(topic, count)| (*topic, *count))
     }
 
-    /// A row that was not there is there.
+    /// Counts a new row.
     pub(super) fn came(&mut self, topic: u32) {
         *self.by_topic.entry(topic).or_default() += 1;
     }
 
-    /// A row that was there is gone.
+    /// Accounts for a deleted row.
     pub(super) fn went(&mut self, topic: u32) {
         match self.by_topic.get_mut(&topic) {
             Some(count) if *count > 1 => *count -= 1,
@@ -59,13 +62,13 @@ impl Waiting {
         }
     }
 
-    /// A row is gone of which nobody knows whether it was there, and of which topic.
+    /// Accounts for the deletion of a row whose existence and topic are unknown.
     pub(super) fn lost(&mut self) {
         self.is_certain = false;
     }
 }
 
-/// Counts all rows: those of the index that were not changed since, and those that were written since. No checkpoint is under way.
+/// Counts the delayed messages in the index and in memory. No checkpoint may be in progress.
 pub(super) fn count(state: &State, index: &Index) -> Result<Waiting, IndexError> {
     let mut waiting = Waiting::new(HashMap::new());
     let mut came = |key: &[u8], value: &[u8]| {
@@ -116,7 +119,7 @@ mod tests {
         }
     }
 
-    /// Holds so many messages of this topic; their positions.
+    /// Parks `count` messages of a topic. Returns their positions.
     fn hold(store: &Store, topic: u32, count: usize) -> Vec<u64> {
         let mut batch = Batch::new();
         let queue = QueueKey { topic, queue: 0 };
@@ -134,7 +137,7 @@ mod tests {
         store.all_waiting().into_iter().collect::<BTreeMap<_, _>>().into_iter().collect()
     }
 
-    /// What the index says of it; `None` if that is of another position or not there.
+    /// Returns the counts in the index, or `None` if they are missing or stale.
     fn written(dir: &Path) -> Option<HashMap<u32, u64>> {
         let index = Index::open(dir).expect("the index opens");
         let (applied, _) =
@@ -156,7 +159,7 @@ mod tests {
         delete(&store, first[1]);
         store.close().expect("it closes");
         drop(store);
-        // That version would have left no such row, or one of an earlier position.
+        // Such a version leaves either no row or a stale one.
         for left in [None, Some(rows::index::waiting_value(7, &[(9, 9)]))] {
             let index = Index::open(dir.path()).expect("the index opens");
             index
@@ -174,7 +177,7 @@ mod tests {
             let store = open(dir.path());
             assert_eq!(store.waiting(3), 1);
             store.all_waiting().iter().for_each(|(topic, _)| assert!([1, 2, 3].contains(topic)));
-            // As it was.
+            // Undo the extra message for the next round.
             let last = store.range(COUNTED, &[], &[], 9).expect("rows").pop().expect("a row");
             let mut batch = Batch::new();
             batch.let_go(COUNTED, &HeldRow::read(&last.0, &last.1).expect("a good row"));
@@ -183,7 +186,7 @@ mod tests {
         }
     }
 
-    /// As an older version recalled a message: the log does not say of which topic it was.
+    /// Older versions recalled a message with a bare Delete, which does not name the topic.
     #[test]
     fn a_row_that_is_deleted_without_a_word_is_found_missing_by_the_next_who_opens() {
         let dir = tempfile::tempdir().expect("a directory");
@@ -197,7 +200,7 @@ mod tests {
         assert_eq!(written(dir.path()), None, "what is not certain is not written");
         let store = open(dir.path());
         assert_eq!(waiting(&store), [(1, 2)]);
-        // Of those that are known from before the checkpoint, nothing has to be counted.
+        // Unparking or linking a row from before the checkpoint needs no recount.
         let mut batch = Batch::new();
         let row =
             store.get(COUNTED, &HeldRow::key(5, positions[1])).expect("rows").expect("it is there");

@@ -1,22 +1,24 @@
-//! Finding the first message of the log whose topic is still there: what lies before it nobody needs.
+//! Finds the first message whose topic still exists. All messages before it are obsolete.
 
 use super::api::Store;
 use super::error::StoreError;
 use super::log::record::{Operation, Operations};
 use super::log::scan::{NOTHING_WRITTEN, Scanner, Step};
 
-/// How far the log was looked through.
+/// The progress of a search for the first live message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Living {
-    /// All messages before this position are of topics that are gone.
+    /// All messages before this position belong to deleted topics.
     pub position: u64,
-    /// The topic of a message there, which is not; `None` if it was not looked further.
+    /// The topic of the live message at `position`, or `None` if the search has not found one.
     pub topic: Option<u32>,
 }
 
 impl Store {
-    /// Looks from `position` on, which [`Store::living`] has named before, for messages of topics that `is_there`. Ends after about `bytes`, and
-    /// before the segment that is being written.
+    /// Searches the log for the first message whose topic still exists.
+    ///
+    /// `position` is 0 or comes from an earlier call. The search stops after about `bytes`, and
+    /// before the active segment.
     ///
     /// # Errors
     /// [`StoreError::Io`].
@@ -58,7 +60,7 @@ impl Store {
                 {
                     return Ok(Living { position: last.base, topic: None });
                 }
-                // What cannot be read stays for its time.
+                // Unreadable data is kept for its normal retention time.
                 Step::End(end) => return Ok(Living { position: end.position, topic: None }),
             }
         }

@@ -1,4 +1,4 @@
-//! One process at a time in a directory.
+//! The lock that keeps a second process out of the store's directory.
 
 use std::fs::{File, OpenOptions};
 use std::path::Path;
@@ -7,7 +7,7 @@ use rustix::fs::FlockOperation;
 
 use super::error::StoreError;
 
-/// The right to use a directory; given back when dropped, and by the system when the process dies.
+/// Exclusive use of a directory, released on drop or when the process dies.
 #[derive(Debug)]
 pub(super) struct DirLock(File);
 
@@ -31,7 +31,7 @@ impl DirLock {
 
 impl Drop for DirLock {
     fn drop(&mut self) {
-        // Closing is not enough: a process that is just being started may have the file for a moment, too.
+        // Closing is not enough: a child process may briefly share the descriptor while it starts.
         let _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
     }
 }

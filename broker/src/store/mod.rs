@@ -1,19 +1,27 @@
-//! The store: a batch-capable key-value store whose write-ahead log is the message log.
+//! The store: a key-value store with atomic batches, whose write-ahead log is the message log.
 //!
-//! One verb changes it: [`Store::submit`] of a [`Batch`], atomic and, once answered, durable. Every batch is one record in an append-only
-//! segmented log. Message bodies stay there, written once and read by position. What must be found again is in an index beside it, which
-//! is written in checkpoints, says how much of the log it has, and can be built again from the log.
+//! Every change is a [`Batch`] passed to [`Store::submit`]. It becomes one record in an append-only
+//! segmented log. Message bodies stay in the log, written once and read by position. Everything
+//! that is looked up by key is also in an index, which is written by checkpoints, records how much
+//! of the log it covers, and can be rebuilt from the log.
+//!
+//! Reads show exactly the committed batches, which with [`Flush::Sync`] are durable.
+//!
+//! The broker changes its state in memory first and submits the batch under the same lock. If any
+//! commit fails, the store rejects all further changes ([`Options::refused_is_fatal`]), and the
+//! broker rebuilds its state from the reopened store. No change ever has to be undone.
 //!
 //! ```text
-//! submit → inbox → committer ─ write, sync ─ apply ─ answer      space: reserves the next segment
-//!                                            │
-//!          get, scan, entries ← state (what is committed since the last checkpoint) → checkpoint → index
-//!          read ← log segments
+//! submit → commit queue → committer: write, sync, apply, complete
+//!                                                   │
+//! get, scan, entries ← state (commits since the last checkpoint) → checkpoint → index
+//! read               ← log segments (the next one is reserved in advance)
 //! ```
 //!
-//! On disk: `lock`, `log/<base position>.log` (`segment.rs`, `record.rs`), `index/` (`schema.rs`).
+//! On disk: `lock`, `log/<base position>.log` (see `log/segment.rs` and `log/record.rs`), and
+//! `index/` (see `rows/index.rs`).
 
-// The users' side.
+// The public interface.
 mod api;
 mod batch;
 mod commit;
@@ -40,7 +48,7 @@ mod log;
 mod lock;
 mod recovery;
 
-// Shortening.
+// Truncation.
 mod living;
 mod truncate;
 

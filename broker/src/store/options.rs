@@ -1,4 +1,4 @@
-//! How a store is opened.
+//! The options for opening a store.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,64 +11,69 @@ use super::log::disk::{Disk, RealDisk};
 
 const MIB: u64 = 1024 * 1024;
 
-/// When a commit is answered.
+/// The point at which a commit completes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Flush {
-    /// When it is on the disk.
+    /// After the batch is synced to disk.
     #[default]
     Sync,
-    /// When it is in the log; the disk follows within [`Options::async_sync_interval`]. Survives the end of the process, not of the machine.
+    /// After the batch is written. The sync follows within [`Options::async_sync_interval`], so the
+    /// batch survives a process crash but not a machine crash.
     Async,
 }
 
-/// Who does the store's work.
+/// Selects how the store's background work runs.
 #[derive(Debug, Clone, Default)]
 pub enum Drive {
-    /// Threads of the store's own.
+    /// The store starts its own threads.
     #[default]
     Threads,
-    /// The owner, who calls [`Store::work`](super::Store::work) some time after the bell has rung and
-    /// [`Store::checkpoint`](super::Store::checkpoint) when it likes: so a simulation decides what happens when. A store that is
-    /// dropped without having been closed leaves its directory as a killed process would. Only for [`Flush::Sync`].
+    /// The owner runs the work, which lets a simulation control the timing.
+    ///
+    /// The owner calls [`Store::work`](super::Store::work) some time after `bell` is notified, and
+    /// [`Store::checkpoint`](super::Store::checkpoint) at any time. Dropping the store without
+    /// closing it leaves the directory as a killed process would. Requires [`Flush::Sync`].
     ByHand {
-        /// Rings when something waits to be committed.
+        /// Notified when a batch is queued.
         bell: Arc<Notify>,
     },
 }
 
-/// How a store is opened. [`Options::new`] gives the defaults.
+/// The options for opening a store. [`Options::new`] returns the defaults.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The directory; created if it is missing. At most one process has it open.
+    /// The store's directory, created if missing. Only one process can open it at a time.
     pub dir: PathBuf,
-    /// When a commit is answered. Default: sync.
+    /// The point at which a commit completes. Default: sync.
     pub flush: Flush,
-    /// Size of a new log segment in bytes, a multiple of 4 KiB from 64 KiB to 1 GiB; also the bound of a batch. Default: 64 MiB.
+    /// The size of a new log segment, which also limits the size of a batch. Must be a multiple of
+    /// 4 KiB from 64 KiB to 1 GiB. Default: 64 MiB.
     pub segment_bytes: u64,
-    /// An index checkpoint is taken when the log has grown by this many bytes. Default: 64 MiB.
+    /// The log growth that triggers a checkpoint. Default: 64 MiB.
     pub index_checkpoint_bytes: u64,
-    /// … or when changes have waited this long. Default: 30 s.
+    /// The longest time that a change waits for a checkpoint. Default: 30 s.
     pub index_checkpoint_interval: Duration,
-    /// … or when what waits for the index uses about this many bytes of memory. Default: 16 MiB.
+    /// The approximate memory use of recent changes that triggers a checkpoint. Default: 16 MiB.
     pub index_overlay_bytes: u64,
     /// The longest time that `Flush::Async` leaves a commit without a sync. Default: 500 ms.
     pub async_sync_interval: Duration,
-    /// How often it is tried again when space for the log or the index is missing. Default: 2 s.
+    /// The retry interval while the log or the index lacks space. Default: 2 s.
     pub space_retry_interval: Duration,
-    /// `admit` answers `Busy` while more bytes than this wait to be committed. Default: 64 MiB.
+    /// `admit` returns `Busy` while more bytes than this await commit. Default: 64 MiB.
     pub max_pending_bytes: u64,
-    /// A batch that is refused after it was submitted (no room for it, larger than a segment, out of order) fails the store, as a failed
-    /// write does: for owners whose memory is ahead of the store until it is committed. Nothing that was submitted after it is committed.
-    /// Default: no, only its own answer says so.
+    /// Whether rejecting a submitted batch (no space, too large, out of order) fails the store.
+    ///
+    /// Set this if state in memory runs ahead of the store: as after a failed write, no later batch
+    /// is committed. Default: false, so only the rejected batch gets an error.
     pub refused_is_fatal: bool,
-    /// What the log is written with; tests put one here that fails. Default: the operating system.
+    /// The disk that the log is written to; tests inject failures here. Default: [`RealDisk`].
     pub disk: Arc<dyn Disk>,
-    /// Who does the work. Default: threads.
+    /// Selects how background work runs. Default: threads.
     pub drive: Drive,
 }
 
 impl Options {
-    /// The defaults, for this directory.
+    /// Returns the defaults for a store in `dir`.
     #[must_use]
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
@@ -87,12 +92,12 @@ impl Options {
         }
     }
 
-    /// Where the segments are.
+    /// Returns the directory of the segments.
     pub(super) fn log_dir(&self) -> PathBuf {
         self.dir.join("log")
     }
 
-    /// Whether there is a store in the directory.
+    /// Returns true if the directory contains a store.
     pub(crate) fn is_there(&self) -> bool {
         self.log_dir().is_dir()
     }

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use crate::rows::Keyspace;
 
-/// About what a key costs in memory beside its bytes.
+/// The approximate memory overhead per key.
 const KEY_OVERHEAD: u64 = 64;
 
 /// A value, or `None` for a key that was deleted.
@@ -34,23 +34,23 @@ impl Overlay {
         }
     }
 
-    /// Sets a key that was not there before.
+    /// Inserts a key that is expected to be new.
     pub(super) fn add(&mut self, keyspace: Keyspace, key: &[u8], value: &[u8]) {
         let Some(keys) = self.keyspaces.get_mut(keyspace as usize) else { return };
         let added = |value: usize| (key.len() + value) as u64 + KEY_OVERHEAD;
         self.bytes += added(value.len());
-        // Not looked for before, as `set` does: that would be to search twice.
+        // Unlike `set`, skip the lookup: a new key would be searched for twice.
         if let Some(old) = keys.insert(key.into(), Some(value.into())) {
             self.bytes -= added(old.map_or(0, |old| old.len()));
         }
     }
 
-    /// `None` if nothing is known about the key here.
+    /// Returns the change to a key, or `None` if this overlay has none.
     pub(super) fn get(&self, keyspace: Keyspace, key: &[u8]) -> Option<&Change> {
         self.keyspaces.get(keyspace as usize)?.get(key)
     }
 
-    /// The changes of keys that start with `prefix`, in order.
+    /// Returns the changes to keys that start with `prefix`, in order.
     pub(super) fn range<'a>(
         &'a self,
         keyspace: Keyspace,
@@ -65,7 +65,7 @@ impl Overlay {
             .take_while(move |(key, _)| key.starts_with(prefix))
     }
 
-    /// The changes of keys from `from` on to before `to`, in order; an empty `to` is the end.
+    /// Returns the changes to keys in `from..to`, in order. An empty `to` means no limit.
     pub(super) fn between<'a>(
         &'a self,
         keyspace: Keyspace,
@@ -73,7 +73,7 @@ impl Overlay {
         to: &'a [u8],
     ) -> impl Iterator<Item = (&'a [u8], &'a Change)> {
         let until = if to.is_empty() { Bound::Unbounded } else { Bound::Excluded(to) };
-        // A range that ends before it starts is none.
+        // Treat an inverted range as empty; `BTreeMap::range` would panic.
         let some = to.is_empty() || from < to;
         let keys = self.keyspaces.get(keyspace as usize).filter(|_| some);
         keys.into_iter()
@@ -85,12 +85,12 @@ impl Overlay {
         self.dropped_topics.insert(topic);
     }
 
-    /// Topics whose queues were forgotten.
+    /// Returns the topics whose queues were dropped.
     pub(super) fn dropped_topics(&self) -> impl Iterator<Item = u32> {
         self.dropped_topics.iter().copied()
     }
 
-    /// About how much memory this uses.
+    /// Returns the approximate memory use.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -1,4 +1,4 @@
-//! What is known about queues without reading: their bounds, and the entries that are not in the index yet.
+//! The in-memory part of each queue: its bounds, and the entries not yet in the index.
 
 use std::collections::{HashMap, VecDeque};
 use std::mem::size_of;
@@ -8,7 +8,8 @@ use crate::rows::{Entry, QueueKey};
 /// One queue.
 #[derive(Debug)]
 struct Queue {
-    /// The log position of its first message since it is known; tells a queue from one of the same name before it.
+    /// The log position at which the queue first appeared. Distinguishes it from a dropped queue
+    /// with the same key.
     born: u64,
     min: u64,
     next: u64,
@@ -16,7 +17,7 @@ struct Queue {
     indexed: u64,
     /// The entries from `indexed` on.
     tail: VecDeque<Entry>,
-    /// The bounds that the index has, if it has any.
+    /// The bounds stored in the index, if any.
     written: Option<(u64, u64)>,
 }
 
@@ -27,23 +28,23 @@ pub(super) struct Queues {
     tail_entries: u64,
 }
 
-/// Where the entries that were asked for are.
+/// The location of a requested run of entries.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Sought {
-    /// Offsets of the index to read first, if any.
+    /// The offsets to read from the index first, if any.
     pub(super) indexed: Option<std::ops::Range<u64>>,
-    /// What follows.
+    /// The entries from memory that follow them.
     pub(super) tail: Vec<Entry>,
 }
 
-/// What a checkpoint writes about one queue.
+/// The changes to one queue that a checkpoint writes.
 #[derive(Debug)]
 pub(super) struct QueueChange {
     pub(super) queue: QueueKey,
     born: u64,
     pub(super) min: u64,
     pub(super) next: u64,
-    /// The lower bound that the index has, if it knows the queue.
+    /// The lower bound stored in the index, if any.
     pub(super) written_min: Option<u64>,
     /// Entries below this offset are in the index.
     pub(super) indexed: u64,
@@ -51,7 +52,7 @@ pub(super) struct QueueChange {
 }
 
 impl Queues {
-    /// A queue whose entries are all in the index.
+    /// Restores a queue whose entries are all in the index.
     pub(super) fn restore(&mut self, key: QueueKey, min: u64, next: u64) {
         let written = Some((min, next));
         self.queues.insert(
@@ -60,7 +61,7 @@ impl Queues {
         );
     }
 
-    /// Adds an entry that is above all others of its queue.
+    /// Appends an entry, which must have the highest offset of its queue.
     pub(super) fn append(&mut self, key: QueueKey, entry: Entry) {
         let queue = self.queues.entry(key).or_insert_with(|| Queue {
             born: entry.position,
@@ -78,8 +79,7 @@ impl Queues {
         self.tail_entries += 1;
     }
 
-    /// Makes a queue known, if it is not, raises its lower bound and, if they lie higher, its next offset. `position` is where the
-    /// log says so.
+    /// Creates a queue if needed and raises its bounds, as recorded in the log at `position`.
     pub(super) fn trim(&mut self, key: QueueKey, position: u64, min: u64, next: u64) {
         let unknown = Queue {
             born: position,
@@ -97,7 +97,7 @@ impl Queues {
         self.tail_entries -= below as u64;
     }
 
-    /// Forgets the queues of a topic.
+    /// Removes the queues of a topic.
     pub(super) fn drop_topic(&mut self, topic: u32) {
         let tail_entries = &mut self.tail_entries;
         self.queues.retain(|key, queue| {
@@ -113,22 +113,22 @@ impl Queues {
         self.known_bounds(key).unwrap_or_default()
     }
 
-    /// Every queue and its bounds.
+    /// Returns every queue with its bounds.
     pub(super) fn all_bounds(&self) -> impl Iterator<Item = (QueueKey, u64, u64)> {
         self.queues.iter().map(|(key, queue)| (*key, queue.min, queue.next))
     }
 
-    /// The bounds of a queue, if there is one.
+    /// Returns the bounds of a queue, if it exists.
     pub(super) fn known_bounds(&self, key: QueueKey) -> Option<(u64, u64)> {
         self.queues.get(&key).map(|queue| (queue.min, queue.next))
     }
 
-    /// Every queue and the offset that comes next in it.
+    /// Returns every queue with its next offset.
     pub(super) fn nexts(&self) -> impl Iterator<Item = (QueueKey, u64)> {
         self.queues.iter().map(|(key, queue)| (*key, queue.next))
     }
 
-    /// Where at most `max` entries from `from` on are.
+    /// Locates up to `max` entries, starting at offset `from`.
     pub(super) fn seek(&self, key: QueueKey, from: u64, max: usize) -> Sought {
         let Some(queue) = self.queues.get(&key) else { return Sought::default() };
         let from = from.max(queue.min);
@@ -139,7 +139,7 @@ impl Queues {
         }
     }
 
-    /// What a checkpoint has to write.
+    /// Returns the changes that the next checkpoint must write.
     pub(super) fn changes(&self) -> Vec<QueueChange> {
         let changed = self.queues.iter().filter(|(_, queue)| {
             !queue.tail.is_empty() || queue.written != Some((queue.min, queue.next))
@@ -157,7 +157,7 @@ impl Queues {
             .collect()
     }
 
-    /// Lets go of what a checkpoint wrote.
+    /// Frees the entries that a checkpoint has written.
     pub(super) fn indexed(&mut self, changes: &[QueueChange]) {
         for change in changes {
             let same = self.queues.get_mut(&change.queue).filter(|queue| queue.born == change.born);
@@ -171,7 +171,7 @@ impl Queues {
         }
     }
 
-    /// About how much memory the entries use.
+    /// Returns the approximate memory use of the entries.
     pub(super) fn bytes(&self) -> u64 {
         self.tail_entries * size_of::<Entry>() as u64
     }

@@ -1,6 +1,6 @@
-//! Opening: what a crash left is read, judged, repaired and applied.
+//! Recovery: opening a store verifies, repairs and replays the log since the last checkpoint.
 //!
-//! Nothing is changed before it is known that what is to be thrown away had never been answered.
+//! The log is not modified until it is certain that the discarded part was never durable.
 
 use std::fs;
 use std::ops::Range;
@@ -32,13 +32,13 @@ use crate::rows::index::Applied;
 
 /// A store that is ready to run.
 pub(super) struct Recovered {
-    /// Held for as long as the directory is in use.
+    /// Kept for as long as the directory is in use.
     pub(super) lock: DirLock,
     pub(super) shared: Shared,
     pub(super) writer: Writer,
 }
 
-/// Opens the directory.
+/// Opens the directory and recovers the store in it.
 pub(super) fn recover(options: Options) -> Result<Recovered, StoreError> {
     options.validate()?;
     let dir = options.dir.clone();
@@ -51,7 +51,7 @@ pub(super) fn recover(options: Options) -> Result<Recovered, StoreError> {
         let (segment, _) = Segment::create(&log_dir, 0, options.segment_bytes, &*options.disk)
             .map_err(|error| io_error("creating a segment in", &log_dir, error))?;
         segments.push(Arc::new(segment));
-        // The names of the directories themselves. That of the store may be in one that only others may read.
+        // Make the new directories durable, too. We may lack permission to read the parent.
         segment::sync_dir(&dir).map_err(|error| io_error("syncing", &dir, error))?;
         let _ = dir.parent().map(segment::sync_dir);
     }
@@ -101,7 +101,7 @@ pub(super) fn recover(options: Options) -> Result<Recovered, StoreError> {
     Ok(Recovered { lock, shared, writer })
 }
 
-/// The segments, each good and each following the one before.
+/// Lists the segments, checking that they are valid and contiguous.
 fn list_segments(log_dir: &Path) -> Result<Vec<Arc<Segment>>, StoreError> {
     let mut segments: Vec<Arc<Segment>> = Vec::new();
     let found = segment::list(log_dir).map_err(|error| io_error("listing", log_dir, error))?;
@@ -120,7 +120,7 @@ fn list_segments(log_dir: &Path) -> Result<Vec<Arc<Segment>>, StoreError> {
                 &format!("the segment at {expected} is missing before it"),
             ));
         }
-        // A segment gets its name after its header is on the disk.
+        // A crash cannot cause this: a segment is renamed only after its header is durable.
         let segment = found
             .segment
             .ok_or_else(|| corrupt(found.path, "the header of the segment is damaged"))?;
@@ -129,7 +129,7 @@ fn list_segments(log_dir: &Path) -> Result<Vec<Arc<Segment>>, StoreError> {
     Ok(segments)
 }
 
-/// The log must be there from where it says that it is complete.
+/// Checks that no segment is missing between the recorded log start and the first file.
 fn check_beginning(segments: &[Arc<Segment>], log_start: u64) -> Result<(), StoreError> {
     match segments.first() {
         Some(first) if first.base > log_start => Err(StoreError::Corrupt {
@@ -141,13 +141,13 @@ fn check_beginning(segments: &[Arc<Segment>], log_start: u64) -> Result<(), Stor
     }
 }
 
-/// Where the first record would be.
+/// Returns the position of the first record.
 fn beginning(segments: &[Arc<Segment>]) -> Applied {
     let first = segments.first().map_or(0, |segment| segment.first());
     Applied { position: first, last_record: first }
 }
 
-/// Where the replay starts, and in which segment.
+/// The position and the segment at which the replay starts.
 #[derive(Debug, Clone, Copy)]
 struct Start {
     applied: Applied,
@@ -161,11 +161,11 @@ struct Usable {
     facts: AllFacts,
     waiting: Waiting,
     start: Start,
-    /// Where the log starts.
+    /// The start of the log.
     log_start: u64,
 }
 
-/// Opens the index if there is one that fits this log; `None` if it must be built from the log.
+/// Opens the index if it matches this log. Returns `None` if it must be rebuilt.
 fn open_index(dir: &Path, segments: &[Arc<Segment>]) -> Result<Option<Usable>, StoreError> {
     let loaded = Index::open(dir).and_then(|index| {
         let applied = load_applied(&index)?;
@@ -226,7 +226,7 @@ fn load_facts(index: &Index) -> Result<AllFacts, IndexError> {
     Ok(all)
 }
 
-/// What was counted when the index came to where it is; counted again later if it does not say.
+/// Loads the counts of the last checkpoint. If it has none, they are recounted after the replay.
 fn load_waiting(index: &Index, applied: Option<(Applied, u64)>) -> Result<Waiting, IndexError> {
     let Some((applied, _)) = applied else { return Ok(Waiting::default()) };
     let written = index.get(rows::index::WAITING_KEY)?;
@@ -234,7 +234,7 @@ fn load_waiting(index: &Index, applied: Option<(Applied, u64)>) -> Result<Waitin
     Ok(counted.map_or_else(Waiting::default, Waiting::new))
 }
 
-/// Counts the delayed messages that wait, if nobody has kept count: an older version, or one that built the index again.
+/// Recounts delayed messages if the counts are uncertain, as after an upgrade or an index rebuild.
 fn count_waiting(state: &RwLock<State>, index: &Index) -> Result<(), StoreError> {
     if state.read().waiting.is_certain() {
         return Ok(());
@@ -248,7 +248,7 @@ fn count_waiting(state: &RwLock<State>, index: &Index) -> Result<(), StoreError>
     Ok(())
 }
 
-/// The place in the log that an index has come to, if this log has it.
+/// Locates the last indexed record. Returns `None` if this log does not contain it.
 fn find(segments: &[Arc<Segment>], applied: Applied) -> std::io::Result<Option<Start>> {
     let number =
         segments.partition_point(|segment| segment.base <= applied.last_record).checked_sub(1);
@@ -266,19 +266,19 @@ fn new_index(dir: &Path) -> Result<Index, StoreError> {
     Ok(Index::open(dir)?)
 }
 
-/// What the log turned out to be.
+/// The result of verifying the log.
 struct Checked {
-    /// Where good records end.
+    /// The end of the valid records.
     end: End,
-    /// Up to where they had been on the disk.
+    /// The position up to which the records are known to be durable.
     durable: u64,
-    /// What is torn after them.
+    /// The partly written data after `end`.
     torn: Vec<Range<u64>>,
-    /// From where on the log is complete, as far as the records say.
+    /// The latest log start that the scanned records declare.
     log_start: u64,
 }
 
-/// Reads all records. An error if durable ones are lost.
+/// Verifies all records from `start`. Fails if durable records were lost.
 fn check(log_dir: &Path, segments: &[Arc<Segment>], start: Start) -> Result<Checked, StoreError> {
     let read_error = |error| io_error("reading the log in", log_dir, error);
     let mut scanner =
@@ -322,7 +322,9 @@ fn check(log_dir: &Path, segments: &[Arc<Segment>], start: Start) -> Result<Chec
     Ok(Checked { end, durable, torn: survey.written, log_start })
 }
 
-/// Applies the records up to `end`, with a checkpoint whenever they use much memory; answers how far the index has come.
+/// Applies the records up to `end`, taking a checkpoint whenever memory use reaches its threshold.
+///
+/// Returns the part of the log that the index covers.
 fn replay(
     log_dir: &Path,
     segments: &[Arc<Segment>],

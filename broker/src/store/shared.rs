@@ -1,4 +1,4 @@
-//! What the store's threads and handles share.
+//! The state shared by the store's threads and handles.
 
 use std::fmt;
 use std::sync::atomic::AtomicBool;
@@ -19,21 +19,21 @@ use super::state::{Snapshot, State};
 use super::stats::{Counter, Counters};
 use super::types::Admit;
 
-/// Messages are refused while more than this many times the memory that triggers a checkpoint waits for one.
+/// New messages are rejected while the overlay exceeds this multiple of its checkpoint threshold.
 const OVERLAY_LIMIT: u64 = 8;
-/// The part of a segment that only what was admitted before may use when there is no next segment.
+/// Without a next segment, the last 1/`RESERVE` of a segment is kept for changes already admitted.
 const RESERVE: u64 = 16;
 
-/// What the index has.
+/// The part of the log that the index covers.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Indexed {
-    /// Everything in the log before this position.
+    /// The end of the indexed records.
     pub(super) position: u64,
-    /// Where the log starts.
+    /// The start of the log.
     pub(super) start: u64,
 }
 
-/// The store.
+/// The components of an open store.
 pub(super) struct Shared {
     pub(super) options: Options,
     pub(super) segments: Segments,
@@ -44,15 +44,16 @@ pub(super) struct Shared {
     pub(super) index: Index,
     pub(super) alarm: Alarm,
     pub(super) counters: Counters,
-    /// The end of the segment that is written.
+    /// The end of the active segment.
     pub(super) segment_end: Counter,
-    /// The end of what is in the index.
+    /// The end of the indexed records.
     indexed: Counter,
-    /// Where the log starts: as it says itself, and as the index has it. What lies before the latter can be removed.
+    /// The start of the log, according to the log and according to the index. Segments before
+    /// `indexed_start` can be removed.
     start: Counter,
     indexed_start: Counter,
     overlay_bytes: Counter,
-    /// Somebody is about to shorten the log.
+    /// True while a truncation is being planned or carried out.
     pub(super) shortening: AtomicBool,
 }
 
@@ -100,7 +101,7 @@ impl Shared {
         shared
     }
 
-    /// Whether a change of this kind would be taken now.
+    /// Checks that a change of this kind would be accepted now.
     pub(super) fn admit(&self, kind: Admit) -> Result<(), StoreError> {
         if let Some(refusal) = self.inbox.refuses() {
             return Err(refusal);
@@ -123,38 +124,38 @@ impl Shared {
         }
     }
 
-    /// Bytes that are left in the current segment.
+    /// Returns the free space in the active segment.
     fn room(&self) -> u64 {
         self.segment_end.get().saturating_sub(self.segments.committed())
     }
 
-    /// Takes nothing more, for this reason.
+    /// Fails the store, which rejects all further changes.
     pub(super) fn fail(&self, reason: &str) {
         tracing::error!(reason, "the store has failed and takes nothing until it is opened again");
         self.inbox.fail(reason.into());
-        // Whoever waits for one of these waits no longer.
+        // Wake the threads that wait for space or for a sync.
         self.space.stop();
         self.alarm.ring();
     }
 
-    /// A batch was refused: whoever submitted it may count on it already.
+    /// Fails the store if rejections are fatal: the submitter may already rely on the batch.
     pub(super) fn refused(&self, error: &StoreError) {
         if self.options.refused_is_fatal {
             self.fail(&format!("a change could not be made: {error}"));
         }
     }
 
-    /// The longest record that the log takes.
+    /// Returns the size of the largest record that fits in a segment.
     pub(super) fn record_max(&self) -> u64 {
         self.options.segment_bytes - SEGMENT_HEADER
     }
 
-    /// True if something was committed that is not in the index.
+    /// Returns true if some commits are not yet in the index.
     pub(super) fn is_changed(&self) -> bool {
         self.segments.committed() > self.indexed.get()
     }
 
-    /// True if so much was committed that it should go to the index.
+    /// Returns true if log growth, memory use or a truncation calls for a checkpoint.
     pub(super) fn checkpoint_is_due(&self) -> bool {
         let grown = self.segments.committed().saturating_sub(self.indexed.get());
         grown >= self.options.index_checkpoint_bytes
@@ -162,23 +163,23 @@ impl Shared {
             || self.start.get() > self.indexed_start.get()
     }
 
-    /// Notes what a changed state means for the threads.
+    /// Publishes the figures of a changed state that threads read without the lock.
     pub(super) fn set_applied(&self, state: &State) {
         self.overlay_bytes.set(state.bytes());
         self.start.set(state.start());
     }
 
-    /// Where the log starts.
+    /// The start of the log.
     pub(super) fn log_start(&self) -> u64 {
         self.start.get()
     }
 
-    /// Where the log starts according to the index.
+    /// The start of the log according to the index.
     pub(super) fn indexed_start(&self) -> u64 {
         self.indexed_start.get()
     }
 
-    /// Lets go of what a checkpoint wrote.
+    /// Frees the changes that a checkpoint has written.
     pub(super) fn thaw(&self, snapshot: &Snapshot) {
         let mut state = self.state.write();
         state.thaw(snapshot);
@@ -187,7 +188,7 @@ impl Shared {
         self.indexed_start.set(snapshot.start);
     }
 
-    /// The end of what is in the index.
+    /// The end of the indexed records.
     pub(super) fn indexed(&self) -> u64 {
         self.indexed.get()
     }

@@ -1,4 +1,4 @@
-//! What was committed since the last checkpoint, in memory.
+//! The in-memory state: everything committed since the last checkpoint.
 
 use std::sync::Arc;
 
@@ -11,48 +11,48 @@ use crate::rows::index::{Applied, Facts};
 use crate::rows::parked::HeldRow;
 use crate::rows::{Entry, Keyspace};
 
-/// The part of the store that is not only in the index. Behind one lock, so that a batch is seen as a whole or not at all.
+/// The in-memory part of the store. One lock guards it, so readers never see half a batch.
 #[derive(Debug, Default)]
 pub(super) struct State {
     active: Overlay,
-    /// What a checkpoint is writing; older than `active`, newer than the index.
+    /// The changes that a checkpoint is writing: older than `active`, newer than the index.
     frozen: Option<Arc<Overlay>>,
     pub(super) queues: Queues,
     pub(super) facts: AllFacts,
     pub(super) waiting: Waiting,
-    /// The log is complete from here on: nothing before this position is needed to build this state again.
+    /// The start of the log. Rebuilding this state needs nothing before it.
     start: u64,
-    /// The lowest position that a row of a held message named since [`State::watch_held`].
+    /// The lowest payload position in the parked rows written since [`State::watch_parked`].
     lowest_held: Option<(u64, Keyspace)>,
-    /// The end of the last record that is in here, and its start.
+    /// The start and end of the last applied record.
     applied: Applied,
 }
 
-/// What a checkpoint writes.
+/// The data that a checkpoint writes.
 #[derive(Debug)]
 pub(super) struct Snapshot {
     pub(super) overlay: Arc<Overlay>,
     pub(super) queues: Vec<QueueChange>,
     pub(super) facts: Vec<(u64, Facts)>,
-    /// How many delayed messages wait, by topic, if that is certain.
+    /// The number of delayed messages per topic, if known exactly.
     pub(super) waiting: Option<Vec<(u32, u64)>>,
-    /// Where the log starts.
+    /// The start of the log.
     pub(super) start: u64,
     pub(super) applied: Applied,
 }
 
-/// What was committed of a range of keys and may not be in the index yet.
+/// The committed changes in a key range that may not be in the index yet.
 pub(super) struct Changes {
-    /// What a checkpoint is writing, of all keys.
+    /// The changes that a checkpoint is writing, not limited to the range.
     pub(super) frozen: Option<Arc<Overlay>>,
-    /// What came after it, in order.
+    /// The newer changes, in key order.
     pub(super) active: Vec<(Box<[u8]>, Change)>,
-    /// There may be more, from this key on.
+    /// The key to continue from, if `active` may be incomplete.
     pub(super) end: Option<Vec<u8>>,
 }
 
 impl State {
-    /// An empty state on top of an index that goes this far.
+    /// Creates a state without changes, on top of an index that reaches `applied`.
     pub(super) fn new(
         queues: Queues,
         facts: AllFacts,
@@ -63,10 +63,10 @@ impl State {
         Self { queues, facts, waiting, start, applied, ..Self::default() }
     }
 
-    /// Makes the changes of a record in the segment at `base`.
+    /// Applies a record from the segment at `base`.
     pub(super) fn apply(&mut self, base: u64, position: u64, record_len: u64, body: &[u8]) {
         self.facts.begun(base);
-        // The last that was linked: its position, and the topic it went to.
+        // The position and topic of the most recent Link.
         let mut linked = None;
         for located in Operations::new(body) {
             match located.operation {
@@ -135,7 +135,7 @@ impl State {
         self.lowest_held = lowest;
     }
 
-    /// A row of those that are counted is deleted; before it in the same batch this was linked.
+    /// Updates the delayed counts for a deleted row. `linked` is the batch's most recent Link.
     fn went(&mut self, key: &[u8], linked: Option<(u64, u32)>) {
         if let Some((position, topic)) = linked
             && HeldRow::position(key) == Some(position)
@@ -147,19 +147,19 @@ impl State {
             .map(|change| change.as_deref().map(|value| HeldRow::read(key, value)))
         {
             Some(Some(Some(row))) => self.waiting.went(row.queue.topic),
-            // It was not counted.
+            // An unreadable or already deleted row is not in the counts.
             Some(Some(None) | None) => {}
             None => self.waiting.lost(),
         }
     }
 
-    /// `None` if the index has to be asked.
+    /// Returns the latest change to a key, or `None` if the caller must consult the index.
     pub(super) fn get(&self, keyspace: Keyspace, key: &[u8]) -> Option<&Change> {
         let frozen = || self.frozen.as_ref().and_then(|frozen| frozen.get(keyspace, key));
         self.active.get(keyspace, key).or_else(frozen)
     }
 
-    /// The changes to make to what the index has, the older before the newer.
+    /// Returns the changes under `prefix` to apply on top of the index, older ones first.
     pub(super) fn changes<'a>(
         &'a self,
         keyspace: Keyspace,
@@ -169,7 +169,7 @@ impl State {
         frozen.chain(self.active.range(keyspace, prefix))
     }
 
-    /// The changes of keys from `from` on to before `to`, to make to what the index has; of the newest at most so many.
+    /// Returns the changes in `from..to`, copying at most `max` from the active overlay.
     pub(super) fn changes_between(
         &self,
         keyspace: Keyspace,
@@ -182,27 +182,28 @@ impl State {
         Changes { frozen: self.frozen.clone(), active, end }
     }
 
-    /// Where the log starts.
+    /// The start of the log.
     pub(super) fn start(&self) -> u64 {
         self.start
     }
 
-    /// From now on the rows of held messages that are written are watched, see [`State::lowest_held`].
+    /// Restarts the tracking behind [`State::lowest_parked`].
     pub(super) fn watch_held(&mut self) {
         self.lowest_held = None;
     }
 
-    /// The lowest position that a row of a held message named since [`State::watch_held`], and the row's keyspace.
+    /// Returns the lowest payload position, and its keyspace, in the parked rows written since
+    /// [`State::watch_parked`].
     pub(super) fn lowest_held(&self) -> Option<(u64, Keyspace)> {
         self.lowest_held
     }
 
-    /// How far the state goes.
+    /// Returns the start and end of the last applied record.
     pub(super) fn applied(&self) -> Applied {
         self.applied
     }
 
-    /// Sets aside what was committed so far for a checkpoint. [`State::thaw`] comes before the next one.
+    /// Sets the changes aside for a checkpoint. Call [`State::thaw`] before freezing again.
     pub(super) fn freeze(&mut self) -> Snapshot {
         let overlay = Arc::new(std::mem::take(&mut self.active));
         self.frozen = Some(overlay.clone());
@@ -216,20 +217,20 @@ impl State {
         }
     }
 
-    /// Lets go of what a checkpoint wrote.
+    /// Frees the changes that a checkpoint has written.
     pub(super) fn thaw(&mut self, snapshot: &Snapshot) {
         self.frozen = None;
         self.queues.indexed(&snapshot.queues);
     }
 
-    /// About how much memory waits for a checkpoint.
+    /// Returns the approximate memory use of changes that await a checkpoint.
     pub(super) fn bytes(&self) -> u64 {
         let frozen = self.frozen.as_ref().map_or(0, |frozen| frozen.bytes());
         self.active.bytes() + frozen + self.queues.bytes()
     }
 }
 
-/// The least key that is greater.
+/// Returns the smallest key greater than `key`.
 pub(super) fn after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }

@@ -1,42 +1,43 @@
-//! Numbers about the store.
+//! Statistics of the store.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// What happened since the store was opened, and where it stands. Bytes, positions and counts unless it says otherwise.
+/// Counters since the store was opened, and its current sizes and log positions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stats {
     /// Batches that were written to the log.
     pub records: u64,
     /// Bytes that were written to the log.
     pub bytes: u64,
-    /// Groups of batches that were committed together; `records / groups` is the mean size of a group.
+    /// Groups of batches that were committed together; `records / groups` is the mean size of a
+    /// group.
     pub groups: u64,
     /// The largest group, in batches.
     pub largest_group: u64,
     /// Syncs of the log.
     pub syncs: u64,
-    /// Time spent in writing and syncing the log.
+    /// Time spent writing and syncing the log.
     pub log_time: Duration,
-    /// Bytes that were submitted and are not answered yet.
+    /// The size of all batches that are submitted and not yet complete.
     pub pending_bytes: u64,
-    /// Checkpoints of the index that succeeded.
+    /// Successful checkpoints.
     pub checkpoints: u64,
-    /// Checkpoints of the index that failed; what they would have written is kept and tried again.
+    /// Failed checkpoints. Their data is kept for a retry.
     pub failed_checkpoints: u64,
-    /// How long the last checkpoint took.
+    /// The duration of the last checkpoint.
     pub last_checkpoint: Duration,
-    /// About the memory that waits for a checkpoint.
+    /// The approximate memory use of changes that await a checkpoint.
     pub overlay_bytes: u64,
-    /// The end of what is committed.
+    /// The end of the committed records.
     pub log_end: u64,
-    /// The end of what is known to be on the disk.
+    /// The end of the records known to be durable.
     pub log_durable: u64,
-    /// The end of what is in the index.
+    /// The end of the indexed records.
     pub log_indexed: u64,
-    /// The first position of the oldest segment that is there.
+    /// The base of the oldest segment.
     pub log_start: u64,
-    /// Segments that are there, without the one that is kept ready.
+    /// The number of segments, excluding the one reserved in advance.
     pub segments: u64,
 }
 
@@ -53,7 +54,7 @@ pub(super) struct Counters {
     pub(super) last_checkpoint_nanos: Counter,
 }
 
-/// A number that threads add to.
+/// A number shared between threads.
 #[derive(Debug, Default)]
 pub(super) struct Counter(AtomicU64);
 

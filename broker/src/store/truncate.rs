@@ -1,15 +1,17 @@
-//! Making the log start later, so that its oldest segments can go.
+//! Truncation: advancing the start of the log, so that its oldest segments can be removed.
 //!
-//! The index can be lost and is then built from the log. So whatever only the oldest segments say, and still holds, is said again at the
-//! end of the log first: every row, and the bounds of every queue. When that is done, a record says from where on the log is complete
-//! ([`super::log::record`]: Start). Until it is on the disk nothing has changed; from then on the segments before it are not needed by
-//! anything, and go after the next checkpoint (`checkpoint.rs`). Wherever a crash comes, the log is complete from its first segment on.
+//! A lost index is rebuilt from the log, so state that still applies must not exist only in the old
+//! segments. Truncation therefore first restates every row and every queue's bounds at the end of
+//! the log. It then writes a Start operation (see [`super::log::record`]) with the new start. The
+//! truncation takes effect when that record is durable, and the old segments are removed after the
+//! next checkpoint. A crash at any step leaves the log complete from its first segment.
 //!
-//! Rows are said again by the committer, which alone knows that nobody changes them meanwhile, in small batches between those of others.
-//! A row that is changed while this goes on is in the log after where it began, and need not be met.
+//! The committer restates the rows, because only it can rule out concurrent changes. It uses small
+//! batches, interleaved with other commits. A row that changes during the truncation is written
+//! after the new start anyway, so missing it is harmless.
 //!
-//! The rows of held messages are not said again: they are younger than their payloads, and no segment goes that has the payload of a
-//! held message ([`Held`]).
+//! The rows of parked messages are not restated. They are never older than their payloads, and a
+//! segment with a parked payload is never removed (see [`OldestParked`]).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,18 +30,18 @@ use super::types::SegmentInfo;
 use crate::rows::parked::HeldRow;
 use crate::rows::{Keyspace, QueueKey};
 
-/// Rows that are read at a time.
+/// The number of rows read at a time.
 const ROWS: usize = 256;
-/// Bytes after which a batch of rows that are said again ends; a part of a segment, if that is less.
+/// The size at which a batch of restated rows ends. Small segments lower this limit.
 const BATCH_BYTES: u64 = 256 * 1024;
-/// Queues whose bounds one batch says again.
+/// The number of queues whose bounds one batch restates.
 const QUEUES: usize = 1024;
-/// How often it is looked whether a checkpoint has made room in memory.
+/// The interval between checks for a checkpoint having freed memory.
 const CHECKPOINT_WAIT: Duration = Duration::from_millis(10);
-/// Entries of a queue that are read at a time.
+/// The number of queue entries read at a time.
 const ENTRIES: usize = 256;
 
-/// The right to shorten the log, which one caller has at a time.
+/// The exclusive right to truncate the log.
 #[derive(Debug)]
 struct Turn(Arc<Shared>);
 
@@ -58,25 +60,27 @@ impl Drop for Turn {
     }
 }
 
-/// Where the first message lies that is held, if there is one. It stays true: whatever is held later lies after it, or after the end
-/// that the log had then.
+/// The position of the oldest parked message, with the exclusive right to truncate the log.
+///
+/// The value stays safe to use: any message parked later lies after that position, or after the end
+/// of the log at the time of the search.
 #[derive(Debug)]
 pub struct Held {
     _turn: Turn,
     lowest: Option<(u64, Keyspace)>,
-    /// The end of the log then. What was held since lies after it.
+    /// The end of the log at the time of the search. Messages parked since lie after it.
     end: u64,
 }
 
 impl Held {
-    /// Its position, and the keyspace of its row.
+    /// Returns the message's position and keyspace, or `None` if no message is parked.
     #[must_use]
     pub fn lowest(&self) -> Option<(u64, Keyspace)> {
         self.lowest
     }
 }
 
-/// What it takes to have the log start at a later segment.
+/// The changes needed to start the log at a later segment.
 #[derive(Debug)]
 pub struct Cut {
     held: Held,
@@ -85,42 +89,43 @@ pub struct Cut {
 }
 
 impl Cut {
-    /// Where the log would start: the first position of a segment.
+    /// Returns the planned start of the log, which is the base of a segment.
     #[must_use]
     pub fn start(&self) -> u64 {
         self.start
     }
 
-    /// Another cut may be wanted.
+    /// Discards the plan, so that another can be made.
     #[must_use]
     pub fn into_held(self) -> Held {
         self.held
     }
 
-    /// The new lower bounds of the queues that lose messages.
+    /// Returns the new lower bounds of the queues that lose messages.
     #[must_use]
     pub fn mins(&self) -> &HashMap<QueueKey, u64> {
         &self.mins
     }
 }
 
-/// What shortening the log came to.
+/// The result of a truncation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shortened {
-    /// Where the log starts. The files before it go with the next checkpoint, which is taken at once.
+    /// The start of the log. Earlier files are removed after a checkpoint, which begins at once.
     pub start: u64,
-    /// Bytes that were said again.
+    /// The size of the restated rows.
     pub restated_bytes: u64,
 }
 
 impl Store {
-    /// The segments of the log, in order. The last one is being written.
+    /// Returns the segments in order. The last one is the active segment.
     #[must_use]
     pub fn segments(&self) -> Vec<SegmentInfo> {
         let shared = self.shared();
         let segments = shared.segments.all();
         let state = shared.state.read();
-        // What is known about a later segment tells about those of which nothing is known, from before this was written down.
+        // Older versions kept no statistics. The first message of a later segment bounds the age of
+        // such a segment.
         let mut later_ms = i64::MAX;
         let mut all: Vec<_> = segments
             .iter()
@@ -146,14 +151,15 @@ impl Store {
         all
     }
 
-    /// Finds the first message that is held. Looks at each held message.
+    /// Finds the oldest parked message by reading the rows of all parked messages.
     ///
     /// # Errors
-    /// [`StoreError::Busy`] if somebody else is about to shorten the log; [`StoreError::Index`], [`StoreError::Closed`].
+    /// [`StoreError::Busy`] if another truncation is in progress, [`StoreError::Index`],
+    /// [`StoreError::Closed`].
     pub async fn held(&self) -> Result<Held, StoreError> {
         let shared = self.shared();
         let turn = Turn::take(shared)?;
-        // A row that is replaced while this goes on may be missed, and is watched for that reason.
+        // The scan may miss a row that is replaced concurrently, so track new rows as well.
         shared.state.write().watch_held();
         let mut lowest = None;
         for keyspace in HeldRow::KEYSPACES {
@@ -178,21 +184,24 @@ impl Store {
         })
     }
 
-    /// Finds out what it takes to have the log start at the segment in which `to` lies, or earlier if a held message lies before it.
-    /// Looks at each entry that would go.
+    /// Plans to start the log at the segment that contains `to`, or earlier for a parked message.
+    ///
+    /// Reads every queue entry that would be dropped.
     ///
     /// # Errors
     /// [`StoreError::Index`], [`StoreError::Closed`].
     pub async fn cut(&self, held: Held, to: u64) -> Result<Cut, StoreError> {
         let shared = self.shared();
         let wanted = held.lowest.map_or(to, |(position, _)| position.min(to));
-        // Everything before it is in the state, for it was when the held ones were looked at.
+        // Only the log before `parked.end` is known to have been applied during the search.
         let start = shared.segments.base_of(wanted.min(held.end));
         let mins = self.mins_from(start).await?;
         Ok(Cut { held, start, mins })
     }
 
-    /// The lower bounds of queues if the log started at `start`, of those that would lose messages. Looks at each entry that would go.
+    /// Returns the new lower bounds of the queues that lose messages if the log starts at `start`.
+    ///
+    /// Reads every queue entry that would be dropped.
     ///
     /// # Errors
     /// [`StoreError::Index`], [`StoreError::Closed`].
@@ -205,7 +214,8 @@ impl Store {
                 let entries = self.entries(queue, new_min, ENTRIES)?;
                 tokio::task::yield_now().await;
                 for entry in &entries {
-                    // Held messages come into their queue later than they lie in the log, so that the first that stays decides.
+                    // Parked messages join their queue late, so positions do not always ascend. The
+                    // first surviving entry sets the bound.
                     if entry.position >= start {
                         new_min = entry.offset;
                         break 'queue;
@@ -223,10 +233,10 @@ impl Store {
         Ok(mins)
     }
 
-    /// Raises the lower bounds of queues: what lies below is not there any more for any reader. Its bytes stay in the log.
+    /// Raises the lower bounds of queues, hiding the entries below. Their bytes stay in the log.
     ///
     /// # Errors
-    /// As of a batch.
+    /// The errors of a [`Commit`](super::Commit).
     pub async fn trim(&self, mins: HashMap<QueueKey, u64>) -> Result<(), StoreError> {
         self.bounds_again(mins.keys().copied().collect(), mins).await
     }
@@ -247,14 +257,14 @@ impl Store {
         Ok(())
     }
 
-    /// Has the log start later. Messages that lie before are gone when this returns, also if it fails on the way.
+    /// Advances the start of the log. Earlier messages are dropped, possibly even on failure.
     ///
     /// # Errors
-    /// As of a batch: [`StoreError::DiskFull`], [`StoreError::Failed`], [`StoreError::Closed`], and [`StoreError::Index`]. The log
-    /// starts where it did, and it can be tried again.
+    /// [`StoreError::DiskFull`], [`StoreError::Failed`], [`StoreError::Closed`],
+    /// [`StoreError::Index`]. The log keeps its old start, and the truncation can be retried.
     pub async fn shorten(&self, cut: Cut) -> Result<Shortened, StoreError> {
         let shared = self.shared();
-        // To the end it is the turn of whoever made the cut.
+        // Keep the truncation guard until the end.
         let Cut { held: _held, start, mins } = cut;
         let now = shared.state.read().start();
         if start <= now {
@@ -293,7 +303,7 @@ impl Store {
 }
 
 impl Store {
-    /// What is said again fills the memory of what is not in the index yet; there must be room for the changes of others.
+    /// Waits for checkpoints to catch up, so that restated rows leave memory for other changes.
     async fn let_checkpoints_follow(&self) {
         let shared = self.shared();
         while shared.overlay_bytes() > 2 * shared.options.index_overlay_bytes
@@ -304,14 +314,14 @@ impl Store {
     }
 }
 
-/// What the committer made.
+/// The size of a batch of restated rows, and the key to continue from.
 #[derive(Debug, Default)]
 struct Made {
     next: Option<Vec<u8>>,
     bytes: u64,
 }
 
-/// A batch that puts again the rows from `from` on, and where the next one begins.
+/// Builds a batch that restates rows starting at `from`. Also returns the key to continue from.
 fn rows_again(
     shared: &Shared,
     keyspace: Keyspace,
@@ -330,7 +340,7 @@ fn rows_again(
     Ok((batch, next))
 }
 
-/// A batch that says again how far these queues go, with the lower bounds that are to be. One that was dropped is not there any more.
+/// Builds a batch that restates queue bounds, raised to `mins`. Dropped queues are skipped.
 fn bounds_again(shared: &Shared, queues: &[QueueKey], mins: &HashMap<QueueKey, u64>) -> Batch {
     let state = shared.state.read();
     let mut batch = Batch::new();

@@ -1,11 +1,11 @@
-//! The words the store's users speak: keyspaces, queues and their entries.
+//! Small types of the store's public interface.
 
-/// What is kept about a message beside its payload, so that filtering by tag or time needs no read of the log.
+/// Message metadata that allows filtering by tag or time without reading the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct EntryMeta {
     /// Hash of the tag; 0 for a message without one.
     pub tag_hash: u32,
-    /// When the broker took the message, in milliseconds since 1970.
+    /// The time at which the broker stored the message, in Unix milliseconds.
     pub store_time_ms: i64,
 }
 
@@ -16,30 +16,31 @@ pub struct SegmentInfo {
     pub base: u64,
     /// The position after its last byte; `end - base` is also its size on disk.
     pub end: u64,
-    /// When the first message in it was taken, milliseconds since 1970, if it is known.
+    /// The store time of its first message in Unix milliseconds, if known.
     pub first_ms: Option<i64>,
-    /// When the newest message in it was taken or came into its queue, milliseconds since 1970, at the latest; `None` if there are none.
+    /// An upper bound on the time at which any of its messages was stored or joined a queue, in
+    /// Unix milliseconds. `None` if it has no messages.
     pub newest_ms: Option<i64>,
-    /// Messages whose payloads are in it, as far as it is known.
+    /// The number of payloads in it, or 0 if unknown.
     pub messages: u64,
 }
 
-/// What a change is for; decides which of the free space it may use.
+/// The kind of a change, which decides how much of the free space it may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admit {
-    /// New messages. Refused first when space runs out.
+    /// New messages, which are rejected first when space runs out.
     Append,
-    /// Acks, leases, settings: small, and often what frees space. May use the reserve.
+    /// Acks, leases and settings. They are small and often free space, so they may use the reserve.
     State,
 }
 
-/// Whether the store can take changes.
+/// Whether the store accepts changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Health {
-    /// It can.
+    /// All changes are accepted.
     Ok,
-    /// It takes no messages until there is free space again; changes of state go on while the reserve lasts.
+    /// Messages are rejected until space is free. State changes continue while the reserve lasts.
     DiskFull,
-    /// A write or a sync of the log failed, for this reason. Nothing is taken until the store is opened again.
+    /// The log failed for this reason. All changes are rejected until the store is reopened.
     Failed(String),
 }

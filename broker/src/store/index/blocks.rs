@@ -1,17 +1,22 @@
-//! Many entries of a queue in few bytes.
+//! The compact encoding of queue entries.
 //!
 //! ```text
-//! Block: per entry, varints: offset − (last offset + 1) · position − (last position + last len) · len · time − last time (zigzag) ·
-//!        then tag_hash u32 if it is not 0; the lowest bit of the length's varint says so
+//! Per entry:
+//!   varint  offset − (last offset + 1)
+//!   varint  position − (last position + last len)
+//!   varint  len × 2, plus 1 if a tag hash follows
+//!   varint  time − last time (zigzag)
+//!   u32     tag hash, omitted if 0
 //! ```
-//! "Last" starts at the block's first offset minus 1, and at 0 otherwise.
+//! For the first entry, the last offset is the block's first offset minus 1, and the other last
+//! values are 0.
 
 use crate::rows::{Entry, u32_at};
 
-/// Entries in a block, at most.
+/// The maximum number of entries in a block.
 pub(in crate::store) const BLOCK_ENTRIES: usize = 256;
 
-/// Packs entries, which are in order.
+/// Encodes entries, which must be in offset order.
 pub(in crate::store) fn encode(entries: &[Entry]) -> Vec<u8> {
     let mut out = Vec::with_capacity(entries.len() * 12);
     let mut last = Last::new(entries.first().map_or(0, |entry| entry.offset));
@@ -28,7 +33,7 @@ pub(in crate::store) fn encode(entries: &[Entry]) -> Vec<u8> {
     out
 }
 
-/// Unpacks a block whose key says `first`; `None` if it is damaged.
+/// Decodes a block, given the first offset from its key. Returns `None` if it is damaged.
 pub(in crate::store) fn decode(first: u64, mut block: &[u8]) -> Option<Vec<Entry>> {
     let mut entries = Vec::new();
     let mut last = Last::new(first);
@@ -50,7 +55,7 @@ pub(in crate::store) fn decode(first: u64, mut block: &[u8]) -> Option<Vec<Entry
     Some(entries)
 }
 
-/// What the next entry is told relative to.
+/// The values that the next entry is encoded relative to.
 struct Last {
     offset: u64,
     position: u64,

@@ -1,6 +1,6 @@
-//! The ordered index on disk: an LSM tree without a log of its own, since the message log is one.
+//! The ordered index on disk: an LSM tree whose write-ahead log is the message log.
 //!
-//! A checkpoint is one sorted table that appears as a whole or not at all.
+//! Each checkpoint adds one sorted table atomically.
 
 pub(super) mod blocks;
 pub(super) mod range;
@@ -24,17 +24,17 @@ use super::error::StoreError;
 use super::log::disk::is_full;
 use super::log::segment::sync_dir;
 
-/// Blocks of tables that are kept in memory, in bytes.
+/// The size of the block cache.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
-/// Tables that are kept open.
+/// The maximum number of open table files.
 const OPEN_TABLES: usize = 64;
-/// Tables in the first level before they are merged.
+/// The number of level 0 tables that triggers a compaction.
 const LEVEL0_TABLES: u8 = 4;
-/// The size of a table in bytes. Small, so that one step of a compaction is short.
+/// The target size of a table, kept small so that each compaction step is short.
 const TABLE_BYTES: u64 = 8 * 1024 * 1024;
-/// Merges after a checkpoint, at most; each takes what needs it most.
+/// The maximum number of compaction steps per checkpoint. Each picks the most urgent tables.
 const COMPACTION_STEPS: usize = 4;
-/// Its presence says that the index must be built again from the log.
+/// A marker file: if it exists, the index must be rebuilt from the log.
 const DAMAGED: &str = "index.damaged";
 const DIR: &str = "index";
 
@@ -50,11 +50,11 @@ struct Tree {
     sequence: SequenceNumberCounter,
 }
 
-/// Why the index could not do it.
+/// An error from the index.
 #[derive(Debug)]
 pub(super) enum IndexError {
     Io(io::Error),
-    /// What it has on disk makes no sense.
+    /// The index files are corrupt.
     Damaged(String),
     Closed,
 }
@@ -63,7 +63,7 @@ impl From<lsm_tree::Error> for IndexError {
     fn from(error: lsm_tree::Error) -> Self {
         use io::ErrorKind::{InvalidData, InvalidInput, NotFound, UnexpectedEof};
         match error {
-            // A file that is missing or too short is as bad as one with other bytes.
+            // A missing or short file counts as damage, too.
             lsm_tree::Error::Io(error)
                 if matches!(
                     error.kind(),
@@ -89,14 +89,14 @@ impl From<IndexError> for StoreError {
 }
 
 impl IndexError {
-    /// True if there is no space.
+    /// Returns true if the disk is full.
     pub(super) fn is_full(&self) -> bool {
         matches!(self, Self::Io(error) if is_full(error))
     }
 }
 
 impl Index {
-    /// Opens the index below `dir`, creating it if it is missing. Damage shows here or later.
+    /// Opens or creates the index under `dir`. Damage may be detected only later.
     pub(super) fn open(dir: &Path) -> Result<Self, IndexError> {
         let marked = dir.join(DAMAGED).try_exists().map_err(IndexError::Io)?;
         if marked {
@@ -110,7 +110,7 @@ impl Index {
         })
     }
 
-    /// Removes the index below `dir`, and with it the note that it is damaged.
+    /// Removes the index under `dir` and its damage marker.
     pub(super) fn remove(dir: &Path) -> io::Result<()> {
         for result in [fs::remove_dir_all(dir.join(DIR)), fs::remove_file(dir.join(DAMAGED))] {
             match result {
@@ -121,43 +121,43 @@ impl Index {
         sync_dir(dir)
     }
 
-    /// Opens the index again after a failed write; nothing that was written is lost.
+    /// Reopens the index after a failed write. Completed writes are kept.
     pub(super) fn reopen(&self) -> Result<(), IndexError> {
         let mut tree = self.tree.write();
-        // The old one must be gone before its files are opened again.
+        // The old tree must be dropped before its files are reopened.
         *tree = None;
         *tree = Some(guarded(|| Tree::open(&self.dir.join(DIR)))?);
         Ok(())
     }
 
-    /// Lets go of the files.
+    /// Closes the files.
     pub(super) fn close(&self) {
         *self.tree.write() = None;
     }
 
-    /// True if what is on disk makes no sense; the next start builds it again from the log.
+    /// Returns true if damage was detected. The next start rebuilds the index from the log.
     pub(super) fn is_damaged(&self) -> bool {
         self.damaged.load(Ordering::Relaxed)
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, IndexError> {
         self.with(|tree| {
             Ok(tree.tree.get(key, SeqNo::MAX)?.map(|value| Bytes::copy_from_slice(&value)))
         })
     }
 
-    /// True if the key has a value.
+    /// Returns true if the key exists.
     pub(super) fn contains(&self, key: &[u8]) -> Result<bool, IndexError> {
         self.with(|tree| Ok(tree.tree.contains_key(key, SeqNo::MAX)?))
     }
 
-    /// Every row whose key starts with `prefix`, in order.
+    /// Returns all rows whose keys start with `prefix`, in order.
     pub(super) fn scan(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, IndexError> {
         self.with(|tree| tree.tree.prefix(prefix, SeqNo::MAX, None).map(row).collect())
     }
 
-    /// At most `max` rows from `from` on to before `to`, in order.
+    /// Returns up to `max` rows in `from..to`, in order.
     pub(super) fn between(
         &self,
         from: &[u8],
@@ -170,7 +170,9 @@ impl Index {
         self.with(|tree| tree.tree.range(from..to, SeqNo::MAX, None).take(max).map(row).collect())
     }
 
-    /// The rows from the last one at or before `from` on, while they start with `prefix` and `each` says true.
+    /// Visits the rows under `prefix`, starting with the last one at or before `from`.
+    ///
+    /// `each` returns whether to continue, or `None` for a damaged row.
     pub(super) fn visit(
         &self,
         prefix: &[u8],
@@ -203,7 +205,7 @@ impl Index {
         })
     }
 
-    /// Writes rows, which come in the order of their keys, all or none of them; `None` removes.
+    /// Writes rows atomically. They must be in key order; a value of `None` deletes the key.
     pub(super) fn write(
         &self,
         rows: impl Iterator<Item = Result<(Vec<u8>, Option<Vec<u8>>), IndexError>>,
@@ -220,7 +222,7 @@ impl Index {
         })
     }
 
-    /// Merges tables where there are many.
+    /// Merges tables in the levels that have too many.
     pub(super) fn compact(&self) -> Result<(), IndexError> {
         let strategy = Arc::new(
             Leveled::default().with_l0_threshold(LEVEL0_TABLES).with_table_target_size(TABLE_BYTES),
@@ -234,14 +236,14 @@ impl Index {
     }
 
     fn with<T>(&self, work: impl FnOnce(&Tree) -> Result<T, IndexError>) -> Result<T, IndexError> {
-        // Recursive, because the rows of a write are found by reading.
+        // The lock is recursive because a write's iterator reads from the index.
         let tree = self.tree.read_recursive();
         let tree = tree.as_ref().ok_or(IndexError::Closed)?;
         guarded(|| work(tree)).inspect_err(|error| {
             if matches!(error, IndexError::Damaged(_))
                 && !self.damaged.swap(true, Ordering::Relaxed)
             {
-                // Best effort: without the note the damage is found again.
+                // Best effort: without the marker, the damage is simply detected again.
                 let _ = fs::write(self.dir.join(DAMAGED), []);
             }
         })
@@ -255,8 +257,8 @@ impl Tree {
         let tree = Config::new(dir, sequence.clone(), visible.clone())
             .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
             .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_TABLES))))
-            // The filter of a whole table is a quarter of a megabyte, which is read and hashed for each key that is looked up, since
-            // few of them fit into the cache. In the first level filters stay in memory.
+            // An unpartitioned filter takes a quarter of a megabyte per table. Few fit in the
+            // cache, so every lookup would read and hash one. Level 0 keeps its filters in memory.
             .filter_block_partitioning_policy(PartitioningPolicy::new([false, true]))
             .open()?;
         let next = tree.get_highest_seqno().map_or(0, |highest| highest + 1);
@@ -271,7 +273,7 @@ fn row(guard: impl Guard) -> Result<(Bytes, Bytes), IndexError> {
     Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)))
 }
 
-/// The library panics on some damage; that must not take the store with it.
+/// Turns a panic into an error, because the library panics on some kinds of damage.
 fn guarded<T>(work: impl FnOnce() -> Result<T, IndexError>) -> Result<T, IndexError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let said = panic

@@ -1,4 +1,4 @@
-//! Rows between two keys: what the index has, with what was committed since.
+//! Range reads, which merge the index with the changes since the last checkpoint.
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -7,10 +7,10 @@ use super::{Index, IndexError};
 use crate::rows::{self, Keyspace};
 use crate::store::state::{Changes, State, after};
 
-/// Rows that are read from the index at a time, at least.
+/// The minimum number of rows requested from the index at a time.
 const CHUNK: usize = 16;
 
-/// The rows of the index in a range, read as they are wanted.
+/// Reads a range of the index lazily.
 struct Indexed<'a> {
     index: &'a Index,
     to: Vec<u8>,
@@ -21,7 +21,7 @@ struct Indexed<'a> {
 }
 
 impl Indexed<'_> {
-    /// The key, without its keyspace, and the value.
+    /// Returns the next key, without its keyspace byte, and its value.
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, IndexError> {
         if self.chunk.as_slice().is_empty()
             && let Some(from) = self.next.take()
@@ -34,7 +34,7 @@ impl Indexed<'_> {
     }
 }
 
-/// At most `max` rows from `from` on to before `to`. Each is one that was there at some time while this was running.
+/// Returns up to `max` rows in `from..to`. Each row existed at some point during the call.
 pub(in crate::store) fn read(
     state: &RwLock<State>,
     index: &Index,
@@ -45,8 +45,9 @@ pub(in crate::store) fn read(
     let mut from = from.to_vec();
     let mut rows = Vec::new();
     while rows.len() < max {
-        // The index is read without the lock: a reader must not hold up the committer. It comes last, so that what a checkpoint moves into
-        // it meanwhile is seen in one place or in both.
+        // The index is read without the lock, so that readers do not block the committer. It is
+        // read after the changes, so that a row moved by a concurrent checkpoint is seen at least
+        // once.
         let changes = state.read().changes_between(keyspace, (&from, to), max.max(CHUNK));
         let end = changes.end.as_deref().unwrap_or(to);
         merge(index, keyspace, (&from, end), &changes, max, &mut rows)?;
@@ -58,7 +59,7 @@ pub(in crate::store) fn read(
     Ok(rows)
 }
 
-/// Adds rows until there are `max`.
+/// Merges the index and `changes` into `rows` until it has `max` rows.
 fn merge(
     index: &Index,
     keyspace: Keyspace,
@@ -90,7 +91,7 @@ fn merge(
         let Some(key) = heads.into_iter().flatten().min().map(Bytes::copy_from_slice) else {
             break;
         };
-        // The newest that is known of a key holds.
+        // The newest value of a key wins.
         let mut value = None;
         if row.as_ref().is_some_and(|(head, _)| *head == key) {
             value = row.take().map(|(_, value)| value);

@@ -1,4 +1,4 @@
-//! What the log asks of the operating system, as a seam: tests put a disk here that fails.
+//! The log's system calls, behind a trait so that tests can inject failures.
 
 use std::fmt::Debug;
 use std::fs::File;
@@ -8,37 +8,37 @@ use std::path::Path;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
-/// How full a disk is, in bytes.
+/// The usage of a disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskUsage {
-    /// What is taken, by whomever.
+    /// Space used by all programs.
     pub used: u64,
-    /// What there is.
+    /// Used plus available space.
     pub total: u64,
 }
 
-/// The calls that can fail while the store runs. The provided methods do the real thing.
+/// The system calls that can fail while the store runs. The defaults call the operating system.
 pub trait Disk: Debug + Send + Sync {
-    /// Writes what it can of `parts`, one after the other, at `offset`; answers how many bytes.
+    /// Writes as much of `parts` as possible at `offset`. Returns the number of bytes written.
     ///
     /// # Errors
-    /// The operating system's.
+    /// Any error from the operating system.
     fn write_at(&self, file: &File, parts: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
         Ok(rustix::io::pwritev(file, parts, offset)?)
     }
 
-    /// Returns when everything written to `file` is on the disk.
+    /// Makes everything written to `file` durable.
     ///
     /// # Errors
-    /// The operating system's. What was written may or may not be on the disk then.
+    /// Any error from the operating system. The data may or may not have reached the disk.
     fn sync(&self, file: &File) -> io::Result<()> {
         file.sync_data()
     }
 
-    /// Makes `file` at least `size` bytes long, with blocks reserved and what is new reading as zero.
+    /// Extends `file` to at least `size` bytes and reserves its blocks. New bytes read as zero.
     ///
     /// # Errors
-    /// The operating system's, `StorageFull` when there is no space.
+    /// Any error from the operating system; `StorageFull` if there is no space.
     fn allocate(&self, file: &File, size: u64) -> io::Result<()> {
         match rustix::io::retry_on_intr(|| {
             rustix::fs::fallocate(file, FallocateFlags::empty(), 0, size)
@@ -51,10 +51,10 @@ pub trait Disk: Debug + Send + Sync {
         }
     }
 
-    /// Removes a file, if it is there; its name is gone from the disk when this returns.
+    /// Removes a file durably. A missing file is not an error.
     ///
     /// # Errors
-    /// The operating system's.
+    /// Any error from the operating system.
     fn remove(&self, path: &Path) -> io::Result<()> {
         match std::fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -63,14 +63,14 @@ pub trait Disk: Debug + Send + Sync {
         path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
     }
 
-    /// How full the disk is that `dir` is on.
+    /// Returns the usage of the disk that contains `dir`.
     ///
     /// # Errors
-    /// The operating system's.
+    /// Any error from the operating system.
     fn usage(&self, dir: &Path) -> io::Result<DiskUsage> {
         let found = rustix::fs::statvfs(dir)?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        // What is kept for the superuser counts neither as used nor as there.
+        // Blocks reserved for the superuser count towards neither figure.
         let used = bytes(found.f_blocks.saturating_sub(found.f_bfree));
         Ok(DiskUsage { used, total: used.saturating_add(bytes(found.f_bavail)) })
     }
@@ -78,22 +78,22 @@ pub trait Disk: Debug + Send + Sync {
     /// Called before every write of the index.
     ///
     /// # Errors
-    /// An error makes the write fail with it.
+    /// A returned error fails the write.
     fn before_index_write(&self) -> io::Result<()> {
         Ok(())
     }
 }
 
-/// The operating system itself.
+/// The disk without injected failures.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 
 impl Disk for RealDisk {}
 
-/// No system takes more parts in one call.
+/// The most buffers that one system call accepts (`IOV_MAX`).
 const MAX_PARTS: usize = 1024;
 
-/// Writes all of `parts`, one after the other, at `offset`.
+/// Writes all of `parts` contiguously at `offset`.
 pub(in crate::store) fn write_all<D: Disk + ?Sized>(
     disk: &D,
     file: &File,
@@ -133,7 +133,7 @@ pub(in crate::store) fn write_zeros<D: Disk + ?Sized>(
     Ok(())
 }
 
-/// True if the error says that there is no space.
+/// Returns true if the error means that the disk or the quota is full.
 pub(in crate::store) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -1,4 +1,4 @@
-//! Bringing the log to the disk: by the committer after every group, or by a thread of its own (`Flush::Async`).
+//! Syncs the log: after every group, or periodically from a separate thread (`Flush::Async`).
 
 use std::fs::File;
 use std::io;
@@ -10,29 +10,29 @@ use parking_lot::{Condvar, Mutex};
 use super::disk::Disk;
 use crate::store::shared::Shared;
 
-/// What was written and is not on the disk yet.
+/// The writes that have not been synced yet.
 #[derive(Debug)]
 struct Written {
-    /// In the order of the log.
+    /// The files to sync, in log order.
     files: Vec<Arc<File>>,
     end: u64,
     stopped: bool,
 }
 
-/// Knows what is on the disk.
+/// Tracks how much of the log is durable.
 #[derive(Debug)]
 pub(in crate::store) struct Flusher {
     disk: Arc<dyn Disk>,
     written: Mutex<Written>,
     stop: Condvar,
-    /// One sync at a time: what is durable has no holes.
+    /// Serialises syncs, so that the durable part of the log has no gaps.
     turn: Mutex<()>,
     durable: AtomicU64,
     syncs: AtomicU64,
 }
 
 impl Flusher {
-    /// Everything before `end` is on the disk.
+    /// Creates a flusher for a log that is durable up to `end`.
     pub(in crate::store) fn new(disk: Arc<dyn Disk>, end: u64) -> Self {
         Self {
             disk,
@@ -44,7 +44,7 @@ impl Flusher {
         }
     }
 
-    /// Says that this file was written, and that the log is written up to `end`.
+    /// Records a write to `file` that extended the log to `end`.
     pub(in crate::store) fn wrote(&self, file: &Arc<File>, end: u64) {
         let mut written = self.written.lock();
         if !written.files.last().is_some_and(|last| Arc::ptr_eq(last, file)) {
@@ -53,17 +53,17 @@ impl Flusher {
         written.end = end;
     }
 
-    /// Everything before this position is on the disk.
+    /// Returns the end of the durable part of the log.
     pub(in crate::store) fn durable(&self) -> u64 {
         self.durable.load(Ordering::Acquire)
     }
 
-    /// Files that were synced.
+    /// Returns the number of file syncs.
     pub(in crate::store) fn syncs(&self) -> u64 {
         self.syncs.load(Ordering::Relaxed)
     }
 
-    /// Brings everything that was written to the disk. An error means that the log has failed.
+    /// Makes all writes so far durable. An error means that the log has failed.
     pub(in crate::store) fn sync(&self) -> io::Result<()> {
         let _turn = self.turn.lock();
         let (files, end) = {
@@ -78,7 +78,7 @@ impl Flusher {
         Ok(())
     }
 
-    /// The thread of `Flush::Async`; returns after [`Flusher::stop`].
+    /// Syncs new writes every `interval` and calls `synced`, until [`Flusher::stop`] or an error.
     pub(in crate::store) fn run(&self, shared: &Shared) {
         loop {
             let mut written = self.written.lock();
@@ -100,7 +100,7 @@ impl Flusher {
         }
     }
 
-    /// Ends the thread.
+    /// Makes [`Flusher::run`] return.
     pub(in crate::store) fn stop(&self) {
         self.written.lock().stopped = true;
         self.stop.notify_all();

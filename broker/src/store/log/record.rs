@@ -1,35 +1,40 @@
-//! The form of a record in the log: a header, and the operations of one batch.
+//! The format of a log record: a header followed by the operations of one batch.
 //!
 //! ```text
 //! Record: header · operations · zeros up to a multiple of 8. All numbers are little-endian.
-//! Header: magic u32 · body_len u32 · operations u32 · digest u32 · position u64 · durable u64 · gap u32 · crc u32
+//! Header: magic u32 · body_len u32 · operations u32 · digest u32 · position u64
+//!         · durable u64 · gap u32 · crc u32
 //!   digest    CRC-32C over the checksums of the operations
 //!   position  where the record starts in the whole log
 //!   durable   everything before this position was on the disk when the record was written
-//!   gap       bytes between the end of the record before and this one: 0, or the unused rest of a segment
-//!   crc       CRC-32C over the 36 bytes before, started with the segment's seed
+//!   gap       bytes skipped since the previous record: 0, or the unused rest of a segment
+//!   crc       CRC-32C over the preceding 36 bytes, initialised with the segment's seed
 //! Put:      checksum u32 · 1u8 · keyspace u8 · key_len u16 · value_len u32 · key · value
 //! Delete:   checksum u32 · 2u8 · keyspace u8 · key_len u16 · key
-//! Append:   checksum u32 · 3u8 · 0 0 0 · len u32 · tag_hash u32 · topic u32 · queue u32 · offset u64 · store_time_ms i64 · payload
+//! Append:   checksum u32 · 3u8 · 0 0 0 · len u32 · tag_hash u32 · topic u32 · queue u32
+//!           · offset u64 · store_time_ms i64 · payload
 //! Drop:     checksum u32 · 4u8 · 0 0 0 · topic u32
-//! Hold:     checksum u32 · 5u8 · keyspace u8 · 0 0 · len u32 · tag_hash u32 · topic u32 · queue u32 · time u64 · store_time_ms i64 · payload
-//! Link:     checksum u32 · 6u8 · 0 0 0 · len u32 · tag_hash u32 · topic u32 · queue u32 · offset u64 · store_time_ms i64 · position u64
+//! Park:     checksum u32 · 5u8 · keyspace u8 · 0 0 · len u32 · tag_hash u32 · topic u32
+//!           · queue u32 · time u64 · store_time_ms i64 · payload
+//! Link:     checksum u32 · 6u8 · 0 0 0 · len u32 · tag_hash u32 · topic u32 · queue u32
+//!           · offset u64 · store_time_ms i64 · position u64
 //! Trim:     checksum u32 · 7u8 · 0 0 0 · topic u32 · queue u32 · min u64 · next u64
 //! Start:    checksum u32 · 8u8 · 0 0 0 · position u64
-//!   checksum  CRC-32C over the rest of the operation. That of an append or a hold is sealed: XORed with the CRC-32C over its position, started
-//!             with the segment's seed, so that it is valid in its own place only and nobody who writes a payload can make one up.
+//!   checksum  CRC-32C over the rest of the operation. In Append and Park it is sealed: XORed with
+//!             the CRC-32C of its position, initialised with the segment's seed. It is thus valid
+//!             only at that position, and a producer cannot forge an operation inside a payload.
 //! ```
 
 use crate::rows::{Entry, Keyspace, QueueKey, u16_at, u32_at, u64_at};
 use crate::store::types::EntryMeta;
 
-/// Bytes of a record's header.
+/// The size of a record header.
 pub(in crate::store) const HEADER: usize = 40;
 /// Records start at multiples of this.
 pub(in crate::store) const ALIGN: usize = 8;
-/// Bytes of an append, or of a hold, before its payload.
+/// The size of an Append or Park operation without its payload.
 pub(in crate::store) const APPEND_HEAD: usize = 40;
-/// Bytes of a link.
+/// The size of a Link operation.
 pub(in crate::store) const LINK_LEN: usize = 48;
 
 pub(in crate::store) const PUT: u8 = 1;
@@ -43,7 +48,7 @@ pub(in crate::store) const START: u8 = 8;
 
 pub(in crate::store) const MAGIC: u32 = u32::from_le_bytes(*b"WBr1");
 
-/// What a record says about itself.
+/// A record header. The module documentation describes the fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::store) struct Header {
     pub(in crate::store) body_len: u32,
@@ -55,7 +60,7 @@ pub(in crate::store) struct Header {
 }
 
 impl Header {
-    /// The header as it stands in the log.
+    /// Encodes the header for a segment with this seed.
     pub(in crate::store) fn encode(&self, seed: u32) -> [u8; HEADER] {
         let mut out = [0; HEADER];
         out[0..4].copy_from_slice(&MAGIC.to_le_bytes());
@@ -70,7 +75,7 @@ impl Header {
         out
     }
 
-    /// Reads a header; `None` if these bytes are none.
+    /// Decodes a header. Returns `None` if the bytes are not a valid header.
     pub(in crate::store) fn decode(bytes: &[u8], seed: u32) -> Option<Self> {
         let bytes = bytes.get(..HEADER)?;
         let header = Self {
@@ -86,23 +91,23 @@ impl Header {
         valid.then_some(header)
     }
 
-    /// Bytes of the whole record.
+    /// Returns the size of the whole record, including padding.
     pub(in crate::store) fn record_len(&self) -> u64 {
         padded(HEADER + self.body_len as usize) as u64
     }
 
-    /// Where the record before ended.
+    /// Returns the end of the previous record.
     pub(in crate::store) fn previous_end(&self) -> Option<u64> {
         self.position.checked_sub(u64::from(self.gap))
     }
 }
 
-/// Rounds up to where the next record may start.
+/// Rounds a length up to the record alignment.
 pub(in crate::store) fn padded(len: usize) -> usize {
     len.next_multiple_of(ALIGN)
 }
 
-/// What the checksum of an append is XORed with in its place.
+/// Returns the value XORed into a payload's checksum to bind it to its position.
 pub(in crate::store) fn seal(seed: u32, position: u64) -> u32 {
     crc32c::crc32c_append(seed, &position.to_le_bytes())
 }
@@ -139,31 +144,31 @@ pub(in crate::store) enum Operation<'a> {
         queue: QueueKey,
         entry: Entry,
     },
-    /// A queue is there, has nothing below `min`, and its next offset is not below `next`.
+    /// Declares a queue with no entries below `min` and a next offset of at least `next`.
     Trim {
         queue: QueueKey,
         min: u64,
         next: u64,
     },
-    /// The log is complete from this position on: whatever was said before it and still holds has been said again since.
+    /// The log is complete from this position: all earlier state that still applies was restated.
     Start {
         position: u64,
     },
 }
 
-/// An operation and what is needed to check it.
+/// An operation with the data needed to verify it.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::store) struct Located<'a> {
-    /// Where it starts within the body.
+    /// The operation's offset in the body.
     pub(in crate::store) at: usize,
     /// The checksum as stored.
     pub(in crate::store) stored: u32,
-    /// What the checksum covers.
+    /// The bytes that the checksum covers.
     pub(in crate::store) covered: &'a [u8],
     pub(in crate::store) operation: Operation<'a>,
 }
 
-/// The operations of a body, in order. Ends early where the bytes are none; [`Operations::rest`] tells.
+/// Iterates over the operations of a body. Stops early at invalid bytes; see [`Operations::rest`].
 #[derive(Debug, Clone, Copy)]
 pub(in crate::store) struct Operations<'a> {
     body: &'a [u8],
@@ -175,7 +180,7 @@ impl<'a> Operations<'a> {
         Self { body, at: 0 }
     }
 
-    /// Bytes that were not understood; 0 at the end of a good body.
+    /// Returns the number of undecoded bytes, which is 0 at the end of a valid body.
     pub(in crate::store) fn rest(&self) -> usize {
         self.body.len() - self.at
     }
@@ -198,7 +203,7 @@ impl<'a> Iterator for Operations<'a> {
     }
 }
 
-/// The operation at the start of `bytes`, and its length.
+/// Decodes the operation at the start of `bytes`. Returns it with its length.
 fn decode(bytes: &[u8]) -> Option<(Operation<'_>, usize)> {
     let part = |from: usize, len: usize| bytes.get(from..from.checked_add(len)?);
     match *bytes.get(4)? {
@@ -251,12 +256,12 @@ fn decode(bytes: &[u8]) -> Option<(Operation<'_>, usize)> {
     }
 }
 
-/// The length of the payload if an append or a hold starts here, by the looks of it.
+/// Returns the payload length if `bytes` appear to start with an Append or Park operation.
 pub(in crate::store) fn payload_len(bytes: &[u8]) -> Option<u32> {
     matches!(bytes.get(4..8)?, [APPEND, 0, 0, 0] | [HOLD, _, 0, 0]).then_some(u32_at(bytes, 8)?)
 }
 
-/// Checks every operation of a body, and that the header speaks of these.
+/// Verifies each operation's checksum, and the count and digest in the header.
 pub(in crate::store) fn verify(header: &Header, body: &[u8], seed: u32) -> bool {
     let mut operations = Operations::new(body);
     let (mut count, mut digest) = (0u32, 0u32);

@@ -1,4 +1,4 @@
-//! Making the end of the log one that can be continued.
+//! Repairs the end of the log after a crash, so that writing can continue.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -14,14 +14,16 @@ use super::space::Writable;
 /// The end of a repaired log.
 #[derive(Debug)]
 pub(in crate::store) struct Tail {
-    /// The segment that is written next.
+    /// The segment to continue in.
     pub(in crate::store) current: Writable,
-    /// The segment after it, if it was there and blank.
+    /// The following segment, if a blank one exists.
     pub(in crate::store) next: Option<Writable>,
 }
 
-/// Removes what is after `end`, so that it can never be taken for valid again, and makes what is before it durable: everything up
-/// to `durable` is so already. `torn` is what is after `end`; that nothing of it had been durable was checked before.
+/// Erases everything after `end`, so that it can never be mistaken for records, and syncs the rest.
+///
+/// The log is already synced up to `durable`. `torn` lists the data after `end`; the caller has
+/// checked that none of it was ever durable.
 pub(in crate::store) fn repair(
     dir: &Path,
     segments: &mut Vec<Arc<Segment>>,
@@ -53,7 +55,7 @@ pub(in crate::store) fn repair(
     Ok(Tail { current: (current, Arc::new(file)), next })
 }
 
-/// Removes the segments after number `last`, but for a blank one that can be used next.
+/// Removes the segments after index `last`, except for a blank one that can be used next.
 fn remove_after(
     dir: &Path,
     segments: &mut Vec<Arc<Segment>>,
@@ -63,7 +65,7 @@ fn remove_after(
 ) -> io::Result<Option<Writable>> {
     let after = segments.split_off((last + 1).min(segments.len()));
     let (mut next, mut removed) = (None, false);
-    // The last first: a crash in between must not leave a hole.
+    // Remove from the back, so that a crash leaves no gap.
     for (number, segment) in after.iter().enumerate().rev() {
         let blank = !torn.iter().any(|range| (segment.base..segment.end()).contains(&range.start));
         if number == 0 && segment.size == segment_bytes && blank {
@@ -82,8 +84,9 @@ fn remove_after(
     Ok(next)
 }
 
-/// Writes the bytes in between once more and syncs them: after a sync that failed, the system may show bytes that never reached the
-/// disk, and take them for written.
+/// Rewrites and syncs the bytes in `from..to`.
+///
+/// After a failed sync, the kernel may treat pages as clean that never reached the disk.
 fn write_again(segment: &Segment, from: u64, to: u64, disk: &dyn Disk) -> io::Result<()> {
     if from >= to.min(segment.end()) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Reading the log from front to back, when the store is opened.
+//! Sequential reading of the log, mainly for recovery.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -13,39 +13,39 @@ use super::record::{self, ALIGN, HEADER, Header, MAGIC};
 use super::segment::Segment;
 use crate::rows::u32_at;
 
-/// What is read from a file at once.
+/// The number of bytes read from a file at a time.
 const CHUNK: usize = 1024 * 1024;
 
-/// Why there is no record where the log ends, or where a segment does that is the last of those that are read.
+/// The reason given at the clean end of the log, or of the last segment scanned.
 pub(in crate::store) const NOTHING_WRITTEN: &str = "nothing is written";
 
-/// What comes next in the log.
+/// The next item of a scan.
 #[derive(Debug)]
 pub(in crate::store) enum Step<'a> {
-    /// A good record.
+    /// A valid record.
     Record { header: Header, body: &'a [u8] },
-    /// No good record.
+    /// No valid record follows.
     End(End),
 }
 
-/// Where good records end, and why there.
+/// The point where valid records end, and the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::store) struct End {
     pub(in crate::store) position: u64,
-    /// Which of the segments the position is in.
+    /// The index of the segment that contains the position.
     pub(in crate::store) segment: usize,
     pub(in crate::store) reason: &'static str,
 }
 
-/// Reads records one by one, checking everything about each.
+/// Reads and fully verifies records one by one.
 #[derive(Debug)]
 pub(in crate::store) struct Scanner<'a> {
     segments: &'a [Arc<Segment>],
     window: Window,
-    /// Which of the segments the next record is looked for in.
+    /// The index of the segment being read.
     at: usize,
     position: u64,
-    /// Where the last good record ended, and in which segment.
+    /// The end of the last valid record, and the index of its segment.
     end: (u64, usize),
 }
 
@@ -66,7 +66,7 @@ impl<'a> Scanner<'a> {
         })
     }
 
-    /// The next record.
+    /// Reads the next record.
     pub(in crate::store) fn next(&mut self) -> io::Result<Step<'_>> {
         let (seed, header) = match self.find_header()? {
             Ok(found) => found,
@@ -85,7 +85,7 @@ impl<'a> Scanner<'a> {
         Ok(Step::Record { header, body })
     }
 
-    /// The header of the next record and the seed of its segment; else why there is none.
+    /// Returns the segment's seed and the next header, or the reason why no record follows.
     fn find_header(&mut self) -> io::Result<Result<(u32, Header), &'static str>> {
         loop {
             let seed = self.window.segment.seed;
@@ -105,14 +105,14 @@ impl<'a> Scanner<'a> {
                 }
                 Some(header) => Ok((seed, header)),
                 None if !blank => Err("the header is damaged"),
-                // The writer leaves the rest of a segment when a record does not fit into it.
+                // The writer skips the rest of a segment when a record does not fit.
                 None if self.enter_next()? => continue,
                 None => Err(NOTHING_WRITTEN),
             });
         }
     }
 
-    /// Goes to the next segment if the log goes on there.
+    /// Moves to the next segment if the log continues there.
     fn enter_next(&mut self) -> io::Result<bool> {
         let Some(next) = self.segments.get(self.at + 1) else { return Ok(false) };
         let mut window = Window::open(next.clone())?;
@@ -129,7 +129,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// The header of the record at a position, if there is one.
+/// Returns the header of the record at `position`, if one starts there.
 pub(in crate::store) fn header_at(
     segment: &Arc<Segment>,
     position: u64,
@@ -139,16 +139,16 @@ pub(in crate::store) fn header_at(
     Ok(header.filter(|header| header.position == position))
 }
 
-/// What there is after the end of the good records.
+/// The data found after the last valid record.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Survey {
-    /// A record that says that the end had been on the disk when it was written: its file and position.
+    /// The file and position of a record which proves that the damaged part had been durable.
     pub(in crate::store) proof_of_loss: Option<(PathBuf, u64)>,
-    /// Log positions between which there is something else than zeros, in order.
+    /// The log ranges that contain non-zero bytes, in order.
     pub(in crate::store) written: Vec<Range<u64>>,
 }
 
-/// Looks at everything after `end`.
+/// Examines everything after `end`.
 pub(in crate::store) fn survey(segments: &[Arc<Segment>], end: End) -> io::Result<Survey> {
     let mut survey = Survey::default();
     for (number, segment) in segments.iter().enumerate().skip(end.segment) {
@@ -166,7 +166,7 @@ pub(in crate::store) fn survey(segments: &[Arc<Segment>], end: End) -> io::Resul
     Ok(survey)
 }
 
-/// The position of a header in a chunk that starts at log position `at` that says that more than `position` is on the disk.
+/// Finds a header whose durable mark exceeds `position`, in a chunk at log position `at`.
 fn find_durable_beyond(position: u64, segment: &Segment, at: u64, chunk: &[u8]) -> Option<u64> {
     let offsets =
         (0..chunk.len()).step_by(ALIGN).filter(|offset| u32_at(chunk, *offset) == Some(MAGIC));
@@ -178,14 +178,17 @@ fn find_durable_beyond(position: u64, segment: &Segment, at: u64, chunk: &[u8]) 
     )
 }
 
-/// Shows what is in the file from log position `start` on, in chunks that overlap by a header, until `each` says false.
+/// Passes the segment's data from log position `start` to `each`, until it returns false.
+///
+/// Chunks overlap by the size of a header.
 pub(in crate::store) fn for_each_chunk(
     segment: &Segment,
     start: u64,
     mut each: impl FnMut(u64, &[u8]) -> io::Result<bool>,
 ) -> io::Result<()> {
     let file = File::open(&segment.path)?;
-    // Reserved blocks that were never written are not read, so that they do not fill memory with zeros; nor are they read ahead.
+    // Skip blocks that were reserved but never written, and disable read-ahead, so that the page
+    // cache does not fill with zeros.
     rustix::fs::fadvise(&file, 0, None, Advice::Random)?;
     let len = file.metadata()?.len().min(segment.size);
     let mut offset = start - segment.base;
@@ -205,7 +208,7 @@ pub(in crate::store) fn for_each_chunk(
         if !each(segment.base + data, bytes)? {
             return Ok(());
         }
-        // A header may go over the end of a chunk, but not into a hole.
+        // A header can cross the end of a chunk, but cannot extend into a hole.
         offset = data + size as u64;
         if offset < hole {
             offset -= HEADER as u64;
@@ -214,7 +217,7 @@ pub(in crate::store) fn for_each_chunk(
     Ok(())
 }
 
-/// A part of a segment's file in memory. What the file lacks reads as zero.
+/// A buffered part of a segment file. Bytes past the end of the file read as zero.
 #[derive(Debug)]
 struct Window {
     segment: Arc<Segment>,
@@ -229,7 +232,7 @@ impl Window {
         Ok(Self { start: segment.base, segment, file, bytes: Vec::new() })
     }
 
-    /// The bytes at a log position.
+    /// Returns `len` bytes at a log position.
     fn bytes(&mut self, position: u64, len: usize) -> io::Result<&[u8]> {
         let inside =
             position >= self.start && position + len as u64 <= self.start + self.bytes.len() as u64;

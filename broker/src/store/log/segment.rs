@@ -2,9 +2,12 @@
 //!
 //! ```text
 //! File:    log/<base position, 20 digits>.log, `size` bytes of reserved blocks
-//! Header:  magic u32 · version u32 · base u64 · size u64 · seed u32 · crc u32 (CRC-32C over the 28 bytes before); then records, then zeros
+//! Header:  magic u32 · version u32 · base u64 · size u64 · seed u32 · crc u32
+//!          (crc is the CRC-32C of the preceding 28 bytes)
+//! Then:    records · zeros
 //! ```
-//! The seed is random. It starts the checksums of the records, so that no byte that was ever anywhere else is taken for one.
+//! The random seed initialises the record checksums, so that stale bytes from another file are
+//! never mistaken for a record.
 
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, RandomState};
@@ -20,10 +23,10 @@ pub(in crate::store) const SEGMENT_HEADER: u64 = 32;
 const MAGIC: u32 = u32::from_le_bytes(*b"WBs1");
 const VERSION: u32 = 1;
 const EXTENSION: &str = "log";
-/// A segment that is not finished; no segment until it is renamed.
+/// The name of a segment under construction. The file joins the log only when it is renamed.
 const UNFINISHED: &str = "next.tmp";
 
-/// What is known about a segment.
+/// The path and header of a segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::store) struct Segment {
     pub(in crate::store) path: PathBuf,
@@ -34,17 +37,17 @@ pub(in crate::store) struct Segment {
 }
 
 impl Segment {
-    /// Where the first record may start.
+    /// Returns the position of the first record.
     pub(in crate::store) fn first(&self) -> u64 {
         self.base + SEGMENT_HEADER
     }
 
-    /// The position after the last byte; the base of the next segment.
+    /// Returns the position after the last byte, which is the base of the next segment.
     pub(in crate::store) fn end(&self) -> u64 {
         self.base + self.size
     }
 
-    /// Creates a segment, on the disk when this returns; nothing is left behind if it fails.
+    /// Creates a segment durably. Removes the unfinished file on failure.
     pub(in crate::store) fn create(
         dir: &Path,
         base: u64,
@@ -94,7 +97,7 @@ impl Segment {
         out
     }
 
-    /// Reads the header of an existing segment; `None` if it is damaged.
+    /// Reads the header of an existing segment. Returns `None` if it is damaged.
     fn open(path: PathBuf, base: u64) -> io::Result<Option<Self>> {
         let mut header = [0; SEGMENT_HEADER as usize];
         match File::open(&path)?.read_exact_at(&mut header, 0) {
@@ -111,7 +114,7 @@ impl Segment {
     }
 }
 
-/// A file that claims to be a segment.
+/// A file that is named like a segment.
 #[derive(Debug)]
 pub(in crate::store) struct Found {
     pub(in crate::store) path: PathBuf,
@@ -120,7 +123,7 @@ pub(in crate::store) struct Found {
     pub(in crate::store) segment: Option<Segment>,
 }
 
-/// Every segment in a directory, in order.
+/// Lists the segment files of a directory in log order.
 pub(in crate::store) fn list(dir: &Path) -> io::Result<Vec<Found>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {

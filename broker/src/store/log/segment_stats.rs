@@ -1,20 +1,20 @@
-//! What is known about the messages of each segment without reading it: what retention goes by.
+//! Message counts and times per segment, which let retention decide without reading the log.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::rows::index::Facts;
 
-/// The facts by the first position of the segment.
+/// The statistics of all segments, by base position.
 #[derive(Debug, Default)]
 pub(in crate::store) struct AllFacts {
     by_base: BTreeMap<u64, Facts>,
-    /// What the index does not have yet.
+    /// The segments changed since the last checkpoint.
     changed: BTreeSet<u64>,
 }
 
 impl AllFacts {
-    /// What the index has.
+    /// Restores a segment's statistics from the index.
     pub(in crate::store) fn restore(&mut self, base: u64, facts: Facts) {
         self.by_base.insert(base, facts);
     }
@@ -23,7 +23,7 @@ impl AllFacts {
         self.by_base.get(&base).copied()
     }
 
-    /// Something was written into the segment at `base`.
+    /// Records that the segment at `base` is in use.
     pub(in crate::store) fn begun(&mut self, base: u64) {
         if let Entry::Vacant(unknown) = self.by_base.entry(base) {
             unknown.insert(Facts::default());
@@ -31,7 +31,7 @@ impl AllFacts {
         }
     }
 
-    /// A message was written into the segment at `base`.
+    /// Records a message written to the segment at `base`.
     pub(in crate::store) fn written(&mut self, base: u64, time_ms: i64) {
         let facts = self.by_base.entry(base).or_default();
         if facts.messages == 0 {
@@ -42,7 +42,7 @@ impl AllFacts {
         self.changed.insert(base);
     }
 
-    /// A message that lies at `position` came into a queue: it is as new as others that did.
+    /// Records that the parked message at `position` joined a queue. Its age counts from now.
     pub(in crate::store) fn linked(&mut self, position: u64, time_ms: i64) {
         let Some((base, facts)) = self.by_base.range_mut(..=position).next_back() else { return };
         if facts.newest_ms < time_ms {
@@ -57,7 +57,7 @@ impl AllFacts {
         self.changed = self.changed.split_off(&position);
     }
 
-    /// What a checkpoint has to write. It is not told again.
+    /// Takes the changes that the next checkpoint must write.
     pub(in crate::store) fn take_changes(&mut self) -> Vec<(u64, Facts)> {
         let changed = std::mem::take(&mut self.changed);
         changed.into_iter().filter_map(|base| Some((base, self.get(base)?))).collect()

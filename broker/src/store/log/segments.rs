@@ -1,4 +1,4 @@
-//! All segments of the log, and reading a payload from them.
+//! The list of segments, and payload reads by position.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -15,38 +15,38 @@ use super::segment::Segment;
 use crate::rows::u32_at;
 use crate::store::error::StoreError;
 
-/// Files that are kept open for reading, at most.
+/// The maximum number of files kept open for reading.
 const OPEN_FILES: usize = 64;
-/// What is read at once in the hope that the whole message is in it.
+/// The size of the first read, which covers a small message entirely.
 const FIRST_READ: usize = 4096;
 
 /// The segments, by position.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Segments {
     list: RwLock<Vec<Arc<Segment>>>,
-    /// The most recently read last.
+    /// Open files by segment base, most recently used last.
     files: Mutex<Vec<(u64, Arc<File>)>>,
-    /// Nothing at or after this position may be read: it is not committed.
+    /// The end of the committed data. Reads must stay below it.
     committed: AtomicU64,
 }
 
 impl Segments {
-    /// The segments of a log that is committed up to a position.
+    /// Creates the list for a log that is committed up to `committed`.
     pub(in crate::store) fn new(list: Vec<Arc<Segment>>, committed: u64) -> Self {
         Self { list: RwLock::new(list), committed: AtomicU64::new(committed), ..Self::default() }
     }
 
-    /// Adds the segment after the last one.
+    /// Appends a segment.
     pub(in crate::store) fn push(&self, segment: Arc<Segment>) {
         self.list.write().push(segment);
     }
 
-    /// The first position of the segment that a position lies in; 0 if it lies before all.
+    /// Returns the base of the segment that contains `position`, or 0 if it precedes all segments.
     pub(in crate::store) fn base_of(&self, position: u64) -> u64 {
         base_of(&self.list.read(), position)
     }
 
-    /// The first position of the first segment.
+    /// Returns the base of the oldest segment.
     pub(in crate::store) fn first_base(&self) -> u64 {
         self.list.read().first().map_or(0, |segment| segment.base)
     }
@@ -55,13 +55,14 @@ impl Segments {
         self.list.read().len()
     }
 
-    /// All of them, in order; the last one is being written.
+    /// Returns all segments in order. The last one is the active segment.
     pub(in crate::store) fn all(&self) -> Vec<Arc<Segment>> {
         self.list.read().clone()
     }
 
-    /// Removes the first segment if it ends at or before `until`: readers find nothing there from now on, and its file is gone from the
-    /// disk when this returns. `None` if there is nothing to remove.
+    /// Removes the oldest segment if it ends at or before `until`, or else returns `None`.
+    ///
+    /// The segment is first hidden from readers, then its file is deleted durably.
     pub(in crate::store) fn remove_first(
         &self,
         until: u64,
@@ -82,17 +83,17 @@ impl Segments {
         Some(Ok(first))
     }
 
-    /// Lets readers see the log up to here.
+    /// Makes the log readable up to `position`.
     pub(in crate::store) fn set_committed(&self, position: u64) {
         self.committed.store(position, Ordering::Release);
     }
 
-    /// The end of what is committed.
+    /// Returns the end of the committed data.
     pub(in crate::store) fn committed(&self) -> u64 {
         self.committed.load(Ordering::Acquire)
     }
 
-    /// The payload that was appended or held at this position.
+    /// Reads the payload that was appended or parked at `position`.
     pub(in crate::store) fn read(&self, position: u64) -> Result<Bytes, StoreError> {
         let none = || StoreError::NotFound(position);
         let segment = self.find(position).ok_or_else(none)?;
@@ -138,7 +139,7 @@ impl Segments {
         Ok(payload.freeze())
     }
 
-    /// The segment a position lies in.
+    /// Returns the segment that contains `position`.
     fn find(&self, position: u64) -> Option<Arc<Segment>> {
         let list = self.list.read();
         let after = list.partition_point(|segment| segment.base <= position);
@@ -151,7 +152,7 @@ impl Segments {
         self.base_of(segment.base) == segment.base
     }
 
-    /// An open file of the segment.
+    /// Returns the segment's file from the cache, opening it if necessary.
     fn file(&self, segment: &Segment) -> io::Result<Arc<File>> {
         let mut files = self.files.lock();
         if let Some(at) = files.iter().position(|(base, _)| *base == segment.base) {
@@ -160,7 +161,8 @@ impl Segments {
             }
         } else {
             let file = OpenOptions::new().read(true).open(&segment.path)?;
-            // The file of one that was removed meanwhile is not kept: its space would stay taken.
+            // Do not cache the file of a segment that was just removed: its space would stay in
+            // use.
             if !self.has(segment) {
                 return Ok(Arc::new(file));
             }
@@ -173,7 +175,7 @@ impl Segments {
     }
 }
 
-/// The first position of the segment that a position lies in; 0 if it lies before all.
+/// Returns the base of the segment that contains `position`, or 0 if it precedes all segments.
 pub(in crate::store) fn base_of(segments: &[Arc<Segment>], position: u64) -> u64 {
     let after = segments.partition_point(|segment| segment.base <= position);
     after.checked_sub(1).and_then(|at| segments.get(at)).map_or(0, |segment| segment.base)
@@ -183,7 +185,7 @@ fn read_error(segment: &Segment, error: io::Error) -> StoreError {
     StoreError::io(format!("reading {}", segment.path.display()), error)
 }
 
-/// Fills as much of `buffer` as the file has.
+/// Reads until `buffer` is full or the file ends.
 fn read_up_to(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
     let mut filled = 0;
     while let Some(rest) = buffer.get_mut(filled..).filter(|rest| !rest.is_empty()) {

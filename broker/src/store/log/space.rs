@@ -1,4 +1,4 @@
-//! The next segment, always ready before it is needed: a thread reserves it, and tries again when the disk was full.
+//! Reserves the next segment before it is needed, and retries while the disk is full.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -15,13 +15,13 @@ use super::segment::Segment;
 /// A segment and its file, open for writing.
 pub(in crate::store) type Writable = (Arc<Segment>, Arc<File>);
 
-/// What is known about the segment after the current one.
+/// The state of the next segment.
 #[derive(Debug)]
 enum Next {
     Ready(Writable),
-    /// To be created at this base.
+    /// The segment must be created at this base.
     Wanted(u64),
-    /// Could not be created at this base.
+    /// Creating the segment at this base failed.
     Full(u64),
     Stopped,
 }
@@ -39,7 +39,7 @@ pub(in crate::store) struct Space {
 }
 
 impl Space {
-    /// `existing` is a next segment that is there already; else one is wanted at `base`.
+    /// Uses `existing` as the next segment if given, or else requests one at `base`.
     pub(in crate::store) fn new(
         dir: PathBuf,
         segment_bytes: u64,
@@ -60,12 +60,12 @@ impl Space {
         }
     }
 
-    /// True while the next segment could not be reserved.
+    /// Returns true while the next segment cannot be reserved.
     pub(in crate::store) fn is_full(&self) -> bool {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// Takes the next segment, waiting for it if need be; `None` if there is no space for one.
+    /// Takes the next segment, waiting for it if necessary. Returns `None` if there is no space.
     pub(in crate::store) fn take(&self) -> Option<Writable> {
         let mut next = self.next.lock();
         loop {
@@ -84,7 +84,7 @@ impl Space {
         }
     }
 
-    /// Reserves the next segment if one is wanted; for a store without threads.
+    /// Reserves the next segment on the calling thread, if one is needed.
     pub(in crate::store) fn reserve(&self) {
         let mut next = self.next.lock();
         let (Next::Wanted(base) | Next::Full(base)) = *next else { return };
@@ -96,7 +96,7 @@ impl Space {
         };
     }
 
-    /// The reserving thread; returns after [`Space::stop`].
+    /// Runs the reserving thread until [`Space::stop`].
     pub(in crate::store) fn run(&self) {
         let mut next = self.next.lock();
         loop {
@@ -115,7 +115,7 @@ impl Space {
                 Next::Wanted(base) => *base,
                 Next::Stopped => return,
             };
-            // Reserving takes a while, and the committer asks how things are.
+            // Reserving is slow, and the committer needs the lock in the meantime.
             let created = parking_lot::MutexGuard::unlocked(&mut next, || {
                 Segment::create(&self.dir, base, self.segment_bytes, &*self.disk)
             });
@@ -141,7 +141,7 @@ impl Space {
         }
     }
 
-    /// Ends the reserving thread and everybody who waits.
+    /// Stops the reserving thread and wakes all waiters.
     pub(in crate::store) fn stop(&self) {
         *self.next.lock() = Next::Stopped;
         self.changed.notify_all();

@@ -1,4 +1,4 @@
-//! Writing records to the end of the log.
+//! Appends records to the log.
 
 use std::fs::File;
 use std::io::{self, IoSlice};
@@ -11,15 +11,15 @@ use super::segments::Segments;
 use super::space::{Space, Writable};
 use crate::store::batch::{Place, Record};
 
-/// The end of the log. Used by one thread.
+/// The write position in the log, owned by one thread.
 #[derive(Debug)]
 pub(in crate::store) struct Writer {
     disk: Arc<dyn Disk>,
     segment: Arc<Segment>,
     file: Arc<File>,
-    /// The position the next record is written at, unless it goes to the next segment.
+    /// The position of the next record, if it fits in this segment.
     next: u64,
-    /// Where the last record ended.
+    /// The end of the last record.
     end: u64,
 }
 
@@ -29,17 +29,19 @@ impl Writer {
         Self { disk, segment, file, next: end, end }
     }
 
-    /// Where the last record ended.
+    /// The end of the last record.
     pub(in crate::store) fn end(&self) -> u64 {
         self.end
     }
 
-    /// The end of the current segment.
+    /// Returns the end of the active segment.
     pub(in crate::store) fn segment_end(&self) -> u64 {
         self.segment.end()
     }
 
-    /// Places and writes records in order; answers how many had room. An error means that the log has failed.
+    /// Seals and writes records in order. Returns the number that found space.
+    ///
+    /// An error means that the log has failed.
     pub(in crate::store) fn write<'a>(
         &mut self,
         records: impl Iterator<Item = &'a mut Record>,
@@ -61,7 +63,7 @@ impl Writer {
                 self.next = self.segment.first();
                 run_start = self.next;
             }
-            // A segment is at most 1 GiB, so the rest of one fits.
+            // The cast is safe because a segment is at most 1 GiB.
             let gap = (self.next - self.end) as u32;
             record.place(Place { position: self.next, durable, gap, seed: self.segment.seed });
             self.next += record.len();
@@ -73,7 +75,7 @@ impl Writer {
         Ok(written)
     }
 
-    /// Writes records that follow one another in the current segment.
+    /// Writes consecutive records to the active segment.
     fn write_run(&self, run: &[&Record], start: u64, flusher: &Flusher) -> io::Result<()> {
         if run.is_empty() {
             return Ok(());
