@@ -73,9 +73,7 @@ impl Store {
             space: spawn("store-space", &shared, |shared| shared.space.run())?,
             flusher: match shared.options.flush {
                 Flush::Sync => None,
-                Flush::Async => {
-                    Some(spawn("store-flusher", &shared, |shared| shared.flusher.run(shared))?)
-                }
+                Flush::Async => Some(spawn("store-flusher", &shared, run_flusher)?),
             },
             checkpoints: spawn("store-index", &shared, checkpoint::run)?,
             lock,
@@ -453,6 +451,14 @@ impl Drop for Running {
         }
         // There is no caller to report to, and an error loses no committed batch.
         let _ = self.close();
+    }
+}
+
+/// Runs the sync thread of [`Flush::Async`]. A checkpoint may be waiting for each sync.
+fn run_flusher(shared: &Shared) {
+    let interval = shared.options.async_sync_interval;
+    if let Err(error) = shared.flusher.run(interval, || shared.alarm.ring()) {
+        shared.fail(&error.to_string());
     }
 }
 

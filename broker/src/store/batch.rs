@@ -1,6 +1,6 @@
 //! Batches are encoded as the caller builds them, so that the committer only adds a header.
 
-use super::log::record::{self, HEADER, Header};
+use super::log::record::{self, HEADER, Record};
 use super::types::EntryMeta;
 use crate::rows::parked::HeldRow;
 use crate::rows::{Entry, Keyspace, QueueKey};
@@ -166,14 +166,7 @@ impl Batch {
         let body_len =
             u32::try_from(len - HEADER).ok().filter(|_| bytes as u64 <= max).ok_or(bytes as u64)?;
         self.record.resize(bytes, 0);
-        Ok(Record {
-            bytes: self.record,
-            position: 0,
-            body_len,
-            operations: self.operations,
-            digest: self.digest,
-            appends: self.appends,
-        })
+        Ok(Record::new(self.record, body_len, self.operations, self.digest, self.appends))
     }
 
     /// Returns the length of a key, value or payload if it fits the format's length field.
@@ -206,79 +199,5 @@ impl Batch {
         *checksum = crc32c::crc32c(covered).to_le_bytes();
         self.digest = crc32c::crc32c_append(self.digest, &*checksum);
         self.operations += 1;
-    }
-}
-
-/// An encoded batch. Its header is blank until [`Record::seal_at`] assigns a position.
-#[derive(Debug)]
-pub(super) struct Record {
-    bytes: Vec<u8>,
-    position: u64,
-    body_len: u32,
-    operations: u32,
-    digest: u32,
-    appends: Vec<u64>,
-}
-
-/// The parts of a header that depend on where and when the record is written.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
-    pub(super) position: u64,
-    /// The end of the durable part of the log.
-    pub(super) durable: u64,
-    /// The number of bytes skipped since the previous record.
-    pub(super) gap: u32,
-    /// The seed of the segment.
-    pub(super) seed: u32,
-}
-
-impl Record {
-    pub(super) fn len(&self) -> u64 {
-        self.bytes.len() as u64
-    }
-
-    pub(super) fn bytes(&self) -> &[u8] {
-        &self.bytes
-    }
-
-    /// Returns the log position of a sealed record.
-    pub(super) fn position(&self) -> u64 {
-        self.position
-    }
-
-    /// Returns the encoded operations.
-    pub(super) fn body(&self) -> &[u8] {
-        self.bytes.get(HEADER..HEADER + self.body_len as usize).unwrap_or_default()
-    }
-
-    /// Writes the header and binds the payload checksums to their positions. Call it only once.
-    pub(super) fn place(&mut self, place: Place) {
-        self.position = place.position;
-        for start in &mut self.appends {
-            let position = place.position + *start;
-            if let Some(stored) =
-                self.bytes.get_mut(*start as usize..).and_then(<[u8]>::first_chunk_mut)
-            {
-                *stored = (u32::from_le_bytes(*stored) ^ record::seal(place.seed, position))
-                    .to_le_bytes();
-            }
-            *start = position;
-        }
-        let header = Header {
-            body_len: self.body_len,
-            operations: self.operations,
-            digest: self.digest,
-            position: place.position,
-            durable: place.durable,
-            gap: place.gap,
-        };
-        if let Some(room) = self.bytes.first_chunk_mut() {
-            *room = header.encode(place.seed);
-        }
-    }
-
-    /// Returns the log positions of a sealed record's payloads.
-    pub(super) fn into_positions(self) -> Vec<u64> {
-        self.appends
     }
 }

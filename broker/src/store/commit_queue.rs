@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::{Notify, oneshot};
 
-use super::batch::{Batch, Record};
+use super::batch::Batch;
 use super::commit::{Answer, Commit, Committed};
 use super::error::StoreError;
+use super::log::record::Record;
 use super::shared::Shared;
 
 /// A submitted batch and the channel for its result.

@@ -5,11 +5,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::batch::{Batch, Record};
+use super::batch::Batch;
 use super::commit::Committed;
 use super::commit_queue::{Arrived, Late, Submission};
 use super::error::StoreError;
-use super::log::record::{Operation, Operations};
+use super::log::record::{Operation, Operations, Record};
 use super::log::writer::Writer;
 use super::options::Flush;
 use super::shared::Shared;

@@ -5,10 +5,7 @@
 
 use std::collections::HashMap;
 
-use super::index::{Index, IndexError};
-use super::state::State;
-use crate::rows::parked::HeldRow;
-use crate::rows::{self, Keyspace};
+use crate::rows::Keyspace;
 
 /// The keyspace whose rows are counted.
 pub(super) const COUNTED: Keyspace = Keyspace::Timer;
@@ -68,30 +65,6 @@ impl Waiting {
     }
 }
 
-/// Counts the delayed messages in the index and in memory. No checkpoint may be in progress.
-pub(super) fn count(state: &State, index: &Index) -> Result<Waiting, IndexError> {
-    let mut waiting = Waiting::new(HashMap::new());
-    let mut came = |key: &[u8], value: &[u8]| {
-        if let Some(row) = HeldRow::read(key, value) {
-            waiting.came(row.queue.topic);
-        }
-    };
-    let prefix = rows::index::user_key(COUNTED, &[]);
-    index.visit(&prefix, &prefix, |key, value| {
-        let key = key.get(prefix.len()..)?;
-        if state.get(COUNTED, key).is_none() {
-            came(key, value);
-        }
-        Some(true)
-    })?;
-    for (key, change) in state.changes(COUNTED, &[]) {
-        if let Some(value) = change {
-            came(key, value);
-        }
-    }
-    Ok(waiting)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -102,6 +75,9 @@ mod tests {
     use std::task::{Context, Poll, Waker};
 
     use super::*;
+    use crate::rows;
+    use crate::rows::parked::HeldRow;
+    use crate::store::index::Index;
     use crate::store::{Batch, Drive, EntryMeta, Options, QueueKey, Store};
 
     fn open(dir: &Path) -> Store {

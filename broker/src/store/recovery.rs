@@ -2,6 +2,7 @@
 //!
 //! The log is not modified until it is certain that the discarded part was never durable.
 
+use std::collections::HashMap;
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use parking_lot::RwLock;
 use tracing::{info, warn};
 
 use super::checkpoint;
-use super::delayed_counts::{self, Waiting};
+use super::delayed_counts::{COUNTED, Waiting};
 use super::error::StoreError;
 use super::index::{Index, IndexError};
 use super::lock::DirLock;
@@ -29,6 +30,7 @@ use super::shared::{Indexed, Shared};
 use super::state::State;
 use crate::rows;
 use crate::rows::index::Applied;
+use crate::rows::parked::HeldRow;
 
 /// A store that is ready to run.
 pub(super) struct Recovered {
@@ -239,13 +241,37 @@ fn count_waiting(state: &RwLock<State>, index: &Index) -> Result<(), StoreError>
     if state.read().waiting.is_certain() {
         return Ok(());
     }
-    let counted = delayed_counts::count(&state.read(), index)?;
+    let counted = count_delayed(&state.read(), index)?;
     let messages: u64 = counted.all().map(|(_, messages)| messages).sum();
     if messages > 0 {
         info!(messages, "delayed messages counted");
     }
     state.write().waiting = counted;
     Ok(())
+}
+
+/// Counts the delayed messages in the index and in memory. No checkpoint may be in progress.
+fn count_delayed(state: &State, index: &Index) -> Result<Waiting, IndexError> {
+    let mut waiting = Waiting::new(HashMap::new());
+    let mut came = |key: &[u8], value: &[u8]| {
+        if let Some(row) = HeldRow::read(key, value) {
+            waiting.came(row.queue.topic);
+        }
+    };
+    let prefix = rows::index::user_key(COUNTED, &[]);
+    index.visit(&prefix, &prefix, |key, value| {
+        let key = key.get(prefix.len()..)?;
+        if state.get(COUNTED, key).is_none() {
+            came(key, value);
+        }
+        Some(true)
+    })?;
+    for (key, change) in state.changes(COUNTED, &[]) {
+        if let Some(value) = change {
+            came(key, value);
+        }
+    }
+    Ok(waiting)
 }
 
 /// Locates the last indexed record. Returns `None` if this log does not contain it.

@@ -4,11 +4,11 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
 use super::disk::Disk;
-use crate::store::shared::Shared;
 
 /// The writes that have not been synced yet.
 #[derive(Debug)]
@@ -79,24 +79,22 @@ impl Flusher {
     }
 
     /// Syncs new writes every `interval` and calls `synced`, until [`Flusher::stop`] or an error.
-    pub(in crate::store) fn run(&self, shared: &Shared) {
+    pub(in crate::store) fn run(&self, interval: Duration, synced: impl Fn()) -> io::Result<()> {
         loop {
             let mut written = self.written.lock();
             if !written.stopped {
-                self.stop.wait_for(&mut written, shared.options.async_sync_interval);
+                self.stop.wait_for(&mut written, interval);
             }
             let (stopped, idle) = (written.stopped, written.files.is_empty());
             drop(written);
             if stopped {
-                return;
+                return Ok(());
             }
             if idle {
                 continue;
             }
-            match self.sync() {
-                Ok(()) => shared.alarm.ring(),
-                Err(error) => return shared.fail(&error.to_string()),
-            }
+            self.sync()?;
+            synced();
         }
     }
 

@@ -281,3 +281,87 @@ pub(in crate::store) fn verify(header: &Header, body: &[u8], seed: u32) -> bool 
     }
     operations.rest() == 0 && count == header.operations && digest == header.digest
 }
+
+/// An encoded batch. Its header is blank until [`Record::seal_at`] assigns a position.
+#[derive(Debug)]
+pub(in crate::store) struct Record {
+    bytes: Vec<u8>,
+    position: u64,
+    body_len: u32,
+    operations: u32,
+    digest: u32,
+    appends: Vec<u64>,
+}
+
+/// The parts of a header that depend on where and when the record is written.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::store) struct Place {
+    pub(in crate::store) position: u64,
+    /// The end of the durable part of the log.
+    pub(in crate::store) durable: u64,
+    /// The number of bytes skipped since the previous record.
+    pub(in crate::store) gap: u32,
+    /// The seed of the segment.
+    pub(in crate::store) seed: u32,
+}
+
+impl Record {
+    /// Wraps a padded batch. `appends` lists the offsets of its Append and Park operations.
+    pub(in crate::store) fn new(
+        bytes: Vec<u8>,
+        body_len: u32,
+        operations: u32,
+        digest: u32,
+        appends: Vec<u64>,
+    ) -> Self {
+        Self { bytes, position: 0, body_len, operations, digest, appends }
+    }
+
+    pub(in crate::store) fn len(&self) -> u64 {
+        self.bytes.len() as u64
+    }
+
+    pub(in crate::store) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Returns the log position of a sealed record.
+    pub(in crate::store) fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Returns the encoded operations.
+    pub(in crate::store) fn body(&self) -> &[u8] {
+        self.bytes.get(HEADER..HEADER + self.body_len as usize).unwrap_or_default()
+    }
+
+    /// Writes the header and binds the payload checksums to their positions. Call it only once.
+    pub(in crate::store) fn place(&mut self, place: Place) {
+        self.position = place.position;
+        for start in &mut self.appends {
+            let position = place.position + *start;
+            if let Some(stored) =
+                self.bytes.get_mut(*start as usize..).and_then(<[u8]>::first_chunk_mut)
+            {
+                *stored = (u32::from_le_bytes(*stored) ^ seal(place.seed, position)).to_le_bytes();
+            }
+            *start = position;
+        }
+        let header = Header {
+            body_len: self.body_len,
+            operations: self.operations,
+            digest: self.digest,
+            position: place.position,
+            durable: place.durable,
+            gap: place.gap,
+        };
+        if let Some(room) = self.bytes.first_chunk_mut() {
+            *room = header.encode(place.seed);
+        }
+    }
+
+    /// Returns the log positions of a sealed record's payloads.
+    pub(in crate::store) fn into_positions(self) -> Vec<u64> {
+        self.appends
+    }
+}

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use super::disk::{Disk, write_all};
 use super::flusher::Flusher;
+use super::record::{Place, Record};
 use super::segment::Segment;
 use super::segments::Segments;
 use super::space::{Space, Writable};
-use crate::store::batch::{Place, Record};
 
 /// The write position in the log, owned by one thread.
 #[derive(Debug)]
