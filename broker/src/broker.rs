@@ -315,7 +315,7 @@ impl Broker {
         match self.core().store().health() {
             Health::Failed(reason) => self.reopen(&reason),
             // What is written to files without a name is lost.
-            Health::Ok | Health::DiskFull if !self.store_options.is_there() => {
+            Health::Ok | Health::DiskFull if !self.store_options.store_exists() => {
                 self.reopen("its directory is gone")
             }
             Health::Ok | Health::DiskFull => {}
@@ -332,7 +332,7 @@ impl Broker {
         }
         let port = self.port.load(Ordering::Relaxed);
         let options = self.store_options.clone();
-        if !options.is_there() {
+        if !options.store_exists() {
             // A new one in its place would make everybody believe that there was never a message.
             error!(dir = %options.dir.display(), "the store is not there any more; the next try is in a second");
             return;

@@ -118,7 +118,7 @@ impl BrokerNode {
         let broker = Broker::open_with(config, clock.clone(), |options| {
             options.segment_bytes = SEGMENT;
             options.disk = self.disk.clone();
-            options.drive = Drive::ByHand { bell: bell.clone() };
+            options.drive = Drive::Manual { bell: bell.clone() };
         })?;
         let start = self.starts.fetch_add(1, Ordering::SeqCst) + 1;
         self.sim.say(&self.name, format_args!("STARTED {start}"));

@@ -1,4 +1,4 @@
-//! The rows of transactions in the store: those of open halves are the store's own ([`HeldRow`], in [`Keyspace::Half`]), what else is
+//! The rows of transactions in the store: those of open halves are the store's own ([`ParkedMessage`], in [`Keyspace::Half`]), what else is
 //! known of a transaction is in [`Keyspace::Decision`].
 //!
 //! ```text

@@ -30,7 +30,7 @@ use super::{Keyspace, QueueKey, u32_at, u64_at};
 const BOUNDS: u8 = 0x10;
 const BLOCK: u8 = 0x11;
 const SEGMENT: u8 = 0x12;
-const WAITING: u8 = 0x13;
+const DELAYED_COUNTS: u8 = 0x13;
 const APPLIED: u8 = 0xff;
 const VERSION: u8 = 1;
 const VERSION_WITH_START: u8 = 2;
@@ -39,11 +39,11 @@ const VERSION_WITH_START: u8 = 2;
 pub(crate) const APPLIED_KEY: &[u8] = &[APPLIED];
 
 /// The key of the delayed message counts.
-pub(crate) const WAITING_KEY: &[u8] = &[WAITING];
+pub(crate) const DELAYED_COUNTS_KEY: &[u8] = &[DELAYED_COUNTS];
 
 /// The last record applied to a copy of the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedPosition {
     /// Everything before this log position is in the copy.
     pub(crate) position: u64,
     /// The position of the last record.
@@ -52,7 +52,7 @@ pub(crate) struct Applied {
 
 /// Statistics of the messages whose payloads are in one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Facts {
+pub(crate) struct SegmentStats {
     /// The first store time, in Unix milliseconds. Both times are meaningless without messages.
     pub(crate) first_ms: i64,
     /// The latest time at which a message was stored or joined a queue, in Unix milliseconds.
@@ -123,23 +123,23 @@ pub(crate) fn segment_key(base: u64) -> Vec<u8> {
     [&[SEGMENT], &base.to_be_bytes()[..]].concat()
 }
 
-pub(crate) fn segment_value(facts: Facts) -> Vec<u8> {
-    [facts.first_ms.to_le_bytes(), facts.newest_ms.to_le_bytes(), facts.messages.to_le_bytes()]
+pub(crate) fn segment_value(stats: SegmentStats) -> Vec<u8> {
+    [stats.first_ms.to_le_bytes(), stats.newest_ms.to_le_bytes(), stats.messages.to_le_bytes()]
         .concat()
 }
 
-pub(crate) fn decode_segment(key: &[u8], value: &[u8]) -> Option<(u64, Facts)> {
+pub(crate) fn decode_segment(key: &[u8], value: &[u8]) -> Option<(u64, SegmentStats)> {
     let base = u64::from_be_bytes(key.strip_prefix(&[SEGMENT])?.try_into().ok()?);
-    let facts = Facts {
+    let stats = SegmentStats {
         first_ms: u64_at(value, 0)?.cast_signed(),
         newest_ms: u64_at(value, 8)?.cast_signed(),
         messages: u64_at(value, 16)?,
     };
-    Some((base, facts))
+    Some((base, stats))
 }
 
 /// Encodes the delayed counts of an index that covers the log up to `position`.
-pub(crate) fn waiting_value(position: u64, by_topic: &[(u32, u64)]) -> Vec<u8> {
+pub(crate) fn delayed_counts_value(position: u64, by_topic: &[(u32, u64)]) -> Vec<u8> {
     let mut value = position.to_le_bytes().to_vec();
     for (topic, messages) in by_topic {
         value.extend_from_slice(&topic.to_le_bytes());
@@ -151,14 +151,14 @@ pub(crate) fn waiting_value(position: u64, by_topic: &[(u32, u64)]) -> Vec<u8> {
 /// Decodes the delayed counts of an index that covers the log up to `position`.
 ///
 /// Returns `None` if they are damaged or stale: older versions did not update them.
-pub(crate) fn decode_waiting(value: &[u8], position: u64) -> Option<HashMap<u32, u64>> {
+pub(crate) fn decode_delayed_counts(value: &[u8], position: u64) -> Option<HashMap<u32, u64>> {
     let (written, rows) = value.split_first_chunk()?;
     let rows = rows.chunks(12).map(|row| Some((u32_at(row, 0)?, u64_at(row, 4)?)));
     (u64::from_le_bytes(*written) == position).then(|| rows.collect())?
 }
 
 /// Encodes the last indexed record and the start of the log.
-pub(crate) fn applied_value(applied: Applied, start: u64) -> Vec<u8> {
+pub(crate) fn applied_value(applied: AppliedPosition, start: u64) -> Vec<u8> {
     let (position, last_record) =
         (applied.position.to_le_bytes(), applied.last_record.to_le_bytes());
     match start {
@@ -170,11 +170,11 @@ pub(crate) fn applied_value(applied: Applied, start: u64) -> Vec<u8> {
 }
 
 /// Decodes the last indexed record and the start of the log.
-pub(crate) fn decode_applied(value: &[u8]) -> Option<(Applied, u64)> {
+pub(crate) fn decode_applied(value: &[u8]) -> Option<(AppliedPosition, u64)> {
     let start = match *value.first()? {
         VERSION => 0,
         VERSION_WITH_START => u64_at(value, 17)?,
         _ => return None,
     };
-    Some((Applied { position: u64_at(value, 1)?, last_record: u64_at(value, 9)? }, start))
+    Some((AppliedPosition { position: u64_at(value, 1)?, last_record: u64_at(value, 9)? }, start))
 }

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_for_ever() {
+    fn keyspace_numbers_never_change() {
         let numbers: Vec<u8> = Keyspace::ALL.into_iter().map(|keyspace| keyspace as u8).collect();
         assert_eq!(numbers, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 11]);
         for number in 0..=u8::MAX {

@@ -9,7 +9,7 @@ use super::{Entry, Keyspace, QueueKey, u32_at, u64_at};
 /// Value: len u32 · tag_hash u32 · topic u32 · queue u32 · store time i64, little-endian
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HeldRow {
+pub struct ParkedMessage {
     /// The time that orders the rows, in Unix milliseconds: the due time of a delayed message, or
     /// the time of the first transaction check.
     pub time_ms: u64,
@@ -25,7 +25,7 @@ pub struct HeldRow {
     pub store_time_ms: i64,
 }
 
-impl HeldRow {
+impl ParkedMessage {
     /// Encodes the key of a row.
     #[must_use]
     pub fn key(time_ms: u64, position: u64) -> [u8; 16] {
@@ -63,7 +63,7 @@ impl HeldRow {
     ///
     /// This is the payload's position, since the row is never older than its payload. An unreadable
     /// row pins the whole log.
-    pub(crate) fn needs(keyspace: Keyspace, key: &[u8], value: &[u8]) -> Option<u64> {
+    pub(crate) fn pinned_position(keyspace: Keyspace, key: &[u8], value: &[u8]) -> Option<u64> {
         Self::KEYSPACES
             .contains(&keyspace)
             .then(|| Self::read(key, value).map_or(0, |row| row.position))
@@ -102,14 +102,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(time_ms: u64, position: u64, len: u32, tag_hash: u32, topic: u32, queue: u32, store_time_ms: i64) {
-            let row = HeldRow { time_ms, position, len, tag_hash, queue: QueueKey { topic, queue }, store_time_ms };
-            prop_assert_eq!(HeldRow::read(&HeldRow::key(time_ms, position), &row.value()), Some(row));
+        fn rows_round_trip(time_ms: u64, position: u64, len: u32, tag_hash: u32, topic: u32, queue: u32, store_time_ms: i64) {
+            let row = ParkedMessage { time_ms, position, len, tag_hash, queue: QueueKey { topic, queue }, store_time_ms };
+            prop_assert_eq!(ParkedMessage::read(&ParkedMessage::key(time_ms, position), &row.value()), Some(row));
         }
 
         #[test]
-        fn any_bytes_are_survived(key: Vec<u8>, value: Vec<u8>) {
-            let _ = HeldRow::read(&key, &value);
+        fn arbitrary_bytes_do_not_panic(key: Vec<u8>, value: Vec<u8>) {
+            let _ = ParkedMessage::read(&key, &value);
         }
     }
 }

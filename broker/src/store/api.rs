@@ -19,7 +19,7 @@ use super::index::range;
 use super::lock::DirLock;
 use super::log::disk::DiskUsage;
 use super::options::{Drive, Flush, Options};
-use super::recovery::{self, Recovered};
+use super::recovery::{self, RecoveredStore};
 use super::shared::Shared;
 use super::state::after;
 use super::stats::Stats;
@@ -30,9 +30,9 @@ use crate::rows::{self, Entry, Keyspace, QueueKey};
 ///
 /// The store closes when the last handle is dropped, or on [`Store::close`].
 #[derive(Clone)]
-pub struct Store(Arc<Running>);
+pub struct Store(Arc<OpenStore>);
 
-struct Running {
+struct OpenStore {
     shared: Arc<Shared>,
     /// `None` once closed.
     engine: Mutex<Option<Engine>>,
@@ -41,7 +41,7 @@ struct Running {
 /// Runs the store's background work, as chosen by [`Drive`].
 enum Engine {
     Threads(Threads),
-    ByHand { committer: Box<Committer>, lock: DirLock },
+    Manual { committer: Box<Committer>, lock: DirLock },
 }
 
 struct Threads {
@@ -59,14 +59,14 @@ impl Store {
     /// [`StoreError::Locked`], [`StoreError::Corrupt`] (the log is left untouched),
     /// [`StoreError::Options`], [`StoreError::Io`], [`StoreError::Index`].
     pub fn open(options: Options) -> Result<Self, StoreError> {
-        let Recovered { lock, shared, writer } = recovery::recover(options)?;
+        let RecoveredStore { lock, shared, writer } = recovery::recover(options)?;
         let shared = Arc::new(shared);
         // Reserving now reveals a full disk before the first request.
         shared.space.reserve();
         let committer = Committer::new(shared.clone(), writer);
-        if let Drive::ByHand { .. } = shared.options.drive {
-            let engine = Engine::ByHand { committer: Box::new(committer), lock };
-            return Ok(Self(Arc::new(Running { shared, engine: Mutex::new(Some(engine)) })));
+        if let Drive::Manual { .. } = shared.options.drive {
+            let engine = Engine::Manual { committer: Box::new(committer), lock };
+            return Ok(Self(Arc::new(OpenStore { shared, engine: Mutex::new(Some(engine)) })));
         }
         let threads = Threads {
             committer: spawn("store-committer", &shared, |_| committer.run())?,
@@ -78,16 +78,16 @@ impl Store {
             checkpoints: spawn("store-index", &shared, checkpoint::run)?,
             lock,
         };
-        Ok(Self(Arc::new(Running { shared, engine: Mutex::new(Some(Engine::Threads(threads))) })))
+        Ok(Self(Arc::new(OpenStore { shared, engine: Mutex::new(Some(Engine::Threads(threads))) })))
     }
 
     /// Commits all queued batches as one group and reserves the next segment.
     ///
     /// Has no effect without [`Drive::Manual`].
     pub fn work(&self) {
-        if let Some(Engine::ByHand { committer, .. }) = &mut *self.0.engine.lock() {
-            let mut arrived = self.shared().inbox.take_now();
-            committer.turn(&mut arrived);
+        if let Some(Engine::Manual { committer, .. }) = &mut *self.0.engine.lock() {
+            let mut arrived = self.shared().commit_queue.take_now();
+            committer.process(&mut arrived);
             self.shared().space.reserve();
         }
     }
@@ -100,7 +100,7 @@ impl Store {
     /// [`StoreError::Index`], which also fails the store.
     pub fn checkpoint(&self) -> Result<(), StoreError> {
         match &*self.0.engine.lock() {
-            Some(Engine::ByHand { .. }) => Ok(checkpoint::take(self.shared())?),
+            Some(Engine::Manual { .. }) => Ok(checkpoint::take(self.shared())?),
             _ => Ok(()),
         }
     }
@@ -120,10 +120,10 @@ impl Store {
     /// [`StoreError::Io`].
     pub fn disk_usage(&self) -> Result<DiskUsage, StoreError> {
         let options = &self.shared().options;
-        let asking = |error| {
+        let failed = |error| {
             StoreError::io(format!("asking about the disk of {}", options.dir.display()), error)
         };
-        options.disk.usage(&options.dir).map_err(asking)
+        options.disk.usage(&options.dir).map_err(failed)
     }
 
     /// Queues a batch for commit. Batches enter the log in the order of the calls.
@@ -131,15 +131,15 @@ impl Store {
     /// An empty batch completes at once.
     pub fn submit(&self, batch: Batch) -> Commit {
         if batch.is_empty() {
-            return Commit::answered(Ok(Committed::default()));
+            return Commit::ready(Ok(Committed::default()));
         }
         let max = self.shared().record_max();
         match batch.finish(max) {
-            Ok(record) => self.shared().inbox.submit(record),
+            Ok(record) => self.shared().commit_queue.submit(record),
             Err(bytes) => {
-                let refusal = StoreError::TooLarge { bytes, max };
-                self.shared().refused(&refusal);
-                Commit::answered(Err(refusal))
+                let rejection = StoreError::TooLarge { bytes, max };
+                self.shared().on_rejected(&rejection);
+                Commit::ready(Err(rejection))
             }
         }
     }
@@ -147,8 +147,8 @@ impl Store {
     /// Waits until all batches submitted so far are committed. Costs nothing if none is pending.
     ///
     /// Use it before sending a response that relies on memory, which is ahead of the disk.
-    pub fn settled(&self) -> Commit {
-        self.shared().inbox.settled()
+    pub fn barrier(&self) -> Commit {
+        self.shared().commit_queue.barrier()
     }
 
     /// Returns the largest batch size. Check it before changing state in memory.
@@ -194,7 +194,7 @@ impl Store {
         if let Some(change) = self.shared().state.read().get(keyspace, key) {
             return Ok(change.as_deref().map(Bytes::copy_from_slice));
         }
-        self.indexed(self.shared().index.get(&rows::index::user_key(keyspace, key)))
+        self.check_index(self.shared().index.get(&rows::index::user_key(keyspace, key)))
     }
 
     /// Returns all committed rows whose keys start with `prefix`, in order.
@@ -212,7 +212,7 @@ impl Store {
         // Keep the lock throughout, so that newer changes cannot reach the index during the scan.
         let state = self.shared().state.read();
         let rows =
-            self.indexed(self.shared().index.scan(&rows::index::user_key(keyspace, prefix)))?;
+            self.check_index(self.shared().index.scan(&rows::index::user_key(keyspace, prefix)))?;
         let mut changes = state.changes(keyspace, prefix).peekable();
         if changes.peek().is_none() {
             return Ok(rows.into_iter().map(|(key, value)| (key.slice(1..), value)).collect());
@@ -245,7 +245,7 @@ impl Store {
         max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         self.check_open()?;
-        self.indexed(range::read(
+        self.check_index(range::read(
             &self.shared().state,
             &self.shared().index,
             keyspace,
@@ -287,8 +287,8 @@ impl Store {
         max: usize,
     ) -> Result<Vec<Entry>, StoreError> {
         self.check_open()?;
-        let sought = self.shared().state.read().queues.seek(queue, from, max);
-        let Some(range) = sought.indexed.filter(|_| max > 0) else { return Ok(sought.tail) };
+        let location = self.shared().state.read().queues.seek(queue, from, max);
+        let Some(range) = location.indexed.filter(|_| max > 0) else { return Ok(location.tail) };
         let mut entries = Vec::new();
         let prefix = rows::index::block_prefix(queue);
         let visited = self.shared().index.visit(
@@ -300,8 +300,8 @@ impl Store {
                 Some(entries.len() < max)
             },
         );
-        self.indexed(visited)?;
-        entries.extend(sought.tail);
+        self.check_index(visited)?;
+        entries.extend(location.tail);
         entries.truncate(max);
         Ok(entries)
     }
@@ -316,14 +316,14 @@ impl Store {
 
     /// Returns the number of a topic's messages that are parked in [`Keyspace::Timer`].
     #[must_use]
-    pub fn waiting(&self, topic: u32) -> u64 {
-        self.shared().state.read().waiting.of(topic)
+    pub fn delayed_count(&self, topic: u32) -> u64 {
+        self.shared().state.read().delayed.get(topic)
     }
 
     /// Returns [`Store::delayed_count`] for every topic that has delayed messages.
     #[must_use]
-    pub fn all_waiting(&self) -> Vec<(u32, u64)> {
-        self.shared().state.read().waiting.all().collect()
+    pub fn delayed_counts(&self) -> Vec<(u32, u64)> {
+        self.shared().state.read().delayed.all().collect()
     }
 
     /// Reads the payload at a log position and verifies its checksum.
@@ -348,7 +348,7 @@ impl Store {
             largest_group: counters.largest_group.get(),
             syncs: shared.flusher.syncs(),
             log_time: Duration::from_nanos(counters.log_nanos.get()),
-            pending_bytes: shared.inbox.pending_bytes(),
+            pending_bytes: shared.commit_queue.pending_bytes(),
             checkpoints: counters.checkpoints.get(),
             failed_checkpoints: counters.failed_checkpoints.get(),
             last_checkpoint: Duration::from_nanos(counters.last_checkpoint_nanos.get()),
@@ -365,7 +365,7 @@ impl Store {
     #[must_use]
     pub fn health(&self) -> Health {
         let shared = self.shared();
-        match shared.inbox.refuses() {
+        match shared.commit_queue.rejection() {
             Some(StoreError::Failed(reason)) => Health::Failed(reason.to_string()),
             Some(_) => Health::Failed("closed".to_owned()),
             None if shared.space.is_full() || shared.alarm.is_full() => Health::DiskFull,
@@ -389,14 +389,14 @@ impl Store {
     }
 
     fn check_open(&self) -> Result<(), StoreError> {
-        match self.shared().inbox.refuses() {
+        match self.shared().commit_queue.rejection() {
             Some(StoreError::Closed) => Err(StoreError::Closed),
             _ => Ok(()),
         }
     }
 
     /// Passes on a result from the index, and fails the store if the index is damaged.
-    fn indexed<T>(&self, answer: Result<T, IndexError>) -> Result<T, StoreError> {
+    fn check_index<T>(&self, answer: Result<T, IndexError>) -> Result<T, StoreError> {
         if answer.is_err() && self.shared().index.is_damaged() {
             self.shared().fail("the index is damaged; it is built again when the store is opened");
         }
@@ -404,15 +404,15 @@ impl Store {
     }
 }
 
-impl Running {
+impl OpenStore {
     fn close(&self) -> Result<(), StoreError> {
         let shared = &self.shared;
         let threads = match self.engine.lock().take() {
             None => return Ok(()),
             Some(Engine::Threads(threads)) => threads,
-            Some(Engine::ByHand { mut committer, lock }) => {
-                shared.inbox.close();
-                committer.turn(&mut shared.inbox.take_now());
+            Some(Engine::Manual { mut committer, lock }) => {
+                shared.commit_queue.close();
+                committer.process(&mut shared.commit_queue.take_now());
                 committer.end();
                 shared.space.stop();
                 let checkpointed = checkpoint::take(shared);
@@ -423,7 +423,7 @@ impl Running {
         };
         // The order matters: the committer may be waiting for space, and the final checkpoint must
         // follow the final commit.
-        shared.inbox.close();
+        shared.commit_queue.close();
         let committed = threads.committer.join();
         shared.space.stop();
         let spaced = threads.space.join();
@@ -437,16 +437,16 @@ impl Running {
         committed.map_err(|_| ended("committer"))?;
         spaced.map_err(|_| ended("space"))?;
         flushed.map_err(|_| ended("flusher"))?;
-        if let Some(failed @ StoreError::Failed(_)) = shared.inbox.refuses() {
+        if let Some(failed @ StoreError::Failed(_)) = shared.commit_queue.rejection() {
             return Err(failed);
         }
         Ok(checkpointed.map_err(|_| ended("index"))??)
     }
 }
 
-impl Drop for Running {
+impl Drop for OpenStore {
     fn drop(&mut self) {
-        if let Some(Engine::ByHand { .. }) = self.engine.get_mut() {
+        if let Some(Engine::Manual { .. }) = self.engine.get_mut() {
             return;
         }
         // There is no caller to report to, and an error loses no committed batch.

@@ -2,7 +2,7 @@
 
 use super::log::record::{self, HEADER, Record};
 use super::types::EntryMeta;
-use crate::rows::parked::HeldRow;
+use crate::rows::parked::ParkedMessage;
 use crate::rows::{Entry, Keyspace, QueueKey};
 
 /// A set of changes that is committed atomically.
@@ -53,8 +53,8 @@ impl Batch {
     /// Deletes the row of a parked message without adding the message to a queue.
     ///
     /// The row is restated first, so that a replay of the log can tell which topic it belonged to.
-    pub fn let_go(&mut self, keyspace: Keyspace, row: &HeldRow) {
-        let key = HeldRow::key(row.time_ms, row.position);
+    pub fn unpark(&mut self, keyspace: Keyspace, row: &ParkedMessage) {
+        let key = ParkedMessage::key(row.time_ms, row.position);
         self.put(keyspace, &key, &row.value());
         self.delete(keyspace, &key);
     }
@@ -68,7 +68,7 @@ impl Batch {
     ///
     /// `keyspace` is Timer or Half, and `queue` is the message's destination. As with an append,
     /// the position is reported in [`super::Committed::positions`].
-    pub fn hold(
+    pub fn park(
         &mut self,
         keyspace: Keyspace,
         time_ms: u64,
@@ -76,7 +76,7 @@ impl Batch {
         meta: EntryMeta,
         payload: &[u8],
     ) {
-        self.payload(record::HOLD, keyspace as u8, queue, time_ms, meta, payload);
+        self.payload(record::PARK, keyspace as u8, queue, time_ms, meta, payload);
     }
 
     /// Adds a parked message to a queue without copying its payload. Offsets must ascend.

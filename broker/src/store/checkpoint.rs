@@ -85,7 +85,10 @@ pub(super) fn run(shared: &Shared) -> Result<(), IndexError> {
 pub(super) fn take(shared: &Shared) -> Result<(), IndexError> {
     remove_old_segments(shared);
     if !shared.is_changed()
-        || shared.inbox.refuses().is_some_and(|refusal| matches!(refusal, StoreError::Failed(_)))
+        || shared
+            .commit_queue
+            .rejection()
+            .is_some_and(|rejection| matches!(rejection, StoreError::Failed(_)))
     {
         return Ok(());
     }
@@ -149,7 +152,7 @@ fn attempt(shared: &Shared, snapshot: &Snapshot) -> Result<(), IndexError> {
 fn wait_until_durable(shared: &Shared, position: u64) -> Result<(), IndexError> {
     let mut closing = shared.alarm.closing.lock();
     while shared.options.flush == Flush::Async && shared.flusher.durable() < position {
-        if *closing || shared.inbox.refuses().is_some() {
+        if *closing || shared.commit_queue.rejection().is_some() {
             return Err(IndexError::Closed);
         }
         shared.alarm.rung.wait_for(&mut closing, Duration::from_millis(500));
@@ -216,14 +219,14 @@ fn queue_rows(
         )?;
         rows.extend(old.into_iter().map(|(key, _)| (key.to_vec(), None)));
     }
-    for (base, facts) in &snapshot.facts {
+    for (base, stats) in &snapshot.segment_stats {
         if *base >= snapshot.start {
-            rows.insert(rows::index::segment_key(*base), Some(rows::index::segment_value(*facts)));
+            rows.insert(rows::index::segment_key(*base), Some(rows::index::segment_value(*stats)));
         }
     }
-    if let Some(waiting) = &snapshot.waiting {
-        let value = rows::index::waiting_value(snapshot.applied.position, waiting);
-        rows.insert(rows::index::WAITING_KEY.to_vec(), Some(value));
+    if let Some(delayed) = &snapshot.delayed {
+        let value = rows::index::delayed_counts_value(snapshot.applied.position, delayed);
+        rows.insert(rows::index::DELAYED_COUNTS_KEY.to_vec(), Some(value));
     }
     for change in &snapshot.queues {
         rows.extend(trimmed_blocks(index, change)?.into_iter().map(|key| (key, None)));

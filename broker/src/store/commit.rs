@@ -16,7 +16,7 @@ pub struct Committed {
 }
 
 /// The outcome of a batch.
-pub(super) type Answer = Result<Committed, StoreError>;
+pub(super) type CommitResult = Result<Committed, StoreError>;
 
 /// A future for the outcome of a submitted batch. Dropping it does not cancel the batch.
 ///
@@ -25,17 +25,17 @@ pub(super) type Answer = Result<Committed, StoreError>;
 /// [`StoreError::Closed`] if the store was already closed. After any error other than `Failed`, the
 /// batch has had no effect.
 #[derive(Debug)]
-pub struct Commit(oneshot::Receiver<Answer>);
+pub struct Commit(oneshot::Receiver<CommitResult>);
 
 impl Commit {
     /// Creates a commit and the sender that completes it.
-    pub(super) fn pending() -> (oneshot::Sender<Answer>, Self) {
+    pub(super) fn pending() -> (oneshot::Sender<CommitResult>, Self) {
         let (sender, receiver) = oneshot::channel();
         (sender, Self(receiver))
     }
 
     /// Creates a commit that is already complete.
-    pub(super) fn answered(answer: Answer) -> Self {
+    pub(super) fn ready(answer: CommitResult) -> Self {
         let (sender, commit) = Self::pending();
         // Sending cannot fail while we own the receiver.
         let _ = sender.send(answer);

@@ -9,7 +9,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::{Notify, oneshot};
 
 use super::batch::Batch;
-use super::commit::{Answer, Commit, Committed};
+use super::commit::{Commit, CommitResult, Committed};
 use super::error::StoreError;
 use super::log::record::Record;
 use super::shared::Shared;
@@ -18,21 +18,21 @@ use super::shared::Shared;
 #[derive(Debug)]
 pub(super) struct Submission {
     pub(super) record: Record,
-    pub(super) answer: oneshot::Sender<Answer>,
+    pub(super) answer: oneshot::Sender<CommitResult>,
 }
 
 /// Builds a batch from the committed state.
-type Make = Box<dyn FnOnce(&Shared) -> Result<Batch, StoreError> + Send>;
+type BatchBuilder = Box<dyn FnOnce(&Shared) -> Result<Batch, StoreError> + Send>;
 
 /// A batch that is built only after all earlier batches are committed and visible.
-pub(super) struct Late {
-    pub(super) make: Make,
-    pub(super) answer: oneshot::Sender<Answer>,
+pub(super) struct DeferredBatch {
+    pub(super) make: BatchBuilder,
+    pub(super) answer: oneshot::Sender<CommitResult>,
 }
 
-impl fmt::Debug for Late {
+impl fmt::Debug for DeferredBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Late")
+        f.write_str("DeferredBatch")
     }
 }
 
@@ -46,16 +46,16 @@ enum Phase {
 
 /// The work that the committer takes from the queue in one step.
 #[derive(Debug, Default)]
-pub(super) struct Arrived {
+pub(super) struct QueuedWork {
     pub(super) submissions: Vec<Submission>,
     /// Callers waiting for these submissions, and all earlier ones, to be committed.
-    pub(super) settled: Vec<oneshot::Sender<Answer>>,
+    pub(super) barriers: Vec<oneshot::Sender<CommitResult>>,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
-    arrived: Arrived,
-    late: VecDeque<Late>,
+struct QueueState {
+    arrived: QueuedWork,
+    deferred: VecDeque<DeferredBatch>,
     phase: Phase,
     /// True if the committer is asleep and needs a wake-up.
     asleep: bool,
@@ -63,8 +63,8 @@ struct Waiting {
 
 /// The queue in front of the committer.
 #[derive(Debug, Default)]
-pub(super) struct Inbox {
-    waiting: Mutex<Waiting>,
+pub(super) struct CommitQueue {
+    state: Mutex<QueueState>,
     arrived: Condvar,
     /// Notified of new work when there is no committer thread.
     bell: Option<Arc<Notify>>,
@@ -72,7 +72,7 @@ pub(super) struct Inbox {
     pending_bytes: AtomicU64,
 }
 
-impl Inbox {
+impl CommitQueue {
     /// Creates an open queue that notifies `bell` of new work.
     pub(super) fn with_bell(bell: Option<Arc<Notify>>) -> Self {
         Self { bell, ..Self::default() }
@@ -81,43 +81,45 @@ impl Inbox {
     /// Adds a record to the end of the queue.
     pub(super) fn submit(&self, record: Record) -> Commit {
         let bytes = record.len();
-        self.put(|waiting, answer| {
-            self.expect(bytes);
-            waiting.arrived.submissions.push(Submission { record, answer });
+        self.put(|state, answer| {
+            self.add_pending(bytes);
+            state.arrived.submissions.push(Submission { record, answer });
         })
     }
 
     /// Queues a batch that is built and committed after all earlier batches.
     ///
     /// Under load, later submissions may overtake it.
-    pub(super) fn submit_late(
+    pub(super) fn submit_deferred(
         &self,
         make: impl FnOnce(&Shared) -> Result<Batch, StoreError> + Send + 'static,
     ) -> Commit {
-        self.put(|waiting, answer| waiting.late.push_back(Late { make: Box::new(make), answer }))
+        self.put(|state, answer| {
+            state.deferred.push_back(DeferredBatch { make: Box::new(make), answer })
+        })
     }
 
     /// Returns a commit that completes after all earlier submissions, at once if there are none.
-    pub(super) fn settled(&self) -> Commit {
+    pub(super) fn barrier(&self) -> Commit {
         match self.pending_bytes() {
-            0 => Commit::answered(Ok(Committed::default())),
-            _ => self.put(|waiting, answer| waiting.arrived.settled.push(answer)),
+            0 => Commit::ready(Ok(Committed::default())),
+            _ => self.put(|state, answer| state.arrived.barriers.push(answer)),
         }
     }
 
-    fn put(&self, put: impl FnOnce(&mut Waiting, oneshot::Sender<Answer>)) -> Commit {
-        let mut waiting = self.waiting.lock();
-        match &waiting.phase {
+    fn put(&self, put: impl FnOnce(&mut QueueState, oneshot::Sender<CommitResult>)) -> Commit {
+        let mut state = self.state.lock();
+        match &state.phase {
             Phase::Open => {}
-            Phase::Closing => return Commit::answered(Err(StoreError::Closed)),
+            Phase::Closing => return Commit::ready(Err(StoreError::Closed)),
             Phase::Failed(reason) => {
-                return Commit::answered(Err(StoreError::Failed(reason.clone())));
+                return Commit::ready(Err(StoreError::Failed(reason.clone())));
             }
         }
         let (answer, commit) = Commit::pending();
-        put(&mut waiting, answer);
-        let wake = std::mem::take(&mut waiting.asleep);
-        drop(waiting);
+        put(&mut state, answer);
+        let wake = std::mem::take(&mut state.asleep);
+        drop(state);
         if wake {
             self.arrived.notify_one();
         }
@@ -128,40 +130,40 @@ impl Inbox {
     }
 
     /// Takes all queued work without blocking.
-    pub(super) fn take_now(&self) -> Arrived {
-        std::mem::take(&mut self.waiting.lock().arrived)
+    pub(super) fn take_now(&self) -> QueuedWork {
+        std::mem::take(&mut self.state.lock().arrived)
     }
 
     /// Takes the next deferred batch, if any.
-    pub(super) fn take_late(&self) -> Option<Late> {
-        self.waiting.lock().late.pop_front()
+    pub(super) fn take_deferred(&self) -> Option<DeferredBatch> {
+        self.state.lock().deferred.pop_front()
     }
 
     /// Blocks until there is work and takes it. Returns `None` if no more work can arrive.
     ///
     /// The result is empty if only a deferred batch is queued. The buffers of `emptied` are reused.
-    pub(super) fn take(&self, emptied: Arrived) -> Option<Arrived> {
-        let mut waiting = self.waiting.lock();
+    pub(super) fn take(&self, emptied: QueuedWork) -> Option<QueuedWork> {
+        let mut state = self.state.lock();
         loop {
-            let Arrived { submissions, settled } = &waiting.arrived;
-            if !submissions.is_empty() || !settled.is_empty() || !waiting.late.is_empty() {
-                return Some(std::mem::replace(&mut waiting.arrived, emptied));
+            let QueuedWork { submissions, barriers } = &state.arrived;
+            if !submissions.is_empty() || !barriers.is_empty() || !state.deferred.is_empty() {
+                return Some(std::mem::replace(&mut state.arrived, emptied));
             }
-            if !matches!(waiting.phase, Phase::Open) {
+            if !matches!(state.phase, Phase::Open) {
                 return None;
             }
-            waiting.asleep = true;
-            self.arrived.wait(&mut waiting);
+            state.asleep = true;
+            self.arrived.wait(&mut state);
         }
     }
 
     /// Counts `bytes` as pending.
-    pub(super) fn expect(&self, bytes: u64) {
+    pub(super) fn add_pending(&self, bytes: u64) {
         self.pending_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Stops counting `bytes` as pending.
-    pub(super) fn answered(&self, bytes: u64) {
+    pub(super) fn subtract_pending(&self, bytes: u64) {
         self.pending_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
@@ -172,37 +174,37 @@ impl Inbox {
 
     /// Rejects new batches. Queued batches are still committed.
     pub(super) fn close(&self) {
-        let mut waiting = self.waiting.lock();
-        if matches!(waiting.phase, Phase::Open) {
-            waiting.phase = Phase::Closing;
+        let mut state = self.state.lock();
+        if matches!(state.phase, Phase::Open) {
+            state.phase = Phase::Closing;
         }
-        drop(waiting);
+        drop(state);
         self.arrived.notify_all();
     }
 
     /// Completes all queued and future batches with `Failed`. The first reason is kept.
     pub(super) fn fail(&self, reason: Arc<str>) {
-        let mut waiting = self.waiting.lock();
-        if !matches!(waiting.phase, Phase::Failed(_)) {
-            waiting.phase = Phase::Failed(reason.clone());
+        let mut state = self.state.lock();
+        if !matches!(state.phase, Phase::Failed(_)) {
+            state.phase = Phase::Failed(reason.clone());
         }
-        let Arrived { submissions: refused, settled } = std::mem::take(&mut waiting.arrived);
-        let late = std::mem::take(&mut waiting.late);
-        drop(waiting);
+        let QueuedWork { submissions: rejected, barriers } = std::mem::take(&mut state.arrived);
+        let deferred = std::mem::take(&mut state.deferred);
+        drop(state);
         self.arrived.notify_all();
-        for answer in late.into_iter().map(|late| late.answer).chain(settled) {
+        for answer in deferred.into_iter().map(|deferred| deferred.answer).chain(barriers) {
             let _ = answer.send(Err(StoreError::Failed(reason.clone())));
         }
-        for submission in refused {
-            self.answered(submission.record.len());
+        for submission in rejected {
+            self.subtract_pending(submission.record.len());
             // The caller may have stopped waiting.
             let _ = submission.answer.send(Err(StoreError::Failed(reason.clone())));
         }
     }
 
     /// Returns the reason why new batches are rejected, if they are.
-    pub(super) fn refuses(&self) -> Option<StoreError> {
-        match &self.waiting.lock().phase {
+    pub(super) fn rejection(&self) -> Option<StoreError> {
+        match &self.state.lock().phase {
             Phase::Open => None,
             Phase::Closing => Some(StoreError::Closed),
             Phase::Failed(reason) => Some(StoreError::Failed(reason.clone())),

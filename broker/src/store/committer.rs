@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use super::batch::Batch;
 use super::commit::Committed;
-use super::commit_queue::{Arrived, Late, Submission};
+use super::commit_queue::{DeferredBatch, QueuedWork, Submission};
 use super::error::StoreError;
 use super::log::record::{Operation, Operations, Record};
 use super::log::writer::Writer;
@@ -29,71 +29,77 @@ pub(super) struct Committer {
 
 impl Committer {
     pub(super) fn new(shared: Arc<Shared>, writer: Writer) -> Self {
-        let next = shared.state.read().queues.nexts().collect();
+        let next = shared.state.read().queues.next_offsets().collect();
         Self { opened_at: writer.end(), shared, writer, next, group: Vec::new() }
     }
 
     /// Commits until the queue is closed and empty, or the store fails.
     pub(super) fn run(mut self) {
-        let mut arrived = Arrived::default();
-        while let Some(found) = self.shared.inbox.take(arrived) {
+        let mut arrived = QueuedWork::default();
+        while let Some(found) = self.shared.commit_queue.take(arrived) {
             arrived = found;
-            self.turn(&mut arrived);
+            self.process(&mut arrived);
         }
         self.end();
     }
 
     /// Commits the submissions as one group. A rejected batch splits the group.
-    pub(super) fn turn(&mut self, Arrived { submissions: arrived, settled }: &mut Arrived) {
+    pub(super) fn process(
+        &mut self,
+        QueuedWork { submissions: arrived, barriers }: &mut QueuedWork,
+    ) {
         while !arrived.is_empty() {
-            let refused = self.accept(arrived);
+            let rejected = self.accept(arrived);
             match self.commit() {
-                Ok(without_room) => self.refuse(without_room, &StoreError::DiskFull),
+                Ok(unwritten) => self.reject(unwritten, &StoreError::DiskFull),
                 Err(error) => self.fail(&error),
             }
-            if let Some((error, submission)) = refused {
-                self.refuse(vec![submission], &error);
+            if let Some((error, submission)) = rejected {
+                self.reject(vec![submission], &error);
             }
             if self.has_failed() {
-                self.refuse(
+                self.reject(
                     std::mem::take(arrived),
                     &StoreError::Failed("a change before it was refused".into()),
                 );
             }
         }
-        if !settled.is_empty() {
-            let answer = match self.shared.inbox.refuses() {
+        if !barriers.is_empty() {
+            let answer = match self.shared.commit_queue.rejection() {
                 Some(error @ StoreError::Failed(_)) => Err(error),
                 _ => Ok(Committed::default()),
             };
-            for waiting in settled.drain(..) {
+            for barrier in barriers.drain(..) {
                 // The caller may have stopped waiting.
-                let _ = waiting.send(answer.clone());
+                let _ = barrier.send(answer.clone());
             }
         }
-        if let Err(error) = self.make_late() {
+        if let Err(error) = self.commit_deferred() {
             self.fail(&error);
         }
     }
 
     fn has_failed(&self) -> bool {
-        matches!(self.shared.inbox.refuses(), Some(StoreError::Failed(_)))
+        matches!(self.shared.commit_queue.rejection(), Some(StoreError::Failed(_)))
     }
 
     /// Completes batches with `error`, after failing the store if rejections are fatal.
-    fn refuse(&mut self, refused: Vec<Submission>, error: &StoreError) {
-        if !refused.is_empty() && !self.has_failed() {
-            self.shared.refused(error);
+    fn reject(&mut self, rejected: Vec<Submission>, error: &StoreError) {
+        if !rejected.is_empty() && !self.has_failed() {
+            self.shared.on_rejected(error);
         }
-        for submission in refused {
+        for submission in rejected {
             answer(&self.shared, submission, |_| Err(error.clone()));
         }
     }
 
     /// Builds the next deferred batch, if any, and commits it as a group of its own.
-    fn make_late(&mut self) -> io::Result<()> {
+    fn commit_deferred(&mut self) -> io::Result<()> {
         let shared = self.shared.clone();
-        let Some(Late { make, answer: caller }) = shared.inbox.take_late() else { return Ok(()) };
+        let Some(DeferredBatch { make, answer: caller }) = shared.commit_queue.take_deferred()
+        else {
+            return Ok(());
+        };
         let max = shared.record_max();
         let made = match make(&shared) {
             Ok(batch) if batch.is_empty() => Err(Ok(Committed::default())),
@@ -104,7 +110,7 @@ impl Committer {
         };
         match made {
             Ok(record) => {
-                shared.inbox.expect(record.len());
+                shared.commit_queue.add_pending(record.len());
                 self.group.push(Submission { record, answer: caller });
                 for submission in self.commit()? {
                     // Never fatal: no state in memory depends on a deferred batch.
@@ -132,14 +138,14 @@ impl Committer {
 
     /// Moves submissions into the group up to the first invalid one, returning it with its error.
     fn accept(&mut self, arrived: &mut Vec<Submission>) -> Option<(StoreError, Submission)> {
-        let (log_start, mut refusal) = (self.shared.log_start(), None);
-        let is_fine = |submission: &&Submission| {
-            refusal = claim(&mut self.next, log_start, &submission.record).err();
-            refusal.is_none()
+        let (log_start, mut rejection) = (self.shared.log_start(), None);
+        let is_valid = |submission: &&Submission| {
+            rejection = claim(&mut self.next, log_start, &submission.record).err();
+            rejection.is_none()
         };
-        let fine = arrived.iter().take_while(is_fine).count();
-        self.group.extend(arrived.drain(..fine));
-        refusal.map(|error| (error, arrived.remove(0)))
+        let valid = arrived.iter().take_while(is_valid).count();
+        self.group.extend(arrived.drain(..valid));
+        rejection.map(|error| (error, arrived.remove(0)))
     }
 
     /// Commits the group and reports the results. Returns the batches that found no space.
@@ -156,7 +162,7 @@ impl Committer {
             shared.flusher.sync()?;
         }
         shared.counters.log_nanos.add(started.elapsed().as_nanos() as u64);
-        let without_room = self.group.split_off(written);
+        let unwritten = self.group.split_off(written);
         self.apply();
 
         let bytes = self.group.iter().map(|submission| submission.record.len()).sum();
@@ -169,11 +175,11 @@ impl Committer {
                 Ok(Committed { positions: record.into_positions() })
             });
         }
-        if !without_room.is_empty() {
+        if !unwritten.is_empty() {
             // Free the offsets that these batches had claimed.
-            self.next = shared.state.read().queues.nexts().collect();
+            self.next = shared.state.read().queues.next_offsets().collect();
         }
-        Ok(without_room)
+        Ok(unwritten)
     }
 
     /// Makes the written group visible to readers.
@@ -198,8 +204,8 @@ impl Committer {
     fn finish(&mut self) -> io::Result<()> {
         let shared = self.shared.clone();
         shared.flusher.sync()?;
-        let room = self.writer.segment_end().saturating_sub(self.writer.end());
-        if let Ok(mut last) = Batch::new().finish(room) {
+        let free = self.writer.segment_end().saturating_sub(self.writer.end());
+        if let Ok(mut last) = Batch::new().finish(free) {
             self.writer.write(
                 [&mut last].into_iter(),
                 &shared.space,
@@ -267,7 +273,7 @@ fn claim(
             // Trim and Start occur only in deferred batches, which skip this check.
             Operation::Put { .. }
             | Operation::Delete { .. }
-            | Operation::Hold { .. }
+            | Operation::Park { .. }
             | Operation::Trim { .. }
             | Operation::Start { .. } => {}
         }
@@ -278,9 +284,9 @@ fn claim(
 fn answer(
     shared: &Shared,
     submission: Submission,
-    say: impl FnOnce(Record) -> Result<Committed, StoreError>,
+    result: impl FnOnce(Record) -> Result<Committed, StoreError>,
 ) {
-    shared.inbox.answered(submission.record.len());
+    shared.commit_queue.subtract_pending(submission.record.len());
     // The caller may have stopped waiting.
-    let _ = submission.answer.send(say(submission.record));
+    let _ = submission.answer.send(result(submission.record));
 }

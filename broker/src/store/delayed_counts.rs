@@ -17,12 +17,12 @@ pub(super) const COUNTED: Keyspace = Keyspace::Timer;
 /// is why [`super::Batch::unpark`] restates it). With neither, the counts become uncertain, and the
 /// next start recounts all rows.
 #[derive(Debug, Default)]
-pub(super) struct Waiting {
+pub(super) struct DelayedCounts {
     by_topic: HashMap<u32, u64>,
     is_certain: bool,
 }
 
-impl Waiting {
+impl DelayedCounts {
     /// Creates counts that are known to be exact.
     pub(super) fn new(by_topic: HashMap<u32, u64>) -> Self {
         Self { by_topic, is_certain: true }
@@ -34,7 +34,7 @@ impl Waiting {
     }
 
     /// Returns the count of a topic.
-    pub(super) fn of(&self, topic: u32) -> u64 {
+    pub(super) fn get(&self, topic: u32) -> u64 {
         self.by_topic.get(&topic).copied().unwrap_or(0)
     }
 
@@ -44,12 +44,12 @@ impl Waiting {
     }
 
     /// Counts a new row.
-    pub(super) fn came(&mut self, topic: u32) {
+    pub(super) fn increment(&mut self, topic: u32) {
         *self.by_topic.entry(topic).or_default() += 1;
     }
 
     /// Accounts for a deleted row.
-    pub(super) fn went(&mut self, topic: u32) {
+    pub(super) fn decrement(&mut self, topic: u32) {
         match self.by_topic.get_mut(&topic) {
             Some(count) if *count > 1 => *count -= 1,
             Some(_last) => {
@@ -60,7 +60,7 @@ impl Waiting {
     }
 
     /// Accounts for the deletion of a row whose existence and topic are unknown.
-    pub(super) fn lost(&mut self) {
+    pub(super) fn mark_uncertain(&mut self) {
         self.is_certain = false;
     }
 }
@@ -76,12 +76,12 @@ mod tests {
 
     use super::*;
     use crate::rows;
-    use crate::rows::parked::HeldRow;
+    use crate::rows::parked::ParkedMessage;
     use crate::store::index::Index;
     use crate::store::{Batch, Drive, EntryMeta, Options, QueueKey, Store};
 
     fn open(dir: &Path) -> Store {
-        let drive = Drive::ByHand { bell: Arc::default() };
+        let drive = Drive::Manual { bell: Arc::default() };
         Store::open(Options { segment_bytes: 64 * 1024, drive, ..Options::new(dir) })
             .expect("it opens")
     }
@@ -96,21 +96,21 @@ mod tests {
     }
 
     /// Parks `count` messages of a topic. Returns their positions.
-    fn hold(store: &Store, topic: u32, count: usize) -> Vec<u64> {
+    fn park(store: &Store, topic: u32, count: usize) -> Vec<u64> {
         let mut batch = Batch::new();
         let queue = QueueKey { topic, queue: 0 };
-        (0..count).for_each(|_| batch.hold(COUNTED, 5, queue, EntryMeta::default(), b"later"));
+        (0..count).for_each(|_| batch.park(COUNTED, 5, queue, EntryMeta::default(), b"later"));
         commit(store, batch)
     }
 
     fn delete(store: &Store, position: u64) {
         let mut batch = Batch::new();
-        batch.delete(COUNTED, &HeldRow::key(5, position));
+        batch.delete(COUNTED, &ParkedMessage::key(5, position));
         commit(store, batch);
     }
 
-    fn waiting(store: &Store) -> Vec<(u32, u64)> {
-        store.all_waiting().into_iter().collect::<BTreeMap<_, _>>().into_iter().collect()
+    fn counts(store: &Store) -> Vec<(u32, u64)> {
+        store.delayed_counts().into_iter().collect::<BTreeMap<_, _>>().into_iter().collect()
     }
 
     /// Returns the counts in the index, or `None` if they are missing or stale.
@@ -119,8 +119,8 @@ mod tests {
         let (applied, _) =
             rows::index::decode_applied(&index.get(rows::index::APPLIED_KEY).unwrap().unwrap())
                 .unwrap();
-        rows::index::decode_waiting(
-            &index.get(rows::index::WAITING_KEY).unwrap()?,
+        rows::index::decode_delayed_counts(
+            &index.get(rows::index::DELAYED_COUNTS_KEY).unwrap()?,
             applied.position,
         )
     }
@@ -129,34 +129,34 @@ mod tests {
     fn a_directory_of_a_version_that_did_not_count_is_counted_once() {
         let dir = tempfile::tempdir().expect("a directory");
         let store = open(dir.path());
-        let first = hold(&store, 1, 3);
+        let first = park(&store, 1, 3);
         store.checkpoint().expect("it is written");
-        hold(&store, 2, 2);
+        park(&store, 2, 2);
         delete(&store, first[1]);
         store.close().expect("it closes");
         drop(store);
         // Such a version leaves either no row or a stale one.
-        for left in [None, Some(rows::index::waiting_value(7, &[(9, 9)]))] {
+        for left in [None, Some(rows::index::delayed_counts_value(7, &[(9, 9)]))] {
             let index = Index::open(dir.path()).expect("the index opens");
             index
-                .write([Ok((rows::index::WAITING_KEY.to_vec(), left))].into_iter())
+                .write([Ok((rows::index::DELAYED_COUNTS_KEY.to_vec(), left))].into_iter())
                 .expect("it is written");
             drop(index);
             assert_eq!(written(dir.path()), None);
             let store = open(dir.path());
-            assert_eq!(waiting(&store), [(1, 2), (2, 2)]);
-            hold(&store, 3, 1);
+            assert_eq!(counts(&store), [(1, 2), (2, 2)]);
+            park(&store, 3, 1);
             store.close().expect("it closes");
             drop(store);
             let counted = written(dir.path()).expect("the next who opens it need not count");
             assert_eq!((counted.get(&1), counted.get(&2)), (Some(&2), Some(&2)));
             let store = open(dir.path());
-            assert_eq!(store.waiting(3), 1);
-            store.all_waiting().iter().for_each(|(topic, _)| assert!([1, 2, 3].contains(topic)));
+            assert_eq!(store.delayed_count(3), 1);
+            store.delayed_counts().iter().for_each(|(topic, _)| assert!([1, 2, 3].contains(topic)));
             // Undo the extra message for the next round.
             let last = store.range(COUNTED, &[], &[], 9).expect("rows").pop().expect("a row");
             let mut batch = Batch::new();
-            batch.let_go(COUNTED, &HeldRow::read(&last.0, &last.1).expect("a good row"));
+            batch.unpark(COUNTED, &ParkedMessage::read(&last.0, &last.1).expect("a good row"));
             commit(&store, batch);
             store.close().expect("it closes");
         }
@@ -164,10 +164,10 @@ mod tests {
 
     /// Older versions recalled a message with a bare Delete, which does not name the topic.
     #[test]
-    fn a_row_that_is_deleted_without_a_word_is_found_missing_by_the_next_who_opens() {
+    fn a_bare_delete_causes_a_recount_on_the_next_start() {
         let dir = tempfile::tempdir().expect("a directory");
         let store = open(dir.path());
-        let positions = hold(&store, 1, 3);
+        let positions = park(&store, 1, 3);
         store.checkpoint().expect("it is written");
         delete(&store, positions[0]);
         assert_eq!(store.range(COUNTED, &[], &[], 9).expect("rows").len(), 2);
@@ -175,19 +175,22 @@ mod tests {
         drop(store);
         assert_eq!(written(dir.path()), None, "what is not certain is not written");
         let store = open(dir.path());
-        assert_eq!(waiting(&store), [(1, 2)]);
+        assert_eq!(counts(&store), [(1, 2)]);
         // Unparking or linking a row from before the checkpoint needs no recount.
         let mut batch = Batch::new();
+        let row = store
+            .get(COUNTED, &ParkedMessage::key(5, positions[1]))
+            .expect("rows")
+            .expect("it is there");
         let row =
-            store.get(COUNTED, &HeldRow::key(5, positions[1])).expect("rows").expect("it is there");
-        let row = HeldRow::read(&HeldRow::key(5, positions[1]), &row).expect("a good row");
-        batch.let_go(COUNTED, &row);
+            ParkedMessage::read(&ParkedMessage::key(5, positions[1]), &row).expect("a good row");
+        batch.unpark(COUNTED, &row);
         commit(&store, batch);
         let mut batch = Batch::new();
-        batch.link(row.queue, HeldRow { position: positions[2], ..row }.entry(0, 1));
-        batch.delete(COUNTED, &HeldRow::key(5, positions[2]));
+        batch.link(row.queue, ParkedMessage { position: positions[2], ..row }.entry(0, 1));
+        batch.delete(COUNTED, &ParkedMessage::key(5, positions[2]));
         commit(&store, batch);
-        assert_eq!(waiting(&store), []);
+        assert_eq!(counts(&store), []);
         store.close().expect("it closes");
         drop(store);
         assert_eq!(written(dir.path()), Some(HashMap::new()));

@@ -49,19 +49,19 @@ mod lock;
 mod recovery;
 
 // Truncation.
-mod living;
+mod live_scan;
 mod truncate;
 
 pub use api::Store;
 pub use batch::Batch;
 pub use commit::{Commit, Committed};
 pub use error::StoreError;
-pub use living::Living;
+pub use live_scan::LiveScan;
 pub use log::disk::{Disk, DiskUsage, RealDisk};
 pub use options::{Drive, Flush, Options};
 pub use stats::Stats;
-pub use truncate::{Cut, Held, Shortened};
+pub use truncate::{OldestParked, Truncation, TruncationPlan};
 pub use types::{Admit, EntryMeta, Health, SegmentInfo};
 
-pub use crate::rows::parked::HeldRow;
+pub use crate::rows::parked::ParkedMessage;
 pub use crate::rows::{Entry, Keyspace, QueueKey};

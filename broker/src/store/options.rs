@@ -33,7 +33,7 @@ pub enum Drive {
     /// The owner calls [`Store::work`](super::Store::work) some time after `bell` is notified, and
     /// [`Store::checkpoint`](super::Store::checkpoint) at any time. Dropping the store without
     /// closing it leaves the directory as a killed process would. Requires [`Flush::Sync`].
-    ByHand {
+    Manual {
         /// Notified when a batch is queued.
         bell: Arc<Notify>,
     },
@@ -98,7 +98,7 @@ impl Options {
     }
 
     /// Returns true if the directory contains a store.
-    pub(crate) fn is_there(&self) -> bool {
+    pub(crate) fn store_exists(&self) -> bool {
         self.log_dir().is_dir()
     }
 
@@ -112,7 +112,7 @@ impl Options {
         if self.space_retry_interval.is_zero() {
             return wrong("space_retry_interval", "must not be zero");
         }
-        if matches!(self.drive, Drive::ByHand { .. }) && self.flush == Flush::Async {
+        if matches!(self.drive, Drive::Manual { .. }) && self.flush == Flush::Async {
             return wrong("drive", "by hand goes with flush: sync only");
         }
         Ok(())

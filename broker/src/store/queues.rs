@@ -10,7 +10,7 @@ use crate::rows::{Entry, QueueKey};
 struct Queue {
     /// The log position at which the queue first appeared. Distinguishes it from a dropped queue
     /// with the same key.
-    born: u64,
+    created_at: u64,
     min: u64,
     next: u64,
     /// Entries below this offset are in the index.
@@ -30,7 +30,7 @@ pub(super) struct Queues {
 
 /// The location of a requested run of entries.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Sought {
+pub(super) struct EntryLocation {
     /// The offsets to read from the index first, if any.
     pub(super) indexed: Option<std::ops::Range<u64>>,
     /// The entries from memory that follow them.
@@ -41,7 +41,7 @@ pub(super) struct Sought {
 #[derive(Debug)]
 pub(super) struct QueueChange {
     pub(super) queue: QueueKey,
-    born: u64,
+    created_at: u64,
     pub(super) min: u64,
     pub(super) next: u64,
     /// The lower bound stored in the index, if any.
@@ -57,14 +57,14 @@ impl Queues {
         let written = Some((min, next));
         self.queues.insert(
             key,
-            Queue { born: 0, min, next, indexed: next, tail: VecDeque::new(), written },
+            Queue { created_at: 0, min, next, indexed: next, tail: VecDeque::new(), written },
         );
     }
 
     /// Appends an entry, which must have the highest offset of its queue.
     pub(super) fn append(&mut self, key: QueueKey, entry: Entry) {
         let queue = self.queues.entry(key).or_insert_with(|| Queue {
-            born: entry.position,
+            created_at: entry.position,
             min: entry.offset,
             next: entry.offset,
             indexed: entry.offset,
@@ -82,7 +82,7 @@ impl Queues {
     /// Creates a queue if needed and raises its bounds, as recorded in the log at `position`.
     pub(super) fn trim(&mut self, key: QueueKey, position: u64, min: u64, next: u64) {
         let unknown = Queue {
-            born: position,
+            created_at: position,
             min,
             next,
             indexed: next,
@@ -124,16 +124,16 @@ impl Queues {
     }
 
     /// Returns every queue with its next offset.
-    pub(super) fn nexts(&self) -> impl Iterator<Item = (QueueKey, u64)> {
+    pub(super) fn next_offsets(&self) -> impl Iterator<Item = (QueueKey, u64)> {
         self.queues.iter().map(|(key, queue)| (*key, queue.next))
     }
 
     /// Locates up to `max` entries, starting at offset `from`.
-    pub(super) fn seek(&self, key: QueueKey, from: u64, max: usize) -> Sought {
-        let Some(queue) = self.queues.get(&key) else { return Sought::default() };
+    pub(super) fn seek(&self, key: QueueKey, from: u64, max: usize) -> EntryLocation {
+        let Some(queue) = self.queues.get(&key) else { return EntryLocation::default() };
         let from = from.max(queue.min);
         let start = queue.tail.partition_point(|entry| entry.offset < from);
-        Sought {
+        EntryLocation {
             indexed: (from < queue.indexed).then_some(from..queue.indexed),
             tail: queue.tail.iter().skip(start).take(max).copied().collect(),
         }
@@ -147,7 +147,7 @@ impl Queues {
         changed
             .map(|(key, queue)| QueueChange {
                 queue: *key,
-                born: queue.born,
+                created_at: queue.created_at,
                 min: queue.min,
                 next: queue.next,
                 written_min: queue.written.map(|(min, _)| min),
@@ -158,9 +158,12 @@ impl Queues {
     }
 
     /// Frees the entries that a checkpoint has written.
-    pub(super) fn indexed(&mut self, changes: &[QueueChange]) {
+    pub(super) fn mark_indexed(&mut self, changes: &[QueueChange]) {
         for change in changes {
-            let same = self.queues.get_mut(&change.queue).filter(|queue| queue.born == change.born);
+            let same = self
+                .queues
+                .get_mut(&change.queue)
+                .filter(|queue| queue.created_at == change.created_at);
             let Some(queue) = same else { continue };
             let written = queue.tail.partition_point(|entry| entry.offset < change.next);
             queue.tail.drain(..written);

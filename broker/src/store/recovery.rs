@@ -12,28 +12,28 @@ use parking_lot::RwLock;
 use tracing::{info, warn};
 
 use super::checkpoint;
-use super::delayed_counts::{COUNTED, Waiting};
+use super::delayed_counts::{COUNTED, DelayedCounts};
 use super::error::StoreError;
 use super::index::{Index, IndexError};
 use super::lock::DirLock;
 use super::log::record::{Operation, Operations};
 use super::log::repair;
-use super::log::scan::{self, End, Scanner, Step};
+use super::log::scan::{self, End, ScanStep, Scanner};
 use super::log::segment::{self, Segment};
-use super::log::segment_stats::AllFacts;
+use super::log::segment_stats::SegmentStatsTable;
 use super::log::segments::{self, Segments};
 use super::log::space::Space;
 use super::log::writer::Writer;
 use super::options::Options;
 use super::queues::Queues;
-use super::shared::{Indexed, Shared};
+use super::shared::{IndexCoverage, Shared};
 use super::state::State;
 use crate::rows;
-use crate::rows::index::Applied;
-use crate::rows::parked::HeldRow;
+use crate::rows::index::AppliedPosition;
+use crate::rows::parked::ParkedMessage;
 
 /// A store that is ready to run.
-pub(super) struct Recovered {
+pub(super) struct RecoveredStore {
     /// Kept for as long as the directory is in use.
     pub(super) lock: DirLock,
     pub(super) shared: Shared,
@@ -41,7 +41,7 @@ pub(super) struct Recovered {
 }
 
 /// Opens the directory and recovers the store in it.
-pub(super) fn recover(options: Options) -> Result<Recovered, StoreError> {
+pub(super) fn recover(options: Options) -> Result<RecoveredStore, StoreError> {
     options.validate()?;
     let dir = options.dir.clone();
     let log_dir = options.log_dir();
@@ -57,14 +57,14 @@ pub(super) fn recover(options: Options) -> Result<Recovered, StoreError> {
         segment::sync_dir(&dir).map_err(|error| io_error("syncing", &dir, error))?;
         let _ = dir.parent().map(segment::sync_dir);
     }
-    let usable = open_index(&dir, &segments)?;
-    let start = match &usable {
-        Some(usable) => usable.start,
-        None => Start { applied: beginning(&segments), segment: 0 },
+    let valid = open_index(&dir, &segments)?;
+    let start = match &valid {
+        Some(valid) => valid.start,
+        None => ReplayStart { applied: beginning(&segments), segment: 0 },
     };
 
-    let Checked { end, durable, torn, log_start } = check(&log_dir, &segments, start)?;
-    let indexed_start = usable.as_ref().map_or(0, |usable| usable.log_start);
+    let ScannedLog { end, durable, torn, log_start } = check(&log_dir, &segments, start)?;
+    let indexed_start = valid.as_ref().map_or(0, |valid| valid.log_start);
     check_beginning(&segments, log_start.max(indexed_start))?;
     let tail = repair::repair(
         &log_dir,
@@ -80,13 +80,19 @@ pub(super) fn recover(options: Options) -> Result<Recovered, StoreError> {
         info!(from = start.applied.position, to = end.position, "replaying the log");
     }
 
-    let (index, queues, facts, waiting) = match usable {
-        Some(usable) => (usable.index, usable.queues, usable.facts, usable.waiting),
-        None => (new_index(&dir)?, Queues::default(), AllFacts::default(), Waiting::default()),
+    let (index, queues, segment_stats, delayed) = match valid {
+        Some(valid) => (valid.index, valid.queues, valid.segment_stats, valid.delayed),
+        None => (
+            new_index(&dir)?,
+            Queues::default(),
+            SegmentStatsTable::default(),
+            DelayedCounts::default(),
+        ),
     };
-    let state = RwLock::new(State::new(queues, facts, waiting, indexed_start, start.applied));
+    let state =
+        RwLock::new(State::new(queues, segment_stats, delayed, indexed_start, start.applied));
     let indexed = replay(&log_dir, &segments, start, end, &state, &index, &options)?;
-    count_waiting(&state, &index)?;
+    recount_if_uncertain(&state, &index)?;
 
     let next_base = tail.current.0.end();
     let space = Space::new(
@@ -100,7 +106,7 @@ pub(super) fn recover(options: Options) -> Result<Recovered, StoreError> {
     let writer = Writer::new(options.disk.clone(), tail.current, end.position);
     let segments = Segments::new(segments, end.position);
     let shared = Shared::new(options, segments, space, state, index, &writer, indexed);
-    Ok(Recovered { lock, shared, writer })
+    Ok(RecoveredStore { lock, shared, writer })
 }
 
 /// Lists the segments, checking that they are valid and contiguous.
@@ -144,39 +150,39 @@ fn check_beginning(segments: &[Arc<Segment>], log_start: u64) -> Result<(), Stor
 }
 
 /// Returns the position of the first record.
-fn beginning(segments: &[Arc<Segment>]) -> Applied {
+fn beginning(segments: &[Arc<Segment>]) -> AppliedPosition {
     let first = segments.first().map_or(0, |segment| segment.first());
-    Applied { position: first, last_record: first }
+    AppliedPosition { position: first, last_record: first }
 }
 
 /// The position and the segment at which the replay starts.
 #[derive(Debug, Clone, Copy)]
-struct Start {
-    applied: Applied,
+struct ReplayStart {
+    applied: AppliedPosition,
     segment: usize,
 }
 
 /// An index that belongs to this log.
-struct Usable {
+struct ValidIndex {
     index: Index,
     queues: Queues,
-    facts: AllFacts,
-    waiting: Waiting,
-    start: Start,
+    segment_stats: SegmentStatsTable,
+    delayed: DelayedCounts,
+    start: ReplayStart,
     /// The start of the log.
     log_start: u64,
 }
 
 /// Opens the index if it matches this log. Returns `None` if it must be rebuilt.
-fn open_index(dir: &Path, segments: &[Arc<Segment>]) -> Result<Option<Usable>, StoreError> {
+fn open_index(dir: &Path, segments: &[Arc<Segment>]) -> Result<Option<ValidIndex>, StoreError> {
     let loaded = Index::open(dir).and_then(|index| {
         let applied = load_applied(&index)?;
         let queues = load_queues(&index)?;
-        let facts = load_facts(&index)?;
-        let waiting = load_waiting(&index, applied)?;
-        Ok((index, applied, queues, facts, waiting))
+        let segment_stats = load_segment_stats(&index)?;
+        let delayed = load_delayed_counts(&index, applied)?;
+        Ok((index, applied, queues, segment_stats, delayed))
     });
-    let (index, applied, queues, facts, waiting) = match loaded {
+    let (index, applied, queues, segment_stats, delayed) = match loaded {
         Ok(loaded) => loaded,
         Err(IndexError::Io(error)) => return Err(io_error("opening the index in", dir, error)),
         Err(IndexError::Damaged(reason)) => {
@@ -186,7 +192,7 @@ fn open_index(dir: &Path, segments: &[Arc<Segment>]) -> Result<Option<Usable>, S
         Err(IndexError::Closed) => return Err(StoreError::Closed),
     };
     let start = match applied {
-        None => Some(Start { applied: beginning(segments), segment: 0 }),
+        None => Some(ReplayStart { applied: beginning(segments), segment: 0 }),
         Some((applied, _)) => {
             find(segments, applied).map_err(|error| io_error("reading the log in", dir, error))?
         }
@@ -198,10 +204,10 @@ fn open_index(dir: &Path, segments: &[Arc<Segment>]) -> Result<Option<Usable>, S
         );
     }
     let log_start = applied.map_or(0, |(_, log_start)| log_start);
-    Ok(start.map(|start| Usable { index, queues, facts, waiting, start, log_start }))
+    Ok(start.map(|start| ValidIndex { index, queues, segment_stats, delayed, start, log_start }))
 }
 
-fn load_applied(index: &Index) -> Result<Option<(Applied, u64)>, IndexError> {
+fn load_applied(index: &Index) -> Result<Option<(AppliedPosition, u64)>, IndexError> {
     let Some(value) = index.get(rows::index::APPLIED_KEY)? else { return Ok(None) };
     let applied = rows::index::decode_applied(&value);
     applied.map(Some).ok_or_else(|| IndexError::Damaged("its position is not readable".into()))
@@ -217,28 +223,32 @@ fn load_queues(index: &Index) -> Result<Queues, IndexError> {
     Ok(queues)
 }
 
-fn load_facts(index: &Index) -> Result<AllFacts, IndexError> {
-    let mut all = AllFacts::default();
+fn load_segment_stats(index: &Index) -> Result<SegmentStatsTable, IndexError> {
+    let mut all = SegmentStatsTable::default();
     for (key, value) in index.scan(&rows::index::all_segments())? {
-        let (base, facts) = rows::index::decode_segment(&key, &value).ok_or_else(|| {
+        let (base, segment_stats) = rows::index::decode_segment(&key, &value).ok_or_else(|| {
             IndexError::Damaged("what is known about a segment is not readable".into())
         })?;
-        all.restore(base, facts);
+        all.restore(base, segment_stats);
     }
     Ok(all)
 }
 
 /// Loads the counts of the last checkpoint. If it has none, they are recounted after the replay.
-fn load_waiting(index: &Index, applied: Option<(Applied, u64)>) -> Result<Waiting, IndexError> {
-    let Some((applied, _)) = applied else { return Ok(Waiting::default()) };
-    let written = index.get(rows::index::WAITING_KEY)?;
-    let counted = written.and_then(|value| rows::index::decode_waiting(&value, applied.position));
-    Ok(counted.map_or_else(Waiting::default, Waiting::new))
+fn load_delayed_counts(
+    index: &Index,
+    applied: Option<(AppliedPosition, u64)>,
+) -> Result<DelayedCounts, IndexError> {
+    let Some((applied, _)) = applied else { return Ok(DelayedCounts::default()) };
+    let written = index.get(rows::index::DELAYED_COUNTS_KEY)?;
+    let counted =
+        written.and_then(|value| rows::index::decode_delayed_counts(&value, applied.position));
+    Ok(counted.map_or_else(DelayedCounts::default, DelayedCounts::new))
 }
 
 /// Recounts delayed messages if the counts are uncertain, as after an upgrade or an index rebuild.
-fn count_waiting(state: &RwLock<State>, index: &Index) -> Result<(), StoreError> {
-    if state.read().waiting.is_certain() {
+fn recount_if_uncertain(state: &RwLock<State>, index: &Index) -> Result<(), StoreError> {
+    if state.read().delayed.is_certain() {
         return Ok(());
     }
     let counted = count_delayed(&state.read(), index)?;
@@ -246,36 +256,39 @@ fn count_waiting(state: &RwLock<State>, index: &Index) -> Result<(), StoreError>
     if messages > 0 {
         info!(messages, "delayed messages counted");
     }
-    state.write().waiting = counted;
+    state.write().delayed = counted;
     Ok(())
 }
 
 /// Counts the delayed messages in the index and in memory. No checkpoint may be in progress.
-fn count_delayed(state: &State, index: &Index) -> Result<Waiting, IndexError> {
-    let mut waiting = Waiting::new(HashMap::new());
-    let mut came = |key: &[u8], value: &[u8]| {
-        if let Some(row) = HeldRow::read(key, value) {
-            waiting.came(row.queue.topic);
+fn count_delayed(state: &State, index: &Index) -> Result<DelayedCounts, IndexError> {
+    let mut delayed = DelayedCounts::new(HashMap::new());
+    let mut increment = |key: &[u8], value: &[u8]| {
+        if let Some(row) = ParkedMessage::read(key, value) {
+            delayed.increment(row.queue.topic);
         }
     };
     let prefix = rows::index::user_key(COUNTED, &[]);
     index.visit(&prefix, &prefix, |key, value| {
         let key = key.get(prefix.len()..)?;
         if state.get(COUNTED, key).is_none() {
-            came(key, value);
+            increment(key, value);
         }
         Some(true)
     })?;
     for (key, change) in state.changes(COUNTED, &[]) {
         if let Some(value) = change {
-            came(key, value);
+            increment(key, value);
         }
     }
-    Ok(waiting)
+    Ok(delayed)
 }
 
 /// Locates the last indexed record. Returns `None` if this log does not contain it.
-fn find(segments: &[Arc<Segment>], applied: Applied) -> std::io::Result<Option<Start>> {
+fn find(
+    segments: &[Arc<Segment>],
+    applied: AppliedPosition,
+) -> std::io::Result<Option<ReplayStart>> {
     let number =
         segments.partition_point(|segment| segment.base <= applied.last_record).checked_sub(1);
     let Some((number, segment)) = number.and_then(|number| Some((number, segments.get(number)?)))
@@ -284,7 +297,7 @@ fn find(segments: &[Arc<Segment>], applied: Applied) -> std::io::Result<Option<S
     };
     let header = scan::header_at(segment, applied.last_record)?;
     let ends = header.map(|header| applied.last_record + header.record_len());
-    Ok((ends == Some(applied.position)).then_some(Start { applied, segment: number }))
+    Ok((ends == Some(applied.position)).then_some(ReplayStart { applied, segment: number }))
 }
 
 fn new_index(dir: &Path) -> Result<Index, StoreError> {
@@ -293,7 +306,7 @@ fn new_index(dir: &Path) -> Result<Index, StoreError> {
 }
 
 /// The result of verifying the log.
-struct Checked {
+struct ScannedLog {
     /// The end of the valid records.
     end: End,
     /// The position up to which the records are known to be durable.
@@ -305,14 +318,18 @@ struct Checked {
 }
 
 /// Verifies all records from `start`. Fails if durable records were lost.
-fn check(log_dir: &Path, segments: &[Arc<Segment>], start: Start) -> Result<Checked, StoreError> {
+fn check(
+    log_dir: &Path,
+    segments: &[Arc<Segment>],
+    start: ReplayStart,
+) -> Result<ScannedLog, StoreError> {
     let read_error = |error| io_error("reading the log in", log_dir, error);
     let mut scanner =
         Scanner::new(segments, start.segment, start.applied.position).map_err(read_error)?;
     let (mut durable, mut log_start) = (start.applied.position, 0);
     let end = loop {
         match scanner.next().map_err(read_error)? {
-            Step::Record { header, body } => {
+            ScanStep::Record { header, body } => {
                 durable = durable.max(header.durable);
                 for located in Operations::new(body) {
                     if let Operation::Start { position } = located.operation {
@@ -320,7 +337,7 @@ fn check(log_dir: &Path, segments: &[Arc<Segment>], start: Start) -> Result<Chec
                     }
                 }
             }
-            Step::End(end) => break end,
+            ScanStep::End(end) => break end,
         }
     };
     let survey = scan::survey(segments, end).map_err(read_error)?;
@@ -345,7 +362,7 @@ fn check(log_dir: &Path, segments: &[Arc<Segment>], start: Start) -> Result<Chec
             "what follows was never answered and is removed"
         );
     }
-    Ok(Checked { end, durable, torn: survey.written, log_start })
+    Ok(ScannedLog { end, durable, torn: survey.written, log_start })
 }
 
 /// Applies the records up to `end`, taking a checkpoint whenever memory use reaches its threshold.
@@ -354,17 +371,18 @@ fn check(log_dir: &Path, segments: &[Arc<Segment>], start: Start) -> Result<Chec
 fn replay(
     log_dir: &Path,
     segments: &[Arc<Segment>],
-    start: Start,
+    start: ReplayStart,
     end: End,
     state: &RwLock<State>,
     index: &Index,
     options: &Options,
-) -> Result<Indexed, StoreError> {
+) -> Result<IndexCoverage, StoreError> {
     let read_error = |error| io_error("reading the log in", log_dir, error);
     let mut scanner =
         Scanner::new(segments, start.segment, start.applied.position).map_err(read_error)?;
-    let mut indexed = Indexed { position: start.applied.position, start: state.read().start() };
-    while let Step::Record { header, body } = scanner.next().map_err(read_error)? {
+    let mut indexed =
+        IndexCoverage { position: start.applied.position, start: state.read().start() };
+    while let ScanStep::Record { header, body } = scanner.next().map_err(read_error)? {
         let base = segments::base_of(segments, header.position);
         state.write().apply(base, header.position, header.record_len(), body);
         if state.read().bytes() >= options.index_overlay_bytes {
@@ -372,7 +390,7 @@ fn replay(
             checkpoint::write(index, &snapshot, &*options.disk)?;
             state.write().thaw(&snapshot);
             index.compact()?;
-            indexed = Indexed { position: snapshot.applied.position, start: snapshot.start };
+            indexed = IndexCoverage { position: snapshot.applied.position, start: snapshot.start };
         }
     }
     if state.read().applied().position != end.position {

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use parking_lot::RwLock;
 
 use super::checkpoint::Alarm;
-use super::commit_queue::Inbox;
+use super::commit_queue::CommitQueue;
 use super::error::StoreError;
 use super::index::Index;
 use super::log::flusher::Flusher;
@@ -26,7 +26,7 @@ const RESERVE: u64 = 16;
 
 /// The part of the log that the index covers.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Indexed {
+pub(super) struct IndexCoverage {
     /// The end of the indexed records.
     pub(super) position: u64,
     /// The start of the log.
@@ -39,7 +39,7 @@ pub(super) struct Shared {
     pub(super) segments: Segments,
     pub(super) space: Space,
     pub(super) flusher: Flusher,
-    pub(super) inbox: Inbox,
+    pub(super) commit_queue: CommitQueue,
     pub(super) state: RwLock<State>,
     pub(super) index: Index,
     pub(super) alarm: Alarm,
@@ -54,7 +54,7 @@ pub(super) struct Shared {
     indexed_start: Counter,
     overlay_bytes: Counter,
     /// True while a truncation is being planned or carried out.
-    pub(super) shortening: AtomicBool,
+    pub(super) truncating: AtomicBool,
 }
 
 impl fmt::Debug for Shared {
@@ -71,18 +71,18 @@ impl Shared {
         state: RwLock<State>,
         index: Index,
         writer: &Writer,
-        indexed: Indexed,
+        indexed: IndexCoverage,
     ) -> Self {
         let bell = match &options.drive {
             Drive::Threads => None,
-            Drive::ByHand { bell } => Some(bell.clone()),
+            Drive::Manual { bell } => Some(bell.clone()),
         };
         let shared = Self {
             flusher: Flusher::new(options.disk.clone(), writer.end()),
             options,
             segments,
             space,
-            inbox: Inbox::with_bell(bell),
+            commit_queue: CommitQueue::with_bell(bell),
             state,
             index,
             alarm: Alarm::default(),
@@ -92,7 +92,7 @@ impl Shared {
             start: Counter::default(),
             indexed_start: Counter::default(),
             overlay_bytes: Counter::default(),
-            shortening: AtomicBool::new(false),
+            truncating: AtomicBool::new(false),
         };
         shared.segment_end.set(writer.segment_end());
         shared.indexed.set(indexed.position);
@@ -103,10 +103,10 @@ impl Shared {
 
     /// Checks that a change of this kind would be accepted now.
     pub(super) fn admit(&self, kind: Admit) -> Result<(), StoreError> {
-        if let Some(refusal) = self.inbox.refuses() {
-            return Err(refusal);
+        if let Some(rejection) = self.commit_queue.rejection() {
+            return Err(rejection);
         }
-        let pending = self.inbox.pending_bytes();
+        let pending = self.commit_queue.pending_bytes();
         let crowded = self.overlay_bytes.get() > OVERLAY_LIMIT * self.options.index_overlay_bytes;
         let is_full = self.space.is_full();
         match kind {
@@ -115,7 +115,8 @@ impl Shared {
             }
             Admit::Append if crowded => Err(StoreError::Busy),
             Admit::State
-                if is_full && self.room() < pending + self.options.segment_bytes / RESERVE =>
+                if is_full
+                    && self.free_bytes() < pending + self.options.segment_bytes / RESERVE =>
             {
                 Err(StoreError::DiskFull)
             }
@@ -125,21 +126,21 @@ impl Shared {
     }
 
     /// Returns the free space in the active segment.
-    fn room(&self) -> u64 {
+    fn free_bytes(&self) -> u64 {
         self.segment_end.get().saturating_sub(self.segments.committed())
     }
 
     /// Fails the store, which rejects all further changes.
     pub(super) fn fail(&self, reason: &str) {
         tracing::error!(reason, "the store has failed and takes nothing until it is opened again");
-        self.inbox.fail(reason.into());
+        self.commit_queue.fail(reason.into());
         // Wake the threads that wait for space or for a sync.
         self.space.stop();
         self.alarm.ring();
     }
 
     /// Fails the store if rejections are fatal: the submitter may already rely on the batch.
-    pub(super) fn refused(&self, error: &StoreError) {
+    pub(super) fn on_rejected(&self, error: &StoreError) {
         if self.options.refused_is_fatal {
             self.fail(&format!("a change could not be made: {error}"));
         }

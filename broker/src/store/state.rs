@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::delayed_counts::{COUNTED, Waiting};
+use super::delayed_counts::{COUNTED, DelayedCounts};
 use super::log::record::{HEADER, Operation, Operations};
-use super::log::segment_stats::AllFacts;
+use super::log::segment_stats::SegmentStatsTable;
 use super::overlay::{Change, Overlay};
 use super::queues::{QueueChange, Queues};
-use crate::rows::index::{Applied, Facts};
-use crate::rows::parked::HeldRow;
+use crate::rows::index::{AppliedPosition, SegmentStats};
+use crate::rows::parked::ParkedMessage;
 use crate::rows::{Entry, Keyspace};
 
 /// The in-memory part of the store. One lock guards it, so readers never see half a batch.
@@ -18,14 +18,14 @@ pub(super) struct State {
     /// The changes that a checkpoint is writing: older than `active`, newer than the index.
     frozen: Option<Arc<Overlay>>,
     pub(super) queues: Queues,
-    pub(super) facts: AllFacts,
-    pub(super) waiting: Waiting,
+    pub(super) segment_stats: SegmentStatsTable,
+    pub(super) delayed: DelayedCounts,
     /// The start of the log. Rebuilding this state needs nothing before it.
     start: u64,
     /// The lowest payload position in the parked rows written since [`State::watch_parked`].
-    lowest_held: Option<(u64, Keyspace)>,
+    lowest_parked: Option<(u64, Keyspace)>,
     /// The start and end of the last applied record.
-    applied: Applied,
+    applied: AppliedPosition,
 }
 
 /// The data that a checkpoint writes.
@@ -33,12 +33,12 @@ pub(super) struct State {
 pub(super) struct Snapshot {
     pub(super) overlay: Arc<Overlay>,
     pub(super) queues: Vec<QueueChange>,
-    pub(super) facts: Vec<(u64, Facts)>,
+    pub(super) segment_stats: Vec<(u64, SegmentStats)>,
     /// The number of delayed messages per topic, if known exactly.
-    pub(super) waiting: Option<Vec<(u32, u64)>>,
+    pub(super) delayed: Option<Vec<(u32, u64)>>,
     /// The start of the log.
     pub(super) start: u64,
-    pub(super) applied: Applied,
+    pub(super) applied: AppliedPosition,
 }
 
 /// The committed changes in a key range that may not be in the index yet.
@@ -55,30 +55,30 @@ impl State {
     /// Creates a state without changes, on top of an index that reaches `applied`.
     pub(super) fn new(
         queues: Queues,
-        facts: AllFacts,
-        waiting: Waiting,
+        segment_stats: SegmentStatsTable,
+        delayed: DelayedCounts,
         start: u64,
-        applied: Applied,
+        applied: AppliedPosition,
     ) -> Self {
-        Self { queues, facts, waiting, start, applied, ..Self::default() }
+        Self { queues, segment_stats, delayed, start, applied, ..Self::default() }
     }
 
     /// Applies a record from the segment at `base`.
     pub(super) fn apply(&mut self, base: u64, position: u64, record_len: u64, body: &[u8]) {
-        self.facts.begun(base);
+        self.segment_stats.record_use(base);
         // The position and topic of the most recent Link.
         let mut linked = None;
         for located in Operations::new(body) {
             match located.operation {
                 Operation::Put { keyspace, key, value } => {
-                    if let Some(needed) = HeldRow::needs(keyspace, key, value) {
-                        self.note_held(needed, keyspace);
+                    if let Some(needed) = ParkedMessage::pinned_position(keyspace, key, value) {
+                        self.note_parked(needed, keyspace);
                     }
                     self.active.set(keyspace, key, Some(value));
                 }
                 Operation::Delete { keyspace, key } => {
                     if keyspace == COUNTED {
-                        self.went(key, linked);
+                        self.count_deletion(key, linked);
                     }
                     self.active.set(keyspace, key, None);
                 }
@@ -91,10 +91,10 @@ impl State {
                         store_time_ms: meta.store_time_ms,
                     };
                     self.queues.append(queue, entry);
-                    self.facts.written(base, meta.store_time_ms);
+                    self.segment_stats.record_message(base, meta.store_time_ms);
                 }
-                Operation::Hold { keyspace, time_ms, queue, meta, payload } => {
-                    let row = HeldRow {
+                Operation::Park { keyspace, time_ms, queue, meta, payload } => {
+                    let row = ParkedMessage {
                         time_ms,
                         position: position + (HEADER + located.at) as u64,
                         len: payload.len() as u32,
@@ -103,23 +103,27 @@ impl State {
                         store_time_ms: meta.store_time_ms,
                     };
                     if keyspace == COUNTED {
-                        self.waiting.came(queue.topic);
+                        self.delayed.increment(queue.topic);
                     }
-                    self.active.add(keyspace, &HeldRow::key(time_ms, row.position), &row.value());
-                    self.note_held(row.position, keyspace);
-                    self.facts.written(base, meta.store_time_ms);
+                    self.active.add(
+                        keyspace,
+                        &ParkedMessage::key(time_ms, row.position),
+                        &row.value(),
+                    );
+                    self.note_parked(row.position, keyspace);
+                    self.segment_stats.record_message(base, meta.store_time_ms);
                 }
                 Operation::Link { queue, entry } => {
                     linked = Some((entry.position, queue.topic));
                     self.queues.append(queue, entry);
-                    self.facts.linked(entry.position, entry.store_time_ms);
+                    self.segment_stats.record_link(entry.position, entry.store_time_ms);
                 }
                 Operation::Trim { queue, min, next } => {
                     self.queues.trim(queue, position, min, next)
                 }
                 Operation::Start { position } => {
                     self.start = self.start.max(position);
-                    self.facts.forget_before(self.start);
+                    self.segment_stats.forget_before(self.start);
                 }
                 Operation::DropTopic { topic } => {
                     self.queues.drop_topic(topic);
@@ -127,29 +131,29 @@ impl State {
                 }
             }
         }
-        self.applied = Applied { position: position + record_len, last_record: position };
+        self.applied = AppliedPosition { position: position + record_len, last_record: position };
     }
 
-    fn note_held(&mut self, position: u64, keyspace: Keyspace) {
-        let lowest = self.lowest_held.into_iter().chain([(position, keyspace)]).min();
-        self.lowest_held = lowest;
+    fn note_parked(&mut self, position: u64, keyspace: Keyspace) {
+        let lowest = self.lowest_parked.into_iter().chain([(position, keyspace)]).min();
+        self.lowest_parked = lowest;
     }
 
     /// Updates the delayed counts for a deleted row. `linked` is the batch's most recent Link.
-    fn went(&mut self, key: &[u8], linked: Option<(u64, u32)>) {
+    fn count_deletion(&mut self, key: &[u8], linked: Option<(u64, u32)>) {
         if let Some((position, topic)) = linked
-            && HeldRow::position(key) == Some(position)
+            && ParkedMessage::position(key) == Some(position)
         {
-            return self.waiting.went(topic);
+            return self.delayed.decrement(topic);
         }
         match self
             .get(COUNTED, key)
-            .map(|change| change.as_deref().map(|value| HeldRow::read(key, value)))
+            .map(|change| change.as_deref().map(|value| ParkedMessage::read(key, value)))
         {
-            Some(Some(Some(row))) => self.waiting.went(row.queue.topic),
+            Some(Some(Some(row))) => self.delayed.decrement(row.queue.topic),
             // An unreadable or already deleted row is not in the counts.
             Some(Some(None) | None) => {}
-            None => self.waiting.lost(),
+            None => self.delayed.mark_uncertain(),
         }
     }
 
@@ -188,18 +192,18 @@ impl State {
     }
 
     /// Restarts the tracking behind [`State::lowest_parked`].
-    pub(super) fn watch_held(&mut self) {
-        self.lowest_held = None;
+    pub(super) fn watch_parked(&mut self) {
+        self.lowest_parked = None;
     }
 
     /// Returns the lowest payload position, and its keyspace, in the parked rows written since
     /// [`State::watch_parked`].
-    pub(super) fn lowest_held(&self) -> Option<(u64, Keyspace)> {
-        self.lowest_held
+    pub(super) fn lowest_parked(&self) -> Option<(u64, Keyspace)> {
+        self.lowest_parked
     }
 
     /// Returns the start and end of the last applied record.
-    pub(super) fn applied(&self) -> Applied {
+    pub(super) fn applied(&self) -> AppliedPosition {
         self.applied
     }
 
@@ -210,8 +214,8 @@ impl State {
         Snapshot {
             overlay,
             queues: self.queues.changes(),
-            facts: self.facts.take_changes(),
-            waiting: self.waiting.is_certain().then(|| self.waiting.all().collect()),
+            segment_stats: self.segment_stats.take_changes(),
+            delayed: self.delayed.is_certain().then(|| self.delayed.all().collect()),
             start: self.start,
             applied: self.applied,
         }
@@ -220,7 +224,7 @@ impl State {
     /// Frees the changes that a checkpoint has written.
     pub(super) fn thaw(&mut self, snapshot: &Snapshot) {
         self.frozen = None;
-        self.queues.indexed(&snapshot.queues);
+        self.queues.mark_indexed(&snapshot.queues);
     }
 
     /// Returns the approximate memory use of changes that await a checkpoint.

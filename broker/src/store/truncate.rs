@@ -27,7 +27,7 @@ use super::index::range;
 use super::shared::Shared;
 use super::state::after;
 use super::types::SegmentInfo;
-use crate::rows::parked::HeldRow;
+use crate::rows::parked::ParkedMessage;
 use crate::rows::{Keyspace, QueueKey};
 
 /// The number of rows read at a time.
@@ -43,20 +43,20 @@ const ENTRIES: usize = 256;
 
 /// The exclusive right to truncate the log.
 #[derive(Debug)]
-struct Turn(Arc<Shared>);
+struct TruncationGuard(Arc<Shared>);
 
-impl Turn {
+impl TruncationGuard {
     fn take(shared: &Arc<Shared>) -> Result<Self, StoreError> {
-        match shared.shortening.swap(true, Ordering::AcqRel) {
+        match shared.truncating.swap(true, Ordering::AcqRel) {
             true => Err(StoreError::Busy),
             false => Ok(Self(shared.clone())),
         }
     }
 }
 
-impl Drop for Turn {
+impl Drop for TruncationGuard {
     fn drop(&mut self) {
-        self.0.shortening.store(false, Ordering::Release);
+        self.0.truncating.store(false, Ordering::Release);
     }
 }
 
@@ -65,14 +65,14 @@ impl Drop for Turn {
 /// The value stays safe to use: any message parked later lies after that position, or after the end
 /// of the log at the time of the search.
 #[derive(Debug)]
-pub struct Held {
-    _turn: Turn,
+pub struct OldestParked {
+    _guard: TruncationGuard,
     lowest: Option<(u64, Keyspace)>,
     /// The end of the log at the time of the search. Messages parked since lie after it.
     end: u64,
 }
 
-impl Held {
+impl OldestParked {
     /// Returns the message's position and keyspace, or `None` if no message is parked.
     #[must_use]
     pub fn lowest(&self) -> Option<(u64, Keyspace)> {
@@ -82,13 +82,13 @@ impl Held {
 
 /// The changes needed to start the log at a later segment.
 #[derive(Debug)]
-pub struct Cut {
-    held: Held,
+pub struct TruncationPlan {
+    parked: OldestParked,
     start: u64,
     mins: HashMap<QueueKey, u64>,
 }
 
-impl Cut {
+impl TruncationPlan {
     /// Returns the planned start of the log, which is the base of a segment.
     #[must_use]
     pub fn start(&self) -> u64 {
@@ -97,8 +97,8 @@ impl Cut {
 
     /// Discards the plan, so that another can be made.
     #[must_use]
-    pub fn into_held(self) -> Held {
-        self.held
+    pub fn into_oldest_parked(self) -> OldestParked {
+        self.parked
     }
 
     /// Returns the new lower bounds of the queues that lose messages.
@@ -110,7 +110,7 @@ impl Cut {
 
 /// The result of a truncation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Shortened {
+pub struct Truncation {
     /// The start of the log. Earlier files are removed after a checkpoint, which begins at once.
     pub start: u64,
     /// The size of the restated rows.
@@ -132,16 +132,16 @@ impl Store {
             .rev()
             .filter(|segment| segment.end() > state.start())
             .map(|segment| {
-                let facts = state.facts.get(segment.base);
+                let stats = state.segment_stats.get(segment.base);
                 let info = SegmentInfo {
                     base: segment.base,
                     end: segment.end(),
-                    first_ms: facts.filter(|facts| facts.messages > 0).map(|facts| facts.first_ms),
-                    newest_ms: match facts {
-                        Some(facts) => (facts.messages > 0).then_some(facts.newest_ms),
+                    first_ms: stats.filter(|stats| stats.messages > 0).map(|stats| stats.first_ms),
+                    newest_ms: match stats {
+                        Some(stats) => (stats.messages > 0).then_some(stats.newest_ms),
                         None => Some(later_ms),
                     },
-                    messages: facts.map_or(0, |facts| facts.messages),
+                    messages: stats.map_or(0, |stats| stats.messages),
                 };
                 later_ms = info.first_ms.unwrap_or(later_ms).min(later_ms);
                 info
@@ -156,19 +156,19 @@ impl Store {
     /// # Errors
     /// [`StoreError::Busy`] if another truncation is in progress, [`StoreError::Index`],
     /// [`StoreError::Closed`].
-    pub async fn held(&self) -> Result<Held, StoreError> {
+    pub async fn oldest_parked(&self) -> Result<OldestParked, StoreError> {
         let shared = self.shared();
-        let turn = Turn::take(shared)?;
+        let guard = TruncationGuard::take(shared)?;
         // The scan may miss a row that is replaced concurrently, so track new rows as well.
-        shared.state.write().watch_held();
+        shared.state.write().watch_parked();
         let mut lowest = None;
-        for keyspace in HeldRow::KEYSPACES {
+        for keyspace in ParkedMessage::KEYSPACES {
             let mut from = Vec::new();
             loop {
                 let rows = self.range(keyspace, &from, &[], ROWS)?;
                 let needed = rows
                     .iter()
-                    .filter_map(|(key, value)| HeldRow::needs(keyspace, key, value))
+                    .filter_map(|(key, value)| ParkedMessage::pinned_position(keyspace, key, value))
                     .min();
                 lowest = earlier(lowest, needed.map(|position| (position, keyspace)));
                 let Some((last, _)) = rows.last() else { break };
@@ -177,9 +177,9 @@ impl Store {
             }
         }
         let state = shared.state.read();
-        Ok(Held {
-            _turn: turn,
-            lowest: earlier(lowest, state.lowest_held()),
+        Ok(OldestParked {
+            _guard: guard,
+            lowest: earlier(lowest, state.lowest_parked()),
             end: state.applied().position,
         })
     }
@@ -190,13 +190,17 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Index`], [`StoreError::Closed`].
-    pub async fn cut(&self, held: Held, to: u64) -> Result<Cut, StoreError> {
+    pub async fn plan_truncation(
+        &self,
+        parked: OldestParked,
+        to: u64,
+    ) -> Result<TruncationPlan, StoreError> {
         let shared = self.shared();
-        let wanted = held.lowest.map_or(to, |(position, _)| position.min(to));
+        let wanted = parked.lowest.map_or(to, |(position, _)| position.min(to));
         // Only the log before `parked.end` is known to have been applied during the search.
-        let start = shared.segments.base_of(wanted.min(held.end));
+        let start = shared.segments.base_of(wanted.min(parked.end));
         let mins = self.mins_from(start).await?;
-        Ok(Cut { held, start, mins })
+        Ok(TruncationPlan { parked, start, mins })
     }
 
     /// Returns the new lower bounds of the queues that lose messages if the log starts at `start`.
@@ -238,10 +242,10 @@ impl Store {
     /// # Errors
     /// The errors of a [`Commit`](super::Commit).
     pub async fn trim(&self, mins: HashMap<QueueKey, u64>) -> Result<(), StoreError> {
-        self.bounds_again(mins.keys().copied().collect(), mins).await
+        self.restate_bounds(mins.keys().copied().collect(), mins).await
     }
 
-    async fn bounds_again(
+    async fn restate_bounds(
         &self,
         queues: Vec<QueueKey>,
         mins: HashMap<QueueKey, u64>,
@@ -250,8 +254,8 @@ impl Store {
         for queues in queues.chunks(QUEUES) {
             let (queues, mins) = (queues.to_vec(), mins.clone());
             self.shared()
-                .inbox
-                .submit_late(move |shared| Ok(bounds_again(shared, &queues, &mins)))
+                .commit_queue
+                .submit_deferred(move |shared| Ok(restate_bounds(shared, &queues, &mins)))
                 .await?;
         }
         Ok(())
@@ -262,52 +266,53 @@ impl Store {
     /// # Errors
     /// [`StoreError::DiskFull`], [`StoreError::Failed`], [`StoreError::Closed`],
     /// [`StoreError::Index`]. The log keeps its old start, and the truncation can be retried.
-    pub async fn shorten(&self, cut: Cut) -> Result<Shortened, StoreError> {
+    pub async fn truncate(&self, plan: TruncationPlan) -> Result<Truncation, StoreError> {
         let shared = self.shared();
         // Keep the truncation guard until the end.
-        let Cut { held: _held, start, mins } = cut;
+        let TruncationPlan { parked: _parked, start, mins } = plan;
         let now = shared.state.read().start();
         if start <= now {
-            return Ok(Shortened { start: now, restated_bytes: 0 });
+            return Ok(Truncation { start: now, restated_bytes: 0 });
         }
         let mut restated_bytes = 0;
-        for keyspace in
-            Keyspace::ALL.into_iter().filter(|keyspace| !HeldRow::KEYSPACES.contains(keyspace))
+        for keyspace in Keyspace::ALL
+            .into_iter()
+            .filter(|keyspace| !ParkedMessage::KEYSPACES.contains(keyspace))
         {
             let mut next = Some(Vec::new());
             while let Some(from) = next {
-                let made = Arc::new(Mutex::new(Made::default()));
-                let make = made.clone();
-                let commit = shared.inbox.submit_late(move |shared| {
-                    let (batch, next) = rows_again(shared, keyspace, &from)?;
-                    *make.lock() = Made { next, bytes: batch.len() as u64 };
+                let progress = Arc::new(Mutex::new(RestateProgress::default()));
+                let report = progress.clone();
+                let commit = shared.commit_queue.submit_deferred(move |shared| {
+                    let (batch, next) = restate_rows(shared, keyspace, &from)?;
+                    *report.lock() = RestateProgress { next, bytes: batch.len() as u64 };
                     Ok(batch)
                 });
                 commit.await?;
-                let made = std::mem::take(&mut *made.lock());
-                next = made.next;
-                restated_bytes += made.bytes;
-                self.let_checkpoints_follow().await;
+                let progress = std::mem::take(&mut *progress.lock());
+                next = progress.next;
+                restated_bytes += progress.bytes;
+                self.wait_for_checkpoints().await;
             }
         }
-        let queues = shared.state.read().queues.nexts().map(|(queue, _)| queue).collect();
-        self.bounds_again(queues, mins).await?;
-        let say_start = move |_: &Shared| {
+        let queues = shared.state.read().queues.next_offsets().map(|(queue, _)| queue).collect();
+        self.restate_bounds(queues, mins).await?;
+        let build_start = move |_: &Shared| {
             let mut batch = Batch::new();
             batch.start(start);
             Ok(batch)
         };
-        shared.inbox.submit_late(say_start).await?;
-        Ok(Shortened { start, restated_bytes })
+        shared.commit_queue.submit_deferred(build_start).await?;
+        Ok(Truncation { start, restated_bytes })
     }
 }
 
 impl Store {
     /// Waits for checkpoints to catch up, so that restated rows leave memory for other changes.
-    async fn let_checkpoints_follow(&self) {
+    async fn wait_for_checkpoints(&self) {
         let shared = self.shared();
         while shared.overlay_bytes() > 2 * shared.options.index_overlay_bytes
-            && shared.inbox.refuses().is_none()
+            && shared.commit_queue.rejection().is_none()
         {
             tokio::time::sleep(CHECKPOINT_WAIT).await;
         }
@@ -316,13 +321,13 @@ impl Store {
 
 /// The size of a batch of restated rows, and the key to continue from.
 #[derive(Debug, Default)]
-struct Made {
+struct RestateProgress {
     next: Option<Vec<u8>>,
     bytes: u64,
 }
 
 /// Builds a batch that restates rows starting at `from`. Also returns the key to continue from.
-fn rows_again(
+fn restate_rows(
     shared: &Shared,
     keyspace: Keyspace,
     from: &[u8],
@@ -341,7 +346,7 @@ fn rows_again(
 }
 
 /// Builds a batch that restates queue bounds, raised to `mins`. Dropped queues are skipped.
-fn bounds_again(shared: &Shared, queues: &[QueueKey], mins: &HashMap<QueueKey, u64>) -> Batch {
+fn restate_bounds(shared: &Shared, queues: &[QueueKey], mins: &HashMap<QueueKey, u64>) -> Batch {
     let state = shared.state.read();
     let mut batch = Batch::new();
     for queue in queues {

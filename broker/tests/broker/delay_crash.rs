@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::support::Rig;
 use crate::support::process::{BrokerProcess, Client, ack_over, pop_over, prepare};
 use parking_lot::Mutex;
-use waybill_broker::store::{HeldRow, Keyspace, Options, Store};
+use waybill_broker::store::{Keyspace, Options, ParkedMessage, Store};
 use waybill_ops::clock::now_ms;
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::{request, response};
@@ -125,9 +125,9 @@ fn check_counts(store: &Path) -> u64 {
     let store = Store::open(options).unwrap();
     let mut counted: HashMap<u32, u64> = HashMap::new();
     for (key, value) in store.scan(Keyspace::Timer, &[]).unwrap() {
-        *counted.entry(HeldRow::read(&key, &value).unwrap().queue.topic).or_default() += 1;
+        *counted.entry(ParkedMessage::read(&key, &value).unwrap().queue.topic).or_default() += 1;
     }
-    assert_eq!(store.all_waiting().into_iter().collect::<HashMap<_, _>>(), counted);
+    assert_eq!(store.delayed_counts().into_iter().collect::<HashMap<_, _>>(), counted);
     counted.values().sum()
 }
 

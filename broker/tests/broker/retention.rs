@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::support::{Got, Rig, START_MS};
 use waybill_broker::core::delivery::ledger::Counts;
 use waybill_broker::core::retention::{By, Retained};
-use waybill_broker::store::{Batch, Disk, DiskUsage, EntryMeta, HeldRow, Keyspace, QueueKey};
+use waybill_broker::store::{Batch, Disk, DiskUsage, EntryMeta, Keyspace, ParkedMessage, QueueKey};
 use waybill_broker::{Broker, BrokerConfig, Peer};
 use waybill_ops::clock::ManualClock;
 use waybill_protocol::message::properties;
@@ -280,7 +280,7 @@ async fn hold(rig: &Rig, keyspace: Keyspace) -> u64 {
     let mut batch = Batch::new();
     let queue = QueueKey { topic: core.catalog().topic("t").unwrap().id, queue: 0 };
     let meta = EntryMeta { tag_hash: 0, store_time_ms: START_MS };
-    batch.hold(keyspace, 5, queue, meta, b"held");
+    batch.park(keyspace, 5, queue, meta, b"held");
     core.store().submit(batch).await.unwrap().positions[0]
 }
 
@@ -297,7 +297,7 @@ async fn what_is_delayed_or_undecided_stays() {
         assert_eq!((went.dropped, went.held_by), (1, Some(by)));
         assert_eq!(&rig.broker.core().store().read(position).unwrap()[..], b"held");
         let mut batch = Batch::new();
-        batch.delete(keyspace, &HeldRow::key(5, position));
+        batch.delete(keyspace, &ParkedMessage::key(5, position));
         rig.broker.core().store().submit(batch).await.unwrap();
         assert!(dropped(&rig).await >= 2);
     }

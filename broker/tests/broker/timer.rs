@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use waybill_broker::core::delay::{Look, Refusal, Timer};
-use waybill_broker::store::{HeldRow, QueueKey};
+use waybill_broker::store::{ParkedMessage, QueueKey};
 
 const START_MS: u64 = 1_800_000_000_000;
 /// Messages of the last step that go with a batch of a backlog.
@@ -40,7 +40,7 @@ struct Model {
     timer: Timer,
     precision: u64,
     now: u64,
-    store: BTreeMap<(u64, u64), HeldRow>,
+    store: BTreeMap<(u64, u64), ParkedMessage>,
     untold: Vec<(u64, u64)>,
     recalling: Vec<(u64, u64)>,
     moved: BTreeSet<u64>,
@@ -69,8 +69,14 @@ impl Model {
                 let (time_ms, position) = (self.now + delay, self.sent);
                 self.sent += 1;
                 let queue = QueueKey { topic: 1, queue: 0 };
-                let row =
-                    HeldRow { time_ms, position, len: 1, tag_hash: 0, queue, store_time_ms: 0 };
+                let row = ParkedMessage {
+                    time_ms,
+                    position,
+                    len: 1,
+                    tag_hash: 0,
+                    queue,
+                    store_time_ms: 0,
+                };
                 self.store.insert((time_ms, position), row);
                 self.untold.push((time_ms, position));
             }
@@ -109,7 +115,7 @@ impl Model {
     fn batch(&mut self, max: usize, fails: bool) -> bool {
         let Look::Rows { from, until_ms, fresh } = self.timer.look(self.now) else { return false };
         assert!(until_ms <= self.now + 1, "nothing is early");
-        let found: Vec<HeldRow> =
+        let found: Vec<ParkedMessage> =
             self.store.range(from..(until_ms, 0)).map(|(_, row)| *row).take(max).collect();
         let done = found.len() < max;
         let batch = self.timer.found(&found, done.then_some(until_ms));
@@ -121,7 +127,7 @@ impl Model {
                 fresh.0 + self.precision >= until_ms,
                 "only the last step comes before its turn"
             );
-            let found: Vec<HeldRow> =
+            let found: Vec<ParkedMessage> =
                 self.store.range(fresh..(until_ms, 0)).map(|(_, row)| *row).take(FRESH).collect();
             self.timer.found_fresh(&found, (found.len() < FRESH).then_some(until_ms))
         });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use waybill_broker::store::{
-    Admit, Batch, EntryMeta, Flush, Health, HeldRow, Keyspace, Store, StoreError,
+    Admit, Batch, EntryMeta, Flush, Health, Keyspace, ParkedMessage, Store, StoreError,
 };
 
 use crate::support::*;
@@ -78,8 +78,9 @@ fn what_is_held_is_in_no_queue_until_it_is_linked_and_is_written_once() {
     model.commit(&store, &[hold(20, &[2; 9000]), hold(10, b"first"), append(1, b"ordinary")]);
     model.check(&store, 0..0);
     assert_eq!(store.bounds(queue(1, 3)), (0, 0));
-    let rows = store.range(Keyspace::Timer, b"", &HeldRow::key(20, 0), 10).unwrap();
-    let rows: Vec<_> = rows.iter().map(|(key, value)| HeldRow::read(key, value).unwrap()).collect();
+    let rows = store.range(Keyspace::Timer, b"", &ParkedMessage::key(20, 0), 10).unwrap();
+    let rows: Vec<_> =
+        rows.iter().map(|(key, value)| ParkedMessage::read(key, value).unwrap()).collect();
     assert_eq!(
         rows.iter().map(|row| (row.time_ms, row.len)).collect::<Vec<_>>(),
         [(10, 5)],

@@ -63,10 +63,12 @@ fn child() {
     // The log is never longer than some segments.
     runtime.spawn(async move {
         loop {
-            let held = store.held().await.unwrap();
-            let cut =
-                store.cut(held, store.stats().log_end.saturating_sub(2_500_000)).await.unwrap();
-            store.shorten(cut).await.unwrap();
+            let held = store.oldest_parked().await.unwrap();
+            let cut = store
+                .plan_truncation(held, store.stats().log_end.saturating_sub(2_500_000))
+                .await
+                .unwrap();
+            store.truncate(cut).await.unwrap();
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     });

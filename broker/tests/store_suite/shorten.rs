@@ -8,7 +8,7 @@ use std::task::Poll;
 
 use tempfile::TempDir;
 use waybill_broker::store::{
-    Batch, Commit, Drive, Entry, EntryMeta, Flush, HeldRow, Keyspace, Store, StoreError,
+    Batch, Commit, Drive, Entry, EntryMeta, Flush, Keyspace, ParkedMessage, Store, StoreError,
 };
 
 use crate::support::*;
@@ -224,7 +224,7 @@ fn what_is_held_stays_and_goes_with_its_queue() {
             model.commit(&store, &[big(1), big(1), big(1)]);
         }
         model.commit(&store, &[hold(keyspace, 5, b"held")]);
-        let position = HeldRow::read(
+        let position = ParkedMessage::read(
             &store.scan(keyspace, b"").unwrap()[0].0,
             &store.scan(keyspace, b"").unwrap()[0].1,
         );
@@ -232,7 +232,7 @@ fn what_is_held_stays_and_goes_with_its_queue() {
         for _ in 0..4 {
             model.commit(&store, &[big(1), big(1), big(1)]);
         }
-        assert_eq!(block_on(store.held()).unwrap().lowest(), Some((position, keyspace)));
+        assert_eq!(block_on(store.oldest_parked()).unwrap().lowest(), Some((position, keyspace)));
         model.shorten(&store, u64::MAX);
         assert!(model.start > 0 && model.start <= position && position < model.start + 64 * 1024);
         model.check(&store, 0..0);
@@ -240,7 +240,7 @@ fn what_is_held_stays_and_goes_with_its_queue() {
         // In its queue it is as new as the others, and goes as they do.
         let newest = |store: &Store| store.segments()[0].newest_ms.unwrap();
         assert_eq!(newest(&store), 20_000);
-        let key = HeldRow::key(5, position);
+        let key = ParkedMessage::key(5, position);
         let mut batch = Batch::new();
         let entry = Entry { offset: 0, position, len: 4, tag_hash: 0, store_time_ms: 99_999 };
         batch.link(queue(5, 0), entry);
@@ -248,7 +248,7 @@ fn what_is_held_stays_and_goes_with_its_queue() {
         wait(store.submit(batch)).unwrap();
         assert_eq!(newest(&store), 99_999);
         assert_eq!(newest(&open(without_index(dir.path()).path())), 99_999);
-        assert_eq!(block_on(store.held()).unwrap().lowest(), None);
+        assert_eq!(block_on(store.oldest_parked()).unwrap().lowest(), None);
         let start = shorten(&store, u64::MAX).unwrap().start;
         assert!(start > position);
         assert_eq!(store.bounds(queue(5, 0)), (1, 1));
@@ -270,7 +270,7 @@ fn a_held_message_whose_row_moves_while_they_are_looked_at_stays() {
     let mut model = Model::default();
     model.commit(&store, &[hold(Keyspace::Half, 5, b"moves")]);
     let (key, value) = store.scan(Keyspace::Half, b"").unwrap().remove(0);
-    let position = HeldRow::read(&key, &value).unwrap().position;
+    let position = ParkedMessage::read(&key, &value).unwrap().position;
     for _ in 0..4 {
         model.commit(&store, &[big(1), big(1), big(1)]);
     }
@@ -280,16 +280,16 @@ fn a_held_message_whose_row_moves_while_they_are_looked_at_stays() {
     let held = block_on(async {
         let looking = tokio::spawn({
             let store = store.clone();
-            async move { store.held().await }
+            async move { store.oldest_parked().await }
         });
         // It has read the first rows of the first keyspace.
         tokio::task::yield_now().await;
         let mut batch = Batch::new();
         batch.delete(Keyspace::Half, &key);
-        batch.put(Keyspace::Timer, &HeldRow::key(1, position), &value);
+        batch.put(Keyspace::Timer, &ParkedMessage::key(1, position), &value);
         let mut moved = Box::pin(store.submit(batch));
         eventually("the row moves", || {
-            store.get(Keyspace::Timer, &HeldRow::key(1, position)).unwrap().is_some()
+            store.get(Keyspace::Timer, &ParkedMessage::key(1, position)).unwrap().is_some()
         });
         let held = looking.await.unwrap();
         (&mut moved).await.unwrap();
@@ -321,14 +321,14 @@ fn a_message_that_is_held_after_they_were_looked_at_stays() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = fill(&store);
-    let held = block_on(store.held()).unwrap();
+    let held = block_on(store.oldest_parked()).unwrap();
     assert_eq!(held.lowest(), None);
     model.commit(&store, &[hold(Keyspace::Timer, 5, b"new")]);
     for _ in 0..4 {
         model.commit(&store, &[big(1), big(1), big(1)]);
     }
-    let cut = block_on(store.cut(held, u64::MAX)).unwrap();
-    let start = block_on(store.shorten(cut)).unwrap().start;
+    let cut = block_on(store.plan_truncation(held, u64::MAX)).unwrap();
+    let start = block_on(store.truncate(cut)).unwrap().start;
     assert!(start > 0);
     model.forget_before(start);
     model.check(&store, 0..0);
@@ -420,13 +420,13 @@ fn at_any_step(
     while step < steps {
         let dir = crash_image(filled.path());
         let mut options = options(dir.path());
-        options.drive = Drive::ByHand { bell: Arc::default() };
+        options.drive = Drive::Manual { bell: Arc::default() };
         let store = Store::open(options).unwrap();
         let mut changing = None;
         let all = async {
-            let held = store.held().await?;
-            let cut = store.cut(held, u64::MAX).await?;
-            store.shorten(cut).await
+            let held = store.oldest_parked().await?;
+            let cut = store.plan_truncation(held, u64::MAX).await?;
+            store.truncate(cut).await
         };
         let start = by_hand(&store, all, |done| {
             steps = done + 1;
@@ -481,10 +481,10 @@ fn rows_that_change_at_any_step_keep_their_last_value() {
 fn one_at_a_time() {
     let dir = temp_dir();
     let store = open(dir.path());
-    let held = block_on(store.held()).unwrap();
-    assert!(matches!(block_on(store.held()), Err(StoreError::Busy)));
+    let held = block_on(store.oldest_parked()).unwrap();
+    assert!(matches!(block_on(store.oldest_parked()), Err(StoreError::Busy)));
     drop(held);
-    assert!(block_on(store.held()).is_ok());
+    assert!(block_on(store.oldest_parked()).is_ok());
 }
 
 #[test]

@@ -11,8 +11,8 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use tempfile::TempDir;
 use waybill_broker::store::{
-    Batch, Commit, Committed, Disk, EntryMeta, HeldRow, Keyspace, Options, QueueKey, RealDisk,
-    Shortened, Store, StoreError,
+    Batch, Commit, Committed, Disk, EntryMeta, Keyspace, Options, ParkedMessage, QueueKey,
+    RealDisk, Store, StoreError, Truncation,
 };
 
 pub(crate) use super::files::temp_dir;
@@ -46,11 +46,11 @@ pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Has the log start at the segment of `to`, or earlier where a held message lies.
-pub(crate) fn shorten(store: &Store, to: u64) -> Result<Shortened, StoreError> {
+pub(crate) fn shorten(store: &Store, to: u64) -> Result<Truncation, StoreError> {
     block_on(async {
-        let held = store.held().await?;
-        let cut = store.cut(held, to).await?;
-        store.shorten(cut).await
+        let held = store.oldest_parked().await?;
+        let cut = store.plan_truncation(held, to).await?;
+        store.truncate(cut).await
     })
 }
 
@@ -246,7 +246,7 @@ pub(crate) struct Model {
 /// Where a payload of a batch went.
 enum Placed {
     Queue(QueueKey, usize),
-    Held(Keyspace, HeldRow, Vec<u8>),
+    Held(Keyspace, ParkedMessage, Vec<u8>),
 }
 
 impl Model {
@@ -278,10 +278,10 @@ impl Model {
                     placed.push(Placed::Queue(*queue, messages.len() - 1));
                 }
                 Change::Hold { keyspace, time_ms, queue, meta, payload } => {
-                    batch.hold(*keyspace, *time_ms, *queue, *meta, payload);
+                    batch.park(*keyspace, *time_ms, *queue, *meta, payload);
                     let EntryMeta { tag_hash, store_time_ms } = *meta;
                     let len = payload.len() as u32;
-                    let row = HeldRow {
+                    let row = ParkedMessage {
                         time_ms: *time_ms,
                         position: 0,
                         len,
@@ -294,7 +294,7 @@ impl Model {
                 Change::Link(at) => self.link(*at, &mut batch),
                 Change::LetGo(at) => {
                     if let Some((keyspace, row, _)) = self.take_held(*at) {
-                        batch.let_go(keyspace, &row);
+                        batch.unpark(keyspace, &row);
                     }
                 }
             }
@@ -307,8 +307,8 @@ impl Model {
                     self.queues.get_mut(&queue).unwrap()[at].position = position
                 }
                 Placed::Held(keyspace, row, payload) => {
-                    let row = HeldRow { position, ..row };
-                    let key = HeldRow::key(row.time_ms, position).to_vec();
+                    let row = ParkedMessage { position, ..row };
+                    let key = ParkedMessage::key(row.time_ms, position).to_vec();
                     self.keys.insert((keyspace, key.clone()), row.value().to_vec());
                     self.held.insert((keyspace, key), payload);
                 }
@@ -317,11 +317,11 @@ impl Model {
     }
 
     /// One of the messages that were held before this batch, which is not held any longer.
-    fn take_held(&mut self, at: usize) -> Option<(Keyspace, HeldRow, Vec<u8>)> {
+    fn take_held(&mut self, at: usize) -> Option<(Keyspace, ParkedMessage, Vec<u8>)> {
         let (keyspace, key) = self.held.keys().nth(at.checked_rem(self.held.len())?).cloned()?;
         let payload = self.held.remove(&(keyspace, key.clone())).unwrap();
         let value = self.keys.remove(&(keyspace, key.clone())).unwrap();
-        Some((keyspace, HeldRow::read(&key, &value).unwrap(), payload))
+        Some((keyspace, ParkedMessage::read(&key, &value).unwrap(), payload))
     }
 
     /// Moves one of the messages that were held before this batch to its queue.
@@ -331,7 +331,7 @@ impl Model {
         let free = self.emptied.get(&row.queue).copied().unwrap_or(0);
         let offset = messages.last().map_or(free, |message| message.offset + 1);
         batch.link(row.queue, row.entry(offset, 7));
-        batch.delete(keyspace, &HeldRow::key(row.time_ms, row.position));
+        batch.delete(keyspace, &ParkedMessage::key(row.time_ms, row.position));
         let meta = EntryMeta { tag_hash: row.tag_hash, store_time_ms: 7 };
         messages.push(Message { offset, position: row.position, meta, payload });
     }
@@ -391,10 +391,10 @@ impl Model {
         }
         let mut waiting: BTreeMap<u32, u64> = BTreeMap::new();
         let rows = self.keys.iter().filter(|((keyspace, _), _)| *keyspace == Keyspace::Timer);
-        for row in rows.filter_map(|((_, key), value)| HeldRow::read(key, value)) {
+        for row in rows.filter_map(|((_, key), value)| ParkedMessage::read(key, value)) {
             *waiting.entry(row.queue.topic).or_default() += 1;
         }
-        assert_eq!(store.all_waiting().into_iter().collect::<BTreeMap<_, _>>(), waiting);
+        assert_eq!(store.delayed_counts().into_iter().collect::<BTreeMap<_, _>>(), waiting);
         for (queue, messages) in &self.queues {
             self.check_queue(store, *queue, messages, &harmed);
         }

@@ -140,7 +140,7 @@ impl Core {
             }
             // The client repeats what was done already, and perhaps a moment ago.
             AckOutcome::AlreadyDone => {
-                self.store.settled().await?;
+                self.store.barrier().await?;
                 Ok(())
             }
             AckOutcome::Stale => {

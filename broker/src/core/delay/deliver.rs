@@ -17,7 +17,7 @@ use crate::core::{Core, OutgoingMessage};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
-use crate::store::{Admit, Batch, Commit, HeldRow, Keyspace, QueueKey};
+use crate::store::{Admit, Batch, Commit, Keyspace, ParkedMessage, QueueKey};
 
 /// What the core knows of delayed messages.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub enum Step {
 
 /// Rows that are due and nobody else's.
 struct Due {
-    rows: Vec<HeldRow>,
+    rows: Vec<ParkedMessage>,
     /// Keys of rows that cannot be read.
     damaged: Vec<Bytes>,
 }
@@ -163,9 +163,11 @@ impl Core {
         let mut timer = self.delays.timer.lock();
         let (from, until_ms, fresh) = match timer.look(self.now_unsigned()) {
             Look::Wait(at) => return Ok(Err(Step::Wait(at))),
-            Look::Rows { from, until_ms, fresh } => (HeldRow::key(from.0, from.1), until_ms, fresh),
+            Look::Rows { from, until_ms, fresh } => {
+                (ParkedMessage::key(from.0, from.1), until_ms, fresh)
+            }
         };
-        let until = HeldRow::key(until_ms, 0);
+        let until = ParkedMessage::key(until_ms, 0);
         let mut damaged = Vec::new();
         let found = self.store.range(Keyspace::Timer, &from, &until, limits::TIMER_BATCH)?;
         let is_full = found.len() == limits::TIMER_BATCH;
@@ -173,7 +175,7 @@ impl Core {
         let fresh = fresh.filter(|fresh| {
             is_full && rows.last().is_some_and(|row| (row.time_ms, row.position) < *fresh)
         });
-        let fresh = match fresh.map(|fresh| HeldRow::key(fresh.0, fresh.1)) {
+        let fresh = match fresh.map(|fresh| ParkedMessage::key(fresh.0, fresh.1)) {
             Some(from) => {
                 Some(self.store.range(Keyspace::Timer, &from, &until, limits::TIMER_FRESH)?)
             }
@@ -225,9 +227,12 @@ impl Core {
                 match queue.as_ref().and_then(|queue| Some((*queue, next.get_mut(queue)?))) {
                     Some((queue, next)) => {
                         link(&mut batch, row, queue, next, now);
-                        batch.delete(Keyspace::Timer, &HeldRow::key(row.time_ms, row.position));
+                        batch.delete(
+                            Keyspace::Timer,
+                            &ParkedMessage::key(row.time_ms, row.position),
+                        );
                     }
-                    None => batch.let_go(Keyspace::Timer, row),
+                    None => batch.unpark(Keyspace::Timer, row),
                 }
                 let topic = row.queue.topic;
                 moved.entry(topic).or_insert_with(|| (self.catalog.topic_by_id(topic), 0)).1 += 1;
@@ -246,7 +251,7 @@ impl Core {
     }
 
     /// The queue for each message; `None` if its topic is gone.
-    fn plan(&self, rows: &[HeldRow]) -> Vec<Option<QueueKey>> {
+    fn plan(&self, rows: &[ParkedMessage]) -> Vec<Option<QueueKey>> {
         let mut topics: HashMap<u32, Option<Arc<TopicInfo>>> = HashMap::new();
         rows.iter()
             .map(|row| {
@@ -262,12 +267,12 @@ impl Core {
 
     /// How many delayed messages of a topic wait for their time.
     pub fn delayed(&self, topic: &TopicInfo) -> u64 {
-        self.store.waiting(topic.id)
+        self.store.delayed_count(topic.id)
     }
 
     /// How many delayed messages wait in each topic; of those that the broker makes for itself only if there are some.
     pub(crate) fn all_delayed(&self) -> Vec<(String, u64)> {
-        let waiting: HashMap<u32, u64> = self.store.all_waiting().into_iter().collect();
+        let waiting: HashMap<u32, u64> = self.store.delayed_counts().into_iter().collect();
         let topics = self.catalog.topics().into_iter();
         let counted = topics.map(|topic| {
             (topic.config.topic_name.clone(), waiting.get(&topic.id).copied().unwrap_or(0))
@@ -289,10 +294,10 @@ impl Core {
 pub(in crate::core) fn readable(
     found: Vec<(Bytes, Bytes)>,
     damaged: &mut Vec<Bytes>,
-) -> Vec<HeldRow> {
+) -> Vec<ParkedMessage> {
     let mut rows = Vec::with_capacity(found.len());
     for (key, value) in found {
-        match HeldRow::read(&key, &value) {
+        match ParkedMessage::read(&key, &value) {
             Some(row) => rows.push(row),
             None => damaged.push(key),
         }

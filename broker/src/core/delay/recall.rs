@@ -9,11 +9,11 @@ use super::deliver::readable;
 use crate::core::Core;
 use crate::error::BrokerError;
 use crate::limits;
-use crate::store::{Admit, Batch, Commit, HeldRow, Keyspace, StoreError};
+use crate::store::{Admit, Batch, Commit, Keyspace, ParkedMessage, StoreError};
 
 /// Messages that are taken back.
 struct Taken {
-    rows: Vec<HeldRow>,
+    rows: Vec<ParkedMessage>,
     commit: Commit,
 }
 
@@ -70,11 +70,14 @@ impl Core {
 
     /// Submits a batch without these rows, or with those of them that are nobody else's. They were read a moment ago: by now they may
     /// be in their queues, or recalled.
-    fn take_back(&self, rows: &[HeldRow]) -> Result<Result<Taken, Refusal>, BrokerError> {
+    fn take_back(&self, rows: &[ParkedMessage]) -> Result<Result<Taken, Refusal>, BrokerError> {
         let mut timer = self.delays.timer.lock();
         let mut there = Vec::with_capacity(rows.len());
         for row in rows {
-            if self.store.get(Keyspace::Timer, &HeldRow::key(row.time_ms, row.position))?.is_some()
+            if self
+                .store
+                .get(Keyspace::Timer, &ParkedMessage::key(row.time_ms, row.position))?
+                .is_some()
             {
                 there.push(*row);
             }
@@ -88,9 +91,9 @@ impl Core {
     }
 
     /// Submits a batch without these rows, which the timer has let out of its hands; its lock is held.
-    fn remove(&self, rows: Vec<HeldRow>) -> Taken {
+    fn remove(&self, rows: Vec<ParkedMessage>) -> Taken {
         let mut batch = Batch::new();
-        rows.iter().for_each(|row| batch.let_go(Keyspace::Timer, row));
+        rows.iter().for_each(|row| batch.unpark(Keyspace::Timer, row));
         Taken { rows, commit: self.store.submit(batch) }
     }
 
@@ -111,24 +114,27 @@ impl Core {
         topic: u32,
         due_ms: u64,
         handle: &RecallHandle,
-    ) -> Result<Vec<HeldRow>, BrokerError> {
-        let named = match handle.position.map(|position| HeldRow::key(due_ms, position)) {
-            Some(key) => {
-                self.store.get(Keyspace::Timer, &key)?.and_then(|value| HeldRow::read(&key, &value))
-            }
+    ) -> Result<Vec<ParkedMessage>, BrokerError> {
+        let named = match handle.position.map(|position| ParkedMessage::key(due_ms, position)) {
+            Some(key) => self
+                .store
+                .get(Keyspace::Timer, &key)?
+                .and_then(|value| ParkedMessage::read(&key, &value)),
             None => None,
         };
-        let (from, to) = (HeldRow::key(due_ms, 0), HeldRow::key(due_ms.saturating_add(1), 0));
+        let (from, to) =
+            (ParkedMessage::key(due_ms, 0), ParkedMessage::key(due_ms.saturating_add(1), 0));
         let near = self.store.range(Keyspace::Timer, &from, &to, limits::RECALL_LOOKS_MAX)?;
         // A copy is as long as the message, and has its tag.
-        let like = |row: &HeldRow| {
+        let like = |row: &ParkedMessage| {
             named.is_none_or(|named| {
                 (named.len, named.tag_hash) == (row.len, row.tag_hash)
                     && named.position != row.position
             })
         };
-        let near = near.iter().filter_map(|(key, value)| HeldRow::read(key, value)).filter(like);
-        let rows: Vec<HeldRow> =
+        let near =
+            near.iter().filter_map(|(key, value)| ParkedMessage::read(key, value)).filter(like);
+        let rows: Vec<ParkedMessage> =
             named.into_iter().chain(near).filter(|row| row.queue.topic == topic).collect();
         let mut bytes = 0;
         let mut copies = Vec::new();
@@ -145,7 +151,7 @@ impl Core {
         Ok(copies)
     }
 
-    fn has_id(&self, row: &HeldRow, id: &str) -> Result<bool, BrokerError> {
+    fn has_id(&self, row: &ParkedMessage, id: &str) -> Result<bool, BrokerError> {
         let payload = match self.store.read(row.position) {
             // It was let go meanwhile, and its segment with it.
             Err(StoreError::NotFound(_)) => return Ok(false),
@@ -162,7 +168,7 @@ impl Core {
     /// # Errors
     /// A store that cannot be read.
     pub(in crate::core) async fn forget_delayed(&self, topic: u32) -> Result<(), BrokerError> {
-        if self.store.waiting(topic) == 0 {
+        if self.store.delayed_count(topic) == 0 {
             return Ok(());
         }
         let mut dropped = 0;
@@ -173,8 +179,9 @@ impl Core {
                 let mut timer = self.delays.timer.lock();
                 let Some(page) = pages.next() else { break };
                 let rows = readable(page?, &mut Vec::new());
-                let free =
-                    |row: &HeldRow| row.queue.topic == topic && timer.recall(row.position).is_ok();
+                let free = |row: &ParkedMessage| {
+                    row.queue.topic == topic && timer.recall(row.position).is_ok()
+                };
                 self.remove(rows.into_iter().filter(free).collect())
             };
             dropped += self.gone(taken).await?;

@@ -11,7 +11,7 @@ use waybill_protocol::recall::RecallHandle;
 
 use crate::error::BrokerError;
 use crate::rows::meta::{self, RECALL_KEY, SECRET_BYTES};
-use crate::store::{Admit, Batch, HeldRow, Keyspace, Store};
+use crate::store::{Admit, Batch, Keyspace, ParkedMessage, Store};
 
 /// See above.
 pub(crate) struct RecallKey {
@@ -50,7 +50,11 @@ impl RecallKey {
     }
 
     /// The messages that the bearer of this text may take back.
-    pub(in crate::core) fn allowed(&self, text: &str, mut rows: Vec<HeldRow>) -> Vec<HeldRow> {
+    pub(in crate::core) fn allowed(
+        &self,
+        text: &str,
+        mut rows: Vec<ParkedMessage>,
+    ) -> Vec<ParkedMessage> {
         let signed = RecallHandle::signature(text);
         if !signed.is_some_and(|(words, signature)| {
             hmac::verify(&self.key, words.as_bytes(), &signature).is_ok()

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use crate::store::HeldRow;
+use crate::store::ParkedMessage;
 
 /// What to do now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,7 +94,11 @@ impl Timer {
 
     /// These rows are there, in order, from the key on that [`Look::Rows`] named. `done_until_ms`: there are no more before this time.
     /// Answers which of them to move, in one batch; then comes [`Timer::moved`] or [`Timer::failed`].
-    pub fn found(&mut self, rows: &[HeldRow], done_until_ms: Option<u64>) -> Vec<HeldRow> {
+    pub fn found(
+        &mut self,
+        rows: &[ParkedMessage],
+        done_until_ms: Option<u64>,
+    ) -> Vec<ParkedMessage> {
         if let Some(last) = rows.last() {
             self.from = (last.time_ms, last.position.saturating_add(1));
             self.earliest_ms = last.time_ms;
@@ -108,7 +112,11 @@ impl Timer {
 
     /// These rows are there, in order, from the key on that [`Look::Rows`] named for the last step. `done_until_ms`: there are no more
     /// before this time. Answers which of them to move, in the batch of [`Timer::found`].
-    pub fn found_fresh(&mut self, rows: &[HeldRow], done_until_ms: Option<u64>) -> Vec<HeldRow> {
+    pub fn found_fresh(
+        &mut self,
+        rows: &[ParkedMessage],
+        done_until_ms: Option<u64>,
+    ) -> Vec<ParkedMessage> {
         if let Some(last) = rows.last() {
             self.fresh = (last.time_ms, last.position.saturating_add(1));
         }
@@ -119,7 +127,7 @@ impl Timer {
     }
 
     /// Those that are nobody else's are being moved from now on.
-    fn free(&mut self, rows: &[HeldRow]) -> Vec<HeldRow> {
+    fn free(&mut self, rows: &[ParkedMessage]) -> Vec<ParkedMessage> {
         let free: Vec<_> =
             rows.iter().filter(|row| !self.recalling.contains(&row.position)).copied().collect();
         self.moving.extend(free.iter().map(|row| row.position));

@@ -100,7 +100,7 @@ impl Core {
     async fn on_disk(&self, commit: Option<Commit>, repeats: bool) -> Result<(), BrokerError> {
         match commit {
             Some(commit) => drop(commit.await?),
-            None if repeats => drop(self.store.settled().await?),
+            None if repeats => drop(self.store.barrier().await?),
             None => {}
         }
         Ok(())

@@ -10,7 +10,7 @@ use crate::core::{Core, Match, Query, Wanted};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
-use crate::store::{HeldRow, Keyspace};
+use crate::store::{Keyspace, ParkedMessage};
 
 /// What a group has done with a message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -183,11 +183,11 @@ impl Core {
         keyspace: Keyspace,
         topic: u32,
         answer: &mut DescribeAnswer,
-    ) -> Result<Vec<HeldRow>, BrokerError> {
+    ) -> Result<Vec<ParkedMessage>, BrokerError> {
         let (mut of_topic, mut bytes, mut rows) = (Vec::new(), 0, 0);
         for page in self.store.pages(keyspace, limits::QUERY_HELD_MAX) {
             let page = page?;
-            for row in page.iter().filter_map(|(key, value)| HeldRow::read(key, value)) {
+            for row in page.iter().filter_map(|(key, value)| ParkedMessage::read(key, value)) {
                 if row.queue.topic != topic {
                     continue;
                 }

@@ -66,7 +66,7 @@ impl Retention<'_> {
         let mut living = self.state.lock().living;
         let is_there = |topic| core.catalog().topic_by_id(topic).is_some();
         while !living.topic.is_some_and(is_there) {
-            let next = core.store().living(living.position, LIVING_BYTES, is_there)?;
+            let next = core.store().find_live_message(living.position, LIVING_BYTES, is_there)?;
             if next == living {
                 break;
             }
@@ -108,7 +108,7 @@ impl Retention<'_> {
             return Ok(self.remember(Retained::default()));
         }
 
-        let held = store.held().await?;
+        let held = store.oldest_parked().await?;
         let of_store = held.lowest().map(|(position, keyspace)| {
             let by = if keyspace == Keyspace::Half { By::Half } else { By::Timer };
             Promise { position, by }
@@ -135,9 +135,9 @@ impl Retention<'_> {
         // No more leases are given on what is to go, else a group that is far behind would hold it for ever.
         let held = match free.start() {
             Some(start) => {
-                let cut = store.cut(held, start).await?;
+                let cut = store.plan_truncation(held, start).await?;
                 core.leave_behind(cut.mins()).await?;
-                cut.into_held()
+                cut.into_oldest_parked()
             }
             None => held,
         };
@@ -162,7 +162,7 @@ impl Retention<'_> {
             return Ok(self.remember(Retained { postponed: plan.drop.len(), ..nothing }));
         }
 
-        let cut = store.cut(held, start).await?;
+        let cut = store.plan_truncation(held, start).await?;
         if !core.leave_behind(cut.mins()).await? {
             let held_back = plan.held_back + plan.drop.len();
             return Ok(self.remember(Retained {
@@ -171,7 +171,7 @@ impl Retention<'_> {
                 ..Retained::default()
             }));
         }
-        let done = store.shorten(cut).await?;
+        let done = store.truncate(cut).await?;
         self.state.lock().restated_bytes = done.restated_bytes;
         let gone: Vec<_> =
             plan.drop.iter().filter(|(segment, _)| segment.end <= done.start).copied().collect();

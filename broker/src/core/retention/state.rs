@@ -11,7 +11,7 @@ use super::plan::By;
 use super::unread::Unread;
 use crate::core::Core;
 use crate::rows::meta::{Lived, UPTIME};
-use crate::store::{Admit, Batch, Keyspace, Living, QueueKey, StoreError};
+use crate::store::{Admit, Batch, Keyspace, LiveScan, QueueKey, StoreError};
 
 /// What a look at the log came to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub(crate) struct Memory {
     pub(super) kept: Instant,
     pub(super) foreseen: Foreseen,
     /// The first message in the log whose topic was still there when that was looked for.
-    pub(super) living: Living,
+    pub(super) living: LiveScan,
     pub(super) last: Retained,
     /// When it was last told that there is too little space.
     pub(super) told: Option<Instant>,
@@ -60,7 +60,7 @@ impl Memory {
             seen_ms: core.now(),
             kept: Instant::now(),
             foreseen: Foreseen::default(),
-            living: Living { position: 0, topic: None },
+            living: LiveScan { position: 0, topic: None },
             last: Retained::default(),
             told: None,
             restated_bytes: 0,

@@ -7,7 +7,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::core::delivery::group_topic::GroupTopic;
 use crate::rows::topic::TopicInfo;
-use crate::store::{Batch, HeldRow, QueueKey, Store};
+use crate::store::{Batch, ParkedMessage, QueueKey, Store};
 
 /// The queue a message goes to that was sent to `queue`: another one if the topic has fewer by now.
 pub(in crate::core) fn queue_now(topic: &TopicInfo, queue: u32) -> u32 {
@@ -25,7 +25,7 @@ pub(in crate::core) fn queue_now(topic: &TopicInfo, queue: u32) -> u32 {
 /// is submitted; the message counts as taken at `now_ms`.
 pub(in crate::core) fn link(
     batch: &mut Batch,
-    row: &HeldRow,
+    row: &ParkedMessage,
     queue: QueueKey,
     next: &mut u64,
     now_ms: i64,

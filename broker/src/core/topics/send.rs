@@ -104,7 +104,7 @@ impl Core {
             for (message, due_ms) in encoded.iter().zip(&delays) {
                 match due_ms {
                     Some(due_ms) => {
-                        batch.hold(Keyspace::Timer, *due_ms, key, message.meta, &message.payload)
+                        batch.park(Keyspace::Timer, *due_ms, key, message.meta, &message.payload)
                     }
                     None => {
                         batch.append(key, *next, message.meta, &message.payload);

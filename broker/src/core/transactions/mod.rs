@@ -18,7 +18,7 @@ use crate::config::BrokerConfig;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::decision::{self, Decision, Row};
-use crate::store::{Admit, Batch, Committed, HeldRow, Keyspace, QueueKey};
+use crate::store::{Admit, Batch, Committed, Keyspace, ParkedMessage, QueueKey};
 use state::{Change, Due, Ended, Rules, Transactions};
 
 /// What a producer decided about a half.
@@ -92,14 +92,20 @@ impl Core {
         let time_ms = u64::try_from(first_check_ms).unwrap_or_default();
         let queue = QueueKey { topic: topic.id, queue };
         let mut batch = Batch::new();
-        batch.hold(Keyspace::Half, time_ms, queue, meta, &payload);
+        batch.park(Keyspace::Half, time_ms, queue, meta, &payload);
         let Committed { positions } = self.store.submit(batch).await?;
         let [position] = positions[..] else {
             return Err(BrokerError::Internal("the store does not say where the half is".into()));
         };
         let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-        let row =
-            HeldRow { time_ms, position, len, tag_hash: meta.tag_hash, queue, store_time_ms: now };
+        let row = ParkedMessage {
+            time_ms,
+            position,
+            len,
+            tag_hash: meta.tag_hash,
+            queue,
+            store_time_ms: now,
+        };
         let mut transactions = self.transactions.lock();
         transactions.accept(row);
         // Who deletes the topic if it is empty sees the half from here on.
@@ -161,12 +167,12 @@ impl Core {
     }
 
     /// Whether a half is open, and its row.
-    pub fn open_half(&self, position: u64) -> Option<HeldRow> {
+    pub fn open_half(&self, position: u64) -> Option<ParkedMessage> {
         self.transactions.lock().open(position)
     }
 
     /// Every open half.
-    pub fn open_halves(&self) -> Vec<HeldRow> {
+    pub fn open_halves(&self) -> Vec<ParkedMessage> {
         self.transactions.lock().iter().copied().collect()
     }
 
@@ -241,7 +247,7 @@ impl Core {
     }
 
     /// Ends a transaction whose message goes nowhere.
-    async fn let_go(&self, row: HeldRow, decision: Decision) -> Result<Ended, BrokerError> {
+    async fn let_go(&self, row: ParkedMessage, decision: Decision) -> Result<Ended, BrokerError> {
         let (ended, commit) = {
             let (mut transactions, mut changes, mut batch) =
                 (self.transactions.lock(), Vec::new(), Batch::new());
@@ -259,7 +265,7 @@ impl Core {
     /// Ends a transaction of which nobody says what became of it. The message can be looked at in a topic of its own.
     async fn give_up(
         &self,
-        row: HeldRow,
+        row: ParkedMessage,
         checks: u32,
         message: &StoredMessage,
     ) -> Result<(), BrokerError> {
@@ -371,7 +377,9 @@ pub(super) fn restore(
     };
     let mut halves = Vec::new();
     for (key, value) in store.scan(Keyspace::Half, &[])? {
-        halves.push(HeldRow::read(&key, &value).ok_or_else(|| damaged("halves of transactions"))?);
+        halves.push(
+            ParkedMessage::read(&key, &value).ok_or_else(|| damaged("halves of transactions"))?,
+        );
     }
     let mut rows = Vec::new();
     for (key, value) in store.scan(Keyspace::Decision, &[])? {
@@ -414,7 +422,7 @@ fn record(batch: &mut Batch, changes: &[Change]) {
     for change in changes {
         match change {
             Change::Release(row) => {
-                batch.delete(Keyspace::Half, &HeldRow::key(row.time_ms, row.position))
+                batch.delete(Keyspace::Half, &ParkedMessage::key(row.time_ms, row.position))
             }
             Change::Put(position, row) => {
                 batch.put(Keyspace::Decision, &decision::key(*position), &decision::value(*row))

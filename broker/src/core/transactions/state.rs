@@ -10,7 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use crate::rows::decision::{Decision, Row};
-use crate::store::HeldRow;
+use crate::store::ParkedMessage;
 
 /// When producers are asked, and how much is remembered. Times are in milliseconds.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +47,7 @@ impl Rules {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
     /// The half is open no more.
-    Release(HeldRow),
+    Release(ParkedMessage),
     /// The row of this position.
     Put(u64, Row),
     /// It is remembered no more.
@@ -58,7 +58,7 @@ pub enum Change {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
     /// It is the first, and holds.
-    Now(HeldRow),
+    Now(ParkedMessage),
     /// This one was first, at that time.
     Before(Decision, i64),
     /// There is no open half, and nothing is remembered: it was decided long ago, or never was.
@@ -69,14 +69,14 @@ pub enum Ended {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Due {
     /// Its producer is to be asked. So often it was before.
-    Ask(HeldRow, u32),
+    Ask(ParkedMessage, u32),
     /// It was asked as often as allowed, or it is too old.
-    GiveUp(HeldRow, u32),
+    GiveUp(ParkedMessage, u32),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Half {
-    row: HeldRow,
+    row: ParkedMessage,
     checks: u32,
     next_check_ms: i64,
 }
@@ -99,7 +99,7 @@ impl Transactions {
     #[must_use]
     pub fn restore(
         rules: Rules,
-        halves: impl IntoIterator<Item = HeldRow>,
+        halves: impl IntoIterator<Item = ParkedMessage>,
         rows: impl IntoIterator<Item = (u64, Row)>,
     ) -> Self {
         let (open, due, decided) = (BTreeMap::new(), BTreeSet::new(), HashMap::new());
@@ -135,7 +135,7 @@ impl Transactions {
     }
 
     /// A half is written. The time of its row is that of the first check.
-    pub fn accept(&mut self, row: HeldRow) {
+    pub fn accept(&mut self, row: ParkedMessage) {
         let next_check_ms = i64::try_from(row.time_ms).unwrap_or(i64::MAX);
         self.open.insert(row.position, Half { row, checks: 0, next_check_ms });
         self.due.insert((next_check_ms, row.position));
@@ -143,12 +143,12 @@ impl Transactions {
 
     /// The open half at this position.
     #[must_use]
-    pub fn open(&self, position: u64) -> Option<HeldRow> {
+    pub fn open(&self, position: u64) -> Option<ParkedMessage> {
         self.open.get(&position).map(|half| half.row)
     }
 
     /// Every open half, by position.
-    pub fn iter(&self) -> impl Iterator<Item = &HeldRow> {
+    pub fn iter(&self) -> impl Iterator<Item = &ParkedMessage> {
         self.open.values().map(|half| &half.row)
     }
 

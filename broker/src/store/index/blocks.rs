@@ -19,7 +19,7 @@ pub(in crate::store) const BLOCK_ENTRIES: usize = 256;
 /// Encodes entries, which must be in offset order.
 pub(in crate::store) fn encode(entries: &[Entry]) -> Vec<u8> {
     let mut out = Vec::with_capacity(entries.len() * 12);
-    let mut last = Last::new(entries.first().map_or(0, |entry| entry.offset));
+    let mut last = DeltaBase::new(entries.first().map_or(0, |entry| entry.offset));
     for entry in entries {
         put(&mut out, entry.offset.wrapping_sub(last.offset));
         put(&mut out, entry.position.wrapping_sub(last.position));
@@ -36,7 +36,7 @@ pub(in crate::store) fn encode(entries: &[Entry]) -> Vec<u8> {
 /// Decodes a block, given the first offset from its key. Returns `None` if it is damaged.
 pub(in crate::store) fn decode(first: u64, mut block: &[u8]) -> Option<Vec<Entry>> {
     let mut entries = Vec::new();
-    let mut last = Last::new(first);
+    let mut last = DeltaBase::new(first);
     while !block.is_empty() {
         let offset = last.offset.wrapping_add(take(&mut block)?);
         let position = last.position.wrapping_add(take(&mut block)?);
@@ -56,13 +56,13 @@ pub(in crate::store) fn decode(first: u64, mut block: &[u8]) -> Option<Vec<Entry
 }
 
 /// The values that the next entry is encoded relative to.
-struct Last {
+struct DeltaBase {
     offset: u64,
     position: u64,
     time: i64,
 }
 
-impl Last {
+impl DeltaBase {
     fn new(first: u64) -> Self {
         Self { offset: first, position: 0, time: 0 }
     }
@@ -111,7 +111,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_packed_is_unpacked(
+        fn blocks_round_trip(
             first in 0..u64::MAX / 2,
             entries in prop::collection::vec((0..3u64, any::<u64>(), any::<u32>(), any::<u32>(), any::<i64>(), any::<bool>()), 1..BLOCK_ENTRIES),
         ) {
@@ -128,7 +128,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_survived(first: u64, block in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_do_not_panic(first: u64, block in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = decode(first, &block);
         }
     }

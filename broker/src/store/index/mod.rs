@@ -102,7 +102,7 @@ impl Index {
         if marked {
             return Err(IndexError::Damaged("it was found damaged before".into()));
         }
-        let tree = guarded(|| Tree::open(&dir.join(DIR)))?;
+        let tree = catch_panic(|| Tree::open(&dir.join(DIR)))?;
         Ok(Self {
             dir: dir.to_owned(),
             tree: RwLock::new(Some(tree)),
@@ -126,7 +126,7 @@ impl Index {
         let mut tree = self.tree.write();
         // The old tree must be dropped before its files are reopened.
         *tree = None;
-        *tree = Some(guarded(|| Tree::open(&self.dir.join(DIR)))?);
+        *tree = Some(catch_panic(|| Tree::open(&self.dir.join(DIR)))?);
         Ok(())
     }
 
@@ -239,7 +239,7 @@ impl Index {
         // The lock is recursive because a write's iterator reads from the index.
         let tree = self.tree.read_recursive();
         let tree = tree.as_ref().ok_or(IndexError::Closed)?;
-        guarded(|| work(tree)).inspect_err(|error| {
+        catch_panic(|| work(tree)).inspect_err(|error| {
             if matches!(error, IndexError::Damaged(_))
                 && !self.damaged.swap(true, Ordering::Relaxed)
             {
@@ -274,12 +274,12 @@ fn row(guard: impl Guard) -> Result<(Bytes, Bytes), IndexError> {
 }
 
 /// Turns a panic into an error, because the library panics on some kinds of damage.
-fn guarded<T>(work: impl FnOnce() -> Result<T, IndexError>) -> Result<T, IndexError> {
+fn catch_panic<T>(work: impl FnOnce() -> Result<T, IndexError>) -> Result<T, IndexError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
-        let said = panic
+        let message = panic
             .downcast_ref::<String>()
             .map(String::as_str)
             .or_else(|| panic.downcast_ref::<&str>().copied());
-        Err(IndexError::Damaged(said.unwrap_or("the index panicked").to_owned()))
+        Err(IndexError::Damaged(message.unwrap_or("the index panicked").to_owned()))
     })
 }

@@ -11,7 +11,7 @@ use crate::store::state::{Changes, State, after};
 const CHUNK: usize = 16;
 
 /// Reads a range of the index lazily.
-struct Indexed<'a> {
+struct IndexCursor<'a> {
     index: &'a Index,
     to: Vec<u8>,
     chunk: std::vec::IntoIter<(Bytes, Bytes)>,
@@ -20,7 +20,7 @@ struct Indexed<'a> {
     size: usize,
 }
 
-impl Indexed<'_> {
+impl IndexCursor<'_> {
     /// Returns the next key, without its keyspace byte, and its value.
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, IndexError> {
         if self.chunk.as_slice().is_empty()
@@ -70,7 +70,7 @@ fn merge(
 ) -> Result<(), IndexError> {
     let end =
         if to.is_empty() { vec![keyspace as u8 + 1] } else { rows::index::user_key(keyspace, to) };
-    let mut indexed = Indexed {
+    let mut indexed = IndexCursor {
         index,
         to: end,
         chunk: Vec::new().into_iter(),

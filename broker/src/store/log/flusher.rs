@@ -12,7 +12,7 @@ use super::disk::Disk;
 
 /// The writes that have not been synced yet.
 #[derive(Debug)]
-struct Written {
+struct UnsyncedWrites {
     /// The files to sync, in log order.
     files: Vec<Arc<File>>,
     end: u64,
@@ -23,10 +23,10 @@ struct Written {
 #[derive(Debug)]
 pub(in crate::store) struct Flusher {
     disk: Arc<dyn Disk>,
-    written: Mutex<Written>,
+    written: Mutex<UnsyncedWrites>,
     stop: Condvar,
     /// Serialises syncs, so that the durable part of the log has no gaps.
-    turn: Mutex<()>,
+    sync_lock: Mutex<()>,
     durable: AtomicU64,
     syncs: AtomicU64,
 }
@@ -36,16 +36,16 @@ impl Flusher {
     pub(in crate::store) fn new(disk: Arc<dyn Disk>, end: u64) -> Self {
         Self {
             disk,
-            written: Mutex::new(Written { files: Vec::new(), end, stopped: false }),
+            written: Mutex::new(UnsyncedWrites { files: Vec::new(), end, stopped: false }),
             stop: Condvar::new(),
-            turn: Mutex::new(()),
+            sync_lock: Mutex::new(()),
             durable: AtomicU64::new(end),
             syncs: AtomicU64::new(0),
         }
     }
 
     /// Records a write to `file` that extended the log to `end`.
-    pub(in crate::store) fn wrote(&self, file: &Arc<File>, end: u64) {
+    pub(in crate::store) fn record_write(&self, file: &Arc<File>, end: u64) {
         let mut written = self.written.lock();
         if !written.files.last().is_some_and(|last| Arc::ptr_eq(last, file)) {
             written.files.push(file.clone());
@@ -65,7 +65,7 @@ impl Flusher {
 
     /// Makes all writes so far durable. An error means that the log has failed.
     pub(in crate::store) fn sync(&self) -> io::Result<()> {
-        let _turn = self.turn.lock();
+        let _guard = self.sync_lock.lock();
         let (files, end) = {
             let mut written = self.written.lock();
             (std::mem::take(&mut written.files), written.end)

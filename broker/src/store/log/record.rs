@@ -41,7 +41,7 @@ pub(in crate::store) const PUT: u8 = 1;
 pub(in crate::store) const DELETE: u8 = 2;
 pub(in crate::store) const APPEND: u8 = 3;
 pub(in crate::store) const DROP_TOPIC: u8 = 4;
-pub(in crate::store) const HOLD: u8 = 5;
+pub(in crate::store) const PARK: u8 = 5;
 pub(in crate::store) const LINK: u8 = 6;
 pub(in crate::store) const TRIM: u8 = 7;
 pub(in crate::store) const START: u8 = 8;
@@ -133,7 +133,7 @@ pub(in crate::store) enum Operation<'a> {
     DropTopic {
         topic: u32,
     },
-    Hold {
+    Park {
         keyspace: Keyspace,
         time_ms: u64,
         queue: QueueKey,
@@ -158,7 +158,7 @@ pub(in crate::store) enum Operation<'a> {
 
 /// An operation with the data needed to verify it.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::store) struct Located<'a> {
+pub(in crate::store) struct StoredOperation<'a> {
     /// The operation's offset in the body.
     pub(in crate::store) at: usize,
     /// The checksum as stored.
@@ -187,12 +187,12 @@ impl<'a> Operations<'a> {
 }
 
 impl<'a> Iterator for Operations<'a> {
-    type Item = Located<'a>;
+    type Item = StoredOperation<'a>;
 
-    fn next(&mut self) -> Option<Located<'a>> {
+    fn next(&mut self) -> Option<StoredOperation<'a>> {
         let bytes = self.body.get(self.at..)?;
         let (operation, len) = decode(bytes)?;
-        let located = Located {
+        let located = StoredOperation {
             at: self.at,
             stored: u32_at(bytes, 0)?,
             covered: bytes.get(4..len)?,
@@ -218,7 +218,7 @@ fn decode(bytes: &[u8]) -> Option<(Operation<'_>, usize)> {
             let key_len = usize::from(u16_at(bytes, 6)?);
             Some((Operation::Delete { keyspace, key: part(8, key_len)? }, 8 + key_len))
         }
-        kind @ (APPEND | HOLD) => {
+        kind @ (APPEND | PARK) => {
             let len = payload_len(bytes)? as usize;
             let queue = QueueKey { topic: u32_at(bytes, 16)?, queue: u32_at(bytes, 20)? };
             let meta = EntryMeta {
@@ -230,7 +230,7 @@ fn decode(bytes: &[u8]) -> Option<(Operation<'_>, usize)> {
                 APPEND => Operation::Append { queue, offset: number, meta, payload },
                 _ => {
                     let keyspace = Keyspace::from_number(*bytes.get(5)?)?;
-                    Operation::Hold { keyspace, time_ms: number, queue, meta, payload }
+                    Operation::Park { keyspace, time_ms: number, queue, meta, payload }
                 }
             };
             Some((operation, APPEND_HEAD + len))
@@ -258,7 +258,7 @@ fn decode(bytes: &[u8]) -> Option<(Operation<'_>, usize)> {
 
 /// Returns the payload length if `bytes` appear to start with an Append or Park operation.
 pub(in crate::store) fn payload_len(bytes: &[u8]) -> Option<u32> {
-    matches!(bytes.get(4..8)?, [APPEND, 0, 0, 0] | [HOLD, _, 0, 0]).then_some(u32_at(bytes, 8)?)
+    matches!(bytes.get(4..8)?, [APPEND, 0, 0, 0] | [PARK, _, 0, 0]).then_some(u32_at(bytes, 8)?)
 }
 
 /// Verifies each operation's checksum, and the count and digest in the header.
@@ -268,7 +268,7 @@ pub(in crate::store) fn verify(header: &Header, body: &[u8], seed: u32) -> bool 
     for located in operations.by_ref() {
         let checksum = crc32c::crc32c(located.covered);
         let expected = match located.operation {
-            Operation::Append { .. } | Operation::Hold { .. } => {
+            Operation::Append { .. } | Operation::Park { .. } => {
                 checksum ^ seal(seed, header.position + (HEADER + located.at) as u64)
             }
             _ => checksum,
@@ -295,7 +295,7 @@ pub(in crate::store) struct Record {
 
 /// The parts of a header that depend on where and when the record is written.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::store) struct Place {
+pub(in crate::store) struct RecordLocation {
     pub(in crate::store) position: u64,
     /// The end of the durable part of the log.
     pub(in crate::store) durable: u64,
@@ -336,14 +336,15 @@ impl Record {
     }
 
     /// Writes the header and binds the payload checksums to their positions. Call it only once.
-    pub(in crate::store) fn place(&mut self, place: Place) {
-        self.position = place.position;
+    pub(in crate::store) fn seal_at(&mut self, location: RecordLocation) {
+        self.position = location.position;
         for start in &mut self.appends {
-            let position = place.position + *start;
+            let position = location.position + *start;
             if let Some(stored) =
                 self.bytes.get_mut(*start as usize..).and_then(<[u8]>::first_chunk_mut)
             {
-                *stored = (u32::from_le_bytes(*stored) ^ seal(place.seed, position)).to_le_bytes();
+                *stored =
+                    (u32::from_le_bytes(*stored) ^ seal(location.seed, position)).to_le_bytes();
             }
             *start = position;
         }
@@ -351,12 +352,12 @@ impl Record {
             body_len: self.body_len,
             operations: self.operations,
             digest: self.digest,
-            position: place.position,
-            durable: place.durable,
-            gap: place.gap,
+            position: location.position,
+            durable: location.durable,
+            gap: location.gap,
         };
-        if let Some(room) = self.bytes.first_chunk_mut() {
-            *room = header.encode(place.seed);
+        if let Some(prefix) = self.bytes.first_chunk_mut() {
+            *prefix = header.encode(location.seed);
         }
     }
 

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use super::disk::{Disk, write_all, write_zeros};
 use super::scan::{self, End};
 use super::segment::{self, Segment};
-use super::space::Writable;
+use super::space::WritableSegment;
 
 /// The end of a repaired log.
 #[derive(Debug)]
 pub(in crate::store) struct Tail {
     /// The segment to continue in.
-    pub(in crate::store) current: Writable,
+    pub(in crate::store) current: WritableSegment,
     /// The following segment, if a blank one exists.
-    pub(in crate::store) next: Option<Writable>,
+    pub(in crate::store) next: Option<WritableSegment>,
 }
 
 /// Erases everything after `end`, so that it can never be mistaken for records, and syncs the rest.
@@ -50,7 +50,7 @@ pub(in crate::store) fn repair(
         disk.sync(&file)?;
     }
     for segment in segments.iter().filter(|segment| segment.end() > durable) {
-        write_again(segment, durable.max(segment.first()), end.position, disk)?;
+        rewrite(segment, durable.max(segment.first()), end.position, disk)?;
     }
     Ok(Tail { current: (current, Arc::new(file)), next })
 }
@@ -62,7 +62,7 @@ fn remove_after(
     last: usize,
     torn: &[Range<u64>],
     segment_bytes: u64,
-) -> io::Result<Option<Writable>> {
+) -> io::Result<Option<WritableSegment>> {
     let after = segments.split_off((last + 1).min(segments.len()));
     let (mut next, mut removed) = (None, false);
     // Remove from the back, so that a crash leaves no gap.
@@ -87,7 +87,7 @@ fn remove_after(
 /// Rewrites and syncs the bytes in `from..to`.
 ///
 /// After a failed sync, the kernel may treat pages as clean that never reached the disk.
-fn write_again(segment: &Segment, from: u64, to: u64, disk: &dyn Disk) -> io::Result<()> {
+fn rewrite(segment: &Segment, from: u64, to: u64, disk: &dyn Disk) -> io::Result<()> {
     if from >= to.min(segment.end()) {
         return Ok(());
     }

@@ -21,7 +21,7 @@ pub(in crate::store) const NOTHING_WRITTEN: &str = "nothing is written";
 
 /// The next item of a scan.
 #[derive(Debug)]
-pub(in crate::store) enum Step<'a> {
+pub(in crate::store) enum ScanStep<'a> {
     /// A valid record.
     Record { header: Header, body: &'a [u8] },
     /// No valid record follows.
@@ -67,30 +67,34 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads the next record.
-    pub(in crate::store) fn next(&mut self) -> io::Result<Step<'_>> {
+    pub(in crate::store) fn next(&mut self) -> io::Result<ScanStep<'_>> {
         let (seed, header) = match self.find_header()? {
             Ok(found) => found,
             Err(reason) => {
-                return Ok(Step::End(End { position: self.end.0, segment: self.end.1, reason }));
+                return Ok(ScanStep::End(End {
+                    position: self.end.0,
+                    segment: self.end.1,
+                    reason,
+                }));
             }
         };
         let body_start = self.position + HEADER as u64;
         let body = self.window.bytes(body_start, header.body_len as usize)?;
         if !record::verify(&header, body, seed) {
             let reason = "the checksum does not match";
-            return Ok(Step::End(End { position: self.end.0, segment: self.end.1, reason }));
+            return Ok(ScanStep::End(End { position: self.end.0, segment: self.end.1, reason }));
         }
         self.position += header.record_len();
         self.end = (self.position, self.at);
-        Ok(Step::Record { header, body })
+        Ok(ScanStep::Record { header, body })
     }
 
     /// Returns the segment's seed and the next header, or the reason why no record follows.
     fn find_header(&mut self) -> io::Result<Result<(u32, Header), &'static str>> {
         loop {
             let seed = self.window.segment.seed;
-            let room = self.window.segment.end().saturating_sub(self.position);
-            let bytes = if room < HEADER as u64 {
+            let remaining = self.window.segment.end().saturating_sub(self.position);
+            let bytes = if remaining < HEADER as u64 {
                 &[]
             } else {
                 self.window.bytes(self.position, HEADER)?
@@ -100,7 +104,7 @@ impl<'a> Scanner<'a> {
                 Some(header) if header.position != self.position => {
                     Err("the record belongs elsewhere")
                 }
-                Some(header) if header.record_len() > room => {
+                Some(header) if header.record_len() > remaining => {
                     Err("the record is longer than the segment")
                 }
                 Some(header) => Ok((seed, header)),

@@ -116,7 +116,7 @@ impl Segment {
 
 /// A file that is named like a segment.
 #[derive(Debug)]
-pub(in crate::store) struct Found {
+pub(in crate::store) struct SegmentFile {
     pub(in crate::store) path: PathBuf,
     pub(in crate::store) base: u64,
     /// `None` if its header is damaged.
@@ -124,7 +124,7 @@ pub(in crate::store) struct Found {
 }
 
 /// Lists the segment files of a directory in log order.
-pub(in crate::store) fn list(dir: &Path) -> io::Result<Vec<Found>> {
+pub(in crate::store) fn list(dir: &Path) -> io::Result<Vec<SegmentFile>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
@@ -133,7 +133,7 @@ pub(in crate::store) fn list(dir: &Path) -> io::Result<Vec<Found>> {
         if let (Some(base), Some(EXTENSION)) =
             (base, path.extension().and_then(|extension| extension.to_str()))
         {
-            found.push(Found { segment: Segment::open(path.clone(), base)?, path, base });
+            found.push(SegmentFile { segment: Segment::open(path.clone(), base)?, path, base });
         }
     }
     found.sort_by_key(|found| found.base);

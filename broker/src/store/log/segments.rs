@@ -95,11 +95,11 @@ impl Segments {
 
     /// Reads the payload that was appended or parked at `position`.
     pub(in crate::store) fn read(&self, position: u64) -> Result<Bytes, StoreError> {
-        let none = || StoreError::NotFound(position);
-        let segment = self.find(position).ok_or_else(none)?;
+        let not_found = || StoreError::NotFound(position);
+        let segment = self.find(position).ok_or_else(not_found)?;
         let file = self.file(&segment).map_err(|error| match self.has(&segment) {
             true => read_error(&segment, error),
-            false => none(),
+            false => not_found(),
         })?;
         let offset = position - segment.base;
 
@@ -107,12 +107,12 @@ impl Segments {
         let read =
             read_up_to(&file, &mut first, offset).map_err(|error| read_error(&segment, error))?;
         let first = first.get(..read).unwrap_or_default();
-        let payload_len = record::payload_len(first).ok_or_else(none)? as usize;
+        let payload_len = record::payload_len(first).ok_or_else(not_found)? as usize;
         let len = APPEND_HEAD + payload_len;
         if position.saturating_add(len as u64) > segment.end().min(self.committed()) {
-            return Err(none());
+            return Err(not_found());
         }
-        let stored = u32_at(first, 0).ok_or_else(none)? ^ record::seal(segment.seed, position);
+        let stored = u32_at(first, 0).ok_or_else(not_found)? ^ record::seal(segment.seed, position);
         let corrupt = |reason: &str| StoreError::Corrupt {
             file: segment.path.clone(),
             position,

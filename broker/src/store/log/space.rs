@@ -13,12 +13,12 @@ use super::disk::Disk;
 use super::segment::Segment;
 
 /// A segment and its file, open for writing.
-pub(in crate::store) type Writable = (Arc<Segment>, Arc<File>);
+pub(in crate::store) type WritableSegment = (Arc<Segment>, Arc<File>);
 
 /// The state of the next segment.
 #[derive(Debug)]
-enum Next {
-    Ready(Writable),
+enum NextSegment {
+    Ready(WritableSegment),
     /// The segment must be created at this base.
     Wanted(u64),
     /// Creating the segment at this base failed.
@@ -33,7 +33,7 @@ pub(in crate::store) struct Space {
     segment_bytes: u64,
     retry: Duration,
     disk: Arc<dyn Disk>,
-    next: Mutex<Next>,
+    next: Mutex<NextSegment>,
     changed: Condvar,
     full: AtomicBool,
 }
@@ -45,10 +45,10 @@ impl Space {
         segment_bytes: u64,
         retry: Duration,
         disk: Arc<dyn Disk>,
-        existing: Option<Writable>,
+        existing: Option<WritableSegment>,
         base: u64,
     ) -> Self {
-        let next = existing.map_or(Next::Wanted(base), Next::Ready);
+        let next = existing.map_or(NextSegment::Wanted(base), NextSegment::Ready);
         Self {
             dir,
             segment_bytes,
@@ -66,20 +66,20 @@ impl Space {
     }
 
     /// Takes the next segment, waiting for it if necessary. Returns `None` if there is no space.
-    pub(in crate::store) fn take(&self) -> Option<Writable> {
+    pub(in crate::store) fn take(&self) -> Option<WritableSegment> {
         let mut next = self.next.lock();
         loop {
             match &*next {
-                Next::Ready((segment, _)) => {
-                    let wanted = Next::Wanted(segment.end());
-                    let Next::Ready(taken) = std::mem::replace(&mut *next, wanted) else {
+                NextSegment::Ready((segment, _)) => {
+                    let wanted = NextSegment::Wanted(segment.end());
+                    let NextSegment::Ready(taken) = std::mem::replace(&mut *next, wanted) else {
                         return None;
                     };
                     self.changed.notify_all();
                     return Some(taken);
                 }
-                Next::Wanted(_) => self.changed.wait(&mut next),
-                Next::Full(_) | Next::Stopped => return None,
+                NextSegment::Wanted(_) => self.changed.wait(&mut next),
+                NextSegment::Full(_) | NextSegment::Stopped => return None,
             }
         }
     }
@@ -87,12 +87,12 @@ impl Space {
     /// Reserves the next segment on the calling thread, if one is needed.
     pub(in crate::store) fn reserve(&self) {
         let mut next = self.next.lock();
-        let (Next::Wanted(base) | Next::Full(base)) = *next else { return };
+        let (NextSegment::Wanted(base) | NextSegment::Full(base)) = *next else { return };
         let created = Segment::create(&self.dir, base, self.segment_bytes, &*self.disk);
         self.full.store(created.is_err(), Ordering::Relaxed);
         *next = match created {
-            Ok((segment, file)) => Next::Ready((Arc::new(segment), Arc::new(file))),
-            Err(_) => Next::Full(base),
+            Ok((segment, file)) => NextSegment::Ready((Arc::new(segment), Arc::new(file))),
+            Err(_) => NextSegment::Full(base),
         };
     }
 
@@ -101,25 +101,25 @@ impl Space {
         let mut next = self.next.lock();
         loop {
             let base = match &*next {
-                Next::Ready(_) => {
+                NextSegment::Ready(_) => {
                     self.changed.wait(&mut next);
                     continue;
                 }
-                Next::Full(base) => {
+                NextSegment::Full(base) => {
                     let base = *base;
                     if !self.changed.wait_for(&mut next, self.retry).timed_out() {
                         continue;
                     }
                     base
                 }
-                Next::Wanted(base) => *base,
-                Next::Stopped => return,
+                NextSegment::Wanted(base) => *base,
+                NextSegment::Stopped => return,
             };
             // Reserving is slow, and the committer needs the lock in the meantime.
             let created = parking_lot::MutexGuard::unlocked(&mut next, || {
                 Segment::create(&self.dir, base, self.segment_bytes, &*self.disk)
             });
-            if matches!(*next, Next::Stopped) {
+            if matches!(*next, NextSegment::Stopped) {
                 return;
             }
             let was_full = self.full.swap(created.is_err(), Ordering::Relaxed);
@@ -128,13 +128,13 @@ impl Space {
                     if was_full {
                         info!(base, "there is space for the log again");
                     }
-                    Next::Ready((Arc::new(segment), Arc::new(file)))
+                    NextSegment::Ready((Arc::new(segment), Arc::new(file)))
                 }
                 Err(error) => {
                     if !was_full {
                         warn!(base, %error, "no space could be reserved for the log; no new messages are taken");
                     }
-                    Next::Full(base)
+                    NextSegment::Full(base)
                 }
             };
             self.changed.notify_all();
@@ -143,7 +143,7 @@ impl Space {
 
     /// Stops the reserving thread and wakes all waiters.
     pub(in crate::store) fn stop(&self) {
-        *self.next.lock() = Next::Stopped;
+        *self.next.lock() = NextSegment::Stopped;
         self.changed.notify_all();
     }
 }

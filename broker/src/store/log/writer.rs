@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use super::disk::{Disk, write_all};
 use super::flusher::Flusher;
-use super::record::{Place, Record};
+use super::record::{Record, RecordLocation};
 use super::segment::Segment;
 use super::segments::Segments;
-use super::space::{Space, Writable};
+use super::space::{Space, WritableSegment};
 
 /// The write position in the log, owned by one thread.
 #[derive(Debug)]
@@ -25,7 +25,11 @@ pub(in crate::store) struct Writer {
 
 impl Writer {
     /// Continues a log at `end`.
-    pub(in crate::store) fn new(disk: Arc<dyn Disk>, (segment, file): Writable, end: u64) -> Self {
+    pub(in crate::store) fn new(
+        disk: Arc<dyn Disk>,
+        (segment, file): WritableSegment,
+        end: u64,
+    ) -> Self {
         Self { disk, segment, file, next: end, end }
     }
 
@@ -65,7 +69,12 @@ impl Writer {
             }
             // The cast is safe because a segment is at most 1 GiB.
             let gap = (self.next - self.end) as u32;
-            record.place(Place { position: self.next, durable, gap, seed: self.segment.seed });
+            record.seal_at(RecordLocation {
+                position: self.next,
+                durable,
+                gap,
+                seed: self.segment.seed,
+            });
             self.next += record.len();
             self.end = self.next;
             run.push(&*record);
@@ -82,7 +91,7 @@ impl Writer {
         }
         let mut parts: Vec<_> = run.iter().map(|record| IoSlice::new(record.bytes())).collect();
         write_all(&*self.disk, &self.file, &mut parts, start - self.segment.base)?;
-        flusher.wrote(&self.file, self.end);
+        flusher.record_write(&self.file, self.end);
         Ok(())
     }
 }

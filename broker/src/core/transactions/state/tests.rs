@@ -18,8 +18,8 @@ const RULES: Rules = Rules {
     remember_ms: 200,
 };
 
-fn half(position: u64, time_ms: i64) -> HeldRow {
-    HeldRow {
+fn half(position: u64, time_ms: i64) -> ParkedMessage {
+    ParkedMessage {
         time_ms: time_ms.cast_unsigned(),
         position,
         len: 1,
@@ -163,7 +163,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// What the store would hold.
 #[derive(Default)]
 struct Written {
-    halves: BTreeMap<u64, HeldRow>,
+    halves: BTreeMap<u64, ParkedMessage>,
     rows: BTreeMap<u64, Row>,
 }
 
@@ -201,7 +201,7 @@ proptest! {
                     if !all.has_room() {
                         continue;
                     }
-                    let row = HeldRow { store_time_ms: now, ..half(taken, now + wait) };
+                    let row = ParkedMessage { store_time_ms: now, ..half(taken, now + wait) };
                     written.halves.insert(taken, row);
                     all.accept(row);
                     taken += 1;

@@ -3,11 +3,11 @@
 use super::api::Store;
 use super::error::StoreError;
 use super::log::record::{Operation, Operations};
-use super::log::scan::{NOTHING_WRITTEN, Scanner, Step};
+use super::log::scan::{NOTHING_WRITTEN, ScanStep, Scanner};
 
 /// The progress of a search for the first live message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Living {
+pub struct LiveScan {
     /// All messages before this position belong to deleted topics.
     pub position: u64,
     /// The topic of the live message at `position`, or `None` if the search has not found one.
@@ -22,19 +22,19 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Io`].
-    pub fn living(
+    pub fn find_live_message(
         &self,
         position: u64,
         bytes: u64,
-        is_there: impl Fn(u32) -> bool,
-    ) -> Result<Living, StoreError> {
+        topic_exists: impl Fn(u32) -> bool,
+    ) -> Result<LiveScan, StoreError> {
         let segments = self.shared().segments.all();
         let Some((last, closed)) = segments.split_last() else {
-            return Ok(Living { position, topic: None });
+            return Ok(LiveScan { position, topic: None });
         };
         let number = closed.partition_point(|segment| segment.end() <= position);
         let Some(segment) = closed.get(number) else {
-            return Ok(Living { position: last.base, topic: None });
+            return Ok(LiveScan { position: last.base, topic: None });
         };
         let mut position = position.max(segment.first());
         let reading = |error| StoreError::io("looking for messages of deleted topics", error);
@@ -42,28 +42,28 @@ impl Store {
         let until = position.saturating_add(bytes);
         while position < until {
             match scanner.next().map_err(reading)? {
-                Step::Record { header, body } => {
+                ScanStep::Record { header, body } => {
                     let mut topics =
                         Operations::new(body).filter_map(|located| match located.operation {
-                            Operation::Append { queue, .. } | Operation::Hold { queue, .. } => {
+                            Operation::Append { queue, .. } | Operation::Park { queue, .. } => {
                                 Some(queue.topic)
                             }
                             _ => None,
                         });
-                    if let Some(topic) = topics.find(|topic| is_there(*topic)) {
-                        return Ok(Living { position: header.position, topic: Some(topic) });
+                    if let Some(topic) = topics.find(|topic| topic_exists(*topic)) {
+                        return Ok(LiveScan { position: header.position, topic: Some(topic) });
                     }
                     position = header.position + header.record_len();
                 }
-                Step::End(end)
+                ScanStep::End(end)
                     if end.segment + 1 == closed.len() && end.reason == NOTHING_WRITTEN =>
                 {
-                    return Ok(Living { position: last.base, topic: None });
+                    return Ok(LiveScan { position: last.base, topic: None });
                 }
                 // Unreadable data is kept for its normal retention time.
-                Step::End(end) => return Ok(Living { position: end.position, topic: None }),
+                ScanStep::End(end) => return Ok(LiveScan { position: end.position, topic: None }),
             }
         }
-        Ok(Living { position, topic: None })
+        Ok(LiveScan { position, topic: None })
     }
 }
