@@ -121,7 +121,7 @@ impl Store {
     pub fn disk_usage(&self) -> Result<DiskUsage, StoreError> {
         let options = &self.shared().options;
         let failed = |error| {
-            StoreError::io(format!("asking about the disk of {}", options.dir.display()), error)
+            StoreError::io(format!("reading the disk usage of {}", options.dir.display()), error)
         };
         options.disk.usage(&options.dir).map_err(failed)
     }
@@ -398,7 +398,8 @@ impl Store {
     /// Passes on a result from the index, and fails the store if the index is damaged.
     fn check_index<T>(&self, answer: Result<T, IndexError>) -> Result<T, StoreError> {
         if answer.is_err() && self.shared().index.is_damaged() {
-            self.shared().fail("the index is damaged; it is built again when the store is opened");
+            self.shared()
+                .fail("the index is damaged; it will be rebuilt when the store is reopened");
         }
         Ok(answer?)
     }

@@ -74,7 +74,7 @@ pub(super) fn run(shared: &Shared) -> Result<(), IndexError> {
         }
         if let Err(error) = result {
             shared.counters.failed_checkpoints.add(1);
-            warn!(?error, "a checkpoint of the index failed; it will be tried again");
+            warn!(?error, "index checkpoint failed, retrying");
             failed = snapshot;
             recover(shared);
         }
@@ -94,7 +94,7 @@ pub(super) fn take(shared: &Shared) -> Result<(), IndexError> {
     }
     let snapshot = shared.state.write().freeze();
     // Freezing cannot be undone, so the store must be reopened after a failure.
-    attempt(shared, &snapshot).inspect_err(|_| shared.fail("a checkpoint of the index failed"))?;
+    attempt(shared, &snapshot).inspect_err(|_| shared.fail("an index checkpoint failed"))?;
     remove_old_segments(shared);
     Ok(())
 }
@@ -106,10 +106,10 @@ fn remove_old_segments(shared: &Shared) {
     {
         match removed {
             Ok(segment) => {
-                info!(base = segment.base, bytes = segment.size, "a segment of the log is removed")
+                info!(base = segment.base, bytes = segment.size, "removed a log segment")
             }
             Err(error) => {
-                warn!(%error, "a segment of the log could not be removed; it will be tried again");
+                warn!(%error, "cannot remove a log segment, retrying");
                 return;
             }
         }
@@ -142,7 +142,7 @@ fn attempt(shared: &Shared, snapshot: &Snapshot) -> Result<(), IndexError> {
     shared.counters.last_checkpoint_nanos.set(took.as_nanos() as u64);
     debug!(position = snapshot.applied.position, ?took, "checkpoint");
     if let Err(error) = shared.index.compact() {
-        warn!(?error, "tables of the index could not be merged; it will be tried again");
+        warn!(?error, "index compaction failed, retrying");
         recover(shared);
     }
     Ok(())
@@ -163,9 +163,9 @@ fn wait_until_durable(shared: &Shared, position: u64) -> Result<(), IndexError> 
 /// Reopens the index to clean up after a failed write. Fails the store if the index is damaged.
 fn recover(shared: &Shared) {
     if shared.index.is_damaged() {
-        shared.fail("the index is damaged; it is built again when the store is opened");
+        shared.fail("the index is damaged; it will be rebuilt when the store is reopened");
     } else if let Err(error) = shared.index.reopen() {
-        warn!(?error, "the index could not be opened again; it will be tried again");
+        warn!(?error, "cannot reopen the index, retrying");
     }
 }
 

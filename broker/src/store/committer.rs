@@ -60,7 +60,7 @@ impl Committer {
             if self.has_failed() {
                 self.reject(
                     std::mem::take(arrived),
-                    &StoreError::Failed("a change before it was refused".into()),
+                    &StoreError::Failed("an earlier change was rejected".into()),
                 );
             }
         }

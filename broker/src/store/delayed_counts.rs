@@ -148,7 +148,7 @@ mod tests {
             park(&store, 3, 1);
             store.close().expect("it closes");
             drop(store);
-            let counted = written(dir.path()).expect("the next who opens it need not count");
+            let counted = written(dir.path()).expect("the counts are saved");
             assert_eq!((counted.get(&1), counted.get(&2)), (Some(&2), Some(&2)));
             let store = open(dir.path());
             assert_eq!(store.delayed_count(3), 1);
@@ -173,7 +173,7 @@ mod tests {
         assert_eq!(store.range(COUNTED, &[], &[], 9).expect("rows").len(), 2);
         store.close().expect("it closes");
         drop(store);
-        assert_eq!(written(dir.path()), None, "what is not certain is not written");
+        assert_eq!(written(dir.path()), None, "uncertain counts are not saved");
         let store = open(dir.path());
         assert_eq!(counts(&store), [(1, 2)]);
         // Unparking or linking a row from before the checkpoint needs no recount.

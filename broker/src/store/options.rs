@@ -113,7 +113,7 @@ impl Options {
             return wrong("space_retry_interval", "must not be zero");
         }
         if matches!(self.drive, Drive::Manual { .. }) && self.flush == Flush::Async {
-            return wrong("drive", "by hand goes with flush: sync only");
+            return wrong("drive", "manual drive requires flush: sync");
         }
         Ok(())
     }

@@ -186,7 +186,7 @@ fn open_index(dir: &Path, segments: &[Arc<Segment>]) -> Result<Option<ValidIndex
         Ok(loaded) => loaded,
         Err(IndexError::Io(error)) => return Err(io_error("opening the index in", dir, error)),
         Err(IndexError::Damaged(reason)) => {
-            warn!(reason, "the index is damaged and will be built again from the log");
+            warn!(reason, "the index is damaged, rebuilding it from the log");
             return Ok(None);
         }
         Err(IndexError::Closed) => return Err(StoreError::Closed),
@@ -200,7 +200,7 @@ fn open_index(dir: &Path, segments: &[Arc<Segment>]) -> Result<Option<ValidIndex
     if start.is_none() {
         warn!(
             ?applied,
-            "the index does not belong to this log, or the log was cut, and it will be built again from the log"
+            "the index belongs to another log or the log was cut short, rebuilding the index"
         );
     }
     let log_start = applied.map_or(0, |(_, log_start)| log_start);
@@ -227,7 +227,7 @@ fn load_segment_stats(index: &Index) -> Result<SegmentStatsTable, IndexError> {
     let mut all = SegmentStatsTable::default();
     for (key, value) in index.scan(&rows::index::all_segments())? {
         let (base, segment_stats) = rows::index::decode_segment(&key, &value).ok_or_else(|| {
-            IndexError::Damaged("what is known about a segment is not readable".into())
+            IndexError::Damaged("the statistics of a segment are not readable".into())
         })?;
         all.restore(base, segment_stats);
     }
@@ -345,7 +345,7 @@ fn check(
         let damaged =
             segments.get(end.segment).map_or(file.clone(), |segment| segment.path.clone());
         let reason = format!(
-            "{}, and {} says at {position} that it had been on the disk",
+            "{}, and the record at {position} in {} shows that the data had been durable",
             end.reason,
             file.display()
         );
@@ -359,7 +359,7 @@ fn check(
         info!(
             position = end.position,
             reason = end.reason,
-            "what follows was never answered and is removed"
+            "removing an incomplete write from the end of the log"
         );
     }
     Ok(ScannedLog { end, durable, torn: survey.written, log_start })

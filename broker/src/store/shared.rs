@@ -132,7 +132,7 @@ impl Shared {
 
     /// Fails the store, which rejects all further changes.
     pub(super) fn fail(&self, reason: &str) {
-        tracing::error!(reason, "the store has failed and takes nothing until it is opened again");
+        tracing::error!(reason, "the store has failed and rejects changes until it is reopened");
         self.commit_queue.fail(reason.into());
         // Wake the threads that wait for space or for a sync.
         self.space.stop();
@@ -142,7 +142,7 @@ impl Shared {
     /// Fails the store if rejections are fatal: the submitter may already rely on the batch.
     pub(super) fn on_rejected(&self, error: &StoreError) {
         if self.options.refused_is_fatal {
-            self.fail(&format!("a change could not be made: {error}"));
+            self.fail(&format!("a change was rejected: {error}"));
         }
     }
 

@@ -100,7 +100,7 @@ impl Index {
     pub(super) fn open(dir: &Path) -> Result<Self, IndexError> {
         let marked = dir.join(DAMAGED).try_exists().map_err(IndexError::Io)?;
         if marked {
-            return Err(IndexError::Damaged("it was found damaged before".into()));
+            return Err(IndexError::Damaged("an earlier run marked it as damaged".into()));
         }
         let tree = catch_panic(|| Tree::open(&dir.join(DIR)))?;
         Ok(Self {

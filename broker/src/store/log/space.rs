@@ -132,7 +132,7 @@ impl Space {
                 }
                 Err(error) => {
                     if !was_full {
-                        warn!(base, %error, "no space could be reserved for the log; no new messages are taken");
+                        warn!(base, %error, "cannot reserve space for the log, rejecting new messages");
                     }
                     NextSegment::Full(base)
                 }
