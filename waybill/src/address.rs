@@ -1,9 +1,9 @@
-//! Addresses as people write them: `host:port`.
+//! Parsing of `host:port` arguments.
 
-/// Checks `HOST:PORT`, an IPv6 address in brackets; gives it back as it is.
+/// Validates `HOST:PORT` (an IPv6 host goes in brackets) and returns it unchanged.
 ///
 /// # Errors
-/// Says what is wrong and what an address looks like.
+/// The message names the mistake and gives examples.
 pub(crate) fn parse(text: &str) -> Result<String, String> {
     waybill_ops::address::check(text).map(|()| text.to_owned()).map_err(|wrong| {
         format!("{wrong}; an address is host:port, such as 127.0.0.1:8081, broker-0.example:10911 or [::1]:8081")

@@ -1,16 +1,16 @@
-//! The body of a message as it is printed.
+//! Printing of message bodies.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 
-/// A body as text, and as it is if that is no text.
+/// A body as text, and also as Base64 if it is not UTF-8.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Body {
-    /// Bytes that are no UTF-8 are replaced.
+    /// Invalid UTF-8 is replaced.
     body: String,
-    /// Only of a body that is no UTF-8.
+    /// Present only if the body is not UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     body_base64: Option<String>,
 }
@@ -24,7 +24,7 @@ impl From<&[u8]> for Body {
 }
 
 impl Body {
-    /// For people.
+    /// Human-readable text.
     pub(crate) fn text(&self) -> String {
         match &self.body_base64 {
             None => self.body.clone(),

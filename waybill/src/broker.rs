@@ -1,4 +1,4 @@
-//! Administration of one broker over the remoting protocol; Apache's brokers understand it too.
+//! Admin requests to one Waybill or Apache broker, over remoting.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,25 +15,25 @@ use crate::failure::{Failure, Protocol};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pages of a long list that are asked for at most; a page holds hundreds of entries.
+/// Maximum pages fetched for one list. A page has hundreds of entries.
 const PAGES_MAX: usize = 1_000;
 
-/// Which broker.
+/// Options for connecting to a broker.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Address {
-    /// The broker: host:port of its remoting port
+    /// Address of the broker's remoting port
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911", value_parser = address::parse)]
     pub(crate) broker: String,
-    /// Speak TLS with the broker; without --tls-ca any certificate is believed
+    /// Connect with TLS; without --tls-ca, any certificate is accepted
     #[arg(long)]
     tls: bool,
-    /// PEM file: speak TLS with the broker, and believe it only if one of these authorities has signed its certificate for the host of
-    /// --broker
+    /// Connect with TLS, and verify the broker's certificate and host name against the authorities
+    /// in this PEM file
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
 }
 
-/// A broker that can be asked.
+/// An admin client for one broker.
 pub(crate) struct Broker {
     transport: Arc<dyn Transport>,
     pub(crate) address: String,
@@ -41,7 +41,7 @@ pub(crate) struct Broker {
 }
 
 impl Address {
-    /// Nothing is connected before the first question.
+    /// Returns a client that connects on its first request.
     pub(crate) fn broker(&self) -> Broker {
         let options = RemoteOptions {
             connect_timeout: CONNECT_TIMEOUT,
@@ -65,7 +65,7 @@ impl Address {
 }
 
 impl Broker {
-    /// Asks, and gives the answer whatever its code.
+    /// Sends a request and returns the response, whatever its code.
     pub(crate) async fn ask(&self, request: Command) -> Result<Command, Failure> {
         let failure = |error| match error {
             TransportError::Timeout | TransportError::Silent(_) => Failure::unavailable(format!(
@@ -85,13 +85,13 @@ impl Broker {
         answered.map_err(|error| failure(error).looking_for(&self.address, Protocol::Remoting))
     }
 
-    /// Asks, and takes every code but SUCCESS as a failure.
+    /// Sends a request and fails unless the response is SUCCESS.
     pub(crate) async fn demand(&self, request: Command) -> Result<Command, Failure> {
         let answer = self.ask(request).await?;
         if answer.code == response::SUCCESS { Ok(answer) } else { Err(self.refused(&answer)) }
     }
 
-    /// The failure that an answer stands for.
+    /// Converts an error response to a failure.
     pub(crate) fn refused(&self, answer: &Command) -> Failure {
         let name =
             response::name(answer.code).map_or_else(|| answer.code.to_string(), str::to_owned);
@@ -108,7 +108,7 @@ impl Broker {
         }
     }
 
-    /// Collects a list that brokers may cut into pages: `total` names the field of the answer that tells its length.
+    /// Fetches every page of a list. `total` names the response field with the list's length.
     pub(crate) async fn pages<T: JsonBody>(
         &self,
         page: impl Fn(usize) -> Command,
@@ -120,7 +120,7 @@ impl Broker {
             let answer = self.demand(page(seen)).await?;
             let count = take(body(&answer)?);
             seen += count;
-            // Brokers that send all at once do not tell the total.
+            // Brokers that do not paginate omit the total.
             let all: usize = answer.ext.get(total).and_then(|text| text.parse().ok()).unwrap_or(0);
             if count == 0 || seen >= all {
                 break;
@@ -130,7 +130,7 @@ impl Broker {
     }
 }
 
-/// The JSON body of an answer.
+/// Decodes the JSON body of a response.
 pub(crate) fn body<T: JsonBody>(answer: &Command) -> Result<T, Failure> {
     answer
         .json()

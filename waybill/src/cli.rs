@@ -4,7 +4,7 @@ use crate::failure::{EXIT_CODES, Failure};
 use crate::output::Format;
 use crate::{bench, commands, shutdown, standalone};
 
-/// RocketMQ 5 messaging: run it, look after it, try it, measure it
+/// Run, administer, try out and benchmark RocketMQ 5 messaging
 #[derive(Debug, clap::Parser)]
 #[command(name = "waybill", version, after_help = EXIT_CODES, arg_required_else_help = true)]
 pub(crate) struct Cli {
@@ -19,19 +19,19 @@ pub(crate) struct Cli {
 enum Command {
     /// Run a broker and a sidecar in this process: everything a client needs
     Standalone(standalone::Args),
-    /// Topics of a broker
+    /// Manage a broker's topics
     #[command(subcommand, arg_required_else_help = true)]
     Topic(commands::topic::Command),
-    /// Consumer groups of a broker
+    /// Manage a broker's consumer groups
     #[command(subcommand, arg_required_else_help = true)]
     Group(commands::group::Command),
-    /// Bring topics, consumer groups and users of a RocketMQ cluster, from its own files
+    /// Import topics, consumer groups and users from the files of a RocketMQ cluster
     #[command(arg_required_else_help = true)]
     Import(commands::import::Args),
-    /// Send, receive and acknowledge messages by hand; find them; send dead letters back
+    /// Send, receive, acknowledge and find messages, and redrive dead letters
     #[command(subcommand, arg_required_else_help = true)]
     Message(commands::message::Command),
-    /// Messages that are out with consumers
+    /// List, release and extend the leases on delivered messages
     #[command(subcommand, arg_required_else_help = true)]
     Lease(commands::lease::Command),
     /// Put load on an endpoint and measure it
@@ -40,9 +40,9 @@ enum Command {
 }
 
 impl Cli {
-    /// Does what was asked.
+    /// Runs the subcommand.
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        // What it has in hand it brings to an end.
+        // Standalone handles signals itself, so that it can drain.
         if !matches!(self.command, Command::Standalone(_)) {
             shutdown::at_once();
         }
@@ -71,7 +71,7 @@ mod tests {
         Cli::command().debug_assert();
     }
 
-    /// The page with every command's help.
+    /// Renders docs/cli.md from the help of every command.
     fn page() -> String {
         let mut page = String::from(
             "# The command line\n\nMade from the program's own help by `make docs`; a test fails while the two differ.\n",

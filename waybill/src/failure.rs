@@ -1,10 +1,10 @@
-//! How a command fails: what it says, what to do about it, and its exit code.
+//! Command failures: a message, a hint and an exit code.
 
 use std::process::ExitCode;
 
 use serde_json::json;
 
-/// Explained in `--help` of the program.
+/// Shown in the program's `--help`.
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
   0   done
@@ -16,34 +16,34 @@ Exit codes:
 /// How a command prints its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// For programs: one JSON document.
+    /// One JSON document, for scripts.
     Json,
 }
 
-/// What can be spoken at an address.
+/// A protocol that a server may speak.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Protocol {
-    /// HTTP/2, on which gRPC is: where clients connect.
+    /// gRPC over HTTP/2, used by clients.
     Grpc,
-    /// RocketMQ's own, of brokers and name servers.
+    /// RocketMQ's protocol for brokers and name servers.
     Remoting,
     /// HTTP/1: a web server, such as an admin port.
     Http,
 }
 
-/// Which exit code.
+/// The kinds of failure, with their exit codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// The server refused, or the command did not do what was asked.
+    /// The server rejected the request, or the command failed.
     Failed = 1,
-    /// The arguments make no sense together.
+    /// The arguments are invalid.
     Usage = 2,
-    /// The configuration file cannot be put in force.
+    /// The configuration file is invalid.
     Config = 64,
-    /// Nobody answers.
+    /// The server is unreachable or does not respond.
     Unavailable = 69,
 }
 
@@ -64,7 +64,7 @@ pub(crate) struct Failure {
     kind: Kind,
     message: String,
     hint: Option<String>,
-    /// Where who was looked for, as far as that can be the reason.
+    /// The address and expected protocol, if a wrong port could be the cause.
     looked_for: Option<(String, Protocol)>,
 }
 
@@ -93,18 +93,18 @@ impl Failure {
         &self.message
     }
 
-    /// Whether a server answered and refused, so that it may do something else.
+    /// Whether the server rejected this request, and so may still accept others.
     pub(crate) fn is_refusal(&self) -> bool {
         self.kind == Kind::Failed
     }
 
-    /// What the person can do about it.
+    /// Adds advice for the user.
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// What the command tried to speak with at `address`. It matters only if nobody of that kind answered.
+    /// Records the protocol expected at `address`, if the server was unavailable.
     pub(crate) fn looking_for(mut self, address: &str, protocol: Protocol) -> Self {
         if self.kind == Kind::Unavailable {
             self.looked_for = Some((address.to_owned(), protocol));
@@ -116,7 +116,7 @@ impl Failure {
         self.looked_for.as_ref().map(|(address, protocol)| (address.as_str(), *protocol))
     }
 
-    /// Says it on standard error, in the format that was asked for, and gives the exit code.
+    /// Prints the failure to standard error and returns the exit code.
     pub(crate) fn report(&self, format: Format) -> ExitCode {
         eprint!("{}", self.render(format));
         ExitCode::from(self.kind as u8)

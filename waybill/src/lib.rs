@@ -1,5 +1,5 @@
-//! The Waybill command line: a broker and sidecar in one process, administration of brokers, messages by hand, and a
-//! load generator.
+//! The `waybill` command: a standalone server, broker administration, a client for single messages,
+//! and a load generator.
 
 #![forbid(unsafe_code)]
 

@@ -4,19 +4,19 @@ use waybill_protocol::names::{
     DLQ_PREFIX, NameError, RETRY_PREFIX, validate_group, validate_topic,
 };
 
-/// A topic's name; also one that belongs to the system, or is made of a group's.
+/// Validates a topic name. System, retry and dead-letter topics are allowed.
 ///
 /// # Errors
-/// Says what is wrong.
+/// The message names the mistake.
 pub(crate) fn topic(text: &str) -> Result<String, String> {
     let derived = text.strip_prefix(DLQ_PREFIX).or_else(|| text.strip_prefix(RETRY_PREFIX));
     checked(text, derived.map_or_else(|| validate_topic(text), validate_group), "topic")
 }
 
-/// A consumer group's name; also one that belongs to the system.
+/// Validates a consumer group name. System groups are allowed.
 ///
 /// # Errors
-/// Says what is wrong.
+/// The message names the mistake.
 pub(crate) fn group(text: &str) -> Result<String, String> {
     checked(text, validate_group(text), "group")
 }

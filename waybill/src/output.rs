@@ -1,4 +1,4 @@
-//! What commands print: text for people, JSON for programs.
+//! Command output, as text or JSON.
 
 use std::io::Write;
 
@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::failure::Failure;
 pub(crate) use crate::failure::Format;
 
-/// Prints `value` as JSON, or `text` of it.
+/// Prints `value` as JSON, or as formatted by `text`.
 pub(crate) fn print<T: Serialize>(
     format: Format,
     value: &T,
@@ -24,7 +24,7 @@ pub(crate) fn print<T: Serialize>(
     write(&out)
 }
 
-/// Writes to standard output. A reader that has had enough (`| head`) is no failure.
+/// Writes to standard output. A closed pipe (`| head`) is not an error.
 pub(crate) fn write(text: &str) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -35,20 +35,20 @@ pub(crate) fn write(text: &str) -> Result<(), Failure> {
     }
 }
 
-/// Says on standard error what takes long. Programs that read JSON are spared.
+/// Reports progress on standard error, unless the output is JSON.
 pub(crate) fn progress(format: Format, text: &str) {
     if format == Format::Text {
         eprintln!("{text}");
     }
 }
 
-/// So many of something: `1 message`, `2 messages`.
+/// Formats a count with its noun: `1 message`, `2 messages`.
 pub(crate) fn counted(count: impl Into<i128>, one: &str, more: &str) -> String {
     let count = count.into();
     format!("{count} {}", if count == 1 { one } else { more })
 }
 
-/// Rows in columns as wide as they need to be; the first row is the heading.
+/// Formats a heading and rows in aligned columns.
 pub(crate) fn table<const N: usize>(
     heading: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,

@@ -1,4 +1,4 @@
-//! Who answers at an address, asked only after something went wrong there: the likeliest mistake is the port next door.
+//! Detects the protocol at an address after a failure, since a wrong port is the likeliest cause.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use waybill_protocol::remoting::{self, Command};
 
 use crate::failure::{Failure, Protocol};
 
-/// How long each of the three questions may take: whoever is there answers at once.
+/// Timeout of each of the three probes. A live server responds at once.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Largest answer that is read to tell a protocol, in bytes; a broker's list of topics may be longer, and is cut.
+/// Maximum bytes read from the response to a probe.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
-/// How HTTP/2 begins, and an empty SETTINGS frame.
+/// The HTTP/2 connection preface and an empty SETTINGS frame.
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const HTTP1: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
-/// Bytes of the head of an HTTP/2 frame, where its kind is among them, and the kind that servers begin with.
+/// Length of an HTTP/2 frame header. Servers start with a frame of type SETTINGS.
 const HTTP2_HEAD: usize = 9;
 const HTTP2_KIND_AT: usize = 3;
 const HTTP2_SETTINGS: u8 = 4;
@@ -32,7 +32,7 @@ impl Protocol {
         }
     }
 
-    /// What was looked for instead, and how to name it.
+    /// Returns a description of the expected server and a hint on how to address it.
     fn wanted(self) -> (&'static str, &'static str) {
         match self {
             Self::Remoting => (
@@ -47,7 +47,7 @@ impl Protocol {
     }
 }
 
-/// Says of a failed connection who answers there, if it is somebody else than was looked for.
+/// Improves a connection failure if a different kind of server listens at the address.
 pub(crate) async fn explain(failure: Failure) -> Failure {
     let Some((address, wanted)) = failure.looked_for() else { return failure };
     match protocol_at(address).await {
@@ -60,9 +60,9 @@ pub(crate) async fn explain(failure: Failure) -> Failure {
     }
 }
 
-/// What is spoken at an address. None when nobody answers, or in no way that is known here.
+/// Returns the protocol spoken at `address`, or `None` if it is unreachable or unknown.
 async fn protocol_at(address: &str) -> Option<Protocol> {
-    // Web servers may speak HTTP/2 as well, gRPC servers never speak HTTP/1.
+    // Try HTTP/1 first: web servers may speak HTTP/2, but gRPC servers never speak HTTP/1.
     let said = ask(address, HTTP1, |said| said.len() >= HTTP2_HEAD).await?;
     if said.starts_with(b"HTTP/") {
         return Some(Protocol::Http);
@@ -77,7 +77,7 @@ async fn protocol_at(address: &str) -> Option<Protocol> {
     is_remoting(&ask(address, &frame, is_remoting).await?).then_some(Protocol::Remoting)
 }
 
-/// What is said to `question`, until it is enough, or the end, or the patience's. None when nobody can be reached.
+/// Sends a probe and reads until `enough`, end of stream or timeout. `None` if it cannot connect.
 async fn ask(address: &str, question: &[u8], enough: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
     let mut stream = timeout(PATIENCE, TcpStream::connect(address)).await.ok()?.ok()?;
     let mut said = Vec::new();
@@ -90,7 +90,7 @@ async fn ask(address: &str, question: &[u8], enough: impl Fn(&[u8]) -> bool) -> 
         }
         Ok::<(), std::io::Error>(())
     };
-    // A connection that is cut, and silence, are answers as well: whatever was said until then counts.
+    // After a reset or a timeout, the bytes read so far are the response.
     let _ended = timeout(PATIENCE, answered).await;
     Some(said)
 }

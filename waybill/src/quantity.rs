@@ -1,8 +1,8 @@
-//! Durations and sizes as people write them.
+//! Parsing and formatting of durations and `KEY=VALUE` arguments.
 
 use std::time::Duration;
 
-/// Reads `500ms`, `30s`, `5m`, `2h`.
+/// Parses `500ms`, `30s`, `5m`, `2h`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let wrong = || format!("\"{text}\" is no duration: write 500ms, 30s, 5m or 2h");
     let split = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
@@ -18,7 +18,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     count.checked_mul(unit_ms).map(Duration::from_millis).ok_or_else(wrong)
 }
 
-/// Reads `KEY=VALUE`.
+/// Parses `KEY=VALUE`.
 pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
@@ -26,7 +26,7 @@ pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Writes milliseconds the way they are read: `1.5s`, `2m`, `250ms`.
+/// Formats milliseconds as `1.5s`, `2m` or `250ms`.
 pub(crate) fn millis(ms: i64) -> String {
     match ms {
         ms if ms.unsigned_abs() < 1_000 => format!("{ms}ms"),

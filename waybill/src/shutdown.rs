@@ -1,19 +1,20 @@
-//! Commands end when they are told to.
+//! Signal handling for commands that have nothing to drain.
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The exit code of a program that a signal ended is this and the signal's number, as shells have it.
+/// By shell convention, a program ended by a signal exits with this plus the signal's number.
 const BY_SIGNAL: i32 = 128;
 
-/// Ends the process at once at SIGTERM and Ctrl-C. Elsewhere the kernel does that by itself, but not for the first process of a container,
-/// which a signal does nothing to unless it asks for it. For commands that have nothing to bring to an end. Must be called within a runtime.
+/// Exits immediately on SIGTERM or Ctrl-C. Must be called within a runtime.
+///
+/// The kernel normally does this, but a container's first process ignores unhandled signals.
 pub(crate) fn at_once() {
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
-        // Where it cannot be caught, it does what it would have done.
+        // If no handler can be installed, the signal keeps its default action.
         let Ok(mut told) = signal(kind) else { continue };
         tokio::spawn(async move {
             if told.recv().await.is_some() {
-                // Not by way of the runtime: a command may be reading from a pipe.
+                // Skip the runtime's shutdown, which would wait for a command blocked on a pipe.
                 std::process::exit(BY_SIGNAL + kind.as_raw_value());
             }
         });

@@ -1,4 +1,4 @@
-//! Moments as people write them: `2026-11-30T16:00:00Z`, milliseconds since 1970, or how long ago.
+//! Parsing and formatting of timestamps.
 
 use waybill_ops::clock;
 
@@ -6,10 +6,10 @@ use crate::quantity;
 
 const DAY_MS: i64 = 24 * 3_600_000;
 
-/// Reads a moment, in milliseconds since 1970: RFC 3339, a number of milliseconds, or a duration for so long ago.
+/// Parses RFC 3339, Unix milliseconds, or a duration before now. Returns Unix milliseconds.
 ///
 /// # Errors
-/// Says what is taken.
+/// The message lists the accepted forms.
 pub(crate) fn parse(text: &str) -> Result<i64, String> {
     parse_at(text, clock::now_ms())
 }
@@ -74,7 +74,7 @@ fn rfc3339(text: &str) -> Option<i64> {
     Some(days_before(year, month, day) * DAY_MS + seconds * 1_000 + ms)
 }
 
-/// Writes milliseconds since 1970 the way they are read: `2026-11-30T16:00:00.000Z`.
+/// Formats Unix milliseconds as `2026-11-30T16:00:00.000Z`.
 pub(crate) fn text(ms: i64) -> String {
     let (mut day, of_day) = (ms.div_euclid(DAY_MS), ms.rem_euclid(DAY_MS));
     if !(0..=2_932_896).contains(&day) {
@@ -110,7 +110,7 @@ fn days_of(year: i64, month: i64) -> i64 {
     }
 }
 
-/// Days from 1970-01-01 to a day.
+/// Returns the days from 1970-01-01 to the given date.
 fn days_before(year: i64, month: i64, day: i64) -> i64 {
     let years: i64 = (1970..year).map(|year| 365 + i64::from(is_leap(year))).sum();
     let months: i64 = (1..month).map(|month| days_of(year, month)).sum();

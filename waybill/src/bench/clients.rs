@@ -6,7 +6,7 @@ use super::options::Options;
 use crate::client::{CallError, Client, Identity, Session};
 use crate::failure::{Failure, Protocol};
 
-/// Clients that are connected and known to the server.
+/// Connected clients with open sessions.
 pub(crate) struct Clients {
     clients: Vec<Client>,
     sessions: Vec<Session>,
@@ -47,7 +47,7 @@ impl Clients {
         Ok(Self { clients, sessions })
     }
 
-    /// The client for worker `number`: workers are dealt out over the connections.
+    /// Returns the client of worker `number`. Workers share the connections round-robin.
     pub(crate) fn for_worker(&self, number: usize) -> Option<Client> {
         self.clients.get(number % self.clients.len().max(1)).cloned()
     }
@@ -57,7 +57,7 @@ impl Clients {
         (0..count).filter_map(|number| self.for_worker(number))
     }
 
-    /// Says goodbye; what a server answers to that does not matter any more.
+    /// Closes the sessions. Errors no longer matter at this point.
     pub(crate) async fn close(self) {
         for session in self.sessions {
             let _answer = session.close().await;

@@ -1,4 +1,4 @@
-//! The counters of a program, from its admin port.
+//! Reads a program's counters from its admin port.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +13,7 @@ const LIMIT: Duration = Duration::from_secs(5);
 /// A page of metrics is some tens of KiB.
 const PAGE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// The counters of all admin ports, by name and labels. Those of the same name are added up.
+/// Returns the counters of all admin ports, summed by name and labels.
 pub(crate) async fn read(admins: &[String]) -> Result<BTreeMap<String, f64>, Failure> {
     let mut counters = BTreeMap::new();
     for address in admins {
@@ -29,7 +29,7 @@ pub(crate) async fn read(admins: &[String]) -> Result<BTreeMap<String, f64>, Fai
     Ok(counters)
 }
 
-/// By how much each counter rose; those that did not are left out.
+/// Returns the increase of each counter that increased.
 pub(crate) fn rise(
     before: &BTreeMap<String, f64>,
     after: BTreeMap<String, f64>,
@@ -41,7 +41,7 @@ pub(crate) fn rise(
     risen.filter(|(_name, rise)| *rise > 0.0).collect()
 }
 
-/// HTTP/1.0, so that the answer ends with the connection.
+/// Uses HTTP/1.0, so that the response ends when the connection closes.
 async fn ask(address: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream

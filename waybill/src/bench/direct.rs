@@ -1,4 +1,4 @@
-//! Calls to a broker over remoting, without a sidecar: Waybill's or Apache's.
+//! Remoting calls straight to a Waybill or Apache broker, bypassing the sidecar.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ use super::options::Load;
 use crate::client::MessageIds;
 use crate::failure::Failure;
 
-/// The property that says when a message is due, milliseconds since 1970; brokers leave it alone.
+/// Property with a message's due time in Unix milliseconds. Brokers do not touch it.
 pub(crate) const DUE: &str = "due";
 /// How long a broker may take for one call.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,18 +37,18 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const INVISIBLE_MS: i64 = 3_600_000;
 /// How long a pop waits for messages that were sent just before.
 const POLL_MS: i64 = 3_000;
-/// Pops without a message before the topic is held to be empty.
+/// Number of empty pops after which the topic counts as empty.
 const EMPTY_POPS_MAX: usize = 5;
-/// Messages of one send and of one pop, while a measurement is prepared.
+/// Messages per send and per pop during setup.
 const AT_ONCE: usize = 32;
-/// Acknowledgements under way at once, where they are not measured.
+/// Concurrent acks outside the measurement.
 const ACKS: usize = 64;
 
-/// A broker, and connections to it.
+/// Connections to one broker.
 pub(crate) struct Direct {
     links: Vec<RemoteTransport>,
     address: String,
-    /// Sends and pops while a measurement is prepared.
+    /// Sends and pops during setup.
     service: MessageService,
     topic: String,
     group: String,
@@ -56,7 +56,7 @@ pub(crate) struct Direct {
     body: Bytes,
 }
 
-/// A message that was given out: where it is, and its newest handle.
+/// A delivered message and its latest receipt handle.
 #[derive(Debug, Clone)]
 pub(crate) struct Held {
     real_topic: String,
@@ -64,9 +64,9 @@ pub(crate) struct Held {
 }
 
 impl Direct {
-    /// Finds the broker of the topic by a name server (or a broker of Waybill, which answers like one). The topic has one broker.
+    /// Looks up the topic's only broker at a name server. A Waybill broker can act as one.
     pub(crate) async fn open(namesrv: &str, load: &Load) -> Result<Self, Failure> {
-        // Where acknowledgements are not measured, they are to be cheap.
+        // Batching keeps the acks outside the measurement cheap.
         let config = Config {
             namesrv_addr: namesrv.to_owned(),
             enable_batch_ack: true,
@@ -96,7 +96,8 @@ impl Direct {
         Ok(Self { links, address, service, topic, group, ids: MessageIds::new(), body })
     }
 
-    /// Sends messages and takes them. The topic is emptied of others before; the group is known then, too.
+    /// Sends `count` messages and receives them. Empties the topic first, which also creates the
+    /// group.
     pub(crate) async fn hold(&self, count: usize) -> Result<Vec<Held>, Failure> {
         loop {
             let left = self.pop(0).await?;
@@ -123,7 +124,8 @@ impl Direct {
         Ok(held)
     }
 
-    /// Acknowledges what is not needed any more. What fails comes back after its time, and the next run empties the topic.
+    /// Acknowledges leftover messages. If that fails, they are redelivered and the next run clears
+    /// them.
     pub(crate) async fn release(&self, held: Vec<Held>) {
         for some in held.chunks(ACKS) {
             let _answers =
@@ -135,7 +137,7 @@ impl Direct {
         self.send_many(count, None).await
     }
 
-    /// Sends messages with one request, all of one message group or of none.
+    /// Sends `count` messages in one request, optionally in a message group.
     pub(crate) async fn send_many(
         &self,
         count: usize,
@@ -171,7 +173,7 @@ impl Direct {
         Ok(popped.into_iter().map(|message| self.held(&message)).collect())
     }
 
-    /// What is needed to go on with a message that was received.
+    /// Keeps the parts of a received message that acks and extensions need.
     pub(crate) fn held(&self, message: &PoppedMessage) -> Held {
         Held {
             real_topic: message.handle.real_topic(&self.group, &self.topic),
@@ -187,7 +189,7 @@ impl Direct {
         fifo: bool,
     ) -> Result<Vec<PoppedMessage>, Failure> {
         let request = PopRequest {
-            // Nobody vouches for this client; leases without a holder are kept until they end.
+            // No sidecar vouches for this client. Leases without a holder last until they expire.
             client_id: String::new(),
             group: self.group.clone(),
             topic: self.topic.clone(),
@@ -204,7 +206,7 @@ impl Direct {
         Ok(self.service.pop(request).await.map_err(refused)?.messages)
     }
 
-    /// Acknowledges what was received, with as few requests as the broker takes.
+    /// Acknowledges `messages` in as few requests as the broker allows.
     pub(crate) async fn ack_all(&self, messages: &[PoppedMessage]) -> Result<(), Failure> {
         let (group, topic): (Arc<str>, Arc<str>) =
             (self.group.as_str().into(), self.topic.as_str().into());
@@ -217,7 +219,7 @@ impl Direct {
         results.into_iter().collect::<Result<(), _>>().map_err(refused)
     }
 
-    /// Takes all that is there and acknowledges it; the group is known then, too.
+    /// Receives and acknowledges every message of the topic, which also creates the group.
     pub(crate) async fn empty(&self) -> Result<(), Failure> {
         loop {
             let left = self.receive(0, INVISIBLE_MS, false).await?;
@@ -228,12 +230,12 @@ impl Direct {
         }
     }
 
-    /// Sends one message over one of the connections: workers are dealt out over them by their numbers.
+    /// Sends one message on the connection assigned to `worker`.
     pub(crate) async fn send(&self, worker: usize) -> Result<(), Problem> {
         self.send_due(worker, None).await
     }
 
-    /// The same, of a message that is due at a time, milliseconds since 1970.
+    /// Like `send`, with an optional due time in Unix milliseconds.
     pub(crate) async fn send_due(&self, worker: usize, due_ms: Option<i64>) -> Result<(), Problem> {
         let due = due_ms.map(|due_ms| due_ms.to_string());
         let due: Vec<_> = due
@@ -286,7 +288,7 @@ impl Direct {
         Ok(())
     }
 
-    /// Extends leases of one real topic with one request; the code of each that failed.
+    /// Extends leases of one real topic in one request. Returns the entries that failed.
     pub(crate) async fn change_all(
         &self,
         worker: usize,

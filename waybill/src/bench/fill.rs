@@ -1,4 +1,4 @@
-//! Messages to send, and topics filled before they are read.
+//! Generates messages and fills topics before a measurement.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::client::{MessageIds, resource};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
-/// Makes messages that differ in their ids only.
+/// Generates messages that differ only in their ids.
 pub(crate) struct Messages {
     ids: MessageIds,
     topic: Option<v2::Resource>,
@@ -20,7 +20,7 @@ pub(crate) struct Messages {
 }
 
 impl Messages {
-    /// Bodies hold text that does not compress to nothing and does not need random numbers.
+    /// Bodies are deterministic text that does not compress trivially.
     pub(crate) fn new(options: &Options) -> Self {
         let body: Vec<u8> = (0..options.load.size)
             .map(|at| b'a' + ((at.wrapping_mul(2_654_435_761) >> 24) % 26) as u8)
@@ -32,7 +32,7 @@ impl Messages {
         self.with_property(None)
     }
 
-    /// A message with one property of its own.
+    /// Returns the next message, with an optional user property.
     pub(crate) fn with_property(&self, property: Option<(&str, String)>) -> v2::Message {
         let now_ms = clock::now_ms();
         v2::Message {
@@ -56,7 +56,7 @@ impl Messages {
     }
 }
 
-/// Sends `count` messages, as fast as the options allow. The first error ends it.
+/// Sends `count` messages as fast as the options allow. Stops at the first error.
 pub(crate) async fn fill(options: &Options, count: u64, format: Format) -> Result<(), Failure> {
     output::progress(format, &format!("sending {count} messages to be received …"));
     let producers = Clients::producers(options).await?;

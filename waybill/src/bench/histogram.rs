@@ -1,10 +1,10 @@
-//! Latencies in little memory: buckets whose width grows with the value, so that the error stays under one percent.
+//! A compact latency histogram. Buckets widen with the value, keeping the error below 1%.
 
-/// Buckets for each doubling; the error of a value is at most one in this many.
+/// Buckets per power of two. The relative error is at most `1 / STEPS`.
 const STEPS: u64 = 128;
 const BITS: u32 = STEPS.trailing_zeros();
 
-/// Counts values (microseconds here, but any will do).
+/// A histogram of values in any unit; the benchmarks use microseconds.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Histogram {
     counts: Vec<u64>,
@@ -51,12 +51,12 @@ impl Histogram {
         self.max
     }
 
-    /// The average; 0 of nothing.
+    /// Returns the mean, or 0 if the histogram is empty.
     pub(crate) fn mean(&self) -> f64 {
         if self.total == 0 { 0.0 } else { self.sum as f64 / self.total as f64 }
     }
 
-    /// The value that `share` (0 to 1) of all values do not exceed; 0 of nothing.
+    /// Returns the quantile `share` (0 to 1), or 0 if the histogram is empty.
     pub(crate) fn quantile(&self, share: f64) -> u64 {
         let wanted = ((self.total as f64 * share).ceil() as u64).max(1);
         let mut seen = 0;

@@ -1,8 +1,8 @@
-//! When calls begin, which of them count, and what came of them.
+//! Schedules calls and records their results.
 //!
-//! Calls begin either as soon as one ends (a closed loop, for throughput) or at a fixed rate whatever the answers take
-//! (an open loop, for latency). With a rate, latency counts from the moment a call should have begun: a server that
-//! stalls is charged with every call that had to wait for it.
+//! In a closed loop, for throughput, a call starts as soon as another ends. In an open loop, for
+//! latency, calls start at a fixed rate regardless of response times. Latency is then measured from
+//! the scheduled start, so a server that stalls is charged for every call it delayed.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -15,23 +15,23 @@ use super::histogram::Histogram;
 use crate::client::CallError;
 use crate::failure::Failure;
 
-/// Wait after an error, so that a server that fails at once is not asked in a tight loop.
+/// Pause after an error, to avoid a tight loop against a server that fails fast.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(20);
 
-/// How long before a moment the runtime's timer, which knows whole milliseconds only, hands over to the operating system's.
+/// The last stretch of a wait uses the system timer, because tokio's counts whole milliseconds.
 const HAND_OVER: Duration = Duration::from_millis(3);
 
-/// Wakes up at a moment, and not up to two milliseconds later: a latency that counts from then would be that much too long.
+/// Wakes exactly at `due`. tokio alone can be 2 ms late, which would inflate the latency.
 async fn wake_at(due: Instant) {
     sleep_until(due.checked_sub(HAND_OVER).unwrap_or(due)).await;
     let rest = due.saturating_duration_since(Instant::now());
     if !rest.is_zero() {
-        // It cannot panic, and when the runtime ends nobody waits any more.
+        // The task cannot panic, and is cancelled only when the runtime shuts down.
         let _slept = tokio::task::spawn_blocking(move || sleep_precisely(rest)).await;
     }
 }
 
-/// Sleeps by the operating system's timer, to the tenth of a millisecond.
+/// Sleeps on the system timer, accurate to about 0.1 ms.
 #[expect(
     clippy::disallowed_methods,
     reason = "it runs on a thread that may block, and the moment itself is waited for"
@@ -40,11 +40,11 @@ fn sleep_precisely(rest: Duration) {
     std::thread::sleep(rest);
 }
 
-/// The plan of one measurement; shared by all its workers.
+/// The schedule of one measurement, shared by its workers.
 #[derive(Debug)]
 pub(crate) struct Plan {
     begin: Instant,
-    /// Calls that end from here on count.
+    /// Calls that end before this instant are warm-up.
     pub(crate) measure_from: Instant,
     until: Instant,
     /// Nanoseconds between two calls; None for a closed loop.
@@ -58,7 +58,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Begins now. `rate` is calls a second, `count` the most calls in all.
+    /// Starts now. `rate` is in calls per second; `count` limits the total number of calls.
     pub(crate) fn new(
         warmup: Duration,
         duration: Duration,
@@ -77,7 +77,7 @@ impl Plan {
         }
     }
 
-    /// Waits until the next call is due and returns the moment it should have begun; None when there is none left.
+    /// Waits until the next call is due and returns its scheduled start, or `None` at the end.
     pub(crate) async fn next(&self) -> Option<Instant> {
         if self.over() || !self.take_quota() {
             return None;
@@ -114,7 +114,7 @@ impl Plan {
     }
 }
 
-/// An error of a call, under the name that all of its kind have.
+/// A failed call, with the label under which it is counted.
 #[derive(Debug)]
 pub(crate) struct Problem {
     pub(crate) label: String,
@@ -127,12 +127,12 @@ impl From<CallError> for Problem {
     }
 }
 
-/// What one worker saw; added up at the end.
+/// One worker's results, merged with the others at the end.
 #[derive(Debug, Default)]
 pub(crate) struct Record {
-    /// Messages (or changes) that were done within the measured time.
+    /// Messages (or lease changes) completed in the measured period.
     pub(crate) messages: u64,
-    /// Latencies by the name of what was measured, in microseconds.
+    /// Latencies in microseconds, by operation.
     pub(crate) latencies: BTreeMap<&'static str, Histogram>,
     /// Errors of the whole run, warm-up included, by label.
     pub(crate) errors: BTreeMap<String, u64>,
@@ -141,7 +141,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// A call that began (or should have begun) at `from` has just ended well, for so many messages.
+    /// Records a call that has just succeeded. `from` is its actual or scheduled start.
     pub(crate) fn done(&mut self, plan: &Plan, what: &'static str, from: Instant, messages: u64) {
         let now = Instant::now();
         if now >= plan.measure_from && now <= plan.until {
@@ -150,24 +150,24 @@ impl Record {
         }
     }
 
-    /// As [`Record::done`], for what is timed but is not the messages that are counted.
+    /// Like [`Record::done`], but records only the latency.
     pub(crate) fn timed(&mut self, plan: &Plan, what: &'static str, from: Instant) {
         self.done(plan, what, from, 0);
     }
 
-    /// How long something took, whenever that was.
+    /// Records a latency, even outside the measured period.
     pub(crate) fn latency(&mut self, what: &'static str, latency: Duration) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         self.latencies.entry(what).or_default().record(micros);
     }
 
-    /// A call failed; waits a little.
+    /// Records a failed call and pauses briefly.
     pub(crate) async fn failed(&mut self, error: impl Into<Problem>) {
         self.error(error);
         sleep(PAUSE_AFTER_ERROR).await;
     }
 
-    /// One entry of a call failed.
+    /// Records an error without pausing, such as one failed entry of a batch.
     pub(crate) fn error(&mut self, error: impl Into<Problem>) {
         let Problem { label, failure } = error.into();
         *self.errors.entry(label.clone()).or_default() += 1;

@@ -1,5 +1,4 @@
-//! `waybill bench`: puts load on an endpoint over gRPC, or on a broker over remoting, and measures it, whether it is
-//! Waybill's or Apache's.
+//! `waybill bench`: a load generator for gRPC endpoints and brokers, Waybill's or Apache's.
 
 mod clients;
 mod counters;
@@ -25,27 +24,27 @@ use options::Load;
 use report::Report;
 use usage::Before;
 
-/// How often a long measurement says that it goes on.
+/// Interval between progress lines.
 const TELL_EVERY: Duration = Duration::from_secs(5);
-/// Time for calls that are under way at the end.
+/// Time allowed for calls still in flight at the end.
 const DRAIN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Send messages: how many, how fast
+    /// Measure the throughput and latency of sends
     #[command(after_help = "\
 Examples:
   waybill bench send
   waybill bench send --in-flight 1 --connections 1 --duration 30s
   waybill bench send --rate 300 --pid 4711,4712 --output json")]
     Send(scenario::send::Args),
-    /// Receive and acknowledge messages that were sent before
+    /// Measure receiving and acknowledging a backlog
     #[command(after_help = "\
 Examples:
   waybill bench receive-ack
   waybill bench receive-ack --messages 100000 --in-flight 8 --ack batch")]
     ReceiveAck(scenario::receive_ack::Args),
-    /// Send at a fixed rate and receive at the same time: how long from send to receive
+    /// Measure the latency from send to receive
     #[command(
         alias = "mixed",
         after_help = "\
@@ -53,52 +52,52 @@ Example:
   waybill bench e2e --rate 300 --duration 60s"
     )]
     E2e(scenario::e2e::Args),
-    /// Change the invisible duration of messages that were received
+    /// Measure changing the invisible duration of received messages
     #[command(after_help = "\
 Examples:
   waybill bench change
   waybill bench change --in-flight 1 --connections 1")]
     Change(scenario::change::Args),
-    /// Extend leases at a broker over remoting, one by one or many at once
+    /// Measure extending leases at a broker, singly or in batches
     #[command(after_help = "\
 Examples:
   waybill bench leases --messages 256 --in-flight 128
   waybill bench leases --messages 256 --in-flight 4 --how batch --admin 127.0.0.1:10912")]
     Leases(scenario::leases::Args),
-    /// Send and acknowledge at a fixed rate, over gRPC or at the broker itself: what a sidecar adds
+    /// Measure send and ack latency at a fixed rate, with or without a sidecar
     #[command(after_help = "\
 Examples:
   waybill bench latency --rate 300
   waybill bench latency --rate 300 --direct 127.0.0.1:10911")]
     Latency(scenario::latency::Args),
-    /// Receive messages, leave without acknowledging them, and see when another client has them all
+    /// Measure how soon the messages of a departed client reach another client
     #[command(after_help = "\
 Example:
   waybill bench disconnect --messages 10000")]
     Disconnect(scenario::disconnect::Args),
-    /// Send messages that are all due at the same second, at a broker: how late they come, and how fast
+    /// Measure how promptly a broker delivers many messages due in the same second
     #[command(after_help = "\
 Examples:
   waybill bench delay --topic a-topic-of-type-DELAY --messages 100000 --due-in 20s
   waybill bench delay --messages 100000 --plain")]
     Delay(scenario::delay::Args),
-    /// Let many leases end at the same moment, at a broker: how fast the messages are given out again
+    /// Measure how fast a broker redelivers when many leases expire at once
     #[command(after_help = "\
 Example:
   waybill bench redeliver --messages 100000")]
     Redeliver(scenario::redeliver::Args),
-    /// Receive and acknowledge messages of many message groups, of which one may be stuck, at a broker
+    /// Measure ordered delivery at a broker, optionally with one message group stuck
     #[command(after_help = "\
 Examples:
   waybill bench fifo --topic a-topic-of-type-FIFO --group an-ordered-group
   waybill bench fifo --topic a-topic-of-type-FIFO --group an-ordered-group --stuck")]
     Fifo(scenario::fifo::Args),
-    /// Send, receive and acknowledge many messages, at a broker: whether receiving gets slower with age
+    /// Measure whether receiving slows down as a broker handles more messages
     #[command(after_help = "\
 Example:
   waybill bench age --messages 10000000 --size 100")]
     Age(scenario::age::Args),
-    /// Connect clients that do nothing: what an idle server costs
+    /// Measure the CPU time and memory of a server with idle clients
     #[command(after_help = "\
 Examples:
   waybill bench idle --pid 4711 --duration 60s
@@ -125,7 +124,7 @@ impl Command {
     }
 }
 
-/// A measurement under way: its workers run from the moment they are spawned.
+/// A running measurement. Workers start as soon as they are spawned.
 struct Measurement {
     scenario: &'static str,
     plan: Arc<Plan>,
@@ -137,7 +136,7 @@ impl Measurement {
         Self { scenario, plan: Arc::new(plan), workers: JoinSet::new() }
     }
 
-    /// Waits for the end (of the time, or of all work) and adds up.
+    /// Waits until the time is up or the work is done, then merges the results.
     async fn finish(
         mut self,
         load: &Load,
@@ -152,7 +151,7 @@ impl Measurement {
         let mut finished = std::pin::pin!(plan.finished());
         let mut ticks = tokio::time::interval(TELL_EVERY);
         ticks.reset();
-        // Workers may run out of work before the time is over; then the measurement ends with the last of them.
+        // If the workers run out of work early, the measurement ends with the last of them.
         loop {
             tokio::select! {
                 () = &mut finished => break,
@@ -190,7 +189,7 @@ fn joined(ended: Result<Record, tokio::task::JoinError>) -> Result<Record, Failu
     ended.map_err(|error| Failure::failed(format!("a worker ended early: {error}")))
 }
 
-/// Prints the report. A run in which nothing went well is a failure.
+/// Prints the report. Fails if there were errors and no message got through.
 fn conclude(format: Format, report: &Report, record: Record) -> Result<(), Failure> {
     output::print(format, report, Report::text)?;
     match record.examples.into_values().next() {

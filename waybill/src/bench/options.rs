@@ -1,4 +1,4 @@
-//! What all measurements have in common.
+//! Options shared by all scenarios.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::commands::message::client::Endpoint;
 use crate::failure::Failure;
 use crate::quantity;
 
-/// For what goes over gRPC.
+/// Options of the scenarios that use gRPC.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
@@ -16,22 +16,22 @@ pub(crate) struct Options {
     pub(crate) load: Load,
 }
 
-/// How much load, on what, and what is looked at meanwhile.
+/// The load to generate and the processes to observe.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Load {
-    /// The topic to use; on a server that does not create topics by itself, create it first
+    /// The topic to use; create it first if the server does not create topics automatically
     #[arg(long, default_value = "waybill-bench")]
     pub(crate) topic: String,
     /// The consumer group to use
     #[arg(long, default_value = "waybill-bench")]
     pub(crate) group: String,
-    /// Connections, each a client of its own
+    /// Number of connections, each a separate client
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(crate) connections: u32,
-    /// Calls that may be under way at once, over all connections
+    /// Maximum concurrent calls across all connections
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65536))]
     pub(crate) in_flight: u32,
-    /// Bytes of a message's body
+    /// Size of each message body in bytes
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=4_194_304))]
     pub(crate) size: u32,
     /// How long to measure
@@ -40,16 +40,16 @@ pub(crate) struct Load {
     /// How long to run before measuring
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = quantity::duration)]
     pub(crate) warmup: Duration,
-    /// Server processes whose CPU time and memory are measured too; separate several with commas
+    /// Also measure CPU time and memory of these server processes (comma-separated)
     #[arg(long = "pid", value_name = "PID", value_delimiter = ',')]
     pub(crate) pids: Vec<u32>,
-    /// Admin ports whose counters are reported too: by how much each rose while it was measured. Separate several with commas
+    /// Also report how much the counters at these admin ports increased (comma-separated)
     #[arg(long = "admin", value_name = "HOST:PORT", value_delimiter = ',', value_parser = address::parse)]
     pub(crate) admins: Vec<String>,
 }
 
 impl Load {
-    /// What types cannot check.
+    /// Checks the constraints that the argument parser cannot.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         if self.duration.is_zero() {
             return Err(Failure::usage("--duration must be longer than nothing"));

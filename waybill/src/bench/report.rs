@@ -1,4 +1,4 @@
-//! What a measurement found, for people and for programs.
+//! The result of a measurement, as text or JSON.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::histogram::Histogram;
 use super::load::Record;
 use super::usage::{Process, Usage};
 
-/// Names with units last; milliseconds for latencies, bytes for memory.
+/// Latencies are in milliseconds, memory in bytes.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Report {
@@ -24,9 +24,9 @@ pub(crate) struct Report {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) server: Option<Server>,
     pub(crate) client_cpu_seconds: f64,
-    /// What only this scenario knows: messages lost, clients connected.
+    /// Figures specific to the scenario, such as lost messages or connected clients.
     pub(crate) more: BTreeMap<&'static str, u64>,
-    /// By how much the counters of the admin ports rose, by name and labels.
+    /// Increase of each admin port counter, by name and labels.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) counters: BTreeMap<String, f64>,
 }
@@ -48,7 +48,7 @@ pub(crate) struct Latency {
 pub(crate) struct Server {
     pub(crate) cpu_seconds: f64,
     pub(crate) cores: f64,
-    /// None when too little CPU time passed to tell.
+    /// `None` if the CPU time is too small for a meaningful ratio.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) messages_per_cpu_second: Option<f64>,
     pub(crate) resident_bytes_before: i64,

@@ -1,4 +1,4 @@
-//! CPU time and memory of the processes that are measured, from the operating system, and their own counters.
+//! CPU time, memory and counters of the measured processes.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::counters;
 use super::options::Load;
 use crate::failure::Failure;
 
-/// What a server process used during a measurement.
+/// Resource usage of one server process during a measurement.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Process {
@@ -19,14 +19,14 @@ pub(crate) struct Process {
     pub(crate) resident_bytes_after: i64,
 }
 
-/// What all of them used, and this process.
+/// Resource usage of the servers and of this process.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Usage {
     pub(crate) servers: Vec<Process>,
     pub(crate) client_cpu_seconds: f64,
     /// When the measurement began, milliseconds since the epoch.
     pub(crate) began_ms: i64,
-    /// By how much the counters of the admin ports rose.
+    /// Increase of each admin port counter.
     pub(crate) counters: BTreeMap<String, f64>,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Before {
 }
 
 impl Before {
-    /// Takes the state now.
+    /// Samples the current state.
     pub(crate) async fn sample(load: &Load) -> Result<Self, Failure> {
         let counters = counters::read(&load.admins).await?;
         let servers =
@@ -55,7 +55,7 @@ impl Before {
         })
     }
 
-    /// What was used since.
+    /// Returns the usage since the sample.
     pub(crate) async fn until_now(&self) -> Result<Usage, Failure> {
         let servers = self.servers.iter().map(|(pid, before)| {
             let after = look(*pid)?;

@@ -5,7 +5,7 @@ use waybill_protocol::remoting::codes::request;
 
 use super::*;
 
-/// A broker that answers from a function and remembers what it was asked.
+/// A fake broker that responds through a function and records the requests.
 struct Scripted<F> {
     asked: Mutex<Vec<Command>>,
     answer: F,
@@ -45,7 +45,7 @@ where
     )
 }
 
-/// A page of two names, of a list of `total`.
+/// Returns a page of two names from a list of `total`.
 fn page_of(request: &Command, total: usize) -> Command {
     let seen: usize = request.ext.get("seq").and_then(|seq| seq.parse().ok()).unwrap_or(0);
     let names = (seen..total.min(seen + 2)).map(|number| format!("t{number}")).collect();

@@ -1,4 +1,4 @@
-//! What can go wrong with a call, named the way the interface names it.
+//! Errors of gRPC calls, named by their API codes.
 
 use std::error::Error;
 
@@ -6,13 +6,13 @@ use waybill_protocol::grpc::v2;
 
 use crate::failure::Failure;
 
-/// How tonic begins its message about an answer that does not come from a gRPC server.
+/// Start of tonic's error message for a response that is not gRPC.
 const NOT_GRPC: &str = "grpc-status header missing";
 
 /// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CallError {
-    /// The server answered with a code of the interface.
+    /// The server responded with an API error code.
     Refused { code: i32, message: String },
     /// The call itself failed.
     Transport { code: tonic::Code, message: String },
@@ -24,7 +24,7 @@ impl CallError {
         matches!(self, Self::Refused { code, .. } if *code == i32::from(wanted))
     }
 
-    /// Short and the same for all errors of one kind: `TOPIC_NOT_FOUND`, `gRPC Unavailable`.
+    /// Returns a short name for the kind of error: `TOPIC_NOT_FOUND`, `gRPC Unavailable`.
     pub(crate) fn label(&self) -> String {
         match self {
             Self::Refused { code, .. } => v2::Code::try_from(*code)
@@ -44,7 +44,7 @@ impl From<tonic::Status> for CallError {
             }
             _said => status.message().to_owned(),
         };
-        // A connection that fails below gRPC, and an answer that is not gRPC's, may be reported under any code.
+        // tonic reports transport failures and non-gRPC responses under various codes.
         let vague = matches!(status.code(), tonic::Code::Unknown | tonic::Code::Internal);
         let code = match status.source() {
             _not_grpc if status.message().starts_with(NOT_GRPC) => tonic::Code::Unavailable,
@@ -83,7 +83,7 @@ impl From<CallError> for Failure {
     }
 }
 
-/// What to do about a code, where that can be said.
+/// Returns advice for an error code, if there is any.
 fn remedy(code: v2::Code) -> Option<&'static str> {
     Some(match code {
         v2::Code::TopicNotFound => "waybill topic create <TOPIC>",
@@ -103,7 +103,7 @@ fn remedy(code: v2::Code) -> Option<&'static str> {
     })
 }
 
-/// Turns every code but OK and MULTIPLE_RESULTS into an error. No status at all is one, too.
+/// Fails if the status is missing, or is neither OK nor MULTIPLE_RESULTS.
 pub(super) fn check(status: Option<v2::Status>) -> Result<(), CallError> {
     let v2::Status { code, message } = status.unwrap_or_default();
     if code == i32::from(v2::Code::Ok) || code == i32::from(v2::Code::MultipleResults) {

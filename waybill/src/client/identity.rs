@@ -1,4 +1,4 @@
-//! Who a client says it is, and the ids it gives to messages.
+//! Client identity and message ids.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -9,7 +9,7 @@ use waybill_ops::clock;
 /// 2021-01-01T00:00:00Z, from which message ids count their seconds.
 const MESSAGE_ID_EPOCH_MS: i64 = 1_609_459_200_000;
 
-/// Credentials come from the environment: what is on a command line is seen by every process of the machine.
+/// Credentials come from the environment, because every process can read a command line.
 const ACCESS_KEY: &str = "WAYBILL_ACCESS_KEY";
 const SECRET_KEY: &str = "WAYBILL_SECRET_KEY";
 
@@ -20,7 +20,7 @@ pub(crate) struct Identity {
     proof: Option<Proof>,
 }
 
-/// What access control asks for: a signature, and what is signed.
+/// The signature for access control, and the timestamp it covers.
 #[derive(Clone)]
 struct Proof {
     authorization: AsciiMetadataValue,
@@ -34,7 +34,8 @@ impl std::fmt::Debug for Proof {
 }
 
 impl Proof {
-    /// One for all calls: it does not expire. None without credentials, or with ones that no header can carry.
+    /// Signs once for all calls, since signatures do not expire. Returns `None` if the credentials
+    /// are missing or not valid in a header.
     fn of(access_key: Option<String>, secret_key: Option<String>) -> Option<Self> {
         let date_time = clock::now_ms().to_string();
         let authorization = access::authorization(&access_key?, &secret_key?, &date_time);
@@ -44,7 +45,7 @@ impl Proof {
 }
 
 impl Identity {
-    /// A client id that no other process, and no other `number` of this one, uses.
+    /// Creates a client id unique to this process and `number`.
     pub(crate) fn new(purpose: &str, number: usize) -> Self {
         let id = format!("waybill-{purpose}@{}@{}@{number}", std::process::id(), clock::now_ms());
         let client_id =
@@ -65,9 +66,11 @@ impl Identity {
     }
 }
 
-/// Makes message ids of version 1: `01`, six bytes of machine, two of process, four of seconds, four of sequence.
+/// Generates version 1 message ids: `01`, then machine (6 bytes), process (2), seconds (4) and
+/// sequence (4).
 ///
-/// The machine's bytes are taken from the time of the start: no hardware address is needed to keep processes apart.
+/// The machine bytes come from the start time, which tells processes apart without a hardware
+/// address.
 #[derive(Debug)]
 pub(crate) struct MessageIds {
     prefix: String,

@@ -1,4 +1,4 @@
-//! A small gRPC client of `apache.rocketmq.v2`, for messages by hand and for the load generator.
+//! A small `apache.rocketmq.v2` gRPC client for `waybill message` and `waybill bench`.
 
 mod error;
 mod identity;
@@ -18,10 +18,10 @@ pub(crate) use session::Session;
 
 use crate::failure::{Failure, Protocol};
 
-/// How long a call may take, long polls aside.
+/// Timeout of all calls except long polls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for the answer on top of the wait that a long poll asks for.
+/// Time allowed for the response, on top of a long poll's wait.
 const POLL_RESERVE: Duration = Duration::from_secs(5);
 /// HTTP/2 windows wide enough for a receive of 32 large messages.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
@@ -34,11 +34,11 @@ const MESSAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub(crate) struct Client {
     stub: MessagingServiceClient<Channel>,
     identity: Identity,
-    /// Where this client connected to, as requests for routes tell it.
+    /// The endpoint, in the form that route queries carry.
     endpoints: v2::Endpoints,
 }
 
-/// What to receive.
+/// Options of a receive.
 #[derive(Debug, Clone)]
 pub(crate) struct Receive {
     pub(crate) topic: String,
@@ -49,7 +49,7 @@ pub(crate) struct Receive {
     pub(crate) invisible: Duration,
     /// How long to wait for the first message.
     pub(crate) wait: Duration,
-    /// Whether the sidecar shall keep the messages invisible for as long as this client is there.
+    /// Whether the sidecar should renew the leases while this client is alive.
     pub(crate) renew: bool,
 }
 
@@ -85,7 +85,7 @@ impl Client {
         request
     }
 
-    /// Asks where a topic lives, as every client does first. `TOPIC_NOT_FOUND` when it lives nowhere.
+    /// Queries a topic's route, as every client does first. May fail with `TOPIC_NOT_FOUND`.
     pub(crate) async fn query_route(&self, topic: &str) -> Result<(), CallError> {
         let body = v2::QueryRouteRequest {
             topic: resource(topic),
@@ -96,7 +96,7 @@ impl Client {
         error::check(answer.status)
     }
 
-    /// Sends messages of one topic; one result for each.
+    /// Sends messages to one topic and returns a result for each.
     pub(crate) async fn send(
         &self,
         messages: Vec<v2::Message>,
@@ -110,7 +110,7 @@ impl Client {
         Ok(answer.entries)
     }
 
-    /// Takes a delayed message back; answers its id.
+    /// Recalls a delayed message and returns its id.
     pub(crate) async fn recall(
         &self,
         topic: &str,
@@ -126,12 +126,12 @@ impl Client {
         Ok(answer.message_id)
     }
 
-    /// Takes messages; none when there are none by the end of the wait.
+    /// Receives messages. The result is empty if the long poll times out.
     pub(crate) async fn receive(&self, what: &Receive) -> Result<Vec<v2::Message>, CallError> {
         self.receive_where(what, tags(&what.tags)).await
     }
 
-    /// The same with another filter than the tags.
+    /// Like `receive`, with `filter` in place of the tags.
     pub(crate) async fn receive_where(
         &self,
         what: &Receive,
@@ -170,7 +170,7 @@ impl Client {
         Ok(messages)
     }
 
-    /// Acknowledges deliveries, given as (message id, receipt handle); one result for each, in order.
+    /// Acknowledges (message id, receipt handle) pairs and returns their results in order.
     pub(crate) async fn ack(
         &self,
         topic: &str,
@@ -195,7 +195,7 @@ impl Client {
         Ok(answer.entries.into_iter().map(|entry| error::check(entry.status)).collect())
     }
 
-    /// Changes how long a delivery stays invisible, counted from now; returns the new receipt handle.
+    /// Sets a delivery's invisible duration, counted from now. Returns the new receipt handle.
     pub(crate) async fn change(
         &self,
         topic: &str,
@@ -219,7 +219,7 @@ impl Client {
     }
 }
 
-/// `host:port` in the form of the interface.
+/// Converts `host:port` to the API's type.
 fn endpoints(endpoint: &str) -> v2::Endpoints {
     let (host, port) = endpoint.rsplit_once(':').unwrap_or((endpoint, "80"));
     let host = host.trim_matches(['[', ']']);
@@ -232,12 +232,12 @@ fn endpoints(endpoint: &str) -> v2::Endpoints {
     v2::Endpoints { scheme: scheme.into(), addresses: vec![address] }
 }
 
-/// Messages with one of these tags, separated by `||`; `*` is all.
+/// Returns a filter for tags separated by `||`; `*` matches all.
 pub(crate) fn tags(expression: &str) -> v2::FilterExpression {
     v2::FilterExpression { r#type: v2::FilterType::Tag.into(), expression: expression.to_owned() }
 }
 
-/// Messages whose properties meet an SQL92 condition.
+/// Returns a filter for an SQL92 condition on the properties.
 pub(crate) fn sql(condition: &str) -> v2::FilterExpression {
     v2::FilterExpression { r#type: v2::FilterType::Sql.into(), expression: condition.to_owned() }
 }
@@ -247,7 +247,7 @@ pub(crate) fn resource(name: &str) -> Option<v2::Resource> {
     Some(v2::Resource { resource_namespace: String::new(), name: name.to_owned() })
 }
 
-/// A duration on the wire.
+/// Converts a duration to protobuf's type.
 pub(crate) fn proto_duration(duration: Duration) -> prost_types::Duration {
     prost_types::Duration {
         seconds: i64::try_from(duration.as_secs()).unwrap_or(i64::MAX),

@@ -1,4 +1,4 @@
-//! What a client must do to be known: settings over a telemetry stream that stays open, and heartbeats.
+//! Client registration: settings over an open telemetry stream, and heartbeats.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use super::{CALL_TIMEOUT, CallError, Client, proto_duration, resource};
 
 /// How often the official clients send a heartbeat.
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(10);
-/// Servers keep a call with a far deadline open; the official clients use decades.
+/// A distant deadline keeps the stream open. The official clients use decades.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// A client that the server knows. It is forgotten when this is closed; merely dropped, when the server notices.
+/// A registered client. `close` unregisters it at once; after a drop, the server has to notice.
 pub(crate) struct Session {
     client: Client,
     group: Option<v2::Resource>,
@@ -27,7 +27,7 @@ impl Drop for Session {
 }
 
 impl Session {
-    /// Makes `client` known as a producer to `topic`.
+    /// Registers `client` as a producer to `topic`.
     pub(crate) async fn producer(client: &Client, topic: &str) -> Result<Self, CallError> {
         client.query_route(topic).await?;
         let publishing =
@@ -36,7 +36,7 @@ impl Session {
         Self::open(client, v2::ClientType::Producer, None, pub_sub).await
     }
 
-    /// Makes `client` known as a simple consumer of `topic` in `group`.
+    /// Registers `client` as a simple consumer of `topic` in `group`.
     pub(crate) async fn consumer(
         client: &Client,
         topic: &str,
@@ -46,7 +46,7 @@ impl Session {
         Self::consumer_where(client, topic, group, super::tags(tags)).await
     }
 
-    /// The same with any filter.
+    /// Like `consumer`, with any filter.
     pub(crate) async fn consumer_where(
         client: &Client,
         topic: &str,
@@ -96,7 +96,7 @@ impl Session {
 
     /// Tells the server that this client is done.
     pub(crate) async fn close(self) -> Result<(), CallError> {
-        // A heartbeat that arrives after the goodbye would be from a client that the server does not know.
+        // A heartbeat after the termination notice would come from an unknown client.
         let [_telemetry, heartbeats] = &self.tasks;
         heartbeats.abort();
         let body = v2::NotifyClientTerminationRequest { group: self.group.clone() };
@@ -107,7 +107,7 @@ impl Session {
     }
 }
 
-/// Opens the stream, waits for the server's settings, and returns what keeps the stream open.
+/// Opens the stream and waits for the server's settings. The returned future keeps it open.
 async fn open_stream(
     client: &Client,
     settings: v2::Settings,
@@ -131,11 +131,11 @@ async fn open_stream(
     let mut incoming = tokio::time::timeout(CALL_TIMEOUT, answered)
         .await
         .map_err(|_late| tonic::Status::deadline_exceeded("no settings from the server"))??;
-    // Commands from the server (checks of transactions, stack traces) are for real clients; they are read and dropped.
+    // Discard server commands such as transaction checks and requests for stack traces.
     Ok(async move { while let Some(Ok(_command)) = incoming.next().await {} })
 }
 
-/// A command without a status is as good as one with OK.
+/// A command without a status counts as OK.
 fn ok() -> Option<v2::Status> {
     Some(v2::Status { code: v2::Code::Ok.into(), message: String::new() })
 }
@@ -145,7 +145,7 @@ async fn beat(client: Client, client_type: v2::ClientType, group: Option<v2::Res
     loop {
         ticks.tick().await;
         let body = v2::HeartbeatRequest { group: group.clone(), client_type: client_type.into() };
-        // A lost heartbeat is made up for by the next one; a server that is gone shows in the calls that matter.
+        // The next heartbeat makes up for a lost one, and other calls report a dead server.
         let _answer = client.stub.clone().heartbeat(client.request(body, CALL_TIMEOUT)).await;
     }
 }

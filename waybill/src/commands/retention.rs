@@ -1,22 +1,22 @@
-//! How long the messages of a topic are kept: a time of its own, or as long as its broker keeps messages.
+//! A topic's retention time, which overrides the broker's.
 
 use std::collections::BTreeMap;
 
-/// The topic attribute that holds it, in hours; absent or -1: as long as the broker keeps messages.
+/// Topic attribute with the retention in hours. If absent or -1, the broker's applies.
 const RESERVE_TIME: &str = "reserve.time";
-/// Leaves it to the broker.
+/// The value that removes the override.
 const DEFAULT: &str = "default";
-/// What brokers take, in hours.
+/// The longest retention that brokers accept.
 const HOURS_MAX: i64 = 876_000;
 
-/// What is asked for: hours, or None for the broker's time.
+/// The requested hours, or `None` for the broker's retention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Retention(Option<i64>);
 
-/// Reads `12h`, `3d` or `default`.
+/// Parses `12h`, `3d` or `default`.
 ///
 /// # Errors
-/// Says what is taken.
+/// The message lists the accepted forms.
 pub(super) fn parse(text: &str) -> Result<Retention, String> {
     if text == DEFAULT {
         return Ok(Retention(None));
@@ -35,18 +35,18 @@ pub(super) fn parse(text: &str) -> Result<Retention, String> {
     }
 }
 
-/// Writes hours the way they are read.
+/// Formats hours in the form that `parse` accepts.
 pub(super) fn text(hours: i64) -> String {
     if hours % 24 == 0 { format!("{}d", hours / 24) } else { format!("{hours}h") }
 }
 
-/// The hours that a topic's attributes say, if it has a time of its own.
+/// Returns a topic's own retention in hours, if it has one.
 pub(super) fn of(attributes: &BTreeMap<String, String>) -> Option<i64> {
     attributes.get(RESERVE_TIME)?.parse().ok().filter(|hours| *hours > 0)
 }
 
 impl Retention {
-    /// Puts it among the attributes of a topic.
+    /// Applies the retention to a topic's attributes.
     pub(super) fn set(self, attributes: &mut BTreeMap<String, String>) {
         match self.0 {
             Some(hours) => attributes.insert(RESERVE_TIME.to_owned(), hours.to_string()),

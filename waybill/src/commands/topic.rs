@@ -20,7 +20,7 @@ use crate::output::{self, Format};
 /// The topic attribute that holds the message type.
 const MESSAGE_TYPE: &str = "message.type";
 
-/// Topics that brokers make for themselves, besides those that are known by how their names begin or end.
+/// System topics that have no recognizable prefix or suffix.
 const SYSTEM_TOPICS: [&str; 7] = [
     "TBW102",
     "SCHEDULE_TOPIC_XXXX",
@@ -48,7 +48,7 @@ Fewer queues, without hiding what is still in them: lower the number to write to
     /// List the topics
     #[command(after_help = "Example:\n  waybill topic list --output json")]
     List(ListArgs),
-    /// Show a topic's settings and how much is in its queues
+    /// Show a topic's settings and the size of its queues
     #[command(after_help = "Example:\n  waybill topic describe orders")]
     Describe(NameArgs),
     /// Delete a topic and all its messages
@@ -69,7 +69,7 @@ pub(crate) struct NameArgs {
 pub(crate) struct ListArgs {
     #[command(flatten)]
     address: Address,
-    /// Also those that the broker made for itself
+    /// Include the broker's system entries
     #[arg(long)]
     all: bool,
 }
@@ -78,26 +78,26 @@ pub(crate) struct ListArgs {
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     name: NameArgs,
-    /// Which messages it takes; normal for a new topic
+    /// Type of the messages that the topic accepts; normal for a new topic
     #[arg(long = "type", value_enum)]
     message_type: Option<MessageType>,
-    /// How many queues it has on this broker; 8 for a new topic
+    /// Number of queues on this broker; 8 for a new topic
     #[arg(long, value_parser = clap::value_parser!(i32).range(1..=1024))]
     queues: Option<i32>,
-    /// How many of them consumers read from, if that is not as many as producers write to
+    /// Number of queues that consumers read from, if it differs from the write queues
     #[arg(long, conflicts_with = "queues", value_parser = clap::value_parser!(i32).range(1..=1024))]
     read_queues: Option<i32>,
-    /// How many of them producers write to
+    /// Number of queues that producers write to
     #[arg(long, conflicts_with = "queues", value_parser = clap::value_parser!(i32).range(1..=1024))]
     write_queues: Option<i32>,
-    /// What clients may do with it; read-write for a new topic
+    /// Access that clients have; read-write for a new topic
     #[arg(long, value_enum)]
     permission: Option<Permission>,
-    /// How long its messages are kept, consumed or not: hours or days (12h, 3d), no longer than the broker keeps messages of all topics
-    /// (fileReservedTime); default is as long as that
+    /// How long messages are kept, consumed or not, in hours or days (12h, 3d). The broker's
+    /// fileReservedTime is both the default and the upper limit
     #[arg(long, value_name = "TIME|default", value_parser = retention::parse)]
     retention: Option<Retention>,
-    /// Change the topic if it exists with other settings
+    /// Update the topic if it exists with other settings
     #[arg(long)]
     update: bool,
 }
@@ -112,7 +112,7 @@ pub(super) enum MessageType {
     Delay,
     /// Messages that become visible when a transaction commits
     Transaction,
-    /// All of them
+    /// Messages of any type
     Mixed,
 }
 
@@ -132,22 +132,22 @@ struct Topic {
     read_queues: i32,
     write_queues: i32,
     permission: &'static str,
-    /// Hours after which its messages go, if that is not the broker's time.
+    /// The topic's own retention, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     retention_hours: Option<i64>,
 }
 
-/// A topic and how much is in it.
+/// A topic with the sizes of its queues.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Described {
     #[serde(flatten)]
     topic: Topic,
     attributes: BTreeMap<String, String>,
-    /// Messages that wait for their time, if the broker says.
+    /// Delayed messages not yet due, if the broker reports them.
     #[serde(skip_serializing_if = "Option::is_none")]
     delayed: Option<u64>,
-    /// Hours after which messages of all topics go, if the broker says.
+    /// The broker's retention, if the broker reports it.
     #[serde(skip_serializing_if = "Option::is_none")]
     broker_retention_hours: Option<i64>,
     queues: Vec<Queue>,
@@ -162,7 +162,7 @@ struct Queue {
 }
 
 impl MessageType {
-    /// As brokers write it.
+    /// Returns the name that brokers use.
     pub(super) fn on_broker(self) -> &'static str {
         match self {
             Self::Normal => "NORMAL",
@@ -186,7 +186,7 @@ impl Command {
 }
 
 impl CreateArgs {
-    /// What is not asked for stays as it is, or is as a new topic has it.
+    /// Omitted options keep their current value, or the default for a new topic.
     fn wanted(&self, existing: Option<&TopicConfig>) -> TopicConfig {
         let new = || TopicConfig {
             topic_name: self.name.name.clone(),
@@ -259,7 +259,7 @@ async fn create(args: CreateArgs, format: Format) -> Result<(), Failure> {
     })
 }
 
-/// What makes one set of attributes the other, as brokers read it. Only what is there can be taken away.
+/// Encodes attribute changes for the broker, which rejects the removal of an absent key.
 pub(super) fn changes(
     old: Option<&BTreeMap<String, String>>,
     wanted: &BTreeMap<String, String>,
@@ -307,7 +307,7 @@ async fn describe(args: NameArgs, format: Format) -> Result<(), Failure> {
     }
     let attributes = config.attributes.clone();
     let delayed = delayed_messages(&answer.ext);
-    // Only Waybill's brokers say it.
+    // Only Waybill's brokers report this.
     let broker_retention_hours =
         answer.ext.get("fileReservedTime").and_then(|hours| hours.parse().ok());
     let described = Described {
@@ -355,7 +355,7 @@ fn missing(name: &str) -> Failure {
 }
 
 impl Broker {
-    /// All topics.
+    /// Lists all topics.
     pub(super) async fn topics(&self) -> Result<Vec<TopicConfig>, Failure> {
         let mut topics = Vec::new();
         let page = |seen: usize| {
@@ -372,12 +372,12 @@ impl Broker {
         Ok(topics)
     }
 
-    /// A topic's settings; None when there is no such topic.
+    /// Returns a topic's settings, or `None` if it does not exist.
     async fn topic(&self, name: &str) -> Result<Option<TopicConfig>, Failure> {
         self.topic_answer(name).await?.as_ref().map(body).transpose()
     }
 
-    /// The answer that has a topic's settings; None when there is no such topic.
+    /// Returns the raw response with a topic's settings, or `None` if it does not exist.
     async fn topic_answer(&self, name: &str) -> Result<Option<Remoting>, Failure> {
         let header = GetTopicConfigRequestHeader { topic: name.to_owned(), lo: None };
         let answer =
@@ -389,7 +389,7 @@ impl Broker {
         }
     }
 
-    /// Messages of a topic that wait for their time, as far as the broker says.
+    /// Returns a topic's number of delayed messages, or 0 if the broker does not report it.
     pub(super) async fn delayed(&self, name: &str) -> Result<u64, Failure> {
         Ok(self
             .topic_answer(name)
@@ -430,7 +430,7 @@ impl From<TopicConfig> for Topic {
 }
 
 impl Topic {
-    /// What can be set, in words; equal words mean equal settings.
+    /// Summarizes the settings. Equal summaries mean equal settings.
     fn settings(&self) -> String {
         let Self { message_type, read_queues, write_queues, permission, retention_hours, .. } =
             self;
@@ -448,7 +448,7 @@ impl Topic {
 }
 
 impl Described {
-    /// What the broker's time means for the topic, if it means something.
+    /// Describes the broker's retention if it is the effective one.
     fn kept_by_broker(&self) -> Option<String> {
         let all = self.broker_retention_hours?;
         let kept = retention::text(all);
@@ -464,12 +464,12 @@ impl Described {
     }
 }
 
-/// What can be set of a topic, in words; equal words mean equal settings.
+/// Summarizes a topic's settings. Equal summaries mean equal settings.
 pub(super) fn settings(config: &TopicConfig) -> String {
     Topic::from(config.clone()).settings()
 }
 
-/// Whether brokers make the topic for themselves.
+/// Whether `name` is a system topic.
 pub(super) fn is_system(name: &str) -> bool {
     let prefixed =
         ["rmq_sys_", "RMQ_SYS_", RETRY_PREFIX].iter().any(|prefix| name.starts_with(prefix));

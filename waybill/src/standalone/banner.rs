@@ -1,4 +1,4 @@
-//! What is said once everything runs.
+//! The banner printed once the server is ready.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use super::{Addresses, reachable};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
-/// A running standalone Waybill, for people and for programs that started it.
+/// The addresses and settings of a running standalone server.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Running {
@@ -18,7 +18,7 @@ pub(super) struct Running {
     admin: SocketAddr,
     data_dir: PathBuf,
     flush: &'static str,
-    /// Both of the following.
+    /// Whether both topics and groups are created automatically.
     auto_create: bool,
     auto_create_topics: bool,
     auto_create_groups: bool,
@@ -46,7 +46,7 @@ impl Running {
         }
     }
 
-    /// Programs read one line: it is there when everything is ready.
+    /// The JSON form is one line, which scripts can wait for as a sign of readiness.
     pub(super) fn print(&self, format: Format) -> Result<(), Failure> {
         match format {
             Format::Text => output::write(&self.text()),

@@ -1,4 +1,4 @@
-//! `waybill standalone`: a broker and a sidecar in this process, joined by calls instead of a connection.
+//! `waybill standalone`: a broker and a sidecar in one process, connected by function calls.
 
 mod banner;
 
@@ -30,12 +30,13 @@ use waybill_sidecar::{App, BuildError, Ended, Listeners};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
-/// How often to look whether the start is over.
+/// Interval between readiness checks during startup.
 const READY_POLL: Duration = Duration::from_millis(5);
-/// After how long a start is said to take long.
+/// A startup that takes longer than this is reported.
 const SLOW_START: Duration = Duration::from_secs(2);
 
-/// Keys of the broker that a file cannot set here, and who decides them: with those of [`Args::created`] all that `Args::broker_config` sets.
+/// Broker keys that the file must not set, with the reason. Together with
+/// [`Args::auto_create_keys`], these are all the keys that `Args::broker_config` sets.
 const BROKER_DECIDED: [(&str, &str); 7] = [
     ("storePathRootDir", "standalone keeps messages where --data-dir says"),
     ("bindAddress", "standalone listens where --broker-listen says"),
@@ -46,7 +47,7 @@ const BROKER_DECIDED: [(&str, &str); 7] = [
     ("autoCreateTopicMessageType", "standalone creates topics of type MIXED"),
 ];
 
-/// Keys of the sidecar that a file cannot set here, and who decides them: all that `Args::sidecar_config` sets.
+/// Sidecar keys that the file must not set because `Args::sidecar_config` does, with the reason.
 const SIDECAR_DECIDED: [(&str, &str); 5] = [
     ("grpcServerHost", "standalone listens where --listen says"),
     ("grpcServerPort", "standalone listens where --listen says"),
@@ -64,51 +65,53 @@ Examples:
 
 It runs until Ctrl-C or SIGTERM. RUST_LOG sets what is logged: RUST_LOG=info tells of everything it does.")]
 pub(crate) struct Args {
-    /// Where messages are kept; made when it is not there
+    /// Directory for messages; created if missing
     #[arg(long, value_name = "DIRECTORY", default_value = "waybill-data")]
     data_dir: PathBuf,
-    /// Where clients connect (gRPC, plain text and TLS); port 0 takes a free one
+    /// Address for clients (gRPC, plain text and TLS); port 0 picks a free port
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8081", value_parser = to_listen_on)]
     listen: SocketAddr,
-    /// Where this command line and Apache's proxy reach the broker (remoting)
+    /// Address of the broker, for admin commands and Apache's proxy (remoting)
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:10911", value_parser = to_listen_on)]
     broker_listen: SocketAddr,
-    /// Where health, metrics and the effective configuration are
+    /// Address for health checks, metrics and the effective configuration
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8082", value_parser = to_listen_on)]
     admin_listen: SocketAddr,
-    /// When a send is answered: when the message is on disk, or when the operating system has it
+    /// When a send is confirmed
     #[arg(long, value_enum, default_value_t)]
     flush: Flush,
-    /// Refuse topics and consumer groups that were not created before: both of the following
+    /// Same as --no-auto-create-topics and --no-auto-create-groups together
     #[arg(long)]
     no_auto_create: bool,
-    /// Refuse messages to topics that were not created before; otherwise the first message creates its topic
+    /// Reject messages to unknown topics; by default the first message creates its topic
     #[arg(long)]
     no_auto_create_topics: bool,
-    /// Refuse consumer groups that were not created before; otherwise the first receive creates its group
+    /// Reject unknown consumer groups; by default the first receive creates its group
     #[arg(long)]
     no_auto_create_groups: bool,
     /// YAML file for the broker's other settings; docs/configuration-broker.md lists them
     #[arg(long, value_name = "FILE")]
     broker_config: Option<PathBuf>,
-    /// YAML file for the sidecar's other settings, read again when it changes; docs/configuration-sidecar.md lists them
+    /// YAML file for the sidecar's other settings, reloaded when it changes;
+    /// docs/configuration-sidecar.md lists them
     #[arg(long, value_name = "FILE")]
     sidecar_config: Option<PathBuf>,
-    /// How log lines on standard error look: text or json
+    /// Format of the log on standard error: text or json
     #[arg(long, value_name = "FORMAT", default_value_t = LogFormat::Text)]
     log_format: LogFormat,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 enum Flush {
-    /// On disk: nothing that was answered is lost, whatever happens
+    /// Once the message is on disk; it survives a power failure
     #[default]
     Sync,
-    /// In the operating system: faster, and lost with the machine, not with the process
+    /// Once the operating system has it; faster, and survives a process crash but not a machine
+    /// crash
     Async,
 }
 
-/// The three ports, bound before anything else: a port that is taken is the likeliest mistake.
+/// The three listeners. They are bound first, because a port in use is the likeliest mistake.
 struct Ports {
     clients: TcpListener,
     broker: TcpListener,
@@ -134,7 +137,7 @@ impl Args {
             })?;
         let admin = Admin::joined([("broker", broker_admin(&broker)), ("sidecar", app.admin())]);
 
-        // Before it serves: who sees that asks it to stop, perhaps at once.
+        // Listen for signals before serving: one may arrive as soon as the server is up.
         let mut asked_to_stop = pin!(shutdown_requested());
         let [sidecar_stop, broker_stop, admin_stop] = [(); 3].map(|()| CancellationToken::new());
         let broker_stopped = broker_stop.clone();
@@ -154,7 +157,7 @@ impl Args {
             ready(&admin, format).await;
             running.print(format)
         };
-        // A signal before the start is over ends it as well.
+        // A signal during startup also stops the server.
         tokio::select! {
             started = started => {
                 started?;
@@ -194,7 +197,7 @@ impl Args {
         })
     }
 
-    /// The file's settings, and over them what the options say.
+    /// Loads the broker's settings and applies the command line options over them.
     fn broker_config(&self, addresses: &Addresses) -> Result<BrokerConfig, Failure> {
         let adjust = {
             let (listen, admin) = (addresses.broker, addresses.admin);
@@ -216,7 +219,7 @@ impl Args {
             }
         };
         let mut decided = invalid(&BROKER_DECIDED);
-        decided.extend(self.created());
+        decided.extend(self.auto_create_keys());
         load(
             self.broker_config.as_ref(),
             "docs/configuration-broker.md lists all keys",
@@ -234,8 +237,8 @@ impl Args {
         !self.no_auto_create && !self.no_auto_create_groups
     }
 
-    /// Who decides what is created on first use, told from where the options stand.
-    fn created(&self) -> [Invalid; 2] {
+    /// Returns the auto-create keys that the file must not set, each naming the option to use.
+    fn auto_create_keys(&self) -> [Invalid; 2] {
         let told = |key: &str, what: &str, option: &str, creates: bool| {
             let given = if self.no_auto_create { "--no-auto-create" } else { option };
             let reason = match creates {
@@ -309,7 +312,7 @@ fn bind(address: SocketAddr, option: &str) -> Result<TcpListener, Failure> {
     })
 }
 
-/// An address that leads to a listener: one on all addresses is reached by loopback.
+/// Replaces a wildcard address with loopback, so that clients can connect to it.
 fn reachable(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
         address.set_ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
@@ -321,8 +324,8 @@ fn invalid(decided: &[(&str, &str)]) -> Vec<Invalid> {
     decided.iter().map(|(key, by)| Invalid::new(*key, *by)).collect()
 }
 
-/// The settings of a file, or the defaults, with `adjust` over them. `keys` says where all of them are found, `decided` which of them
-/// the file must not set, and why.
+/// Loads a file, or the defaults, and applies `adjust`. `keys` is a hint at the key reference;
+/// `decided` lists the keys that the file must not set, with reasons.
 fn load<T>(
     path: Option<&PathBuf>,
     keys: &str,
@@ -354,7 +357,8 @@ fn open(config: BrokerConfig, data_dir: &std::path::Path) -> Result<Arc<Broker>,
             .hint("tlsServerCertPath and tlsServerKeyPath in the file of --broker-config")
     })?;
     Broker::open(config).map_err(|error| match error {
-        // What passes in a running broker is here to stay: the operating system refuses the directory or a file in it.
+        // At startup this error is permanent: the system denies access to the directory or a file
+        // in it.
         BrokerError::Unavailable(reason) => {
             failed(reason).hint("check the owner of the directory, or --data-dir with another one")
         }
@@ -363,7 +367,7 @@ fn open(config: BrokerConfig, data_dir: &std::path::Path) -> Result<Arc<Broker>,
     })
 }
 
-/// Carries the sidecar's requests to the broker as calls.
+/// Returns a transport that passes the sidecar's requests straight to the broker.
 fn local(broker: Arc<Broker>) -> LocalTransport {
     let from_broker = FromBrokers::default();
     let way_back = from_broker.clone();
@@ -371,7 +375,7 @@ fn local(broker: Arc<Broker>) -> LocalTransport {
     LocalTransport::new(move |request: Command| {
         let (broker, peer) = (Arc::clone(&broker), Arc::clone(&peer));
         async move {
-            // Nobody waits for the answer to a request that wants none.
+            // The response to a one-way request is never read.
             broker
                 .handle(&peer, request)
                 .await
@@ -391,7 +395,7 @@ fn broker_admin(broker: &Arc<Broker>) -> Admin {
     )
 }
 
-/// Waits until everything can serve; says why when that takes long.
+/// Waits until broker and sidecar are ready, and reports the reason if that takes long.
 fn ready(admin: &Admin, format: Format) -> impl Future<Output = ()> {
     let (began, mut said) = (Instant::now(), false);
     async move {

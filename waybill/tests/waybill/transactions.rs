@@ -1,4 +1,4 @@
-//! Transactions of gRPC clients over a real sidecar and a real broker, over TCP and within one process, in real time with short settings.
+//! Transactions through a real sidecar and broker, over TCP and in-process, with short timeouts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use waybill_sidecar::backend::{
 };
 use waybill_sidecar::{App, Ended, Listeners, config::Config};
 
-/// Long enough that no check comes by itself, where none is wanted.
+/// Long enough that no transaction check happens during a test.
 const NEVER_MS: u64 = 3_600_000;
 
 async fn broker(first_check_ms: u64) -> BrokerRig {
@@ -62,7 +62,7 @@ impl Sidecar {
         Self::over(Arc::new(RemoteTransport::new(remote_options(&Config::default()))), broker).await
     }
 
-    /// Within this process, as `waybill standalone` does it.
+    /// Connects in-process, as `waybill standalone` does.
     async fn local(rig: &BrokerRig) -> Self {
         let from_broker = FromBrokers::default();
         let way_back = from_broker.clone();
@@ -133,7 +133,7 @@ async fn end(
     answer.status.expect("a status").code()
 }
 
-/// Announces client `id`, a producer of topic "t". The stream must be kept, and brings what the client is asked.
+/// Registers client `id` as a producer to topic "t". Keep the stream: it carries the checks.
 async fn produce(grpc: &mut Grpc, id: &str) -> tonic::Streaming<v2::TelemetryCommand> {
     let publishing =
         v2::Publishing { topics: resource("t").into_iter().collect(), ..Default::default() };
@@ -169,7 +169,7 @@ async fn asked(
     tokio::time::timeout(PATIENCE, question).await.expect("a question")
 }
 
-/// One receive of group "g", of what is there.
+/// Receives once for group "g".
 async fn receive(grpc: &mut Grpc) -> Vec<v2::Message> {
     let request = v2::ReceiveMessageRequest {
         group: resource("g"),
@@ -234,7 +234,7 @@ async fn what_one_sidecar_sent_another_one_ends() {
     second.stop().await;
 }
 
-/// The producer that sent the half is gone; another one of the topic, at another sidecar, is asked and decides.
+/// The sender of a half message is gone. A producer at another sidecar gets the check and decides.
 async fn another_producer_decides(rig: &BrokerRig, first: Sidecar, second: Sidecar) {
     let mut grpc = first.client().await;
     for id in ["yes", "no"] {
@@ -258,7 +258,7 @@ async fn another_producer_decides(rig: &BrokerRig, first: Sidecar, second: Sidec
         assert_eq!(system.message_type(), MessageType::Transaction);
         assert!(system.body_digest.is_some() && system.receipt_handle.is_none());
         if !open.contains(&id.as_str()) {
-            // Asked while the decision was on its way.
+            // This check crossed the decision in flight.
             continue;
         }
         let (resolution, expected) = match id.as_str() {
@@ -288,7 +288,8 @@ async fn another_producer_is_asked_within_one_process() {
     another_producer_decides(&rig, first, second).await;
 }
 
-/// All at once, as after an outage. What is lost of them is asked for again much later, and not for ever.
+/// Many checks at once, as after an outage. A lost one would be retried much later, and only a
+/// limited number of times.
 #[tokio::test]
 async fn a_producer_is_asked_about_each_of_many_open_transactions() {
     const HALVES: usize = 200;
@@ -312,7 +313,7 @@ async fn a_producer_is_asked_about_each_of_many_open_transactions() {
     sidecar.stop().await;
 }
 
-/// The message's own wish counts, and a producer that has left is not asked.
+/// A message's own check time applies, and a departed producer gets no check.
 #[tokio::test]
 async fn the_one_that_is_here_is_asked_when_the_message_says() {
     let rig = broker(NEVER_MS).await;

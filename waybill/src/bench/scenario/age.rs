@@ -1,4 +1,4 @@
-//! Many messages sent, received and acknowledged: whether the last are received as fast as the first.
+//! Compares receive latency at the start and at the end of a long run.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,29 +17,29 @@ use crate::bench::usage::Before;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
-/// Messages of one send and of one receive.
+/// Messages per send and per receive.
 const AT_ONCE: usize = 32;
 /// How long a receive waits for messages that were sent just before.
 const POLL_MS: i64 = 3_000;
 /// How long messages stay invisible; they are acknowledged at once.
 const INVISIBLE_MS: i64 = 60_000;
-/// How often a long measurement says that it goes on.
+/// Interval between progress lines.
 const TELL_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Who knows where the topic is: a name server, or a broker of Waybill
+    /// Name server or Waybill broker at which to look up the topic
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911", value_parser = address::parse)]
     namesrv: String,
     #[command(flatten)]
     load: Load,
-    /// How many messages
+    /// Number of messages
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     messages: u64,
-    /// How many of the first and of the last are compared
+    /// Number of messages at the start and at the end to compare
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     window: u64,
-    /// Messages that are left unacknowledged in the end, leased for an hour
+    /// Number of messages to leave unacknowledged at the end, leased for an hour
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1_000_000))]
     leased: u32,
 }
@@ -79,7 +79,7 @@ impl Args {
     }
 }
 
-/// Sends some, receives some, acknowledges them, over and over.
+/// Sends, receives and acknowledges batches in a loop.
 async fn turn(
     direct: Arc<Direct>,
     done: Arc<AtomicU64>,

@@ -1,4 +1,4 @@
-//! Changing the invisible duration, over and over, of messages that are out.
+//! Repeatedly changes the invisible duration of leased messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use crate::client::{Client, Receive};
 use crate::failure::Failure;
 use crate::output::Format;
 
-/// Long enough that no message comes back during a run.
+/// Long enough that no lease expires during a run.
 const INVISIBLE: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     options: Options,
-    /// Changes a second, whatever the answers take; without it, as fast as the answers come
+    /// Fixed number of changes per second; by default, as fast as the server responds
     #[arg(long, value_parser = super::rate)]
     rate: Option<f64>,
 }
@@ -31,7 +31,7 @@ impl Args {
         let consumers = Clients::consumers(options).await?;
         let what = super::everything(&options.load, INVISIBLE, false);
         super::settle(&consumers, &what).await?;
-        // A message for each call that may be under way: each is changed by one worker alone.
+        // Each worker gets a message of its own.
         let wanted = options.load.in_flight as usize;
         fill(options, u64::from(options.load.in_flight), format).await?;
         let held = super::hold(&consumers, &what, wanted).await?;
@@ -67,7 +67,7 @@ async fn worker(
             Err(error) => record.failed(error).await,
         }
     }
-    // The message is done with; if that fails it comes back after its time, and the next run empties the topic.
+    // If the ack fails, the message is redelivered and the next run clears it.
     let _answer = client.ack(&what.topic, &what.group, vec![(id, handle)]).await;
     record
 }

@@ -1,4 +1,4 @@
-//! Delayed messages that are all due at the same second, and a few that are due by and by.
+//! A burst of delayed messages due in the same second, with an optional steady trickle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -24,14 +24,14 @@ use crate::quantity;
 const POLL_MS: i64 = 1_000;
 /// How long received messages stay invisible; they are acknowledged at once.
 const INVISIBLE_MS: i64 = 60_000;
-/// After so long without a message the rest is lost.
+/// The remaining messages count as lost if none arrives for this long.
 const SILENCE: Duration = Duration::from_secs(60);
 /// How long the messages of the trickle are delayed.
 const TRICKLE_DELAY_MS: i64 = 2_000;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Who knows where the topics are: a name server, or a broker of Waybill
+    /// Name server or Waybill broker at which to look up the topics
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911", value_parser = address::parse)]
     namesrv: String,
     #[command(flatten)]
@@ -39,22 +39,22 @@ pub(crate) struct Args {
     /// How many messages to send
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     messages: u32,
-    /// When they are due, from the first send on; all must be sent by then
+    /// Due time, counted from the first send; sending must finish before it
     #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = quantity::duration)]
     due_in: Duration,
-    /// Without a delay: to see what a delay costs a send
+    /// Send without a delay, as a baseline for the cost of delayed sends
     #[arg(long, conflicts_with = "trickle_topic")]
     plain: bool,
-    /// Only send, and leave what was sent to be due
+    /// Only send the messages; do not receive them
     #[arg(long, conflicts_with_all = ["plain", "trickle_topic"])]
     leave: bool,
-    /// Another topic, whose messages are due 2 s after each was sent
+    /// A second topic, which gets a steady trickle of messages delayed by 2 s
     #[arg(long, value_name = "TOPIC")]
     trickle_topic: Option<String>,
-    /// How many a second go to it
+    /// Messages per second to the trickle topic
     #[arg(long, default_value = "20", value_parser = super::rate)]
     trickle: f64,
-    /// Receives under way at once
+    /// Number of concurrent receives
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=1024))]
     receivers: u16,
 }
@@ -67,7 +67,7 @@ impl Args {
         let trickle = self.start_trickle().await?;
         output::progress(format, &format!("sending {} messages …", self.messages));
         let due_ms = clock::now_ms() + i64::try_from(self.due_in.as_millis()).unwrap_or(i64::MAX);
-        // A whole second, which is what brokers go by.
+        // Brokers schedule by whole seconds.
         let due_ms = (!self.plain).then(|| due_ms.div_euclid(1_000) * 1_000);
         let began = Instant::now();
         self.send_all(&direct, due_ms).await?;
@@ -88,7 +88,7 @@ impl Args {
         if let Some((stop, workers)) = trickle {
             stop.stop.cancel();
             for ended in workers.join_all().await {
-                // Errors, too; but they are not of the messages that are counted.
+                // Keep the trickle's latencies and errors, but do not count its messages.
                 record.merge(Record { messages: 0, ..ended });
             }
         }
@@ -137,7 +137,7 @@ impl Args {
         Ok(all)
     }
 
-    /// Sends and receives beside the rest until its plan is stopped.
+    /// Sends and receives the trickle in the background until its plan is stopped.
     async fn start_trickle(&self) -> Result<Option<(Arc<Plan>, JoinSet<Record>)>, Failure> {
         let Some(topic) = &self.trickle_topic else { return Ok(None) };
         let load = Load { topic: topic.clone(), ..self.load.clone() };
@@ -152,13 +152,13 @@ impl Args {
     }
 }
 
-/// What came of the messages that are due at the same time.
+/// The result of receiving the burst.
 #[derive(Default)]
 struct Received {
     record: Record,
     count: u64,
     early: u64,
-    /// When the last came, milliseconds since 1970.
+    /// Arrival of the last message, in Unix milliseconds.
     last_ms: i64,
 }
 
@@ -224,7 +224,7 @@ async fn trickle_out(direct: Arc<Direct>, plan: Arc<Plan>) -> Record {
                 );
             }
         }
-        // What is not acknowledged comes again and would be counted twice, as very late.
+        // An unacknowledged message would be redelivered and counted again, as very late.
         let _answer = direct.ack_all(&messages).await;
     }
     record

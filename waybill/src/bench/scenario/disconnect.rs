@@ -1,4 +1,4 @@
-//! A client that leaves with many messages: how long until another has them all.
+//! Measures how soon the messages of a departed client reach another client.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use crate::bench::usage::Before;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
-/// Longer than any run: nothing comes back by itself.
+/// Longer than any run, so that no lease expires.
 const INVISIBLE: Duration = Duration::from_secs(600);
-/// How long the other client waits for all of them.
+/// How long the other client waits for all messages.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Messages that are acknowledged with one call, once all are seen.
+/// Messages per ack call during cleanup.
 const ACKS_AT_ONCE: usize = 32;
 
 #[derive(Debug, clap::Args)]
@@ -49,7 +49,7 @@ impl Args {
         output::progress(format, &format!("leaving with {} messages …", held.len()));
         let before = Before::sample(&options.load).await?;
         let plan = Plan::new(Duration::ZERO, PATIENCE, None, None);
-        // The server decides that the client is gone between here and its answer.
+        // The server registers the departure between this instant and its response.
         let decided = Instant::now();
         leaving.close().await;
         let (missing, deliveries) = (Mutex::new(held), Mutex::new(Vec::new()));
@@ -91,7 +91,7 @@ impl Args {
         let acks = deliveries.into_inner();
         let acks = acks.chunks(ACKS_AT_ONCE).zip(others.dealt(usize::MAX));
         for (chunk, client) in acks {
-            // What fails comes back after its time, and the next run empties the topic.
+            // If an ack fails, the message is redelivered and the next run clears it.
             let _answer = client.ack(&what.topic, &what.group, chunk.to_vec()).await;
         }
         others.close().await;

@@ -1,4 +1,4 @@
-//! From send to receive, at a fixed rate.
+//! Measures the latency from send to receive.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,19 +17,19 @@ use crate::failure::Failure;
 use crate::output::Format;
 use crate::quantity;
 
-/// The property that says when a message should have been sent, in microseconds since this run began.
+/// Property with the scheduled send time, in microseconds since the start of the run.
 const DUE: &str = "waybill-bench-due";
-/// How long to wait at the end for messages that are on their way.
+/// How long to wait at the end for messages still in transit.
 const LAST_MESSAGES: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     options: Options,
-    /// Messages a second; without it, as fast as the answers come
+    /// Messages per second; by default, as fast as the server responds
     #[arg(long, value_parser = super::rate)]
     rate: Option<f64>,
-    /// Receives that wait at once, over all connections
+    /// Concurrent receives across all connections
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=4096))]
     receivers: u32,
     /// How long received messages stay invisible
@@ -37,7 +37,7 @@ pub(crate) struct Args {
     invisible: Duration,
 }
 
-/// What producers and consumers share.
+/// State shared by producers and consumers.
 struct Shared {
     plan: Arc<Plan>,
     /// Due times count from here.
@@ -89,7 +89,7 @@ async fn send(shared: Arc<Shared>, client: Client, messages: Arc<Messages>) -> R
     let (plan, mut record) = (&shared.plan, Record::default());
     while let Some(due) = plan.next().await {
         let micros = due.saturating_duration_since(shared.epoch).as_micros();
-        // Counted before it is sent: it may be received before this hears that it was sent.
+        // Count first: the message may be received before the send returns.
         shared.sent.fetch_add(1, Ordering::Relaxed);
         match client.send(vec![messages.with_property(Some((DUE, micros.to_string())))]).await {
             Ok(_sent) => record.timed(plan, "send", due),
@@ -106,7 +106,7 @@ async fn receive(shared: Arc<Shared>, client: Client, what: Receive) -> Record {
     let (plan, mut record) = (&shared.plan, Record::default());
     let mut end = None;
     loop {
-        // After the end, wait for what is on its way, but not for ever and not for messages that were never sent.
+        // After the end, wait a limited time for messages that were sent but have not arrived.
         if plan.over() {
             let end = *end.get_or_insert_with(|| Instant::now() + LAST_MESSAGES);
             let all =
@@ -140,7 +140,7 @@ async fn all_received(shared: &Shared) {
     }
 }
 
-/// When the message should have been sent; None for a message of somebody else, or one that is delivered again.
+/// Returns the scheduled send time, or `None` for a foreign or redelivered message.
 fn due(message: &v2::Message) -> Option<Duration> {
     let first = message
         .system_properties

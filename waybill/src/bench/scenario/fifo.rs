@@ -1,4 +1,4 @@
-//! Messages of many message groups, in order, and what one stuck group costs the others.
+//! Measures ordered delivery, and how much one stuck message group slows the others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -17,32 +17,32 @@ use crate::bench::usage::Before;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
-/// Messages of one send.
+/// Messages per send.
 const AT_ONCE: usize = 32;
 /// How long a receive waits for messages.
 const POLL_MS: i64 = 1_000;
 /// How long messages stay invisible: longer than any run.
 const INVISIBLE_MS: i64 = 3_600_000;
-/// After so long without a message the rest is lost.
+/// The remaining messages count as lost if none arrives for this long.
 const SILENCE: Duration = Duration::from_secs(20);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Who knows where the topic is: a name server, or a broker of Waybill
+    /// Name server or Waybill broker at which to look up the topic
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911", value_parser = address::parse)]
     namesrv: String,
     #[command(flatten)]
     load: Load,
-    /// How many message groups
+    /// Number of message groups
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(2..=100_000))]
     message_groups: u32,
-    /// How many messages of each
+    /// Number of messages in each message group
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     each: u32,
-    /// The first message of one of them is received and not acknowledged
+    /// Block one message group by leaving its first message unacknowledged
     #[arg(long)]
     stuck: bool,
-    /// Receives under way at once
+    /// Number of concurrent receives
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=1024))]
     receivers: u16,
 }
@@ -91,7 +91,7 @@ impl Args {
     }
 }
 
-/// Receives and acknowledges until all have come; and when the last came.
+/// Receives and acknowledges all messages. Also returns the time of the last arrival.
 async fn consume(direct: Arc<Direct>, left: Arc<AtomicI64>) -> Result<(Record, Instant), Failure> {
     let (mut record, mut last) = (Record::default(), Instant::now());
     while left.load(Ordering::Relaxed) > 0 && last.elapsed() < SILENCE {

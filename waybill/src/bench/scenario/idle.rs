@@ -1,4 +1,4 @@
-//! Clients that are connected and do nothing.
+//! Measures the cost of idle clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::output::{self, Format};
 pub(crate) struct Args {
     #[command(flatten)]
     options: Options,
-    /// Receives that wait for messages that never come, over all connections; 0 for none
+    /// Number of long polls on an empty topic, across all connections
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=65536))]
     receivers: u32,
-    /// Do not even connect: what the server costs by itself
+    /// Connect no clients, to measure the server alone
     #[arg(long, conflicts_with = "receivers")]
     no_clients: bool,
 }
@@ -48,7 +48,7 @@ impl Args {
             "idle",
             Plan::new(options.load.warmup, options.load.duration, None, None),
         );
-        // Without receivers one worker waits for the end, so that the measurement does not end at once.
+        // This worker keeps the measurement running even without receivers.
         let plan = run.plan.clone();
         run.workers.spawn(async move {
             plan.finished().await;

@@ -1,4 +1,4 @@
-//! One send and one acknowledgement at a time, at a fixed rate: through a sidecar, or at the broker itself.
+//! Measures pairs of a send and an ack at a fixed rate, with or without a sidecar.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,22 +17,22 @@ use crate::client::{Client, Receive};
 use crate::failure::Failure;
 use crate::output::Format;
 
-/// Long enough for any run; a sidecar that renews replaces it by its own.
+/// Long enough for any run. A renewing sidecar uses its own duration instead.
 const INVISIBLE: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     options: Options,
-    /// Ask the broker itself, over remoting: host:port of a name server, or of a broker of Waybill
+    /// Bypass the sidecar and use remoting: host:port of a name server or Waybill broker
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "endpoint", value_parser = address::parse)]
     direct: Option<String>,
-    /// Pairs of a send and an acknowledgement a second, whatever the answers take
+    /// Fixed number of send and ack pairs per second
     #[arg(long, default_value_t = 300.0, value_parser = super::rate)]
     rate: f64,
 }
 
-/// Who is asked, and the deliveries that wait to be acknowledged.
+/// The server under test and the deliveries still to be acknowledged.
 enum Way {
     Sidecar {
         clients: Clients,
@@ -50,7 +50,7 @@ impl Args {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         let load = &self.options.load;
         load.check()?;
-        // Each send has an acknowledgement, of a message that was received before.
+        // Each send is paired with the ack of a message received during setup.
         let held = ((load.warmup + load.duration).as_secs_f64() * self.rate).ceil() as usize + 1;
         let (way, at) = match &self.direct {
             Some(namesrv) => (Way::broker(namesrv, load, held).await?, namesrv),
@@ -74,7 +74,7 @@ impl Args {
     }
 }
 
-/// The acknowledgement follows the answer to the send, and counts from then.
+/// The ack starts when the send returns, and is timed from then.
 async fn worker(plan: Arc<Plan>, way: Arc<Way>, number: usize) -> Record {
     let mut record = Record::default();
     while let Some(due) = plan.next().await {
@@ -100,7 +100,7 @@ impl Way {
 
     async fn sidecar(options: &Options, count: usize, format: Format) -> Result<Self, Failure> {
         let clients = Clients::consumers(options).await?;
-        // As push consumers do: the sidecar keeps the handle and has more to do.
+        // Ask for renewal as push consumers do, so that the sidecar has to track the handles.
         let what = super::everything(&options.load, INVISIBLE, true);
         super::settle(&clients, &what).await?;
         fill(options, count as u64, format).await?;

@@ -1,4 +1,4 @@
-//! Extending leases at a broker, over and over, always with the newest handles.
+//! Repeatedly extends leases at a broker, always with the latest handles.
 
 use std::sync::Arc;
 
@@ -14,12 +14,12 @@ use crate::output::{self, Format};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Who knows where the topic is: a name server, or a broker of Waybill
+    /// Name server or Waybill broker at which to look up the topic
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911", value_parser = address::parse)]
     namesrv: String,
     #[command(flatten)]
     load: Load,
-    /// How many messages to extend: all of them one after the other, or this many with each request
+    /// Number of leases to extend: in total with --how each, per request with --how batch
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     messages: u32,
     /// How to extend them
@@ -29,10 +29,10 @@ pub(crate) struct Args {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 enum How {
-    /// A request for each; no message is in two requests at a time, so --messages bounds what is in flight
+    /// One request per lease, never two at once, so --messages limits the concurrency
     #[default]
     Each,
-    /// One request for --messages of them; each request in flight has messages of its own
+    /// One request per --messages leases; concurrent requests use separate leases
     Batch,
 }
 
@@ -49,7 +49,7 @@ impl Args {
         let direct = Arc::new(Direct::open(&self.namesrv, load).await?);
         output::progress(format, &format!("sending and receiving {all} messages …"));
         let held = direct.hold(all).await?;
-        // Given back only when all is counted: acknowledgements sync, too.
+        // Acknowledge only after the measurement, because acks also sync the disk.
         let done = Arc::new(Mutex::new(Vec::new()));
         let mut run = Measurement::new("leases", Plan::new(load.warmup, load.duration, None, None));
         for (number, held) in held.chunks(each).enumerate() {
@@ -70,7 +70,7 @@ struct Worker {
     direct: Arc<Direct>,
     number: usize,
     held: Vec<Held>,
-    /// Where `held` goes in the end.
+    /// Collects the worker's leases when it ends.
     done: Arc<Mutex<Vec<Held>>>,
 }
 

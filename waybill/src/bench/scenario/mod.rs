@@ -1,4 +1,4 @@
-//! What is measured, one file each.
+//! The scenarios, one per file.
 
 pub(crate) mod age;
 pub(crate) mod change;
@@ -24,12 +24,12 @@ use super::options::Load;
 use crate::client::Receive;
 use crate::failure::Failure;
 
-/// Receives under way at once while a measurement is prepared.
+/// Concurrent receives during setup.
 const RECEIVES_AT_ONCE: usize = 8;
-/// Receives without a message before the topic is held to be empty.
+/// Number of empty receives after which the topic counts as empty.
 const EMPTY_RECEIVES_MAX: usize = 5;
 
-/// Reads calls a second.
+/// Parses a number of calls per second.
 fn rate(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(rate) if rate.is_finite() && (0.001..=1_000_000.0).contains(&rate) => Ok(rate),
@@ -37,7 +37,7 @@ fn rate(text: &str) -> Result<f64, String> {
     }
 }
 
-/// How the clients of a measurement receive: whatever the topic has, as many as one receive may bring.
+/// Returns options for an unfiltered receive of a full batch.
 fn everything(load: &Load, invisible: Duration, renew: bool) -> Receive {
     Receive {
         topic: load.topic.clone(),
@@ -50,13 +50,13 @@ fn everything(load: &Load, invisible: Duration, renew: bool) -> Receive {
     }
 }
 
-/// (message id, receipt handle) of each message.
+/// Returns the message id and receipt handle of each message.
 fn deliveries(messages: Vec<v2::Message>) -> Vec<(String, String)> {
     let system = messages.into_iter().filter_map(|message| message.system_properties);
     system.map(|system| (system.message_id, system.receipt_handle.unwrap_or_default())).collect()
 }
 
-/// Receives, all clients at once, until so many messages are out.
+/// Receives concurrently until `count` messages are leased.
 async fn hold(
     consumers: &Clients,
     what: &Receive,
@@ -84,9 +84,9 @@ async fn hold(
     Ok(held)
 }
 
-/// Receives once and acknowledges what comes, until nothing comes: the group exists then, and the topic is empty.
+/// Receives and acknowledges until the topic is empty, which also creates the group.
 ///
-/// A topic that is full of other messages is left as it is after a while, so that this ends.
+/// Fails after a bounded number of receives if the topic is full of foreign messages.
 async fn settle(consumers: &Clients, what: &Receive) -> Result<(), Failure> {
     const RECEIVES_MAX: usize = 10_000;
     let Some(client) = consumers.for_worker(0) else { return Ok(()) };

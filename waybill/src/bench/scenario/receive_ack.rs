@@ -1,4 +1,4 @@
-//! Receiving and acknowledging what was sent before.
+//! Measures receiving and acknowledging a backlog.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -17,18 +17,18 @@ use crate::failure::Failure;
 use crate::output::Format;
 use crate::quantity;
 
-/// The round that warms up has one message for so many of the measured one.
+/// The warm-up round is smaller than the measured round by this factor.
 const WARMUP_SHARE: u64 = 5;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     options: Options,
-    /// How many messages to send first; the measurement ends when they are received, or with --duration.
-    /// To warm up, a fifth as many are sent and received before (--warmup is not used)
+    /// Size of the backlog to send first. The measurement ends when it is consumed, or after
+    /// --duration. A round with a fifth as many messages replaces --warmup
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     messages: u64,
-    /// The most messages of one receive
+    /// Maximum messages per receive
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(i32).range(1..=32))]
     batch: i32,
     /// How to acknowledge the messages of a receive
@@ -41,10 +41,10 @@ pub(crate) struct Args {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 enum Ack {
-    /// A call for each, as the clients do, all at once
+    /// One concurrent call per message, as the official clients do
     #[default]
     Each,
-    /// One call for all
+    /// One call per receive
     Batch,
 }
 
@@ -52,7 +52,7 @@ impl Args {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         let options = &self.options;
         options.load.check()?;
-        // The group is known before the messages are there: a new group may begin at the end of a topic.
+        // Create the group before sending, because a new group may start at the end of the topic.
         let consumers = Clients::consumers(options).await?;
         let what = Receive {
             topic: options.load.topic.clone(),
@@ -77,7 +77,7 @@ impl Args {
         }
     }
 
-    /// Receives and acknowledges `messages` that were sent before.
+    /// Receives and acknowledges a backlog of `messages`.
     async fn round(
         &self,
         consumers: &Clients,
@@ -102,7 +102,7 @@ struct Consumer {
     plan: Arc<Plan>,
     client: Client,
     what: Receive,
-    /// Messages that nobody has received yet.
+    /// Messages not yet received.
     left: Arc<AtomicI64>,
     ack: Ack,
 }
@@ -114,7 +114,7 @@ impl Consumer {
             let from = Instant::now();
             let received = tokio::select! {
                 received = self.client.receive(&self.what) => received,
-                // The others may have the last messages: nobody waits for what will not come.
+                // Other workers may have received the last messages.
                 () = self.plan.stop.cancelled() => break,
             };
             let deliveries = match received {

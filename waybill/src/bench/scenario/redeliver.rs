@@ -1,4 +1,4 @@
-//! Many leases that end at the same moment.
+//! Measures redelivery when many leases expire at once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -19,31 +19,31 @@ use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::quantity;
 
-/// Messages of one send.
+/// Messages per send.
 const AT_ONCE: usize = 32;
 /// How long a receive waits for messages.
 const POLL_MS: i64 = 1_000;
-/// The shortest lease that brokers give.
+/// The shortest lease that brokers grant.
 const LEASE_MS_MIN: i64 = 10_000;
 /// How long messages stay invisible the second time.
 const AGAIN_MS: i64 = 3_600_000;
-/// After so long without a message the rest is lost.
+/// The remaining messages count as lost if none arrives for this long.
 const SILENCE: Duration = Duration::from_secs(120);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Who knows where the topic is: a name server, or a broker of Waybill
+    /// Name server or Waybill broker at which to look up the topic
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911", value_parser = address::parse)]
     namesrv: String,
     #[command(flatten)]
     load: Load,
-    /// How many messages to let expire
+    /// Number of leases that expire together
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     messages: u32,
-    /// When all leases end, from the first receive on; all messages must be received 10 s before that
+    /// When the leases expire, counted from the first receive; receiving must finish 10 s earlier
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = quantity::duration)]
     end_in: Duration,
-    /// Receives under way at once
+    /// Number of concurrent receives
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=1024))]
     receivers: u16,
 }
@@ -79,7 +79,7 @@ impl Args {
         conclude(format, &report, record)
     }
 
-    /// Receives all messages with several receives at once; what each saw, and when the last came.
+    /// Receives all messages concurrently. Returns the results and the time of the last arrival.
     async fn receive_all(
         &self,
         direct: &Arc<Direct>,
@@ -100,12 +100,12 @@ impl Args {
     }
 }
 
-/// How long the leases that are taken last.
+/// The deadline to request for new leases.
 #[derive(Debug, Clone, Copy)]
 enum Until {
-    /// To this moment, milliseconds since 1970.
+    /// This time, in Unix milliseconds.
     End(i64),
-    /// Long.
+    /// After the end of the run.
     Again,
 }
 

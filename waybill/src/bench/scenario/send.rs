@@ -1,4 +1,4 @@
-//! Sending: throughput in a closed loop, latency at a rate.
+//! Measures sends: throughput in a closed loop, or latency at a fixed rate.
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use crate::output::Format;
 pub(crate) struct Args {
     #[command(flatten)]
     options: Options,
-    /// Messages a second, whatever the answers take; without it, as fast as the answers come
+    /// Fixed number of messages per second; by default, as fast as the server responds
     #[arg(long, value_parser = super::rate)]
     rate: Option<f64>,
-    /// The most messages to send, warm-up included
+    /// Maximum number of messages to send, including the warm-up
     #[arg(long)]
     count: Option<u64>,
 }
@@ -29,7 +29,7 @@ impl Args {
         options.load.check()?;
         let producers = Clients::producers(options).await?;
         let messages = Arc::new(Messages::new(options));
-        // One message before all others: what is wrong with the topic shows at once, and not as a count of errors.
+        // A trial message reports a problem with the topic directly instead of as an error count.
         if let Some(client) = producers.for_worker(0) {
             client.send(vec![messages.next()]).await?;
         }

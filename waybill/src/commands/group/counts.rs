@@ -1,4 +1,4 @@
-//! What a group has before it, for `waybill group describe`.
+//! A group's message counts, for `waybill group describe`.
 
 use serde::{Deserialize, Serialize};
 use waybill_protocol::remoting::Command as Remoting;
@@ -80,7 +80,7 @@ impl Counts {
 }
 
 impl Broker {
-    /// What a group has before it; none from a broker that does not tell.
+    /// Returns a group's message counts, or `None` if the broker does not support counting.
     pub(super) async fn counts(&self, group: &str) -> Result<Option<Counts>, Failure> {
         let mut question = Remoting::request(own::COUNT_MESSAGES);
         question.ext.set("consumerGroup", group);

@@ -20,9 +20,9 @@ use crate::failure::Failure;
 use crate::names;
 use crate::output::{self, Format};
 
-/// Groups that brokers make for themselves begin so.
+/// Prefix of system groups.
 const SYSTEM_PREFIX: &str = "CID_RMQ_SYS_";
-/// Groups that Apache's brokers make for themselves, besides.
+/// Other system groups of Apache's brokers.
 const SYSTEM_GROUPS: [&str; 7] = [
     "TOOLS_CONSUMER",
     "FILTERSRV_CONSUMER",
@@ -47,7 +47,7 @@ Examples:
     /// List the consumer groups
     #[command(after_help = "Example:\n  waybill group list --output json")]
     List(ListArgs),
-    /// Show a consumer group's settings, and how many messages are in which state
+    /// Show a consumer group's settings and its message counts by state
     #[command(after_help = "\
 LAG counts what is not done: READY could be delivered now, IN FLIGHT is with consumers, WAITING RETRY was given back to come again
 later, BLOCKED waits for a message before it in its message group. DELAYED messages of the topic are not due yet, and not in the lag.
@@ -55,7 +55,7 @@ later, BLOCKED waits for a message before it in its message group. DELAYED messa
 Example:
   waybill group describe billing")]
     Describe(NameArgs),
-    /// Let a consumer group go on elsewhere in a topic, further on or further back
+    /// Move a consumer group's position in a topic forward or back
     #[command(after_help = "\
 What consumers hold at the time is taken from them: a message at or behind the new place is delivered again, one before it is done,
 and a late acknowledgement of either has no effect. Attempts start anew.
@@ -86,7 +86,7 @@ pub(crate) struct NameArgs {
 pub(crate) struct ListArgs {
     #[command(flatten)]
     address: Address,
-    /// Also those that the broker made for itself
+    /// Include the broker's system entries
     #[arg(long)]
     all: bool,
 }
@@ -95,7 +95,7 @@ pub(crate) struct ListArgs {
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     name: NameArgs,
-    /// How often a message is tried again before it goes to the dead-letter topic, 0 to 1000; 16 for a new group
+    /// Retries before a message is dead-lettered, 0 to 1000; 16 for a new group
     #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(0..=1000))]
     retry_max_times: Option<i32>,
     /// How long a push consumer may work on a message, in minutes, 1 to 1440; 15 for a new group
@@ -106,7 +106,7 @@ pub(crate) struct CreateArgs {
     orderly: Option<bool>,
     #[command(flatten)]
     leases: LeaseArgs,
-    /// Change the group if it exists with other settings
+    /// Update the group if it exists with other settings
     #[arg(long)]
     update: bool,
 }
@@ -121,11 +121,11 @@ struct Group {
     retry_max_times: i32,
     consume_timeout_minutes: i32,
     retry_policy: &'static str,
-    /// What the group decides itself about its leases.
+    /// The group's overrides of the sidecars' lease settings.
     overrides: Overrides,
 }
 
-/// A group and what it has before it.
+/// A group with its message counts.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Described {
@@ -134,7 +134,7 @@ struct Described {
     /// How long a message waits before each retry.
     waits: String,
     attributes: BTreeMap<String, String>,
-    /// Nothing from a broker that does not tell.
+    /// `None` if the broker does not support counting.
     #[serde(flatten)]
     counts: Option<Counts>,
 }
@@ -154,7 +154,7 @@ impl Command {
 async fn create(args: CreateArgs, format: Format) -> Result<(), Failure> {
     let broker = args.name.address.broker();
     let existing = broker.group(&args.name.name).await?;
-    // What is not asked for stays as it is, or is as a new group has it.
+    // Omitted options keep their current value, or the default for a new group.
     let mut wanted = existing.clone().unwrap_or_default();
     wanted.group_name.clone_from(&args.name.name);
     wanted.retry_max_times = args.retry_max_times.unwrap_or(wanted.retry_max_times);
@@ -234,7 +234,7 @@ async fn describe(args: NameArgs, format: Format) -> Result<(), Failure> {
     })
 }
 
-/// How long a message waits before each retry, in words.
+/// Formats the delay before each retry.
 fn waits(config: &SubscriptionGroupConfig) -> String {
     let time = crate::quantity::millis;
     match RetrySchedule::of(config) {
@@ -272,7 +272,7 @@ fn missing(name: &str) -> Failure {
 }
 
 impl Broker {
-    /// All groups. Asking for one by name would create it on a broker that creates groups on first use.
+    /// Lists all groups. A lookup by name could create the group as a side effect.
     pub(super) async fn groups(&self) -> Result<Vec<SubscriptionGroupConfig>, Failure> {
         let mut groups = Vec::new();
         let page = |seen: usize| {
@@ -290,7 +290,7 @@ impl Broker {
         Ok(groups)
     }
 
-    /// A group's settings; None when there is no such group.
+    /// Returns a group's settings, or `None` if it does not exist.
     async fn group(&self, name: &str) -> Result<Option<SubscriptionGroupConfig>, Failure> {
         Ok(self.groups().await?.into_iter().find(|group| group.group_name == name))
     }
@@ -318,7 +318,7 @@ impl Group {
         if self.orderly { "fifo" } else { "any" }
     }
 
-    /// What can be set, in words.
+    /// Summarizes the settings.
     fn settings(&self) -> String {
         let enabled = if self.consume_enabled { "" } else { ", consumption switched off" };
         format!(
@@ -331,12 +331,12 @@ impl Group {
     }
 }
 
-/// What can be set of a group, in words.
+/// Summarizes a group's settings.
 pub(super) fn settings(config: &SubscriptionGroupConfig) -> String {
     Group::from(config.clone()).settings()
 }
 
-/// Whether brokers make the group for themselves.
+/// Whether `name` is a system group.
 pub(super) fn is_system(name: &str) -> bool {
     name.starts_with(SYSTEM_PREFIX) || SYSTEM_GROUPS.contains(&name)
 }

@@ -1,4 +1,4 @@
-//! What a consumer group decides for itself about its leases, before the sidecars' configuration.
+//! A consumer group's overrides of the sidecars' lease settings.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -11,30 +11,30 @@ use waybill_protocol::remoting::overrides::{
 
 use crate::quantity;
 
-/// Leaves it to the sidecars.
+/// The value that removes an override.
 const DEFAULT: &str = "default";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct LeaseArgs {
-    /// Whether sidecars renew the leases of push consumers (on), or take messages for the whole time to consume (off);
-    /// default leaves it to each sidecar's enableGrpcChannelReceiptHandleRenew
+    /// Whether sidecars renew the leases of push consumers (on) or lease messages for the whole
+    /// consume timeout (off); default uses each sidecar's enableGrpcChannelReceiptHandleRenew
     #[arg(long, value_name = "ON|OFF|DEFAULT", value_parser = renew)]
     renew: Option<Wish>,
-    /// How long messages that are renewed are invisible at first, 1s to 24h; default leaves it to each sidecar's
+    /// Initial invisible duration of renewed leases, 1s to 24h; default uses each sidecar's
     /// defaultInvisibleTimeMills
     #[arg(long, value_name = "DURATION|default", value_parser = invisible)]
     invisible_duration: Option<Wish>,
-    /// How long a push consumer may work on a message whose lease is renewed, 1s to 8760h; default leaves it to each sidecar's
-    /// renewMaxTimeMillis
+    /// How long a push consumer's lease is renewed at most, 1s to 8760h; default uses each
+    /// sidecar's renewMaxTimeMillis
     #[arg(long, value_name = "DURATION|default", value_parser = renew_max)]
     renew_max_time: Option<Wish>,
-    /// The most acks or changes in one request to the broker, 1 to 10000; a sidecar's batchChangeInvisibleTimeMaxNum still
-    /// holds, and alone with default
+    /// Maximum acks or lease changes per broker request, 1 to 10000. Each sidecar's
+    /// batchChangeInvisibleTimeMaxNum always applies; default makes it the only limit
     #[arg(long, value_name = "N|default", value_parser = batch_max)]
     batch_max: Option<Wish>,
 }
 
-/// An attribute's value, or None for none.
+/// An attribute's new value, or `None` to remove it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Wish(Option<String>);
 
@@ -79,7 +79,7 @@ fn batch_max(text: &str) -> Result<Wish, String> {
 }
 
 impl LeaseArgs {
-    /// Puts what was asked for among the attributes of a group.
+    /// Applies the options to a group's attributes.
     pub(super) fn apply(&self, attributes: &mut BTreeMap<String, String>) {
         for (key, wish) in [
             (RENEW, &self.renew),
@@ -96,7 +96,7 @@ impl LeaseArgs {
     }
 }
 
-/// Attributes travel as changes: `+key` with a value sets, `-key` removes; what is not named stays.
+/// Encodes attribute changes for the broker: `+key` sets, `-key` removes, other keys stay.
 pub(crate) fn changes(
     before: &BTreeMap<String, String>,
     after: &BTreeMap<String, String>,
@@ -107,7 +107,7 @@ pub(crate) fn changes(
     set.chain(removed.map(|key| (format!("-{key}"), String::new()))).collect()
 }
 
-/// As they are printed. What is missing is left to the sidecars.
+/// The overrides as printed. The sidecars' settings apply where a field is absent.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Overrides {
@@ -134,7 +134,7 @@ impl From<GroupOverrides> for Overrides {
 }
 
 impl Overrides {
-    /// Those that there are, as the end of a sentence.
+    /// Formats the overrides that are set, for appending to a summary.
     pub(super) fn in_short(&self) -> String {
         let mut text = String::new();
         if let Some(renew) = self.renew {
@@ -152,7 +152,7 @@ impl Overrides {
         text
     }
 
-    /// All of them, in a line each.
+    /// Formats every setting on its own line.
     pub(super) fn in_lines(&self) -> String {
         let sidecars = |key: &str| format!("as each sidecar has it ({key})");
         let renew = match self.renew {

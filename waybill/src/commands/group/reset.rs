@@ -1,4 +1,4 @@
-//! `waybill group reset`: a group goes on elsewhere in a topic.
+//! `waybill group reset`: moves a group's position in a topic.
 
 use serde::Serialize;
 use waybill_protocol::remoting::codes::{request, response};
@@ -26,11 +26,12 @@ pub(crate) struct ResetArgs {
     /// Only this queue
     #[arg(long, value_name = "QUEUE_ID", value_parser = clap::value_parser!(i32).range(0..))]
     queue: Option<i32>,
-    /// Where the group goes on: earliest (everything that is still there), latest (only messages to come), or the first message
-    /// stored at a time: 2026-11-30T16:00:00Z, milliseconds since 1970, or 2h for two hours ago
+    /// The new position: earliest (the oldest stored message), latest (only future messages), or
+    /// the first message stored at or after a time: 2026-11-30T16:00:00Z, milliseconds since 1970,
+    /// or 2h for two hours ago
     #[arg(long, value_name = "WHERE", value_parser = whereto)]
     to: Where,
-    /// Only say where it would go on
+    /// Show the new position without changing anything
     #[arg(long)]
     dry_run: bool,
 }
@@ -58,7 +59,7 @@ fn whereto(text: &str) -> Result<Where, String> {
 #[serde(rename_all = "camelCase")]
 struct Queue {
     id: i32,
-    /// Below it, everything was done; none for a group that never read the queue.
+    /// The previous offset, or `None` if the group has never read the queue.
     from: Option<i64>,
     to: i64,
 }
@@ -101,7 +102,7 @@ pub(super) async fn run(args: ResetArgs, format: Format) -> Result<(), Failure> 
 }
 
 impl Broker {
-    /// How many queues of a topic consumers read from.
+    /// Returns a topic's number of read queues.
     async fn queues_to_read(&self, topic: &str) -> Result<i32, Failure> {
         let header = GetTopicConfigRequestHeader { topic: topic.to_owned(), lo: None };
         let answer =
@@ -109,7 +110,7 @@ impl Broker {
         Ok(body::<TopicConfig>(&answer)?.read_queue_nums)
     }
 
-    /// The offset below which a group is done; none if it never read the queue.
+    /// Returns a group's committed offset, or `None` if it has never read the queue.
     async fn consumer_offset(
         &self,
         group: &str,
@@ -137,7 +138,7 @@ impl Broker {
         }
     }
 
-    /// Where a group would go on, without moving it.
+    /// Resolves `to` to an offset without moving any group.
     async fn offset_of(&self, topic: &str, queue_id: i32, to: Where) -> Result<i64, Failure> {
         let queue = QueueRequestHeader { topic: topic.to_owned(), queue_id };
         match to {

@@ -1,4 +1,4 @@
-//! `plain_acl.yml`, the access rules of RocketMQ 4.x, as users of the sidecars. Nobody may do more than before; pure.
+//! Converts RocketMQ 4.x's `plain_acl.yml` to sidecar users, never widening a permission. Pure.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX};
 use super::yaml;
 use crate::failure::Failure;
 
-/// The file. Other keys on this level are about the file itself.
+/// The contents of `plain_acl.yml`. Other top-level keys are file metadata.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct PlainAcl {
@@ -67,10 +67,10 @@ const PUB: &str = "PUB";
 const SUB: &str = "SUB";
 const DENY: Option<&str> = Some("DENY");
 
-/// A name, and why it is not among the users.
+/// A skipped account's name and the reason.
 type LeftOut = (String, String);
 
-/// The users with what is different from the file, and whom it leaves out.
+/// Returns the converted users with remarks on differences, and the skipped accounts.
 pub(super) fn users(acl: PlainAcl) -> (Vec<(User, Vec<String>)>, Vec<LeftOut>) {
     let (mut users, mut left_out) = (Vec::new(), Vec::new());
     let everybody = acl.global_white_remote_addresses.unwrap_or_default();
@@ -100,7 +100,7 @@ fn user(account: Account) -> Result<(User, Vec<String>), String> {
     let (topics, groups) =
         (account.topic_perms.unwrap_or_default(), account.group_perms.unwrap_or_default());
     let is_admin = account.admin.unwrap_or(false);
-    // Rules limit an administrator as everybody else.
+    // Explicit rules restrict administrators too.
     let super_user = is_admin && topics.is_empty() && groups.is_empty();
     if is_admin && !super_user {
         remarks.push("is no super user: it has permissions of its own".to_owned());
@@ -114,7 +114,8 @@ fn user(account: Account) -> Result<(User, Vec<String>), String> {
             actions(account.default_group_perm.as_deref().unwrap_or_default(), &mut remarks);
         let topics = of_topics(&default_topic, rules(&topics, &mut remarks)?);
         let groups = of_groups(default_group.contains(&SUB), rules(&groups, &mut remarks)?);
-        // Who may consume in a group may read its dead letters here. There, that takes a right to the topic.
+        // In Waybill a group's consumers may read its dead letters. RocketMQ requires a permission
+        // on the topic for that.
         let letters =
             !default_topic.contains(&SUB) && groups.iter().any(|rule| rule.decision.is_none());
         let letters = letters.then(|| of_topic(&format!("{DLQ_PREFIX}*"), vec![SUB], DENY));
@@ -126,14 +127,15 @@ fn user(account: Account) -> Result<(User, Vec<String>), String> {
         super_user,
         permissions,
     };
-    // The rules for names are those of the sidecars, and nothing secret is repeated.
+    // Use the sidecars' own validation, whose errors never quote secrets.
     match access::mistake(&serde_json::json!({ "users": [&user] }).to_string()) {
         Some(mistake) => Err(mistake),
         None => Ok((user, remarks)),
     }
 }
 
-/// `NAME=PERMISSION`, the last of a name. A name with a star is that of no topic there, and would be the beginning of many here.
+/// Parses `NAME=PERMISSION` rules; the last rule for a name wins. Skips names with `*`, which match
+/// nothing in RocketMQ but would be wildcards in Waybill.
 fn rules(
     rules: &[String],
     remarks: &mut Vec<String>,
@@ -152,7 +154,7 @@ fn rules(
     Ok(known)
 }
 
-/// What a permission permits. An unknown word permits nothing there, either.
+/// Returns the actions a permission allows. As in RocketMQ, an unknown value allows none.
 fn actions(permission: &str, remarks: &mut Vec<String>) -> Vec<&'static str> {
     match permission.trim() {
         "PUB" => vec![PUB],
@@ -170,7 +172,8 @@ fn of_topic(name: &str, actions: Vec<&'static str>, decision: Option<&'static st
     Permission { topic: Some(name.to_owned()), actions, decision, ..Permission::default() }
 }
 
-/// A rule for a topic replaces the default there. Here it only goes before it, so what it does not permit has to be denied.
+/// In RocketMQ a topic's rule replaces the default. In Waybill it only takes precedence, so the
+/// actions it omits must be denied explicitly.
 fn of_topics(
     default: &[&'static str],
     rules: BTreeMap<String, Vec<&'static str>>,
@@ -178,7 +181,7 @@ fn of_topics(
     let mut permissions = Vec::new();
     if !default.is_empty() {
         permissions.push(of_topic("*", default.to_vec(), None));
-        // These go by the rules for groups.
+        // Retry topics follow the group rules.
         permissions.push(of_topic(&format!("{RETRY_PREFIX}*"), vec![PUB, SUB], DENY));
     }
     for (name, actions) in rules {
@@ -208,7 +211,7 @@ fn of_groups(default: bool, rules: BTreeMap<String, Vec<&'static str>>) -> Vec<P
     all.into_iter().chain(each).collect()
 }
 
-/// The file for `usersFilePath`.
+/// Renders the file for `usersFilePath`.
 pub(super) fn file(users: &[(User, Vec<String>)]) -> Result<String, Failure> {
     let users: Vec<&User> = users.iter().map(|(user, _remarks)| user).collect();
     let file = serde_json::json!({ "users": users });
@@ -237,7 +240,7 @@ mod tests {
         (serde_json::from_value(json).expect("as sidecars read it"), remarks)
     }
 
-    /// Each pair of a default and a rule, asked for each action: as RocketMQ's broker decides, never more.
+    /// Every combination of default, rule and action is decided as RocketMQ's broker decides it.
     #[test]
     fn a_rule_replaces_the_default_and_nothing_gets_wider() {
         let permits = |perm: &str, action: &str| perm.split('|').any(|word| word == action);

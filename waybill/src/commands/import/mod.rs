@@ -1,4 +1,4 @@
-//! `waybill import`: topics, consumer groups and users of a RocketMQ cluster, from its own files.
+//! `waybill import`: imports topics, groups and users from the files of a RocketMQ cluster.
 
 mod access;
 mod plan;
@@ -24,10 +24,10 @@ use crate::failure::Failure;
 use crate::output::{self, Format};
 use plan::Plan;
 
-/// After how many requests it is said how far the import is.
+/// Requests between progress lines.
 const PROGRESS_EVERY: usize = 100;
 
-/// Why positions are not brought: they count messages, and those are not brought either.
+/// Explains why consumer offsets are skipped: the messages they refer to are not imported.
 const POSITIONS: &str = "they count messages that stay with the old brokers; here a group begins with the oldest message";
 
 #[derive(Debug, clap::Args)]
@@ -43,38 +43,38 @@ docs/coming-from-rocketmq.md tells the whole way.")]
 pub(crate) struct Args {
     #[command(flatten)]
     address: Address,
-    /// topics.json, subscriptionGroup.json, consumerOffset.json, plain_acl.yml, or a folder that has them: `config` in the store of a
-    /// RocketMQ broker
+    /// topics.json, subscriptionGroup.json, consumerOffset.json, plain_acl.yml, or a directory
+    /// containing them, such as `config` in a RocketMQ broker's store
     #[arg(value_name = "PATH", required = true)]
     paths: Vec<PathBuf>,
-    /// Only say what would be done
+    /// Show what would be imported without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Change what exists with other settings
+    /// Update entries that exist with other settings
     #[arg(long)]
     update: bool,
-    /// Which messages a topic takes whose file does not say, as none does of 4.x
+    /// Message type for topics that have none, which includes all 4.x topics
     #[arg(long = "type", value_name = "TYPE", value_enum, default_value = "normal")]
     message_type: topic::MessageType,
-    /// Write the users of plain_acl.yml there, for usersFilePath of the sidecars
+    /// Write the users of plain_acl.yml to this file, for the sidecars' usersFilePath
     #[arg(long, value_name = "FILE")]
     users: Option<PathBuf>,
-    /// Write custom resources for Kubernetes there, and ask no broker
+    /// Write Kubernetes custom resources to this file instead of contacting a broker
     #[arg(long, value_name = "FILE", conflicts_with = "users")]
     resources: Option<PathBuf>,
-    /// The Broker that the custom resources are for
+    /// Name of the Broker that the custom resources refer to
     #[arg(long, value_name = "NAME", default_value = "main")]
     broker_ref: String,
 }
 
-/// What became of one thing.
+/// The result for one imported entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Outcome {
     kind: Kind,
     name: String,
     result: Done,
-    /// What else there is to know.
+    /// Differences from the source, or the reason for the result.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     remarks: Vec<String>,
 }
@@ -94,7 +94,7 @@ enum Done {
     Created,
     Updated,
     Written,
-    /// It is there with the same settings.
+    /// The entry already exists with the same settings.
     Unchanged,
     LeftOut,
     Failed,
@@ -113,7 +113,7 @@ pub(crate) async fn run(args: Args, format: Format) -> Result<(), Failure> {
     if let Some(file) = &args.resources {
         outcomes.extend(resources::write(&args, &plan, file)?);
     } else {
-        // Everything is looked at before anything is changed: a file that cannot be written ends it here.
+        // Users go first, so that an unwritable file stops the import before the broker changes.
         outcomes.extend(users(&args, &plan)?);
         if !plan.topics.is_empty() || !plan.groups.is_empty() {
             outcomes.extend(bring(&args, &plan, format).await?);
@@ -122,7 +122,7 @@ pub(crate) async fn run(args: Args, format: Format) -> Result<(), Failure> {
     report(&args, &outcomes, format)
 }
 
-/// Brings topics and groups to the broker.
+/// Creates or updates the topics and groups on the broker.
 async fn bring(args: &Args, plan: &Plan, format: Format) -> Result<Vec<Outcome>, Failure> {
     let broker = args.address.broker();
     let (topics, groups) = (broker.topics().await?, broker.groups().await?);
@@ -152,7 +152,7 @@ async fn bring(args: &Args, plan: &Plan, format: Format) -> Result<Vec<Outcome>,
     Ok(outcomes)
 }
 
-/// What was set here stays unless the file says otherwise: retention, for example, or what a group decides about its leases.
+/// Keeps existing attributes, such as retention or lease overrides, unless the file sets them.
 fn together(
     here: Option<&BTreeMap<String, String>>,
     wanted: &BTreeMap<String, String>,
@@ -170,18 +170,18 @@ fn progress(outcomes: &[Outcome], all: usize, format: Format) {
     }
 }
 
-/// What is to be done about one topic or group.
+/// The import of one topic or group.
 struct Step<'a> {
     kind: Kind,
     name: &'a str,
-    /// The settings of the one that exists, in words.
+    /// A summary of the current settings, if the entry exists.
     is: Option<String>,
     same: bool,
     remarks: &'a [String],
 }
 
 impl Step<'_> {
-    /// A refusal concerns this one only; a broker that is gone ends the import.
+    /// A rejection fails only this entry; an unreachable broker stops the import.
     async fn take<F: Future<Output = Result<(), Failure>>>(
         self,
         args: &Args,
@@ -263,7 +263,7 @@ impl Broker {
     }
 }
 
-/// Writes the file with the users, if it was asked for.
+/// Writes the users file if `--users` is given.
 fn users(args: &Args, plan: &Plan) -> Result<Vec<Outcome>, Failure> {
     let users =
         plan.users.iter().map(|(user, remarks)| (user.access_key.as_str(), remarks.clone()));
@@ -284,12 +284,12 @@ fn users(args: &Args, plan: &Plan) -> Result<Vec<Outcome>, Failure> {
     Ok(users.map(|(name, remarks)| Outcome::new(Kind::User, name, done, remarks)).collect())
 }
 
-/// Writes a file that may hold secrets, unless it is there already.
+/// Writes a file that may contain secrets. Replaces an existing file only with `--update`.
 fn write(path: &Path, text: &str, args: &Args) -> Result<Done, Failure> {
     let cannot = |error: std::io::Error| {
         Failure::failed(format!("{} cannot be written: {error}", path.display()))
     };
-    // What is no file, such as /dev/stdout, has nothing in it that could be lost.
+    // Special files such as /dev/stdout have no contents to lose.
     if path.is_file() {
         if std::fs::read(path).map_err(cannot)? == text.as_bytes() {
             return Ok(Done::Unchanged);
@@ -331,7 +331,7 @@ fn report(args: &Args, outcomes: &[Outcome], format: Format) -> Result<(), Failu
         );
         format!("{}\n{sum}\n", output::table(["KIND", "NAME", "RESULT", "REMARKS"], rows))
     };
-    // The resources may be on their way to standard output themselves.
+    // Keep the report out of the resources if they go to standard output.
     if args.resources.as_deref() == Some(Path::new("/dev/stdout")) {
         eprint!("{}", text(&printed));
     } else {
@@ -343,7 +343,7 @@ fn report(args: &Args, outcomes: &[Outcome], format: Format) -> Result<(), Failu
     }
 }
 
-/// The name of a value in JSON, as words.
+/// Splits a value's camelCase JSON name into words.
 fn in_words(value: &impl Serialize) -> String {
     let name = serde_json::to_value(value)
         .ok()

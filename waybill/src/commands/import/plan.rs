@@ -1,4 +1,4 @@
-//! What of the files can be brought, and how it will be: pure.
+//! Decides which entries can be imported, and with which settings. Pure.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use super::access::{self, User};
 use super::source::Found;
 use super::{Done, Kind, Outcome, POSITIONS, topic};
 
-/// The most queues of a topic.
+/// Maximum queues per topic.
 const QUEUES_MAX: i32 = 1024;
-/// The most attempts after the first.
+/// Maximum retries per message.
 const RETRIES_MAX: i32 = 10_000;
 const MESSAGE_TYPE: &str = "message.type";
 const MESSAGE_TYPES: [&str; 5] = ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"];
 
-/// Each with what is different from the file.
+/// The entries to import, each with remarks on how it differs from the source.
 pub(super) struct Plan {
     pub(super) topics: Vec<(TopicConfig, Vec<String>)>,
     pub(super) groups: Vec<(SubscriptionGroupConfig, Vec<String>)>,
@@ -25,7 +25,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// `untyped` is the message type of topics whose file says none.
+    /// `untyped` is the message type for topics that have none.
     pub(super) fn new(found: Found, untyped: &str) -> Self {
         let mut plan = Self {
             topics: Vec::new(),
@@ -72,7 +72,7 @@ fn topic_here(
     config: TopicConfig,
     untyped: &str,
 ) -> Result<(TopicConfig, Vec<String>), String> {
-    // The last bit is set of topics that are named like the broker and its cluster.
+    // The lowest permission bit marks the topics named after the broker and its cluster.
     if topic::is_system(name) || name.starts_with(DLQ_PREFIX) || config.perm & 1 != 0 {
         return Err("brokers make it for themselves".to_owned());
     }
@@ -87,7 +87,7 @@ fn topic_here(
     if read.max(write) > QUEUES_MAX {
         return Err(format!("it has {} queues, {QUEUES_MAX} are allowed", read.max(write)));
     }
-    // Without queues to read or to write, the permission says the same.
+    // Zero read or write queues are expressed as a missing permission.
     let perm = config.perm & if read > 0 { 6 } else { 2 } & if write > 0 { 6 } else { 4 };
     let queues = |number: i32, other: i32| if number > 0 { number } else { other.max(1) };
     let changed = config

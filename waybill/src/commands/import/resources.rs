@@ -1,4 +1,4 @@
-//! What was read as custom resources for Kubernetes.
+//! Renders an import as Kubernetes custom resources.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,12 +11,12 @@ use super::plan::Plan;
 use super::{Args, Kind, Outcome, write as write_file, yaml};
 use crate::failure::Failure;
 
-/// The longest name of a resource that is also that of a Secret.
+/// Maximum length of a resource name, from which a Secret's name is also derived.
 const NAME_MAX: usize = 100;
 const RETRIES_MAX: i32 = 1_000;
 const TIMEOUT_MINUTES_MAX: i32 = 1_440;
 
-/// Writes all of them into one file.
+/// Writes all resources to one file.
 pub(super) fn write(args: &Args, plan: &Plan, file: &Path) -> Result<Vec<Outcome>, Failure> {
     let broker = json!({ "name": args.broker_ref });
     let mut documents = Vec::new();
@@ -108,7 +108,7 @@ fn of_user(user: &User, broker: &Value, secret: &str) -> Value {
     })
 }
 
-/// Names of resources: small letters, digits and dashes, each once.
+/// Assigns unique resource names made of lowercase letters, digits and dashes.
 struct Names(BTreeMap<String, usize>);
 
 impl Names {
@@ -118,7 +118,7 @@ impl Names {
         Self(counts)
     }
 
-    /// Where several names would become one, each is told by a number made of its letters, whatever else is there.
+    /// Colliding names get a suffix that is a hash of the original name alone.
     fn of(&self, name: &str) -> String {
         let plain = plain(name);
         if self.0.get(&plain).is_some_and(|count| *count > 1) && plain != name {

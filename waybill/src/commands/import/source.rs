@@ -1,4 +1,4 @@
-//! The files of a RocketMQ broker.
+//! Reads the files of a RocketMQ broker.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,14 +12,14 @@ use waybill_protocol::remoting::{
 use super::access::PlainAcl;
 use crate::failure::Failure;
 
-/// What a broker keeps in its folder `config`, and access rules in `conf`.
+/// The files in a broker's `config` directory, and the access rules in `conf`.
 const NAMES: [&str; 4] =
     ["topics.json", "subscriptionGroup.json", "consumerOffset.json", "plain_acl.yml"];
 
-/// The largest file that is read, in bytes: some 300,000 topics.
+/// Maximum file size, enough for about 300,000 topics.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// What the files say.
+/// The combined contents of the files.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub(super) topics: BTreeMap<String, TopicConfig>,
@@ -39,7 +39,7 @@ struct Offsets {
 
 impl JsonBody for Offsets {}
 
-/// Reads all files; what is wrong with any of them is said at once.
+/// Reads all files and reports all their errors together.
 pub(super) fn read(paths: &[PathBuf]) -> Result<Found, Failure> {
     let mut found = Found::default();
     let mut wrong = Vec::new();
@@ -56,12 +56,12 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<Found, Failure> {
         .hint("nothing was changed; topics.json.bak and the like hold the state before"))
 }
 
-/// The path itself, or the known files in it.
+/// Returns `path` itself or, for a directory, the known files in it.
 fn files(path: &Path) -> Result<Vec<PathBuf>, String> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
-    // The store, and the folder of RocketMQ itself, have them one level below.
+    // In a store or a RocketMQ installation the files are one level down.
     let folders = [path.to_owned(), path.join("config"), path.join("conf")];
     let files: Vec<PathBuf> = folders
         .iter()
@@ -75,7 +75,7 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, String> {
 }
 
 impl Found {
-    /// What a file is, its contents say.
+    /// Adds a file, recognizing its kind by its contents.
     fn add(&mut self, path: &Path) -> Result<(), String> {
         let text = config::read_text(path, FILE_BYTES_MAX).map_err(|error| error.to_string())?;
         let has = |key: &str| text.contains(key);

@@ -1,15 +1,16 @@
-//! YAML that every parser reads alike, those of YAML 1.1 in Kubernetes included: text that could be taken for something else is in quotes.
+//! Writes YAML that quotes ambiguous strings, so that all parsers agree on it, including the YAML
+//! 1.1 parsers of Kubernetes.
 
 use serde_json::Value;
 
-/// A document.
+/// Renders one document.
 pub(super) fn document(value: &Value) -> String {
     let mut out = String::new();
     block(value, 0, &mut out);
     out.trim_start_matches('\n').to_owned()
 }
 
-/// Writes what stands behind a key or a dash.
+/// Writes the value after a key or a dash.
 fn block(value: &Value, indent: usize, out: &mut String) {
     match value {
         Value::Object(map) if !map.is_empty() => {
@@ -38,7 +39,7 @@ fn line(text: &str, out: &mut String) {
     out.push('\n');
 }
 
-/// What follows a dash begins in its line.
+/// A list item starts on the line of its dash.
 fn start_line(indent: usize, out: &mut String) {
     if out.ends_with('-') {
         out.push(' ');

@@ -1,4 +1,4 @@
-//! `waybill lease release` and `extend`: many leases with one request, one result for each.
+//! `waybill lease release` and `extend`: batched changes with one result per lease.
 
 use std::collections::BTreeMap;
 
@@ -16,22 +16,22 @@ use crate::broker::{Broker, body};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
-/// The most entries of one request, also of a broker that takes more: its body stays far below the broker's limit.
+/// Maximum entries per request even if the broker allows more, to stay well below its size limit.
 const BATCH_MAX: usize = 1_024;
 
-/// What is to become of each lease. Milliseconds.
+/// The change to make to each lease. Durations are in milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Wish {
-    /// It ends now.
+    /// End the lease now.
     Release,
-    /// It ends so much later than it would.
+    /// Postpone the deadline by this much.
     By(i64),
-    /// It ends so long from now.
+    /// Set the deadline this far from now.
     For(i64),
 }
 
 impl Wish {
-    /// The invisible duration from now on that gives the lease the end that is wished for.
+    /// Returns the invisible duration, counted from now, that gives the requested deadline.
     fn invisible_ms(self, lease: &Lease, now_ms: i64) -> i64 {
         match self {
             Self::Release => 0,
@@ -48,16 +48,16 @@ impl Wish {
     }
 }
 
-/// What came of it: numbers of leases.
+/// Numbers of leases by result.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Outcome {
-    /// That were to be changed.
+    /// Live leases that matched the filters.
     found: usize,
     changed: usize,
-    /// That were over when they were to be changed: acknowledged, delivered again, or at their end.
+    /// Leases that were acknowledged, redelivered or expired before the change arrived.
     ended: usize,
-    /// By the name of the broker's answer.
+    /// Failures by the name of the response code.
     failed: BTreeMap<String, usize>,
     dry_run: bool,
 }
@@ -89,7 +89,7 @@ pub(super) async fn run(args: ChangeArgs, wish: Wish, format: Format) -> Result<
     }
 }
 
-/// One request for each group and topic, or several where it is many leases.
+/// Sends one request per group and topic, or several if the leases exceed the batch limit.
 async fn change(
     broker: &Broker,
     listed: &Leases,
@@ -121,7 +121,7 @@ async fn change(
     Ok(())
 }
 
-/// The lease's newest handle, with the new duration.
+/// Builds a batch entry from the lease's latest handle and the new duration.
 fn entry(lease: &Lease, listed: &Leases, wish: Wish) -> BatchChangeInvisibleEntry {
     let handle = ReceiptHandle {
         start_offset: lease.offset,
@@ -147,7 +147,7 @@ fn entry(lease: &Lease, listed: &Leases, wish: Wish) -> BatchChangeInvisibleEntr
 }
 
 impl Outcome {
-    /// Counts one code for each of `asked` leases; one that is missing is a failure.
+    /// Counts the result code of each lease in a request. A missing code is a failure.
     fn count(&mut self, asked: usize, codes: impl Iterator<Item = i32>) {
         for code in codes.map(Some).chain(std::iter::repeat(None)).take(asked) {
             match code {

@@ -1,4 +1,4 @@
-//! Asking a broker who holds what.
+//! Fetches leases from a broker.
 
 use std::collections::BTreeMap;
 
@@ -68,7 +68,7 @@ pub(super) struct Lease {
 }
 
 impl Broker {
-    /// The leases that are wanted, as many as the broker gives at once; those behind `after` if there is one.
+    /// Returns one page of matching leases, starting after `after`.
     pub(super) async fn leases(
         &self,
         filters: &Filters,

@@ -1,4 +1,4 @@
-//! `waybill lease`: which messages are out with consumers, and for how long; only Waybill's brokers tell.
+//! `waybill lease`: lists and changes leases. Only Waybill's brokers support it.
 
 mod change;
 mod list;
@@ -16,7 +16,7 @@ use crate::names;
 use crate::output::{self, Format};
 use crate::quantity;
 
-/// The least of `lease extend --for`.
+/// Minimum for `lease extend --for`.
 const FROM_NOW_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Subcommand)]
@@ -37,7 +37,7 @@ received from now on; where they say nothing, the sidecar's configuration decide
 vouched for the holder: when that is longer ago than the broker's clientGoneAfter, the broker gives back what it holds; - is
 not watched.")]
     List(ListArgs),
-    /// Make messages that consumers hold visible now
+    /// End leases now, so that their messages are redelivered
     #[command(after_help = "\
 The delivery counts as an attempt. Who held the message may still acknowledge it until it is delivered again.
 
@@ -46,7 +46,7 @@ Examples:
   waybill lease release --group billing --topic orders
   waybill lease release --group billing --topic orders --queue 3 --offset 1742")]
     Release(ChangeArgs),
-    /// Let consumers keep messages for longer
+    /// Extend leases, giving consumers more time
     #[command(after_help = "\
 A sidecar that renews the lease goes on doing so, and may shorten what was extended.
 
@@ -56,19 +56,20 @@ Examples:
     Extend(ExtendArgs),
 }
 
-/// Which leases. To a broker an empty word is none, hence everything: it is refused, for `--group "$G"` may have an unset `G`.
+/// Selects leases. Empty values are rejected: the broker would match everything, and `--group "$G"`
+/// with an unset `G` is an easy mistake.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct Filters {
-    /// Only of this consumer group
+    /// Only leases of this consumer group
     #[arg(long, value_parser = names::group)]
     group: Option<String>,
-    /// Only of this topic
+    /// Only leases in this topic
     #[arg(long, value_parser = names::topic)]
     topic: Option<String>,
-    /// Only held by the client with this id
+    /// Only leases of the client with this id
     #[arg(long, value_name = "CLIENT_ID", value_parser = NonEmptyStringValueParser::new())]
     client: Option<String>,
-    /// Only of this queue
+    /// Only leases in this queue
     #[arg(long, value_name = "QUEUE_ID")]
     queue: Option<u32>,
     /// Only the message at this offset
@@ -94,7 +95,7 @@ pub(crate) struct ChangeArgs {
     /// Every lease of the broker
     #[arg(long, conflicts_with_all = ["group", "topic", "client"])]
     all: bool,
-    /// Only say how many leases it would be
+    /// Count the matching leases without changing them
     #[arg(long)]
     dry_run: bool,
 }
@@ -104,10 +105,10 @@ pub(crate) struct ChangeArgs {
 pub(crate) struct ExtendArgs {
     #[command(flatten)]
     change: ChangeArgs,
-    /// Let each lease end so much later than it would: 500ms, 30s, 5m, 2h
+    /// Postpone each deadline by this much: 500ms, 30s, 5m, 2h
     #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
     by: Option<Duration>,
-    /// Let each lease end so long from now, 1s or more
+    /// Set each deadline this far from now, 1s or more
     #[arg(long = "for", id = "from_now", value_name = "DURATION", value_parser = from_now)]
     from_now: Option<Duration>,
 }
@@ -128,7 +129,7 @@ impl Command {
     }
 }
 
-/// Shorter ones end leases rather than extend them.
+/// Rejects durations so short that they would end the leases.
 fn from_now(text: &str) -> Result<Duration, String> {
     let duration = quantity::duration(text)?;
     if duration < FROM_NOW_MIN {
@@ -137,7 +138,7 @@ fn from_now(text: &str) -> Result<Duration, String> {
     Ok(duration)
 }
 
-/// What is too long for the number is refused by the broker.
+/// Saturates on overflow; the broker rejects such a value.
 fn millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }

@@ -1,4 +1,4 @@
-//! Leases as a table for people.
+//! Formats leases as a table.
 
 use super::list::{Lease, Leases};
 use crate::output;
@@ -49,7 +49,7 @@ pub(super) fn table(leases: &Leases) -> String {
     format!("{}{more}{}", output::table(heading, rows), groups(leases))
 }
 
-/// A name that clients chose, without what would move the cursor or turn the rest of the line around.
+/// Escapes characters in a client-chosen name that could move the cursor or reverse the text.
 fn printable(name: &str) -> String {
     let mut printable = String::with_capacity(name.len());
     for c in name.chars() {
@@ -69,7 +69,7 @@ fn printable(name: &str) -> String {
     printable
 }
 
-/// What the groups say for leases from now on.
+/// Formats the group settings that apply to new leases.
 fn groups(leases: &Leases) -> String {
     if leases.groups.is_empty() {
         return String::new();
@@ -90,7 +90,7 @@ fn groups(leases: &Leases) -> String {
     format!("\n{}", output::table(heading, rows))
 }
 
-/// How the lease came to end when it does.
+/// Returns the reason for the lease's current deadline.
 fn why(leases: &Leases, lease: &Lease) -> &'static str {
     match lease.changed_by.as_deref() {
         Some("renewal") => "renewed",
@@ -105,10 +105,10 @@ fn why(leases: &Leases, lease: &Lease) -> &'static str {
     }
 }
 
-/// Whether the message was received for the time that its group has to consume one.
+/// Whether the lease lasts for the group's whole consume timeout.
 fn is_whole(leases: &Leases, lease: &Lease) -> bool {
     let minutes = leases.groups.get(&lease.group).map(|group| group.consume_timeout_minutes);
-    // The pop time can be some milliseconds later than the clock, so that it is later than the one before.
+    // Pop times strictly increase, so one can be a few milliseconds ahead of the clock.
     minutes.is_some_and(|minutes| {
         lease.invisible_time.abs_diff(minutes.saturating_mul(60_000)) < 1_000
     })

@@ -1,4 +1,4 @@
-//! `waybill message`: send, receive and acknowledge by hand, over gRPC as every client does.
+//! The `waybill message` commands that act as a gRPC client: send, recall, receive and ack.
 
 use std::collections::HashMap;
 use std::io::{IsTerminal, Read};
@@ -19,17 +19,17 @@ use crate::output::{self, Format};
 use crate::quantity;
 use crate::timestamp;
 
-/// Largest body, in bytes, that is read from a file: the server's own limit is 4 MiB unless it is set higher.
+/// Maximum size of a body read from a file. The server's own limit defaults to 4 MiB.
 const BODY_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// Bounds of a long poll, as servers have them unless told otherwise.
+/// The servers' default bounds for a long poll.
 const WAIT_MIN: Duration = Duration::from_secs(5);
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Endpoint {
-    /// Where clients connect: host:port of a Waybill sidecar or an Apache proxy. If it asks for credentials, set WAYBILL_ACCESS_KEY and
-    /// WAYBILL_SECRET_KEY in the environment
+    /// Address of a Waybill sidecar or an Apache proxy. If it requires credentials, set
+    /// WAYBILL_ACCESS_KEY and WAYBILL_SECRET_KEY in the environment
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8081", value_parser = address::parse)]
     pub(crate) endpoint: String,
 }
@@ -44,12 +44,12 @@ Examples:
   waybill message send --topic orders --file order.json
   waybill message send --topic reminders --body 'wake up' --delay 30m")]
     Send(SendArgs),
-    /// Take a delayed message back before it is delivered
+    /// Cancel a delayed message before it is delivered
     #[command(after_help = "\
 Example:
   waybill message recall --topic reminders '<recall handle as printed by send --delay>'")]
     Recall(RecallArgs),
-    /// Receive messages; they stay invisible to others for a while, and come back unless acknowledged
+    /// Receive messages; they are redelivered unless acknowledged within the invisible duration
     #[command(after_help = "\
 Examples:
   waybill message receive --topic orders --group billing
@@ -71,25 +71,25 @@ pub(crate) struct SendArgs {
     /// The topic to send to
     #[arg(long, value_parser = names::topic)]
     topic: String,
-    /// The body as text; without it and without --file, the body is read from standard input
+    /// The body as text; without --body or --file, it is read from standard input
     #[arg(long, conflicts_with = "file")]
     body: Option<String>,
-    /// A file whose bytes are the body
+    /// Read the body from this file
     #[arg(long, value_name = "PATH")]
     file: Option<PathBuf>,
-    /// A word that consumers can filter by
+    /// A tag that consumers can filter by
     #[arg(long)]
     tag: Option<String>,
     /// A key by which the message can be found later; may be repeated
     #[arg(long = "key", value_name = "KEY")]
     keys: Vec<String>,
-    /// A property of your own; may be repeated
+    /// A user property; may be repeated
     #[arg(long = "property", value_name = "KEY=VALUE", value_parser = quantity::pair)]
     properties: Vec<(String, String)>,
     /// Messages of one group are delivered in order (topic type fifo)
     #[arg(long, value_name = "GROUP", conflicts_with = "delay")]
     message_group: Option<String>,
-    /// Deliver after this time (topic type delay): 500ms, 30s, 5m, 2h. The moment is printed
+    /// Delay the delivery and print the due time (topic type delay): 500ms, 30s, 5m, 2h
     #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
     delay: Option<Duration>,
 }
@@ -122,21 +122,21 @@ pub(crate) struct ReceiveArgs {
     /// Receive only messages whose properties meet this SQL92 condition
     #[arg(long, value_name = "CONDITION", conflicts_with = "tags")]
     sql: Option<String>,
-    /// The most messages to receive
+    /// Maximum number of messages to receive
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(i32).range(1..=32))]
     max: i32,
     /// How long the messages stay invisible to others, 10s to 12h
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = quantity::duration)]
     invisible: Duration,
-    /// How long to wait for the first message, 5s to 20s, which is what servers allow
+    /// How long to wait for the first message; servers allow 5s to 20s
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = wait)]
     wait: Duration,
-    /// Acknowledge what was received, so that it does not come back
+    /// Acknowledge the messages, so that they are not redelivered
     #[arg(long)]
     ack: bool,
 }
 
-/// Servers wait no shorter and no longer, whatever they are asked; so nothing else is taken.
+/// Rejects waits that a server would silently clamp.
 fn wait(text: &str) -> Result<Duration, String> {
     let wait = quantity::duration(text)?;
     let allowed = WAIT_MIN..=WAIT_MAX;
@@ -150,10 +150,10 @@ pub(crate) struct AckArgs {
     /// The topic the message was received from
     #[arg(long, value_parser = names::topic)]
     topic: String,
-    /// The consumer group it was received by
+    /// The consumer group that received the message
     #[arg(long, value_parser = names::group)]
     group: String,
-    /// Receipt handles as printed by `waybill message receive`; quote them, they hold spaces
+    /// Receipt handles as printed by `waybill message receive`; quote them, as they contain spaces
     #[arg(required = true, value_name = "HANDLE")]
     handles: Vec<String>,
 }
@@ -319,7 +319,7 @@ async fn receive(args: ReceiveArgs, format: Format) -> Result<(), Failure> {
             refused = refused.or(result.err());
         }
     }
-    // Who just went away would be taken for gone, and what it holds given back long before its time.
+    // Without this the client would count as lost, and its leases would be released early.
     session.close().await?;
     output::print(format, &received, |received| text(received, args.invisible))?;
     refused.map_or(Ok(()), |error| Err(error.into()))
@@ -361,7 +361,7 @@ fn text(received: &[Received], invisible: Duration) -> String {
 
 async fn ack(args: AckArgs, format: Format) -> Result<(), Failure> {
     let client = Client::connect(&args.endpoint.endpoint, Identity::new("ack", 0)).await?;
-    // Servers want a message id beside the handle, and go by the handle.
+    // Servers require a message id, but use only the handle.
     let deliveries =
         args.handles.iter().map(|handle| ("unknown".to_owned(), handle.clone())).collect();
     let results = client.ack(&args.topic, &args.group, deliveries).await?;

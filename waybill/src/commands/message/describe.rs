@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::{names, timestamp};
 
-/// Searches of one command: a broker looks at tens of thousands of messages in each.
+/// Maximum searches per command. Each scans tens of thousands of messages.
 const ROUNDS_MAX: usize = 100_000;
 
 #[derive(Debug, clap::Args)]
@@ -21,7 +21,7 @@ pub(crate) struct DescribeArgs {
     /// The topic
     #[arg(long, value_parser = names::topic)]
     topic: String,
-    /// The message's id: the producer's, or the broker's
+    /// The message id assigned by the producer or by the broker
     #[arg(long, value_name = "MESSAGE_ID")]
     id: String,
 }

@@ -1,5 +1,4 @@
-//! `waybill message`: by hand over gRPC, as every client does; and what only brokers tell: where messages are, and dead letters that
-//! go back.
+//! `waybill message`: client commands over gRPC; query, describe and redrive over remoting.
 
 pub(crate) mod client;
 mod describe;
@@ -33,7 +32,7 @@ transaction that is not decided).
 Example:
   waybill message describe --topic orders --id 01AABBCCDDEEFF1234071A2B3C00000001")]
     Describe(describe::DescribeArgs),
-    /// Send dead letters back to the topic they came from
+    /// Move dead letters back to their original topic
     #[command(after_help = "\
 Each letter goes back once: a copy of the message, with its attempts anew, for the group that gave up on it and no other. The letter stays in
 the dead-letter topic, and is not counted any more. Letters whose topic is gone are told and stay.

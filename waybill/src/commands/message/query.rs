@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::{names, timestamp};
 
-/// Searches of one command: a broker looks at tens of thousands of messages in each.
+/// Maximum searches per command. Each scans tens of thousands of messages.
 const ROUNDS_MAX: usize = 100_000;
 
 #[derive(Debug, clap::Args)]
@@ -27,19 +27,20 @@ pub(crate) struct QueryArgs {
     /// The topic
     #[arg(long, value_parser = names::topic)]
     pub(super) topic: String,
-    /// Messages with this id: the producer's, or the broker's
+    /// Find messages with this id, assigned by the producer or by the broker
     #[arg(long, value_name = "MESSAGE_ID")]
     id: Option<String>,
-    /// Messages with this key
+    /// Find messages with this key
     #[arg(long)]
     key: Option<String>,
-    /// Only those stored at this time or later: 2026-11-30T16:00:00Z, milliseconds since 1970, or 2h for two hours ago
+    /// Only messages stored at or after this time: 2026-11-30T16:00:00Z, milliseconds since 1970,
+    /// or 2h for two hours ago
     #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
     since: Option<i64>,
-    /// Only those stored at this time or earlier
+    /// Only messages stored at or before this time
     #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
     until: Option<i64>,
-    /// At most so many
+    /// Maximum number of messages to print
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     max: u64,
 }
@@ -162,7 +163,7 @@ impl From<StoredMessage> for Message {
     }
 }
 
-/// Where the bound of one search ended it.
+/// The point at which a search reached its limit.
 struct Cut {
     at: i64,
     oldest_first: bool,
@@ -201,7 +202,7 @@ impl Broker {
         };
         let cut = answer.ext.get("cutAt").and_then(|at| at.parse().ok());
         let oldest_first = answer.ext.get("oldestFirst") == Some("true");
-        // An answer that is as full as it may be was cut there.
+        // A full response was cut off at its last message.
         let full = (messages.len() >= 64)
             .then(|| messages.last().map(|last| Cut { at: last.store_timestamp, oldest_first }));
         Ok((messages, cut.map(|at| Cut { at, oldest_first }).or(full.flatten())))

@@ -1,4 +1,4 @@
-//! `waybill message redrive`: dead letters go back to the topic that they came from.
+//! `waybill message redrive`: moves dead letters back to their original topic.
 
 use clap::ArgGroup;
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::{names, timestamp};
 
-/// Letters that are told one by one; of more there are only numbers.
+/// Maximum dead letters listed individually. The rest are only counted.
 const TOLD_MAX: usize = 1_000;
 
 #[derive(Debug, clap::Args)]
@@ -18,19 +18,19 @@ const TOLD_MAX: usize = 1_000;
 pub(crate) struct RedriveArgs {
     #[command(flatten)]
     address: Address,
-    /// The consumer group that gave up on the messages
+    /// The consumer group whose dead letters to redrive
     #[arg(long, value_parser = names::group)]
     group: String,
     /// Only the message with this id; may be repeated
     #[arg(long = "id", value_name = "MESSAGE_ID")]
     ids: Vec<String>,
-    /// All of them
+    /// Redrive all dead letters of the group
     #[arg(long, conflicts_with = "ids")]
     all: bool,
-    /// At most so many, the oldest first
+    /// Redrive at most this many, oldest first
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     max: Option<u64>,
-    /// Only say which it would be
+    /// List the dead letters without redriving them
     #[arg(long)]
     dry_run: bool,
 }
@@ -59,7 +59,7 @@ struct Answer {
     now: i64,
 }
 
-/// What came of it, as it is printed.
+/// The printed result.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Done {
@@ -67,7 +67,7 @@ struct Done {
     dry_run: bool,
     moved: u64,
     refused: u64,
-    /// Of each kind the first.
+    /// The first dead letters, whether moved or rejected.
     letters: Vec<Letter>,
 }
 
@@ -78,7 +78,7 @@ pub(crate) async fn run(args: RedriveArgs, format: Format) -> Result<(), Failure
     let most = args.max.unwrap_or(u64::MAX);
     while let Some(at) = from.filter(|_| done.moved < most) {
         let answer = broker.redrive(&args, at, until, most - done.moved).await?;
-        // What dies again meanwhile is another matter, or this would never end.
+        // Skip messages dead-lettered since the start, or the loop might never end.
         until = until.or(Some(answer.now));
         from = answer.next.filter(|next| *next > at);
         looked_at += answer.looked_at;

@@ -1,4 +1,4 @@
-//! Acks of gRPC clients: 1,000 cost as few requests as the limit allows, and each has its own result.
+//! 1,000 acks from gRPC clients take as few requests as the limit allows, each with its own result.
 
 use futures::future::join_all;
 use waybill_ops::config::Live;
@@ -13,7 +13,7 @@ use super::rig::{BrokerRig, give_back, handles, introduce, send, stale, take};
 const COUNT: usize = 1_000;
 const STALE: usize = 10;
 const MOST: usize = 256;
-/// Requests about one group and topic that may be under way; what is acked meanwhile gathers.
+/// Concurrent requests per group and topic. Further acks accumulate into batches.
 const UNDER_WAY: usize = 4;
 
 fn config(rig: &BrokerRig) -> Live<Config> {
@@ -24,7 +24,7 @@ fn config(rig: &BrokerRig) -> Live<Config> {
     })
 }
 
-/// Handles of leased messages, every hundredth of which is somebody else's by now.
+/// Returns handles of leased messages. Every hundredth has since gone to another client.
 async fn leased(rig: &BrokerRig) -> Vec<String> {
     let service = rig.service(rig.remote(), |_| {});
     introduce(&service, &["g"], "t").await;

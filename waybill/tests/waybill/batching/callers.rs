@@ -1,4 +1,4 @@
-//! Each of those on whose behalf leases are changed: 1,000 messages cost as few requests as the limit allows.
+//! For every initiator of lease changes, 1,000 messages take as few requests as the limit allows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,10 +41,10 @@ impl World {
         Self { rig, service, receipts, _stops: stop.drop_guard() }
     }
 
-    /// So many messages are in the client's hands, held for it.
+    /// Leases the messages to a client and has the sidecar track them.
     async fn held(invisible_ms: i64) -> Self {
         let world = Self::start().await;
-        // The group exists before the messages, with a message that it is done with: what counts is what comes after.
+        // Create the group first, with one consumed message. Only later requests are counted.
         let mut first = pop_request("c", invisible_ms);
         first.poll_ms = 0;
         send(&world.service, 1).await;
@@ -94,7 +94,7 @@ async fn what_could_not_be_written_goes_back_with_few_requests() {
     world.service.ack(early.into_iter().map(lease).collect()).await;
     send(&world.service, COUNT).await;
     let taken = take(&world.service, "c", COUNT, 600_000).await;
-    // Not held by the receipts: a client that does not ask for renewal.
+    // The client does not ask for renewal, so the sidecar tracks no receipts.
     let handles = taken.into_iter().map(|message| message.handle).collect();
     world.receipts.give_back(HOLDER, ChannelKind::Grpc, handles);
     until("all is returned", || world.receipts.stats().held == 0).await;
@@ -131,7 +131,7 @@ async fn what_a_client_held_of_many_topics_and_groups_goes_back_with_few_request
             take_of(&world.service, pop_of("c", *target, 600_000), OF_EACH).await.into_iter(),
         );
     }
-    // A client receives of all its topics in turn.
+    // A client receives from its topics in rotation.
     while held.iter().any(|messages| messages.len() > 0) {
         for ((group, topic), messages) in targets.iter().zip(&mut held) {
             let received = messages.by_ref().take(32).map(|message| Received {
@@ -151,12 +151,12 @@ async fn what_a_client_held_of_many_topics_and_groups_goes_back_with_few_request
     assert_eq!(world.rig.changes(), (0, 8 * OF_EACH.div_ceil(MOST) as u64));
 }
 
-/// Holds back what pops bring, and changes, until it is let.
+/// A transport that delays pop responses and lease changes until it is opened.
 struct Late {
     to: Arc<dyn Transport>,
     answers: Semaphore,
     changes: Semaphore,
-    /// One for each answer that has come.
+    /// One permit per response that has arrived.
     came: Semaphore,
 }
 
@@ -216,14 +216,14 @@ async fn messages_of_pops_that_nobody_waits_for_go_back_with_few_requests() {
         pop.abort();
         assert!(pop.await.is_err(), "nobody waits any more");
     }
-    // The first four leave at once with what one pop brought; all others gather meanwhile.
+    // The first four requests start at once, with one pop's messages each. The rest accumulate.
     const GATHERED: usize = COUNT - 4 * 32;
     late.answers.add_permits(10_000);
     until("all others have gathered", || waiting(&metrics) >= GATHERED).await;
     late.changes.add_permits(10_000);
     let again = take(&service, "d", COUNT, 600_000).await;
     assert!(again.iter().all(|message| message.message.reconsume_times == 0), "nobody had them");
-    // One of the first four may have been the pop that brought less than 32.
+    // One of the first four may be the pop that returned fewer than 32.
     let gathered = GATHERED.div_ceil(MOST) as u64;
     let (single, batches) = rig.changes();
     assert_eq!((single, batches), (0, 4 + gathered));

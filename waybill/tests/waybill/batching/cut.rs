@@ -14,16 +14,16 @@ use super::rig::{BrokerRig, introduce, send_to, take};
 const COUNT: usize = 1_000;
 const OF_RECEIVE: usize = 32;
 const MOST: usize = 256;
-/// Requests with which leases go back to one broker at a time.
+/// Concurrent release requests per broker.
 const UNDER_WAY: u64 = 8;
-/// What a client takes before it reads: much less than an answer has.
+/// The client's flow control window, much smaller than a response.
 const WINDOW: u32 = 65_535;
 const BODY: &str = match std::str::from_utf8(&[b'x'; 16 * 1024]) {
     Ok(body) => body,
     Err(_) => "",
 };
 
-/// An answer of which the status and one message were read; the server cannot write the rest.
+/// A response read up to its first message. The server is blocked writing the rest.
 struct Half {
     client: Client,
     answer: tonic::Streaming<ReceiveMessageResponse>,
@@ -62,12 +62,12 @@ async fn what_a_cut_answer_had_goes_back_at_once_and_uncounted() {
     let sidecar = Sidecar::start(Live::fixed(config), gate.clone()).await;
     let mut known = sidecar.client().await;
     let _telemetry = announce(&mut known).await;
-    // Leases that the sidecar extends, and such that it does not.
+    // Cover leases with and without renewal.
     let requests =
         (0..).map(|n| ReceiveMessageRequest { auto_renew: n % 2 == 0, ..receive_request() });
     let halves = requests.take(COUNT / OF_RECEIVE).map(|request| half(&sidecar, request));
     let halves = join_all(halves).await;
-    // One after the other resets its call and keeps the connection, or lets the connection go.
+    // Clients alternate between resetting the call and dropping the connection.
     let mut kept = Vec::new();
     for (n, Half { client, answer }) in halves.into_iter().enumerate() {
         drop(answer);
@@ -79,7 +79,7 @@ async fn what_a_cut_answer_had_goes_back_at_once_and_uncounted() {
     sidecar.until("waybill_messages_undelivered_total", leased).await;
     assert_eq!(rig.changes(), (0, 0), "the gate is shut");
     gate.open();
-    // Leases were for ten minutes and more.
+    // The leases were for at least ten minutes, so none has simply expired.
     let again = take(&direct, "d", COUNT, 600_000).await;
     assert!(again.iter().all(|message| message.message.reconsume_times == 0), "nobody had them");
     let (single, batches) = rig.changes();

@@ -1,4 +1,4 @@
-//! A way to a broker that can be shut for a while.
+//! A transport to a broker that can be paused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 use waybill_protocol::remoting::Command;
 use waybill_sidecar::backend::{Transport, TransportError};
 
-/// Requests with these codes wait until it is opened.
+/// Blocks requests with the given codes until it is opened.
 pub(crate) struct Gate {
     to: Arc<dyn Transport>,
     codes: [i32; 2],

@@ -1,4 +1,4 @@
-//! A sidecar that speaks gRPC, and a client of it.
+//! A gRPC sidecar and its client.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -57,7 +57,7 @@ impl Sidecar {
         value.and_then(|value| value.trim().parse().ok()).expect("a number")
     }
 
-    /// Waits until a metric is at least so high.
+    /// Waits until a metric reaches `value`.
     pub(crate) async fn until(&self, name: &str, value: u64) {
         let reached = async {
             while self.metric(name).await < value {
@@ -73,7 +73,7 @@ impl Sidecar {
     }
 }
 
-/// Of the one client of these tests.
+/// Adds the metadata of the test client.
 pub(crate) fn signed<Q>(message: Q) -> tonic::Request<Q> {
     client::signed("c", message)
 }
@@ -83,7 +83,7 @@ pub(crate) async fn announce(grpc: &mut Client) -> tonic::Streaming<v2::Telemetr
     client::announce(grpc, "c", "g", v2::ClientType::SimpleConsumer).await
 }
 
-/// Up to 32 messages, hidden for ten minutes.
+/// Requests up to 32 messages, invisible for ten minutes.
 pub(crate) fn receive_request() -> v2::ReceiveMessageRequest {
     v2::ReceiveMessageRequest {
         group: resource("g"),
@@ -103,7 +103,7 @@ pub(crate) async fn receive(grpc: &mut Client, wanted: usize) -> Vec<String> {
     handles
 }
 
-/// The code of the whole answer, and that of each entry.
+/// Returns the overall code and the code of each entry.
 pub(crate) async fn ack(grpc: &mut Client, handles: &[String]) -> (v2::Code, Vec<v2::Code>) {
     let answer = client::ack(grpc, "c", "g", handles).await;
     let echoed: Vec<_> = answer.entries.iter().map(|entry| entry.receipt_handle.clone()).collect();
@@ -112,7 +112,7 @@ pub(crate) async fn ack(grpc: &mut Client, handles: &[String]) -> (v2::Code, Vec
     (code(answer.status), answer.entries.into_iter().map(|entry| code(entry.status)).collect())
 }
 
-/// Writes the configuration file of a sidecar, in one step.
+/// Writes a sidecar's configuration file atomically.
 pub(crate) fn write(path: &Path, namesrv: &str, batches: bool) {
     let always = format!("namesrvAddr: \"{namesrv}\"\nbackendRequestTimeoutMillis: 60000\n");
     let text =

@@ -1,4 +1,4 @@
-//! C08: one call with acks of every kind, at two brokers.
+//! One call with every kind of ack, across two brokers.
 
 use waybill_ops::config::Live;
 use waybill_protocol::grpc::v2::Code;
@@ -8,7 +8,7 @@ use waybill_sidecar::config::Config;
 use super::grpc::{Sidecar, ack, announce, receive};
 use super::rig::{BrokerRig, give_back, handles, introduce, pop_request, send, take};
 
-/// One message of another's: the lease of the first has ended.
+/// Returns the handle of a message that has since gone to another client.
 async fn overtaken(service: &MessageService) -> String {
     send(service, 1).await;
     let first = handles(&take(service, "x", 1, 200).await).remove(0);
@@ -40,7 +40,7 @@ async fn each_entry_is_judged_by_itself(batches: bool) {
     assert_eq!((a.len(), b.len()), (4, 5));
     let before = [rigs[0].acks(), rigs[1].acks()];
 
-    // The last of each broker is left alone.
+    // The last message of each broker stays unacknowledged.
     let garbage = "garbage".to_owned();
     let entries = [&a[0], &b[0], &garbage, &b[1], &a[1], &stale, &b[2], &a[2], &b[3], &b[3]]
         .map(String::clone);

@@ -1,5 +1,4 @@
-//! Leases of many messages on their way from the sidecar to a broker, both real, over TCP: how many requests they cost,
-//! as the broker counts them.
+//! Counts the broker requests that bulk lease operations take, with a real sidecar over TCP.
 
 mod acks;
 mod callers;

@@ -1,4 +1,4 @@
-//! A broker on loopback, and the sidecar's ways to it.
+//! A broker on loopback and sidecar services connected to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +45,7 @@ impl BrokerRig {
     }
 
     pub(crate) fn config(&self) -> Config {
-        // A machine that stands still for some seconds is no fault.
+        // Tolerate a machine that stalls for several seconds.
         let backend_request_timeout_ms = 60_000;
         Config {
             namesrv_addr: self.address.clone(),
@@ -66,7 +66,7 @@ impl BrokerRig {
         self.counted_service(transport, change).0
     }
 
-    /// A service, and what it counts.
+    /// Returns a service and its metrics.
     pub(crate) fn counted_service(
         &self,
         transport: Arc<dyn Transport>,
@@ -82,7 +82,7 @@ impl BrokerRig {
     }
 }
 
-/// Leases that wait in the sidecar to be changed.
+/// Returns the number of lease changes queued in the sidecar.
 pub(crate) fn waiting(metrics: &BackendMetrics) -> usize {
     let mut registry = Registry::default();
     metrics.register(&mut registry);
@@ -92,7 +92,7 @@ pub(crate) fn waiting(metrics: &BackendMetrics) -> usize {
     value.and_then(|value| value.parse().ok()).expect("the number of leases that wait")
 }
 
-/// Waits until something is so.
+/// Waits until the condition is true.
 pub(crate) async fn until(what: &str, mut so: impl FnMut() -> bool) {
     let waited = tokio::time::timeout(PATIENCE, async {
         while !so() {
@@ -124,7 +124,7 @@ pub(crate) fn pop_of(client: &str, (group, topic): (&str, &str), invisible_ms: i
     }
 }
 
-/// Makes groups known on a new topic: they get what is sent from now on.
+/// Registers groups on a new topic, so that they receive all later messages.
 pub(crate) async fn introduce(service: &MessageService, groups: &[&str], topic: &str) {
     send_to(service, topic, 1, "body").await;
     for group in groups {
@@ -138,7 +138,7 @@ pub(crate) async fn introduce(service: &MessageService, groups: &[&str], topic: 
     }
 }
 
-/// Gives back those of group `g` on topic `t` that are still leased, and says how many those are.
+/// Releases leases of group `g` on topic `t`. Returns how many were still live.
 pub(crate) async fn give_back(service: &MessageService, handles: &[String]) -> usize {
     let entry = |handle: &String| ChangeEntry {
         lease: LeaseRef {
@@ -153,7 +153,7 @@ pub(crate) async fn give_back(service: &MessageService, handles: &[String]) -> u
     results.iter().filter(|result| result.is_ok()).count()
 }
 
-/// Handles that are not valid any more, though their time is not over: somebody else got the messages.
+/// Returns unexpired handles whose messages have since gone to another client.
 pub(crate) async fn stale(service: &MessageService, count: usize) -> Vec<String> {
     let old: Vec<_> = handles(&take(service, "x", count, 600_000).await);
     assert_eq!(give_back(service, &old).await, count);
@@ -193,7 +193,7 @@ pub(crate) async fn send_to(
     service.send(request).await.expect("stored");
 }
 
-/// Takes exactly so many messages.
+/// Receives exactly `count` messages.
 pub(crate) async fn take(
     service: &MessageService,
     client: &str,
@@ -203,7 +203,7 @@ pub(crate) async fn take(
     take_of(service, pop_request(client, invisible_ms), count).await
 }
 
-/// Takes exactly so many messages of a group on a topic.
+/// Receives exactly `count` messages for the given group and topic.
 pub(crate) async fn take_of(
     service: &MessageService,
     pop: PopRequest,

@@ -1,4 +1,4 @@
-//! The switch in the configuration file, flipped in both directions while changes are under way.
+//! Batching is switched on and off in the configuration file while changes are in flight.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +11,7 @@ use super::rig::{BrokerRig, send, take, until};
 
 const WORKERS: usize = 32;
 
-/// Changes the duration of one message over and over, and acknowledges it in the end. Every answer must be OK.
+/// Repeatedly extends one lease, then acknowledges it. Every response must be OK.
 async fn work(mut client: Client, mut handle: String, stop: Arc<AtomicBool>) {
     while !stop.load(Ordering::Relaxed) {
         let request = v2::ChangeInvisibleDurationRequest {
@@ -66,7 +66,7 @@ async fn flipping_the_switch_in_the_file_takes_effect_with_changes_under_way() {
         let before = rig.changes().1;
         until("changes go in batches", || rig.changes().1 > before + 100).await;
         write(&file, &rig.address, false);
-        // Off at last: many single changes without a batch among them.
+        // Batching is off once many single changes pass without a batch among them.
         let mut seen = rig.changes();
         until("changes go one by one again", || {
             let now = rig.changes();

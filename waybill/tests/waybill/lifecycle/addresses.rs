@@ -1,4 +1,4 @@
-//! Clients and brokers that have addresses of IPv6.
+//! Clients and brokers with IPv6 addresses.
 
 use waybill_ops::address::with_port;
 use waybill_protocol::grpc::v2;
@@ -8,7 +8,7 @@ use super::client::Client;
 use super::rig::BrokerRig;
 use crate::support::client::{Grpc, received, resource, signed};
 
-/// Whether this machine has an address of IPv6. Says so if it has none.
+/// Whether IPv6 is available. Prints a notice if not.
 fn here() -> bool {
     let has = std::net::TcpListener::bind("[::1]:0").is_ok();
     if !has {
@@ -21,7 +21,7 @@ fn port_of(endpoint: &str) -> u16 {
     endpoint.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
 }
 
-/// The route of topic `t`, asked for by the endpoints `told`.
+/// Queries the route of topic `t` with the given endpoints.
 async fn route(grpc: &mut Grpc, told: &v2::Endpoints) -> Vec<v2::MessageQueue> {
     let request = v2::QueryRouteRequest { topic: resource("t"), endpoints: Some(told.clone()) };
     let answer = grpc.query_route(signed("c", request)).await.expect("an answer").into_inner();

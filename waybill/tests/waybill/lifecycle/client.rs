@@ -20,7 +20,7 @@ impl Client {
         Self { id, group, grpc, _telemetry: telemetry }
     }
 
-    /// Another call at the same time.
+    /// Returns another stub, for a concurrent call.
     pub(crate) fn again(&self) -> Grpc {
         self.grpc.clone()
     }
@@ -57,7 +57,7 @@ impl Client {
         signed(self.id, message)
     }
 
-    /// The handles of so many messages.
+    /// Receives `wanted` messages and returns their handles.
     pub(crate) async fn receive(&mut self, wanted: usize) -> Vec<String> {
         let mut handles = Vec::new();
         while handles.len() < wanted {
@@ -71,7 +71,7 @@ impl Client {
         self.ack_all(&[handle.to_owned()]).await
     }
 
-    /// With one request.
+    /// Acknowledges all handles in one request.
     pub(crate) async fn ack_all(&mut self, handles: &[String]) -> Option<v2::Code> {
         let answer = ack(&mut self.grpc, self.id, self.group, handles).await;
         answer.status.map(|status| status.code())

@@ -25,7 +25,7 @@ struct Setup {
     _telemetry: tonic::Streaming<v2::TelemetryCommand>,
 }
 
-/// Topic `t` takes delayed messages, topic `n` does not.
+/// Topic `t` accepts delayed messages; topic `n` does not.
 async fn setup() -> Setup {
     let broker = BrokerRig::with(|config| config.timer_precision_ms = 10).await;
     for (topic, kind) in [("t", "DELAY"), ("n", "NORMAL")] {
@@ -78,7 +78,7 @@ impl Setup {
         (answer.status.expect("a status").code(), answer.message_id)
     }
 
-    /// One receive; each message is acknowledged. When it came, by the clock, and what it was.
+    /// Receives once and acknowledges. Returns each message's arrival time and properties.
     async fn receive(&mut self) -> Vec<(i64, v2::SystemProperties)> {
         let request = v2::ReceiveMessageRequest {
             group: resource("g"),
@@ -114,7 +114,7 @@ fn code(answer: &v2::SendMessageResponse) -> Code {
 async fn each_comes_once_and_none_before_its_time() {
     let mut setup = setup().await;
     let began = now_ms();
-    // The last is far away, so that its recall is in time however slow the machine.
+    // The last message is due much later, so that even a slow machine recalls it in time.
     let at = |n: i64| if n == 40 { began + 3_600_000 } else { began + 700 + n * 7 % 40 * 50 };
     let sent = setup.send((0..=40).map(|n| message("t", &format!("m{n}"), at(n))).collect()).await;
     assert_eq!(code(&sent), Code::Ok);

@@ -48,15 +48,15 @@ impl BrokerRig {
         listed["leases"].as_array().expect("a list").clone()
     }
 
-    /// A sidecar whose file holds these lines.
+    /// Starts a sidecar with `lines` in its configuration file.
     pub(crate) async fn sidecar(&self, name: &str, lines: &str) -> Sidecar {
         self.sidecar_at("127.0.0.1:0", name, lines).await
     }
 
-    /// One that listens there.
+    /// Like `sidecar`, listening on `address`.
     pub(crate) async fn sidecar_at(&self, address: &str, name: &str, lines: &str) -> Sidecar {
         let file = self.dir.path().join(format!("{name}.yaml"));
-        // A machine that stands still for some seconds is no fault.
+        // Tolerate a machine that stalls for several seconds.
         let always = "useEndpointPortFromRequest: true\nbackendRequestTimeoutMillis: 60000\n";
         let header = format!("namesrvAddr: \"{}\"\n{always}", self.address);
         std::fs::write(&file, format!("{header}{lines}")).expect("a file");
@@ -91,7 +91,7 @@ pub(crate) struct Sidecar {
 }
 
 impl Sidecar {
-    /// Replaces the lines of its file, and waits until they are in force.
+    /// Rewrites the configuration file and waits until it takes effect.
     pub(crate) async fn rewrite(&self, lines: &str) {
         let generation = self.config().await["file"]["generation"].as_u64();
         let new = self.file.with_extension("new");
@@ -103,7 +103,7 @@ impl Sidecar {
         .await;
     }
 
-    /// What `/config` shows.
+    /// Returns the body of `/config`.
     pub(crate) async fn config(&self) -> Value {
         let answer = self.get("/config").await;
         let (_head, body) = answer.split_once("\r\n\r\n").expect("an HTTP answer");
@@ -127,7 +127,7 @@ impl Sidecar {
         answer
     }
 
-    /// What it tells brokers of clients, also after it has ended.
+    /// Returns the record of requests to brokers, which outlives the sidecar.
     pub(crate) fn said(&self) -> Arc<Said> {
         Arc::clone(&self.said)
     }
@@ -137,7 +137,7 @@ impl Sidecar {
     }
 }
 
-/// A way to brokers that remembers what they were told of clients.
+/// A transport that records the sidecar's requests to brokers.
 pub(crate) struct Said {
     inner: RemoteTransport,
     vouches: Mutex<Vec<VouchBody>>,
@@ -145,7 +145,7 @@ pub(crate) struct Said {
 }
 
 impl Said {
-    /// All that was said of clients, besides that they are alive.
+    /// Returns the liveness reports that name departed or lost clients.
     pub(crate) fn departures(&self) -> Vec<VouchBody> {
         let vouches = self.vouches.lock();
         vouches
@@ -157,7 +157,7 @@ impl Said {
 }
 
 impl Said {
-    /// How many messages each batch of acks was about.
+    /// Returns the size of each ack batch.
     pub(crate) fn acks_of_batches(&self) -> Vec<usize> {
         self.acks_of_batches.lock().clone()
     }
@@ -197,7 +197,7 @@ impl Transport for Said {
     }
 }
 
-/// Waits until something is so.
+/// Waits until the condition is true.
 pub(crate) async fn until(what: &str, mut so: impl AsyncFnMut() -> bool) {
     let waited = tokio::time::timeout(PATIENCE, async {
         while !so().await {

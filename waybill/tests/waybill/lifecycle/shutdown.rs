@@ -1,4 +1,4 @@
-//! `shutdownPolicy`: what becomes of leases when the sidecar is told to stop.
+//! The effect of `shutdownPolicy` on leases.
 
 use waybill_protocol::grpc::v2::Code;
 use waybill_sidecar::Ended;
@@ -6,8 +6,8 @@ use waybill_sidecar::Ended;
 use super::client::{Client, receive};
 use super::rig::{BrokerRig, Sidecar, until};
 
-/// Three messages are held and a fourth waits when the sidecar is told to stop; one of the three is acknowledged while it
-/// drains. Answers the handles of the other two, and the sidecar, which goes on draining.
+/// Stops the sidecar with three messages leased and a fourth waiting, and acknowledges one during
+/// the drain. Returns the other two handles while the drain continues.
 async fn draining(rig: &BrokerRig, sidecar: &Sidecar) -> Vec<String> {
     let mut client = Client::new(&sidecar.endpoint, "c", "g").await;
     client.send(3).await;

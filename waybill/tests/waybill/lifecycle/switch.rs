@@ -1,4 +1,4 @@
-//! The renewal switch: flipped in the file while handles are in hand, and overridden by groups.
+//! The renewal switch: changed while leases are live, and overridden by groups.
 
 use serde_json::{Value, json};
 use waybill_protocol::grpc::v2::Code;
@@ -7,7 +7,7 @@ use super::client::Client;
 use super::rig::{BrokerRig, Sidecar, until};
 
 const MINUTE: i64 = 60_000;
-/// The broker may put a deadline some milliseconds off; everything compared here is seconds apart.
+/// Deadlines may be off by milliseconds; the values compared here are seconds apart.
 const NEAR: i64 = 500;
 
 fn is_near(lease: &Value, ms: i64) -> bool {
@@ -25,7 +25,7 @@ async fn kept(sidecar: &Sidecar) -> Option<String> {
         .find_map(|line| line.strip_prefix("waybill_sidecar_receipts_kept ").map(str::to_owned))
 }
 
-/// Leases of twelve seconds are renewed after two: a machine that stands still for a while does not let them end.
+/// Twelve-second leases are renewed after two, so that a stalled machine does not expire them.
 fn file(renew: bool) -> String {
     format!(
         "enableGrpcChannelReceiptHandleRenew: {renew}\ndefaultInvisibleTimeMills: 12000\nrenewAheadTimeMillis: 10000\n"

@@ -157,7 +157,7 @@ fn a_group_is_made_changed_shown_and_deleted() {
     assert_eq!(json(&["group", "list"]), serde_json::json!([]));
 }
 
-/// Sends so many messages and receives all of them with the handles of the leases.
+/// Receives messages, with their receipt handles.
 fn receive(waybill: &Standalone, topic: &str, group: &str) -> Vec<serde_json::Value> {
     let words = [
         "message", "receive", "--topic", topic, "--group", group, "--max", "32", "--output", "json",

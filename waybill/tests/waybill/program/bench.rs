@@ -1,4 +1,4 @@
-//! `waybill bench`: that it counts what really happened, not how fast it was.
+//! `waybill bench` counts correctly. Speed is not tested.
 
 use serde_json::Value;
 
@@ -9,7 +9,7 @@ fn bench(waybill: &Standalone, words: &[&str]) -> Value {
     waybill.client(&[&["bench"], words, &common].concat()).json()
 }
 
-/// Messages that a topic holds on the broker.
+/// Returns the number of messages stored in a topic.
 fn held(waybill: &Standalone, topic: &str) -> i64 {
     let shown = waybill.admin(&["topic", "describe", topic, "--output", "json"]).json();
     shown["queues"]
@@ -106,7 +106,7 @@ fn changes_are_changes_at_the_broker() {
     assert_eq!(held(&waybill, "b"), 8, "one for each call in flight");
 }
 
-/// Runs a measurement that asks the broker itself.
+/// Runs a scenario directly against the broker.
 fn direct(words: &[&str]) -> Value {
     let common = [
         "--topic",
@@ -147,7 +147,7 @@ fn leases_are_extended_one_by_one_and_in_batches() {
         "{each}"
     );
     let (changes, counted) = (each["messages"].as_f64().unwrap(), requests(&each, 200_053));
-    // The counter is read a little later than the first change begins, and when the last of all five has ended.
+    // The counter is read shortly after the first change starts, and again after all five end.
     assert!(
         counted > 0.0 && counted <= changes + 5.0,
         "{changes} reported, the broker counted {counted}"

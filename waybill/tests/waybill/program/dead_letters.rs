@@ -1,4 +1,4 @@
-//! `waybill message query`, `describe`, `redrive`; bodies that are no text; SQL92.
+//! `waybill message query`, `describe` and `redrive`; binary bodies; SQL92.
 
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ struct Shop {
 }
 
 impl Shop {
-    /// A topic of one queue, and a group that gives up after one attempt.
+    /// Creates a topic with one queue and a group that dead-letters after one attempt.
     fn open() -> Self {
         let dir = Dir::new();
         let waybill = Standalone::start(dir.path(), &[]);
@@ -36,7 +36,7 @@ impl Shop {
         self.waybill.admin(&[words, &["--output", "json"]].concat()).json()
     }
 
-    /// Receives everything and lets it die.
+    /// Receives all messages and has them dead-lettered.
     fn give_up(&self, count: usize) {
         assert_eq!(self.receive("orders", &[]).len(), count);
         self.waybill.admin(&["lease", "release", "--group", "billing"]).ok();

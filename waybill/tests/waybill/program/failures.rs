@@ -1,8 +1,8 @@
-//! What goes wrong says what is wrong, what to do, and an exit code that scripts can rely on.
+//! A failure names the problem and a remedy, and has a stable exit code.
 
 use crate::support::process::{Dir, Standalone, options, run};
 
-/// Runs of the program that take well over a second together.
+/// This many runs of the program take well over a second.
 const TRIES_MAX: usize = 1_000;
 
 fn standalone(dir: &Dir, more: &[&str]) -> crate::support::process::Ran {
@@ -93,7 +93,7 @@ fn a_configuration_that_cannot_work() {
         .fails(64, &["/nothing/here", "cannot be opened"]);
 }
 
-/// Nobody is left to believe that the file decides what an option decides.
+/// A key that an option controls is rejected in the file, not silently ignored.
 #[test]
 fn a_configuration_that_sets_what_options_decide() {
     let dir = Dir::new();
@@ -131,7 +131,7 @@ fn a_configuration_that_sets_what_options_decide() {
 #[test]
 fn a_directory_that_cannot_be_written() {
     let dir = Dir::new();
-    // Where the data would be there is a file.
+    // Put a file where the data directory belongs.
     dir.file("data", "");
     let failed = standalone(&dir, &[]);
     failed.fails(
@@ -163,7 +163,7 @@ fn what_was_not_created() {
     let sent = waybill.client(&["message", "send", "--topic", "orders", "--body", "b"]);
     sent.fails(1, &["TOPIC_NOT_FOUND", "waybill topic create"]);
     waybill.admin(&["topic", "create", "orders"]).ok();
-    // The sidecar remembers for a second that the topic was not there.
+    // The sidecar caches a missing topic for a second.
     let sent = (0..TRIES_MAX).any(|_try| {
         waybill.client(&["message", "send", "--topic", "orders", "--body", "b"]).code == Some(0)
     });
@@ -171,13 +171,13 @@ fn what_was_not_created() {
     let received =
         waybill.client(&["message", "receive", "--topic", "orders", "--group", "billing"]);
     received.fails(1, &["CONSUMER_GROUP_NOT_FOUND", "waybill group create"]);
-    // A name that none can have is wrong usage, and nothing is sent.
+    // An invalid name is a usage error, and nothing is sent.
     waybill
         .client(&["message", "send", "--topic", "bad topic", "--body", "b"])
         .fails(2, &["bad topic", "not allowed"]);
 }
 
-/// Queues that hold messages are not taken away, and the advice that comes with the refusal can be followed.
+/// Queues with messages cannot be removed, and the advice in the error works.
 #[test]
 fn fewer_queues_than_hold_messages() {
     let dir = Dir::new();

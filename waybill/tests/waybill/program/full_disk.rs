@@ -1,14 +1,14 @@
-//! The disk fills up under a server: what a client is told, what goes on, and that it ends by itself.
+//! A full disk: the error that clients see, the calls that still work, and automatic recovery.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
 
 use crate::support::process::{Dir, Ran, Standalone, small_disks_can_be_had};
 
-/// What the issue allows.
+/// Sends must succeed again this soon after space is freed.
 const RESUME_WITHIN: Duration = Duration::from_secs(60);
 const BODY_BYTES: usize = 200_000;
-/// More than the disk has room for.
+/// More messages than fit on the disk.
 const SENDS_MAX: usize = 200;
 
 #[test]
@@ -17,7 +17,8 @@ fn a_full_disk_refuses_sends_and_nothing_else_and_heals_by_itself() {
         return;
     }
     let dir = Dir::new();
-    // What fills the disk is not the broker's: it is not to make room by dropping messages, which it does within seconds.
+    // Another file fills the disk. Keep the broker from freeing space by dropping messages, which
+    // it would do within seconds.
     let config = "mappedFileSizeCommitLog: 4194304\nmaxMessageSize: 1048576\nindexCheckpointBytes: 1048576\ndiskMaxUsedSpaceRatio: 100\n";
     let config = dir.file("broker.yaml", config).display().to_string();
     let waybill = Standalone::start_on_small_disk(dir.path(), 32, &["--broker-config", &config]);
@@ -30,7 +31,7 @@ fn a_full_disk_refuses_sends_and_nothing_else_and_heals_by_itself() {
     let mut file = std::fs::File::create(&filler).expect("the small disk is reachable");
     while file.write_all(&[0; 65_536]).is_ok() {}
     drop(file);
-    // What was reserved for the log is still there; then comes the end.
+    // Sends succeed until the space reserved for the log runs out.
     let mut stored = 4;
     let refused = loop {
         let sent = send();
@@ -67,7 +68,7 @@ fn a_full_disk_refuses_sends_and_nothing_else_and_heals_by_itself() {
     assert_eq!(waybill.stop(), Some(0));
 }
 
-/// Receives and acknowledges until nothing comes any more, or more than `expected`; how many came.
+/// Consumes until the topic is empty or `expected` is exceeded. Returns the count.
 fn receive_and_ack(waybill: &Standalone, expected: usize) -> usize {
     let receive =
         ["message", "receive", "--topic", "orders", "--group", "billing", "--output", "json"];

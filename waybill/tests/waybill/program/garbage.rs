@@ -1,4 +1,4 @@
-//! C29 at the port for clients: a server in a process of its own, attacked over real HTTP/2 connections beside a good client.
+//! Sends malformed HTTP/2 and gRPC to a server process while a well-behaved client uses it.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,18 +11,19 @@ use waybill_protocol::grpc::v2;
 
 use crate::support::process::{Dir, Standalone};
 
-/// Calls with a payload that means nothing, or hardly anything.
+/// Number of calls with a malformed payload.
 const CALLS: u64 = 100_000;
-/// Calls of one connection, and the frames and bytes without meaning that end it.
+/// Calls per connection, before garbage frames and bytes end it.
 const CALLS_EACH: u64 = 64;
 const FRAMES_EACH: u64 = 16;
 const ATTACKERS: u64 = 4;
-/// Calls before memory is looked at for the first time: so many fill most of the allocator's pools. A leak would not level off as what
-/// was seen did: 35 MB after these, 43 MB after as many more, 50 MB after 500,000, 54 MB after 1.7 million.
+/// Calls before the first memory sample, enough to fill most allocator pools. Unlike a leak, usage
+/// levels off: 35 MB after 100,000 calls, 43 MB after 200,000, 50 MB after 500,000 and 54 MB after
+/// 1.7 million.
 const WARM_UP: u64 = 100_000;
-/// What the allocator and tables that grow in steps may keep.
+/// Allowance for the allocator and for tables that grow in steps.
 const GROWTH_MAX: i64 = 16 * 1024 * 1024;
-/// Nothing that must come takes longer.
+/// Timeout for events that must happen.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -33,7 +34,7 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const HEAD: usize = 9;
 
-/// Methods that answer at once, whatever they are asked; and those that may wait.
+/// Methods that respond at once to any request.
 const PROMPT: [&str; 13] = [
     "QueryRoute",
     "Heartbeat",
@@ -51,7 +52,7 @@ const PROMPT: [&str; 13] = [
 ];
 const WAITING: [&str; 2] = ["ReceiveMessage", "Telemetry"];
 
-/// A small generator of its own, so that a run can be repeated.
+/// A small seeded generator, so that runs are repeatable.
 struct Random(u64);
 
 impl Random {
@@ -71,7 +72,7 @@ fn resource(name: &str) -> Option<v2::Resource> {
     Some(v2::Resource { resource_namespace: String::new(), name: name.to_owned() })
 }
 
-/// Requests in order, to be spoilt, and their methods.
+/// Returns valid requests to corrupt, with their methods.
 fn good_requests() -> Vec<(&'static str, Vec<u8>)> {
     let system = v2::SystemProperties {
         message_id: "01A2B3C4D5E6F70102030405060708090A".to_owned(),
@@ -133,19 +134,19 @@ fn good_requests() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// The body of a call: a gRPC message with a spoilt request, or one that lies about itself, or no such thing.
+/// Returns a call body: a corrupted request, a message with a false prefix, or random bytes.
 fn payload(random: &mut Random, method: &str, good: &[(&str, Vec<u8>)]) -> Vec<u8> {
     let mut bytes = match random.below(4) {
         0 => random.bytes(300),
         _spoilt => {
-            // The method's own request, if there is one, or one of another.
+            // Prefer the method's own request, but sometimes use another method's.
             let own = good.iter().find(|(of, _)| *of == method && random.below(4) != 0);
             let mut bytes = own.unwrap_or(&good[random.below(good.len())]).1.clone();
             for _ in 0..random.below(4) {
                 let at = random.below(bytes.len());
                 bytes[at] = random.below(256) as u8;
             }
-            // Most are whole, so that more than the decoder sees them.
+            // Most requests stay whole, so that they get past the decoder.
             if random.below(4) == 0 {
                 bytes.truncate(random.below(bytes.len() + 1));
             }
@@ -191,7 +192,7 @@ fn headers(method: &str, client: &str) -> Vec<u8> {
     fields.into_iter().flat_map(literal).collect()
 }
 
-/// Frames of kinds, flags and streams by chance, whole or not.
+/// Returns frames with random types, flags and streams, some of them truncated.
 fn absurd_frames(random: &mut Random) -> Vec<u8> {
     let mut bytes = Vec::new();
     for _ in 0..FRAMES_EACH {
@@ -204,14 +205,14 @@ fn absurd_frames(random: &mut Random) -> Vec<u8> {
     bytes
 }
 
-/// Attacks with so many calls; how many of those that had to be were answered.
+/// Sends `calls` malformed calls. Returns the number of required responses received.
 async fn attack(address: &str, seed: u64, calls: u64) -> u64 {
     let (mut random, good) = (Random(seed), good_requests());
     let client = format!("bad-{seed}");
     let (mut done, mut answered) = (0, 0);
     while done < calls {
         let mut socket = TcpStream::connect(address).await.expect("it still listens");
-        // Now and then something that is no HTTP/2 at all.
+        // Occasionally send bytes that are not HTTP/2 at all.
         if random.below(8) == 0 {
             let begins: [&[u8]; 4] =
                 [b"", b"GET / HTTP/1.1\r\n\r\n", &[0x16, 3, 1, 2, 0], &PREFACE[..20]];
@@ -245,7 +246,7 @@ async fn attack(address: &str, seed: u64, calls: u64) -> u64 {
     answered
 }
 
-/// Reads frames until every stream of `expected` has headers of an answer; how many there were.
+/// Reads frames until every stream in `expected` has response headers. Returns the count.
 async fn answers(socket: &mut TcpStream, mut expected: HashSet<u32>) -> u64 {
     let wanted = expected.len() as u64;
     let mut seen: Vec<u8> = Vec::new();
@@ -282,7 +283,7 @@ async fn closed(mut socket: TcpStream) {
     assert!(ended.is_ok(), "a connection without meaning is kept open");
 }
 
-/// Sends and receives until it is told to stop; how many messages.
+/// Sends and receives until stopped. Returns the number of messages.
 fn good_client(waybill: &Standalone, stop: &AtomicBool) -> usize {
     let mut count = 0;
     while !stop.load(Ordering::Relaxed) {

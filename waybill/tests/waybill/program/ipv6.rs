@@ -1,4 +1,4 @@
-//! All of it by IPv6.
+//! The server and the commands over IPv6.
 
 use serde_json::Value;
 

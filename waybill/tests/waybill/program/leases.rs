@@ -35,7 +35,7 @@ fn leases_are_listed_extended_and_released() {
     assert_eq!(all["leases"].as_array().map(Vec::len), Some(3), "{all}");
     let first = all["leases"][0].clone();
     assert!(first["holder"].as_str().is_some_and(|name| !name.is_empty()), "{all}");
-    // Their sidecar answers a goodbye before it passes it on.
+    // The sidecar confirms a client's termination before it informs the broker.
     until("who has said goodbye is not waited for", || {
         json(&["lease", "list"])["watched"] == json!({})
     });
@@ -67,7 +67,7 @@ fn leases_are_listed_extended_and_released() {
         outcome(3, 3, false)
     );
     for (after, before) in deadlines().iter().zip(&before) {
-        // An hour, and what the request took.
+        // An hour, plus the duration of the request.
         assert!((3_600_000..3_660_000).contains(&(after - before)), "{before} {after}");
     }
     let all = json(&["lease", "list"]);
@@ -117,7 +117,7 @@ fn nothing_is_changed_that_was_not_named() {
     ] {
         run(words).fails(2, &["Usage"]);
     }
-    // What is empty names nothing: an unset variable, say.
+    // An empty value, such as an unset variable, must not match everything.
     for (option, why) in
         [("--group", "blank"), ("--topic", "blank"), ("--client", "a value is required")]
     {

@@ -136,7 +136,7 @@ fn a_delayed_message_is_recalled() {
 
 #[test]
 fn nobody_to_talk_to() {
-    // A port that the system gives to nobody.
+    // The system never assigns this port.
     let closed = "127.0.0.1:1";
     run(&["topic", "list", "--broker", closed]).fails(69, &["no broker at", closed, "--broker"]);
     run(&["message", "send", "--topic", "t", "--body", "b", "--endpoint", closed])

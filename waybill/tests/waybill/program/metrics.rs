@@ -1,4 +1,4 @@
-//! docs/metrics.md is held against the code, and against what a running program shows.
+//! Checks docs/metrics.md against the source and against a running program.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The program as a person or a script meets it: real processes on loopback, arguments in, text and exit codes out.
+//! Runs the real program on loopback and checks its output and exit codes.
 
 mod administration;
 mod bench;

@@ -1,4 +1,4 @@
-//! The command line and a broker that takes nothing but TLS.
+//! The command line against a broker that requires TLS.
 
 use crate::support::process::{Dir, Standalone};
 

@@ -6,7 +6,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use waybill_broker::{Broker, BrokerConfig, FlushDiskType};
 
-/// Makes topics and groups on first use; stops when it is dropped.
+/// A broker that creates topics and groups on first use, and stops when dropped.
 pub(crate) struct BrokerRig {
     pub(crate) broker: Arc<Broker>,
     pub(crate) address: String,

@@ -58,7 +58,7 @@ pub(crate) async fn announce(
     answers
 }
 
-/// The handles of what one receive brings.
+/// Receives once and returns the handles.
 pub(crate) async fn receive(
     grpc: Grpc,
     request: tonic::Request<v2::ReceiveMessageRequest>,
@@ -66,7 +66,7 @@ pub(crate) async fn receive(
     received(grpc, request).await.iter().map(|system| system.receipt_handle().to_owned()).collect()
 }
 
-/// The system properties of what one receive brings.
+/// Receives once and returns the system properties.
 pub(crate) async fn received(
     mut grpc: Grpc,
     request: tonic::Request<v2::ReceiveMessageRequest>,

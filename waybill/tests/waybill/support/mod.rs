@@ -1,8 +1,8 @@
-//! What tests of a real broker and a real sidecar have in common.
+//! Helpers shared by the tests.
 
 pub(crate) mod broker;
 pub(crate) mod client;
 pub(crate) mod process;
 
-/// What must happen, happens within this, however busy the machine.
+/// Timeout for events that must happen, generous enough for a busy machine.
 pub(crate) const PATIENCE: std::time::Duration = std::time::Duration::from_secs(60);

@@ -9,13 +9,13 @@ use serde_json::Value;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_waybill");
 
-/// How long a test waits for what must come.
+/// Timeout for events that must happen.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Configuration of the sidecar, unless a test has its own: a disk that stands still for some seconds is no fault.
+/// Default sidecar configuration, which tolerates a disk that stalls for several seconds.
 const PATIENT: &str = "backendRequestTimeoutMillis: 60000\n";
 
-/// A standalone Waybill on free ports. Killed when it is dropped without having been stopped.
+/// A standalone server on free ports, killed on drop unless already stopped.
 pub(crate) struct Standalone {
     child: Child,
     pub(crate) endpoint: String,
@@ -34,7 +34,7 @@ impl Drop for Standalone {
     }
 }
 
-/// The options of a standalone Waybill that keeps its data in `dir` and takes free ports.
+/// Returns the options for a standalone server on free ports with its data in `dir`.
 pub(crate) fn options(dir: &Path) -> Vec<String> {
     options_at("127.0.0.1:0", dir)
 }
@@ -60,17 +60,17 @@ fn options_at(free: &str, dir: &Path) -> Vec<String> {
 }
 
 impl Standalone {
-    /// Starts it and waits until it is ready.
+    /// Starts the server and waits until it is ready.
     pub(crate) fn start(dir: &Path, more: &[&str]) -> Self {
         Self::spawn(Command::new(PROGRAM), &options(dir), dir, more)
     }
 
-    /// The same with all its ports at `free`, an address whose port is 0.
+    /// Like `start`, with all listeners on `free`, an address with port 0.
     pub(crate) fn start_at(free: &str, dir: &Path) -> Self {
         Self::spawn(Command::new(PROGRAM), &options_at(free, dir), dir, &[])
     }
 
-    /// The same with its data on a disk of `mib` MiB that only this process sees.
+    /// Like `start`, with the data on a private disk of `mib` MiB.
     pub(crate) fn start_on_small_disk(dir: &Path, mib: u32, more: &[&str]) -> Self {
         let data = dir.join("data");
         std::fs::create_dir_all(&data).expect("a directory");
@@ -115,7 +115,7 @@ impl Standalone {
         }
     }
 
-    /// What it has logged so far.
+    /// Returns the log so far.
     pub(crate) fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
@@ -124,7 +124,7 @@ impl Standalone {
         self.child.id().to_string()
     }
 
-    /// SIGTERM; the exit code.
+    /// Sends SIGTERM and returns the exit code.
     pub(crate) fn stop(mut self) -> Option<i32> {
         let killed = Command::new("kill").args(["-TERM", &self.pid()]).status();
         assert!(killed.is_ok_and(|status| status.success()));
@@ -154,7 +154,7 @@ impl Standalone {
     }
 }
 
-/// Waits until something is so.
+/// Waits until the condition is true.
 pub(crate) fn until(what: &str, mut so: impl FnMut() -> bool) {
     let start = Instant::now();
     while !so() {
@@ -163,7 +163,7 @@ pub(crate) fn until(what: &str, mut so: impl FnMut() -> bool) {
     }
 }
 
-/// Runs the program that is added to it with a disk of `mib` MiB at `at`, in a mount namespace of its own.
+/// Returns a wrapper command that mounts a disk of `mib` MiB at `at` in a new mount namespace.
 fn on_small_disk(at: &Path, mib: u32) -> Command {
     let mut command = Command::new("unshare");
     let user = Command::new("id").arg("-u").output().expect("id runs").stdout;
@@ -175,8 +175,8 @@ fn on_small_disk(at: &Path, mib: u32) -> Command {
     command
 }
 
-/// Whether this machine lets a test have a disk of its own: it takes root or user namespaces, which containers often refuse. Says
-/// so if it does not.
+/// Whether tests can mount a private disk, which needs root or user namespaces. Containers often
+/// allow neither; a notice is printed then.
 pub(crate) fn small_disks_can_be_had() -> bool {
     let at = Dir::new();
     let said = match on_small_disk(at.path(), 1).arg("true").output() {
@@ -188,14 +188,15 @@ pub(crate) fn small_disks_can_be_had() -> bool {
     false
 }
 
-/// What a command did.
+/// A command's output and exit code.
 pub(crate) struct Ran {
     pub(crate) code: Option<i32>,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-/// Runs the program and sends it a signal as soon as it listens for it, as the first process of a container must; its exit code.
+/// Runs the program, signals it once it has a handler (as a container's first process must), and
+/// returns its exit code.
 pub(crate) fn run_and_end(words: &[&str], signal: u32) -> Option<i32> {
     let mut command = Command::new(PROGRAM);
     // Its standard input stays open and empty.
@@ -228,19 +229,19 @@ pub(crate) fn run(words: &[&str]) -> Ran {
 }
 
 impl Ran {
-    /// It must have succeeded.
+    /// Asserts success.
     pub(crate) fn ok(self) -> Self {
         assert_eq!(self.code, Some(0), "{}{}", self.out, self.err);
         self
     }
 
-    /// What it printed, as JSON; it must have succeeded.
+    /// Asserts success and parses the output as JSON.
     pub(crate) fn json(self) -> Value {
         let ran = self.ok();
         serde_json::from_str(&ran.out).unwrap_or_else(|error| panic!("{error} in {}", ran.out))
     }
 
-    /// It must have failed so, and said all of this.
+    /// Asserts the exit code, and that the error contains every fragment.
     pub(crate) fn fails(&self, code: i32, said: &[&str]) {
         assert_eq!(self.code, Some(code), "{}{}", self.out, self.err);
         for wanted in said {
@@ -249,7 +250,7 @@ impl Ran {
     }
 }
 
-/// A directory of the test's own.
+/// A temporary directory.
 pub(crate) struct Dir(tempfile::TempDir);
 
 impl Dir {
