@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_sidecar::receipts::{
-    AckOutcome, ChannelKind, Holder, Mode, Policy, Received,
-    core::{Core, Find, Intent},
+    AckOutcome, ChannelKind, Holder, Mode, Policy, ReceivedLease,
+    core::{Core, Lookup, Intent},
 };
 
 const MANY: usize = 1_000_000;
@@ -105,7 +105,7 @@ impl Bench {
                     ReceiptHandle { invisible_time: item.handle.invisible_time + 1, ..item.handle };
                 self.core.settle(
                     self.now,
-                    item.flight,
+                    item.request_id,
                     item.purpose,
                     (batch.sent_at, self.lease_ms),
                     Ok(handle),
@@ -117,7 +117,7 @@ impl Bench {
     }
 }
 
-fn received(n: usize, invisible_ms: i64) -> Received {
+fn received(n: usize, invisible_ms: i64) -> ReceivedLease {
     let handle = ReceiptHandle {
         start_offset: n as i64,
         pop_time: 1_750_000_000_000 + n as i64,
@@ -129,7 +129,7 @@ fn received(n: usize, invisible_ms: i64) -> Received {
         offset: n as i64,
         commit_log_offset: Some(n as i64 * 1_024),
     };
-    Received {
+    ReceivedLease {
         handle,
         message_id: format!("01A2B3C4D5E6F7A8B9C0{n:012X}"),
         reconsume_times: 0,
@@ -211,12 +211,12 @@ fn acks() {
     let mut bench = Bench::new(MANY, FAR, 1_000_000, 1_000, Order::AsReceived);
     let holder =
         Holder { client: "somebody", group: "orders-consumer-group", topic: "orders-topic" };
-    let items: Vec<Received> = (MANY..MANY + ROUNDS).map(|n| received(n, 60_000)).collect();
+    let items: Vec<ReceivedLease> = (MANY..MANY + ROUNDS).map(|n| received(n, 60_000)).collect();
     let began = Instant::now();
     for item in &items {
         let _held =
             bench.core.register(bench.now, holder, ChannelKind::Grpc, std::slice::from_ref(item));
-        if let Some(begun) = bench.core.begin(holder, Find::Handle(&item.handle), Intent::Finish) {
+        if let Some(begun) = bench.core.begin(holder, Lookup::Handle(&item.handle), Intent::Finish) {
             bench.core.end_ack(bench.now, begun.id, AckOutcome::Done);
         }
     }

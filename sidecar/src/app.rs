@@ -22,7 +22,7 @@ use crate::{
     backend::{BackendMetrics, MessageService, Transport, Voucher},
     config::{Config, ShutdownPolicy, effective, report_changes},
     effective_config::with_groups,
-    grpc::{self, Messaging, Orphans, Parts, Served},
+    grpc::{self, Messaging, TransactionChecks, ServiceParts, GrpcServices},
     readiness::Readiness,
     receipts::{DrainPolicy, Policy, Receipts},
     serve::{ClientIo, Limits, ServeMetrics, Tls, incoming},
@@ -61,7 +61,7 @@ pub enum BuildError {
 
 /// How a sidecar ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum ShutdownOutcome {
     /// Every call was finished and every held message was given back or left to its lease.
     Clean,
     /// The grace time was over before all calls were finished.
@@ -81,8 +81,8 @@ pub struct App {
     receipts: Receipts,
     sessions: Sessions,
     access: Access,
-    orphans: Orphans,
-    served: Served,
+    transaction_checks: TransactionChecks,
+    served: GrpcServices,
     serve_metrics: ServeMetrics,
     tls: Tls,
     readiness: Readiness,
@@ -122,7 +122,7 @@ impl App {
         let sessions =
             Sessions::new(receipts.clone(), voucher, Arc::clone(&config), Arc::clone(&clock));
         let grpc_metrics = grpc::Metrics::default();
-        let messaging = Messaging::new(Parts {
+        let messaging = Messaging::new(ServiceParts {
             messages: messages.clone(),
             receipts: receipts.clone(),
             sessions: sessions.clone(),
@@ -133,7 +133,7 @@ impl App {
             draining: draining.clone(),
             stop: calls_stop.clone(),
         });
-        let orphans = Orphans::new(messages.clone(), sessions.clone(), grpc_metrics.clone());
+        let transaction_checks = TransactionChecks::new(messages.clone(), sessions.clone(), grpc_metrics.clone());
         let served = grpc::router(messaging, &started_with).await?;
         let serve_metrics = ServeMetrics::default();
         let mut registry = Registry::default();
@@ -156,7 +156,7 @@ impl App {
             receipts,
             sessions,
             access,
-            orphans,
+            transaction_checks,
             served,
             serve_metrics,
             tls,
@@ -197,7 +197,7 @@ impl App {
 
     /// Serves until `stop` and for `shutdownNoticeSeconds` more, not ready any more; then drains within `grpcShutdownTimeSeconds`: gives nothing out any more but takes acks until clients
     /// hold nothing, finishes calls, and does as `shutdownPolicy` says with what clients hold all the same.
-    pub async fn run(self, stop: CancellationToken) -> Ended {
+    pub async fn run(self, stop: CancellationToken) -> ShutdownOutcome {
         let admin = self.admin();
         let Self { config, started_with, listeners, receipts, served, readiness, .. } = self;
         let (calls_stop, rest_stop) = (self.calls_stop, self.rest_stop);
@@ -223,7 +223,7 @@ impl App {
         );
         // When their streams are cut, clients look gone from here, but are on their way to another sidecar.
         background.spawn(self.sessions.run(calls_stop.clone()));
-        background.spawn(self.orphans.run(calls_stop.clone()));
+        background.spawn(self.transaction_checks.run(calls_stop.clone()));
         background.spawn(self.access.watch(rest_stop.clone()));
         background.spawn(readiness.clone().find_brokers(self.messages, rest_stop.clone()));
         if let Some(listener) = listeners.admin {
@@ -243,7 +243,7 @@ impl App {
         self.draining.cancel();
         let grace = Duration::from_secs(config.get().grpc_shutdown_time_seconds.unsigned_abs());
         let deadline = Instant::now() + grace;
-        receipts.clients_done(grace * 3 / 4).await;
+        receipts.wait_for_clients(grace * 3 / 4).await;
         calls_stop.cancel();
         let finished = timeout_at(deadline, &mut server).await.is_ok();
         if !finished {
@@ -260,20 +260,20 @@ impl App {
         tracing::info!(calls_finished = finished, ?report, "drained");
         rest_stop.cancel();
         while background.join_next().await.is_some() {}
-        if finished { Ended::Clean } else { Ended::CutShort }
+        if finished { ShutdownOutcome::Clean } else { ShutdownOutcome::CutShort }
     }
 }
 
 /// Serves until `stop`, then finishes the calls in progress.
 async fn serve(
-    served: Served,
+    served: GrpcServices,
     connections: ReceiverStream<io::Result<ClientIo>>,
     stop: CancellationToken,
 ) {
-    let Served { router, health } = served;
-    let told = stop.clone();
+    let GrpcServices { router, health } = served;
+    let stopping = stop.clone();
     tokio::spawn(async move {
-        told.cancelled().await;
+        stopping.cancelled().await;
         health.set_service_status("", tonic_health::ServingStatus::NotServing).await;
         health.set_service_status(grpc::SERVICE, tonic_health::ServingStatus::NotServing).await;
     });

@@ -22,7 +22,7 @@ use waybill_ops::{
 };
 use waybill_sidecar::{
     App, BuildError, Listeners,
-    backend::{RemoteTransport, Signing, Transport, remote_options, tls_of},
+    backend::{RemoteTransport, SigningTransport, Transport, remote_options, tls_of},
     config::{Config, Value},
 };
 
@@ -135,7 +135,7 @@ fn transport(
     if config.broker_credentials_path.is_empty() {
         return Ok(remote);
     }
-    match Signing::new(remote, &config.broker_credentials_path, stop.clone()) {
+    match SigningTransport::new(remote, &config.broker_credentials_path, stop.clone()) {
         Ok(signing) => Ok(Arc::new(signing)),
         Err(error) => Err(Failure::Config(format!("{error}; see brokerCredentialsPath"))),
     }

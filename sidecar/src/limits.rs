@@ -29,7 +29,7 @@ pub const ROUTE_QUEUES: usize = 16_384;
 /// Most queues of one topic on one broker that take messages.
 pub const BROKER_QUEUES: usize = 4_096;
 /// Most pairs of brokers of one name that are told apart in the log.
-pub const NAMESAKES: usize = 1_024;
+pub const DUPLICATE_NAMES_LOGGED: usize = 1_024;
 
 /// Most clients known at a time.
 pub const CLIENTS: usize = 20_000;
@@ -39,7 +39,7 @@ pub const GROUPS_SHOWN: usize = 1_000;
 pub const SETTINGS_BYTES: usize = 128 * 1024;
 /// A telemetry stream that is silent for so long gets the client's settings once more: what stands between may cut a stream that is
 /// silent for a minute.
-pub const TELEMETRY_SILENCE: Duration = Duration::from_secs(40);
+pub const TELEMETRY_KEEPALIVE: Duration = Duration::from_secs(40);
 /// Commands that may wait for one client's telemetry stream.
 pub const TELEMETRY_QUEUE: usize = 16;
 /// A client whose telemetry stream closed and that is silent for so long is gone. Clients reopen the stream after a
@@ -51,13 +51,13 @@ pub const STREAMLESS_GRACE_MS: i64 = 15_000;
 /// A call so long after its telemetry stream closed shows that a client goes on without one.
 pub const STREAMLESS_AFTER_MS: i64 = 1_000;
 /// A consumer that asks for messages for so long without having sent settings will not send any soon.
-pub const STRANGER_PATIENCE_MS: i64 = 5_000;
+pub const IMPLICIT_SETTINGS_AFTER_MS: i64 = 5_000;
 /// How long after a goodbye a call without settings is taken for one that was under way, milliseconds.
-pub const GOODBYE_MS: i64 = 5_000;
+pub const TERMINATION_GRACE_MS: i64 = 5_000;
 /// How long the first receive of a consumer waits for its settings, which it may have overtaken.
 pub const SETTINGS_WAIT: Duration = Duration::from_secs(1);
 /// When the last look for departures is so long ago, that says nothing of clients.
-pub const LATE_LOOK_MS: i64 = 30_000;
+pub const STALL_THRESHOLD_MS: i64 = 30_000;
 /// How often departures are looked for.
 pub const DEPARTURE_SCAN_MS: u64 = 1_000;
 /// How often brokers are told which clients are here, at least and at most; a third of the broker's `clientGoneAfter`.
@@ -72,20 +72,20 @@ pub const VOUCH_TIMEOUT: Duration = Duration::from_secs(2);
 pub const CLIENTS_PER_VOUCH: usize = 10_000;
 
 /// Questions of brokers about transactions that may wait; brokers ask again.
-pub const QUESTIONS_WAITING: usize = 1_024;
+pub const CHECKS_QUEUED: usize = 1_024;
 /// Bytes of the messages of questions that wait because all producers of their topic have much to read. (And of each topic at most as many
 /// questions as may wait to be read at all.)
-pub const QUESTION_BYTES_WAITING: usize = 64 << 20;
+pub const CHECK_BYTES_QUEUED: usize = 64 << 20;
 /// How often such questions are tried again, and for how long.
-pub const QUESTION_PAUSE: Duration = Duration::from_millis(10);
-/// See [`QUESTION_PAUSE`].
-pub const QUESTION_WAIT: Duration = Duration::from_secs(10);
+pub const CHECK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// See [`CHECK_RETRY_INTERVAL`].
+pub const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Producers of a topic that are tried for one question, until one can be told.
 pub const PRODUCERS_TRIED: usize = 16;
 /// How often brokers are told which producers are here, at least.
 pub const ANNOUNCE_PERIOD: Duration = Duration::from_secs(10);
 /// How long news of producers gathers before brokers are told.
-pub const ANNOUNCE_GATHER: Duration = Duration::from_millis(200);
+pub const ANNOUNCE_DEBOUNCE: Duration = Duration::from_millis(200);
 /// Topics in one such message; Apache's proxy takes 100.
 pub const TOPICS_PER_ANNOUNCEMENT: usize = 100;
 
@@ -94,9 +94,9 @@ pub const CALLS_IN_FLIGHT: usize = 10_000;
 /// Receives that may be under way at a time. They mostly wait.
 pub const RECEIVES_IN_FLIGHT: usize = 20_000;
 /// How long a receive that cannot be let in waits before it is told so: clients ask again after some milliseconds.
-pub const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
+pub const REJECTION_DELAY: Duration = Duration::from_secs(1);
 /// Receives that may wait so; more are told at once.
-pub const REFUSALS_WAITING: usize = 20_000;
+pub const REJECTIONS_DELAYED: usize = 20_000;
 /// Bytes of messages that may be on their way to brokers at a time.
 pub const SEND_BYTES_IN_FLIGHT: usize = 256 * 1024 * 1024;
 /// What a client may send on one stream before it is read.
@@ -107,11 +107,11 @@ pub const HTTP2_CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
 pub const HTTP2_HEADER_BYTES: u32 = 64 * 1024;
 
 /// How long a client gets messages singly after it has reset an answer, in milliseconds.
-pub const SINGLY_MS: i64 = 60_000;
+pub const SINGLE_DELIVERY_MS: i64 = 60_000;
 
 /// Requests with many leases of one consumer group and topic that may be under way to one broker at a time. What comes
 /// meanwhile gathers and goes with the next.
-pub const BATCHES_OF_TARGET_IN_FLIGHT: usize = 4;
+pub const BATCHES_IN_FLIGHT_PER_TARGET: usize = 4;
 /// The same, of all consumer groups and topics together.
 pub const BATCHES_IN_FLIGHT: usize = 64;
 /// Most bytes of the body of such a request; brokers take 4 MiB.
@@ -119,6 +119,6 @@ pub const BATCH_BODY_BYTES: usize = 2 * 1024 * 1024;
 /// Largest distance between the offset of a message and the start of its pop that is told by a bit of a batch of acks.
 pub const BATCH_ACK_SPAN: i64 = 8_192;
 /// Leases that may wait to be changed or ended at one broker; more are answered TOO_MANY_REQUESTS.
-pub const LEASES_WAITING_OF_BROKER: usize = 65_536;
+pub const LEASES_WAITING_PER_BROKER: usize = 65_536;
 /// The same, at all brokers together.
 pub const LEASES_WAITING: usize = 262_144;

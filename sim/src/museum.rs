@@ -21,7 +21,7 @@ use waybill_protocol::remoting::{
     PopMessageResponseHeader, VouchAnswer,
 };
 use waybill_sidecar::backend::MessageService;
-use waybill_sidecar::batching::Caller;
+use waybill_sidecar::batching::Initiator;
 use waybill_sidecar::config::Config;
 use waybill_sidecar::receipts::{Change, ChangeError, Changer};
 
@@ -386,7 +386,7 @@ impl Changer for WrongChanger {
         changes: Vec<Change>,
     ) -> Vec<Result<ReceiptHandle, ChangeError>> {
         let renews = self.config.get().enable_grpc_channel_receipt_handle_renew;
-        let wanted = |change: &Change| renews || change.caller != Caller::Renewal;
+        let wanted = |change: &Change| renews || change.caller != Initiator::Renewal;
         let sent: Vec<bool> = changes.iter().map(wanted).collect();
         let asked = changes.into_iter().filter(wanted).collect();
         let mut results =

@@ -16,7 +16,7 @@ use waybill_ops::config::Live;
 use waybill_sidecar::access::Access;
 use waybill_sidecar::backend::{BackendMetrics, MessageService, Voucher};
 use waybill_sidecar::config::Config;
-use waybill_sidecar::grpc::{Messaging, Metrics, Parts, router};
+use waybill_sidecar::grpc::{Messaging, Metrics, ServiceParts, router};
 use waybill_sidecar::receipts::{Changer, DrainPolicy, Policy, Receipts};
 use waybill_sidecar::session::Sessions;
 
@@ -161,7 +161,7 @@ impl SidecarNode {
         let receipts = Receipts::start(policy, changer, stop.clone());
         let voucher = Arc::new(Voucher::new(messages.clone()));
         let sessions = Sessions::new(receipts.clone(), voucher, live.clone(), clock.clone());
-        let parts = Parts {
+        let parts = ServiceParts {
             messages,
             receipts: receipts.clone(),
             sessions: sessions.clone(),
@@ -228,7 +228,7 @@ impl SidecarNode {
         self.sim.say(&self.name, format_args!("DRAINS {policy:?}"));
         self.sim.audit().drains(&self.name, true);
         draining.cancel();
-        receipts.clients_done(GRACE * 3 / 4).await;
+        receipts.wait_for_clients(GRACE * 3 / 4).await;
         if !is_here() {
             return false;
         }

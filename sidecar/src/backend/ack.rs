@@ -19,7 +19,7 @@ const ENTRY_RESULTS: &str = "entryResults";
 
 impl MessageService {
     pub(super) async fn ack_one(&self, lease: &LeaseRef) -> Result<(), BackendError> {
-        self.refuse_expired(lease)?;
+        self.reject_expired(lease)?;
         let topic = real_topic(lease);
         let header = AckMessageRequestHeader {
             consumer_group: lease.group.to_string(),
@@ -29,10 +29,10 @@ impl MessageService {
             topic,
         };
         let request = Command::request(request::ACK_MESSAGE).with_header(&header);
-        let answer = self.ask_about(lease, request).await?;
+        let answer = self.call_for_lease(lease, request).await?;
         match answer.code {
             // The first word from this broker: now it is known whether its OK means something.
-            response::SUCCESS => self.refuse_expired(lease),
+            response::SUCCESS => self.reject_expired(lease),
             _ => Err(from_response(&answer, Subject::handle(lease))),
         }
     }
@@ -46,7 +46,7 @@ impl MessageService {
         let body = BatchAckBody { broker_name: first.handle.broker_name.clone(), acks };
         let mut request = Command::request(request::BATCH_ACK_MESSAGE).with_body(body.to_json());
         request.ext.set(ENTRY_RESULTS, "true");
-        let answer = match self.ask_about(first, request).await {
+        let answer = match self.call_for_lease(first, request).await {
             Ok(answer) => answer,
             Err(error) => return BatchAnswer::All(error),
         };
@@ -70,17 +70,17 @@ impl MessageService {
     }
 
     /// Asks the broker that holds the lease. A broker that no route names makes the handle a bad one.
-    pub(super) async fn ask_about(
+    pub(super) async fn call_for_lease(
         &self,
         lease: &LeaseRef,
         request: Command,
     ) -> Result<Command, BackendError> {
         match self
-            .ask(&lease.handle.broker_name, &lease.topic, request, self.request_timeout())
+            .call(&lease.handle.broker_name, &lease.topic, request, self.request_timeout())
             .await
         {
             Ok(answer) => Ok(answer),
-            Err(unanswered) => Err(match unanswered.error {
+            Err(no_response) => Err(match no_response.error {
                 BackendError::UnknownBroker(name) => {
                     BackendError::InvalidReceiptHandle(format!("no broker is named {name}"))
                 }

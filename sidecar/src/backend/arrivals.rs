@@ -34,14 +34,14 @@ struct Arrivals {
     /// Receives and listeners; changed under the lock of [`AllArrivals`].
     users: AtomicUsize,
     receives: AtomicUsize,
-    bell: Notify,
+    wakeup: Notify,
     brokers: Mutex<HashMap<String, BrokerState>>,
 }
 
 #[derive(Default)]
 struct BrokerState {
     /// It had nothing, and is listened to.
-    listened: bool,
+    watched: bool,
     /// So often in a row it said that there is something, and nothing was found.
     false_alarms: u32,
     /// Why it could not be asked.
@@ -49,13 +49,13 @@ struct BrokerState {
 }
 
 /// A share in the arrivals of one consumer group and topic. The last one takes them along.
-struct Share {
+struct ArrivalsRef {
     all: AllArrivals,
     key: Key,
     arrivals: Arc<Arrivals>,
 }
 
-impl Share {
+impl ArrivalsRef {
     fn of(all: &AllArrivals, key: Key) -> Self {
         let mut known = all.0.lock();
         let arrivals = Arc::clone(known.entry(key.clone()).or_default());
@@ -64,7 +64,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for ArrivalsRef {
     fn drop(&mut self) {
         let mut known = self.all.0.lock();
         if self.arrivals.users.fetch_sub(1, Ordering::Relaxed) == 1 {
@@ -74,11 +74,11 @@ impl Drop for Share {
 }
 
 /// A receive that may wait.
-pub(super) struct Receiver(Share);
+pub(super) struct Receiver(ArrivalsRef);
 
 /// The right to listen to one broker, and the duty to say so when that ends.
 pub(super) struct Listener {
-    share: Share,
+    share: ArrivalsRef,
     broker: String,
     /// How long to wait before the broker is asked.
     pub(super) pause: Duration,
@@ -87,7 +87,7 @@ pub(super) struct Listener {
 impl AllArrivals {
     /// One more receive.
     pub(super) fn receive(&self, group: &str, topic: &str) -> Receiver {
-        let share = Share::of(self, (group.to_owned(), topic.to_owned()));
+        let share = ArrivalsRef::of(self, (group.to_owned(), topic.to_owned()));
         share.arrivals.receives.fetch_add(1, Ordering::SeqCst);
         Receiver(share)
     }
@@ -95,8 +95,8 @@ impl AllArrivals {
 
 impl Receiver {
     /// Rings when a broker may have something; for one receive at a time, the one that has waited longest.
-    pub(super) fn bell(&self) -> &Notify {
-        &self.0.arrivals.bell
+    pub(super) fn wakeup(&self) -> &Notify {
+        &self.0.arrivals.wakeup
     }
 
     /// The first of `brokers`, from `first` on, that is worth asking.
@@ -104,7 +104,7 @@ impl Receiver {
         let known = self.0.arrivals.brokers.lock();
         let (before, from) =
             brokers.split_at_checked(first % brokers.len().max(1)).unwrap_or_default();
-        from.iter().chain(before).find(|name| !known.get(*name).is_some_and(|state| state.listened))
+        from.iter().chain(before).find(|name| !known.get(*name).is_some_and(|state| state.watched))
     }
 
     /// Why none of `brokers` can be asked, if so.
@@ -129,7 +129,7 @@ impl Receiver {
         // One more is woken when this receive ends.
         let enough = rest.div_ceil(each.max(1)).saturating_sub(1);
         for _ in 0..others.min(usize::try_from(enough).unwrap_or(usize::MAX)) {
-            self.0.arrivals.bell.notify_one();
+            self.0.arrivals.wakeup.notify_one();
         }
         None
     }
@@ -161,11 +161,11 @@ impl Receiver {
         {
             let mut known = self.0.arrivals.brokers.lock();
             let state = known.entry(broker.to_owned()).or_default();
-            if std::mem::replace(&mut state.listened, true) {
+            if std::mem::replace(&mut state.watched, true) {
                 return None;
             }
         }
-        let share = Share::of(&self.0.all, self.0.key.clone());
+        let share = ArrivalsRef::of(&self.0.all, self.0.key.clone());
         Some(Listener { share, broker: broker.to_owned(), pause })
     }
 }
@@ -175,8 +175,8 @@ impl Drop for Receiver {
         let arrivals = &self.0.arrivals;
         let others = arrivals.receives.fetch_sub(1, Ordering::SeqCst) > 1;
         // The bell may have rung for this one.
-        if others && arrivals.brokers.lock().values().any(|state| !state.listened) {
-            arrivals.bell.notify_one();
+        if others && arrivals.brokers.lock().values().any(|state| !state.watched) {
+            arrivals.wakeup.notify_one();
         }
     }
 }
@@ -193,14 +193,14 @@ impl Listener {
     }
 
     /// The broker answered, or did not and why.
-    pub(super) fn heard(&self, failure: Option<BackendError>) {
+    pub(super) fn record_response(&self, failure: Option<BackendError>) {
         if let Some(state) = self.share.arrivals.brokers.lock().get_mut(&self.broker) {
             state.failure = failure;
         }
     }
 
     /// There is something; `at_once`: there was already when the broker was asked.
-    pub(super) fn rings(&self, at_once: bool) {
+    pub(super) fn record_notification(&self, at_once: bool) {
         if let Some(state) = self.share.arrivals.brokers.lock().get_mut(&self.broker) {
             state.false_alarms = if at_once { state.false_alarms.saturating_add(1) } else { 0 };
         }
@@ -211,11 +211,11 @@ impl Drop for Listener {
     fn drop(&mut self) {
         let arrivals = &self.share.arrivals;
         if let Some(state) = arrivals.brokers.lock().get_mut(&self.broker) {
-            state.listened = false;
+            state.watched = false;
         }
         // Whoever found that the broker is listened to counts already, and waits or is about to.
         if self.is_wanted() {
-            arrivals.bell.notify_one();
+            arrivals.wakeup.notify_one();
         }
     }
 }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use super::{
     broker_features::Feature,
-    change::WantedChange,
+    change::ChangeRequest,
     error::BackendError,
-    leases::{Handed, LeaseResult, Wish},
+    leases::{PendingLease, LeaseResult, LeaseRequest},
     metrics::{Fallback, LeaseOutcome},
     service::MessageService,
 };
 use crate::{
-    batching::{Caller, Carrier, Gatherer, Kind, NotSent, Plan, Sending, Target, core::Item},
+    batching::{Initiator, BatchSender, Batcher, LeaseAction, NotSent, Plan, SendMode, Target, core::QueuedLease},
     limits,
 };
 
@@ -31,35 +31,35 @@ pub(super) enum BatchAnswer {
     TooLarge,
 }
 
-fn wanted_change(entry: &Handed) -> Option<WantedChange<'_>> {
-    match entry.wish {
-        Wish::Change { invisible_ms, suspend } => {
+fn as_change(entry: &PendingLease) -> Option<ChangeRequest<'_>> {
+    match entry.request {
+        LeaseRequest::Change { invisible_ms, suspend } => {
             Some((&entry.lease, invisible_ms, suspend, entry.caller))
         }
-        Wish::Ack => None,
+        LeaseRequest::Ack => None,
     }
 }
 
-fn feature(kind: Kind) -> Feature {
+fn feature(kind: LeaseAction) -> Feature {
     match kind {
-        Kind::Ack => Feature::BatchAckResults,
-        Kind::Change => Feature::BatchChange,
+        LeaseAction::Ack => Feature::BatchAckResults,
+        LeaseAction::Change => Feature::BatchChange,
     }
 }
 
-impl Carrier for MessageService {
-    type Entry = Handed;
+impl BatchSender for MessageService {
+    type Entry = PendingLease;
 
-    fn gatherer(&self) -> &Gatherer<Handed> {
-        &self.inner.gathered
+    fn batcher(&self) -> &Batcher<PendingLease> {
+        &self.inner.batcher
     }
 
     fn plan(&self, broker: &str) -> Plan {
         Plan {
-            acks: self.sending(broker, Kind::Ack),
-            changes: self.sending(broker, Kind::Change),
+            acks: self.send_mode(broker, LeaseAction::Ack),
+            changes: self.send_mode(broker, LeaseAction::Change),
             singly: self.fallback_concurrency(),
-            batches_of_target: limits::BATCHES_OF_TARGET_IN_FLIGHT,
+            batches_per_target: limits::BATCHES_IN_FLIGHT_PER_TARGET,
             batches: limits::BATCHES_IN_FLIGHT,
         }
     }
@@ -68,21 +68,21 @@ impl Carrier for MessageService {
         &self,
         broker: &Arc<str>,
         target: &Target,
-        items: Vec<Item<Handed>>,
-    ) -> Vec<Item<Handed>> {
-        let items = self.hopeful(items);
+        items: Vec<QueuedLease<PendingLease>>,
+    ) -> Vec<QueuedLease<PendingLease>> {
+        let items = self.sendable(items);
         self.count_request(target.kind, &items);
         if items.len() > 1 {
             return self.send_batch(broker, target.kind, items).await;
         }
         for item in items {
             let result = self.send_one(&item.value).await;
-            self.conclude(item.value, result);
+            self.complete(item.value, result);
         }
         Vec::new()
     }
 
-    fn not_sent(&self, entry: Handed, why: NotSent) {
+    fn not_sent(&self, entry: PendingLease, why: NotSent) {
         let (outcome, error) = match why {
             NotSent::Full => {
                 (LeaseOutcome::Full, "too many leases wait to be changed or ended at this broker")
@@ -90,32 +90,32 @@ impl Carrier for MessageService {
             NotSent::Late => (LeaseOutcome::Late, "the broker does not keep up"),
         };
         self.inner.metrics.lease(entry.kind(), entry.caller, outcome);
-        entry.tell(Err(BackendError::Busy(error.to_owned())));
+        entry.respond(Err(BackendError::Busy(error.to_owned())));
     }
 
     fn waiting(&self, entries: usize) {
-        self.inner.metrics.leases_wait(entries);
+        self.inner.metrics.set_leases_waiting(entries);
     }
 }
 
 impl MessageService {
     /// How leases go to a broker at this moment: as the configuration wants, and the broker can.
-    pub(super) fn sending(&self, broker: &str, kind: Kind) -> Sending {
+    pub(super) fn send_mode(&self, broker: &str, kind: LeaseAction) -> SendMode {
         let config = self.inner.config.get();
         let enabled = match kind {
-            Kind::Ack => config.enable_batch_ack,
-            Kind::Change => config.enable_batch_change_invisible_time,
+            LeaseAction::Ack => config.enable_batch_ack,
+            LeaseAction::Change => config.enable_batch_change_invisible_time,
         };
         if !enabled {
-            return Sending::Singly;
+            return SendMode::Singly;
         }
-        match self.most(broker, feature(kind)) {
-            0 => Sending::Singly,
-            most => {
+        match self.max_entries(broker, feature(kind)) {
+            0 => SendMode::Singly,
+            max_entries => {
                 let entries =
                     usize::try_from(config.batch_change_invisible_time_max_num).unwrap_or(1);
-                Sending::Batches {
-                    entries: entries.min(most).max(1),
+                SendMode::Batches {
+                    entries: entries.min(max_entries).max(1),
                     bytes: limits::BATCH_BODY_BYTES,
                 }
             }
@@ -129,22 +129,22 @@ impl MessageService {
 
     /// Those that are still worth sending, with their newest handles: they may have waited for the answer to a change
     /// of the same lease.
-    fn hopeful(&self, items: Vec<Item<Handed>>) -> Vec<Item<Handed>> {
-        let mut hopeful = Vec::with_capacity(items.len());
+    fn sendable(&self, items: Vec<QueuedLease<PendingLease>>) -> Vec<QueuedLease<PendingLease>> {
+        let mut sendable = Vec::with_capacity(items.len());
         for mut item in items {
-            self.inner.superseded.renew(&mut item.value.lease);
-            match self.refuse_hopeless(&item.value.lease) {
-                Ok(()) => hopeful.push(item),
-                Err(error) => self.conclude(item.value, Err(error)),
+            self.inner.replaced_handles.refresh(&mut item.value.lease);
+            match self.reject_invalid(&item.value.lease) {
+                Ok(()) => sendable.push(item),
+                Err(error) => self.complete(item.value, Err(error)),
             }
         }
-        hopeful
+        sendable
     }
 
-    async fn send_one(&self, entry: &Handed) -> LeaseResult {
-        match entry.wish {
-            Wish::Ack => self.ack_one(&entry.lease).await.map(|()| entry.lease.handle.clone()),
-            Wish::Change { invisible_ms, suspend } => {
+    async fn send_one(&self, entry: &PendingLease) -> LeaseResult {
+        match entry.request {
+            LeaseRequest::Ack => self.ack_one(&entry.lease).await.map(|()| entry.lease.handle.clone()),
+            LeaseRequest::Change { invisible_ms, suspend } => {
                 self.change_one((&entry.lease, invisible_ms, suspend, entry.caller)).await
             }
         }
@@ -153,17 +153,17 @@ impl MessageService {
     async fn send_batch(
         &self,
         broker: &str,
-        kind: Kind,
-        items: Vec<Item<Handed>>,
-    ) -> Vec<Item<Handed>> {
+        kind: LeaseAction,
+        items: Vec<QueuedLease<PendingLease>>,
+    ) -> Vec<QueuedLease<PendingLease>> {
         let answer = match kind {
-            Kind::Ack => {
+            LeaseAction::Ack => {
                 let leases: Vec<_> = items.iter().map(|item| &item.value.lease).collect();
                 self.ack_batch(&leases).await
             }
-            Kind::Change => {
+            LeaseAction::Change => {
                 let changes: Vec<_> =
-                    items.iter().filter_map(|item| wanted_change(&item.value)).collect();
+                    items.iter().filter_map(|item| as_change(&item.value)).collect();
                 self.change_batch(&changes).await
             }
         };
@@ -173,13 +173,13 @@ impl MessageService {
                     .into_iter()
                     .chain(std::iter::repeat_with(|| Err(BackendError::unanswered_entry())));
                 for (item, result) in items.into_iter().zip(results) {
-                    self.conclude(item.value, result);
+                    self.complete(item.value, result);
                 }
                 Vec::new()
             }
             BatchAnswer::All(error) => {
                 for item in items {
-                    self.conclude(item.value, Err(error.clone()));
+                    self.complete(item.value, Err(error.clone()));
                 }
                 Vec::new()
             }
@@ -188,54 +188,54 @@ impl MessageService {
                 items
             }
             BatchAnswer::TooLarge => {
-                let most = (items.len() / 2).max(1);
+                let max_entries = (items.len() / 2).max(1);
                 if items.len() > LEARN_ABOVE {
-                    self.learn(broker, kind, most, Fallback::TooLarge);
+                    self.learn(broker, kind, max_entries, Fallback::TooLarge);
                 } else {
-                    self.inner.metrics.fell_back(kind, Fallback::TooLarge);
+                    self.inner.metrics.count_fallback(kind, Fallback::TooLarge);
                 }
-                items.into_iter().map(|item| Item { most: item.most.min(most), ..item }).collect()
+                items.into_iter().map(|item| QueuedLease { max_entries: item.max_entries.min(max_entries), ..item }).collect()
             }
         }
     }
 
-    fn learn(&self, broker: &str, kind: Kind, most: usize, why: Fallback) {
-        self.inner.metrics.fell_back(kind, why);
-        if self.learn_most(broker, feature(kind), most) {
+    fn learn(&self, broker: &str, kind: LeaseAction, max_entries: usize, why: Fallback) {
+        self.inner.metrics.count_fallback(kind, why);
+        if self.record_max_entries(broker, feature(kind), max_entries) {
             let requests = match kind {
-                Kind::Ack => "acks",
-                Kind::Change => "changes of invisible durations",
+                LeaseAction::Ack => "acks",
+                LeaseAction::Change => "changes of invisible durations",
             };
-            match most {
+            match max_entries {
                 0 => tracing::info!(
                     broker,
                     requests,
                     "the broker does not take batches; they go one by one"
                 ),
-                most => {
-                    tracing::info!(broker, requests, most, "the broker takes smaller batches only")
+                max_entries => {
+                    tracing::info!(broker, requests, most = max_entries, "the broker takes smaller batches only")
                 }
             }
         }
     }
 
     /// Keeps what the result says, and tells the caller.
-    fn conclude(&self, entry: Handed, result: LeaseResult) {
+    fn complete(&self, entry: PendingLease, result: LeaseResult) {
         let outcome = if result.is_ok() { LeaseOutcome::Ok } else { LeaseOutcome::Failed };
         self.inner.metrics.lease(entry.kind(), entry.caller, outcome);
-        match (&result, entry.wish) {
-            (Ok(_), Wish::Ack) => self.inner.superseded.finished(&entry.lease),
-            (Ok(newest), Wish::Change { .. }) => {
-                self.inner.superseded.replaced(&entry.lease, newest, self.inner.clock.steady_ms());
+        match (&result, entry.request) {
+            (Ok(_), LeaseRequest::Ack) => self.inner.replaced_handles.finished(&entry.lease),
+            (Ok(newest), LeaseRequest::Change { .. }) => {
+                self.inner.replaced_handles.replaced(&entry.lease, newest, self.inner.clock.steady_ms());
             }
             (Err(_), _) => {}
         }
-        entry.tell(result);
+        entry.respond(result);
     }
 
-    fn count_request(&self, kind: Kind, items: &[Item<Handed>]) {
+    fn count_request(&self, kind: LeaseAction, items: &[QueuedLease<PendingLease>]) {
         let Some(oldest) = items.iter().map(|item| item.value.since).min() else { return };
-        let callers = Caller::ALL
+        let callers = Initiator::ALL
             .into_iter()
             .filter(|caller| items.iter().any(|item| item.value.caller == *caller));
         self.inner.metrics.lease_request(kind, items.len(), callers, oldest.elapsed());

@@ -18,25 +18,25 @@ pub(super) enum Feature {
 }
 
 /// A broker takes at most so many entries of a feature; 0: it does not have it. Until when to believe that.
-struct Learnt {
+struct FeatureSupport {
     feature: Feature,
-    most: usize,
+    max_entries: usize,
     ask_again: Instant,
 }
 
 #[derive(Default)]
-struct Peer {
+struct BrokerInfo {
     /// Empty: it was never heard.
     address: String,
     language: Option<Language>,
     /// Its time minus our steady time, or a little less.
     ahead_ms: Option<i64>,
-    learnt: Vec<Learnt>,
+    support: Vec<FeatureSupport>,
     /// The connection over which it was learnt.
     connection: u64,
 }
 
-impl Peer {
+impl BrokerInfo {
     fn is_apache(&self) -> bool {
         self.language == Some(Language::Java)
     }
@@ -44,19 +44,19 @@ impl Peer {
 
 /// Brokers by name. What was learnt over one connection does not count for the next: it may be another program.
 #[derive(Default)]
-pub(super) struct Peers {
-    known: RwLock<HashMap<String, Peer>>,
+pub(super) struct BrokerFeatures {
+    known: RwLock<HashMap<String, BrokerInfo>>,
 }
 
-impl Peers {
+impl BrokerFeatures {
     /// A broker answered.
-    pub(super) fn heard(&self, broker: &str, address: &str, language: Language) {
-        let same = |peer: &Peer| peer.language == Some(language) && peer.address == address;
+    pub(super) fn record_response(&self, broker: &str, address: &str, language: Language) {
+        let same = |peer: &BrokerInfo| peer.language == Some(language) && peer.address == address;
         if self.known.read().get(broker).is_some_and(same) {
             return;
         }
         let peer =
-            Peer { address: address.to_owned(), language: Some(language), ..Peer::default() };
+            BrokerInfo { address: address.to_owned(), language: Some(language), ..BrokerInfo::default() };
         self.known.write().insert(broker.to_owned(), peer);
     }
 
@@ -67,14 +67,14 @@ impl Peers {
 
     /// Whether this broker is known to be one of Apache's: all of them are Java, and say so in each answer.
     pub(super) fn is_apache(&self, broker: &str) -> bool {
-        self.known.read().get(broker).is_some_and(Peer::is_apache)
+        self.known.read().get(broker).is_some_and(BrokerInfo::is_apache)
     }
 
     /// The time at a broker that answers OK to the ack of a lease that is over, and delivers the message all the same. Apache's does.
     /// `None` for others, and if it has given no message out yet, by which its time is known.
     ///
     /// All brokers of Apache are Java, and say so in each answer; Waybill refuses such an ack itself, by its own clock.
-    pub(super) fn time_if_it_confirms_expired_leases(
+    pub(super) fn apache_time_ms(
         &self,
         broker: &str,
         steady_ms: impl FnOnce() -> i64,
@@ -85,8 +85,8 @@ impl Peers {
     }
 
     /// A broker has just given messages out, and this was its time.
-    pub(super) fn heard_time(&self, broker: &str, time_ms: i64, steady_ms: impl FnOnce() -> i64) {
-        if !self.known.read().get(broker).is_some_and(Peer::is_apache) {
+    pub(super) fn record_time(&self, broker: &str, time_ms: i64, steady_ms: impl FnOnce() -> i64) {
+        if !self.known.read().get(broker).is_some_and(BrokerInfo::is_apache) {
             return;
         }
         let ahead_ms = time_ms.saturating_sub(steady_ms());
@@ -97,20 +97,20 @@ impl Peers {
 
     /// The most entries to send with one request of a feature; 0 if the broker does not have it, `usize::MAX` if it may
     /// have it. `connection` tells the number of the connection to an address.
-    pub(super) fn most(
+    pub(super) fn max_entries(
         &self,
         broker: &str,
         feature: Feature,
         connection: impl Fn(&str) -> u64,
     ) -> usize {
         let known = self.known.read();
-        let learnt = |peer: &Peer| {
-            let learnt = peer.learnt.iter().find(|learnt| learnt.feature == feature)?;
+        let support = |peer: &BrokerInfo| {
+            let support = peer.support.iter().find(|support| support.feature == feature)?;
             let counts =
-                Instant::now() < learnt.ask_again && connection(&peer.address) == peer.connection;
-            counts.then_some(learnt.most)
+                Instant::now() < support.ask_again && connection(&peer.address) == peer.connection;
+            counts.then_some(support.max_entries)
         };
-        known.get(broker).and_then(learnt).unwrap_or(usize::MAX)
+        known.get(broker).and_then(support).unwrap_or(usize::MAX)
     }
 
     /// A broker takes at most so many entries of a feature, 0 if it does not have it; ask again after `probe`. Returns
@@ -119,7 +119,7 @@ impl Peers {
         &self,
         broker: &str,
         feature: Feature,
-        most: usize,
+        max_entries: usize,
         probe: Duration,
         connection: impl Fn(&str) -> u64,
     ) -> bool {
@@ -128,12 +128,12 @@ impl Peers {
         let connection = connection(&peer.address);
         if connection != peer.connection {
             peer.connection = connection;
-            peer.learnt.clear();
+            peer.support.clear();
         }
-        let news =
-            !peer.learnt.iter().any(|learnt| learnt.feature == feature && learnt.most == most);
-        peer.learnt.retain(|learnt| learnt.feature != feature);
-        peer.learnt.push(Learnt { feature, most, ask_again: Instant::now() + probe });
-        news
+        let is_new =
+            !peer.support.iter().any(|support| support.feature == feature && support.max_entries == max_entries);
+        peer.support.retain(|support| support.feature != feature);
+        peer.support.push(FeatureSupport { feature, max_entries, ask_again: Instant::now() + probe });
+        is_new
     }
 }

@@ -18,15 +18,15 @@ use super::{
     service::MessageService,
     types::LeaseRef,
 };
-use crate::batching::Caller;
+use crate::batching::Initiator;
 
 /// A lease, its new duration in milliseconds, whether the delivery shall not count, and on whose behalf.
-pub(super) type WantedChange<'a> = (&'a LeaseRef, i64, bool, Caller);
+pub(super) type ChangeRequest<'a> = (&'a LeaseRef, i64, bool, Initiator);
 
 impl MessageService {
     pub(super) async fn change_one(
         &self,
-        (lease, ms, suspend, caller): WantedChange<'_>,
+        (lease, ms, suspend, caller): ChangeRequest<'_>,
     ) -> Result<ReceiptHandle, BackendError> {
         let header = ChangeInvisibleTimeRequestHeader {
             consumer_group: lease.group.to_string(),
@@ -43,7 +43,7 @@ impl MessageService {
         if let Some(word) = changed_by(caller).word() {
             request.ext.set(CHANGED_BY, word);
         }
-        let answer = self.ask_about(lease, request).await?;
+        let answer = self.call_for_lease(lease, request).await?;
         if answer.code != response::SUCCESS {
             return Err(from_response(&answer, Subject::handle(lease)));
         }
@@ -52,7 +52,7 @@ impl MessageService {
     }
 
     /// Changes many leases of one broker, group and real topic.
-    pub(super) async fn change_batch(&self, changes: &[WantedChange<'_>]) -> BatchAnswer {
+    pub(super) async fn change_batch(&self, changes: &[ChangeRequest<'_>]) -> BatchAnswer {
         let Some((first, ..)) = changes.first() else { return BatchAnswer::Each(Vec::new()) };
         let topic = real_topic(first);
         let header = BatchChangeInvisibleTimeRequestHeader {
@@ -76,7 +76,7 @@ impl MessageService {
         let request = Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
             .with_header(&header)
             .with_body(body.to_json());
-        let answer = match self.ask_about(first, request).await {
+        let answer = match self.call_for_lease(first, request).await {
             Ok(answer) => answer,
             Err(error) => return BatchAnswer::All(error),
         };
@@ -108,12 +108,12 @@ impl MessageService {
 }
 
 /// What our broker is told, for those who ask it later how a lease came to its end.
-fn changed_by(caller: Caller) -> ChangedBy {
+fn changed_by(caller: Initiator) -> ChangedBy {
     match caller {
-        Caller::Client => ChangedBy::Client,
-        Caller::Extension => ChangedBy::Extension,
-        Caller::Renewal => ChangedBy::Renewal,
-        Caller::Disconnect | Caller::Undelivered | Caller::Filter => ChangedBy::Return,
+        Initiator::Client => ChangedBy::Client,
+        Initiator::Extension => ChangedBy::Extension,
+        Initiator::Renewal => ChangedBy::Renewal,
+        Initiator::Disconnect | Initiator::Undelivered | Initiator::Filter => ChangedBy::Return,
     }
 }
 

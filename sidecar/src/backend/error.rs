@@ -114,11 +114,11 @@ pub(crate) fn from_response(answer: &Command, subject: Subject<'_>) -> BackendEr
 
 /// Reads the code of one entry of a request, other than success. Entries have no words of their own.
 pub(crate) fn from_entry(code: i32, subject: Subject<'_>) -> BackendError {
-    let words = match code {
+    let remark = match code {
         response::NO_MESSAGE => "it names no living delivery",
         _ => "the broker refuses this entry",
     };
-    from_code(code, words, subject)
+    from_code(code, remark, subject)
 }
 
 /// How a broker, ours or Apache's, begins to say that a message is to be delivered too late for it.

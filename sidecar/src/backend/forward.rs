@@ -42,8 +42,8 @@ impl MessageService {
     /// `InvalidReceiptHandle` if the handle does not say where the message is, and the temporary ones.
     pub async fn forward_to_dlq(&self, request: ForwardRequest) -> Result<(), BackendError> {
         let ForwardRequest { mut lease, message_id, timeout } = request;
-        self.inner.superseded.renew(&mut lease);
-        if self.refuse_expired(&lease).is_err() {
+        self.inner.replaced_handles.refresh(&mut lease);
+        if self.reject_expired(&lease).is_err() {
             return Ok(());
         }
         let Some(offset) = lease.handle.commit_log_offset.filter(|offset| *offset >= 0) else {
@@ -62,8 +62,8 @@ impl MessageService {
             extra_info: Some(lease.handle.to_string()),
         };
         let request = Command::request(request::CONSUMER_SEND_MSG_BACK).with_header(&header);
-        let asked = self.ask(&lease.handle.broker_name, &lease.topic, request, timeout).await;
-        let answer = match asked.map_err(|unanswered| unanswered.error) {
+        let asked = self.call(&lease.handle.broker_name, &lease.topic, request, timeout).await;
+        let answer = match asked.map_err(|no_response| no_response.error) {
             Err(BackendError::UnknownBroker(_)) => return Ok(()),
             answer => answer?,
         };
@@ -74,7 +74,7 @@ impl MessageService {
                 Err(from_response(&answer, Subject::handle(&lease)))
             };
         }
-        self.inner.superseded.finished(&lease);
+        self.inner.replaced_handles.finished(&lease);
         if let Err(error) = self.ack_one(&lease).await {
             tracing::debug!(%error, group = %lease.group, "the lease of a dead letter was already finished, or could not be");
         }

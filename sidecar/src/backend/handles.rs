@@ -39,7 +39,7 @@ pub(super) fn json_len(text: &str) -> usize {
 
 impl MessageService {
     /// Refuses a lease that no broker can know, or that is over: where the answer is certain, nobody need be asked.
-    pub(super) fn refuse_hopeless(&self, lease: &LeaseRef) -> Result<(), BackendError> {
+    pub(super) fn reject_invalid(&self, lease: &LeaseRef) -> Result<(), BackendError> {
         let handle = &lease.handle;
         if handle.queue_id < 0
             || handle.offset < 0
@@ -48,17 +48,17 @@ impl MessageService {
         {
             return Err(BackendError::InvalidReceiptHandle("it names no delivery".to_owned()));
         }
-        self.refuse_expired(lease)
+        self.reject_expired(lease)
     }
 
     /// Refuses a lease that is over where the broker would not: an OK without effect helps nobody.
     ///
     /// By the clock of the broker, as far as it is known: that of this machine may be set to anything. Where there is doubt, the broker is asked.
-    pub(super) fn refuse_expired(&self, lease: &LeaseRef) -> Result<(), BackendError> {
-        const DOUBT_MS: i64 = 500;
-        let ends_ms = lease.handle.next_visible_time().saturating_add(DOUBT_MS);
+    pub(super) fn reject_expired(&self, lease: &LeaseRef) -> Result<(), BackendError> {
+        const CLOCK_MARGIN_MS: i64 = 500;
+        let ends_ms = lease.handle.next_visible_time().saturating_add(CLOCK_MARGIN_MS);
         let broker_ms =
-            self.inner.peers.time_if_it_confirms_expired_leases(&lease.handle.broker_name, || {
+            self.inner.features.apache_time_ms(&lease.handle.broker_name, || {
                 self.inner.clock.steady_ms()
             });
         if broker_ms.is_some_and(|now_ms| ends_ms < now_ms) {

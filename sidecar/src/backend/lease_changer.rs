@@ -15,7 +15,7 @@ use super::{
     types::{ChangeEntry, LeaseRef},
 };
 use crate::{
-    batching::{Kind, Sending},
+    batching::{LeaseAction, SendMode},
     receipts::{Change, ChangeError, Changer, MAX_REQUESTS_PER_BROKER},
 };
 
@@ -43,14 +43,14 @@ impl Changer for MessageService {
                 (change.caller, entry)
             })
             .collect();
-        self.change_for(entries).await.into_iter().map(|result| result.map_err(why)).collect()
+        self.change_for(entries).await.into_iter().map(|result| result.map_err(to_change_error)).collect()
     }
 
     fn batch_limit(&self, broker: &str) -> usize {
-        match self.sending(broker, Kind::Change) {
-            Sending::Batches { entries, .. } => entries,
+        match self.send_mode(broker, LeaseAction::Change) {
+            SendMode::Batches { entries, .. } => entries,
             // All its calls together fill what may be under way, and so none waits for another.
-            Sending::Singly => (self.fallback_concurrency() / MAX_REQUESTS_PER_BROKER).max(1),
+            SendMode::Singly => (self.fallback_concurrency() / MAX_REQUESTS_PER_BROKER).max(1),
         }
     }
 
@@ -80,13 +80,13 @@ impl MessageService {
         let header = ViewMessageRequestHeader { offset: handle.commit_log_offset?, topic: None };
         let request = Command::request(request::VIEW_MESSAGE_BY_ID).with_header(&header);
         let answer =
-            self.ask(&handle.broker_name, topic, request, self.request_timeout()).await.ok()?;
+            self.call(&handle.broker_name, topic, request, self.request_timeout()).await.ok()?;
         let stored = StoredMessage::decode_all(answer.body).ok()?.pop()?;
         properties::get(&stored.properties, properties::UNIQ_KEY).map(str::to_owned)
     }
 }
 
-fn why(error: BackendError) -> ChangeError {
+fn to_change_error(error: BackendError) -> ChangeError {
     match error {
         BackendError::InvalidReceiptHandle(_)
         | BackendError::TopicNotFound(_)

@@ -14,36 +14,36 @@ use super::{
     service::MessageService,
     types::{ChangeEntry, LeaseRef},
 };
-use crate::batching::{Caller, Gatherer, Kind, Run, Target, core::Item};
+use crate::batching::{Initiator, Batcher, LeaseAction, LeaseRun, Target, core::QueuedLease};
 
 /// What a request answered for one lease: the newest handle (that of an ack is the one it had).
 pub(super) type LeaseResult = Result<ReceiptHandle, BackendError>;
 
 /// What is wanted of a lease.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Wish {
+pub(super) enum LeaseRequest {
     Ack,
     Change { invisible_ms: i64, suspend: bool },
 }
 
 /// A lease that was handed over, and who is to be told what became of it.
-pub(crate) struct Handed {
+pub(crate) struct PendingLease {
     pub(super) lease: LeaseRef,
-    pub(super) wish: Wish,
-    pub(super) caller: Caller,
+    pub(super) request: LeaseRequest,
+    pub(super) caller: Initiator,
     pub(super) since: Instant,
     /// Where among its caller's entries it is.
-    place: usize,
-    answers: Arc<Answers>,
+    index: usize,
+    answers: Arc<LeaseResults>,
 }
 
 /// The answers to one caller, in the order of its entries. It hears of them when the last entry has gone, told or not.
-struct Answers {
+struct LeaseResults {
     results: Mutex<Vec<Option<LeaseResult>>>,
     caller: Option<oneshot::Sender<Vec<Option<LeaseResult>>>>,
 }
 
-impl Answers {
+impl LeaseResults {
     fn of(count: usize) -> (Arc<Self>, oneshot::Receiver<Vec<Option<LeaseResult>>>) {
         let mut results = Vec::with_capacity(count);
         results.resize_with(count, || None);
@@ -52,7 +52,7 @@ impl Answers {
     }
 }
 
-impl Drop for Answers {
+impl Drop for LeaseResults {
     fn drop(&mut self) {
         if let Some(caller) = self.caller.take() {
             // It may have stopped waiting, which does not matter.
@@ -61,17 +61,17 @@ impl Drop for Answers {
     }
 }
 
-impl Handed {
-    pub(super) fn kind(&self) -> Kind {
-        match self.wish {
-            Wish::Ack => Kind::Ack,
-            Wish::Change { .. } => Kind::Change,
+impl PendingLease {
+    pub(super) fn kind(&self) -> LeaseAction {
+        match self.request {
+            LeaseRequest::Ack => LeaseAction::Ack,
+            LeaseRequest::Change { .. } => LeaseAction::Change,
         }
     }
 
     /// Tells the caller.
-    pub(super) fn tell(self, result: LeaseResult) {
-        if let Some(slot) = self.answers.results.lock().get_mut(self.place) {
+    pub(super) fn respond(self, result: LeaseResult) {
+        if let Some(slot) = self.answers.results.lock().get_mut(self.index) {
             *slot = Some(result);
         }
     }
@@ -85,7 +85,7 @@ impl Handed {
         }
     }
 
-    fn is_with(&self, other: &Self) -> bool {
+    fn has_same_target(&self, other: &Self) -> bool {
         let (a, b) = (&self.lease, &other.lease);
         a.handle.broker_name == b.handle.broker_name
             && a.handle.topic_type == b.handle.topic_type
@@ -106,10 +106,10 @@ impl Handed {
     }
 
     /// A message that is far from the start of its pop cannot be among others.
-    fn most(&self) -> usize {
-        match self.wish {
-            Wish::Ack if bit_of(&self.lease).is_none() => 1,
-            Wish::Ack | Wish::Change { .. } => usize::MAX,
+    fn max_entries(&self) -> usize {
+        match self.request {
+            LeaseRequest::Ack if bit_of(&self.lease).is_none() => 1,
+            LeaseRequest::Ack | LeaseRequest::Change { .. } => usize::MAX,
         }
     }
 }
@@ -122,7 +122,7 @@ impl MessageService {
     /// # Errors
     /// Per entry: `InvalidReceiptHandle` is final; see [`BackendError::is_retryable`].
     pub async fn ack(&self, leases: Vec<LeaseRef>) -> Vec<Result<(), BackendError>> {
-        self.ack_for(Caller::Client, leases).await
+        self.ack_for(Initiator::Client, leases).await
     }
 
     /// Changes leases: one result per entry, in order, each with the new handle.
@@ -135,29 +135,29 @@ impl MessageService {
         &self,
         entries: Vec<ChangeEntry>,
     ) -> Vec<Result<ReceiptHandle, BackendError>> {
-        self.change_for(entries.into_iter().map(|entry| (Caller::Client, entry)).collect()).await
+        self.change_for(entries.into_iter().map(|entry| (Initiator::Client, entry)).collect()).await
     }
 
     /// [`Self::ack`] on behalf of `caller`.
     pub(crate) async fn ack_for(
         &self,
-        caller: Caller,
+        caller: Initiator,
         leases: Vec<LeaseRef>,
     ) -> Vec<Result<(), BackendError>> {
-        let wishes = leases.into_iter().map(|lease| (lease, Wish::Ack, caller)).collect();
-        self.wait_for(wishes).await.into_iter().map(|result| result.map(drop)).collect()
+        let requests = leases.into_iter().map(|lease| (lease, LeaseRequest::Ack, caller)).collect();
+        self.wait_for(requests).await.into_iter().map(|result| result.map(drop)).collect()
     }
 
     /// [`Self::change_invisible`], each on behalf of somebody.
-    pub(crate) async fn change_for(&self, entries: Vec<(Caller, ChangeEntry)>) -> Vec<LeaseResult> {
-        let wish = |(caller, ChangeEntry { lease, invisible_ms, suspend })| {
-            (lease, Wish::Change { invisible_ms, suspend }, caller)
+    pub(crate) async fn change_for(&self, entries: Vec<(Initiator, ChangeEntry)>) -> Vec<LeaseResult> {
+        let request = |(caller, ChangeEntry { lease, invisible_ms, suspend })| {
+            (lease, LeaseRequest::Change { invisible_ms, suspend }, caller)
         };
-        self.wait_for(entries.into_iter().map(wish).collect()).await
+        self.wait_for(entries.into_iter().map(request).collect()).await
     }
 
-    async fn wait_for(&self, wishes: Vec<(LeaseRef, Wish, Caller)>) -> Vec<LeaseResult> {
-        let answers = self.hand_over(wishes).await.unwrap_or_default();
+    async fn wait_for(&self, requests: Vec<(LeaseRef, LeaseRequest, Initiator)>) -> Vec<LeaseResult> {
+        let answers = self.enqueue(requests).await.unwrap_or_default();
         // What a defect has lost is answered all the same.
         answers
             .into_iter()
@@ -166,48 +166,48 @@ impl MessageService {
     }
 
     /// Takes leases over. There is an answer for each, except for those that a defect has lost.
-    fn hand_over(
+    fn enqueue(
         &self,
-        wishes: Vec<(LeaseRef, Wish, Caller)>,
+        requests: Vec<(LeaseRef, LeaseRequest, Initiator)>,
     ) -> oneshot::Receiver<Vec<Option<LeaseResult>>> {
-        let (answers, answer) = Answers::of(wishes.len());
+        let (answers, answer) = LeaseResults::of(requests.len());
         let since = Instant::now();
         let timeout = i64::try_from(self.request_timeout().as_millis()).unwrap_or(i64::MAX);
-        let start_by = self.inner.gathered.now().saturating_add(timeout);
-        let mut runs: Vec<Run<Handed>> = Vec::new();
-        let mut most_of_group = usize::MAX;
-        for (place, (mut lease, wish, caller)) in wishes.into_iter().enumerate() {
-            self.inner.superseded.renew(&mut lease);
-            let refused = self.refuse_hopeless(&lease);
-            let entry = Handed { lease, wish, caller, since, place, answers: Arc::clone(&answers) };
+        let start_by = self.inner.batcher.now().saturating_add(timeout);
+        let mut runs: Vec<LeaseRun<PendingLease>> = Vec::new();
+        let mut group_max = usize::MAX;
+        for (index, (mut lease, request, caller)) in requests.into_iter().enumerate() {
+            self.inner.replaced_handles.refresh(&mut lease);
+            let refused = self.reject_invalid(&lease);
+            let entry = PendingLease { lease, request, caller, since, index, answers: Arc::clone(&answers) };
             if let Err(error) = refused {
                 self.inner.metrics.lease(entry.kind(), caller, LeaseOutcome::RefusedHere);
-                entry.tell(Err(error));
+                entry.respond(Err(error));
                 continue;
             }
-            let item = |entry: Handed, most_of_group| Item {
+            let item = |entry: PendingLease, group_max| QueuedLease {
                 bytes: entry.bytes(),
-                most: entry.most().min(most_of_group),
+                max_entries: entry.max_entries().min(group_max),
                 start_by,
                 number: 0,
                 value: entry,
             };
             match runs.last_mut() {
-                Some(run) if run.items.last().is_some_and(|last| last.value.is_with(&entry)) => {
-                    run.items.push(item(entry, most_of_group));
+                Some(run) if run.items.last().is_some_and(|last| last.value.has_same_target(&entry)) => {
+                    run.items.push(item(entry, group_max));
                 }
                 _ => {
-                    most_of_group = self.batch_max_of_group(&entry.lease.group);
-                    runs.push(Run {
+                    group_max = self.batch_max_of_group(&entry.lease.group);
+                    runs.push(LeaseRun {
                         broker: entry.lease.handle.broker_name.as_str().into(),
                         target: entry.target(),
-                        items: vec![item(entry, most_of_group)],
+                        items: vec![item(entry, group_max)],
                     });
                 }
             }
         }
         if !runs.is_empty() {
-            Gatherer::hand_over(self, runs);
+            Batcher::enqueue(self, runs);
         }
         answer
     }

@@ -12,7 +12,7 @@ use super::{
     error::{BackendError, Subject, from_response, unreadable},
     service::MessageService,
 };
-use crate::backend::routes::{Ages, seconds};
+use crate::backend::routes::{CacheAges, seconds};
 
 /// How long a broker may take to look up settings.
 const LOOKUP: Duration = Duration::from_secs(3);
@@ -26,7 +26,7 @@ impl MessageService {
     /// `TopicNotFound`, and the temporary ones.
     pub async fn topic_config(&self, topic: &str) -> Result<Arc<TopicConfig>, BackendError> {
         let config = self.inner.config.get();
-        let ages = Ages {
+        let ages = CacheAges {
             refresh: seconds(config.topic_config_cache_refresh_seconds),
             expire: seconds(config.topic_config_cache_expired_seconds),
         };
@@ -48,7 +48,7 @@ impl MessageService {
         topic: Option<&str>,
     ) -> Result<Arc<SubscriptionGroupConfig>, BackendError> {
         let config = self.inner.config.get();
-        let ages = Ages {
+        let ages = CacheAges {
             refresh: seconds(config.subscription_group_config_cache_refresh_seconds),
             expire: seconds(config.subscription_group_config_cache_expired_seconds),
         };
@@ -138,12 +138,12 @@ impl MessageService {
         let mut refusal = None;
         let mut failure = None;
         for broker in brokers.take(BROKERS_ASKED) {
-            match self.ask(broker, topic, request.clone(), LOOKUP).await {
+            match self.call(broker, topic, request.clone(), LOOKUP).await {
                 Ok(answer) if answer.code == response::SUCCESS => {
                     return B::from_json(&answer.body).map_err(unreadable);
                 }
                 Ok(answer) => refusal = Some(from_response(&answer, subject)),
-                Err(unanswered) => failure = Some(unanswered.error),
+                Err(no_response) => failure = Some(no_response.error),
             }
         }
         Err(failure

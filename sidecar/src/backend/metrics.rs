@@ -14,7 +14,7 @@ use prometheus_client::{
 };
 use waybill_protocol::remoting::codes::{request, response};
 
-use crate::batching::{Caller, Kind};
+use crate::batching::{Initiator, LeaseAction};
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
@@ -73,20 +73,20 @@ pub(crate) enum Fallback {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct LeaseLabels {
-    kind: Kind,
-    caller: Caller,
+    kind: LeaseAction,
+    caller: Initiator,
     outcome: LeaseOutcome,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct SizeLabels {
-    kind: Kind,
-    caller: Caller,
+    kind: LeaseAction,
+    caller: Initiator,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct FallbackLabels {
-    kind: Kind,
+    kind: LeaseAction,
     why: Fallback,
 }
 
@@ -104,9 +104,9 @@ pub struct BackendMetrics {
     wait: Histogram,
     waiting: Gauge,
     fallbacks: Family<FallbackLabels, Counter>,
-    given_back: Counter,
+    released: Counter,
     lost_handles: Counter,
-    namesakes: Counter,
+    duplicate_names: Counter,
     surplus_queues: Counter,
 }
 
@@ -119,9 +119,9 @@ impl Default for BackendMetrics {
             wait: Histogram::new(exponential_buckets(0.000_1, 4.0, 9)),
             waiting: Gauge::default(),
             fallbacks: Family::default(),
-            given_back: Counter::default(),
+            released: Counter::default(),
             lost_handles: Counter::default(),
-            namesakes: Counter::default(),
+            duplicate_names: Counter::default(),
             surplus_queues: Counter::default(),
         }
     }
@@ -164,7 +164,7 @@ impl BackendMetrics {
         registry.register(
             "waybill_sidecar_unwanted_messages",
             "Messages that were given back at once because the client had gone before they came",
-            self.given_back.clone(),
+            self.released.clone(),
         );
         registry.register(
             "waybill_sidecar_messages_without_handle",
@@ -174,7 +174,7 @@ impl BackendMetrics {
         registry.register(
             "waybill_sidecar_broker_name_conflicts",
             "Answers about brokers in which one brokerName stood for two masters, of which one is not used",
-            self.namesakes.clone(),
+            self.duplicate_names.clone(),
         );
         registry.register(
             "waybill_sidecar_route_queues_left_out",
@@ -188,20 +188,20 @@ impl BackendMetrics {
         self.requests.get_or_create(&labels).inc();
     }
 
-    pub(crate) fn lease(&self, kind: Kind, caller: Caller, outcome: LeaseOutcome) {
+    pub(crate) fn lease(&self, kind: LeaseAction, caller: Initiator, outcome: LeaseOutcome) {
         self.leases.get_or_create(&LeaseLabels { kind, caller, outcome }).inc();
     }
 
-    pub(crate) fn leases_wait(&self, entries: usize) {
+    pub(crate) fn set_leases_waiting(&self, entries: usize) {
         self.waiting.set(i64::try_from(entries).unwrap_or(i64::MAX));
     }
 
     /// A request with `entries` leases of these callers is sent; the oldest has waited for `waited`.
     pub(crate) fn lease_request(
         &self,
-        kind: Kind,
+        kind: LeaseAction,
         entries: usize,
-        callers: impl Iterator<Item = Caller>,
+        callers: impl Iterator<Item = Initiator>,
         waited: Duration,
     ) {
         for caller in callers {
@@ -210,20 +210,20 @@ impl BackendMetrics {
         self.wait.observe(waited.as_secs_f64());
     }
 
-    pub(crate) fn fell_back(&self, kind: Kind, why: Fallback) {
+    pub(crate) fn count_fallback(&self, kind: LeaseAction, why: Fallback) {
         self.fallbacks.get_or_create(&FallbackLabels { kind, why }).inc();
     }
 
-    pub(crate) fn gave_back(&self, messages: usize) {
-        self.given_back.inc_by(messages as u64);
+    pub(crate) fn count_released(&self, messages: usize) {
+        self.released.inc_by(messages as u64);
     }
 
     pub(crate) fn lost_handle(&self) {
         self.lost_handles.inc();
     }
 
-    pub(crate) fn namesake(&self) {
-        self.namesakes.inc();
+    pub(crate) fn count_duplicate_name(&self) {
+        self.duplicate_names.inc();
     }
 
     pub(crate) fn left_out(&self, queues: u64) {

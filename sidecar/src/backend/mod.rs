@@ -42,7 +42,7 @@ pub use self::{
     metrics::BackendMetrics,
     remote::{remote_options, tls_of},
     service::MessageService,
-    signing::Signing,
+    signing::SigningTransport,
     transactions::{Announcer, EndTransaction},
     types::*,
     vouch::Voucher,

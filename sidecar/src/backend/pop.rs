@@ -10,11 +10,11 @@ use waybill_protocol::remoting::{
 use super::{
     error::{BackendError, Subject, from_response},
     pop_response::read_answer,
-    service::{MessageService, Unanswered, millis},
+    service::{MessageService, NoResponse, millis},
     types::{ChangeEntry, LeaseRef, PopRequest, PopResult},
 };
 use crate::backend::routes::TopicRoute;
-use crate::batching::Caller;
+use crate::batching::Initiator;
 
 /// The broker takes any of its queues.
 pub(super) const ALL_QUEUES: i32 = -1;
@@ -27,11 +27,11 @@ pub(super) const BORN_NOW: i64 = 0;
 /// messages out afterwards, and they must not stay hidden for their whole lease.
 const LATE_ANSWER: Duration = Duration::from_secs(120);
 
-pub(super) type Answer = Result<PopResult, BackendError>;
+pub(super) type PopAnswer = Result<PopResult, BackendError>;
 
 /// Waits for what a spawned pop brings. If nobody waits any longer, what it brings is given back.
-struct Waiting {
-    answer: oneshot::Receiver<Answer>,
+struct PopGuard {
+    answer: oneshot::Receiver<PopAnswer>,
     service: MessageService,
     request: Arc<PopRequest>,
 }
@@ -47,7 +47,7 @@ impl MessageService {
     /// and the temporary ones.
     pub async fn pop(&self, request: PopRequest) -> Result<PopResult, BackendError> {
         let request = Arc::new(request);
-        let patience = self.poll_timeout(request.poll_ms);
+        let time_limit = self.poll_timeout(request.poll_ms);
         let popping = async {
             if request.anywhere {
                 let route = self.route(&request.topic).await?;
@@ -58,28 +58,28 @@ impl MessageService {
             let (service, asked) = (self.clone(), Arc::clone(&request));
             self.detached(&request, async move { service.pop_from_some_broker(&asked).await }).await
         };
-        tokio::time::timeout(patience, popping).await.unwrap_or(Err(BackendError::Timeout))
+        tokio::time::timeout(time_limit, popping).await.unwrap_or(Err(BackendError::Timeout))
     }
 
     /// Pops in a task of its own. What that brings is given back if nobody waits for it any more.
     pub(super) fn detached(
         &self,
         request: &Arc<PopRequest>,
-        popping: impl Future<Output = Answer> + Send + 'static,
-    ) -> impl Future<Output = Answer> + Send {
+        popping: impl Future<Output = PopAnswer> + Send + 'static,
+    ) -> impl Future<Output = PopAnswer> + Send {
         let (sender, answer) = oneshot::channel();
-        let waiting = Waiting { answer, service: self.clone(), request: Arc::clone(request) };
+        let waiting = PopGuard { answer, service: self.clone(), request: Arc::clone(request) };
         let (service, asked) = (self.clone(), Arc::clone(request));
         tokio::spawn(async move {
             if let Err(unwanted) = sender.send(popping.await) {
-                service.give_back(&asked, unwanted).await;
+                service.release_undelivered(&asked, unwanted).await;
             }
         });
         waiting.receive()
     }
 
     /// Once more, for the rest of the time, if the broker refuses and there is a newer route.
-    async fn pop_from_some_broker(&self, request: &PopRequest) -> Answer {
+    async fn pop_from_some_broker(&self, request: &PopRequest) -> PopAnswer {
         let begin = Instant::now();
         let route = self.route(&request.topic).await?;
         let refusal = match self.pop_along(&route, request).await {
@@ -97,7 +97,7 @@ impl MessageService {
     }
 
     /// The broker that was asked for, or the next one; another one if it cannot be reached.
-    async fn pop_along(&self, route: &TopicRoute, request: &PopRequest) -> Answer {
+    async fn pop_along(&self, route: &TopicRoute, request: &PopRequest) -> PopAnswer {
         let brokers = route.readable_brokers();
         let asked_for = request
             .broker_name
@@ -112,7 +112,7 @@ impl MessageService {
         for step in 0..brokers.len() {
             let Some(name) = brokers.get(first.wrapping_add(step) % brokers.len()) else { break };
             match self.pop_from(name, request).await {
-                Err(unanswered) if unanswered.not_sent => failure = unanswered.error,
+                Err(no_response) if no_response.not_sent => failure = no_response.error,
                 answer => return answer?,
             }
         }
@@ -123,7 +123,7 @@ impl MessageService {
         &self,
         broker: &str,
         request: &PopRequest,
-    ) -> Result<Answer, Unanswered> {
+    ) -> Result<PopAnswer, NoResponse> {
         let header = PopMessageRequestHeader {
             consumer_group: request.group.clone(),
             topic: request.topic.clone(),
@@ -144,7 +144,7 @@ impl MessageService {
             command.ext.set(SUBSCRIBED_TOPICS, &**topics);
         }
         let timeout = self.poll_timeout(request.poll_ms).saturating_add(LATE_ANSWER);
-        let answer = self.ask(broker, &request.topic, command, timeout).await?;
+        let answer = self.call(broker, &request.topic, command, timeout).await?;
         let error = from_response(
             &answer,
             Subject { topic: &request.topic, group: &request.group, by_handle: false },
@@ -155,8 +155,8 @@ impl MessageService {
             && let Some(message) = messages.first()
         {
             self.inner
-                .peers
-                .heard_time(broker, message.handle.pop_time, || self.inner.clock.steady_ms());
+                .features
+                .record_time(broker, message.handle.pop_time, || self.inner.clock.steady_ms());
         }
         Ok(answer)
     }
@@ -167,12 +167,12 @@ impl MessageService {
     }
 
     /// Nobody wants these messages any more. They become visible at once, and the delivery does not count.
-    async fn give_back(&self, request: &PopRequest, unwanted: Answer) {
+    async fn release_undelivered(&self, request: &PopRequest, unwanted: PopAnswer) {
         let Ok(PopResult { messages, .. }) = unwanted else { return };
         if messages.is_empty() {
             return;
         }
-        self.inner.metrics.gave_back(messages.len());
+        self.inner.metrics.count_released(messages.len());
         let (group, topic): (Arc<str>, Arc<str>) =
             (request.group.as_str().into(), request.topic.as_str().into());
         let entries = messages.into_iter().map(|message| {
@@ -181,7 +181,7 @@ impl MessageService {
                 topic: Arc::clone(&topic),
                 handle: message.handle,
             };
-            (Caller::Filter, ChangeEntry { lease, invisible_ms: 0, suspend: true })
+            (Initiator::Filter, ChangeEntry { lease, invisible_ms: 0, suspend: true })
         });
         let failed = self
             .change_for(entries.collect())
@@ -200,8 +200,8 @@ impl MessageService {
     }
 }
 
-impl Waiting {
-    async fn receive(mut self) -> Answer {
+impl PopGuard {
+    async fn receive(mut self) -> PopAnswer {
         match (&mut self.answer).await {
             Ok(answer) => answer,
             Err(_) => Err(BackendError::Unavailable("the pop was aborted".to_owned())),
@@ -209,13 +209,13 @@ impl Waiting {
     }
 }
 
-impl Drop for Waiting {
+impl Drop for PopGuard {
     fn drop(&mut self) {
         // The answer may have been sent in the moment between the last poll and now.
         self.answer.close();
         if let Ok(unwanted) = self.answer.try_recv() {
             let (service, request) = (self.service.clone(), Arc::clone(&self.request));
-            tokio::spawn(async move { service.give_back(&request, unwanted).await });
+            tokio::spawn(async move { service.release_undelivered(&request, unwanted).await });
         }
     }
 }

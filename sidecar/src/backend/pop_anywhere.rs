@@ -14,7 +14,7 @@ use waybill_protocol::remoting::{
 use super::{
     arrivals::Listener,
     error::{BackendError, Subject, from_response, unreadable},
-    pop::{ALL_QUEUES, Answer, BORN_NOW},
+    pop::{ALL_QUEUES, PopAnswer, BORN_NOW},
     service::{MessageService, millis},
     types::{PopRequest, PopResult, PopStatus},
 };
@@ -35,7 +35,7 @@ impl MessageService {
         &self,
         mut route: Arc<TopicRoute>,
         request: Arc<PopRequest>,
-    ) -> Answer {
+    ) -> PopAnswer {
         let end = Instant::now() + millis(request.poll_ms);
         let receiver = self.inner.arrivals.receive(&request.group, &request.topic);
         let named = |name: &String| request.broker_name.as_ref() == Some(name);
@@ -45,9 +45,9 @@ impl MessageService {
         let (mut asked, mut moved) = (0, false);
         loop {
             // Before the look: what rings between the look and the wait counts, too.
-            let rung = receiver.bell().notified();
-            tokio::pin!(rung);
-            rung.as_mut().enable();
+            let woken = receiver.wakeup().notified();
+            tokio::pin!(woken);
+            woken.as_mut().enable();
             let brokers = route.readable_brokers();
             let next = match brokers.get(first.wrapping_add(asked) % brokers.len().max(1)) {
                 // What an earlier attempt of this receive was given, no broker tells of.
@@ -60,7 +60,7 @@ impl MessageService {
             let Some(broker) = next.filter(|_| !over).cloned() else {
                 let failure = receiver.failure(brokers);
                 let until = if failure.is_some() { end.min(Instant::now() + RETRY) } else { end };
-                if over || timeout_at(until, rung).await.is_err() {
+                if over || timeout_at(until, woken).await.is_err() {
                     let nothing = PopResult {
                         status: PopStatus::NoNewMessage,
                         messages: Vec::new(),
@@ -91,7 +91,7 @@ impl MessageService {
         }
     }
 
-    async fn pop_at_once(&self, broker: &str, request: &Arc<PopRequest>) -> Answer {
+    async fn pop_at_once(&self, broker: &str, request: &Arc<PopRequest>) -> PopAnswer {
         let (service, broker, asked) = (self.clone(), broker.to_owned(), Arc::clone(request));
         let popping =
             self.detached(request, async move { service.pop_from(&broker, &asked).await? });
@@ -110,16 +110,16 @@ impl MessageService {
         loop {
             let began = Instant::now();
             match self.has_messages(&listener, fifo).await {
-                Ok(true) => return listener.rings(began.elapsed() < SOON),
+                Ok(true) => return listener.record_notification(began.elapsed() < SOON),
                 Ok(false) => {
-                    listener.heard(None);
+                    listener.record_response(None);
                     if began.elapsed() < SOON {
                         sleep(RETRY).await;
                     }
                 }
                 Err(failure) => {
                     let refused = !failure.is_retryable();
-                    listener.heard(Some(failure));
+                    listener.record_response(Some(failure));
                     sleep(RETRY).await;
                     if refused {
                         return;
@@ -135,7 +135,7 @@ impl MessageService {
     /// Whether the broker has messages, now or soon.
     async fn has_messages(&self, listener: &Listener, fifo: bool) -> Result<bool, BackendError> {
         let (group, topic, broker) = listener.about();
-        let wait = if self.inner.peers.is_apache(broker) { LISTEN_APACHE } else { LISTEN };
+        let wait = if self.inner.features.is_apache(broker) { LISTEN_APACHE } else { LISTEN };
         let header = NotificationRequestHeader {
             consumer_group: group.to_owned(),
             topic: topic.to_owned(),
@@ -147,7 +147,7 @@ impl MessageService {
         };
         let command = Command::request(request::NOTIFICATION).with_header(&header);
         let answer =
-            self.ask(broker, topic, command, wait.saturating_add(self.request_timeout())).await?;
+            self.call(broker, topic, command, wait.saturating_add(self.request_timeout())).await?;
         if answer.code != response::SUCCESS {
             return Err(from_response(&answer, Subject { topic, group, by_handle: false }));
         }

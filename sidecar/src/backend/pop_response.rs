@@ -66,11 +66,11 @@ fn read_messages(
     let header: PopMessageResponseHeader = answer.header().map_err(unreadable)?;
     let mut deliveries = Deliveries::read(&header).map_err(unreadable)?;
     let stored = StoredMessage::decode_all(answer.body).map_err(unreadable)?;
-    let places = places(&stored, &mut deliveries.starts);
+    let queue_offsets = queue_offsets(&stored, &mut deliveries.starts);
     let mut messages = Vec::with_capacity(stored.len());
     for message in stored {
         let (queue_id, offset) = (message.queue_id, message.queue_offset);
-        match deliveries.deliver(message, &places, broker, topic) {
+        match deliveries.deliver(message, &queue_offsets, broker, topic) {
             Some(message) => messages.push(message),
             None => {
                 metrics.lost_handle();
@@ -93,20 +93,20 @@ fn queue_of(message: &StoredMessage) -> Queue {
 }
 
 /// The offsets of each queue's messages, ascending. Fills in the starts if the answer had none.
-fn places(stored: &[StoredMessage], starts: &mut HashMap<Queue, i64>) -> HashMap<Queue, Vec<i64>> {
+fn queue_offsets(stored: &[StoredMessage], starts: &mut HashMap<Queue, i64>) -> HashMap<Queue, Vec<i64>> {
     let without_starts = starts.is_empty();
-    let mut places: HashMap<Queue, Vec<i64>> = HashMap::new();
+    let mut queue_offsets: HashMap<Queue, Vec<i64>> = HashMap::new();
     for message in stored {
         let queue = queue_of(message);
         if without_starts {
             starts.entry(queue).or_insert(message.queue_offset);
         }
-        places.entry(queue).or_default().push(message.queue_offset);
+        queue_offsets.entry(queue).or_default().push(message.queue_offset);
     }
-    for offsets in places.values_mut() {
+    for offsets in queue_offsets.values_mut() {
         offsets.sort_unstable();
     }
-    places
+    queue_offsets
 }
 
 impl Deliveries {
@@ -142,14 +142,14 @@ impl Deliveries {
     fn deliver(
         &self,
         mut message: StoredMessage,
-        places: &HashMap<Queue, Vec<i64>>,
+        queue_offsets: &HashMap<Queue, Vec<i64>>,
         broker: &str,
         topic: &str,
     ) -> Option<PoppedMessage> {
         let mut handle = match properties::get(&message.properties, properties::POP_CK) {
             // The broker says it itself, as Apache does for retried messages, whose topic it has put right already.
             Some(handle) => handle.parse().ok()?,
-            None => self.handle(&message, places, broker)?,
+            None => self.handle(&message, queue_offsets, broker)?,
         };
         handle.commit_log_offset = Some(message.physical_offset);
         if let Some(count) = self.earlier_deliveries(queue_of(&message), handle.offset) {
@@ -168,11 +168,11 @@ impl Deliveries {
     fn handle(
         &self,
         message: &StoredMessage,
-        places: &HashMap<Queue, Vec<i64>>,
+        queue_offsets: &HashMap<Queue, Vec<i64>>,
         broker: &str,
     ) -> Option<ReceiptHandle> {
         let queue = queue_of(message);
-        let place = places.get(&queue)?.binary_search(&message.queue_offset).ok()?;
+        let index = queue_offsets.get(&queue)?.binary_search(&message.queue_offset).ok()?;
         Some(ReceiptHandle {
             start_offset: *self.starts.get(&queue)?,
             pop_time: self.pop_time,
@@ -181,7 +181,7 @@ impl Deliveries {
             topic_type: queue.0,
             broker_name: broker.to_owned(),
             queue_id: message.queue_id,
-            offset: *self.offsets.get(&queue)?.get(place)?,
+            offset: *self.offsets.get(&queue)?.get(index)?,
             commit_log_offset: None,
         })
     }

@@ -12,7 +12,7 @@ use waybill_protocol::{
 
 use super::{
     error::{BackendError, Subject, from_response, unreadable},
-    service::{MessageService, Unanswered},
+    service::{MessageService, NoResponse},
 };
 
 impl MessageService {
@@ -35,9 +35,9 @@ impl MessageService {
         };
         let command = Command::request(request::RECALL_MESSAGE).with_header(&header);
         let answer = self
-            .ask(&handle.broker_name, &handle.topic, command, timeout)
+            .call(&handle.broker_name, &handle.topic, command, timeout)
             .await
-            .map_err(|Unanswered { error, .. }| error)?;
+            .map_err(|NoResponse { error, .. }| error)?;
         let remark = || answer.remark.clone().unwrap_or_default();
         match answer.code {
             response::SUCCESS => {

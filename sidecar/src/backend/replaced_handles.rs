@@ -23,7 +23,7 @@ const SWEEP_PAUSE_MS: i64 = 1_000;
 
 /// A message in a group's hands, whatever the delivery.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Place {
+struct MessageKey {
     group: Arc<str>,
     topic: Arc<str>,
     topic_type: TopicType,
@@ -33,7 +33,7 @@ struct Place {
 }
 
 #[derive(Debug)]
-struct Changed {
+struct HandleHistory {
     newest: ReceiptHandle,
     /// The pop times of the earlier handles: they tell one delivery from another.
     earlier: Vec<i64>,
@@ -43,7 +43,7 @@ struct Changed {
 
 #[derive(Debug, Default)]
 struct Leases {
-    changed: HashMap<Place, Changed>,
+    changed: HashMap<MessageKey, HandleHistory>,
     /// At this size, what has ended is looked for …
     sweep_at: usize,
     /// … but not again within [`SWEEP_PAUSE_MS`] of this.
@@ -52,18 +52,18 @@ struct Leases {
 
 /// The newest handles of changed leases.
 #[derive(Debug, Default)]
-pub(super) struct Superseded {
+pub(super) struct ReplacedHandles {
     leases: Mutex<Leases>,
 }
 
-impl Superseded {
+impl ReplacedHandles {
     /// Puts the newest handle into a lease that is named by an earlier one.
-    pub(super) fn renew(&self, lease: &mut LeaseRef) {
+    pub(super) fn refresh(&self, lease: &mut LeaseRef) {
         let leases = self.leases.lock();
         if leases.changed.is_empty() {
             return;
         }
-        if let Some(changed) = leases.changed.get(&place(lease))
+        if let Some(changed) = leases.changed.get(&message_key(lease))
             && changed.earlier.contains(&lease.handle.pop_time)
         {
             lease.handle.clone_from(&changed.newest);
@@ -77,9 +77,9 @@ impl Superseded {
         }
         let ends_ms = now_ms.saturating_add(newest.invisible_time);
         let mut leases = self.leases.lock();
-        let place = place(lease);
+        let message_key = message_key(lease);
         let old = lease.handle.pop_time;
-        if let Some(changed) = leases.changed.get_mut(&place) {
+        if let Some(changed) = leases.changed.get_mut(&message_key) {
             if changed.newest.pop_time != old {
                 // Another delivery: what was known of the last one is of no use.
                 changed.earlier.clear();
@@ -92,11 +92,11 @@ impl Superseded {
             changed.ends_ms = ends_ms;
             return;
         }
-        leases.make_room(now_ms);
+        leases.evict(now_ms);
         if leases.changed.len() < LEASES_MAX {
             leases
                 .changed
-                .insert(place, Changed { newest: newest.clone(), earlier: vec![old], ends_ms });
+                .insert(message_key, HandleHistory { newest: newest.clone(), earlier: vec![old], ends_ms });
         }
     }
 
@@ -104,14 +104,14 @@ impl Superseded {
     pub(super) fn finished(&self, lease: &LeaseRef) {
         let mut leases = self.leases.lock();
         if !leases.changed.is_empty() {
-            leases.changed.remove(&place(lease));
+            leases.changed.remove(&message_key(lease));
         }
     }
 }
 
 impl Leases {
     /// Forgets what has ended, when twice as much has gathered as was left the last time, or the table is full.
-    fn make_room(&mut self, now_ms: i64) {
+    fn evict(&mut self, now_ms: i64) {
         const SMALL: usize = 1_024;
         let full = self.changed.len() >= LEASES_MAX;
         let paused = now_ms.saturating_sub(self.swept_ms) < SWEEP_PAUSE_MS;
@@ -124,9 +124,9 @@ impl Leases {
     }
 }
 
-fn place(lease: &LeaseRef) -> Place {
+fn message_key(lease: &LeaseRef) -> MessageKey {
     let handle = &lease.handle;
-    Place {
+    MessageKey {
         group: Arc::clone(&lease.group),
         topic: Arc::clone(&lease.topic),
         topic_type: handle.topic_type,
@@ -146,18 +146,18 @@ mod tests {
         LeaseRef { group: "G".into(), topic: "T".into(), handle }
     }
 
-    fn newest_of(leases: &Superseded, mut lease: LeaseRef) -> i64 {
-        leases.renew(&mut lease);
+    fn newest_of(leases: &ReplacedHandles, mut lease: LeaseRef) -> i64 {
+        leases.refresh(&mut lease);
         lease.handle.pop_time
     }
 
-    fn change(leases: &Superseded, offset: i64, from: i64, to: i64) {
+    fn change(leases: &ReplacedHandles, offset: i64, from: i64, to: i64) {
         leases.replaced(&lease(offset, from), &lease(offset, to).handle, to);
     }
 
     #[test]
     fn every_earlier_handle_leads_to_the_newest() {
-        let leases = Superseded::default();
+        let leases = ReplacedHandles::default();
         assert_eq!(newest_of(&leases, lease(1, 100)), 100);
         change(&leases, 1, 100, 200);
         change(&leases, 1, 200, 300);
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_new_delivery_starts_anew() {
-        let leases = Superseded::default();
+        let leases = ReplacedHandles::default();
         change(&leases, 1, 100, 200);
         change(&leases, 1, 900, 950);
         assert_eq!(newest_of(&leases, lease(1, 100)), 100);
@@ -185,14 +185,14 @@ mod tests {
 
     #[test]
     fn a_lease_that_keeps_its_identity_is_not_remembered() {
-        let leases = Superseded::default();
+        let leases = ReplacedHandles::default();
         change(&leases, 1, 100, 100);
         assert!(leases.leases.lock().changed.is_empty());
     }
 
     #[test]
     fn of_many_changes_the_first_handle_and_the_last_ones_are_known() {
-        let leases = Superseded::default();
+        let leases = ReplacedHandles::default();
         for n in 0..100 {
             change(&leases, 1, 1_000 + n, 1_001 + n);
         }
@@ -202,13 +202,13 @@ mod tests {
 
     #[test]
     fn what_has_ended_is_forgotten_and_there_is_a_limit() {
-        let leases = Superseded::default();
+        let leases = ReplacedHandles::default();
         for n in 0..100_000_i64 {
             // A change each 100 ms, leases of a minute: 650 live at a time.
             change(&leases, n, n * 100, n * 100 + 1);
             assert!(leases.leases.lock().changed.len() <= 2_048);
         }
-        let leases = Superseded::default();
+        let leases = ReplacedHandles::default();
         for n in 0..(LEASES_MAX as i64 + 10) {
             change(&leases, n, 1, 2);
         }

@@ -14,7 +14,7 @@ use waybill_protocol::{
 use super::{
     consistent_hash::bucket_of,
     error::{BackendError, Subject, from_response, unreadable},
-    service::{MessageService, Unanswered},
+    service::{MessageService, NoResponse},
     types::{OutgoingMessage, SendRequest, SendResult, SendStatus},
 };
 use crate::backend::routes::{TopicRoute, WriteQueue};
@@ -71,9 +71,9 @@ impl MessageService {
             }
             match self.send_to(queue, request, command.clone()).await {
                 // Another queue would break the order of the group.
-                Err(unanswered) if unanswered.not_sent && group.is_none() => {
+                Err(no_response) if no_response.not_sent && group.is_none() => {
                     passed_over.insert(&queue.broker_name);
-                    failure = unanswered.error;
+                    failure = no_response.error;
                 }
                 // It takes no more messages since a moment ago, which the route does not say yet.
                 Ok(Err(refusal @ BackendError::NoPermission(_))) if group.is_none() => {
@@ -91,9 +91,9 @@ impl MessageService {
         queue: &WriteQueue,
         request: &SendRequest,
         mut command: Command,
-    ) -> Result<Result<SendResult, BackendError>, Unanswered> {
+    ) -> Result<Result<SendResult, BackendError>, NoResponse> {
         command.ext.set_number(QUEUE_ID, queue.queue_id);
-        let answer = self.ask(&queue.broker_name, &request.topic, command, request.timeout).await?;
+        let answer = self.call(&queue.broker_name, &request.topic, command, request.timeout).await?;
         Ok(read_answer(&answer, queue, request))
     }
 }

@@ -8,15 +8,15 @@ use waybill_protocol::remoting::{Command, SubscriptionGroupConfig, TopicConfig};
 
 use super::{
     arrivals::AllArrivals,
-    broker_features::{Feature, Peers},
+    broker_features::{Feature, BrokerFeatures},
     error::BackendError,
-    leases::Handed,
+    leases::PendingLease,
     metrics::{BackendMetrics, Outcome},
-    replaced_handles::Superseded,
+    replaced_handles::ReplacedHandles,
 };
 use crate::{
     backend::routes::{Cache, Routes, TopicRoute},
-    batching::{Gatherer, core::Limits},
+    batching::{Batcher, core::Limits},
     config::Config,
     limits,
 };
@@ -35,24 +35,24 @@ pub(super) struct Inner {
     pub(super) routes: Routes,
     pub(super) topics: Cache<TopicConfig>,
     pub(super) groups: Cache<SubscriptionGroupConfig>,
-    pub(super) peers: Peers,
-    pub(super) superseded: Superseded,
+    pub(super) features: BrokerFeatures,
+    pub(super) replaced_handles: ReplacedHandles,
     /// Receives that wait for messages on any of several brokers.
     pub(super) arrivals: AllArrivals,
     /// Leases that wait to be changed or ended.
-    pub(super) gathered: Gatherer<Handed>,
+    pub(super) batcher: Batcher<PendingLease>,
 }
 
 /// Why a broker gave no answer.
-pub(super) struct Unanswered {
+pub(super) struct NoResponse {
     pub(super) error: BackendError,
     /// Nothing was sent, so another broker may be asked.
     pub(super) not_sent: bool,
 }
 
-impl From<Unanswered> for BackendError {
-    fn from(unanswered: Unanswered) -> Self {
-        unanswered.error
+impl From<NoResponse> for BackendError {
+    fn from(no_response: NoResponse) -> Self {
+        no_response.error
     }
 }
 
@@ -71,12 +71,12 @@ impl MessageService {
             routes: Routes::new(Arc::clone(&transport), Arc::clone(&config), metrics.clone()),
             topics: Cache::new(size(now.topic_config_cache_max_num)),
             groups: Cache::new(size(now.subscription_group_config_cache_max_num)),
-            peers: Peers::default(),
-            superseded: Superseded::default(),
+            features: BrokerFeatures::default(),
+            replaced_handles: ReplacedHandles::default(),
             arrivals: AllArrivals::default(),
-            gathered: Gatherer::new(Limits {
-                of_broker: limits::LEASES_WAITING_OF_BROKER,
-                of_all: limits::LEASES_WAITING,
+            batcher: Batcher::new(Limits {
+                per_broker: limits::LEASES_WAITING_PER_BROKER,
+                total: limits::LEASES_WAITING,
             }),
             transport,
             config,
@@ -120,52 +120,52 @@ impl MessageService {
     }
 
     /// Asks one broker one thing; any response code is an answer. `topic` is what the broker's name was found by.
-    pub(super) async fn ask(
+    pub(super) async fn call(
         &self,
         broker: &str,
         topic: &str,
         request: Command,
         timeout: Duration,
-    ) -> Result<Command, Unanswered> {
+    ) -> Result<Command, NoResponse> {
         let code = request.code;
         let address = match self.inner.routes.broker(broker).await {
             Ok(address) => address,
             Err(error) => {
                 self.inner.metrics.count(code, Outcome::NotSent);
-                return Err(Unanswered { error, not_sent: true });
+                return Err(NoResponse { error, not_sent: true });
             }
         };
         match self.inner.transport.call(&address, request, timeout).await {
             Ok(answer) => {
                 self.inner.metrics.count(code, Outcome::of(answer.code));
-                self.inner.peers.heard(broker, &address, answer.language);
+                self.inner.features.record_response(broker, &address, answer.language);
                 Ok(answer)
             }
             Err(error) => {
                 self.inner.metrics.count(code, Outcome::NoAnswer);
                 if !matches!(error, TransportError::Timeout | TransportError::Overloaded) {
                     self.inner.routes.suspect(broker, topic);
-                    self.inner.peers.disconnected(broker);
+                    self.inner.features.disconnected(broker);
                 }
                 let not_sent =
                     matches!(error, TransportError::Unreachable(_) | TransportError::Overloaded);
-                Err(Unanswered { error: error.into(), not_sent })
+                Err(NoResponse { error: error.into(), not_sent })
             }
         }
     }
 
     /// The most entries to send to a broker with one request of a feature; 0 if it does not have it, `usize::MAX` if it may.
-    pub(super) fn most(&self, broker: &str, feature: Feature) -> usize {
-        self.inner.peers.most(broker, feature, |address| self.inner.transport.connection(address))
+    pub(super) fn max_entries(&self, broker: &str, feature: Feature) -> usize {
+        self.inner.features.max_entries(broker, feature, |address| self.inner.transport.connection(address))
     }
 
     /// A broker takes at most so many entries of a feature, 0 if it does not have it; it is asked again after
     /// `batchProbeIntervalMillis`. Returns whether that is news.
-    pub(super) fn learn_most(&self, broker: &str, feature: Feature, most: usize) -> bool {
+    pub(super) fn record_max_entries(&self, broker: &str, feature: Feature, max_entries: usize) -> bool {
         let probe = millis(self.inner.config.get().batch_probe_interval_ms);
         self.inner
-            .peers
-            .learn(broker, feature, most, probe, |address| self.inner.transport.connection(address))
+            .features
+            .learn(broker, feature, max_entries, probe, |address| self.inner.transport.connection(address))
     }
 
     /// How long a broker may take to answer what it does not wait for.

@@ -58,12 +58,12 @@ impl Validate for BrokerCredentials {
 }
 
 /// A transport whose requests are signed.
-pub struct Signing {
+pub struct SigningTransport {
     inner: Arc<dyn Transport>,
     credentials: Arc<Live<BrokerCredentials>>,
 }
 
-impl Signing {
+impl SigningTransport {
     /// Signs what goes over `inner` with what is in the file, which is read again when it changes until `stop`. Must be called within a
     /// tokio runtime.
     ///
@@ -81,7 +81,7 @@ impl Signing {
 }
 
 #[async_trait]
-impl Transport for Signing {
+impl Transport for SigningTransport {
     async fn call(
         &self,
         address: &str,

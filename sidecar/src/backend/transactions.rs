@@ -19,7 +19,7 @@ use waybill_protocol::{
 
 use super::{
     error::{BackendError, Subject, from_response},
-    service::{MessageService, Unanswered},
+    service::{MessageService, NoResponse},
 };
 use crate::limits;
 
@@ -63,9 +63,9 @@ impl MessageService {
         };
         let command = Command::request(request::END_TRANSACTION).with_header(&header);
         let answer = self
-            .ask(&id.broker_name, &id.topic, command, timeout)
+            .call(&id.broker_name, &id.topic, command, timeout)
             .await
-            .map_err(|Unanswered { error, .. }| error)?;
+            .map_err(|NoResponse { error, .. }| error)?;
         let remark = || answer.remark.clone().unwrap_or_default();
         match answer.code {
             response::SUCCESS => Ok(()),
@@ -97,7 +97,7 @@ impl MessageService {
 }
 
 /// What one broker was told last.
-struct Told {
+struct Announcement {
     topics: BTreeSet<String>,
     /// The number of the connection: over another one it is told again.
     connection: u64,
@@ -109,7 +109,7 @@ struct Told {
 pub struct Announcer {
     messages: MessageService,
     client_id: String,
-    told: BTreeMap<String, Told>,
+    announced: BTreeMap<String, Announcement>,
 }
 
 impl Announcer {
@@ -119,7 +119,7 @@ impl Announcer {
         let host = std::env::var("HOSTNAME").unwrap_or_else(|_| "sidecar".to_owned());
         let random = RandomState::new().hash_one(&host);
         let client_id = format!("waybill-producers-{host}@{}@{random:016x}", std::process::id());
-        Self { messages, client_id, told: BTreeMap::new() }
+        Self { messages, client_id, announced: BTreeMap::new() }
     }
 
     /// There are producers of these topics, and of no others. Brokers to which that is news are told, the others now and then.
@@ -134,25 +134,25 @@ impl Announcer {
                 wanted.entry(queue.broker_name.clone()).or_default().insert(topic.clone());
             }
         }
-        for broker in self.told.keys() {
+        for broker in self.announced.keys() {
             wanted.entry(broker.clone()).or_default();
         }
         for (broker, topics) in wanted {
             let connection = self.connection(&broker).await;
-            let known = self.told.get(&broker).is_some_and(|told| {
-                told.topics == topics
-                    && told.connection == connection
-                    && told.at.elapsed() < limits::ANNOUNCE_PERIOD
+            let known = self.announced.get(&broker).is_some_and(|announced| {
+                announced.topics == topics
+                    && announced.connection == connection
+                    && announced.at.elapsed() < limits::ANNOUNCE_PERIOD
             });
-            if known || !self.tell(&broker, &topics).await {
+            if known || !self.send_heartbeats(&broker, &topics).await {
                 continue;
             }
             if topics.is_empty() {
-                self.told.remove(&broker);
+                self.announced.remove(&broker);
             } else {
                 // The connection may have been made for it.
                 let connection = self.connection(&broker).await;
-                self.told.insert(broker, Told { topics, connection, at: Instant::now() });
+                self.announced.insert(broker, Announcement { topics, connection, at: Instant::now() });
             }
         }
     }
@@ -163,8 +163,8 @@ impl Announcer {
     }
 
     /// As many heartbeats as needed, each under a name of its own, for a heartbeat replaces the one before.
-    async fn tell(&self, broker: &str, topics: &BTreeSet<String>) -> bool {
-        let before = self.told.get(broker).map_or(0, |told| told.topics.len());
+    async fn send_heartbeats(&self, broker: &str, topics: &BTreeSet<String>) -> bool {
+        let before = self.announced.get(broker).map_or(0, |announced| announced.topics.len());
         let topics: Vec<&String> = topics.iter().collect();
         for part in 0..before.max(topics.len()).div_ceil(limits::TOPICS_PER_ANNOUNCEMENT) {
             let groups =
@@ -178,7 +178,7 @@ impl Announcer {
                 ..HeartbeatData::default()
             };
             let command = Command::request(request::HEART_BEAT).with_json(&beat);
-            match self.messages.ask(broker, "", command, self.messages.request_timeout()).await {
+            match self.messages.call(broker, "", command, self.messages.request_timeout()).await {
                 Ok(answer) if answer.code == response::SUCCESS => {}
                 Ok(answer) => {
                     tracing::warn!(
@@ -189,7 +189,7 @@ impl Announcer {
                     );
                     return false;
                 }
-                Err(Unanswered { error, .. }) => {
+                Err(NoResponse { error, .. }) => {
                     tracing::debug!(broker, %error, "the broker did not hear which producers are here");
                     return false;
                 }

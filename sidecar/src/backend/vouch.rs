@@ -12,7 +12,7 @@ use waybill_protocol::remoting::{
 
 use super::{broker_features::Feature, service::MessageService};
 use crate::limits;
-use crate::session::{Heard, Vouch, Words};
+use crate::session::{LivenessAnswer, Vouch, LivenessReport};
 
 /// Vouches for clients under the name of this process.
 pub struct Voucher {
@@ -33,7 +33,7 @@ impl Voucher {
     ///
     /// # Errors
     /// It did not answer.
-    async fn tell(
+    async fn send_report(
         &self,
         broker: &str,
         (body, silent): &(VouchBody, bool),
@@ -43,12 +43,12 @@ impl Voucher {
             request.ext.set(SILENT, "true");
         }
         let timeout = self.messages.request_timeout().min(limits::VOUCH_TIMEOUT);
-        match self.messages.ask(broker, "", request, timeout).await {
+        match self.messages.call(broker, "", request, timeout).await {
             Ok(answer) if answer.code == response::SUCCESS => {
                 Ok(VouchAnswer::from_json(&answer.body).ok())
             }
             Ok(answer) if answer.code == response::REQUEST_CODE_NOT_SUPPORTED => {
-                self.messages.does_not_watch(broker);
+                self.messages.record_unsupported(broker);
                 Ok(None)
             }
             Ok(answer) => {
@@ -60,8 +60,8 @@ impl Voucher {
                 );
                 Ok(None)
             }
-            Err(unanswered) => {
-                tracing::debug!(broker, error = %unanswered.error, "the broker did not hear who is alive");
+            Err(no_response) => {
+                tracing::debug!(broker, error = %no_response.error, "the broker did not hear who is alive");
                 Err(())
             }
         }
@@ -78,12 +78,12 @@ impl MessageService {
             }
             Ok(Err(_)) | Err(_) => self.inner.routes.known_brokers(),
         };
-        brokers.retain(|broker| self.most(broker, Feature::HolderLiveness) > 0);
+        brokers.retain(|broker| self.max_entries(broker, Feature::HolderLiveness) > 0);
         brokers
     }
 
-    fn does_not_watch(&self, broker: &str) {
-        if self.learn_most(broker, Feature::HolderLiveness, 0) {
+    fn record_unsupported(&self, broker: &str) {
+        if self.record_max_entries(broker, Feature::HolderLiveness, 0) {
             tracing::info!(
                 broker,
                 "the broker does not watch clients: leases of dead ones run to their end there"
@@ -94,48 +94,48 @@ impl MessageService {
 
 #[async_trait]
 impl Vouch for Voucher {
-    async fn vouch(&self, words: Words) -> Heard {
+    async fn vouch(&self, report: LivenessReport) -> LivenessAnswer {
         let brokers = self.messages.watching_brokers().await;
-        let bodies = bodies(&self.sidecar_id, words);
-        let questions =
+        let bodies = bodies(&self.sidecar_id, report);
+        let requests =
             brokers.iter().flat_map(|broker| bodies.iter().map(move |body| (broker, body)));
         let answers =
-            questions.map(|(broker, body)| async move { (broker, self.tell(broker, body).await) });
-        let mut heard = Heard::default();
+            requests.map(|(broker, body)| async move { (broker, self.send_report(broker, body).await) });
+        let mut combined = LivenessAnswer::default();
         for (broker, answer) in join_all(answers).await {
             let Ok(answer) = answer else {
-                if !heard.silent.iter().any(|silent| **silent == **broker) {
-                    heard.silent.push(broker.as_str().into());
+                if !combined.silent.iter().any(|silent| **silent == **broker) {
+                    combined.silent.push(broker.as_str().into());
                 }
                 continue;
             };
             let Some(answer) = answer else { continue };
-            heard.elsewhere.extend(answer.elsewhere);
+            combined.elsewhere.extend(answer.elsewhere);
             if answer.client_gone_after > 0 {
-                let least = heard
+                let least = combined
                     .gone_after_ms
                     .map_or(answer.client_gone_after, |ms| ms.min(answer.client_gone_after));
-                heard.gone_after_ms = Some(least);
+                combined.gone_after_ms = Some(least);
             }
         }
-        heard
+        combined
     }
 }
 
 /// As many requests as needed, none of which names too many; and whether the clients that each names as gone are only silent.
-fn bodies(sidecar_id: &str, words: Words) -> Vec<(VouchBody, bool)> {
+fn bodies(sidecar_id: &str, report: LivenessReport) -> Vec<(VouchBody, bool)> {
     let mut bodies = Vec::new();
-    type Place = fn(&mut VouchBody) -> &mut Vec<String>;
-    let lists: [(Vec<String>, bool, Place); 4] = [
-        (words.alive, false, |body| &mut body.alive),
-        (words.gone, false, |body| &mut body.gone),
-        (words.silent, true, |body| &mut body.gone),
-        (words.left, false, |body| &mut body.left),
+    type ListField = fn(&mut VouchBody) -> &mut Vec<String>;
+    let lists: [(Vec<String>, bool, ListField); 4] = [
+        (report.alive, false, |body| &mut body.alive),
+        (report.gone, false, |body| &mut body.gone),
+        (report.silent, true, |body| &mut body.gone),
+        (report.left, false, |body| &mut body.left),
     ];
-    for (list, silent, place) in lists {
+    for (list, silent, field) in lists {
         for part in list.chunks(limits::CLIENTS_PER_VOUCH) {
             let mut body = VouchBody { sidecar_id: sidecar_id.to_owned(), ..VouchBody::default() };
-            *place(&mut body) = part.to_vec();
+            *field(&mut body) = part.to_vec();
             bodies.push((body, silent));
         }
     }
@@ -150,16 +150,16 @@ mod tests {
     fn no_request_names_more_than_a_broker_takes() {
         let names = |count: usize| (0..count).map(|n| n.to_string()).collect::<Vec<_>>();
         let alive = names(2 * limits::CLIENTS_PER_VOUCH + 1);
-        let words = Words { alive, gone: names(3), silent: names(2), left: Vec::new() };
-        let bodies = bodies("s", words);
+        let report = LivenessReport { alive, gone: names(3), silent: names(2), left: Vec::new() };
+        let bodies = bodies("s", report);
         let sizes: Vec<_> = bodies
             .iter()
             .map(|(body, silent)| (body.alive.len(), body.gone.len(), *silent))
             .collect();
-        let most = limits::CLIENTS_PER_VOUCH;
+        let max_entries = limits::CLIENTS_PER_VOUCH;
         assert_eq!(
             sizes,
-            [(most, 0, false), (most, 0, false), (1, 0, false), (0, 3, false), (0, 2, true)]
+            [(max_entries, 0, false), (max_entries, 0, false), (1, 0, false), (0, 3, false), (0, 2, true)]
         );
     }
 }

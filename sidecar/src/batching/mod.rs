@@ -5,7 +5,7 @@
 //! timer lingers, and requests grow with the load by themselves.
 //!
 //! - [`core`] is the pure part: given the time and events it says which request to send next.
-//! - `Gatherer` puts it under a lock and sends; what it takes to send is a `Carrier`, which is the backend.
+//! - `Batcher` puts it under a lock and sends; what it takes to send is a `BatchSender`, which is the backend.
 //!
 //! What was handed over is sent whether or not somebody still waits for the result.
 
@@ -13,5 +13,5 @@ pub mod core;
 mod driver;
 mod types;
 
-pub(crate) use self::driver::{Carrier, Gatherer, NotSent, Run};
-pub use self::types::{Caller, Kind, Plan, Sending, Target};
+pub(crate) use self::driver::{BatchSender, Batcher, NotSent, LeaseRun};
+pub use self::types::{Initiator, LeaseAction, Plan, SendMode, Target};

@@ -7,7 +7,7 @@ use waybill_protocol::handle::TopicType;
 
 /// What is to be done with a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub enum Kind {
+pub enum LeaseAction {
     /// End it: the message is done.
     Ack,
     /// Let it end at another time.
@@ -16,7 +16,7 @@ pub enum Kind {
 
 /// On whose behalf a lease is changed or ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
-pub enum Caller {
+pub enum Initiator {
     /// The client asked for it: it is done with the message, or gives it back.
     Client,
     /// A lease that this sidecar keeps is due.
@@ -31,7 +31,7 @@ pub enum Caller {
     Extension,
 }
 
-impl Caller {
+impl Initiator {
     /// All of them, in the order of their values.
     pub const ALL: [Self; 6] = [
         Self::Client,
@@ -47,7 +47,7 @@ impl Caller {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Target {
     /// What is to be done.
-    pub kind: Kind,
+    pub kind: LeaseAction,
     /// The consumer group.
     pub group: Arc<str>,
     /// The topic that the client asked for.
@@ -58,7 +58,7 @@ pub struct Target {
 
 /// How leases go to a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sending {
+pub enum SendMode {
     /// Each with a request of its own.
     Singly,
     /// Many with one request.
@@ -74,22 +74,22 @@ pub enum Sending {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// How acks are sent.
-    pub acks: Sending,
+    pub acks: SendMode,
     /// How changes are sent.
-    pub changes: Sending,
+    pub changes: SendMode,
     /// Requests under way at a time of what is sent singly; at least 1.
     pub singly: usize,
     /// Requests under way at a time of what is sent in batches, about one target; at least 1.
-    pub batches_of_target: usize,
+    pub batches_per_target: usize,
     /// The same, about all targets together.
     pub batches: usize,
 }
 
 impl Plan {
-    pub(super) fn sending(&self, kind: Kind) -> Sending {
+    pub(super) fn sending(&self, kind: LeaseAction) -> SendMode {
         match kind {
-            Kind::Ack => self.acks,
-            Kind::Change => self.changes,
+            LeaseAction::Ack => self.acks,
+            LeaseAction::Change => self.changes,
         }
     }
 }

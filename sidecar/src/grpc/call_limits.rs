@@ -27,7 +27,7 @@ pub(super) enum Family {
 
 /// One counter for each kind.
 #[derive(Debug)]
-pub(super) struct Gates {
+pub(super) struct CallLimits {
     route: Arc<Semaphore>,
     producer: Arc<Semaphore>,
     consumer: Arc<Semaphore>,
@@ -38,30 +38,30 @@ pub(super) struct Gates {
     send_kib: Arc<Semaphore>,
 }
 
-impl Default for Gates {
+impl Default for CallLimits {
     fn default() -> Self {
-        let gate = |permits| Arc::new(Semaphore::new(permits));
+        let semaphore = |permits| Arc::new(Semaphore::new(permits));
         Self {
-            route: gate(limits::CALLS_IN_FLIGHT),
-            producer: gate(limits::CALLS_IN_FLIGHT),
-            consumer: gate(limits::CALLS_IN_FLIGHT),
-            client: gate(limits::CALLS_IN_FLIGHT),
-            receives: gate(limits::RECEIVES_IN_FLIGHT),
-            refusals: Semaphore::new(limits::REFUSALS_WAITING),
-            send_kib: gate(limits::SEND_BYTES_IN_FLIGHT / 1024),
+            route: semaphore(limits::CALLS_IN_FLIGHT),
+            producer: semaphore(limits::CALLS_IN_FLIGHT),
+            consumer: semaphore(limits::CALLS_IN_FLIGHT),
+            client: semaphore(limits::CALLS_IN_FLIGHT),
+            receives: semaphore(limits::RECEIVES_IN_FLIGHT),
+            refusals: Semaphore::new(limits::REJECTIONS_DELAYED),
+            send_kib: semaphore(limits::SEND_BYTES_IN_FLIGHT / 1024),
         }
     }
 }
 
-impl Gates {
+impl CallLimits {
     pub(super) fn call(&self, family: Family) -> Result<Permit, Problem> {
-        let gate = match family {
+        let semaphore = match family {
             Family::Route => &self.route,
             Family::Producer => &self.producer,
             Family::Consumer => &self.consumer,
             Family::Client => &self.client,
         };
-        gate.clone().try_acquire_owned().map_err(|_| Problem::FlowLimit)
+        semaphore.clone().try_acquire_owned().map_err(|_| Problem::FlowLimit)
     }
 
     pub(super) fn receive(&self) -> Result<Permit, Problem> {
@@ -69,9 +69,9 @@ impl Gates {
     }
 
     /// Waits a moment before a receive hears that there is no room for it, until `stop` at most.
-    pub(super) async fn delay_refusal(&self, stop: &CancellationToken) {
+    pub(super) async fn delay_rejection(&self, stop: &CancellationToken) {
         if let Ok(_waits) = self.refusals.try_acquire() {
-            let _stopped = tokio::time::timeout(limits::REFUSAL_PAUSE, stop.cancelled()).await;
+            let _stopped = tokio::time::timeout(limits::REJECTION_DELAY, stop.cancelled()).await;
         }
     }
 
@@ -89,14 +89,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_receive_that_is_refused_hears_it_after_a_moment_but_not_all_do() {
-        let (gates, stop) = (Gates::default(), CancellationToken::new());
+        let (call_limits, stop) = (CallLimits::default(), CancellationToken::new());
         let began = tokio::time::Instant::now();
-        gates.delay_refusal(&stop).await;
-        assert_eq!(began.elapsed(), limits::REFUSAL_PAUSE);
-        let waits = gates.delay_refusal(&stop);
-        gates.refusals.forget_permits(limits::REFUSALS_WAITING);
-        assert!(gates.delay_refusal(&stop).now_or_never().is_some(), "too many wait already");
-        gates.refusals.add_permits(1);
+        call_limits.delay_rejection(&stop).await;
+        assert_eq!(began.elapsed(), limits::REJECTION_DELAY);
+        let waits = call_limits.delay_rejection(&stop);
+        call_limits.refusals.forget_permits(limits::REJECTIONS_DELAYED);
+        assert!(call_limits.delay_rejection(&stop).now_or_never().is_some(), "too many wait already");
+        call_limits.refusals.add_permits(1);
         stop.cancel();
         assert!(waits.now_or_never().is_some(), "nobody waits for the end");
     }

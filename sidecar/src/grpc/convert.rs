@@ -317,9 +317,9 @@ mod tests {
         assert_eq!(system(&[("DELAY", "3")]).message_type(), MessageType::Delay);
         for order in [[0, 1], [1, 0]] {
             let both = [("TIMER_OUT_MS", "1700000001000"), ("TIMER_DELIVER_MS", "1700000000500")];
-            let said = system(&order.map(|at| both[at])).delivery_timestamp;
+            let declared = system(&order.map(|at| both[at])).delivery_timestamp;
             assert_eq!(
-                said,
+                declared,
                 Some(Timestamp { seconds: 1_700_000_000, nanos: 500_000_000 }),
                 "as the producer said it"
             );

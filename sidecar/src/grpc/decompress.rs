@@ -13,7 +13,7 @@ const WINDOW_MIN: u64 = 8 << 20;
 
 /// Why a body cannot be given to clients as it was before it was compressed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unreadable {
+pub(super) enum DecompressError {
     #[error("it is in no format that is known")]
     Format,
     #[error("decompressed it has more than {0} bytes (maxMessageSize)")]
@@ -22,37 +22,37 @@ pub(super) enum Unreadable {
     Damaged(String),
 }
 
-/// A compressed body as clients can read it: gzip as it is (`None`), anything else decompressed, if that makes at most `most` bytes. The
+/// A compressed body as clients can read it: gzip as it is (`None`), anything else decompressed, if that makes at most `max_bytes` bytes. The
 /// format is told by the first bytes: flags of messages have no word for gzip, and old producers set none.
 ///
 /// # Errors
 /// What is damaged, too large, or in another format.
-pub(super) fn decompressed(body: &[u8], most: usize) -> Result<Option<Bytes>, Unreadable> {
+pub(super) fn decompressed(body: &[u8], max_bytes: usize) -> Result<Option<Bytes>, DecompressError> {
     match body {
         [0x1f, 0x8b, ..] => Ok(None),
-        [0x04, 0x22, 0x4d, 0x18, ..] => bounded(FrameDecoder::new(body), most).map(Some),
+        [0x04, 0x22, 0x4d, 0x18, ..] => bounded(FrameDecoder::new(body), max_bytes).map(Some),
         [0x28, 0xb5, 0x2f, 0xfd, ..] => {
-            let window = WINDOW_MIN.max(most as u64);
+            let window = WINDOW_MIN.max(max_bytes as u64);
             let decoder = StreamingDecoder::new_with_max_window_size(body, window);
-            bounded(decoder.map_err(|error| Unreadable::Damaged(error.to_string()))?, most)
+            bounded(decoder.map_err(|error| DecompressError::Damaged(error.to_string()))?, max_bytes)
                 .map(Some)
         }
         // A method of 8, and the two bytes as a number are a multiple of 31.
         [first, second, ..]
             if first & 0x0f == 8 && (u16::from(*first) << 8 | u16::from(*second)) % 31 == 0 =>
         {
-            bounded(ZlibDecoder::new(body), most).map(Some)
+            bounded(ZlibDecoder::new(body), max_bytes).map(Some)
         }
-        _ => Err(Unreadable::Format),
+        _ => Err(DecompressError::Format),
     }
 }
 
-/// All that comes, but no more than one byte above `most`, whatever a small body claims to hold.
-fn bounded(from: impl Read, most: usize) -> Result<Bytes, Unreadable> {
+/// All that comes, but no more than one byte above `max_bytes`, whatever a small body claims to hold.
+fn bounded(from: impl Read, max_bytes: usize) -> Result<Bytes, DecompressError> {
     let mut body = Vec::new();
-    let damaged = |error: io::Error| Unreadable::Damaged(error.to_string());
-    from.take((most as u64).saturating_add(1)).read_to_end(&mut body).map_err(damaged)?;
-    if body.len() > most { Err(Unreadable::TooLarge(most)) } else { Ok(body.into()) }
+    let damaged = |error: io::Error| DecompressError::Damaged(error.to_string());
+    from.take((max_bytes as u64).saturating_add(1)).read_to_end(&mut body).map_err(damaged)?;
+    if body.len() > max_bytes { Err(DecompressError::TooLarge(max_bytes)) } else { Ok(body.into()) }
 }
 
 #[cfg(test)]
@@ -88,7 +88,7 @@ mod tests {
                 prop_assert_eq!(came.as_deref(), Some(&body[..]));
                 if !body.is_empty() {
                     let refused = decompressed(&compressed, body.len() - 1);
-                    prop_assert!(matches!(refused, Err(Unreadable::TooLarge(_))), "{:?}", refused);
+                    prop_assert!(matches!(refused, Err(DecompressError::TooLarge(_))), "{:?}", refused);
                 }
             }
         }
@@ -125,21 +125,21 @@ mod tests {
         let zeros = vec![0; 64 << 20];
         for bomb in [zlib(&zeros, 9), lz4(&zeros), zstd(&zeros)] {
             assert!(bomb.len() < zeros.len() / 100);
-            assert!(matches!(decompressed(&bomb, 4 << 20), Err(Unreadable::TooLarge(_))));
+            assert!(matches!(decompressed(&bomb, 4 << 20), Err(DecompressError::TooLarge(_))));
         }
         // A window of 2 GiB.
         let claims = [0x28, 0xb5, 0x2f, 0xfd, 0x00, 0xa8, 0x01, 0x00, 0x00];
-        assert!(matches!(decompressed(&claims, 4 << 20), Err(Unreadable::Damaged(_))));
+        assert!(matches!(decompressed(&claims, 4 << 20), Err(DecompressError::Damaged(_))));
     }
 
     #[test]
     fn what_is_damaged_is_not_passed_off_as_whole() {
         for whole in [zlib(&[7; 5_000], 5), lz4(&[7; 5_000]), zstd(&[7; 5_000])] {
             let half = &whole[..whole.len() / 2];
-            assert!(matches!(decompressed(half, 10_000), Err(Unreadable::Damaged(_))), "{half:x?}");
+            assert!(matches!(decompressed(half, 10_000), Err(DecompressError::Damaged(_))), "{half:x?}");
         }
         for other in [&b""[..], b"x", b"hello", &[0x78, 0x5f]] {
-            assert!(matches!(decompressed(other, 10_000), Err(Unreadable::Format)));
+            assert!(matches!(decompressed(other, 10_000), Err(DecompressError::Format)));
         }
     }
 }

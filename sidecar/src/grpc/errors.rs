@@ -51,7 +51,7 @@ pub(super) enum Problem {
     #[error("cannot use system consumer group")]
     GroupOfSystem,
     #[error("the namespace[{name}] of the {of} {why}")]
-    Namespace { name: String, of: Kind, why: String },
+    Namespace { name: String, of: ResourceKind, why: String },
     #[error("the endpoints are malformed: {0}")]
     Endpoints(&'static str),
 
@@ -177,12 +177,12 @@ pub(super) enum Problem {
 
 /// What a name is of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ResourceKind {
     Topic,
     Group,
 }
 
-impl std::fmt::Display for Kind {
+impl std::fmt::Display for ResourceKind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Topic => "topic",
@@ -219,7 +219,7 @@ impl Problem {
 
     /// What is wrong with the namespace that a topic or group is said to be in.
     #[must_use]
-    pub(super) fn of_namespace(name: &str, of: Kind, error: NameError) -> Self {
+    pub(super) fn of_namespace(name: &str, of: ResourceKind, error: NameError) -> Self {
         let why = match error {
             NameError::IllegalCharacter(_) => {
                 "contains illegal characters, allowing only ^[a-zA-Z0-9_-]+$".to_owned()
@@ -248,8 +248,8 @@ impl Problem {
             | Self::GroupTooLong(_)
             | Self::GroupCharacters(_)
             | Self::GroupOfSystem => Code::IllegalConsumerGroup,
-            Self::Namespace { of: Kind::Topic, .. } => Code::IllegalTopic,
-            Self::Namespace { of: Kind::Group, .. } => Code::IllegalConsumerGroup,
+            Self::Namespace { of: ResourceKind::Topic, .. } => Code::IllegalTopic,
+            Self::Namespace { of: ResourceKind::Group, .. } => Code::IllegalConsumerGroup,
             Self::Endpoints(_) => Code::IllegalAccessPoint,
 
             Self::NoMessage | Self::TopicsDiffer | Self::BodyEncoding(_) => Code::MessageCorrupted,
@@ -482,7 +482,7 @@ mod tests {
     #[test]
     fn names_are_said_back_in_part() {
         let name = "é".repeat(100_000);
-        let said = Problem::of_topic(&name, NameError::IllegalCharacter('é')).to_string();
-        assert!(said.len() < 1_000, "{}", said.len());
+        let declared = Problem::of_topic(&name, NameError::IllegalCharacter('é')).to_string();
+        assert!(declared.len() < 1_000, "{}", declared.len());
     }
 }

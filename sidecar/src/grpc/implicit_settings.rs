@@ -11,35 +11,35 @@ use waybill_protocol::grpc::v2::{
     settings::PubSub,
 };
 
-use super::{Room, errors::Problem, metadata::Caller};
+use super::{ServiceContext, errors::Problem, metadata::Caller};
 use crate::limits;
 use crate::session::{Profile, merge};
 
 /// What is known of the consumer that receives. One that has sent no settings, and sends none within a second, is refused, until it has asked for so long that
 /// it is not about to send them.
 pub(super) async fn profile(
-    room: &Room,
+    context: &ServiceContext,
     caller: &Caller,
     (group, topic): (&str, &str),
     request: &ReceiveMessageRequest,
 ) -> Result<Profile, Problem> {
-    if let Some(profile) = room.sessions.profile(&caller.client_id) {
+    if let Some(profile) = context.sessions.profile(&caller.client_id) {
         return Ok(profile);
     }
-    if !room.sessions.stranger(&caller.client_id) {
+    if !context.sessions.record_unconfigured(&caller.client_id) {
         // Some clients, the published Python client for one, do not wait for the answer to their settings.
-        let soon = room.sessions.profile_within(&caller.client_id, limits::SETTINGS_WAIT).await;
+        let soon = context.sessions.profile_within(&caller.client_id, limits::SETTINGS_WAIT).await;
         return soon.ok_or(Problem::NoSettings);
     }
     let own = settings_of((group, topic), request);
-    let known = room.messages.group_config(group, Some(topic)).await?;
-    let merged = Arc::new(merge(&own, &known, &room.config.get()));
+    let known = context.messages.group_config(group, Some(topic)).await?;
+    let merged = Arc::new(merge(&own, &known, &context.config.get()));
     // Of all its topics, one receive shows one.
     let profile = Profile {
         subscribed: "".into(),
         ..Profile::new(Some(group.into()), Arc::new(own), merged)
     };
-    room.sessions
+    context.sessions
         .adopt(&caller.client_id, profile.clone())
         .map_err(|_full| Problem::TooManyClients)?;
     tracing::info!(

@@ -46,7 +46,7 @@ pub struct Metrics {
     undelivered: Counter,
     refused: Counter,
     waiting: Gauge,
-    questions: Family<OutcomeLabels, Counter>,
+    checks: Family<OutcomeLabels, Counter>,
 }
 
 impl Default for Metrics {
@@ -61,7 +61,7 @@ impl Default for Metrics {
             undelivered: Counter::default(),
             refused: Counter::default(),
             waiting: Gauge::default(),
-            questions: Family::default(),
+            checks: Family::default(),
         }
     }
 }
@@ -79,7 +79,7 @@ impl Metrics {
             undelivered,
             refused,
             waiting,
-            questions,
+            checks,
         } = self.clone();
         registry.register(
             "waybill_rpc_calls",
@@ -117,7 +117,7 @@ impl Metrics {
         registry.register("waybill_sidecar_messages_refused", help, refused);
         let help =
             "Questions of brokers about open transactions, by whether a producer could be asked";
-        registry.register("waybill_sidecar_transaction_questions", help, questions);
+        registry.register("waybill_sidecar_transaction_questions", help, checks);
         registry.register(
             "waybill_receives_waiting",
             "Receives of clients that wait for messages",
@@ -157,23 +157,23 @@ impl Metrics {
     }
 
     /// A broker asked about a transaction, and a producer was asked, or could not be.
-    pub(super) fn question(&self, told: bool) {
+    pub(super) fn count_check(&self, told: bool) {
         let outcome = if told { "told" } else { "nobody" };
-        self.questions.get_or_create(&OutcomeLabels { outcome }).inc();
+        self.checks.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
     /// A receive waits until what this gives is dropped.
     #[must_use]
-    pub(super) fn waits(&self) -> Waits {
+    pub(super) fn track_receive(&self) -> ReceiveGuard {
         self.waiting.inc();
-        Waits(self.waiting.clone())
+        ReceiveGuard(self.waiting.clone())
     }
 }
 
 /// One waiting receive.
-pub(super) struct Waits(Gauge);
+pub(super) struct ReceiveGuard(Gauge);
 
-impl Drop for Waits {
+impl Drop for ReceiveGuard {
     fn drop(&mut self) {
         self.0.dec();
     }

@@ -1,6 +1,6 @@
 //! What clients call: the service `apache.rocketmq.v2.MessagingService`, one file per RPC.
 //!
-//! A call is read (`metadata`), let in (`gates`), answered by its own file, and counted ([`Metrics`]). What goes wrong
+//! A call is read (`metadata`), let in (`call_limits`), answered by its own file, and counted ([`Metrics`]). What goes wrong
 //! on the way is a `Problem`, and what that means to a client is said in `errors` and nowhere else. The gRPC status of
 //! an answer is OK even then: the code is in the body.
 
@@ -26,13 +26,13 @@ use tokio_util::sync::CancellationToken;
 use waybill_ops::{clock::Clock, config::Live};
 use waybill_protocol::remoting::RetrySchedule;
 
-use self::call_limits::Gates;
+use self::call_limits::CallLimits;
 use self::errors::Problem;
 use self::metadata::Caller;
 pub use self::metrics::Metrics;
-pub use self::server::{SERVICE, Served, router};
+pub use self::server::{SERVICE, GrpcServices, router};
 pub use self::service::Messaging;
-pub use self::transaction_checks::Orphans;
+pub use self::transaction_checks::TransactionChecks;
 use crate::access::Access;
 use crate::backend::MessageService;
 use crate::config::Config;
@@ -42,7 +42,7 @@ use crate::session::Sessions;
 
 /// What the gRPC room works with.
 #[derive(Clone)]
-pub struct Parts {
+pub struct ServiceParts {
     /// What may be asked of brokers.
     pub messages: MessageService,
     /// The leases that are kept for clients.
@@ -63,8 +63,8 @@ pub struct Parts {
     pub stop: CancellationToken,
 }
 
-/// [`Parts`], and what all calls share.
-struct Room {
+/// [`ServiceParts`], and what all calls share.
+struct ServiceContext {
     messages: MessageService,
     receipts: Receipts,
     sessions: Sessions,
@@ -74,15 +74,15 @@ struct Room {
     metrics: Metrics,
     draining: CancellationToken,
     stop: CancellationToken,
-    gates: Gates,
-    refusals: rpc::receive_message::Refusals,
+    call_limits: CallLimits,
+    resets: rpc::receive_message::StreamResets,
 }
 
-impl Room {
-    fn new(parts: Parts) -> Self {
-        let Parts { messages, receipts, sessions, access, config, clock, metrics, draining, stop } =
+impl ServiceContext {
+    fn new(parts: ServiceParts) -> Self {
+        let ServiceParts { messages, receipts, sessions, access, config, clock, metrics, draining, stop } =
             parts;
-        let (gates, refusals) = (Gates::default(), rpc::receive_message::Refusals::default());
+        let (call_limits, resets) = (CallLimits::default(), rpc::receive_message::StreamResets::default());
         Self {
             messages,
             receipts,
@@ -93,13 +93,13 @@ impl Room {
             metrics,
             draining,
             stop,
-            gates,
-            refusals,
+            call_limits,
+            resets,
         }
     }
 
     /// Whether the caller is the client that it names, as far as users go: that client consumes in a group that the user may consume in.
-    fn may_speak_for(&self, caller: &Caller) -> Result<(), Problem> {
+    fn authorize_client_id(&self, caller: &Caller) -> Result<(), Problem> {
         if !self.access.asks() {
             return Ok(());
         }
@@ -109,9 +109,9 @@ impl Room {
 
     /// Takes a call as a sign of life of the client that it names, which only that client may give: a user that could keep another's
     /// dead client alive would keep its messages from everybody.
-    fn hear(&self, caller: &Caller) -> Result<(), Problem> {
-        self.may_speak_for(caller)?;
-        self.sessions.heard_over(&caller.client_id, caller.connection.0.as_ref());
+    fn record_activity(&self, caller: &Caller) -> Result<(), Problem> {
+        self.authorize_client_id(caller)?;
+        self.sessions.record_activity_on(&caller.client_id, caller.connection.0.as_ref());
         Ok(())
     }
 

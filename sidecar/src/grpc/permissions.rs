@@ -2,12 +2,12 @@
 
 use waybill_protocol::grpc::v2::{self, Resource, settings::PubSub};
 
-use crate::access::{Action, Need, Resource as Of};
+use crate::access::{Action, Need, Resource as AccessResource};
 
 /// A request that does something with topics or groups.
-pub(super) trait Needs {
+pub(super) trait RequiredPermissions {
     /// All that the caller must be allowed to. A name that is missing or blank needs nothing: it is refused as such.
-    fn needs(&self) -> Vec<Need<'_>>;
+    fn required_permissions(&self) -> Vec<Need<'_>>;
 }
 
 const PUB: &[Action] = &[Action::Pub];
@@ -19,7 +19,7 @@ fn name(resource: Option<&Resource>) -> Option<&str> {
 }
 
 fn topic<'a>(topic: Option<&'a Resource>, any_of: &'static [Action]) -> Option<Need<'a>> {
-    name(topic).map(|name| Need { resource: Of::Topic(name), any_of })
+    name(topic).map(|name| Need { resource: AccessResource::Topic(name), any_of })
 }
 
 fn group(group: Option<&Resource>) -> Option<Need<'_>> {
@@ -28,18 +28,18 @@ fn group(group: Option<&Resource>) -> Option<Need<'_>> {
 
 /// To consume in a group.
 pub(super) fn in_group(name: &str) -> Need<'_> {
-    Need { resource: Of::Group(name), any_of: SUB }
+    Need { resource: AccessResource::Group(name), any_of: SUB }
 }
 
 /// To consume a topic in a group.
 pub(super) fn consuming<'a>(topic: &'a str, group: &'a str) -> [Need<'a>; 2] {
-    [Need { resource: Of::Topic(topic), any_of: SUB }, in_group(group)]
+    [Need { resource: AccessResource::Topic(topic), any_of: SUB }, in_group(group)]
 }
 
 macro_rules! needs {
     ($($request:ident: $($about:ident($field:ident $(, $actions:ident)?)),*;)*) => { $(
-        impl Needs for v2::$request {
-            fn needs(&self) -> Vec<Need<'_>> {
+        impl RequiredPermissions for v2::$request {
+            fn required_permissions(&self) -> Vec<Need<'_>> {
                 [$($about(self.$field.as_ref() $(, $actions)?)),*].into_iter().flatten().collect()
             }
         }
@@ -59,8 +59,8 @@ needs! {
     NotifyClientTerminationRequest: group(group);
 }
 
-impl Needs for v2::SendMessageRequest {
-    fn needs(&self) -> Vec<Need<'_>> {
+impl RequiredPermissions for v2::SendMessageRequest {
+    fn required_permissions(&self) -> Vec<Need<'_>> {
         let mut needs: Vec<Need<'_>> = Vec::new();
         // The messages of a call have one topic, or the call is refused.
         for need in self.messages.iter().filter_map(|message| topic(message.topic.as_ref(), PUB)) {
@@ -72,16 +72,16 @@ impl Needs for v2::SendMessageRequest {
     }
 }
 
-impl Needs for v2::ReceiveMessageRequest {
-    fn needs(&self) -> Vec<Need<'_>> {
+impl RequiredPermissions for v2::ReceiveMessageRequest {
+    fn required_permissions(&self) -> Vec<Need<'_>> {
         let queue = self.message_queue.as_ref();
         let topic = topic(queue.and_then(|queue| queue.topic.as_ref()), SUB);
         [topic, group(self.group.as_ref())].into_iter().flatten().collect()
     }
 }
 
-impl Needs for v2::Settings {
-    fn needs(&self) -> Vec<Need<'_>> {
+impl RequiredPermissions for v2::Settings {
+    fn required_permissions(&self) -> Vec<Need<'_>> {
         match &self.pub_sub {
             Some(PubSub::Publishing(publishing)) => {
                 publishing.topics.iter().filter_map(|one| topic(Some(one), PUB)).collect()

@@ -5,11 +5,11 @@ use waybill_protocol::{
     names::validate_namespace,
 };
 
-use super::errors::{Kind, Problem};
+use super::errors::{ResourceKind, Problem};
 use crate::namespace;
 
 /// A request that names topics or groups.
-pub(super) trait Named {
+pub(super) trait ResourceNames {
     /// The topics.
     fn topics(&mut self) -> Vec<&mut Resource>;
     /// The groups.
@@ -23,14 +23,14 @@ pub(super) trait Named {
         for topic in self.topics() {
             fill_in(topic, namespace);
             validate_namespace(&topic.resource_namespace).map_err(|error| {
-                Problem::of_namespace(&topic.resource_namespace, Kind::Topic, error)
+                Problem::of_namespace(&topic.resource_namespace, ResourceKind::Topic, error)
             })?;
             namespace::resolve(topic);
         }
         for group in self.groups() {
             fill_in(group, namespace);
             validate_namespace(&group.resource_namespace).map_err(|error| {
-                Problem::of_namespace(&group.resource_namespace, Kind::Group, error)
+                Problem::of_namespace(&group.resource_namespace, ResourceKind::Group, error)
             })?;
             namespace::resolve(group);
         }
@@ -46,7 +46,7 @@ fn fill_in(resource: &mut Resource, namespace: &str) {
 
 macro_rules! named {
     ($($request:ident: $topic:ident $(, $group:ident)?;)*) => { $(
-        impl Named for v2::$request {
+        impl ResourceNames for v2::$request {
             fn topics(&mut self) -> Vec<&mut Resource> {
                 self.$topic.iter_mut().collect()
             }
@@ -69,13 +69,13 @@ named! {
     SyncLiteSubscriptionRequest: topic, group;
 }
 
-impl Named for v2::SendMessageRequest {
+impl ResourceNames for v2::SendMessageRequest {
     fn topics(&mut self) -> Vec<&mut Resource> {
         self.messages.iter_mut().filter_map(|message| message.topic.as_mut()).collect()
     }
 }
 
-impl Named for v2::ReceiveMessageRequest {
+impl ResourceNames for v2::ReceiveMessageRequest {
     fn topics(&mut self) -> Vec<&mut Resource> {
         self.message_queue.iter_mut().filter_map(|queue| queue.topic.as_mut()).collect()
     }
@@ -85,7 +85,7 @@ impl Named for v2::ReceiveMessageRequest {
     }
 }
 
-impl Named for v2::HeartbeatRequest {
+impl ResourceNames for v2::HeartbeatRequest {
     fn topics(&mut self) -> Vec<&mut Resource> {
         Vec::new()
     }
@@ -95,7 +95,7 @@ impl Named for v2::HeartbeatRequest {
     }
 }
 
-impl Named for v2::NotifyClientTerminationRequest {
+impl ResourceNames for v2::NotifyClientTerminationRequest {
     fn topics(&mut self) -> Vec<&mut Resource> {
         Vec::new()
     }
@@ -105,7 +105,7 @@ impl Named for v2::NotifyClientTerminationRequest {
     }
 }
 
-impl Named for v2::Settings {
+impl ResourceNames for v2::Settings {
     fn topics(&mut self) -> Vec<&mut Resource> {
         namespace::names_of(self)
     }

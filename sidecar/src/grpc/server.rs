@@ -18,7 +18,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(20);
 pub const SERVICE: &str = "apache.rocketmq.v2.MessagingService";
 
 /// What [`router`] makes.
-pub struct Served {
+pub struct GrpcServices {
     /// Takes connections.
     pub router: Router,
     /// What the health service says; it begins with "serving".
@@ -32,7 +32,7 @@ pub struct Served {
 pub async fn router(
     messaging: Messaging,
     config: &Config,
-) -> Result<Served, tonic_reflection::server::Error> {
+) -> Result<GrpcServices, tonic_reflection::server::Error> {
     let number = |value: i64| usize::try_from(value).unwrap_or_default();
     let inbound = number(config.grpc_max_inbound_message_size);
     let messaging = MessagingServiceServer::new(messaging)
@@ -57,7 +57,7 @@ pub async fn router(
         .add_service(health_service)
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?);
-    Ok(Served { router, health })
+    Ok(GrpcServices { router, health })
 }
 
 fn reflection() -> tonic_reflection::server::Builder<'static> {

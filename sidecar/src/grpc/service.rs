@@ -10,27 +10,27 @@ use waybill_protocol::grpc::v2::{self, Code, Status, messaging_service_server::M
 
 use super::call_limits::Family;
 use super::metadata::Caller;
-use super::permissions::Needs;
-use super::resource_names::Named;
+use super::permissions::RequiredPermissions;
+use super::resource_names::ResourceNames;
 use super::rpc::{
     ack_message, change_invisible_duration, end_transaction, forward_to_dlq, heartbeat,
     notify_client_termination, query_assignment, query_route, recall_message, receive_message,
     send_message, sync_lite_subscription, telemetry,
 };
-use super::{Parts, Room, errors::Problem};
+use super::{ServiceParts, ServiceContext, errors::Problem};
 use crate::serve::ClientInfo;
 
 /// `apache.rocketmq.v2.MessagingService`. Cheap to clone.
 #[derive(Clone)]
 pub struct Messaging {
-    room: Arc<Room>,
+    context: Arc<ServiceContext>,
 }
 
 impl Messaging {
     /// The service over these parts.
     #[must_use]
-    pub fn new(parts: Parts) -> Self {
-        Self { room: Arc::new(Room::new(parts)) }
+    pub fn new(parts: ServiceParts) -> Self {
+        Self { context: Arc::new(ServiceContext::new(parts)) }
     }
 
     /// Lets a call in, or says why not.
@@ -39,16 +39,16 @@ impl Messaging {
         request: &Request<Q>,
         family: Family,
     ) -> Result<(Caller, super::call_limits::Permit), Problem> {
-        let caller = Caller::admit(request, &self.room.access)?;
-        let permit = self.room.gates.call(family)?;
-        self.room.hear(&caller)?;
+        let caller = Caller::admit(request, &self.context.access)?;
+        let permit = self.context.call_limits.call(family)?;
+        self.context.record_activity(&caller)?;
         Ok((caller, permit))
     }
 
     /// Puts the namespace into the names of a request, and lets it pass if the caller may have it.
-    fn check<Q: Named + Needs>(&self, caller: &Caller, request: &mut Q) -> Result<(), Problem> {
+    fn check<Q: ResourceNames + RequiredPermissions>(&self, caller: &Caller, request: &mut Q) -> Result<(), Problem> {
         request.resolve(&caller.namespace)?;
-        Ok(self.room.access.authorize(&caller.pass, request.needs())?)
+        Ok(self.context.access.authorize(&caller.pass, request.required_permissions())?)
     }
 
     /// ChangeInvisibleDuration. That there is no room for one more call is for it to answer.
@@ -56,28 +56,28 @@ impl Messaging {
         &self,
         request: Request<v2::ChangeInvisibleDurationRequest>,
     ) -> Result<v2::ChangeInvisibleDurationResponse, Problem> {
-        let caller = Caller::admit(request.metadata(), &self.room.access)?;
-        let permit = self.room.gates.call(Family::Consumer);
-        self.room.hear(&caller)?;
+        let caller = Caller::admit(&request, &self.context.access)?;
+        let permit = self.context.call_limits.call(Family::Consumer);
+        self.context.record_activity(&caller)?;
         let mut request = request.into_inner();
         self.check(&caller, &mut request)?;
-        change_invisible_duration::answer(&self.room, &caller, request, permit).await
+        change_invisible_duration::answer(&self.context, &caller, request, permit).await
     }
 
     /// Counts a call and makes an answer of whatever came of it.
-    fn finish<A: Answer>(
+    fn finish<A: StatusResponse>(
         &self,
         method: &'static str,
         began: Instant,
         result: Result<A, Problem>,
     ) -> Reply<A> {
         let answer = result.unwrap_or_else(|problem| A::refused(problem.status()));
-        self.room.metrics.call(method, answer.code(), began.elapsed());
+        self.context.metrics.call(method, answer.code(), began.elapsed());
         Ok(Response::new(answer))
     }
 
-    fn not_built<A>(&self, method: &'static str) -> Reply<A> {
-        self.room.metrics.call(method, Code::NotImplemented.into(), std::time::Duration::ZERO);
+    fn unimplemented<A>(&self, method: &'static str) -> Reply<A> {
+        self.context.metrics.call(method, Code::NotImplemented.into(), std::time::Duration::ZERO);
         let path = format!("Method apache.rocketmq.v2.MessagingService/{method} is unimplemented");
         Err(tonic::Status::unimplemented(path))
     }
@@ -86,7 +86,7 @@ impl Messaging {
 type Reply<A> = Result<Response<A>, tonic::Status>;
 
 /// An answer that carries a status.
-trait Answer {
+trait StatusResponse {
     /// Nothing but the reason.
     fn refused(status: Status) -> Self;
     /// The code in it.
@@ -95,7 +95,7 @@ trait Answer {
 
 macro_rules! answers {
     ($($name:ident),* $(,)?) => { $(
-        impl Answer for v2::$name {
+        impl StatusResponse for v2::$name {
             fn refused(status: Status) -> Self {
                 let mut answer = Self::default();
                 answer.status = Some(status);
@@ -123,7 +123,7 @@ answers!(
     SyncLiteSubscriptionResponse,
 );
 
-/// `$answer(room, caller, request)`, let in and counted.
+/// `$answer(context, caller, request)`, let in and counted.
 macro_rules! unary {
     ($self:ident, $request:ident, $method:literal, $family:ident, $answer:path) => {{
         let began = Instant::now();
@@ -131,7 +131,7 @@ macro_rules! unary {
             Ok((caller, _permit)) => {
                 let mut request = $request.into_inner();
                 match $self.check(&caller, &mut request) {
-                    Ok(()) => $answer(&$self.room, &caller, request).await,
+                    Ok(()) => $answer(&$self.context, &caller, request).await,
                     Err(problem) => Err(problem),
                 }
             }
@@ -171,7 +171,7 @@ impl MessagingService for Messaging {
             .map(|info| info.peer)
             .or_else(|| request.remote_addr());
         let peer = peer.map(|address| address.ip().to_string()).unwrap_or_default();
-        let answer = |room, _caller, request| send_message::answer(room, request, &peer);
+        let answer = |context, _caller, request| send_message::answer(context, request, &peer);
         unary!(self, request, "SendMessage", Producer, answer)
     }
 
@@ -186,8 +186,8 @@ impl MessagingService for Messaging {
         &self,
         request: Request<v2::ReceiveMessageRequest>,
     ) -> Reply<Self::ReceiveMessageStream> {
-        let caller = Caller::admit(&request, &self.room.access);
-        Ok(Response::new(receive_message::answer(&self.room, caller, request.into_inner()).await))
+        let caller = Caller::admit(&request, &self.context.access);
+        Ok(Response::new(receive_message::answer(&self.context, caller, request.into_inner()).await))
     }
 
     async fn ack_message(
@@ -216,8 +216,8 @@ impl MessagingService for Messaging {
         request: Request<Streaming<v2::TelemetryCommand>>,
     ) -> Reply<Self::TelemetryStream> {
         let caller =
-            Caller::admit(&request, &self.room.access).map_err(|problem| problem.stream_error())?;
-        Ok(Response::new(telemetry::answer(&self.room, caller, request.into_inner())))
+            Caller::admit(&request, &self.context.access).map_err(|problem| problem.stream_error())?;
+        Ok(Response::new(telemetry::answer(&self.context, caller, request.into_inner())))
     }
 
     async fn notify_client_termination(
@@ -269,24 +269,24 @@ impl MessagingService for Messaging {
         &self,
         _: Request<v2::PullMessageRequest>,
     ) -> Reply<Self::PullMessageStream> {
-        self.not_built("PullMessage")
+        self.unimplemented("PullMessage")
     }
 
     async fn update_offset(
         &self,
         _: Request<v2::UpdateOffsetRequest>,
     ) -> Reply<v2::UpdateOffsetResponse> {
-        self.not_built("UpdateOffset")
+        self.unimplemented("UpdateOffset")
     }
 
     async fn get_offset(&self, _: Request<v2::GetOffsetRequest>) -> Reply<v2::GetOffsetResponse> {
-        self.not_built("GetOffset")
+        self.unimplemented("GetOffset")
     }
 
     async fn query_offset(
         &self,
         _: Request<v2::QueryOffsetRequest>,
     ) -> Reply<v2::QueryOffsetResponse> {
-        self.not_built("QueryOffset")
+        self.unimplemented("QueryOffset")
     }
 }

@@ -21,18 +21,18 @@ use crate::namespace;
 use crate::session::Sessions;
 
 /// Tells brokers which producers are here, and passes on what brokers ask them.
-pub struct Orphans {
+pub struct TransactionChecks {
     messages: MessageService,
     sessions: Sessions,
     metrics: Metrics,
-    questions: mpsc::Receiver<(String, Command)>,
+    checks: mpsc::Receiver<(String, Command)>,
 }
 
-impl Orphans {
-    /// From now on it hears what brokers ask; [`Orphans::run`] must run for producers to be asked.
+impl TransactionChecks {
+    /// From now on it hears what brokers ask; [`TransactionChecks::run`] must run for producers to be asked.
     #[must_use]
     pub fn new(messages: MessageService, sessions: Sessions, metrics: Metrics) -> Self {
-        let (sender, questions) = mpsc::channel(limits::QUESTIONS_WAITING);
+        let (sender, checks) = mpsc::channel(limits::CHECKS_QUEUED);
         let unheard = metrics.clone();
         messages.on_request(Arc::new(move |address, command| {
             if command.code != request::CHECK_TRANSACTION_STATE {
@@ -43,10 +43,10 @@ impl Orphans {
                 );
             } else if sender.try_send((address.to_owned(), command)).is_err() {
                 // The broker asks again.
-                unheard.question(false);
+                unheard.count_check(false);
             }
         }));
-        Self { messages, sessions, metrics, questions }
+        Self { messages, sessions, metrics, checks }
     }
 
     /// Works until `stop`.
@@ -54,45 +54,45 @@ impl Orphans {
         let announcing = announce(self.messages.clone(), self.sessions.clone());
         tokio::select! {
             () = stop.cancelled() => {}
-            ((), ()) = async { tokio::join!(announcing, self.ask()) } => {}
+            ((), ()) = async { tokio::join!(announcing, self.forward_checks()) } => {}
         }
     }
 
     /// Never waits for a producer: what finds all producers of its topic with much to read is tried again, and only its topic waits.
-    async fn ask(&mut self) {
-        let (mut waiting, mut turn) = (Waiting::default(), 0_usize);
-        let mut again = interval(limits::QUESTION_PAUSE);
+    async fn forward_checks(&mut self) {
+        let (mut waiting, mut rotation) = (CheckBacklog::default(), 0_usize);
+        let mut again = interval(limits::CHECK_RETRY_INTERVAL);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                question = self.questions.recv() => {
-                    let Some((address, command)) = question else { return };
-                    turn = turn.wrapping_add(1);
-                    let Some(question) = self.read(&address, &command, turn) else {
-                        self.metrics.question(false);
+                check = self.checks.recv() => {
+                    let Some((address, command)) = check else { return };
+                    rotation = rotation.wrapping_add(1);
+                    let Some(check) = self.read(&address, &command, rotation) else {
+                        self.metrics.count_check(false);
                         continue;
                     };
-                    let told = if waiting.has(&question.id.topic) { Told::Later } else { self.tell(&question) };
-                    match told {
-                        Told::Later if waiting.take(question) => {}
-                        told => self.metrics.question(told == Told::Now),
+                    let outcome = if waiting.has(&check.id.topic) { DispatchOutcome::Later } else { self.dispatch(&check) };
+                    match outcome {
+                        DispatchOutcome::Later if waiting.take(check) => {}
+                        outcome => self.metrics.count_check(outcome == DispatchOutcome::Now),
                     }
                 }
                 _tick = again.tick(), if !waiting.is_empty() => {
-                    waiting.try_again(|question| {
-                        let told = self.tell(question);
-                        if told != Told::Later {
-                            self.metrics.question(told == Told::Now);
+                    waiting.retry(|check| {
+                        let outcome = self.dispatch(check);
+                        if outcome != DispatchOutcome::Later {
+                            self.metrics.count_check(outcome == DispatchOutcome::Now);
                         }
-                        told
-                    }, |lost| (0..lost).for_each(|_| self.metrics.question(false)));
+                        outcome
+                    }, |lost| (0..lost).for_each(|_| self.metrics.count_check(false)));
                 }
             }
         }
     }
 
     /// What a broker asks; nothing if that cannot be read.
-    fn read(&self, address: &str, command: &Command, turn: usize) -> Option<Question> {
+    fn read(&self, address: &str, command: &Command, rotation: usize) -> Option<TransactionCheck> {
         let read = |command: &Command| {
             let header: CheckTransactionStateRequestHeader =
                 command.header().map_err(|error| error.to_string())?;
@@ -116,51 +116,51 @@ impl Orphans {
             properties::get(&stored.properties, properties::UNIQ_KEY).map(str::to_owned);
         let message_id = message_id.or(header.msg_id).unwrap_or_default();
         let message = convert::message(stored, message_id, limits::BODY_BYTES_MAX);
-        Some(Question { id, message, turn, since: Instant::now() })
+        Some(TransactionCheck { id, message, rotation, since: Instant::now() })
     }
 
     /// Asks a producer of the message's topic, the one whose turn it is, or another one.
-    fn tell(&self, question: &Question) -> Told {
-        let topic = &question.id.topic;
+    fn dispatch(&self, check: &TransactionCheck) -> DispatchOutcome {
+        let topic = &check.id.topic;
         let producers = self.sessions.producers_of(topic);
-        let first = question.turn % producers.len().max(1);
-        let mut told = Told::Never;
+        let first = check.rotation % producers.len().max(1);
+        let mut outcome = DispatchOutcome::Never;
         for (called, sender) in producers.iter().cycle().skip(first).take(producers.len()) {
-            let room = match sender.try_reserve() {
-                Ok(room) => room,
+            let permit = match sender.try_reserve() {
+                Ok(permit) => permit,
                 Err(TrySendError::Full(())) => {
-                    told = Told::Later;
+                    outcome = DispatchOutcome::Later;
                     continue;
                 }
                 Err(TrySendError::Closed(())) => continue,
             };
-            let mut message = question.message.clone();
+            let mut message = check.message.clone();
             namespace::show_message(&mut message, &namespace::shown(called));
             let command = RecoverOrphanedTransactionCommand {
                 message: Some(message),
-                transaction_id: question.id.to_string(),
+                transaction_id: check.id.to_string(),
             };
             let command = telemetry_command::Command::RecoverOrphanedTransactionCommand(command);
-            room.send(Ok(TelemetryCommand { status: Some(errors::ok()), command: Some(command) }));
-            return Told::Now;
+            permit.send(Ok(TelemetryCommand { status: Some(errors::ok()), command: Some(command) }));
+            return DispatchOutcome::Now;
         }
-        tracing::debug!(topic, ?told, "no producer of the topic can be asked about a transaction");
-        told
+        tracing::debug!(topic, ?outcome, "no producer of the topic can be asked about a transaction");
+        outcome
     }
 }
 
 /// A question of a broker.
-struct Question {
+struct TransactionCheck {
     id: TransactionId,
     message: Message,
     /// Decides which producer is the first to be tried.
-    turn: usize,
+    rotation: usize,
     since: Instant,
 }
 
 /// Whether a producer was asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Told {
+enum DispatchOutcome {
     Now,
     /// There are some, and all of them have much to read.
     Later,
@@ -169,47 +169,47 @@ enum Told {
 
 /// Questions whose producers have much to read, by topic.
 #[derive(Default)]
-struct Waiting {
-    of_topic: BTreeMap<String, VecDeque<Question>>,
+struct CheckBacklog {
+    by_topic: BTreeMap<String, VecDeque<TransactionCheck>>,
     bytes: usize,
 }
 
-impl Waiting {
+impl CheckBacklog {
     fn is_empty(&self) -> bool {
-        self.of_topic.is_empty()
+        self.by_topic.is_empty()
     }
 
     fn has(&self, topic: &str) -> bool {
-        self.of_topic.contains_key(topic)
+        self.by_topic.contains_key(topic)
     }
 
     /// False if there is no room.
-    fn take(&mut self, question: Question) -> bool {
-        let bytes = self.bytes + question.message.body.len();
-        let waits = self.of_topic.get(&question.id.topic).map_or(0, VecDeque::len);
-        if waits >= limits::QUESTIONS_WAITING || bytes > limits::QUESTION_BYTES_WAITING {
+    fn take(&mut self, check: TransactionCheck) -> bool {
+        let bytes = self.bytes + check.message.body.len();
+        let waits = self.by_topic.get(&check.id.topic).map_or(0, VecDeque::len);
+        if waits >= limits::CHECKS_QUEUED || bytes > limits::CHECK_BYTES_QUEUED {
             return false;
         }
         self.bytes = bytes;
-        self.of_topic.entry(question.id.topic.clone()).or_default().push_back(question);
+        self.by_topic.entry(check.id.topic.clone()).or_default().push_back(check);
         true
     }
 
     /// Tries them again, each topic until one has to wait on. `lost` hears how many have waited for too long.
-    fn try_again(&mut self, tell: impl Fn(&Question) -> Told, lost: impl Fn(usize)) {
-        for questions in self.of_topic.values_mut() {
-            while let Some(question) = questions.front() {
-                let over = question.since.elapsed() >= limits::QUESTION_WAIT;
-                match tell(question) {
-                    Told::Later if !over => break,
-                    Told::Later => lost(1),
-                    Told::Now | Told::Never => {}
+    fn retry(&mut self, dispatch: impl Fn(&TransactionCheck) -> DispatchOutcome, lost: impl Fn(usize)) {
+        for checks in self.by_topic.values_mut() {
+            while let Some(check) = checks.front() {
+                let over = check.since.elapsed() >= limits::CHECK_TIMEOUT;
+                match dispatch(check) {
+                    DispatchOutcome::Later if !over => break,
+                    DispatchOutcome::Later => lost(1),
+                    DispatchOutcome::Now | DispatchOutcome::Never => {}
                 }
-                self.bytes = self.bytes.saturating_sub(question.message.body.len());
-                questions.pop_front();
+                self.bytes = self.bytes.saturating_sub(check.message.body.len());
+                checks.pop_front();
             }
         }
-        self.of_topic.retain(|_, questions| !questions.is_empty());
+        self.by_topic.retain(|_, checks| !checks.is_empty());
     }
 }
 
@@ -223,7 +223,7 @@ async fn announce(messages: MessageService, sessions: Sessions) {
             () = sleep(limits::ANNOUNCE_PERIOD) => {}
         }
         // Producers come in crowds.
-        sleep(limits::ANNOUNCE_GATHER).await;
+        sleep(limits::ANNOUNCE_DEBOUNCE).await;
     }
 }
 
@@ -233,7 +233,7 @@ mod tests {
 
     use super::*;
 
-    fn question(topic: &str, bytes: usize) -> Question {
+    fn check(topic: &str, bytes: usize) -> TransactionCheck {
         let id = TransactionId {
             commit_log_offset: 1,
             tran_state_table_offset: 1,
@@ -241,39 +241,39 @@ mod tests {
             topic: topic.into(),
         };
         let message = Message { body: vec![0; bytes].into(), ..Message::default() };
-        Question { id, message, turn: 0, since: Instant::now() }
+        TransactionCheck { id, message, rotation: 0, since: Instant::now() }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_topic_whose_producers_read_nothing_holds_up_no_other() {
-        let mut waiting = Waiting::default();
+        let mut waiting = CheckBacklog::default();
         for topic in ["stuck", "good", "stuck", "good", "gone"] {
-            assert!(waiting.take(question(topic, 10)));
+            assert!(waiting.take(check(topic, 10)));
         }
-        let (told, lost) = (Cell::new(0), Cell::new(0));
-        let tell = |question: &Question| match question.id.topic.as_str() {
-            "stuck" => Told::Later,
+        let (outcome, lost) = (Cell::new(0), Cell::new(0));
+        let dispatch = |check: &TransactionCheck| match check.id.topic.as_str() {
+            "stuck" => DispatchOutcome::Later,
             "good" => {
-                told.set(told.get() + 1);
-                Told::Now
+                outcome.set(outcome.get() + 1);
+                DispatchOutcome::Now
             }
-            _ => Told::Never,
+            _ => DispatchOutcome::Never,
         };
-        waiting.try_again(tell, |count| lost.set(lost.get() + count));
-        assert_eq!((told.get(), lost.get(), waiting.bytes), (2, 0, 20));
+        waiting.retry(dispatch, |count| lost.set(lost.get() + count));
+        assert_eq!((outcome.get(), lost.get(), waiting.bytes), (2, 0, 20));
         assert!(waiting.has("stuck") && !waiting.has("good") && !waiting.has("gone"));
-        tokio::time::advance(limits::QUESTION_WAIT).await;
-        waiting.try_again(tell, |count| lost.set(lost.get() + count));
+        tokio::time::advance(limits::CHECK_TIMEOUT).await;
+        waiting.retry(dispatch, |count| lost.set(lost.get() + count));
         assert_eq!((lost.get(), waiting.bytes, waiting.is_empty()), (2, 0, true), "not for ever");
     }
 
     #[tokio::test]
     async fn what_waits_is_bounded_for_each_topic_and_for_all() {
-        let mut waiting = Waiting::default();
+        let mut waiting = CheckBacklog::default();
         let taken =
-            (0..2 * limits::QUESTIONS_WAITING).filter(|_| waiting.take(question("a", 1))).count();
-        assert_eq!(taken, limits::QUESTIONS_WAITING);
-        assert!(waiting.take(question("b", 1)), "another topic has room");
-        assert!(!waiting.take(question("c", limits::QUESTION_BYTES_WAITING)));
+            (0..2 * limits::CHECKS_QUEUED).filter(|_| waiting.take(check("a", 1))).count();
+        assert_eq!(taken, limits::CHECKS_QUEUED);
+        assert!(waiting.take(check("b", 1)), "another topic has room");
+        assert!(!waiting.take(check("c", limits::CHECK_BYTES_QUEUED)));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use waybill_protocol::handle::ReceiptHandle;
 
-use crate::batching::Caller;
+use crate::batching::Initiator;
 
 /// One lease to be changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub struct Change {
     /// The client never got the message: do not count the delivery as an attempt.
     pub suspend: bool,
     /// Why it is changed.
-    pub caller: Caller,
+    pub caller: Initiator,
 }
 
 /// Why one lease was not changed.

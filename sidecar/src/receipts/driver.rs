@@ -8,10 +8,10 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     changer::{Change, ChangeError, Changer},
-    core::{Ask, Batch, Item, Limits, Purpose, Step},
+    core::{Invisibility, Batch, BatchItem, Limits, ChangePurpose, Step},
     shared::Shared,
 };
-use crate::batching::Caller;
+use crate::batching::Initiator;
 
 /// Results taken over under one lock, so that acks never wait long.
 const SETTLE_AT_ONCE: usize = 256;
@@ -34,7 +34,7 @@ pub(super) async fn run(shared: Arc<Shared>, changer: Arc<dyn Changer>, stop: Ca
                 tokio::task::yield_now().await;
                 continue;
             }
-            Step::Rest => {}
+            Step::Idle => {}
         }
         let woken = shared.wake.notified();
         tokio::select! {
@@ -65,9 +65,9 @@ async fn call(
 ) -> Vec<Result<ReceiptHandle, ChangeError>> {
     let mut delays = HashMap::new();
     for (item, asked) in batch.batch.items.iter().zip(&mut batch.asked) {
-        *asked = match item.ask {
-            Ask::For(invisible_ms) => Some(invisible_ms),
-            Ask::Backoff(times) => match delays.get(&times) {
+        *asked = match item.invisibility {
+            Invisibility::For(invisible_ms) => Some(invisible_ms),
+            Invisibility::Backoff(times) => match delays.get(&times) {
                 Some(delay) => *delay,
                 None => {
                     let delay =
@@ -105,12 +105,12 @@ async fn call(
     batch.asked.iter().map(result).collect()
 }
 
-fn caller(item: &Item) -> Caller {
+fn caller(item: &BatchItem) -> Initiator {
     match item.purpose {
-        Purpose::Renew | Purpose::LetGo => Caller::Renewal,
-        Purpose::Nack => Caller::Client,
-        Purpose::Return if item.suspend => Caller::Undelivered,
-        Purpose::Return => Caller::Disconnect,
+        ChangePurpose::Renew | ChangePurpose::LetGo => Initiator::Renewal,
+        ChangePurpose::Nack => Initiator::Client,
+        ChangePurpose::Return if item.suspend => Initiator::Undelivered,
+        ChangePurpose::Return => Initiator::Disconnect,
     }
 }
 
@@ -148,7 +148,7 @@ impl InFlight {
             .zip(results)
             .map(|((item, ms), result)| (item, ms, result));
         loop {
-            let some: Vec<(Item, i64, _)> = all.by_ref().take(SETTLE_AT_ONCE).collect();
+            let some: Vec<(BatchItem, i64, _)> = all.by_ref().take(SETTLE_AT_ONCE).collect();
             if some.is_empty() {
                 break;
             }

@@ -9,14 +9,14 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     changer::Changer,
-    core::{Dropped, Find, Intent},
+    core::{DropReason, Lookup, Intent},
     driver,
     metrics::Scrape,
     outlived_log, overload_log,
     policy::Policy,
     shared::Shared,
     ticket::{AckTicket, ChangeTicket, Ticket},
-    types::{ChannelKind, DrainPolicy, DrainReport, Holder, Received, Registered, Stats},
+    types::{ChannelKind, DrainPolicy, DrainReport, Holder, ReceivedLease, Registration, Stats},
 };
 
 /// Slots released under one lock when the sidecar stops.
@@ -59,16 +59,16 @@ impl Receipts {
         &self,
         holder: Holder<'_>,
         kind: ChannelKind,
-        received: Vec<Received>,
-    ) -> Registered {
+        received: Vec<ReceivedLease>,
+    ) -> Registration {
         let limit_ms = self.changer.work_limit_ms(holder.group);
         let registered = self.shared.with(|core, now| {
             if let Some(limit_ms) = limit_ms {
-                core.limit_work(holder.group, limit_ms);
+                core.set_work_limit(holder.group, limit_ms);
             }
             core.register(now, holder, kind, &received)
         });
-        self.shared.look_for_overload();
+        self.shared.notify_overload();
         registered
     }
 
@@ -112,7 +112,7 @@ impl Receipts {
     pub fn nack(&self, holder: Holder<'_>, client_handle: &ReceiptHandle, invisible_ms: i64) {
         let visible_at = |now: i64| now.saturating_add(invisible_ms);
         self.shared.with(|core, now| {
-            core.nack_found(now, holder, Find::Handle(client_handle), visible_at(now))
+            core.nack_found(now, holder, Lookup::Handle(client_handle), visible_at(now))
         });
     }
 
@@ -132,22 +132,22 @@ impl Receipts {
         holder: Holder<'_>,
         message_id: &str,
     ) -> Option<ReceiptHandle> {
-        self.shared.read(|core, _| core.newest(holder, Find::MessageId(message_id)))
+        self.shared.read(|core, _| core.newest(holder, Lookup::MessageId(message_id)))
     }
 
     /// How often the message of a delivery was delivered before; nothing if it is not held here.
     #[must_use]
     pub fn earlier_deliveries(&self, holder: Holder<'_>, handle: &ReceiptHandle) -> Option<i32> {
-        self.shared.read(|core, _| core.earlier_deliveries(holder, Find::Handle(handle)))
+        self.shared.read(|core, _| core.earlier_deliveries(holder, Lookup::Handle(handle)))
     }
 
     /// Messages that could not be written to the client: returned to the broker, whether they were registered or not.
-    pub fn give_back(&self, holder: Holder<'_>, kind: ChannelKind, handles: Vec<ReceiptHandle>) {
-        self.shared.with(|core, now| core.give_back(now, holder, kind, handles));
+    pub fn release_undelivered(&self, holder: Holder<'_>, kind: ChannelKind, handles: Vec<ReceiptHandle>) {
+        self.shared.with(|core, now| core.release_undelivered(now, holder, kind, handles));
     }
 
     /// Messages that a client does not take: returned to the broker as if it had given them back, to be visible after `delay_ms`.
-    pub fn give_back_counted(
+    pub fn release_with_backoff(
         &self,
         holder: Holder<'_>,
         kind: ChannelKind,
@@ -155,31 +155,31 @@ impl Receipts {
         delay_ms: i64,
     ) {
         self.shared.with(|core, now| {
-            core.give_back_counted(now, holder, kind, handles, now.saturating_add(delay_ms));
+            core.release_with_backoff(now, holder, kind, handles, now.saturating_add(delay_ms));
         });
     }
 
     /// The client is gone (from one group, or altogether): renewal stops, all it holds is returned. So are later
     /// `register`s for it, until
-    /// `client_back`, for a minute.
-    pub fn client_gone(&self, client: &str, group: Option<&str>) {
-        self.shared.with(|core, now| core.client_gone(now, client, group));
+    /// `client_returned`, for a minute.
+    pub fn client_lost(&self, client: &str, group: Option<&str>) {
+        self.shared.with(|core, now| core.client_lost(now, client, group));
     }
 
     /// The same, altogether, but for what it holds from these brokers, which have not said yet whether it is at another sidecar.
     /// Answers how many messages that are.
-    pub fn client_gone_but_from(&self, client: &str, brokers: &[Arc<str>]) -> usize {
-        self.shared.with(|core, now| core.client_gone_but_from(now, client, None, brokers))
+    pub fn client_lost_except(&self, client: &str, brokers: &[Arc<str>]) -> usize {
+        self.shared.with(|core, now| core.client_lost_except(now, client, None, brokers))
     }
 
     /// The client is here (again). Call it whenever a client registers; what was not returned yet is kept and renewed
     /// again.
-    pub fn client_back(&self, client: &str) {
-        self.shared.with(|core, now| core.client_back(now, client));
+    pub fn client_returned(&self, client: &str) {
+        self.shared.with(|core, now| core.client_returned(now, client));
     }
 
     /// Waits until clients hold nothing any more, at most `limit`. Meanwhile all goes on as before.
-    pub async fn clients_done(&self, limit: Duration) {
+    pub async fn wait_for_clients(&self, limit: Duration) {
         self.wait_until(limit, |stats| stats.held == stats.let_go).await;
     }
 
@@ -190,7 +190,7 @@ impl Receipts {
         let until = Instant::now() + limit;
         let before = self.shared.with(|core, _| {
             core.drain(policy);
-            core.counters().dropped(Dropped::Returned)
+            core.counters().dropped(DropReason::Returned)
         });
         let mut next = (policy == DrainPolicy::Release).then_some(0);
         while let Some(from) = next {
@@ -202,7 +202,7 @@ impl Receipts {
         })
         .await;
         self.shared.read(|core, _| DrainReport {
-            returned: core.counters().dropped(Dropped::Returned).saturating_sub(before),
+            returned: core.counters().dropped(DropReason::Returned).saturating_sub(before),
             left: core.stats().held,
         })
     }
@@ -214,12 +214,12 @@ impl Receipts {
     }
 
     /// At most `limit`.
-    async fn wait_until(&self, limit: Duration, so: impl Fn(&Stats) -> bool) {
+    async fn wait_until(&self, limit: Duration, is_done: impl Fn(&Stats) -> bool) {
         let until = Instant::now() + limit;
         loop {
             let mut progress = std::pin::pin!(self.shared.progress.notified());
             progress.as_mut().enable();
-            if so(&self.stats()) || timeout_at(until, progress).await.is_err() {
+            if is_done(&self.stats()) || timeout_at(until, progress).await.is_err() {
                 return;
             }
         }
@@ -248,8 +248,8 @@ impl Receipts {
         let id = begun.id;
         // Made before waiting: if the call is cancelled, the ticket's end gives the handle free.
         let mut ticket = Ticket::waiting(self.shared.clone(), begun.clone(), nack);
-        while let Some(turn) = wait {
-            ticket.handle = turn.await.unwrap_or(begun.handle);
+        while let Some(wakeup) = wait {
+            ticket.handle = wakeup.await.unwrap_or(begun.handle);
             let Some(again) = self.shared.resume(id, intent) else {
                 ticket.release();
                 return ticket;

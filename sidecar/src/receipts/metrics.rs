@@ -16,7 +16,7 @@ use prometheus_client::{
 
 use super::{
     changer::ChangeError,
-    core::{Counters, Dropped},
+    core::{Counters, DropReason},
     shared::Shared,
     types::Stats,
 };
@@ -136,7 +136,7 @@ fn encode_counters(
         (
             "waybill_sidecar_receipts_late",
             "Leases that ended before they were renewed",
-            counters.dropped(Dropped::Late),
+            counters.dropped(DropReason::Late),
         ),
         (
             "waybill_sidecar_receipts_outlived",
@@ -157,7 +157,7 @@ fn encode_counters(
         "cause",
         &failed,
     )?;
-    let dropped = Dropped::ALL.map(|why| (why.name(), counters.dropped(why)));
+    let dropped = DropReason::ALL.map(|why| (why.name(), counters.dropped(why)));
     encode_family(
         encoder,
         "waybill_sidecar_receipts_dropped",

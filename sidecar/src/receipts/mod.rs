@@ -18,7 +18,7 @@ pub use self::{
     manager::Receipts,
     policy::{
         DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, MAX_HANDLES, MAX_REQUESTS_PER_BROKER,
-        Policy, PromiseSettings, lease_of_group, promise,
+        Policy, LeaseSettings, group_lease_ms, initial_lease,
     },
     ticket::{AckTicket, ChangeTicket},
     types::*,

@@ -4,10 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use tokio_util::sync::CancellationToken;
 
-use super::{changer::Changer, core::Outlived, shared::Shared};
+use super::{changer::Changer, core::OutlivedLease, shared::Shared};
 
 /// What comes within such a time is told together.
-const EVERY: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(shared: Arc<Shared>, changer: Arc<dyn Changer>, stop: CancellationToken) {
     loop {
@@ -16,17 +16,17 @@ pub(super) async fn run(shared: Arc<Shared>, changer: Arc<dyn Changer>, stop: Ca
             () = shared.outlived.notified() => {}
         }
         for outlived in shared.take_outlived() {
-            tell(&outlived, changer.as_ref()).await;
+            log_outlived(&outlived, changer.as_ref()).await;
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(EVERY) => {}
+            () = tokio::time::sleep(LOG_INTERVAL) => {}
         }
     }
 }
 
-async fn tell(outlived: &Outlived, changer: &dyn Changer) {
-    let Outlived { group, topic, client, handle, limit_ms } = outlived;
+async fn log_outlived(outlived: &OutlivedLease, changer: &dyn Changer) {
+    let OutlivedLease { group, topic, client, handle, limit_ms } = outlived;
     let message_id = changer.message_id(topic, handle).await;
     tracing::warn!(
         group = &**group,

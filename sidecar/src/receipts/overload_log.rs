@@ -5,12 +5,12 @@ use std::{sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    core::{Limit, NotKept},
+    core::{Limit, OverloadReport},
     shared::Shared,
 };
 
 /// A line for each limit at most so often; what comes in between is counted.
-const EVERY: Duration = Duration::from_secs(5);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     loop {
@@ -18,24 +18,24 @@ pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
             () = stop.cancelled() => return,
             () = shared.overload.notified() => {}
         }
-        for not_kept in shared.take_not_kept() {
-            let limit = shared.read(|core, _| match not_kept.limit {
-                Limit::OfClient => core.policy().max_handles_per_client,
-                Limit::OfAll => core.policy().max_handles,
+        for report in shared.take_overload_reports() {
+            let limit = shared.read(|core, _| match report.limit {
+                Limit::PerClient => core.policy().max_handles_per_client,
+                Limit::Total => core.policy().max_handles,
             });
-            complain(&not_kept, limit);
+            log_overload(&report, limit);
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(EVERY) => {}
+            () = tokio::time::sleep(LOG_INTERVAL) => {}
         }
     }
 }
 
-fn complain(not_kept: &NotKept, limit: u32) {
-    let NotKept { client, group, of_client, handles, .. } = not_kept;
+fn log_overload(report: &OverloadReport, limit: u32) {
+    let OverloadReport { client, group, of_client, handles, .. } = report;
     tracing::warn!(
-        key = not_kept.limit.key(),
+        key = report.limit.key(),
         limit,
         handles,
         of_client,

@@ -64,7 +64,7 @@ impl Default for Policy {
 
 /// What decides the promise at a pop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PromiseSettings {
+pub struct LeaseSettings {
     /// `enableGrpcChannelReceiptHandleRenew`.
     pub grpc_renew: bool,
     /// The group's own value of the switch, which counts before the sidecar's (D9).
@@ -77,7 +77,7 @@ pub struct PromiseSettings {
     pub max_invisible_ms: i64,
 }
 
-impl PromiseSettings {
+impl LeaseSettings {
     /// What the sidecar's configuration and the group's own values come to. `consume_timeout_minutes` is the group's.
     #[must_use]
     pub fn of(config: &Config, group: &GroupOverrides, consume_timeout_minutes: i64) -> Self {
@@ -93,7 +93,7 @@ impl PromiseSettings {
 
 /// The invisible duration for a client that leaves it to the group, of messages that this sidecar does not keep.
 #[must_use]
-pub fn lease_of_group(config: &Config, consume_timeout_minutes: i64) -> i64 {
+pub fn group_lease_ms(config: &Config, consume_timeout_minutes: i64) -> i64 {
     let longest = config.max_invisible_time_ms.max(1);
     let shortest = config.min_invisible_time_ms_for_recv.clamp(1, longest);
     consume_timeout_minutes.saturating_mul(MINUTE).clamp(shortest, longest)
@@ -103,7 +103,7 @@ pub fn lease_of_group(config: &Config, consume_timeout_minutes: i64) -> i64 {
 ///
 /// Precedence: the kind of channel (remoting is always renewed), then the group's own switch, then the sidecar's.
 #[must_use]
-pub fn promise(kind: ChannelKind, settings: &PromiseSettings) -> (Mode, i64) {
+pub fn initial_lease(kind: ChannelKind, settings: &LeaseSettings) -> (Mode, i64) {
     let renew =
         kind == ChannelKind::Remoting || settings.group_renew.unwrap_or(settings.grpc_renew);
     let longest = settings.max_invisible_ms.max(1);

@@ -11,7 +11,7 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     changer::ChangeError,
-    core::{Begun, Core, Find, Id, Intent, Item, Limits, NotKept, Outlived, Step},
+    core::{PendingOperation, Core, Lookup, Id, Intent, BatchItem, Limits, OverloadReport, OutlivedLease, Step},
     metrics::Metrics,
     policy::Policy,
     types::Holder,
@@ -29,7 +29,7 @@ struct State {
 pub(super) type Wait = Option<oneshot::Receiver<ReceiptHandle>>;
 
 impl State {
-    fn await_turn(&mut self, begun: Begun) -> (Begun, Wait) {
+    fn add_waiter(&mut self, begun: PendingOperation) -> (PendingOperation, Wait) {
         let wait = begun.wait.then(|| {
             let (sender, receiver) = oneshot::channel();
             self.waiters.entry(begun.id).or_default().push(sender);
@@ -101,26 +101,26 @@ impl Shared {
         let mut state = self.state.lock();
         let now = self.now();
         let result = event(&mut state.core, now);
-        self.rouse(&mut state, now);
+        self.wake_driver(&mut state, now);
         result
     }
 
     /// Tells whoever says so in the log that there is something to say.
-    pub(super) fn look_for_overload(&self) {
-        if self.state.lock().core.has_not_kept() {
+    pub(super) fn notify_overload(&self) {
+        if self.state.lock().core.has_overload_reports() {
             self.overload.notify_one();
         }
     }
 
-    pub(super) fn take_not_kept(&self) -> Vec<NotKept> {
-        self.state.lock().core.take_not_kept()
+    pub(super) fn take_overload_reports(&self) -> Vec<OverloadReport> {
+        self.state.lock().core.take_overload_reports()
     }
 
-    pub(super) fn take_outlived(&self) -> Vec<Outlived> {
+    pub(super) fn take_outlived(&self) -> Vec<OutlivedLease> {
         self.state.lock().core.take_outlived()
     }
 
-    fn rouse(&self, state: &mut State, now: i64) {
+    fn wake_driver(&self, state: &mut State, now: i64) {
         if state.core.next_wake(now).is_some_and(|next| next < state.asleep_until) {
             // Once is enough: until the driver looks again it counts as awake.
             state.asleep_until = i64::MIN;
@@ -136,17 +136,17 @@ impl Shared {
         holder: Holder<'_>,
         handle: &ReceiptHandle,
         intent: Intent,
-    ) -> Option<(Begun, Wait)> {
+    ) -> Option<(PendingOperation, Wait)> {
         let mut state = self.state.lock();
-        let begun = state.core.begin(holder, Find::Handle(handle), intent)?;
-        Some(state.await_turn(begun))
+        let begun = state.core.begin(holder, Lookup::Handle(handle), intent)?;
+        Some(state.add_waiter(begun))
     }
 
     /// Tries again. `None` if the message is not held any more.
-    pub(super) fn resume(&self, id: Id, intent: Intent) -> Option<(Begun, Wait)> {
+    pub(super) fn resume(&self, id: Id, intent: Intent) -> Option<(PendingOperation, Wait)> {
         let mut state = self.state.lock();
         let begun = state.core.resume(id, intent)?;
-        Some(state.await_turn(begun))
+        Some(state.add_waiter(begun))
     }
 
     /// Tells the core that an ack or a change has ended, and those who waited for it.
@@ -155,7 +155,7 @@ impl Shared {
         let now = self.now();
         event(&mut state.core, now);
         state.wake_waiters(id, None);
-        self.rouse(&mut state, now);
+        self.wake_driver(&mut state, now);
     }
 
     /// The next request to be sent. The second part says when to look again if there is none.
@@ -166,7 +166,7 @@ impl Shared {
         let step = state.core.step(now, limits);
         let next = state.core.next_wake(now);
         state.asleep_until =
-            if matches!(step, Step::Rest) { next.unwrap_or(i64::MAX) } else { i64::MIN };
+            if matches!(step, Step::Idle) { next.unwrap_or(i64::MAX) } else { i64::MIN };
         drop(state);
         if let Step::Send(batch) = &step {
             self.metrics.batch(batch.items.len(), lag);
@@ -179,18 +179,18 @@ impl Shared {
     pub(super) fn settle(
         &self,
         sent_at: i64,
-        results: impl Iterator<Item = (Item, i64, Result<ReceiptHandle, ChangeError>)>,
+        results: impl Iterator<Item = (BatchItem, i64, Result<ReceiptHandle, ChangeError>)>,
     ) {
         let mut state = self.state.lock();
         let now = self.now();
         for (item, invisible_ms, result) in results {
             let newest =
-                state.core.settle(now, item.flight, item.purpose, (sent_at, invisible_ms), result);
-            state.wake_waiters(item.flight.id, newest.as_ref());
+                state.core.settle(now, item.request_id, item.purpose, (sent_at, invisible_ms), result);
+            state.wake_waiters(item.request_id.id, newest.as_ref());
         }
         if state.core.has_outlived() {
             self.outlived.notify_one();
         }
-        self.rouse(&mut state, now);
+        self.wake_driver(&mut state, now);
     }
 }

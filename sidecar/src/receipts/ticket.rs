@@ -5,7 +5,7 @@ use std::sync::Arc;
 use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
-    core::{Begun, Id, Intent},
+    core::{PendingOperation, Id, Intent},
     shared::Shared,
     types::{AckOutcome, ChangeOutcome},
 };
@@ -22,7 +22,7 @@ pub(super) enum Stage {
 /// Keeps a handle from being renewed and returned until its end is told.
 pub(super) struct Ticket {
     /// Nothing if the handle is not held here, or once the end was told.
-    held: Option<(Arc<Shared>, Id)>,
+    tracked: Option<(Arc<Shared>, Id)>,
     stage: Stage,
     pub(super) handle: ReceiptHandle,
     /// The client gives the message back: when it shall be visible.
@@ -30,12 +30,12 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    pub(super) fn waiting(shared: Arc<Shared>, begun: Begun, nack: Option<i64>) -> Self {
-        Self { held: Some((shared, begun.id)), stage: Stage::Waiting, handle: begun.handle, nack }
+    pub(super) fn waiting(shared: Arc<Shared>, begun: PendingOperation, nack: Option<i64>) -> Self {
+        Self { tracked: Some((shared, begun.id)), stage: Stage::Waiting, handle: begun.handle, nack }
     }
 
     pub(super) fn of_unknown(handle: ReceiptHandle) -> Self {
-        Self { held: None, stage: Stage::Waiting, handle, nack: None }
+        Self { tracked: None, stage: Stage::Waiting, handle, nack: None }
     }
 
     /// It may go now, with this handle.
@@ -46,7 +46,7 @@ impl Ticket {
 
     /// The message is not held any more.
     pub(super) fn release(&mut self) {
-        self.held = None;
+        self.tracked = None;
     }
 }
 
@@ -54,7 +54,7 @@ impl Ticket {
 /// gives back all the same.
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let Some((shared, id)) = self.held.take() else { return };
+        let Some((shared, id)) = self.tracked.take() else { return };
         let (stage, nack) = (self.stage, self.nack);
         shared.end(id, |core, now| {
             if let Some(visible_at) = nack {
@@ -90,19 +90,19 @@ impl AckTicket {
     /// Whether the handle is held here.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.0.held.is_some()
+        self.0.tracked.is_some()
     }
 
     /// Tells how it ended.
     pub fn done(mut self, outcome: AckOutcome) {
-        if let Some((shared, id)) = self.0.held.take() {
+        if let Some((shared, id)) = self.0.tracked.take() {
             shared.end(id, |core, now| core.end_ack(now, id, outcome));
         }
     }
 }
 
 /// The right to change the invisible duration of one message. Dropped without [`ChangeTicket::done`] it counts as
-/// [`ChangeOutcome::Failed`], or [`ChangeOutcome::NotLetGo`] if the client gives the message back.
+/// [`ChangeOutcome::Failed`], or [`ChangeOutcome::NackPending`] if the client gives the message back.
 pub struct ChangeTicket {
     ticket: Ticket,
     sent_at: i64,
@@ -123,12 +123,12 @@ impl ChangeTicket {
     /// Whether the handle is held here.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.ticket.held.is_some()
+        self.ticket.tracked.is_some()
     }
 
     /// Tells how it ended.
     pub fn done(mut self, outcome: ChangeOutcome) {
-        if let Some((shared, id)) = self.ticket.held.take() {
+        if let Some((shared, id)) = self.ticket.tracked.take() {
             shared.end(id, |core, now| {
                 core.end_change(now, id, (self.sent_at, self.invisible_ms), outcome)
             });

@@ -33,20 +33,20 @@ pub struct Holder<'a> {
 
 /// One message that was popped and is about to be given to a client.
 #[derive(Clone, Debug)]
-pub struct Received {
+pub struct ReceivedLease {
     /// The lease as the broker gave it.
     pub handle: ReceiptHandle,
     /// The message id the client sees.
     pub message_id: String,
     /// How often the message was delivered before (`reconsumeTimes`); chooses the back-off when renewal ends.
     pub reconsume_times: i32,
-    /// What was promised at the pop, see [`promise`](super::promise).
+    /// What was promised at the pop, see [`initial_lease`](super::promise).
     pub mode: Mode,
 }
 
 /// What became of the messages of one `register`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Registered {
+pub struct Registration {
     /// So many are held now.
     pub held: usize,
     /// Positions, in the order given, of those not held because a limit was reached (counted in the metrics). They may
@@ -80,7 +80,7 @@ pub enum ChangeOutcome {
     Gone,
     /// The client wants the message back later, and the broker has not done it, or nobody knows whether it has: it is told until it has,
     /// or the lease is over. Nothing is renewed any more.
-    NotLetGo,
+    NackPending,
     /// Anything else: the handle stays as it was.
     Failed,
 }

@@ -15,7 +15,7 @@ use crate::limits;
 
 /// What brokers are told of clients. Only consumers hold anything, so only they are named.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Words {
+pub struct LivenessReport {
     /// They are here.
     pub alive: Vec<String>,
     /// They went away without a word, and their connections were closed or broken.
@@ -28,7 +28,7 @@ pub struct Words {
 
 /// What brokers answered. Brokers that do not watch clients say nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Heard {
+pub struct LivenessAnswer {
     /// Those of `gone` and `silent` for which another sidecar vouches.
     pub elsewhere: HashSet<String>,
     /// Brokers that may know more, and did not answer.
@@ -41,50 +41,50 @@ pub struct Heard {
 #[async_trait]
 pub trait Vouch: Send + Sync {
     /// Tells every broker; answers when all have answered or had their time.
-    async fn vouch(&self, words: Words) -> Heard;
+    async fn vouch(&self, report: LivenessReport) -> LivenessAnswer;
 }
 
 /// What was not told yet.
 #[derive(Default)]
-struct News {
+struct LivenessChanges {
     arrived: HashSet<String>,
     left: HashSet<String>,
 }
 
 /// Speaks for the clients: what is new at once, everybody now and then.
-pub(super) struct Vouching {
+pub(super) struct LivenessReporter {
     vouch: Arc<dyn Vouch>,
-    news: Mutex<News>,
-    ring: Notify,
+    changes: Mutex<LivenessChanges>,
+    wakeup: Notify,
 }
 
-impl Vouching {
+impl LivenessReporter {
     pub(super) fn new(vouch: Arc<dyn Vouch>) -> Self {
-        Self { vouch, news: Mutex::default(), ring: Notify::new() }
+        Self { vouch, changes: Mutex::default(), wakeup: Notify::new() }
     }
 
     /// A consumer is here that was not, or not known to be.
     pub(super) fn arrived(&self, client_id: &str) {
-        let mut news = self.news.lock();
-        news.left.remove(client_id);
+        let mut changes = self.changes.lock();
+        changes.left.remove(client_id);
         // What does not fit is told with all the others.
-        if news.arrived.len() < limits::CLIENTS && news.arrived.insert(client_id.to_owned()) {
-            self.ring.notify_one();
+        if changes.arrived.len() < limits::CLIENTS && changes.arrived.insert(client_id.to_owned()) {
+            self.wakeup.notify_one();
         }
     }
 
     /// A consumer said goodbye.
     pub(super) fn left(&self, client_id: &str) {
-        let mut news = self.news.lock();
-        news.arrived.remove(client_id);
-        if news.left.len() < limits::CLIENTS && news.left.insert(client_id.to_owned()) {
-            self.ring.notify_one();
+        let mut changes = self.changes.lock();
+        changes.arrived.remove(client_id);
+        if changes.left.len() < limits::CLIENTS && changes.left.insert(client_id.to_owned()) {
+            self.wakeup.notify_one();
         }
     }
 
     /// What brokers know of these clients, gone from here.
-    pub(super) async fn ask(&self, gone: Vec<String>, silent: Vec<String>) -> Heard {
-        self.vouch.vouch(Words { gone, silent, ..Words::default() }).await
+    pub(super) async fn query_brokers(&self, gone: Vec<String>, silent: Vec<String>) -> LivenessAnswer {
+        self.vouch.vouch(LivenessReport { gone, silent, ..LivenessReport::default() }).await
     }
 
     /// Vouches until `stop`. `present` names the consumers that are here.
@@ -94,21 +94,21 @@ impl Vouching {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = self.ring.notified() => {}
+                () = self.wakeup.notified() => {}
                 () = sleep_until(full_at) => {}
             }
             // A round may take long, and the next one must not come later for it.
             let began = Instant::now();
             let full = began >= full_at;
-            let news = std::mem::take(&mut *self.news.lock());
-            let alive = if full { present() } else { news.arrived.into_iter().collect() };
-            let words = Words { alive, left: news.left.into_iter().collect(), ..Words::default() };
-            if words != Words::default() {
-                let heard = tokio::select! {
+            let changes = std::mem::take(&mut *self.changes.lock());
+            let alive = if full { present() } else { changes.arrived.into_iter().collect() };
+            let report = LivenessReport { alive, left: changes.left.into_iter().collect(), ..LivenessReport::default() };
+            if report != LivenessReport::default() {
+                let answer = tokio::select! {
                     () = stop.cancelled() => return,
-                    heard = self.vouch.vouch(words) => heard,
+                    answer = self.vouch.vouch(report) => answer,
                 };
-                if let Some(ms) = heard.gone_after_ms {
+                if let Some(ms) = answer.gone_after_ms {
                     // Two of three may be lost on the way.
                     let third = Duration::from_millis(u64::try_from(ms).unwrap_or_default() / 3);
                     period = third.clamp(limits::VOUCH_PERIOD_MIN, limits::VOUCH_PERIOD_MAX);
@@ -124,38 +124,38 @@ mod tests {
     use super::*;
     use tokio::sync::mpsc;
 
-    struct Told {
-        words: mpsc::UnboundedSender<Words>,
+    struct RecordingVoucher {
+        report: mpsc::UnboundedSender<LivenessReport>,
         gone_after_ms: Option<i64>,
     }
 
     #[async_trait]
-    impl Vouch for Told {
-        async fn vouch(&self, words: Words) -> Heard {
-            let _ = self.words.send(words);
-            Heard { gone_after_ms: self.gone_after_ms, ..Heard::default() }
+    impl Vouch for RecordingVoucher {
+        async fn vouch(&self, report: LivenessReport) -> LivenessAnswer {
+            let _ = self.report.send(report);
+            LivenessAnswer { gone_after_ms: self.gone_after_ms, ..LivenessAnswer::default() }
         }
     }
 
-    fn running(gone_after_ms: Option<i64>) -> (Arc<Vouching>, mpsc::UnboundedReceiver<Words>) {
-        let (words, told) = mpsc::unbounded_channel();
-        let vouching = Arc::new(Vouching::new(Arc::new(Told { words, gone_after_ms })));
-        let runs = Arc::clone(&vouching);
+    fn running(gone_after_ms: Option<i64>) -> (Arc<LivenessReporter>, mpsc::UnboundedReceiver<LivenessReport>) {
+        let (report, told) = mpsc::unbounded_channel();
+        let liveness = Arc::new(LivenessReporter::new(Arc::new(RecordingVoucher { report, gone_after_ms })));
+        let runs = Arc::clone(&liveness);
         tokio::spawn(async move {
             runs.run(|| vec!["here".to_owned()], CancellationToken::new()).await
         });
-        (vouching, told)
+        (liveness, told)
     }
 
-    fn alive(ids: &[&str]) -> Words {
-        Words { alive: ids.iter().map(|id| (*id).to_owned()).collect(), ..Words::default() }
+    fn alive(ids: &[&str]) -> LivenessReport {
+        LivenessReport { alive: ids.iter().map(|id| (*id).to_owned()).collect(), ..LivenessReport::default() }
     }
 
     #[tokio::test(start_paused = true)]
     async fn who_is_new_is_named_at_once_and_everybody_again_and_again() {
-        let (vouching, mut told) = running(Some(9_000));
+        let (liveness, mut told) = running(Some(9_000));
         let start = Instant::now();
-        vouching.arrived("new");
+        liveness.arrived("new");
         assert_eq!(told.recv().await, Some(alive(&["new"])));
         assert!(start.elapsed() < Duration::from_millis(10), "at once");
         assert_eq!(told.recv().await, Some(alive(&["here"])));
@@ -165,12 +165,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_goodbye_takes_the_place_of_an_arrival() {
-        let (vouching, mut told) = running(None);
-        vouching.arrived("short");
-        vouching.left("short");
+        let (liveness, mut told) = running(None);
+        liveness.arrived("short");
+        liveness.left("short");
         assert_eq!(
             told.recv().await,
-            Some(Words { left: vec!["short".to_owned()], ..Words::default() })
+            Some(LivenessReport { left: vec!["short".to_owned()], ..LivenessReport::default() })
         );
     }
 

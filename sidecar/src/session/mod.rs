@@ -17,14 +17,14 @@ use tokio_util::sync::CancellationToken;
 use waybill_ops::{clock::Clock, config::Live};
 use waybill_protocol::grpc::v2::{Resource, Settings, TelemetryCommand};
 
-use self::liveness::Vouching;
-pub use self::liveness::{Heard, Vouch, Words};
-use self::registry::{Departure, Patience, Registry};
-pub use self::registry::{Full, Profile};
+use self::liveness::LivenessReporter;
+pub use self::liveness::{LivenessAnswer, Vouch, LivenessReport};
+use self::registry::{DepartedClient, ClientTimeouts, Registry};
+pub use self::registry::{RegistryFull, Profile};
 pub(crate) use self::settings::{
     carry_over, command as settings_command, is_fifo, max_attempts, merge,
 };
-use self::unconfigured::{Call, Strangers};
+use self::unconfigured::{Call, UnconfiguredClients};
 use crate::config::Config;
 use crate::limits;
 use crate::receipts::Receipts;
@@ -41,10 +41,10 @@ pub struct Sessions {
 
 struct Inner {
     registry: Mutex<Registry<CommandSender>>,
-    strangers: Mutex<Strangers>,
+    unconfigured: Mutex<UnconfiguredClients>,
     /// Clients that are not here any more but hold something from brokers that have not said whether they are at another
     /// sidecar. They are no more than the messages that are kept.
-    undecided: Mutex<HashMap<String, Undecided>>,
+    undecided: Mutex<HashMap<String, PendingDeparture>>,
     receipts: Receipts,
     config: Arc<Live<Config>>,
     clock: Arc<dyn Clock>,
@@ -53,12 +53,12 @@ struct Inner {
     registered: Notify,
     /// Rings when producers may have come or gone.
     producers: Notify,
-    vouching: Vouching,
+    liveness: LivenessReporter,
 }
 
 /// What is open about a client that went away.
 #[derive(Clone, Debug)]
-struct Undecided {
+struct PendingDeparture {
     /// They have not said whether it is at another sidecar.
     brokers: Vec<Arc<str>>,
     /// It is only silent.
@@ -74,14 +74,14 @@ impl Sessions {
         config: Arc<Live<Config>>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let (registry, strangers, undecided) =
+        let (registry, unconfigured, undecided) =
             (Mutex::default(), Mutex::default(), Mutex::default());
-        let (streams, vouching) = (AtomicU64::new(0), Vouching::new(vouch));
+        let (streams, liveness) = (AtomicU64::new(0), LivenessReporter::new(vouch));
         let (registered, producers) = (Notify::new(), Notify::new());
         Self {
             inner: Arc::new(Inner {
                 registry,
-                strangers,
+                unconfigured,
                 undecided,
                 receipts,
                 config,
@@ -89,7 +89,7 @@ impl Sessions {
                 streams,
                 registered,
                 producers,
-                vouching,
+                liveness,
             }),
         }
     }
@@ -110,14 +110,14 @@ impl Sessions {
         profile: Profile,
         stream: u64,
         sender: CommandSender,
-    ) -> Result<(), Full> {
+    ) -> Result<(), RegistryFull> {
         let now_ms = self.inner.clock.steady_ms();
         let consumes = profile.group.is_some();
         self.inner.registry.lock().register(now_ms, client_id, profile, (stream, sender))?;
-        self.inner.strangers.lock().forget(client_id);
-        self.inner.receipts.client_back(client_id);
+        self.inner.unconfigured.lock().forget(client_id);
+        self.inner.receipts.client_returned(client_id);
         if consumes {
-            self.inner.vouching.arrived(client_id);
+            self.inner.liveness.arrived(client_id);
         } else {
             self.inner.producers.notify_one();
         }
@@ -147,29 +147,29 @@ impl Sessions {
     }
 
     /// The client called; every call is a sign of life.
-    pub fn heard(&self, client_id: &str) {
-        self.heard_over(client_id, None);
+    pub fn record_activity(&self, client_id: &str) {
+        self.record_activity_on(client_id, None);
     }
 
     /// The same; how that connection ends says later whether the client is gone or only silent.
-    pub fn heard_over(&self, client_id: &str, link: Option<&Arc<Link>>) {
-        let back = self.inner.registry.lock().heard(self.inner.clock.steady_ms(), client_id, link);
+    pub fn record_activity_on(&self, client_id: &str, link: Option<&Arc<Link>>) {
+        let back = self.inner.registry.lock().record_activity(self.inner.clock.steady_ms(), client_id, link);
         if back {
-            self.inner.receipts.client_back(client_id);
-            self.inner.vouching.arrived(client_id);
+            self.inner.receipts.client_returned(client_id);
+            self.inner.liveness.arrived(client_id);
         }
     }
 
     /// A consumer that sent no settings called. It may hold messages of another sidecar, so brokers are told that it is alive.
     /// True when it has been calling for so long that it is not about to send settings.
-    pub fn stranger(&self, client_id: &str) -> bool {
+    pub fn record_unconfigured(&self, client_id: &str) -> bool {
         let now_ms = self.inner.clock.steady_ms();
-        match self.inner.strangers.lock().heard(now_ms, client_id) {
+        match self.inner.unconfigured.lock().record_activity(now_ms, client_id) {
             Call::Since(first_ms) => {
-                now_ms.saturating_sub(first_ms) >= limits::STRANGER_PATIENCE_MS
+                now_ms.saturating_sub(first_ms) >= limits::IMPLICIT_SETTINGS_AFTER_MS
             }
             Call::First => {
-                self.inner.vouching.arrived(client_id);
+                self.inner.liveness.arrived(client_id);
                 false
             }
             Call::Late => false,
@@ -180,11 +180,11 @@ impl Sessions {
     ///
     /// # Errors
     /// There are too many clients.
-    pub fn adopt(&self, client_id: &str, profile: Profile) -> Result<(), Full> {
+    pub fn adopt(&self, client_id: &str, profile: Profile) -> Result<(), RegistryFull> {
         self.inner.registry.lock().adopt(self.inner.clock.steady_ms(), client_id, profile)?;
-        self.inner.strangers.lock().forget(client_id);
+        self.inner.unconfigured.lock().forget(client_id);
         // It may have been thought gone a moment ago.
-        self.inner.receipts.client_back(client_id);
+        self.inner.receipts.client_returned(client_id);
         Ok(())
     }
 
@@ -205,7 +205,7 @@ impl Sessions {
     /// client that does not read its stream learns of it at its next own settings.
     pub fn settings_changed(&self, client_id: &str, merged: Arc<Settings>) {
         let mut registry = self.inner.registry.lock();
-        if let Some(sender) = registry.remerged(client_id, merged.clone())
+        if let Some(sender) = registry.update_settings(client_id, merged.clone())
             && sender.try_send(Ok(settings_command(&merged))).is_err()
         {
             tracing::debug!(client_id, "the client does not read its telemetry stream");
@@ -215,17 +215,17 @@ impl Sessions {
     /// The client says goodbye: it is forgotten and what it holds is given back. False if nobody knew it.
     pub fn terminate(&self, client_id: &str) -> bool {
         // First, so that a call that finds no profile any more is known to be late.
-        let stranger = self.inner.strangers.lock().goodbye(self.inner.clock.steady_ms(), client_id);
+        let client_without_settings = self.inner.unconfigured.lock().terminate(self.inner.clock.steady_ms(), client_id);
         let known = self.inner.registry.lock().terminate(client_id);
         if known {
             self.inner.producers.notify_one();
-            self.inner.receipts.client_gone(client_id, None);
-            self.correct(client_id);
+            self.inner.receipts.client_lost(client_id, None);
+            self.restore_if_present(client_id);
         }
-        if known || stranger {
-            self.inner.vouching.left(client_id);
+        if known || client_without_settings {
+            self.inner.liveness.left(client_id);
         }
-        known || stranger
+        known || client_without_settings
     }
 
     /// The topics that producers here publish to.
@@ -259,94 +259,94 @@ impl Sessions {
 
     /// Looks for clients that have left, once. What they hold is given back, unless they are alive at another sidecar.
     pub async fn sweep(&self) {
-        let patience = Patience {
+        let timeouts = ClientTimeouts {
             stream_closed_ms: limits::STREAM_CLOSED_GRACE_MS,
             streamless_ms: limits::STREAMLESS_GRACE_MS,
             expired_ms: self.inner.config.get().channel_expired_timeout_ms,
         };
-        self.inner.strangers.lock().sweep(self.inner.clock.steady_ms());
-        let departures = self.inner.registry.lock().sweep(self.inner.clock.steady_ms(), patience);
+        self.inner.unconfigured.lock().sweep(self.inner.clock.steady_ms());
+        let departures = self.inner.registry.lock().sweep(self.inner.clock.steady_ms(), timeouts);
         if !departures.is_empty() {
-            self.let_go(departures).await;
+            self.release_departed(departures).await;
         }
     }
 
-    async fn let_go(&self, departures: Vec<Departure>) {
+    async fn release_departed(&self, departures: Vec<DepartedClient>) {
         let consumers = departures.iter().filter(|departure| departure.consumes);
-        let heard =
-            self.ask(consumers.map(|departure| (&*departure.client_id, departure.silent))).await;
-        for Departure { client_id, forgotten, silent, .. } in departures {
-            let undecided = Undecided { brokers: heard.silent.clone(), silent };
-            if self.judge(&client_id, &heard, undecided) {
+        let answer =
+            self.query_brokers(consumers.map(|departure| (&*departure.client_id, departure.silent))).await;
+        for DepartedClient { client_id, forgotten, silent, .. } in departures {
+            let undecided = PendingDeparture { brokers: answer.silent.clone(), silent };
+            if self.resolve_departure(&client_id, &answer, undecided) {
                 tracing::info!(client_id, forgotten, silent, "the client has left");
             }
         }
     }
 
     /// What brokers know of these clients, which went away from here; whether each is only silent.
-    async fn ask(&self, clients: impl Iterator<Item = (&str, bool)>) -> Heard {
+    async fn query_brokers(&self, clients: impl Iterator<Item = (&str, bool)>) -> LivenessAnswer {
         let (silent, gone): (Vec<_>, Vec<_>) = clients.partition(|(_, silent)| *silent);
         if silent.is_empty() && gone.is_empty() {
-            return Heard::default();
+            return LivenessAnswer::default();
         }
         let names = |clients: Vec<(&str, bool)>| {
             clients.into_iter().map(|(client, _)| client.to_owned()).collect()
         };
-        self.inner.vouching.ask(names(gone), names(silent)).await
+        self.inner.liveness.query_brokers(names(gone), names(silent)).await
     }
 
     /// [`Sessions::sweep`], but where the last look is much longer ago than it can be, the process or its machine stood still: in that time
     /// nobody was silent.
-    async fn look(&self, looked_ms: &AtomicI64) {
+    async fn scan(&self, scanned_ms: &AtomicI64) {
         let now_ms = self.inner.clock.steady_ms();
-        let gap_ms = now_ms.saturating_sub(looked_ms.load(Ordering::Relaxed));
-        if gap_ms >= limits::LATE_LOOK_MS {
+        let gap_ms = now_ms.saturating_sub(scanned_ms.load(Ordering::Relaxed));
+        if gap_ms >= limits::STALL_THRESHOLD_MS {
             tracing::warn!(gap_ms, "this process stood still, no client is taken for silent");
-            self.inner.registry.lock().forgive(now_ms, gap_ms);
+            self.inner.registry.lock().discount_stall(now_ms, gap_ms);
         }
         self.sweep().await;
         // Not before: brokers that do not answer make a sweep long.
-        looked_ms.store(self.inner.clock.steady_ms(), Ordering::Relaxed);
+        scanned_ms.store(self.inner.clock.steady_ms(), Ordering::Relaxed);
     }
 
     /// Decides what becomes of a client that went away; brokers that did not say whether it is at another sidecar are asked again if they
     /// have messages of it. True if the client has left, as far as the others know.
-    fn judge(&self, client_id: &str, heard: &Heard, open: Undecided) -> bool {
+    fn resolve_departure(&self, client_id: &str, answer: &LivenessAnswer, open: PendingDeparture) -> bool {
         let mut undecided = self.inner.undecided.lock();
         undecided.remove(client_id);
-        if heard.elsewhere.contains(client_id) {
+        if answer.elsewhere.contains(client_id) {
             // It may still acknowledge what it got here; its leases are kept alive until the broker says otherwise.
             tracing::info!(client_id, "the client is at another sidecar now");
             return false;
         }
-        if self.inner.registry.lock().is_here(client_id) {
+        if self.inner.registry.lock().is_present(client_id) {
             return false;
         }
-        if self.inner.receipts.client_gone_but_from(client_id, &open.brokers) > 0 {
+        if self.inner.receipts.client_lost_except(client_id, &open.brokers) > 0 {
             undecided.insert(client_id.to_owned(), open);
         }
-        self.correct(client_id);
+        self.restore_if_present(client_id);
         true
     }
 
     /// A client that came back in the very moment in which it was taken for gone: its own word was perhaps heard first.
-    fn correct(&self, client_id: &str) {
-        if self.inner.registry.lock().is_here(client_id) {
-            self.inner.receipts.client_back(client_id);
+    fn restore_if_present(&self, client_id: &str) {
+        if self.inner.registry.lock().is_present(client_id) {
+            self.inner.receipts.client_returned(client_id);
         }
     }
 
     /// Asks once more about clients of which a broker has not said whether they are at another sidecar.
-    pub async fn ask_again(&self) {
+    pub async fn recheck_undecided(&self) {
         let asked = self.inner.undecided.lock().clone();
         if asked.is_empty() {
             return;
         }
-        let heard =
-            self.ask(asked.iter().map(|(client_id, open)| (&**client_id, open.silent))).await;
+        let answer =
+            self.query_brokers(asked.iter().map(|(client_id, open)| (&**client_id, open.silent))).await;
         for (client_id, mut open) in asked {
-            open.brokers.retain(|broker| heard.silent.contains(broker));
-            self.judge(&client_id, &heard, open);
+            open.brokers.retain(|broker| answer.silent.contains(broker));
+            self.resolve_departure(&client_id, &answer, open);
         }
     }
 
@@ -354,14 +354,14 @@ impl Sessions {
     pub async fn run(self, stop: CancellationToken) {
         let present = || {
             let mut present = self.inner.registry.lock().consumers();
-            present.extend(self.inner.strangers.lock().names().cloned());
+            present.extend(self.inner.unconfigured.lock().names().cloned());
             present
         };
         // Apart, so that a broker that does not answer holds up nobody who has just left.
-        let looked_ms = AtomicI64::new(self.inner.clock.steady_ms());
-        let departures = every_scan(&stop, || self.look(&looked_ms));
-        let undecided = every_scan(&stop, || self.ask_again());
-        tokio::join!(departures, undecided, self.inner.vouching.run(present, stop.clone()));
+        let scanned_ms = AtomicI64::new(self.inner.clock.steady_ms());
+        let departures = every_scan(&stop, || self.scan(&scanned_ms));
+        let undecided = every_scan(&stop, || self.recheck_undecided());
+        tokio::join!(departures, undecided, self.inner.liveness.run(present, stop.clone()));
     }
 }
 

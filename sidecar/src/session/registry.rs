@@ -61,11 +61,11 @@ impl Profile {
 
 /// The registry is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Full;
+pub struct RegistryFull;
 
 /// A client that left, and how.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Departure {
+pub(super) struct DepartedClient {
     /// The client.
     pub(super) client_id: String,
     /// It is no longer known; otherwise it is only away.
@@ -78,7 +78,7 @@ pub(super) struct Departure {
 
 /// Which silence makes a client away or forgotten, in milliseconds.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Patience {
+pub(super) struct ClientTimeouts {
     /// After its telemetry stream closed: away.
     pub(super) stream_closed_ms: i64,
     /// When it goes on calling without one: away.
@@ -90,7 +90,7 @@ pub(super) struct Patience {
 #[derive(Debug)]
 struct Client<S> {
     profile: Profile,
-    heard_ms: i64,
+    active_ms: i64,
     /// The open telemetry stream: its number, and what sends to it.
     stream: Option<(u64, S)>,
     /// When the stream closed.
@@ -137,10 +137,10 @@ impl<S> Registry<S> {
         client_id: &str,
         profile: Profile,
         stream: (u64, S),
-    ) -> Result<(), Full> {
+    ) -> Result<(), RegistryFull> {
         if let Some(client) = self.clients.get_mut(client_id) {
             client.profile = profile;
-            client.heard_ms = now_ms;
+            client.active_ms = now_ms;
             client.stream = Some(stream);
             client.streamless = false;
             client.away = false;
@@ -155,7 +155,7 @@ impl<S> Registry<S> {
         now_ms: i64,
         client_id: &str,
         profile: Profile,
-    ) -> Result<(), Full> {
+    ) -> Result<(), RegistryFull> {
         match self.clients.contains_key(client_id) {
             true => Ok(()),
             false => self.insert(now_ms, client_id, profile, None),
@@ -168,14 +168,14 @@ impl<S> Registry<S> {
         client_id: &str,
         profile: Profile,
         stream: Option<(u64, S)>,
-    ) -> Result<(), Full> {
+    ) -> Result<(), RegistryFull> {
         if self.clients.len() >= limits::CLIENTS {
-            return Err(Full);
+            return Err(RegistryFull);
         }
         let streamless = stream.is_none();
         let client = Client {
             profile,
-            heard_ms: now_ms,
+            active_ms: now_ms,
             stream,
             closed_ms: now_ms,
             streamless,
@@ -193,14 +193,14 @@ impl<S> Registry<S> {
         if client.stream.as_ref().is_some_and(|(open, _)| *open == stream) {
             client.stream = None;
             client.closed_ms = now_ms;
-            client.heard_ms = now_ms;
+            client.active_ms = now_ms;
         }
     }
 
     /// The client called, over that connection if it is known. True if it had been away.
-    pub(super) fn heard(&mut self, now_ms: i64, client_id: &str, link: Option<&Arc<Link>>) -> bool {
+    pub(super) fn record_activity(&mut self, now_ms: i64, client_id: &str, link: Option<&Arc<Link>>) -> bool {
         let Some(client) = self.clients.get_mut(client_id) else { return false };
-        client.heard_ms = now_ms;
+        client.active_ms = now_ms;
         if client.link.as_ref().map(Arc::as_ptr) != link.map(Arc::as_ptr) {
             client.link = link.cloned();
         }
@@ -221,7 +221,7 @@ impl<S> Registry<S> {
     pub(super) fn call_ended(&mut self, now_ms: i64, client_id: &str) {
         if let Some(client) = self.clients.get_mut(client_id) {
             client.calls = client.calls.saturating_sub(1);
-            client.heard_ms = now_ms;
+            client.active_ms = now_ms;
         }
     }
 
@@ -232,7 +232,7 @@ impl<S> Registry<S> {
     }
 
     /// The settings that hold have changed. Answers what tells the client so, if its stream is open.
-    pub(super) fn remerged(&mut self, client_id: &str, merged: Arc<Settings>) -> Option<&S> {
+    pub(super) fn update_settings(&mut self, client_id: &str, merged: Arc<Settings>) -> Option<&S> {
         let client = self.clients.get_mut(client_id)?;
         client.profile.merged = merged;
         client.stream.as_ref().map(|(_, sender)| sender)
@@ -244,30 +244,30 @@ impl<S> Registry<S> {
     }
 
     /// So many milliseconds up to now count for nobody as silence.
-    pub(super) fn forgive(&mut self, now_ms: i64, gap_ms: i64) {
+    pub(super) fn discount_stall(&mut self, now_ms: i64, gap_ms: i64) {
         for client in self.clients.values_mut() {
-            client.heard_ms =
-                client.heard_ms.saturating_add(gap_ms).min(now_ms).max(client.heard_ms);
+            client.active_ms =
+                client.active_ms.saturating_add(gap_ms).min(now_ms).max(client.active_ms);
         }
     }
 
     /// Finds who has left. Each client is named once when it goes away and once when it is forgotten.
-    pub(super) fn sweep(&mut self, now_ms: i64, patience: Patience) -> Vec<Departure> {
+    pub(super) fn sweep(&mut self, now_ms: i64, timeouts: ClientTimeouts) -> Vec<DepartedClient> {
         let mut departures = Vec::new();
         self.clients.retain(|client_id, client| {
-            let silent_ms = now_ms.saturating_sub(client.heard_ms);
+            let silent_ms = now_ms.saturating_sub(client.active_ms);
             if client.calls > 0 {
                 return true;
             }
-            let forgotten = silent_ms >= patience.expired_ms;
+            let forgotten = silent_ms >= timeouts.expired_ms;
             let grace_ms =
-                if client.streamless { patience.streamless_ms } else { patience.stream_closed_ms };
+                if client.streamless { timeouts.streamless_ms } else { timeouts.stream_closed_ms };
             let goes_away = !client.away && client.stream.is_none() && silent_ms >= grace_ms;
             if forgotten || goes_away {
                 client.away = true;
                 let consumes = client.profile.group.is_some();
                 let silent = client.is_only_silent();
-                departures.push(Departure {
+                departures.push(DepartedClient {
                     client_id: client_id.clone(),
                     forgotten,
                     consumes,
@@ -302,7 +302,7 @@ impl<S> Registry<S> {
 
     /// Whether the client is known and not away.
     #[must_use]
-    pub(super) fn is_here(&self, client_id: &str) -> bool {
+    pub(super) fn is_present(&self, client_id: &str) -> bool {
         self.clients.get(client_id).is_some_and(|client| !client.away)
     }
 
@@ -327,8 +327,8 @@ impl<S> Registry<S> {
 mod tests {
     use super::*;
 
-    const PATIENCE: Patience =
-        Patience { stream_closed_ms: 5_000, streamless_ms: 15_000, expired_ms: 120_000 };
+    const TIMEOUTS: ClientTimeouts =
+        ClientTimeouts { stream_closed_ms: 5_000, streamless_ms: 15_000, expired_ms: 120_000 };
 
     fn profile() -> Profile {
         Profile::new(Some("g".into()), Arc::default(), Arc::default())
@@ -340,40 +340,40 @@ mod tests {
         registry
     }
 
-    fn away(id: &str) -> Vec<Departure> {
-        vec![Departure { client_id: id.into(), forgotten: false, consumes: true, silent: false }]
+    fn away(id: &str) -> Vec<DepartedClient> {
+        vec![DepartedClient { client_id: id.into(), forgotten: false, consumes: true, silent: false }]
     }
 
-    fn forgotten(id: &str) -> Vec<Departure> {
-        vec![Departure { client_id: id.into(), forgotten: true, consumes: true, silent: false }]
+    fn forgotten(id: &str) -> Vec<DepartedClient> {
+        vec![DepartedClient { client_id: id.into(), forgotten: true, consumes: true, silent: false }]
     }
 
     #[test]
     fn a_silent_client_with_an_open_stream_is_forgotten_at_the_timeout_and_not_before() {
         let mut registry = with_client();
-        assert_eq!(registry.sweep(119_999, PATIENCE), []);
-        assert_eq!(registry.sweep(120_000, PATIENCE), forgotten("c"));
+        assert_eq!(registry.sweep(119_999, TIMEOUTS), []);
+        assert_eq!(registry.sweep(120_000, TIMEOUTS), forgotten("c"));
         assert!(registry.profile("c").is_none());
-        assert_eq!(registry.sweep(900_000, PATIENCE), []);
+        assert_eq!(registry.sweep(900_000, TIMEOUTS), []);
     }
 
     #[test]
     fn a_heartbeat_starts_the_timeout_anew() {
         let mut registry = with_client();
-        assert!(!registry.heard(100_000, "c", None));
-        assert_eq!(registry.sweep(219_999, PATIENCE), []);
-        assert_eq!(registry.sweep(220_000, PATIENCE), forgotten("c"));
+        assert!(!registry.record_activity(100_000, "c", None));
+        assert_eq!(registry.sweep(219_999, TIMEOUTS), []);
+        assert_eq!(registry.sweep(220_000, TIMEOUTS), forgotten("c"));
     }
 
     #[test]
     fn a_closed_stream_and_silence_is_away_once_and_keeps_the_settings() {
         let mut registry = with_client();
         registry.stream_closed(10_000, "c", 1);
-        assert_eq!(registry.sweep(14_999, PATIENCE), []);
-        assert_eq!(registry.sweep(15_000, PATIENCE), away("c"));
-        assert_eq!(registry.sweep(16_000, PATIENCE), []);
+        assert_eq!(registry.sweep(14_999, TIMEOUTS), []);
+        assert_eq!(registry.sweep(15_000, TIMEOUTS), away("c"));
+        assert_eq!(registry.sweep(16_000, TIMEOUTS), []);
         assert!(registry.profile("c").is_some());
-        assert_eq!(registry.sweep(130_000, PATIENCE), forgotten("c"));
+        assert_eq!(registry.sweep(130_000, TIMEOUTS), forgotten("c"));
     }
 
     #[test]
@@ -381,7 +381,7 @@ mod tests {
         let mut registry = with_client();
         registry.stream_closed(10_000, "c", 1);
         registry.register(11_000, "c", profile(), (2, ())).expect("room");
-        assert_eq!(registry.sweep(100_000, PATIENCE), []);
+        assert_eq!(registry.sweep(100_000, TIMEOUTS), []);
     }
 
     #[test]
@@ -389,27 +389,27 @@ mod tests {
         let mut registry = with_client();
         registry.register(1_000, "c", profile(), (2, ())).expect("room");
         registry.stream_closed(2_000, "c", 1);
-        assert_eq!(registry.sweep(60_000, PATIENCE), []);
+        assert_eq!(registry.sweep(60_000, TIMEOUTS), []);
     }
 
     #[test]
     fn a_client_that_calls_is_not_away_though_its_stream_is_closed() {
         let mut registry = with_client();
         registry.stream_closed(10_000, "c", 1);
-        registry.heard(10_999, "c", None); // on its way when the stream closed
-        assert_eq!(registry.sweep(15_998, PATIENCE), []);
-        assert_eq!(registry.sweep(15_999, PATIENCE), away("c"));
-        assert!(registry.heard(30_000, "c", None), "it is back");
-        assert!(!registry.heard(30_001, "c", None));
+        registry.record_activity(10_999, "c", None); // on its way when the stream closed
+        assert_eq!(registry.sweep(15_998, TIMEOUTS), []);
+        assert_eq!(registry.sweep(15_999, TIMEOUTS), away("c"));
+        assert!(registry.record_activity(30_000, "c", None), "it is back");
+        assert!(!registry.record_activity(30_001, "c", None));
         assert_eq!(
-            registry.sweep(45_000, PATIENCE),
+            registry.sweep(45_000, TIMEOUTS),
             [],
             "it goes on without a stream: heartbeats are enough"
         );
-        assert_eq!(registry.sweep(45_001, PATIENCE), away("c"));
+        assert_eq!(registry.sweep(45_001, TIMEOUTS), away("c"));
         registry.register(50_000, "c", profile(), (2, ())).expect("room");
         registry.stream_closed(60_000, "c", 2);
-        assert_eq!(registry.sweep(65_000, PATIENCE), away("c"), "it minds its stream");
+        assert_eq!(registry.sweep(65_000, TIMEOUTS), away("c"), "it minds its stream");
     }
 
     #[test]
@@ -417,11 +417,11 @@ mod tests {
         let mut registry: Registry<()> = Registry::default();
         registry.adopt(0, "c", profile()).expect("room");
         assert_eq!(registry.consumers(), ["c"]);
-        assert_eq!(registry.sweep(14_999, PATIENCE), []);
-        assert_eq!(registry.sweep(15_000, PATIENCE), away("c"));
+        assert_eq!(registry.sweep(14_999, TIMEOUTS), []);
+        assert_eq!(registry.sweep(15_000, TIMEOUTS), away("c"));
         registry.register(16_000, "c", profile(), (1, ())).expect("room");
         registry.adopt(17_000, "c", profile()).expect("known");
-        assert_eq!(registry.sweep(100_000, PATIENCE), [], "it has a stream now");
+        assert_eq!(registry.sweep(100_000, TIMEOUTS), [], "it has a stream now");
     }
 
     #[test]
@@ -430,28 +430,28 @@ mod tests {
         registry.stream_closed(0, "c", 1);
         registry.call_began("c");
         registry.call_began("c");
-        assert_eq!(registry.sweep(500_000, PATIENCE), []);
+        assert_eq!(registry.sweep(500_000, TIMEOUTS), []);
         registry.call_ended(500_000, "c");
-        assert_eq!(registry.sweep(510_000, PATIENCE), []);
+        assert_eq!(registry.sweep(510_000, TIMEOUTS), []);
         registry.call_ended(510_000, "c");
         registry.call_ended(510_000, "c"); // one too many does no harm
-        assert_eq!(registry.sweep(514_999, PATIENCE), []);
-        assert_eq!(registry.sweep(515_000, PATIENCE), away("c"));
+        assert_eq!(registry.sweep(514_999, TIMEOUTS), []);
+        assert_eq!(registry.sweep(515_000, TIMEOUTS), away("c"));
     }
 
     #[test]
     fn a_client_is_only_silent_unless_the_other_side_ended_something() {
         let departs = |stream_closes: bool, calls_on: bool, end: fn(&Link)| {
             let (mut registry, link) = (with_client(), Arc::new(Link::default()));
-            registry.heard(0, "c", Some(&link));
+            registry.record_activity(0, "c", Some(&link));
             if stream_closes {
                 registry.stream_closed(0, "c", 1);
             }
             if calls_on {
-                registry.heard(2_000, "c", Some(&link));
+                registry.record_activity(2_000, "c", Some(&link));
             }
             end(&link);
-            registry.sweep(200_000, PATIENCE).pop().expect("it left").silent
+            registry.sweep(200_000, TIMEOUTS).pop().expect("it left").silent
         };
         let (open, cut, left): (fn(&Link), fn(&Link), fn(&Link)) = (|_| {}, Link::cut, Link::left);
         assert!(departs(false, false, open), "busy");
@@ -466,10 +466,10 @@ mod tests {
     #[test]
     fn a_clock_that_is_set_back_makes_nobody_leave() {
         let mut registry = with_client();
-        registry.heard(1_000_000, "c", None);
+        registry.record_activity(1_000_000, "c", None);
         registry.stream_closed(1_000_000, "c", 1);
-        assert_eq!(registry.sweep(0, PATIENCE), []);
-        assert_eq!(registry.sweep(i64::MIN, PATIENCE), []);
+        assert_eq!(registry.sweep(0, TIMEOUTS), []);
+        assert_eq!(registry.sweep(i64::MIN, TIMEOUTS), []);
     }
 
     #[test]
@@ -510,7 +510,7 @@ mod tests {
         registry.stream_closed(1_000, "a", 2);
         assert_eq!(of(&registry, "t"), [""; 0], "it cannot be told");
         assert!(registry.published().contains("t"), "it may be back in a moment");
-        registry.sweep(10_000, PATIENCE);
+        registry.sweep(10_000, TIMEOUTS);
         assert_eq!(registry.published().into_iter().collect::<Vec<_>>(), ["u"]);
         registry.terminate("b");
         assert!(registry.published().is_empty());
@@ -519,11 +519,11 @@ mod tests {
     #[test]
     fn strangers_leave_no_trace() {
         let mut registry: Registry<()> = Registry::default();
-        registry.heard(1, "x", None);
+        registry.record_activity(1, "x", None);
         registry.call_began("x");
         registry.call_ended(1, "x");
         registry.stream_closed(1, "x", 1);
-        assert!(registry.remerged("x", Arc::default()).is_none());
+        assert!(registry.update_settings("x", Arc::default()).is_none());
         assert_eq!(registry.len(), 0);
     }
 
@@ -533,7 +533,7 @@ mod tests {
         for n in 0..limits::CLIENTS {
             registry.register(0, &n.to_string(), profile(), (1, ())).expect("room");
         }
-        assert_eq!(registry.register(0, "one more", profile(), (1, ())), Err(Full));
+        assert_eq!(registry.register(0, "one more", profile(), (1, ())), Err(RegistryFull));
         assert_eq!(
             registry.register(0, "7", profile(), (2, ())),
             Ok(()),

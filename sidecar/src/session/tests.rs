@@ -5,19 +5,19 @@ use waybill_ops::clock::ManualClock;
 use waybill_protocol::handle::ReceiptHandle;
 
 use super::*;
-use crate::receipts::{Change, ChangeError, Changer, ChannelKind, Holder, Mode, Policy, Received};
+use crate::receipts::{Change, ChangeError, Changer, ChannelKind, Holder, Mode, Policy, ReceivedLease};
 
-struct Nobody;
+struct IdleBackend;
 
 #[async_trait]
-impl Vouch for Nobody {
-    async fn vouch(&self, _words: Words) -> Heard {
-        Heard::default()
+impl Vouch for IdleBackend {
+    async fn vouch(&self, _words: LivenessReport) -> LivenessAnswer {
+        LivenessAnswer::default()
     }
 }
 
 #[async_trait]
-impl Changer for Nobody {
+impl Changer for IdleBackend {
     async fn change_invisible(
         &self,
         _group: &Arc<str>,
@@ -42,22 +42,22 @@ fn profile() -> Profile {
 }
 
 /// Keeps what brokers are told.
-struct Told(mpsc::UnboundedSender<Words>);
+struct RecordingVoucher(mpsc::UnboundedSender<LivenessReport>);
 
 #[async_trait]
-impl Vouch for Told {
-    async fn vouch(&self, words: Words) -> Heard {
-        let _closed = self.0.send(words);
-        Heard::default()
+impl Vouch for RecordingVoucher {
+    async fn vouch(&self, report: LivenessReport) -> LivenessAnswer {
+        let _closed = self.0.send(report);
+        LivenessAnswer::default()
     }
 }
 
 fn sessions() -> (Sessions, Receipts) {
-    sessions_with(Arc::new(Nobody))
+    sessions_with(Arc::new(IdleBackend))
 }
 
 fn sessions_with(vouch: Arc<dyn Vouch>) -> (Sessions, Receipts) {
-    let receipts = Receipts::start(Policy::default(), Arc::new(Nobody), CancellationToken::new());
+    let receipts = Receipts::start(Policy::default(), Arc::new(IdleBackend), CancellationToken::new());
     let config = Arc::new(Live::fixed(Config::default()));
     let clock = Arc::new(ManualClock::default());
     (Sessions::new(receipts.clone(), vouch, config, clock), receipts)
@@ -68,7 +68,7 @@ fn is_served(receipts: &Receipts, offset: i64) -> bool {
     let handle =
         format!("{offset} 1700000000000 60000 0 0 broker-a 0 {offset}").parse().expect("a handle");
     let message =
-        Received { handle, message_id: String::new(), reconsume_times: 0, mode: Mode::Renew };
+        ReceivedLease { handle, message_id: String::new(), reconsume_times: 0, mode: Mode::Renew };
     let holder = Holder { client: "c", group: "g", topic: "t" };
     !receipts.register(holder, ChannelKind::Grpc, vec![message]).client_gone
 }
@@ -95,16 +95,16 @@ async fn a_client_that_is_here_is_not_gone_whatever_was_thought() {
     let (sender, _commands) = mpsc::channel(1);
     sessions.register("c", profile(), 1, sender).expect("room");
     // As if it had come back between a look at the registry and what followed from it.
-    receipts.client_gone("c", None);
+    receipts.client_lost("c", None);
     assert!(!is_served(&receipts, 1));
-    sessions.correct("c");
+    sessions.restore_if_present("c");
     assert!(is_served(&receipts, 2));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_was_under_way_at_a_goodbye_does_not_bring_the_client_back() {
-    let (words, mut told) = mpsc::unbounded_channel();
-    let (sessions, _receipts) = sessions_with(Arc::new(Told(words)));
+    let (report, mut told) = mpsc::unbounded_channel();
+    let (sessions, _receipts) = sessions_with(Arc::new(RecordingVoucher(report)));
     let (sender, _commands) = mpsc::channel(1);
     let run = sessions.clone();
     tokio::spawn(async move { run.run(CancellationToken::new()).await });
@@ -112,11 +112,11 @@ async fn a_call_that_was_under_way_at_a_goodbye_does_not_bring_the_client_back()
     assert_eq!(told.recv().await.expect("words").alive, ["c"]);
     assert!(sessions.terminate("c"));
     // Its heartbeat, say, which another task of the client had sent.
-    assert!(!sessions.stranger("c"));
-    let words = told.recv().await.expect("words");
-    assert_eq!((words.alive, words.left), (vec![], vec!["c".to_owned()]));
+    assert!(!sessions.record_unconfigured("c"));
+    let report = told.recv().await.expect("words");
+    assert_eq!((report.alive, report.left), (vec![], vec!["c".to_owned()]));
     // The next round names everybody who is here.
-    sessions.stranger("stranger");
+    sessions.record_unconfigured("stranger");
     assert_eq!(told.recv().await.expect("words").alive, ["stranger"]);
     assert!(sessions.terminate("stranger"), "brokers think that it is here");
     assert_eq!(told.recv().await.expect("words").left, ["stranger"]);
@@ -125,10 +125,10 @@ async fn a_call_that_was_under_way_at_a_goodbye_does_not_bring_the_client_back()
 
 #[tokio::test(start_paused = true)]
 async fn a_clock_that_is_set_forward_makes_nobody_leave() {
-    let receipts = Receipts::start(Policy::default(), Arc::new(Nobody), CancellationToken::new());
+    let receipts = Receipts::start(Policy::default(), Arc::new(IdleBackend), CancellationToken::new());
     let clock = Arc::new(ManualClock::default());
     let config = Arc::new(Live::fixed(Config::default()));
-    let sessions = Sessions::new(receipts.clone(), Arc::new(Nobody), config, clock.clone());
+    let sessions = Sessions::new(receipts.clone(), Arc::new(IdleBackend), config, clock.clone());
     let (sender, _commands) = mpsc::channel(1);
     sessions.register("c", profile(), 1, sender).expect("room");
     let stop = CancellationToken::new();

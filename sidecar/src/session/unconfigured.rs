@@ -6,9 +6,9 @@ use std::collections::HashMap;
 use crate::limits;
 
 #[derive(Debug)]
-struct Stranger {
+struct UnconfiguredClient {
     first_ms: i64,
-    heard_ms: i64,
+    active_ms: i64,
 }
 
 /// What a call of a stranger says of it.
@@ -24,29 +24,29 @@ pub(super) enum Call {
 
 /// Strangers that called lately.
 #[derive(Debug, Default)]
-pub(super) struct Strangers {
-    known: HashMap<String, Stranger>,
+pub(super) struct UnconfiguredClients {
+    known: HashMap<String, UnconfiguredClient>,
     /// Clients that said goodbye, and when.
     left: HashMap<String, i64>,
 }
 
-impl Strangers {
+impl UnconfiguredClients {
     /// A stranger called.
-    pub(super) fn heard(&mut self, now_ms: i64, client_id: &str) -> Call {
+    pub(super) fn record_activity(&mut self, now_ms: i64, client_id: &str) -> Call {
         if self
             .left
             .get(client_id)
-            .is_some_and(|left_ms| now_ms.saturating_sub(*left_ms) < limits::GOODBYE_MS)
+            .is_some_and(|left_ms| now_ms.saturating_sub(*left_ms) < limits::TERMINATION_GRACE_MS)
         {
             return Call::Late;
         }
-        if let Some(stranger) = self.known.get_mut(client_id) {
-            stranger.heard_ms = now_ms;
-            return Call::Since(stranger.first_ms);
+        if let Some(client) = self.known.get_mut(client_id) {
+            client.active_ms = now_ms;
+            return Call::Since(client.first_ms);
         }
         if self.known.len() < limits::CLIENTS {
             self.known
-                .insert(client_id.to_owned(), Stranger { first_ms: now_ms, heard_ms: now_ms });
+                .insert(client_id.to_owned(), UnconfiguredClient { first_ms: now_ms, active_ms: now_ms });
         }
         Call::First
     }
@@ -58,7 +58,7 @@ impl Strangers {
     }
 
     /// A client, stranger or not, said goodbye. Whether it was a stranger.
-    pub(super) fn goodbye(&mut self, now_ms: i64, client_id: &str) -> bool {
+    pub(super) fn terminate(&mut self, now_ms: i64, client_id: &str) -> bool {
         if self.left.len() < limits::CLIENTS {
             self.left.insert(client_id.to_owned(), now_ms);
         }
@@ -67,10 +67,10 @@ impl Strangers {
 
     /// Forgets those that have been silent.
     pub(super) fn sweep(&mut self, now_ms: i64) {
-        self.known.retain(|_, stranger| {
-            now_ms.saturating_sub(stranger.heard_ms) < limits::STREAMLESS_GRACE_MS
+        self.known.retain(|_, client| {
+            now_ms.saturating_sub(client.active_ms) < limits::STREAMLESS_GRACE_MS
         });
-        self.left.retain(|_, left_ms| now_ms.saturating_sub(*left_ms) < limits::GOODBYE_MS);
+        self.left.retain(|_, left_ms| now_ms.saturating_sub(*left_ms) < limits::TERMINATION_GRACE_MS);
     }
 
     /// All that called lately.
@@ -85,45 +85,45 @@ mod tests {
 
     #[test]
     fn a_stranger_is_remembered_while_it_calls() {
-        let mut strangers = Strangers::default();
-        assert_eq!(strangers.heard(1_000, "c"), Call::First);
-        assert_eq!(strangers.heard(11_000, "c"), Call::Since(1_000));
-        strangers.sweep(11_000 + limits::STREAMLESS_GRACE_MS - 1);
-        assert_eq!(strangers.names().collect::<Vec<_>>(), ["c"]);
-        strangers.sweep(11_000 + limits::STREAMLESS_GRACE_MS);
-        assert_eq!(strangers.heard(90_000, "c"), Call::First, "it came anew");
-        strangers.forget("c");
-        assert_eq!(strangers.names().count(), 0);
+        let mut unconfigured = UnconfiguredClients::default();
+        assert_eq!(unconfigured.record_activity(1_000, "c"), Call::First);
+        assert_eq!(unconfigured.record_activity(11_000, "c"), Call::Since(1_000));
+        unconfigured.sweep(11_000 + limits::STREAMLESS_GRACE_MS - 1);
+        assert_eq!(unconfigured.names().collect::<Vec<_>>(), ["c"]);
+        unconfigured.sweep(11_000 + limits::STREAMLESS_GRACE_MS);
+        assert_eq!(unconfigured.record_activity(90_000, "c"), Call::First, "it came anew");
+        unconfigured.forget("c");
+        assert_eq!(unconfigured.names().count(), 0);
     }
 
     #[test]
     fn what_was_under_way_at_a_goodbye_is_no_sign_of_life() {
-        let mut strangers = Strangers::default();
-        assert!(!strangers.goodbye(1_000, "c"), "it was known");
-        assert_eq!(strangers.heard(1_001, "c"), Call::Late);
-        strangers.sweep(1_000 + limits::GOODBYE_MS - 1);
-        assert_eq!(strangers.heard(1_000 + limits::GOODBYE_MS - 1, "c"), Call::Late);
+        let mut unconfigured = UnconfiguredClients::default();
+        assert!(!unconfigured.terminate(1_000, "c"), "it was known");
+        assert_eq!(unconfigured.record_activity(1_001, "c"), Call::Late);
+        unconfigured.sweep(1_000 + limits::TERMINATION_GRACE_MS - 1);
+        assert_eq!(unconfigured.record_activity(1_000 + limits::TERMINATION_GRACE_MS - 1, "c"), Call::Late);
         assert_eq!(
-            strangers.heard(1_000 + limits::GOODBYE_MS, "c"),
+            unconfigured.record_activity(1_000 + limits::TERMINATION_GRACE_MS, "c"),
             Call::First,
             "it is here again"
         );
-        assert!(strangers.goodbye(8_000, "c"));
-        strangers.forget("c");
-        assert_eq!(strangers.heard(8_001, "c"), Call::First, "it had sent settings since");
-        strangers.sweep(i64::MAX);
-        assert!(strangers.left.is_empty());
+        assert!(unconfigured.terminate(8_000, "c"));
+        unconfigured.forget("c");
+        assert_eq!(unconfigured.record_activity(8_001, "c"), Call::First, "it had sent settings since");
+        unconfigured.sweep(i64::MAX);
+        assert!(unconfigured.left.is_empty());
     }
 
     #[test]
     fn there_is_room_for_so_many_and_no_more() {
-        let mut strangers = Strangers::default();
+        let mut unconfigured = UnconfiguredClients::default();
         for n in 0..limits::CLIENTS + 10 {
-            assert_eq!(strangers.heard(0, &n.to_string()), Call::First);
-            assert!(!strangers.goodbye(0, &format!("left {n}")));
+            assert_eq!(unconfigured.record_activity(0, &n.to_string()), Call::First);
+            assert!(!unconfigured.terminate(0, &format!("left {n}")));
         }
-        assert_eq!(strangers.names().count(), limits::CLIENTS);
-        assert_eq!(strangers.left.len(), limits::CLIENTS);
-        assert_eq!(strangers.heard(1, "7"), Call::Since(0));
+        assert_eq!(unconfigured.names().count(), limits::CLIENTS);
+        assert_eq!(unconfigured.left.len(), limits::CLIENTS);
+        assert_eq!(unconfigured.record_activity(1, "7"), Call::Since(0));
     }
 }

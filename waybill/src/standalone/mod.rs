@@ -25,7 +25,7 @@ use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::response;
 use waybill_sidecar::backend::{FromBrokers, LocalTransport};
 use waybill_sidecar::config::Config as SidecarConfig;
-use waybill_sidecar::{App, BuildError, Ended, Listeners};
+use waybill_sidecar::{App, BuildError, ShutdownOutcome, Listeners};
 
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -182,8 +182,8 @@ impl Args {
         };
         tokio::select! {
             ended = drained => match ended? {
-                Ended::Clean => Ok(()),
-                Ended::CutShort => Err(Failure::failed("some calls were cut off: the grace time was over")),
+                ShutdownOutcome::Clean => Ok(()),
+                ShutdownOutcome::CutShort => Err(Failure::failed("some calls were cut off: the grace time was over")),
             },
             () = shutdown_requested() => Err(Failure::failed("asked to stop twice: stopped at once")),
         }

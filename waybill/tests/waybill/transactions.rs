@@ -21,7 +21,7 @@ use waybill_protocol::remoting::{Command, codes::response};
 use waybill_sidecar::backend::{
     FromBrokers, LocalTransport, RemoteTransport, Transport, remote_options,
 };
-use waybill_sidecar::{App, Ended, Listeners, config::Config};
+use waybill_sidecar::{App, ShutdownOutcome, Listeners, config::Config};
 
 /// Long enough that no transaction check happens during a test.
 const NEVER_MS: u64 = 3_600_000;
@@ -39,7 +39,7 @@ async fn broker(first_check_ms: u64) -> BrokerRig {
 struct Sidecar {
     endpoint: String,
     stop: CancellationToken,
-    running: tokio::task::JoinHandle<Ended>,
+    running: tokio::task::JoinHandle<ShutdownOutcome>,
 }
 
 impl Sidecar {
@@ -88,7 +88,7 @@ impl Sidecar {
 
     async fn stop(self) {
         self.stop.cancel();
-        assert_eq!(self.running.await.expect("no panic"), Ended::Clean);
+        assert_eq!(self.running.await.expect("no panic"), ShutdownOutcome::Clean);
     }
 }
 

@@ -13,11 +13,11 @@ const NEGATIVE: Duration = Duration::from_secs(1);
 /// After a refresh that failed, the old value is used at least so long before the next try.
 const RETRY: Duration = Duration::from_secs(1);
 
-type Found<V> = Result<Arc<V>, BackendError>;
+type LookupResult<V> = Result<Arc<V>, BackendError>;
 
 /// How long values are good.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ages {
+pub(crate) struct CacheAges {
     /// A value so old is looked up again when it is used; the old one is used meanwhile.
     pub(crate) refresh: Duration,
     /// A value so old is not used any more.
@@ -37,12 +37,12 @@ struct Slots<V> {
 }
 
 struct Slot<V> {
-    known: Option<Known<V>>,
-    loading: Option<SharedFuture<BoxFuture<'static, Found<V>>>>,
+    known: Option<CacheEntry<V>>,
+    loading: Option<SharedFuture<BoxFuture<'static, LookupResult<V>>>>,
 }
 
-struct Known<V> {
-    found: Found<V>,
+struct CacheEntry<V> {
+    found: LookupResult<V>,
     /// When the look-up began.
     asked_at: Instant,
     /// When it ended.
@@ -67,7 +67,7 @@ impl<V: Send + Sync + 'static> Cache<V> {
     }
 
     /// The value of `key`; `load` looks it up if that is needed.
-    pub(crate) async fn get<F>(&self, key: &str, ages: Ages, load: impl FnOnce() -> F) -> Found<V>
+    pub(crate) async fn get<F>(&self, key: &str, ages: CacheAges, load: impl FnOnce() -> F) -> LookupResult<V>
     where
         F: Future<Output = Result<V, BackendError>> + Send + 'static,
     {
@@ -95,7 +95,7 @@ impl<V: Send + Sync + 'static> Cache<V> {
                 }
             } else {
                 if slots.len() >= self.max {
-                    make_room(slots, now, ages, self.max);
+                    evict(slots, now, ages, self.max);
                 }
                 let loading = self.start(key, ages, load());
                 slots.insert(key.to_owned(), Slot { known: None, loading: Some(loading.clone()) });
@@ -134,7 +134,7 @@ impl<V: Send + Sync + 'static> Cache<V> {
     }
 
     /// The look-up goes on if those who wait for it go away.
-    fn start<F>(&self, key: &str, ages: Ages, load: F) -> SharedFuture<BoxFuture<'static, Found<V>>>
+    fn start<F>(&self, key: &str, ages: CacheAges, load: F) -> SharedFuture<BoxFuture<'static, LookupResult<V>>>
     where
         F: Future<Output = Result<V, BackendError>> + Send + 'static,
     {
@@ -151,14 +151,14 @@ impl<V: Send + Sync + 'static> Cache<V> {
     }
 
     /// Keeps what was found and returns what is to be used.
-    fn finish(&self, key: &str, ages: Ages, asked_at: Instant, found: Found<V>) -> Found<V> {
+    fn finish(&self, key: &str, ages: CacheAges, asked_at: Instant, found: LookupResult<V>) -> LookupResult<V> {
         let slots = &mut self.slots.lock().by_key;
         let Some(slot) = slots.get_mut(key) else { return found };
         slot.loading = None;
         let now = Instant::now();
         match &found {
             Ok(_) | Err(BackendError::TopicNotFound(_) | BackendError::GroupNotFound(_)) => {
-                slot.known = Some(Known {
+                slot.known = Some(CacheEntry {
                     found: found.clone(),
                     asked_at,
                     at: now,
@@ -194,8 +194,8 @@ enum State {
     Expired,
 }
 
-impl<V> Known<V> {
-    fn state(&self, now: Instant, ages: Ages, outdated_at: Option<Instant>) -> State {
+impl<V> CacheEntry<V> {
+    fn state(&self, now: Instant, ages: CacheAges, outdated_at: Option<Instant>) -> State {
         let age = now.saturating_duration_since(self.at);
         match &self.found {
             Err(_) if age < NEGATIVE => State::Fresh,
@@ -215,13 +215,13 @@ impl<V> Known<V> {
         }
     }
 
-    fn has_expired(&self, now: Instant, ages: Ages) -> bool {
+    fn has_expired(&self, now: Instant, ages: CacheAges) -> bool {
         self.state(now, ages, None) == State::Expired
     }
 }
 
 /// Forgets what has expired, and if that is not enough, a sixteenth of everything.
-fn make_room<V>(slots: &mut HashMap<String, Slot<V>>, now: Instant, ages: Ages, max: usize) {
+fn evict<V>(slots: &mut HashMap<String, Slot<V>>, now: Instant, ages: CacheAges, max: usize) {
     slots.retain(|_, slot| {
         slot.loading.is_some()
             || slot.known.as_ref().is_some_and(|known| !known.has_expired(now, ages))
@@ -244,7 +244,7 @@ mod tests {
 
     use super::*;
 
-    const AGES: Ages = Ages { refresh: Duration::from_secs(20), expire: Duration::from_secs(300) };
+    const AGES: CacheAges = CacheAges { refresh: Duration::from_secs(20), expire: Duration::from_secs(300) };
 
     #[derive(Clone, Default)]
     struct Source(Arc<AtomicU32>);

@@ -18,10 +18,10 @@ use waybill_protocol::remoting::{
 
 pub use self::topic::{MASTER, TopicRoute, WriteQueue};
 pub(crate) use self::{
-    cache::{Ages, Cache},
+    cache::{CacheAges, Cache},
     cluster::Cluster,
 };
-use self::{duplicate_names::Namesakes, sources::Sources};
+use self::{duplicate_names::DuplicateNames, sources::Sources};
 use crate::{
     backend::{BackendError, BackendMetrics, Outcome, Subject, Transport, from_response},
     config::Config,
@@ -47,7 +47,7 @@ struct Inner {
     topics: Cache<TopicRoute>,
     cluster: Cache<Cluster>,
     brokers: RwLock<HashMap<String, BrokerAddress>>,
-    namesakes: Namesakes,
+    duplicate_names: DuplicateNames,
 }
 
 struct BrokerAddress {
@@ -67,7 +67,7 @@ impl Routes {
         let topics =
             Cache::new(usize::try_from(now.topic_route_service_cache_max_num).unwrap_or(1));
         let cluster = Cache::new(1);
-        let (brokers, namesakes) = (RwLock::default(), Namesakes::default());
+        let (brokers, duplicate_names) = (RwLock::default(), DuplicateNames::default());
         let inner = Arc::new(Inner {
             transport,
             config,
@@ -76,7 +76,7 @@ impl Routes {
             topics,
             cluster,
             brokers,
-            namesakes,
+            duplicate_names,
         });
         tokio::spawn(sources::follow(Arc::downgrade(&inner), generations));
         Self { inner }
@@ -85,7 +85,7 @@ impl Routes {
     /// The route of `topic`. `TopicNotFound` if every source says so.
     pub(crate) async fn topic(&self, topic: &str) -> Result<Arc<TopicRoute>, BackendError> {
         let config = self.inner.config.get();
-        let ages = Ages {
+        let ages = CacheAges {
             refresh: seconds(config.topic_route_service_cache_refresh_seconds),
             expire: seconds(config.topic_route_service_cache_expired_seconds),
         };
@@ -120,7 +120,7 @@ impl Routes {
 
     /// All brokers, as of this second.
     pub(crate) async fn cluster(&self) -> Result<Arc<Cluster>, BackendError> {
-        let ages = Ages { refresh: CLUSTER_AGE, expire: CLUSTER_AGE };
+        let ages = CacheAges { refresh: CLUSTER_AGE, expire: CLUSTER_AGE };
         let load = || {
             let routes = self.clone();
             async move { routes.look_up_cluster().await }
@@ -147,7 +147,7 @@ impl Routes {
     ) -> Result<Option<Arc<TopicRoute>>, BackendError> {
         self.inner.topics.suspect(topic);
         match self.topic(topic).await {
-            Ok(route) => Ok(Some(route).filter(|route| !route.leads_to_the_same(used))),
+            Ok(route) => Ok(Some(route).filter(|route| !route.has_same_queues(used))),
             Err(gone @ BackendError::TopicNotFound(_)) => Err(gone),
             Err(_) => Ok(None),
         }
@@ -183,7 +183,7 @@ impl Routes {
         let request = Command::request(request::GET_ROUTEINFO_BY_TOPIC).with_header(&header);
         let mut found: Vec<TopicRouteData> = Vec::new();
         let (mut failures, mut without) = (Vec::new(), 0);
-        for (source, answer) in self.ask_all(&request, Subject::topic(topic)).await {
+        for (source, answer) in self.call_all(&request, Subject::topic(topic)).await {
             match answer {
                 Ok(route) => found.push(route),
                 Err(BackendError::TopicNotFound(_)) => without += 1,
@@ -206,10 +206,10 @@ impl Routes {
             }
             _ if found.is_empty() => Err(BackendError::TopicNotFound(topic.to_owned())),
             _ => {
-                self.tell_apart(found.iter().flat_map(|route| &route.broker_datas));
+                self.log_duplicate_names(found.iter().flat_map(|route| &route.broker_datas));
                 let mut route = TopicRoute::merge(found);
                 if let Some(older) = self.inner.topics.peek(topic) {
-                    route.go_on_from(&older);
+                    route.continue_from(&older);
                 }
                 if route.left_out() > 0 {
                     let queues = route.left_out();
@@ -230,7 +230,7 @@ impl Routes {
         let request = Command::request(request::GET_BROKER_CLUSTER_INFO);
         let mut found: Vec<ClusterInfo> = Vec::new();
         let mut silent = None;
-        for (_source, answer) in self.ask_all(&request, Subject::topic("")).await {
+        for (_source, answer) in self.call_all(&request, Subject::topic("")).await {
             match answer {
                 Ok(info) => found.push(info),
                 Err(error) => silent = Some(error),
@@ -239,7 +239,7 @@ impl Routes {
         match silent {
             Some(error) if found.is_empty() => Err(error),
             silent => {
-                self.tell_apart(found.iter().flat_map(|info| info.broker_addr_table.values()));
+                self.log_duplicate_names(found.iter().flat_map(|info| info.broker_addr_table.values()));
                 let cluster = Cluster::merge(found, silent);
                 self.learn(&cluster.brokers);
                 Ok(cluster)
@@ -248,22 +248,22 @@ impl Routes {
     }
 
     /// What every source says.
-    async fn ask_all<B: JsonBody>(
+    async fn call_all<B: JsonBody>(
         &self,
         request: &Command,
         subject: Subject<'_>,
     ) -> Vec<(String, Result<B, BackendError>)> {
         let sources = self.inner.all_sources();
         let answers =
-            join_all(sources.iter().map(|source| self.ask(source, request, subject))).await;
+            join_all(sources.iter().map(|source| self.call(source, request, subject))).await;
         sources.into_iter().zip(answers).collect()
     }
 
     /// One name must stand for one broker: what is sent to the others of that name would be lost to those who ask by name.
-    fn tell_apart<'a>(&self, said: impl IntoIterator<Item = &'a BrokerData>) {
-        for (name, used, other) in duplicate_names::find(said) {
-            self.inner.metrics.namesake();
-            if self.inner.namesakes.is_new(name, used, other) {
+    fn log_duplicate_names<'a>(&self, reported: impl IntoIterator<Item = &'a BrokerData>) {
+        for (name, used, other) in duplicate_names::find(reported) {
+            self.inner.metrics.count_duplicate_name();
+            if self.inner.duplicate_names.is_new(name, used, other) {
                 tracing::warn!(
                     broker = name,
                     used,
@@ -274,7 +274,7 @@ impl Routes {
         }
     }
 
-    async fn ask<B: JsonBody>(
+    async fn call<B: JsonBody>(
         &self,
         source: &str,
         request: &Command,

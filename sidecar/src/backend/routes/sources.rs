@@ -15,7 +15,7 @@ use super::{Inner, LOOKUP};
 use crate::{backend::Outcome, config::addresses};
 
 /// The pause between two questions to one that is silent.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Which sources are watched. All of them are in the configuration, which changes.
 #[derive(Default)]
@@ -56,7 +56,7 @@ pub(super) async fn follow(routes: Weak<Inner>, mut generations: watch::Receiver
 /// Asks until there is an answer, whatever it says, or the source is none any more.
 async fn watch(routes: Weak<Inner>, source: String) {
     loop {
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
         let Some(routes) = routes.upgrade() else { return };
         if !routes.all_sources().contains(&source) {
             routes.sources.watched.lock().remove(&source);

@@ -37,17 +37,17 @@ pub struct TopicRoute {
     write_queues: Vec<WriteQueue>,
     readable: Vec<String>,
     left_out: u64,
-    turns: Arc<Turns>,
+    round_robin: Arc<RoundRobin>,
 }
 
 /// Whose turn it is in this topic. Each sidecar begins somewhere else, so that not all of them begin with the same queue.
 #[derive(Debug)]
-struct Turns {
+struct RoundRobin {
     send: AtomicUsize,
     pop: AtomicUsize,
 }
 
-impl Default for Turns {
+impl Default for RoundRobin {
     fn default() -> Self {
         let anywhere = |number: u8| AtomicUsize::new(RandomState::new().hash_one(number) as usize);
         Self { send: anywhere(0), pop: anywhere(1) }
@@ -88,7 +88,7 @@ impl TopicRoute {
             write_queues: Vec::new(),
             readable: Vec::new(),
             left_out: 0,
-            turns: Arc::default(),
+            round_robin: Arc::default(),
         };
         for queue in &route.queues {
             let Some(broker) =
@@ -102,7 +102,7 @@ impl TopicRoute {
             };
             if queue.perm & PERM_WRITE != 0 && broker.broker_addrs.contains_key(&MASTER) {
                 // The number comes from outside and costs memory.
-                let room =
+                let capacity =
                     limits::BROKER_QUEUES.min(limits::ROUTE_QUEUES - route.write_queues.len());
                 route.write_queues.extend(
                     (0..queue.write_queue_nums)
@@ -110,10 +110,10 @@ impl TopicRoute {
                             broker_name: queue.broker_name.clone(),
                             queue_id,
                         })
-                        .take(room),
+                        .take(capacity),
                 );
-                let said = u64::try_from(queue.write_queue_nums).unwrap_or(0);
-                route.left_out += said.saturating_sub(room as u64);
+                let reported = u64::try_from(queue.write_queue_nums).unwrap_or(0);
+                route.left_out += reported.saturating_sub(capacity as u64);
             }
             if queue.perm & PERM_READ != 0
                 && queue.read_queue_nums > 0
@@ -141,22 +141,22 @@ impl TopicRoute {
     /// The place, among the queues or brokers that take turns, at which the next send without a message group begins;
     /// wraps around.
     pub(crate) fn next_send(&self) -> usize {
-        self.turns.send.fetch_add(1, Ordering::Relaxed)
+        self.round_robin.send.fetch_add(1, Ordering::Relaxed)
     }
 
     /// As [`TopicRoute::next_send`], for the next pop that asks for no particular broker.
     pub(crate) fn next_pop(&self) -> usize {
-        self.turns.pop.fetch_add(1, Ordering::Relaxed)
+        self.round_robin.pop.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Goes on where the older route of the same topic was: otherwise a topic with few sends would begin with the same queue
     /// after each refresh.
-    pub(super) fn go_on_from(&mut self, older: &Self) {
-        self.turns = Arc::clone(&older.turns);
+    pub(super) fn continue_from(&mut self, older: &Self) {
+        self.round_robin = Arc::clone(&older.round_robin);
     }
 
     /// Whether both lead messages to the same queues, and polls to the same brokers.
-    pub(crate) fn leads_to_the_same(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_queues(&self, other: &Self) -> bool {
         self.write_queues == other.write_queues && self.readable == other.readable
     }
 

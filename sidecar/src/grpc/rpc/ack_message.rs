@@ -11,12 +11,12 @@ use waybill_protocol::grpc::v2::{
 };
 
 use crate::backend::{BackendError, LeaseRef};
-use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{ServiceContext, errors, errors::Problem, metadata::Caller, validate};
 use crate::limits;
 use crate::receipts::{AckOutcome, Holder};
 
 pub(in crate::grpc) async fn answer(
-    room: &Room,
+    context: &ServiceContext,
     caller: &Caller,
     request: AckMessageRequest,
 ) -> Result<AckMessageResponse, Problem> {
@@ -28,7 +28,7 @@ pub(in crate::grpc) async fn answer(
     let handles =
         request.entries.iter().map(|entry| entry.receipt_handle.as_str()).collect::<Vec<_>>();
     let holder = Holder { client: &caller.client_id, group, topic };
-    let results = ack(room, holder, &handles).await;
+    let results = ack(context, holder, &handles).await;
     let entries =
         request.entries.into_iter().zip(results).map(|(entry, status)| AckMessageResultEntry {
             message_id: entry.message_id,
@@ -44,11 +44,11 @@ pub(in crate::grpc) async fn answer(
 }
 
 /// One result per handle, in order. Those that can be sent go to their brokers together.
-async fn ack(room: &Room, holder: Holder<'_>, handles: &[&str]) -> Vec<Status> {
+async fn ack(context: &ServiceContext, holder: Holder<'_>, handles: &[&str]) -> Vec<Status> {
     let (group, topic): (Arc<str>, Arc<str>) = (holder.group.into(), holder.topic.into());
     let tickets = handles.iter().map(|text| async move {
         let handle = validate::handle(text)?;
-        Ok::<_, Problem>(room.receipts.resolve_for_ack(holder, handle).await)
+        Ok::<_, Problem>(context.receipts.resolve_for_ack(holder, handle).await)
     });
     let tickets = join_all(tickets).await;
     let leases = tickets.iter().flatten().map(|ticket| LeaseRef {
@@ -56,7 +56,7 @@ async fn ack(room: &Room, holder: Holder<'_>, handles: &[&str]) -> Vec<Status> {
         topic: topic.clone(),
         handle: ticket.handle().clone(),
     });
-    let mut results = room.messages.ack(leases.collect()).await.into_iter();
+    let mut results = context.messages.ack(leases.collect()).await.into_iter();
     let finish = |ticket: Result<crate::receipts::AckTicket, Problem>| match ticket {
         Err(problem) => problem.status(),
         Ok(ticket) => {

@@ -8,21 +8,21 @@ use waybill_protocol::{
 
 use crate::backend::{BackendError, ChangeEntry, LeaseRef};
 use crate::batching;
-use crate::grpc::{Room, call_limits::Permit, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{ServiceContext, call_limits::Permit, errors, errors::Problem, metadata::Caller, validate};
 use crate::receipts::{ChangeOutcome, Holder};
 
 /// `permit`: a message that a client gives back while too much is under way is not kept for it any longer all the same.
 pub(in crate::grpc) async fn answer(
-    room: &Room,
+    context: &ServiceContext,
     caller: &Caller,
     request: ChangeInvisibleDurationRequest,
     permit: Result<Permit, Problem>,
 ) -> Result<ChangeInvisibleDurationResponse, Problem> {
     let topic = validate::topic(request.topic.as_ref())?;
     let group = validate::group(request.group.as_ref())?;
-    let kind = room.sessions.profile(&caller.client_id).map(|profile| profile.own.client_type());
-    let nack = kind.is_some_and(gives_back);
-    let config = room.config.get();
+    let kind = context.sessions.profile(&caller.client_id).map(|profile| profile.own.client_type());
+    let nack = kind.is_some_and(nacks_by_change);
+    let config = context.config.get();
     let asked_ms = match nack {
         // It asks for what the group's policy says, and would ask again for ever.
         true => validate::nack_ms(request.invisible_duration.as_ref(), &config),
@@ -31,17 +31,17 @@ pub(in crate::grpc) async fn answer(
     let handle = validate::handle(&request.receipt_handle)?;
     let holder = Holder { client: &caller.client_id, group, topic };
     let invisible_ms = match asked_ms {
-        0 if !request.suspend() && nack => backoff_ms(room, holder, &handle).await.unwrap_or(0),
+        0 if !request.suspend() && nack => backoff_ms(context, holder, &handle).await.unwrap_or(0),
         ms => ms,
     };
     let _permit = permit.inspect_err(|_| {
         if nack {
-            room.receipts.nack(holder, &handle, invisible_ms);
+            context.receipts.nack(holder, &handle, invisible_ms);
         }
     })?;
     let ticket = match nack {
-        true => room.receipts.resolve_for_nack(holder, handle, invisible_ms).await,
-        false => room.receipts.resolve_for_change(holder, handle, invisible_ms).await,
+        true => context.receipts.resolve_for_nack(holder, handle, invisible_ms).await,
+        false => context.receipts.resolve_for_change(holder, handle, invisible_ms).await,
     };
     let entry = ChangeEntry {
         lease: LeaseRef {
@@ -52,14 +52,14 @@ pub(in crate::grpc) async fn answer(
         invisible_ms,
         suspend: request.suspend(),
     };
-    let on_behalf = if kind.is_none_or(gives_back) {
-        batching::Caller::Client
+    let initiator = if kind.is_none_or(nacks_by_change) {
+        batching::Initiator::Client
     } else {
-        batching::Caller::Extension
+        batching::Initiator::Extension
     };
-    let result = room
+    let result = context
         .messages
-        .change_for(vec![(on_behalf, entry)])
+        .change_for(vec![(initiator, entry)])
         .await
         .pop()
         .unwrap_or(Err(BackendError::Timeout));
@@ -67,7 +67,7 @@ pub(in crate::grpc) async fn answer(
     ticket.done(match &result {
         Ok(handle) => ChangeOutcome::LetGo(handle.clone()),
         Err(BackendError::InvalidReceiptHandle(_)) => ChangeOutcome::Gone,
-        Err(_) if nack => ChangeOutcome::NotLetGo,
+        Err(_) if nack => ChangeOutcome::NackPending,
         Err(_) => ChangeOutcome::Failed,
     });
     Ok(ChangeInvisibleDurationResponse {
@@ -77,13 +77,13 @@ pub(in crate::grpc) async fn answer(
 }
 
 /// Whether clients of this kind give a message back when they change its invisible duration. The others say how long they hold it.
-fn gives_back(kind: ClientType) -> bool {
+fn nacks_by_change(kind: ClientType) -> bool {
     matches!(kind, ClientType::PushConsumer | ClientType::LitePushConsumer)
 }
 
 /// How long a message rests that a push consumer gives back for no time at all: as long as its group's policy says. A client that does
 /// not know that kind of policy (the published Node client knows no lists) asks for nothing, and would use up all attempts in a moment.
 /// Nothing for messages that are not held here.
-async fn backoff_ms(room: &Room, holder: Holder<'_>, handle: &ReceiptHandle) -> Option<i64> {
-    room.backoff_ms(holder, room.receipts.earlier_deliveries(holder, handle)?).await
+async fn backoff_ms(context: &ServiceContext, holder: Holder<'_>, handle: &ReceiptHandle) -> Option<i64> {
+    context.backoff_ms(holder, context.receipts.earlier_deliveries(holder, handle)?).await
 }

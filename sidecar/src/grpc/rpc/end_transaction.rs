@@ -8,10 +8,10 @@ use waybill_protocol::{
 };
 
 use crate::backend::{BackendError, EndTransaction};
-use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{ServiceContext, errors, errors::Problem, metadata::Caller, validate};
 
 pub(in crate::grpc) async fn answer(
-    room: &Room,
+    context: &ServiceContext,
     _caller: &Caller,
     request: EndTransactionRequest,
 ) -> Result<EndTransactionResponse, Problem> {
@@ -36,8 +36,8 @@ pub(in crate::grpc) async fn answer(
         let from_check = request.source() == TransactionSource::SourceServerCheck;
         let message_id = request.message_id;
         let end =
-            EndTransaction { id, message_id, commit, from_check, timeout: room.broker_timeout() };
-        room.messages.end_transaction(end).await.map_err(|error| match error {
+            EndTransaction { id, message_id, commit, from_check, timeout: context.broker_timeout() };
+        context.messages.end_transaction(end).await.map_err(|error| match error {
             BackendError::UnknownBroker(_) => {
                 Problem::TransactionId("it is for a broker that is not known".to_owned())
             }

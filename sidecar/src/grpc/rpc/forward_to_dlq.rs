@@ -6,11 +6,11 @@ use waybill_protocol::grpc::v2::{
 
 use super::ack_message;
 use crate::backend::{ForwardRequest, LeaseRef};
-use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{ServiceContext, errors, errors::Problem, metadata::Caller, validate};
 use crate::receipts::Holder;
 
 pub(in crate::grpc) async fn answer(
-    room: &Room,
+    context: &ServiceContext,
     caller: &Caller,
     request: ForwardMessageToDeadLetterQueueRequest,
 ) -> Result<ForwardMessageToDeadLetterQueueResponse, Problem> {
@@ -18,12 +18,12 @@ pub(in crate::grpc) async fn answer(
     let group = validate::group(request.group.as_ref())?;
     let handle = validate::handle(&request.receipt_handle)?;
     let holder = Holder { client: &caller.client_id, group, topic };
-    let ticket = room.receipts.resolve_for_forward(holder, handle).await;
+    let ticket = context.receipts.resolve_for_forward(holder, handle).await;
     let lease =
         LeaseRef { group: group.into(), topic: topic.into(), handle: ticket.handle().clone() };
     let forward =
-        ForwardRequest { lease, message_id: request.message_id, timeout: room.broker_timeout() };
-    let result = room.messages.forward_to_dlq(forward).await;
+        ForwardRequest { lease, message_id: request.message_id, timeout: context.broker_timeout() };
+    let result = context.messages.forward_to_dlq(forward).await;
     ticket.done(ack_message::outcome(&result));
     result?;
     Ok(ForwardMessageToDeadLetterQueueResponse { status: Some(errors::ok()) })

@@ -7,17 +7,17 @@ use waybill_protocol::grpc::v2::{
     ClientType, HeartbeatRequest, HeartbeatResponse, settings::PubSub,
 };
 
-use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{ServiceContext, errors, errors::Problem, metadata::Caller, validate};
 use crate::session::{Profile, merge};
 
 pub(in crate::grpc) async fn answer(
-    room: &Room,
+    context: &ServiceContext,
     caller: &Caller,
     request: HeartbeatRequest,
 ) -> Result<HeartbeatResponse, Problem> {
-    let Some(profile) = room.sessions.profile(&caller.client_id) else {
+    let Some(profile) = context.sessions.profile(&caller.client_id) else {
         if request.group.is_some() {
-            room.sessions.stranger(&caller.client_id);
+            context.sessions.record_unconfigured(&caller.client_id);
         }
         return Err(Problem::NoSettings);
     };
@@ -28,7 +28,7 @@ pub(in crate::grpc) async fn answer(
         | ClientType::LitePushConsumer
         | ClientType::LiteSimpleConsumer => {
             validate::group(request.group.as_ref())?;
-            refresh(room, caller, &profile);
+            refresh(context, caller, &profile);
         }
         ClientType::PullConsumer | ClientType::Unspecified => {
             return Err(Problem::WrongClientType("heartbeat"));
@@ -42,7 +42,7 @@ fn client_type(profile: &Profile) -> ClientType {
     match (profile.own.client_type(), &profile.own.pub_sub) {
         (ClientType::Unspecified, Some(PubSub::Publishing(_))) => ClientType::Producer,
         (ClientType::Unspecified, Some(PubSub::Subscription(_))) => ClientType::SimpleConsumer,
-        (said, _) => said,
+        (declared, _) => declared,
     }
 }
 
@@ -50,16 +50,16 @@ fn client_type(profile: &Profile) -> ClientType {
 /// (five minutes).
 ///
 /// No broker is waited for: clients drop a connection whose heartbeats are late. What must be looked up is there at the next one.
-fn refresh(room: &Room, caller: &Caller, profile: &Profile) {
+fn refresh(context: &ServiceContext, caller: &Caller, profile: &Profile) {
     let Some(group) = &profile.group else { return };
-    let known = room
+    let known = context
         .messages
         .group_config(group, super::telemetry::first_topic(&profile.own))
         .now_or_never();
     // A group that cannot be asked for now has not changed as far as anybody knows.
     let Some(Ok(group)) = known else { return };
-    let merged = merge(&profile.own, &group, &room.config.get());
+    let merged = merge(&profile.own, &group, &context.config.get());
     if merged != *profile.merged {
-        room.sessions.settings_changed(&caller.client_id, Arc::new(merged));
+        context.sessions.settings_changed(&caller.client_id, Arc::new(merged));
     }
 }

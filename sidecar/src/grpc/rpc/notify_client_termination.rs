@@ -2,17 +2,17 @@
 
 use waybill_protocol::grpc::v2::{NotifyClientTerminationRequest, NotifyClientTerminationResponse};
 
-use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{ServiceContext, errors, errors::Problem, metadata::Caller, validate};
 
 pub(in crate::grpc) async fn answer(
-    room: &Room,
+    context: &ServiceContext,
     caller: &Caller,
     request: NotifyClientTerminationRequest,
 ) -> Result<NotifyClientTerminationResponse, Problem> {
     if request.group.as_ref().is_some_and(|group| !group.name.is_empty()) {
         validate::group(request.group.as_ref())?;
     }
-    if !room.sessions.terminate(&caller.client_id) {
+    if !context.sessions.terminate(&caller.client_id) {
         return Err(Problem::NoSettings);
     }
     Ok(NotifyClientTerminationResponse { status: Some(errors::ok()) })

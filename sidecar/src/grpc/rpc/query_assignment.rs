@@ -9,7 +9,7 @@ use waybill_protocol::grpc::v2::{
 use super::query_route::{permission, reachable};
 use crate::backend::BackendError;
 use crate::backend::routes::{MASTER, TopicRoute};
-use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{ServiceContext, errors, errors::Problem, metadata::Caller, validate};
 use crate::limits;
 use crate::namespace;
 
@@ -17,15 +17,15 @@ use crate::namespace;
 const ANY_QUEUE: i32 = -1;
 
 pub(in crate::grpc) async fn answer(
-    room: &Room,
+    context: &ServiceContext,
     _caller: &Caller,
     request: QueryAssignmentRequest,
 ) -> Result<QueryAssignmentResponse, Problem> {
     let topic = validate::topic(request.topic.as_ref())?;
     let group = validate::group(request.group.as_ref())?;
-    let endpoints = reachable(validate::endpoints(request.endpoints)?, &room.config.get());
-    let route = room.messages.route(topic).await?;
-    let fifo = match room.messages.group_config(group, Some(topic)).await {
+    let endpoints = reachable(validate::endpoints(request.endpoints)?, &context.config.get());
+    let route = context.messages.route(topic).await?;
+    let fifo = match context.messages.group_config(group, Some(topic)).await {
         Ok(config) => config.consume_message_orderly,
         Err(BackendError::GroupNotFound(_)) => false,
         Err(error) => return Err(error.into()),

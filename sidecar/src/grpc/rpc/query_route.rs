@@ -11,7 +11,7 @@ use waybill_protocol::{
 
 use crate::backend::routes::TopicRoute;
 use crate::config::Config;
-use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{ServiceContext, errors, errors::Problem, metadata::Caller, validate};
 use crate::limits;
 use crate::namespace;
 
@@ -20,14 +20,14 @@ const READ: i32 = 4;
 const WRITE: i32 = 2;
 
 pub(in crate::grpc) async fn answer(
-    room: &Room,
+    context: &ServiceContext,
     _caller: &Caller,
     request: QueryRouteRequest,
 ) -> Result<QueryRouteResponse, Problem> {
     let topic = validate::topic(request.topic.as_ref())?;
-    let endpoints = reachable(validate::endpoints(request.endpoints)?, &room.config.get());
-    let route = room.messages.route(topic).await?;
-    let config = room.messages.topic_config(topic).await?;
+    let endpoints = reachable(validate::endpoints(request.endpoints)?, &context.config.get());
+    let route = context.messages.route(topic).await?;
+    let config = context.messages.topic_config(topic).await?;
     let shown = request.topic.as_ref().map(namespace::shown).unwrap_or_default();
     let message_queues = queues(&route, &shown, &endpoints, &accepted_types(&config));
     Ok(QueryRouteResponse { status: Some(errors::ok()), message_queues })
@@ -49,8 +49,8 @@ pub(in crate::grpc) fn reachable(mut endpoints: Endpoints, config: &Config) -> E
 pub(in crate::grpc) fn topic_type(config: &TopicConfig) -> &'static str {
     const TYPES: [&str; 7] =
         ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED", "LITE", "PRIORITY"];
-    let said = config.attributes.get("message.type").map_or("NORMAL", String::as_str);
-    TYPES.into_iter().find(|known| *known == said).unwrap_or("NORMAL")
+    let declared = config.attributes.get("message.type").map_or("NORMAL", String::as_str);
+    TYPES.into_iter().find(|known| *known == declared).unwrap_or("NORMAL")
 }
 
 fn accepted_types(config: &TopicConfig) -> Vec<i32> {
@@ -193,10 +193,10 @@ mod tests {
 
     #[test]
     fn a_topic_always_accepts_something() {
-        let types = |said: Option<&str>| {
+        let types = |declared: Option<&str>| {
             let mut config = TopicConfig::default();
-            if let Some(said) = said {
-                config.attributes.insert("message.type".into(), said.into());
+            if let Some(declared) = declared {
+                config.attributes.insert("message.type".into(), declared.into());
             }
             accepted_types(&config)
         };

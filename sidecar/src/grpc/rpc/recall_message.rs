@@ -7,22 +7,22 @@ use waybill_protocol::{
 
 use super::send_message;
 use crate::backend::BackendError;
-use crate::grpc::{Room, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{ServiceContext, errors, errors::Problem, metadata::Caller, validate};
 
 pub(in crate::grpc) async fn answer(
-    room: &Room,
+    context: &ServiceContext,
     _caller: &Caller,
     request: RecallMessageRequest,
 ) -> Result<RecallMessageResponse, Problem> {
     let topic = validate::topic(request.topic.as_ref())?;
-    send_message::check_types(room, topic, [MessageType::Delay.as_str_name()]).await?;
+    send_message::check_types(context, topic, [MessageType::Delay.as_str_name()]).await?;
     let text = request.recall_handle.as_str();
     let handle: RecallHandle =
         text.parse().map_err(|error| Problem::RecallHandle(format!("{error}")))?;
     if handle.topic != topic {
         return Err(Problem::RecallHandle("it is for another topic".to_owned()));
     }
-    let recalled = room.messages.recall(&handle, text, room.broker_timeout()).await;
+    let recalled = context.messages.recall(&handle, text, context.broker_timeout()).await;
     let message_id = recalled.map_err(|error| match error {
         BackendError::UnknownBroker(_) => {
             Problem::RecallHandle("it is for a broker that is not known".to_owned())

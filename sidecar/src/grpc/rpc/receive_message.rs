@@ -18,8 +18,8 @@ use waybill_protocol::{
 };
 
 pub(in crate::grpc) use self::delivery::ReceiveStream;
-use self::delivery::{Delivery, Outcome};
-pub(in crate::grpc) use self::refused::Refusals;
+use self::delivery::{Delivery, ReceiveOutcome};
+pub(in crate::grpc) use self::refused::StreamResets;
 use crate::access::Pass;
 use crate::backend::{
     BackendError, ForwardRequest, LeaseRef, PopRequest, PopResult, PopStatus, PoppedMessage,
@@ -27,11 +27,11 @@ use crate::backend::{
 use crate::batching;
 use crate::config::Config;
 use crate::grpc::{
-    Room, call_limits::Permit, errors, errors::Problem, implicit_settings, metadata::Caller,
-    permissions, permissions::Needs as _, resource_names::Named as _, validate,
+    ServiceContext, call_limits::Permit, errors, errors::Problem, implicit_settings, metadata::Caller,
+    permissions, permissions::RequiredPermissions as _, resource_names::ResourceNames as _, validate,
 };
 use crate::namespace;
-use crate::receipts::{self, ChannelKind, Holder, Mode, PromiseSettings, Received};
+use crate::receipts::{self, ChannelKind, Holder, Mode, LeaseSettings, ReceivedLease};
 use crate::session::{Profile, is_fifo, max_attempts};
 
 /// A receive that was found to be in order.
@@ -39,7 +39,7 @@ struct Receive {
     pop: PopRequest,
     /// Who receives, for access control.
     pass: Pass,
-    lease: Lease,
+    lease: LeaseSource,
     /// How the leases are kept, if this sidecar keeps them.
     mode: Option<Mode>,
     /// Messages delivered so often are dead.
@@ -50,11 +50,11 @@ struct Receive {
 }
 
 /// How often a poll that waits looks whether messages are to be given out in another way by now.
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The answer. It begins at once with an error, or when the poll has ended.
 pub(in crate::grpc) async fn answer(
-    room: &Arc<Room>,
+    context: &Arc<ServiceContext>,
     caller: Result<Caller, Problem>,
     mut request: ReceiveMessageRequest,
 ) -> ReceiveStream {
@@ -63,44 +63,44 @@ pub(in crate::grpc) async fn answer(
     let topic =
         request.message_queue.as_ref().and_then(|queue| queue.topic.as_ref()).map(namespace::shown);
     let receive = match (&caller, resolved) {
-        (Ok(caller), Ok(())) => check(room, caller, request).await,
+        (Ok(caller), Ok(())) => check(context, caller, request).await,
         (Err(problem), _) => Err(problem.clone()),
         (_, Err(problem)) => Err(problem),
     };
     match receive {
         Ok(receive) => {
-            let waiting = room.sessions.waiting_call(&receive.pop.client_id);
+            let waiting = context.sessions.waiting_call(&receive.pop.client_id);
             ReceiveStream::polling(
-                room.clone(),
+                context.clone(),
                 began,
                 waiting,
                 topic.unwrap_or_default(),
-                poll(room.clone(), receive),
+                poll(context.clone(), receive),
             )
         }
         Err(problem) => {
             if let Problem::FlowLimit = problem {
-                room.gates.delay_refusal(&room.stop).await;
+                context.call_limits.delay_rejection(&context.stop).await;
             }
-            ReceiveStream::refused(room.clone(), began, &problem)
+            ReceiveStream::refused(context.clone(), began, &problem)
         }
     }
 }
 
 async fn check(
-    room: &Arc<Room>,
+    context: &Arc<ServiceContext>,
     caller: &Caller,
     request: ReceiveMessageRequest,
 ) -> Result<Receive, Problem> {
-    room.access.authorize(&caller.pass, request.needs())?;
-    let permit = room.gates.receive()?;
-    room.hear(caller)?;
+    context.access.authorize(&caller.pass, request.required_permissions())?;
+    let permit = context.call_limits.receive()?;
+    context.record_activity(caller)?;
     let queue = request.message_queue.clone().unwrap_or_default();
     // Before the settings: a client whose names are illegal has none, and is to hear why.
     let topic = validate::topic(queue.topic.as_ref())?;
     let group = validate::group(request.group.as_ref())?;
-    let profile = implicit_settings::profile(room, caller, (group, topic), &request).await?;
-    let config = room.config.get();
+    let profile = implicit_settings::profile(context, caller, (group, topic), &request).await?;
+    let config = context.config.get();
     let poll_ms = validate::polling_ms(
         request.long_polling_timeout.as_ref(),
         caller.deadline,
@@ -111,11 +111,11 @@ async fn check(
     let lease = wanted_lease(request.auto_renew, request.invisible_duration.as_ref(), &config)?;
     let filter = validate::filter(request.filter_expression.as_ref())?;
     let attempt_id = validate::attempt_id(request.attempt_id)?;
-    let facts = GroupFacts::read(room, &profile, group, topic).await?;
-    let (mode, invisible_ms) = lease.comes_to(&config, &facts);
+    let settings = GroupSettings::read(context, &profile, group, topic).await?;
+    let (mode, invisible_ms) = lease.resolve(&config, &settings);
     let batch_max =
         i32::try_from(config.grpc_client_consumer_long_polling_batch_size).unwrap_or(1).max(1);
-    let singly = room.refusals.gets_singly(room.clock.now_ms(), &caller.client_id, group);
+    let singly = context.resets.is_limited_to_one(context.clock.now_ms(), &caller.client_id, group);
     let broker_name = queue.broker.map(|broker| broker.name).filter(|name| !name.trim().is_empty());
     // A push consumer waits at each broker at the same time, any other at one that it has chosen blindly.
     let anywhere = match profile.own.client_type() {
@@ -133,7 +133,7 @@ async fn check(
         invisible_ms,
         poll_ms,
         filter,
-        fifo: facts.fifo,
+        fifo: settings.fifo,
         // The same attempt would bring the same messages, all of them.
         attempt_id: attempt_id.filter(|_| !singly),
         subscribed_topics: profile.subscribed_with(topic),
@@ -144,7 +144,7 @@ async fn check(
         pass,
         lease,
         mode,
-        max_attempts: facts.max_attempts,
+        max_attempts: settings.max_attempts,
         keeps_written: caller.cpp,
         permit,
     })
@@ -152,29 +152,29 @@ async fn check(
 
 /// Who decides how long the messages are hidden.
 #[derive(Clone, Copy)]
-enum Lease {
+enum LeaseSource {
     /// The client: so many milliseconds. It extends the lease itself.
-    Asked(i64),
+    Client(i64),
     /// This sidecar, which keeps the lease for the client.
-    Promised,
+    Sidecar,
     /// The group: keeping leases is switched off, and the client counts on it and names no duration.
-    OfGroup,
+    Group,
 }
 
-impl Lease {
+impl LeaseSource {
     /// How leases are kept, if this sidecar keeps them, and how long messages are hidden at first, milliseconds.
-    fn comes_to(self, config: &Config, facts: &GroupFacts) -> (Option<Mode>, i64) {
+    fn resolve(self, config: &Config, settings: &GroupSettings) -> (Option<Mode>, i64) {
         match self {
-            Self::Asked(ms) => (None, ms),
-            Self::Promised => {
-                let (mode, ms) = receipts::promise(
+            Self::Client(ms) => (None, ms),
+            Self::Sidecar => {
+                let (mode, ms) = receipts::initial_lease(
                     ChannelKind::Grpc,
-                    &PromiseSettings::of(config, &facts.overrides, facts.consume_timeout_minutes),
+                    &LeaseSettings::of(config, &settings.overrides, settings.consume_timeout_minutes),
                 );
                 (Some(mode), ms)
             }
-            Self::OfGroup => {
-                (None, receipts::lease_of_group(config, facts.consume_timeout_minutes))
+            Self::Group => {
+                (None, receipts::group_lease_ms(config, settings.consume_timeout_minutes))
             }
         }
     }
@@ -184,37 +184,37 @@ fn wanted_lease(
     auto_renew: bool,
     asked: Option<&prost_types::Duration>,
     config: &Config,
-) -> Result<Lease, Problem> {
+) -> Result<LeaseSource, Problem> {
     match (auto_renew, config.enable_proxy_auto_renew, asked) {
-        (true, true, _) => Ok(Lease::Promised),
-        (true, false, None) => Ok(Lease::OfGroup),
-        _ => validate::receive_invisible_ms(asked, config).map(Lease::Asked),
+        (true, true, _) => Ok(LeaseSource::Sidecar),
+        (true, false, None) => Ok(LeaseSource::Group),
+        _ => validate::receive_invisible_ms(asked, config).map(LeaseSource::Client),
     }
 }
 
 /// What a receive must know of the group.
-struct GroupFacts {
+struct GroupSettings {
     fifo: bool,
     max_attempts: i32,
     consume_timeout_minutes: i64,
     overrides: GroupOverrides,
 }
 
-impl GroupFacts {
+impl GroupSettings {
     /// The group's settings as they are now; if they cannot be had for the moment, as the client was told them.
     async fn read(
-        room: &Room,
+        context: &ServiceContext,
         profile: &Profile,
         group: &str,
         topic: &str,
     ) -> Result<Self, Problem> {
-        match room.messages.group_config(group, Some(topic)).await {
+        match context.messages.group_config(group, Some(topic)).await {
             Ok(config) => Ok(Self::of(&config)),
             Err(error) if error.is_retryable() && profile.group.as_deref() == Some(group) => {
                 let told =
                     profile.merged.backoff_policy.as_ref().map_or(1, |policy| policy.max_attempts);
-                let facts = Self::of(&SubscriptionGroupConfig::default());
-                Ok(Self { fifo: is_fifo(&profile.merged), max_attempts: told, ..facts })
+                let settings = Self::of(&SubscriptionGroupConfig::default());
+                Ok(Self { fifo: is_fifo(&profile.merged), max_attempts: told, ..settings })
             }
             Err(error) => Err(error.into()),
         }
@@ -231,25 +231,25 @@ impl GroupFacts {
 }
 
 /// Waits for messages.
-async fn poll(room: Arc<Room>, receive: Receive) -> Outcome {
+async fn poll(context: Arc<ServiceContext>, receive: Receive) -> ReceiveOutcome {
     let Receive { pop, pass, lease, mode, max_attempts, keeps_written, permit } = receive;
-    let _waits = room.metrics.waits();
+    let _waits = context.metrics.track_receive();
     let began = tokio::time::Instant::now();
     let result = tokio::select! {
         biased;
-        () = room.draining.cancelled() => {
+        () = context.draining.cancelled() => {
             // Nothing is given out any more. A client that heard so at once would ask again at once.
             let poll = Duration::from_millis(u64::try_from(pop.poll_ms).unwrap_or_default());
-            let _stopped = tokio::time::timeout_at(began + poll, room.stop.cancelled()).await;
-            return Outcome::refused(&Problem::NoNewMessage);
+            let _stopped = tokio::time::timeout_at(began + poll, context.stop.cancelled()).await;
+            return ReceiveOutcome::refused(&Problem::NoNewMessage);
         }
         // The poll that is given up gives back what it finds.
-        refusal = room.access.revoked(&pass, permissions::consuming(&pop.topic, &pop.group)) => {
-            return Outcome::refused(&refusal.into());
+        refusal = context.access.revoked(&pass, permissions::consuming(&pop.topic, &pop.group)) => {
+            return ReceiveOutcome::refused(&refusal.into());
         }
         // The client asks again, and gets messages as they are to be given out now.
-        () = outdated(&room, &pop, lease, mode) => return Outcome::refused(&Problem::NoNewMessage),
-        result = room.messages.pop(pop.clone()) => result,
+        () = outdated(&context, &pop, lease, mode) => return ReceiveOutcome::refused(&Problem::NoNewMessage),
+        result = context.messages.pop(pop.clone()) => result,
     };
     drop(permit);
     let full = match &result {
@@ -257,75 +257,75 @@ async fn poll(room: Arc<Room>, receive: Receive) -> Outcome {
         Err(error) => matches!(error, BackendError::Busy(_)),
     };
     if full {
-        room.gates.delay_refusal(&room.stop).await;
+        context.call_limits.delay_rejection(&context.stop).await;
     }
     let (outcome, rejected) =
-        Sorter { room: &room, pop: &pop, mode, max_attempts, keeps_written }.sort(result);
+        MessageSorter { context: &context, pop: &pop, mode, max_attempts, keeps_written }.sort(result);
     if !rejected.is_empty() {
-        let room = room.clone();
-        tokio::spawn(async move { rejected.finish(&room, &pop).await });
+        let context = context.clone();
+        tokio::spawn(async move { rejected.finish(&context, &pop).await });
     }
     outcome
 }
 
 /// Ends when messages are to be given out with other leases than this poll asks for: a switch was turned, here or for the group.
-async fn outdated(room: &Room, pop: &PopRequest, lease: Lease, mode: Option<Mode>) {
-    if let Lease::Asked(_) = lease {
+async fn outdated(context: &ServiceContext, pop: &PopRequest, lease: LeaseSource, mode: Option<Mode>) {
+    if let LeaseSource::Client(_) = lease {
         return std::future::pending().await;
     }
     loop {
-        tokio::time::sleep(LOOK_AGAIN).await;
-        let Ok(group) = room.messages.group_config(&pop.group, Some(&pop.topic)).await else {
+        tokio::time::sleep(RECHECK_INTERVAL).await;
+        let Ok(group) = context.messages.group_config(&pop.group, Some(&pop.topic)).await else {
             continue;
         };
-        if lease.comes_to(&room.config.get(), &GroupFacts::of(&group)) != (mode, pop.invisible_ms) {
+        if lease.resolve(&context.config.get(), &GroupSettings::of(&group)) != (mode, pop.invisible_ms) {
             return;
         }
     }
 }
 
 /// Decides what becomes of popped messages.
-struct Sorter<'a> {
-    room: &'a Arc<Room>,
+struct MessageSorter<'a> {
+    context: &'a Arc<ServiceContext>,
     pop: &'a PopRequest,
     mode: Option<Mode>,
     max_attempts: i32,
     keeps_written: bool,
 }
 
-impl Sorter<'_> {
-    fn sort(&self, result: Result<PopResult, BackendError>) -> (Outcome, Rejected) {
+impl MessageSorter<'_> {
+    fn sort(&self, result: Result<PopResult, BackendError>) -> (ReceiveOutcome, RejectedMessages) {
         let result = match result {
             Ok(result) => result,
-            Err(error) => return (Outcome::refused(&error.into()), Rejected::default()),
+            Err(error) => return (ReceiveOutcome::refused(&error.into()), RejectedMessages::default()),
         };
         match result.status {
             PopStatus::Found => {}
             PopStatus::NoNewMessage => {
-                return (Outcome::refused(&Problem::NoNewMessage), Rejected::default());
+                return (ReceiveOutcome::refused(&Problem::NoNewMessage), RejectedMessages::default());
             }
             PopStatus::PollingFull => {
-                return (Outcome::refused(&Problem::PollingFull), Rejected::default());
+                return (ReceiveOutcome::refused(&Problem::PollingFull), RejectedMessages::default());
             }
         }
         let (messages, rejected) = self.split(result.messages);
         if messages.is_empty() {
-            return (Outcome::refused(&Problem::NoMatchingMessage), rejected);
+            return (ReceiveOutcome::refused(&Problem::NoMatchingMessage), rejected);
         }
-        let delivery = Delivery::new(self.room.clone(), self.pop, self.keeps_written, &messages);
+        let delivery = Delivery::new(self.context.clone(), self.pop, self.keeps_written, &messages);
         if self.keep(&messages) {
-            (Outcome::found(errors::ok(), messages, delivery), rejected)
+            (ReceiveOutcome::found(errors::ok(), messages, delivery), rejected)
         } else {
             // The client has left meanwhile. The receipts have taken the messages over and return them.
             delivery.disarm();
-            (Outcome::refused(&Problem::NoNewMessage), rejected)
+            (ReceiveOutcome::refused(&Problem::NoNewMessage), rejected)
         }
     }
 
     /// Messages for the client; the others were given out by a broker that compares hashes of tags, or that leaves dead
     /// letters to us.
-    fn split(&self, messages: Vec<PoppedMessage>) -> (Vec<PoppedMessage>, Rejected) {
-        let mut rejected = Rejected::default();
+    fn split(&self, messages: Vec<PoppedMessage>) -> (Vec<PoppedMessage>, RejectedMessages) {
+        let mut rejected = RejectedMessages::default();
         let mut wanted = Vec::with_capacity(messages.len());
         for message in messages {
             let tag = properties::get(&message.message.properties, properties::TAGS);
@@ -343,32 +343,32 @@ impl Sorter<'_> {
     /// Hands the leases to the receipts if this sidecar keeps them. False if the client is gone.
     fn keep(&self, messages: &[PoppedMessage]) -> bool {
         let Some(mode) = self.mode else { return true };
-        let received = messages.iter().map(|message| Received {
+        let received = messages.iter().map(|message| ReceivedLease {
             handle: message.handle.clone(),
             message_id: message.message_id.clone(),
             reconsume_times: message.message.reconsume_times,
             mode,
         });
         let registered =
-            self.room.receipts.register(holder(self.pop), ChannelKind::Grpc, received.collect());
+            self.context.receipts.register(holder(self.pop), ChannelKind::Grpc, received.collect());
         !registered.client_gone
     }
 }
 
 /// Messages that are not for the client.
 #[derive(Default)]
-struct Rejected {
+struct RejectedMessages {
     unwanted: Vec<PoppedMessage>,
     dead: Vec<PoppedMessage>,
 }
 
-impl Rejected {
+impl RejectedMessages {
     fn is_empty(&self) -> bool {
         self.unwanted.is_empty() && self.dead.is_empty()
     }
 
     /// Acknowledges what is not wanted and buries what is dead. What fails comes back by itself when its lease ends.
-    async fn finish(self, room: &Room, pop: &PopRequest) {
+    async fn finish(self, context: &ServiceContext, pop: &PopRequest) {
         let (group, topic): (Arc<str>, Arc<str>) =
             (pop.group.as_str().into(), pop.topic.as_str().into());
         let lease = |message: PoppedMessage| LeaseRef {
@@ -377,8 +377,8 @@ impl Rejected {
             handle: message.handle,
         };
         if !self.unwanted.is_empty() {
-            room.messages
-                .ack_for(batching::Caller::Filter, self.unwanted.into_iter().map(lease).collect())
+            context.messages
+                .ack_for(batching::Initiator::Filter, self.unwanted.into_iter().map(lease).collect())
                 .await;
         }
         for message in self.dead {
@@ -386,9 +386,9 @@ impl Rejected {
             let forward = ForwardRequest {
                 lease: lease(message),
                 message_id,
-                timeout: room.broker_timeout(),
+                timeout: context.broker_timeout(),
             };
-            if let Err(error) = room.messages.forward_to_dlq(forward).await {
+            if let Err(error) = context.messages.forward_to_dlq(forward).await {
                 tracing::warn!(%error, group = pop.group, "a message that was tried too often could not be buried yet");
             }
         }

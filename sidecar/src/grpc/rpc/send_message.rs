@@ -11,25 +11,25 @@ use waybill_protocol::{
 
 use super::query_route::topic_type;
 use crate::backend::{SendRequest, SendResult, SendStatus};
-use crate::grpc::{Room, convert, errors, errors::Problem, validate};
+use crate::grpc::{ServiceContext, convert, errors, errors::Problem, validate};
 
 /// Topics of retries and dead letters take messages of every type.
 const UNTYPED_PREFIXES: [&str; 2] = ["%RETRY%", "%DLQ%"];
 
 pub(in crate::grpc) async fn answer(
-    room: &Room,
+    context: &ServiceContext,
     request: SendMessageRequest,
     peer: &str,
 ) -> Result<SendMessageResponse, Problem> {
-    let config = room.config.get();
-    let now_ms = room.clock.now_ms();
+    let config = context.config.get();
+    let now_ms = context.clock.now_ms();
     let messages = request.messages;
     let topic = validate::messages(&messages, &config, now_ms)?.to_owned();
     let sizes: Vec<usize> = messages.iter().map(|message| message.body.len()).collect();
-    let _room_for_bytes = room.gates.send_bytes(sizes.iter().sum())?;
+    let _bytes_permit = context.call_limits.send_bytes(sizes.iter().sum())?;
 
     check_types(
-        room,
+        context,
         &topic,
         messages.iter().map(|message| validate::actual_type(system(message)).as_str_name()),
     )
@@ -41,12 +41,12 @@ pub(in crate::grpc) async fn answer(
     let ids = messages.iter().map(|message| system(message).message_id.clone()).collect::<Vec<_>>();
     let mut entries = Vec::with_capacity(sizes.len());
     let mut failure = None;
-    for request in requests(room, messages, &topic, now_ms, peer)? {
+    for request in requests(context, messages, &topic, now_ms, peer)? {
         let count = request.messages.len();
         let half = request.sys_flag & sys_flag::TRANSACTION == sys_flag::TRANSACTION_PREPARED;
         let half_of = half.then_some(topic.as_str());
         let ids = ids.iter().skip(entries.len()).take(count).cloned();
-        match room.messages.send(request).await {
+        match context.messages.send(request).await {
             Ok(result) => {
                 entries.extend(ids.enumerate().map(|(at, id)| stored(&result, at, id, half_of)))
             }
@@ -75,7 +75,7 @@ pub(in crate::grpc) async fn answer(
                 .filter(|(entry, _)| entry.status.as_ref().is_some_and(|s| s.code == ok));
             let (count, bytes) =
                 stored.fold((0, 0), |(count, bytes), (_, size)| (count + 1, bytes + size));
-            room.metrics.stored(count, bytes);
+            context.metrics.stored(count, bytes);
             Ok(SendMessageResponse { status: Some(status), entries })
         }
     }
@@ -84,7 +84,7 @@ pub(in crate::grpc) async fn answer(
 /// What goes to brokers: all messages as one batch; but one by one if there are messages with a message group, each of which
 /// goes to the queue of its group, or delayed ones, each of which has a recall handle of its own.
 fn requests(
-    room: &Room,
+    context: &ServiceContext,
     messages: Vec<Message>,
     topic: &str,
     now_ms: i64,
@@ -113,7 +113,7 @@ fn requests(
                 sys_flag,
                 born_timestamp,
                 message_group,
-                timeout: room.broker_timeout(),
+                timeout: context.broker_timeout(),
             }),
         }
     }
@@ -122,16 +122,16 @@ fn requests(
 
 /// The type of each message must be the topic's, where that is looked at.
 pub(in crate::grpc) async fn check_types(
-    room: &Room,
+    context: &ServiceContext,
     topic: &str,
     types: impl IntoIterator<Item = &'static str>,
 ) -> Result<(), Problem> {
-    let enabled = room.config.get().enable_topic_message_type_check;
+    let enabled = context.config.get().enable_topic_message_type_check;
     if !enabled || UNTYPED_PREFIXES.iter().any(|prefix| topic.starts_with(prefix)) {
         return Ok(());
     }
     // Upstream takes a topic that does not exist for one whose type conflicts.
-    let config = room.messages.topic_config(topic).await?;
+    let config = context.messages.topic_config(topic).await?;
     let expected = topic_type(&config);
     match types.into_iter().find(|actual| *actual != expected) {
         Some(actual) if expected != "MIXED" => Err(Problem::TypeConflict { expected, actual }),

@@ -2,10 +2,10 @@
 
 use waybill_protocol::grpc::v2::{SyncLiteSubscriptionRequest, SyncLiteSubscriptionResponse};
 
-use crate::grpc::{Room, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{ServiceContext, errors::Problem, metadata::Caller, validate};
 
 pub(in crate::grpc) async fn sync_lite_subscription(
-    _room: &Room,
+    _room: &ServiceContext,
     _caller: &Caller,
     request: SyncLiteSubscriptionRequest,
 ) -> Result<SyncLiteSubscriptionResponse, Problem> {

@@ -17,7 +17,7 @@ use waybill_protocol::{
 
 use crate::backend::BackendError;
 use crate::grpc::{
-    Room, errors::Problem, metadata::Caller, permissions::Needs as _, resource_names::Named as _,
+    ServiceContext, errors::Problem, metadata::Caller, permissions::RequiredPermissions as _, resource_names::ResourceNames as _,
     validate,
 };
 use crate::limits;
@@ -28,48 +28,48 @@ pub(in crate::grpc) type TelemetryStream = ReceiverStream<Result<TelemetryComman
 
 /// Answers at once, before the client has said anything: some clients wait for the headers before they speak.
 pub(in crate::grpc) fn answer(
-    room: &Arc<Room>,
+    context: &Arc<ServiceContext>,
     caller: Caller,
     inbound: Streaming<TelemetryCommand>,
 ) -> TelemetryStream {
     let (sender, receiver) = mpsc::channel(limits::TELEMETRY_QUEUE);
-    let stream = room.sessions.next_stream();
-    let conversation = Conversation { room: room.clone(), caller, stream, sender };
-    tokio::spawn(conversation.run(inbound));
+    let stream = context.sessions.next_stream();
+    let session = TelemetrySession { context: context.clone(), caller, stream, sender };
+    tokio::spawn(session.run(inbound));
     ReceiverStream::new(receiver)
 }
 
-struct Conversation {
-    room: Arc<Room>,
+struct TelemetrySession {
+    context: Arc<ServiceContext>,
     caller: Caller,
     stream: u64,
     sender: CommandSender,
 }
 
-impl Conversation {
+impl TelemetrySession {
     /// Ends when the client does, when its settings are refused, when its user may no longer have what they name, or when the
     /// process stops.
     async fn run(self, mut inbound: Streaming<TelemetryCommand>) {
         let mut known: Option<Arc<Settings>> = None;
         loop {
-            let needs = known.as_ref().map(|own| own.needs()).unwrap_or_default();
+            let needs = known.as_ref().map(|own| own.required_permissions()).unwrap_or_default();
             let command = tokio::select! {
                 command = inbound.message() => command,
-                refusal = self.room.access.revoked(&self.caller.pass, needs) => {
+                refusal = self.context.access.revoked(&self.caller.pass, needs) => {
                     // A client that does not read learns it from its next call.
                     let _full = self.sender.try_send(Err(Problem::from(refusal).stream_error()));
                     break;
                 }
-                () = tokio::time::sleep(limits::TELEMETRY_SILENCE), if known.is_some() => {
-                    self.break_silence();
+                () = tokio::time::sleep(limits::TELEMETRY_KEEPALIVE), if known.is_some() => {
+                    self.send_keepalive();
                     continue;
                 }
                 () = self.sender.closed() => break,
-                () = self.room.stop.cancelled() => break,
+                () = self.context.stop.cancelled() => break,
             };
             // An error here is the loss of the connection; both are the end of the client's side.
             let Ok(Some(command)) = command else { break };
-            if let Err(problem) = self.room.hear(&self.caller) {
+            if let Err(problem) = self.context.record_activity(&self.caller) {
                 let _full = self.sender.try_send(Err(problem.stream_error()));
                 break;
             }
@@ -81,19 +81,19 @@ impl Conversation {
                 told
             });
             let code = answer.as_ref().map_or_else(Problem::code, |_| Code::Ok);
-            self.room.metrics.call("Telemetry", code.into(), began.elapsed());
+            self.context.metrics.call("Telemetry", code.into(), began.elapsed());
             let refused = answer.is_err();
             let answer = answer.map_err(|problem| problem.stream_error());
             if self.sender.send(answer).await.is_err() || refused {
                 break;
             }
         }
-        self.room.sessions.stream_closed(&self.caller.client_id, self.stream);
+        self.context.sessions.stream_closed(&self.caller.client_id, self.stream);
     }
 
     /// Says once more what the client knows already.
-    fn break_silence(&self) {
-        if let Some(profile) = self.room.sessions.profile(&self.caller.client_id) {
+    fn send_keepalive(&self) {
+        if let Some(profile) = self.context.sessions.profile(&self.caller.client_id) {
             // A client that does not read does not need it.
             let _full = self.sender.try_send(Ok(settings_command(&profile.merged)));
         }
@@ -106,12 +106,12 @@ impl Conversation {
     ) -> Result<(Arc<Settings>, TelemetryCommand), Problem> {
         own.resolve(&self.caller.namespace)?;
         let group = check(&own)?;
-        self.room.access.authorize(&self.caller.pass, own.needs())?;
+        self.context.access.authorize(&self.caller.pass, own.required_permissions())?;
         let merged = Arc::new(self.merged(&own, group.as_deref()).await?);
         let command = settings_command(&merged);
         let own = Arc::new(own);
         let profile = Profile::new(group, Arc::clone(&own), merged);
-        let registered = self.room.sessions.register(
+        let registered = self.context.sessions.register(
             &self.caller.client_id,
             profile,
             self.stream,
@@ -124,18 +124,18 @@ impl Conversation {
     /// The client must hear the truth in the first answer (whether its group is ordered), so it is sent away if the
     /// broker cannot be asked; but one that was told before keeps what it was told.
     async fn merged(&self, own: &Settings, group: Option<&str>) -> Result<Settings, Problem> {
-        let config = self.room.config.get();
+        let config = self.context.config.get();
         let Some(name) = group else {
             return Ok(merge(own, &SubscriptionGroupConfig::default(), &config));
         };
-        match self.room.messages.group_config(name, first_topic(own)).await {
+        match self.context.messages.group_config(name, first_topic(own)).await {
             Ok(group) => Ok(merge(own, &group, &config)),
             // The group may come into being later, and a client whose stream ends here may wait for ever. It is told
             // when it receives, and at a heartbeat what the group is like.
             Err(BackendError::GroupNotFound(_)) => {
                 Ok(merge(own, &SubscriptionGroupConfig::default(), &config))
             }
-            Err(error) => match self.room.sessions.profile(&self.caller.client_id) {
+            Err(error) => match self.context.sessions.profile(&self.caller.client_id) {
                 Some(before) if error.is_retryable() && before.group.as_deref() == group => {
                     Ok(carry_over(own, &before.merged, &config))
                 }

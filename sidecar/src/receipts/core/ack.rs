@@ -2,7 +2,7 @@
 
 use waybill_protocol::handle::ReceiptHandle;
 
-use super::{Core, Dropped, Find, Id, entry::Duty, schedule::Handles};
+use super::{Core, DropReason, Lookup, Id, entry::DueAction, schedule::HandleStability};
 use crate::receipts::{
     changer::ChangeError,
     types::{AckOutcome, ChangeOutcome, Holder},
@@ -19,7 +19,7 @@ pub enum Intent {
 
 /// An ack or a change has begun: the handle is not renewed and not returned until its end is told.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Begun {
+pub struct PendingOperation {
     /// Comes back in [`Core::end_ack`] or [`Core::end_change`], or in [`Core::resume`] or [`Core::cancel`] while it
     /// waits.
     pub id: Id,
@@ -37,26 +37,26 @@ impl Core {
     /// Where handles stay valid an ack waits for nothing. Where they do not, whatever changes the handle goes alone: an
     /// ack with the handle before would be answered OK without effect. A change always goes alone with other changes
     /// and renewals, or not it but they could be the last word.
-    pub fn begin(&mut self, holder: Holder<'_>, find: Find<'_>, intent: Intent) -> Option<Begun> {
+    pub fn begin(&mut self, holder: Holder<'_>, find: Lookup<'_>, intent: Intent) -> Option<PendingOperation> {
         let slot = self.find(holder, find)?;
         let entry = self.entries.get_mut(slot)?;
         entry.operations = entry.operations.checked_add(1)?;
-        self.unplace(slot);
+        self.unschedule(slot);
         self.enter(slot, intent)
     }
 
     /// Something that an ack or change waited for has ended. `None` if the message is not held any more: then its last
     /// handle must do.
-    pub fn resume(&mut self, id: Id, intent: Intent) -> Option<Begun> {
+    pub fn resume(&mut self, id: Id, intent: Intent) -> Option<PendingOperation> {
         let slot = self.slot_of(id)?;
         self.enter(slot, intent)
     }
 
-    fn enter(&mut self, slot: u32, intent: Intent) -> Option<Begun> {
+    fn enter(&mut self, slot: u32, intent: Intent) -> Option<PendingOperation> {
         let (id, handle) = (self.id_of(slot)?, self.handle_of(slot)?);
         let entry = self.entries.get_mut(slot)?;
         let lane = self.names.targets.get(entry.target)?.lane;
-        let stable = entry.is_ordered() || self.timetable.handles(lane) == Handles::Stable;
+        let stable = entry.is_ordered() || self.schedule.handles(lane) == HandleStability::Stable;
         let changing = entry.in_flight || entry.changing;
         let wait = match intent {
             Intent::Finish => changing && !stable,
@@ -67,7 +67,7 @@ impl Core {
             Intent::Finish => entry.finishing += 1,
             Intent::Change => entry.changing = true,
         }
-        Some(Begun { id, handle, wait })
+        Some(PendingOperation { id, handle, wait })
     }
 
     /// An ack or change that still waits is given up.
@@ -80,13 +80,13 @@ impl Core {
     /// An ack (or forward) has ended.
     pub fn end_ack(&mut self, now: i64, id: Id, outcome: AckOutcome) {
         let Some(slot) = self.slot_of(id) else { return };
-        self.note_end(now, slot);
+        self.record_completion(now, slot);
         if let Some(entry) = self.entries.get_mut(slot) {
             entry.finishing = entry.finishing.saturating_sub(1);
         }
         match outcome {
-            AckOutcome::Done => self.drop_entry(slot, Dropped::Done),
-            AckOutcome::Gone => self.drop_entry(slot, Dropped::Gone),
+            AckOutcome::Done => self.drop_entry(slot, DropReason::Done),
+            AckOutcome::Gone => self.drop_entry(slot, DropReason::Gone),
             AckOutcome::Failed => self.end_operation(now, slot),
         }
     }
@@ -106,32 +106,32 @@ impl Core {
         let (handle, let_go) = match outcome {
             ChangeOutcome::Extended(handle) => (handle, false),
             ChangeOutcome::LetGo(handle) => (handle, true),
-            ChangeOutcome::Gone => return self.drop_entry(slot, Dropped::Gone),
+            ChangeOutcome::Gone => return self.drop_entry(slot, DropReason::Gone),
             ChangeOutcome::Failed => return self.end_operation(now, slot),
-            ChangeOutcome::NotLetGo => {
-                self.owe_nack(now, slot, sent_at.saturating_add(invisible_ms));
+            ChangeOutcome::NackPending => {
+                self.queue_nack(now, slot, sent_at.saturating_add(invisible_ms));
                 return self.end_operation(now, slot);
             }
         };
         if let_go {
-            self.note_end(now, slot);
+            self.record_completion(now, slot);
         }
         match self.check(slot, handle) {
             Ok(handle) => {
                 // Whatever is still under way began before: its result must not overwrite this one.
-                self.land(slot);
+                self.clear_in_flight(slot);
                 self.adopt(slot, &handle, sent_at.saturating_add(invisible_ms));
                 let returning =
-                    self.entries.get(slot).is_some_and(|entry| entry.duty == Duty::Return);
+                    self.entries.get(slot).is_some_and(|entry| entry.action == DueAction::Return);
                 match (let_go, returning) {
                     // The client left meanwhile; what it gave back keeps its back-off.
-                    (true, true) => return self.drop_entry(slot, Dropped::LetGo),
-                    (true, false) => self.set_duty(slot, Duty::LetGo),
+                    (true, true) => return self.drop_entry(slot, DropReason::LetGo),
+                    (true, false) => self.set_action(slot, DueAction::LetGo),
                     (false, _) => self.revive(slot),
                 }
                 self.end_operation(now, slot);
             }
-            Err(ChangeError::Gone) => self.drop_entry(slot, Dropped::Gone),
+            Err(ChangeError::Gone) => self.drop_entry(slot, DropReason::Gone),
             Err(_) => self.end_operation(now, slot),
         }
     }
@@ -139,35 +139,35 @@ impl Core {
     /// A client gave a message back, which is to be visible at a time, and no request of it is on its way: the broker is told instead.
     pub fn nack(&mut self, now: i64, id: Id, visible_at: i64) {
         let Some(slot) = self.slot_of(id) else { return };
-        self.owe_nack(now, slot, visible_at);
+        self.queue_nack(now, slot, visible_at);
         self.schedule(now, slot);
     }
 
     /// [`Self::nack`], of a delivery that the client names.
-    pub fn nack_found(&mut self, now: i64, holder: Holder<'_>, find: Find<'_>, visible_at: i64) {
+    pub fn nack_found(&mut self, now: i64, holder: Holder<'_>, find: Lookup<'_>, visible_at: i64) {
         if let Some(id) = self.find(holder, find).and_then(|slot| self.id_of(slot)) {
             self.nack(now, id, visible_at);
         }
     }
 
-    fn owe_nack(&mut self, now: i64, slot: u32, visible_at: i64) {
-        self.note_end(now, slot);
+    fn queue_nack(&mut self, now: i64, slot: u32, visible_at: i64) {
+        self.record_completion(now, slot);
         let Some(entry) = self.entries.get_mut(slot) else { return };
         // The broker has heard of it, or is about to.
-        if matches!(entry.duty, Duty::LetGo | Duty::Nack) {
+        if matches!(entry.action, DueAction::LetGo | DueAction::Nack) {
             return;
         }
         entry.retries = 0;
-        self.set_duty(slot, Duty::Nack);
+        self.set_action(slot, DueAction::Nack);
         self.nacks.insert(slot, visible_at);
     }
 
     /// A client that extends what was given up, or let go, holds it again.
     fn revive(&mut self, slot: u32) {
         let Some(entry) = self.entries.get(slot) else { return };
-        if matches!(entry.duty, Duty::GaveUp | Duty::LetGo | Duty::Nack) {
-            let duty = Duty::of(entry.mode);
-            self.set_duty(slot, duty);
+        if matches!(entry.action, DueAction::GaveUp | DueAction::LetGo | DueAction::Nack) {
+            let action = DueAction::of(entry.mode);
+            self.set_action(slot, action);
         }
     }
 

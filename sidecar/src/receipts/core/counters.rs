@@ -4,7 +4,7 @@ use crate::receipts::changer::ChangeError;
 
 /// Why a handle is not held any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dropped {
+pub enum DropReason {
     /// Acked, or forwarded to the dead-letter topic.
     Done,
     /// The broker said that the handle is dead.
@@ -29,7 +29,7 @@ pub enum Dropped {
     Replaced,
 }
 
-impl Dropped {
+impl DropReason {
     /// All of them, in the order of their values.
     pub const ALL: [Self; 11] = [
         Self::Done,
@@ -78,7 +78,7 @@ pub struct Counters {
     /// Results that came too late to matter.
     pub stale: u64,
     pub(super) failed: [u64; ChangeError::ALL.len()],
-    pub(super) dropped: [u64; Dropped::ALL.len()],
+    pub(super) dropped: [u64; DropReason::ALL.len()],
 }
 
 impl Counters {
@@ -90,7 +90,7 @@ impl Counters {
 
     /// Handles not held any more for this reason.
     #[must_use]
-    pub fn dropped(&self, why: Dropped) -> u64 {
+    pub fn dropped(&self, why: DropReason) -> u64 {
         self.dropped.get(why as usize).copied().unwrap_or(0)
     }
 
@@ -100,7 +100,7 @@ impl Counters {
         }
     }
 
-    pub(super) fn count_dropped(&mut self, why: Dropped) {
+    pub(super) fn count_dropped(&mut self, why: DropReason) {
         if let Some(count) = self.dropped.get_mut(why as usize) {
             *count += 1;
         }

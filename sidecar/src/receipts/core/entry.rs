@@ -2,7 +2,7 @@
 
 use waybill_protocol::handle::ReceiptHandle;
 
-use super::{interner::Target, work::Order};
+use super::{interner::Target, work::DeliveryOrder};
 use crate::receipts::types::Mode;
 
 /// No slot: the end of a list.
@@ -16,7 +16,7 @@ const ORDERED_REVIVE_QUEUE: i32 = 999;
 
 /// What is to be done about a handle when its time comes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Duty {
+pub(super) enum DueAction {
     /// Extend the lease.
     Renew,
     /// Nothing; return it if the client leaves.
@@ -31,7 +31,7 @@ pub(super) enum Duty {
     Return,
 }
 
-impl Duty {
+impl DueAction {
     pub(super) const ALL: usize = 6;
 
     /// The duty that goes with a promise.
@@ -43,18 +43,18 @@ impl Duty {
     }
 
     /// Whether the broker is to be told that the client does not have the message any more.
-    pub(super) fn gives_back(self) -> bool {
+    pub(super) fn is_release(self) -> bool {
         matches!(self, Self::Return | Self::Nack)
     }
 }
 
 /// In which queue of the timetable an entry is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum QueueState {
     /// The slot is free.
     Vacant,
     /// In none: part of a request, or an ack is under way.
-    Nowhere,
+    Unscheduled,
     /// Waiting for its time.
     Waiting,
     /// Due, waiting for a free request to its broker.
@@ -74,10 +74,10 @@ pub(super) struct Entry {
     /// Hash of the message id.
     pub(super) message: u64,
     /// When the handle was registered, among those of its client.
-    pub(super) order: Order,
+    pub(super) order: DeliveryOrder,
     /// When the lease ends, by this process's clock.
     pub(super) deadline: i64,
-    /// The time under which the entry is in its `place`.
+    /// The time under which the entry is in its `queue_state`.
     pub(super) at: i64,
     pub(super) target: u32,
     pub(super) owner: u32,
@@ -87,7 +87,7 @@ pub(super) struct Entry {
     /// Tells this entry from earlier ones of the same slot.
     pub(super) generation: u32,
     /// Tells the request under way from earlier ones.
-    pub(super) flight: u32,
+    pub(super) request_id: u32,
     /// Neighbours in the owner's list; `next` also chains free slots.
     pub(super) prev: u32,
     pub(super) next: u32,
@@ -102,8 +102,8 @@ pub(super) struct Entry {
     /// Renewals so far.
     pub(super) renewals: u8,
     pub(super) mode: Mode,
-    pub(super) duty: Duty,
-    pub(super) place: Place,
+    pub(super) action: DueAction,
+    pub(super) queue_state: QueueState,
     pub(super) in_flight: bool,
     /// The client never got the message.
     pub(super) undelivered: bool,
@@ -114,7 +114,7 @@ pub(super) struct Entry {
 impl Entry {
     /// An entry for a handle just received, in no list and no queue.
     pub(super) fn new(
-        order: Order,
+        order: DeliveryOrder,
         owner: u32,
         target: u32,
         handle: &ReceiptHandle,
@@ -137,7 +137,7 @@ impl Entry {
             revive_queue_id: 0,
             reconsume_times: 0,
             generation: 0,
-            flight: 0,
+            request_id: 0,
             prev: NONE,
             next: NONE,
             operations: 0,
@@ -146,8 +146,8 @@ impl Entry {
             retries: 0,
             renewals: 0,
             mode,
-            duty: Duty::of(mode),
-            place: Place::Nowhere,
+            action: DueAction::of(mode),
+            queue_state: QueueState::Unscheduled,
             in_flight: false,
             undelivered: false,
             may_be_shed: false,
@@ -157,13 +157,13 @@ impl Entry {
     }
 
     /// Reads something of each of its cache lines, so that they come together and not one after the other.
-    pub(super) fn fetch(&self) {
+    pub(super) fn prefetch(&self) {
         std::hint::black_box((
             self.offset,
             self.first_pop_time,
             self.order,
             self.owner,
-            self.flight,
+            self.request_id,
         ));
     }
 
@@ -237,7 +237,7 @@ impl Slab {
     }
 
     /// Whether one more entry can be addressed.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.len < crate::receipts::MAX_HANDLES
     }
 
@@ -268,7 +268,7 @@ impl Slab {
     pub(super) fn remove(&mut self, slot: u32) {
         let free = self.free;
         let Some(entry) = self.get_mut(slot) else { return };
-        entry.place = Place::Vacant;
+        entry.queue_state = QueueState::Vacant;
         entry.generation = entry.generation.wrapping_add(1);
         entry.next = free;
         self.free = slot;
@@ -280,11 +280,11 @@ impl Slab {
         self.chunks
             .get(slot / CHUNK)?
             .get(slot % CHUNK)
-            .filter(|entry| entry.place != Place::Vacant)
+            .filter(|entry| entry.queue_state != QueueState::Vacant)
     }
 
     pub(super) fn get_mut(&mut self, slot: u32) -> Option<&mut Entry> {
-        self.slot_mut(slot).filter(|entry| entry.place != Place::Vacant)
+        self.slot_mut(slot).filter(|entry| entry.queue_state != QueueState::Vacant)
     }
 
     fn slot_mut(&mut self, slot: u32) -> Option<&mut Entry> {

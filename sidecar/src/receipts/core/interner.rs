@@ -8,7 +8,7 @@ use std::{
 use hashbrown::HashTable;
 use waybill_protocol::handle::TopicType;
 
-use super::{entry::NONE, work::Ends};
+use super::{entry::NONE, work::CompletionLog};
 
 /// What one request to a broker can be about: one group on one real topic at one broker.
 pub(super) struct Target {
@@ -30,12 +30,12 @@ pub(super) struct Owner {
     pub(super) head: u32,
     pub(super) entries: u32,
     /// When it ended messages.
-    pub(super) ends: Ends,
+    pub(super) ends: CompletionLog,
 }
 
 impl Owner {
     pub(super) fn new(client: u32, group: &str) -> Self {
-        Self { client, group: group.into(), head: NONE, entries: 0, ends: Ends::default() }
+        Self { client, group: group.into(), head: NONE, entries: 0, ends: CompletionLog::default() }
     }
 }
 

@@ -38,18 +38,18 @@ use hashbrown::HashTable;
 use waybill_protocol::handle::ReceiptHandle;
 
 pub use self::{
-    ack::{Begun, Intent},
-    counters::{Counters, Dropped},
-    overload::{Limit, NotKept},
-    renew::{Ask, Batch, Item, Limits, Outlived, Purpose, Step},
+    ack::{PendingOperation, Intent},
+    counters::{Counters, DropReason},
+    overload::{Limit, OverloadReport},
+    renew::{Invisibility, Batch, BatchItem, Limits, OutlivedLease, ChangePurpose, Step},
 };
 use self::{
-    entry::{Duty, Entry, NONE, Place, Slab},
+    entry::{DueAction, Entry, NONE, QueueState, Slab},
     interner::Names,
     overload::Overload,
-    schedule::Timetable,
-    shed_order::Latest,
-    work::Order,
+    schedule::RenewalSchedule,
+    shed_order::ShedOrder,
+    work::DeliveryOrder,
 };
 use super::{
     policy::Policy,
@@ -68,7 +68,7 @@ pub struct Id {
 
 /// Names one request about one held handle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Flight {
+pub struct RequestId {
     /// The handle.
     pub id: Id,
     number: u32,
@@ -76,7 +76,7 @@ pub struct Flight {
 
 /// How to find a held handle.
 #[derive(Clone, Copy, Debug)]
-pub enum Find<'a> {
+pub enum Lookup<'a> {
     /// By any handle of the delivery: the one the client got first, the newest, or one between.
     Handle(&'a ReceiptHandle),
     /// By message id; of several deliveries of that message the last.
@@ -92,23 +92,23 @@ pub struct Core {
     /// Slots by owner and message id.
     by_message: HashTable<u32>,
     names: Names,
-    timetable: Timetable,
+    schedule: RenewalSchedule,
     /// What may be shed, where a limit is near.
-    latest: Latest,
+    shed_order: ShedOrder,
     overload: Overload,
     /// When to forget which clients were gone, in order of time.
     gone: VecDeque<(i64, Arc<str>)>,
     draining: Option<DrainPolicy>,
     /// Of the delivery registered last.
-    order: Order,
+    order: DeliveryOrder,
     /// Groups with a limit on their work that is not the policy's, milliseconds.
     work_limits: HashMap<Arc<str>, i64>,
     /// When what a client gave back shall be visible, by slot: as long as the broker has not heard of it.
     nacks: HashMap<u32, i64>,
     /// What outlived the limit and was not told yet.
-    outlived: Vec<Outlived>,
+    outlived: Vec<OutlivedLease>,
     counters: Counters,
-    by_duty: [u64; Duty::ALL],
+    by_action: [u64; DueAction::ALL],
     in_flight: u64,
 }
 
@@ -122,17 +122,17 @@ impl Core {
             by_delivery: HashTable::new(),
             by_message: HashTable::new(),
             names: Names::new(),
-            timetable: Timetable::new(),
-            latest: Latest::default(),
+            schedule: RenewalSchedule::new(),
+            shed_order: ShedOrder::default(),
             overload: Overload::default(),
             gone: VecDeque::new(),
             draining: None,
-            order: Order::default(),
+            order: DeliveryOrder::default(),
             work_limits: HashMap::new(),
             nacks: HashMap::new(),
             outlived: Vec::new(),
             counters: Counters::default(),
-            by_duty: [0; Duty::ALL],
+            by_action: [0; DueAction::ALL],
             in_flight: 0,
         }
     }
@@ -157,14 +157,14 @@ impl Core {
     /// What is held at this moment.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        let of = |duty: Duty| self.by_duty.get(duty as usize).copied().unwrap_or(0);
+        let of = |action: DueAction| self.by_action.get(action as usize).copied().unwrap_or(0);
         Stats {
             held: u64::from(self.entries.len()),
-            kept: of(Duty::Keep),
-            gave_up: of(Duty::GaveUp),
-            let_go: of(Duty::LetGo),
-            returning: of(Duty::Return) + of(Duty::Nack),
-            due: self.timetable.ready_len() as u64,
+            kept: of(DueAction::Keep),
+            gave_up: of(DueAction::GaveUp),
+            let_go: of(DueAction::LetGo),
+            returning: of(DueAction::Return) + of(DueAction::Nack),
+            due: self.schedule.ready_len() as u64,
             in_flight: self.in_flight,
             clients: self.names.clients.len() as u64,
         }
@@ -172,20 +172,20 @@ impl Core {
 
     /// The newest handle of a held message.
     #[must_use]
-    pub fn newest(&self, holder: Holder<'_>, find: Find<'_>) -> Option<ReceiptHandle> {
+    pub fn newest(&self, holder: Holder<'_>, find: Lookup<'_>) -> Option<ReceiptHandle> {
         self.handle_of(self.find(holder, find)?)
     }
 
     /// How often a held message was delivered before.
     #[must_use]
-    pub fn earlier_deliveries(&self, holder: Holder<'_>, find: Find<'_>) -> Option<i32> {
+    pub fn earlier_deliveries(&self, holder: Holder<'_>, find: Lookup<'_>) -> Option<i32> {
         Some(self.entries.get(self.find(holder, find)?)?.reconsume_times.into())
     }
 
-    fn find(&self, holder: Holder<'_>, find: Find<'_>) -> Option<u32> {
+    fn find(&self, holder: Holder<'_>, find: Lookup<'_>) -> Option<u32> {
         match find {
-            Find::Handle(handle) => self.find_delivery(holder, handle),
-            Find::MessageId(id) => self.find_message(holder, id),
+            Lookup::Handle(handle) => self.find_delivery(holder, handle),
+            Lookup::MessageId(id) => self.find_message(holder, id),
         }
     }
 
@@ -244,56 +244,56 @@ impl Core {
     }
 
     /// Takes the entry out of the timetable: it must be scheduled anew.
-    fn set_duty(&mut self, slot: u32, duty: Duty) {
-        self.unplace(slot);
+    fn set_action(&mut self, slot: u32, action: DueAction) {
+        self.unschedule(slot);
         let Some(entry) = self.entries.get_mut(slot) else { return };
-        let before = std::mem::replace(&mut entry.duty, duty);
-        if before == Duty::Nack {
+        let before = std::mem::replace(&mut entry.action, action);
+        if before == DueAction::Nack {
             self.nacks.remove(&slot);
         }
-        self.count_duty(before, false);
-        self.count_duty(duty, true);
+        self.count_action(before, false);
+        self.count_action(action, true);
     }
 
-    fn count_duty(&mut self, duty: Duty, more: bool) {
-        if let Some(count) = self.by_duty.get_mut(duty as usize) {
+    fn count_action(&mut self, action: DueAction, more: bool) {
+        if let Some(count) = self.by_action.get_mut(action as usize) {
             *count = if more { *count + 1 } else { count.saturating_sub(1) };
         }
     }
 
     /// Takes an entry out of the timetable, and out of what may be shed.
-    fn unplace(&mut self, slot: u32) {
+    fn unschedule(&mut self, slot: u32) {
         self.keep_from_shedding(slot);
         let Some(entry) = self.entries.get_mut(slot) else { return };
-        let place = std::mem::replace(&mut entry.place, Place::Nowhere);
+        let queue_state = std::mem::replace(&mut entry.queue_state, QueueState::Unscheduled);
         let (target, at, due_by) = (entry.target, entry.at, due_by(entry));
-        match place {
-            Place::Waiting => {
+        match queue_state {
+            QueueState::Waiting => {
                 let lane = self.names.targets.get(target).map_or(NONE, |target| target.lane);
-                self.timetable.stop_waiting(lane, at, slot);
+                self.schedule.stop_waiting(lane, at, slot);
             }
-            Place::Ready => self.timetable.unready(target, (at, due_by), slot),
-            Place::Vacant | Place::Nowhere => {}
+            QueueState::Ready => self.schedule.unready(target, (at, due_by), slot),
+            QueueState::Vacant | QueueState::Unscheduled => {}
         }
     }
 
     fn wait_until(&mut self, slot: u32, at: i64) {
-        self.unplace(slot);
+        self.unschedule(slot);
         let Some(entry) = self.entries.get_mut(slot) else { return };
         entry.at = at.max(0);
-        entry.place = Place::Waiting;
+        entry.queue_state = QueueState::Waiting;
         let lane = self.names.targets.get(entry.target).map_or(NONE, |target| target.lane);
-        self.timetable.wait(lane, entry.at, slot);
+        self.schedule.wait(lane, entry.at, slot);
         self.allow_shedding(slot);
     }
 
     /// The time of an entry has come: it goes with one of the next requests.
     fn make_ready(&mut self, slot: u32) {
-        self.unplace(slot);
+        self.unschedule(slot);
         let Some(entry) = self.entries.get_mut(slot) else { return };
-        entry.place = Place::Ready;
+        entry.queue_state = QueueState::Ready;
         let (target, at, due_by) = (entry.target, entry.at, due_by(entry));
-        self.timetable.make_ready(target, (at, due_by), slot);
+        self.schedule.make_ready(target, (at, due_by), slot);
         self.allow_shedding(slot);
     }
 }
@@ -301,9 +301,9 @@ impl Core {
 /// How urgent an entry whose time has come is. The same as long as it is in the timetable: neither its duty nor its
 /// deadline changes there.
 fn due_by(entry: &Entry) -> i64 {
-    match entry.duty {
-        Duty::Return | Duty::Nack => entry.deadline.min(entry.at.saturating_add(RETURN_WITHIN_MS)),
-        Duty::Renew | Duty::Keep | Duty::GaveUp | Duty::LetGo => entry.deadline,
+    match entry.action {
+        DueAction::Return | DueAction::Nack => entry.deadline.min(entry.at.saturating_add(RETURN_WITHIN_MS)),
+        DueAction::Renew | DueAction::Keep | DueAction::GaveUp | DueAction::LetGo => entry.deadline,
     }
     .max(0)
 }

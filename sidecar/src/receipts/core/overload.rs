@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::{
-    Core, Dropped,
+    Core, DropReason,
     schedule::{at_of, slot_of},
 };
 use crate::receipts::types::Holder;
@@ -18,28 +18,28 @@ const NAMES_MAX: usize = 1_024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Limit {
     /// Of the handles of one client: `receiptHandleMaxNumPerClient`.
-    OfClient,
+    PerClient,
     /// Of the handles of all clients together: `receiptHandleMaxNum`.
-    OfAll,
+    Total,
 }
 
 impl Limit {
     /// Both.
-    pub const ALL: [Self; 2] = [Self::OfClient, Self::OfAll];
+    pub const ALL: [Self; 2] = [Self::PerClient, Self::Total];
 
     /// The configuration key.
     #[must_use]
     pub fn key(self) -> &'static str {
         match self {
-            Self::OfClient => "receiptHandleMaxNumPerClient",
-            Self::OfAll => "receiptHandleMaxNum",
+            Self::PerClient => "receiptHandleMaxNumPerClient",
+            Self::Total => "receiptHandleMaxNum",
         }
     }
 }
 
 /// Handles that are not kept, or not kept any longer, because of one limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NotKept {
+pub struct OverloadReport {
     /// Which limit.
     pub limit: Limit,
     /// All of them.
@@ -75,12 +75,12 @@ impl Overload {
         self.by_owner.is_empty()
     }
 
-    fn of(&self, limit: Limit) -> Option<NotKept> {
+    fn of(&self, limit: Limit) -> Option<OverloadReport> {
         let owners = self.by_owner.iter().filter(|((of, ..), _)| *of == limit);
         let ((_, client, group), of_client) =
             owners.max_by_key(|(owner, count)| (**count, &owner.1, &owner.2))?;
         let handles = self.handles.get(limit as usize).copied().unwrap_or(0);
-        Some(NotKept {
+        Some(OverloadReport {
             limit,
             handles,
             client: client.clone(),
@@ -92,56 +92,56 @@ impl Overload {
 
 impl Core {
     /// What was not kept since this was last asked: one for each limit that was reached.
-    pub fn take_not_kept(&mut self) -> Vec<NotKept> {
+    pub fn take_overload_reports(&mut self) -> Vec<OverloadReport> {
         let overload = std::mem::take(&mut self.overload);
         Limit::ALL.into_iter().filter_map(|limit| overload.of(limit)).collect()
     }
 
-    /// Whether [`Self::take_not_kept`] has something to tell.
+    /// Whether [`Self::take_overload_reports`] has something to tell.
     #[must_use]
-    pub fn has_not_kept(&self) -> bool {
+    pub fn has_overload_reports(&self) -> bool {
         !self.overload.is_empty()
     }
 
     /// Whether one more handle of this client, with a lease until `deadline`, may be held. What has the latest deadline
     /// is shed to make room: it loses nothing but being kept, and whoever has the longest time left needs that least.
-    pub(super) fn make_room(&mut self, holder: Holder<'_>, deadline: i64) -> bool {
-        self.approach_limit_of_all();
-        [Limit::OfClient, Limit::OfAll].into_iter().all(|limit| {
-            let room = self.make_room_within(limit, holder.client, deadline);
-            if !room {
+    pub(super) fn reserve(&mut self, holder: Holder<'_>, deadline: i64) -> bool {
+        self.grow_shed_order();
+        [Limit::PerClient, Limit::Total].into_iter().all(|limit| {
+            let fits = self.reserve_within(limit, holder.client, deadline);
+            if !fits {
                 self.overload.count(limit, holder.client, holder.group);
             }
-            room
+            fits
         })
     }
 
     /// What is only returned may exceed the limits that are configured: it is soon gone.
-    pub(super) fn has_room_to_return(&mut self, holder: Holder<'_>) -> bool {
-        let room = self.entries.has_room();
-        if !room {
-            self.overload.count(Limit::OfAll, holder.client, holder.group);
+    pub(super) fn can_track_release(&mut self, holder: Holder<'_>) -> bool {
+        let fits = self.entries.has_capacity();
+        if !fits {
+            self.overload.count(Limit::Total, holder.client, holder.group);
         }
-        room
+        fits
     }
 
-    fn make_room_within(&mut self, limit: Limit, client: &str, deadline: i64) -> bool {
+    fn reserve_within(&mut self, limit: Limit, client: &str, deadline: i64) -> bool {
         for shed in 0..=SHED_AT_ONCE {
             // Shedding may take away the last that was known of the client.
             let client = self.names.find_client(client);
             let of_client = client
                 .and_then(|client| self.names.clients.get(client))
                 .map_or(0, |client| client.entries);
-            let (held, most) = match limit {
-                Limit::OfClient => (of_client, self.policy.max_handles_per_client),
-                Limit::OfAll => (self.entries.len(), self.most_of_all()),
+            let (tracked, max) = match limit {
+                Limit::PerClient => (of_client, self.policy.max_handles_per_client),
+                Limit::Total => (self.entries.len(), self.max_total()),
             };
-            if held < most {
+            if tracked < max {
                 return true;
             }
             let latest = match limit {
-                Limit::OfClient => client.and_then(|client| self.latest_of(client)),
-                Limit::OfAll => self.latest_of_all(),
+                Limit::PerClient => client.and_then(|client| self.latest_of(client)),
+                Limit::Total => self.latest_of_all(),
             };
             match latest.filter(|&latest| at_of(latest) > deadline) {
                 Some(latest) if shed < SHED_AT_ONCE => self.shed(limit, slot_of(latest)),
@@ -159,6 +159,6 @@ impl Core {
         {
             self.overload.count(limit, &client.id, &owner.group);
         }
-        self.drop_entry(slot, Dropped::Shed);
+        self.drop_entry(slot, DropReason::Shed);
     }
 }

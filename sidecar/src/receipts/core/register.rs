@@ -3,11 +3,11 @@
 use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
-    Core, Dropped,
-    entry::{Duty, Entry, NONE},
+    Core, DropReason,
+    entry::{DueAction, Entry, NONE},
     interner::Target,
 };
-use crate::receipts::types::{ChannelKind, DrainPolicy, Holder, Mode, Received, Registered};
+use crate::receipts::types::{ChannelKind, DrainPolicy, Holder, Mode, ReceivedLease, Registration};
 
 impl Core {
     /// Takes over messages that were popped for a client, in order.
@@ -20,14 +20,14 @@ impl Core {
         now: i64,
         holder: Holder<'_>,
         kind: ChannelKind,
-        received: &[Received],
-    ) -> Registered {
+        received: &[ReceivedLease],
+    ) -> Registration {
         self.forget_gone_clients(now);
         let gone =
             self.names.find_client(holder.client).and_then(|client| self.names.clients.get(client));
         let gone = gone.is_some_and(|client| client.is_gone_from(holder.group));
         let returned = gone || self.draining == Some(DrainPolicy::Release);
-        let mut outcome = Registered { client_gone: returned, ..Registered::default() };
+        let mut outcome = Registration { client_gone: returned, ..Registration::default() };
         for (position, item) in received.iter().enumerate() {
             if let Err(held) = self.supersede(holder, &item.handle) {
                 if !returned {
@@ -38,15 +38,15 @@ impl Core {
             }
             let deadline = now.saturating_add(item.handle.invisible_time.max(0));
             if !(if returned {
-                self.has_room_to_return(holder)
+                self.can_track_release(holder)
             } else {
-                self.make_room(holder, deadline)
+                self.reserve(holder, deadline)
             }) {
                 self.counters.refused += 1;
                 outcome.refused.push(position);
                 continue;
             }
-            let slot = self.take_over(now, holder, kind, item, returned);
+            let slot = self.track(now, holder, kind, item, returned);
             self.schedule(now, slot);
             outcome.held += 1;
         }
@@ -55,12 +55,12 @@ impl Core {
 
     /// Adds an entry; not yet to the timetable. Nothing may be dropped between its names being numbered and its being
     /// added.
-    pub(super) fn take_over(
+    pub(super) fn track(
         &mut self,
         now: i64,
         holder: Holder<'_>,
         kind: ChannelKind,
-        item: &Received,
+        item: &ReceivedLease,
         returned: bool,
     ) -> u32 {
         let client = self.names.client(holder.client);
@@ -71,7 +71,7 @@ impl Core {
         entry.message = self.message_hash(&item.message_id);
         entry.reconsume_times = i16::try_from(item.reconsume_times).unwrap_or(i16::MAX);
         if returned {
-            entry.duty = Duty::Return;
+            entry.action = DueAction::Return;
             entry.undelivered = true;
         }
         self.insert(entry)
@@ -88,7 +88,7 @@ impl Core {
         if let Some(found) = found {
             return found;
         }
-        let lane = self.timetable.lane(&handle.broker_name);
+        let lane = self.schedule.lane(&handle.broker_name);
         let target = self.names.insert_target(Target {
             group: holder.group.into(),
             topic: holder.topic.into(),
@@ -97,7 +97,7 @@ impl Core {
             lane,
             entries: 0,
         });
-        self.timetable.open(target, lane);
+        self.schedule.open(target, lane);
         target
     }
 
@@ -115,7 +115,7 @@ impl Core {
         if self.entries.get(slot).is_some_and(|entry| entry.pop_time >= handle.pop_time) {
             return Err(slot);
         }
-        self.drop_entry(slot, Dropped::Replaced);
+        self.drop_entry(slot, DropReason::Replaced);
         Ok(())
     }
 
@@ -123,18 +123,18 @@ impl Core {
     /// it is not to be returned any more.
     fn receive_again(&mut self, now: i64, slot: u32, handle: &ReceiptHandle, mode: Mode) {
         let Some(entry) = self.entries.get_mut(slot) else { return };
-        if entry.is_delivery(handle.pop_time) && entry.duty == Duty::Return {
+        if entry.is_delivery(handle.pop_time) && entry.action == DueAction::Return {
             entry.undelivered = false;
             entry.retries = 0;
             entry.mode = mode;
-            self.set_duty(slot, Duty::of(mode));
+            self.set_action(slot, DueAction::of(mode));
             self.schedule(now, slot);
         }
     }
 
     /// Adds an entry to all lists and indexes, but not to the timetable.
     fn insert(&mut self, mut entry: Entry) -> u32 {
-        let (target, owner, duty) = (entry.target, entry.owner, entry.duty);
+        let (target, owner, action) = (entry.target, entry.owner, entry.action);
         let delivery = self.names.hash((target, entry.queue_id, entry.offset));
         let message = self.names.hash((owner, entry.message));
         let head = self.names.owners.get(owner).map_or(NONE, |owner| owner.head);
@@ -163,18 +163,18 @@ impl Core {
         self.by_message.insert_unique(message, slot, |&slot| {
             entries.get(slot).map_or(0, |entry| names.hash((entry.owner, entry.message)))
         });
-        self.count_duty(duty, true);
+        self.count_action(action, true);
         self.counters.registered += 1;
         slot
     }
 
     /// Forgets an entry: tickets and requests for it have no effect any more.
-    pub(super) fn drop_entry(&mut self, slot: u32, why: Dropped) {
-        self.unplace(slot);
+    pub(super) fn drop_entry(&mut self, slot: u32, why: DropReason) {
+        self.unschedule(slot);
         let Some(entry) = self.entries.get(slot) else { return };
-        let (target, owner, duty) = (entry.target, entry.owner, entry.duty);
+        let (target, owner, action) = (entry.target, entry.owner, entry.action);
         let (prev, next) = (entry.prev, entry.next);
-        if duty == Duty::Nack {
+        if action == DueAction::Nack {
             self.nacks.remove(&slot);
         }
         let delivery = self.names.hash((target, entry.queue_id, entry.offset));
@@ -194,7 +194,7 @@ impl Core {
             prev.next = next;
         }
         self.entries.remove(slot);
-        self.count_duty(duty, false);
+        self.count_action(action, false);
         self.counters.count_dropped(why);
         if let Some(found) = self.names.targets.get_mut(target) {
             found.entries = found.entries.saturating_sub(1);
@@ -211,14 +211,14 @@ impl Core {
             if let Some(client) = self.names.clients.get_mut(client) {
                 client.entries = client.entries.saturating_sub(1);
             }
-            self.leave_limits(client);
+            self.shrink_shed_order(client);
         }
         self.names.release_owner(owner);
     }
 }
 
 /// The switch is for gRPC clients only: others are renewed whatever it says.
-fn mode_of(kind: ChannelKind, item: &Received) -> Mode {
+fn mode_of(kind: ChannelKind, item: &ReceivedLease) -> Mode {
     match kind {
         ChannelKind::Grpc => item.mode,
         ChannelKind::Remoting => Mode::Renew,

@@ -5,20 +5,20 @@ use std::sync::Arc;
 use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
-    Core, Find, Id,
-    entry::{Duty, NONE},
+    Core, Lookup, Id,
+    entry::{DueAction, NONE},
 };
-use crate::receipts::types::{ChannelKind, DrainPolicy, Holder, Mode, Received};
+use crate::receipts::types::{ChannelKind, DrainPolicy, Holder, Mode, ReceivedLease};
 
 impl Core {
     /// A client is gone, from one group or altogether. All it holds is returned; what it let go keeps its back-off.
-    pub fn client_gone(&mut self, now: i64, client: &str, group: Option<&str>) {
-        self.client_gone_but_from(now, client, group, &[]);
+    pub fn client_lost(&mut self, now: i64, client: &str, group: Option<&str>) {
+        self.client_lost_except(now, client, group, &[]);
     }
 
     /// The same, but for what it holds from these brokers, which have not said yet whether it is somewhere else. Answers how many
     /// messages that are.
-    pub fn client_gone_but_from(
+    pub fn client_lost_except(
         &mut self,
         now: i64,
         client: &str,
@@ -43,11 +43,11 @@ impl Core {
                 .is_some_and(|owner| group.is_none_or(|group| *owner.group == *group))
         });
         let mut left = 0;
-        for id in self.held_by(&owners) {
+        for id in self.entries_of(&owners) {
             if self.is_from(id, brokers) {
                 left += 1;
             } else {
-                self.give_up(now, id, false);
+                self.start_release(now, id, false);
             }
         }
         left
@@ -59,7 +59,7 @@ impl Core {
     }
 
     /// A client is here (again): later messages are its own, and what was not returned yet stays with it.
-    pub fn client_back(&mut self, now: i64, client: &str) {
+    pub fn client_returned(&mut self, now: i64, client: &str) {
         self.forget_gone_clients(now);
         let Some(number) = self.names.find_client(client) else { return };
         let Some(found) = self.names.clients.get_mut(number) else { return };
@@ -70,20 +70,20 @@ impl Core {
         if self.draining == Some(DrainPolicy::Release) {
             return;
         }
-        for id in self.held_by(&owners) {
+        for id in self.entries_of(&owners) {
             let Some(slot) = self.slot_of(id) else { continue };
             let Some(entry) = self.entries.get_mut(slot) else { continue };
-            if entry.duty == Duty::Return && !entry.undelivered {
+            if entry.action == DueAction::Return && !entry.undelivered {
                 entry.retries = 0;
-                let duty = Duty::of(entry.mode);
-                self.set_duty(slot, duty);
+                let action = DueAction::of(entry.mode);
+                self.set_action(slot, action);
                 self.schedule(now, slot);
             }
         }
     }
 
     /// Messages that could not be written to the client. Those that are not held are taken over to be returned.
-    pub fn give_back(
+    pub fn release_undelivered(
         &mut self,
         now: i64,
         holder: Holder<'_>,
@@ -93,26 +93,26 @@ impl Core {
         for handle in handles {
             if let Some(id) = self.find_delivery(holder, &handle).and_then(|slot| self.id_of(slot))
             {
-                self.give_up(now, id, true);
+                self.start_release(now, id, true);
             } else if self.supersede(holder, &handle).is_err() {
                 // It, or a later delivery, is held already.
-            } else if !self.has_room_to_return(holder) {
+            } else if !self.can_track_release(holder) {
                 self.counters.refused += 1;
             } else {
-                let item = Received {
+                let item = ReceivedLease {
                     handle,
                     message_id: String::new(),
                     reconsume_times: 0,
                     mode: Mode::Keep,
                 };
-                let slot = self.take_over(now, holder, kind, &item, true);
+                let slot = self.track(now, holder, kind, &item, true);
                 self.schedule(now, slot);
             }
         }
     }
 
-    /// Messages that a client does not take. As [`Core::give_back`], but they were tried, and are to be visible at a time.
-    pub fn give_back_counted(
+    /// Messages that a client does not take. As [`Core::release_undelivered`], but they were tried, and are to be visible at a time.
+    pub fn release_with_backoff(
         &mut self,
         now: i64,
         holder: Holder<'_>,
@@ -123,17 +123,17 @@ impl Core {
         for handle in handles {
             if self.find_delivery(holder, &handle).is_none()
                 && self.supersede(holder, &handle).is_ok()
-                && self.has_room_to_return(holder)
+                && self.can_track_release(holder)
             {
-                let item = Received {
+                let item = ReceivedLease {
                     handle: handle.clone(),
                     message_id: String::new(),
                     reconsume_times: 0,
                     mode: Mode::Keep,
                 };
-                self.take_over(now, holder, kind, &item, false);
+                self.track(now, holder, kind, &item, false);
             }
-            self.nack_found(now, holder, Find::Handle(&handle), visible_at);
+            self.nack_found(now, holder, Lookup::Handle(&handle), visible_at);
         }
     }
 
@@ -147,36 +147,36 @@ impl Core {
         let end = self.entries.slots().min(from.saturating_add(count));
         for slot in from..end {
             if let Some(id) = self.id_of(slot) {
-                self.give_up(now, id, false);
+                self.start_release(now, id, false);
             }
         }
         (end < self.entries.slots()).then_some(end)
     }
 
     /// One message goes back as soon as nothing else is under way with it.
-    fn give_up(&mut self, now: i64, id: Id, undelivered: bool) {
+    fn start_release(&mut self, now: i64, id: Id, undelivered: bool) {
         let Some(slot) = self.slot_of(id) else { return };
         let Some(entry) = self.entries.get_mut(slot) else { return };
         entry.undelivered |= undelivered;
-        match entry.duty {
+        match entry.action {
             // Already on its way, by itself or with the client's own back-off.
-            Duty::Return | Duty::LetGo | Duty::Nack => return,
-            Duty::Renew | Duty::Keep | Duty::GaveUp => entry.retries = 0,
+            DueAction::Return | DueAction::LetGo | DueAction::Nack => return,
+            DueAction::Renew | DueAction::Keep | DueAction::GaveUp => entry.retries = 0,
         }
-        self.set_duty(slot, Duty::Return);
+        self.set_action(slot, DueAction::Return);
         self.schedule(now, slot);
     }
 
-    pub(super) fn held_by(&self, owners: &[u32]) -> Vec<Id> {
-        let mut held = Vec::new();
+    pub(super) fn entries_of(&self, owners: &[u32]) -> Vec<Id> {
+        let mut tracked = Vec::new();
         for &owner in owners {
             let mut slot = self.names.owners.get(owner).map_or(NONE, |owner| owner.head);
             while let Some(entry) = self.entries.get(slot) {
-                held.extend(self.id_of(slot));
+                tracked.extend(self.id_of(slot));
                 slot = entry.next;
             }
         }
-        held
+        tracked
     }
 
     pub(super) fn forget_gone_clients(&mut self, now: i64) {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
-    Core, Dropped, Flight,
-    entry::{Duty, Place},
-    schedule::Handles,
+    Core, DropReason, RequestId,
+    entry::{DueAction, QueueState},
+    schedule::HandleStability,
 };
 use crate::receipts::{changer::ChangeError, types::DrainPolicy};
 
@@ -21,13 +21,13 @@ const LAST_CALL_MS: i64 = 1_000;
 const RETRY_FIRST_MS: i64 = 100;
 const DEFAULT_STEP_MS: i64 = 60_000;
 /// Leases ended because of the limit on work that are told one by one.
-const OUTLIVED_TOLD_MAX: usize = 256;
+const OUTLIVED_LOGGED_MAX: usize = 256;
 /// Entries looked at in one go (or those of one request, if that may have more), so that acks never wait long.
-const LOOK_AT: usize = 1_024;
+const ENTRIES_PER_STEP: usize = 1_024;
 
 /// What a request wants for one handle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum ChangePurpose {
     /// Extend the lease.
     Renew,
     /// The client works on it for longer than `renewMaxTimeMillis`: end it with the group's back-off.
@@ -40,7 +40,7 @@ pub enum Purpose {
 
 /// How long the message is to stay invisible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum Invisibility {
     /// So many milliseconds.
     For(i64),
     /// As the group's retry policy says after so many earlier deliveries.
@@ -49,15 +49,15 @@ pub enum Ask {
 
 /// One handle's part of a request.
 #[derive(Clone, Debug)]
-pub struct Item {
+pub struct BatchItem {
     /// Comes back with the result.
-    pub flight: Flight,
+    pub request_id: RequestId,
     /// The newest handle.
     pub handle: ReceiptHandle,
     /// What it is for.
-    pub purpose: Purpose,
+    pub purpose: ChangePurpose,
     /// The new invisible duration.
-    pub ask: Ask,
+    pub invisibility: Invisibility,
     /// The client never got the message: do not count the delivery.
     pub suspend: bool,
 }
@@ -76,12 +76,12 @@ pub struct Batch {
     /// When it was made; leases are counted from here.
     pub sent_at: i64,
     /// At least one, the most urgent first.
-    pub items: Vec<Item>,
+    pub items: Vec<BatchItem>,
 }
 
 /// A lease that was ended because its client worked on the message for too long.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outlived {
+pub struct OutlivedLease {
     /// The consumer group.
     pub group: Arc<str>,
     /// The topic, never a retry topic.
@@ -99,7 +99,7 @@ pub struct Outlived {
 pub struct Limits<'a> {
     /// How many leases one request to a broker may be about, if that is less than the settings allow.
     pub entries: &'a dyn Fn(&str) -> usize,
-    /// The limit on the work of a group, as [`Core::limit_work`] takes it; nothing if that is not known at this moment.
+    /// The limit on the work of a group, as [`Core::set_work_limit`] takes it; nothing if that is not known at this moment.
     pub work_ms: &'a dyn Fn(&str) -> Option<i64>,
 }
 
@@ -111,7 +111,7 @@ pub enum Step {
     /// There may be more to do. Ask again.
     Again,
     /// Nothing, until something happens or [`Core::next_wake`].
-    Rest,
+    Idle,
 }
 
 impl Core {
@@ -121,7 +121,7 @@ impl Core {
             match self.step(now, Limits { entries: &|_| usize::MAX, work_ms: &|_| None }) {
                 Step::Send(batch) => return Some(batch),
                 Step::Again => {}
-                Step::Rest => return None,
+                Step::Idle => return None,
             }
         }
     }
@@ -133,26 +133,26 @@ impl Core {
     pub fn step(&mut self, now: i64, limits: Limits<'_>) -> Step {
         self.forget_gone_clients(now);
         let mut again = false;
-        for lane in 0..self.timetable.lanes() {
+        for lane in 0..self.schedule.lanes() {
             let more = self.move_due(now, lane);
-            while self.timetable.has_capacity(lane, self.policy.max_requests_per_broker) {
-                let Some(target) = self.timetable.most_urgent(lane) else { break };
-                let most = self.most_of(target, limits);
-                if more && self.timetable.ready_of(target) < most {
+            while self.schedule.has_capacity(lane, self.policy.max_requests_per_broker) {
+                let Some(target) = self.schedule.most_urgent(lane) else { break };
+                let max = self.max_entries_of(target, limits);
+                if more && self.schedule.ready_of(target) < max {
                     break;
                 }
                 self.look_up_work_limit(target, limits);
-                if let Some(batch) = self.batch(now, lane, target, most) {
+                if let Some(batch) = self.batch(now, lane, target, max) {
                     return Step::Send(batch);
                 }
             }
-            again |= more && self.timetable.has_capacity(lane, self.policy.max_requests_per_broker);
+            again |= more && self.schedule.has_capacity(lane, self.policy.max_requests_per_broker);
         }
-        if again { Step::Again } else { Step::Rest }
+        if again { Step::Again } else { Step::Idle }
     }
 
     /// The most entries that a request about a target may have.
-    fn most_of(&self, target: u32, limits: Limits<'_>) -> usize {
+    fn max_entries_of(&self, target: u32, limits: Limits<'_>) -> usize {
         let limit =
             self.names.targets.get(target).map_or(1, |target| (limits.entries)(&target.broker));
         self.policy.max_batch.min(limit).max(1)
@@ -164,31 +164,31 @@ impl Core {
             return;
         };
         if let Some(limit_ms) = (limits.work_ms)(&group) {
-            self.limit_work(&group, limit_ms);
+            self.set_work_limit(&group, limit_ms);
         }
     }
 
     /// When [`Core::next_batch`] has something to do next, if nothing happens before. May be in the past.
     #[must_use]
     pub fn next_wake(&self, now: i64) -> Option<i64> {
-        self.timetable.next(now, self.policy.max_requests_per_broker)
+        self.schedule.next(now, self.policy.max_requests_per_broker)
     }
 
     /// For how long the handle that is due for the longest has waited for a request, in milliseconds.
     #[must_use]
     pub fn lag(&self, now: i64) -> i64 {
-        self.timetable.oldest().map_or(0, |at| now.saturating_sub(at).max(0))
+        self.schedule.oldest().map_or(0, |at| now.saturating_sub(at).max(0))
     }
 
     /// Requests under way.
     #[must_use]
     pub fn requests(&self) -> usize {
-        self.timetable.requests()
+        self.schedule.requests()
     }
 
     /// A request has ended: another may be sent to that broker.
     pub fn end_request(&mut self, lane: u32) {
-        self.timetable.request_ended(lane);
+        self.schedule.request_ended(lane);
     }
 
     /// The result for one item of a batch that was sent at `sent_at` asking for `invisible_ms`.
@@ -197,22 +197,22 @@ impl Core {
     pub fn settle(
         &mut self,
         now: i64,
-        flight: Flight,
-        purpose: Purpose,
+        request_id: RequestId,
+        purpose: ChangePurpose,
         (sent_at, invisible_ms): (i64, i64),
         result: Result<ReceiptHandle, ChangeError>,
     ) -> Option<ReceiptHandle> {
-        let slot = self.slot_of(flight.id);
+        let slot = self.slot_of(request_id.id);
         let current = |slot: &u32| {
             self.entries
                 .get(*slot)
-                .is_some_and(|entry| entry.in_flight && entry.flight == flight.number)
+                .is_some_and(|entry| entry.in_flight && entry.request_id == request_id.number)
         };
         let Some(slot) = slot.filter(current) else {
             self.counters.stale += 1;
             return None;
         };
-        self.land(slot);
+        self.clear_in_flight(slot);
         let awaited = self.entries.get(slot).is_some_and(|entry| entry.operations > 0);
         match result.and_then(|handle| self.check(slot, handle)) {
             Ok(handle) => {
@@ -248,40 +248,40 @@ impl Core {
     pub(super) fn adopt(&mut self, slot: u32, handle: &ReceiptHandle, deadline: i64) {
         let Some(entry) = self.entries.get_mut(slot) else { return };
         let handles =
-            if entry.pop_time == handle.pop_time { Handles::Stable } else { Handles::Moving };
+            if entry.pop_time == handle.pop_time { HandleStability::Stable } else { HandleStability::Replaced };
         let target = entry.target;
         let ordered = entry.is_ordered();
         entry.set_handle(handle);
         entry.deadline = deadline;
         entry.retries = 0;
         if let (false, Some(target)) = (ordered, self.names.targets.get(target)) {
-            self.timetable.learn(target.lane, handles);
+            self.schedule.learn(target.lane, handles);
         }
     }
 
     /// The request about an entry is over.
-    pub(super) fn land(&mut self, slot: u32) {
+    pub(super) fn clear_in_flight(&mut self, slot: u32) {
         let Some(entry) = self.entries.get_mut(slot) else { return };
         if std::mem::replace(&mut entry.in_flight, false) {
             self.in_flight = self.in_flight.saturating_sub(1);
         }
-        entry.flight = entry.flight.wrapping_add(1);
+        entry.request_id = entry.request_id.wrapping_add(1);
     }
 
-    fn changed(&mut self, now: i64, slot: u32, purpose: Purpose) {
-        let returning = self.entries.get(slot).is_some_and(|entry| entry.duty == Duty::Return);
+    fn changed(&mut self, now: i64, slot: u32, purpose: ChangePurpose) {
+        let returning = self.entries.get(slot).is_some_and(|entry| entry.action == DueAction::Return);
         match purpose {
             // Whatever has happened to the client meanwhile: the message is not its own any more.
-            Purpose::Return => return self.drop_entry(slot, Dropped::Returned),
-            Purpose::Nack => self.set_duty(slot, Duty::LetGo),
-            Purpose::LetGo => {
+            ChangePurpose::Return => return self.drop_entry(slot, DropReason::Returned),
+            ChangePurpose::Nack => self.set_action(slot, DueAction::LetGo),
+            ChangePurpose::LetGo => {
                 self.note_outlived(slot);
                 if returning {
-                    return self.drop_entry(slot, Dropped::LetGo);
+                    return self.drop_entry(slot, DropReason::LetGo);
                 }
-                self.set_duty(slot, Duty::LetGo);
+                self.set_action(slot, DueAction::LetGo);
             }
-            Purpose::Renew => {
+            ChangePurpose::Renew => {
                 self.counters.renewed += 1;
                 if let Some(entry) = self.entries.get_mut(slot) {
                     entry.renewals = entry.renewals.saturating_add(1);
@@ -291,26 +291,26 @@ impl Core {
         self.schedule(now, slot);
     }
 
-    fn failed(&mut self, now: i64, slot: u32, purpose: Purpose, error: ChangeError) {
-        let most = self.policy.max_renew_retry_times;
+    fn failed(&mut self, now: i64, slot: u32, purpose: ChangePurpose, error: ChangeError) {
+        let max = self.policy.max_renew_retry_times;
         let Some(entry) = self.entries.get_mut(slot) else { return };
         // The client left, came back, or gave it back meanwhile: what failed is not what is to be done now.
-        let of = |purpose| matches!(purpose, Purpose::Return | Purpose::Nack);
+        let of = |purpose| matches!(purpose, ChangePurpose::Return | ChangePurpose::Nack);
         if error != ChangeError::Gone
-            && (of(purpose) || entry.duty.gives_back())
-            && purpose != purpose_of(entry.duty)
+            && (of(purpose) || entry.action.is_release())
+            && purpose != purpose_of(entry.action)
         {
             return self.schedule(now, slot);
         }
         entry.retries = entry.retries.saturating_add(1);
-        let (duty, retries, left) =
-            (entry.duty, u32::from(entry.retries), entry.deadline.saturating_sub(now));
-        match (error, duty) {
-            (ChangeError::Gone, _) => return self.drop_entry(slot, Dropped::Gone),
-            (ChangeError::Refused, Duty::Return | Duty::Nack) => {
-                return self.drop_entry(slot, Dropped::ReturnRefused);
+        let (action, retries, left) =
+            (entry.action, u32::from(entry.retries), entry.deadline.saturating_sub(now));
+        match (error, action) {
+            (ChangeError::Gone, _) => return self.drop_entry(slot, DropReason::Gone),
+            (ChangeError::Refused, DueAction::Return | DueAction::Nack) => {
+                return self.drop_entry(slot, DropReason::ReturnRefused);
             }
-            (_, Duty::Return | Duty::Nack) => {
+            (_, DueAction::Return | DueAction::Nack) => {
                 let delay = RETURN_RETRY_FIRST_MS << (retries - 1).min(8);
                 return self.retry_at(
                     now,
@@ -319,17 +319,17 @@ impl Core {
                 );
             }
             (ChangeError::Refused, _) => {}
-            (_, Duty::Renew) if retries <= most => {
+            (_, DueAction::Renew) if retries <= max => {
                 return self.retry_at(
                     now,
                     slot,
-                    now.saturating_add(retry_delay(left, most - retries)),
+                    now.saturating_add(retry_delay(left, max - retries)),
                 );
             }
             _ => {}
         }
-        if duty == Duty::Renew {
-            self.set_duty(slot, Duty::GaveUp);
+        if action == DueAction::Renew {
+            self.set_action(slot, DueAction::GaveUp);
         }
         self.schedule(now, slot);
     }
@@ -344,17 +344,17 @@ impl Core {
     }
 
     /// When an entry with this duty has to be looked at.
-    fn due_at(&self, now: i64, slot: u32, duty: Duty, deadline: i64) -> i64 {
-        match duty {
-            Duty::Return | Duty::Nack => now,
+    fn due_at(&self, now: i64, slot: u32, action: DueAction, deadline: i64) -> i64 {
+        match action {
+            DueAction::Return | DueAction::Nack => now,
             // Half of what is left, for leases shorter than the lead.
-            Duty::Renew => {
+            DueAction::Renew => {
                 let ahead = self.policy.renew_ahead_ms.min(deadline.saturating_sub(now) / 2).max(0);
                 let renew_at = round_down(deadline.saturating_sub(ahead));
                 self.work_ends_before(slot, renew_at)
                     .map_or(renew_at, |ends| round_up(ends).max(now))
             }
-            Duty::Keep | Duty::GaveUp | Duty::LetGo => round_up(deadline),
+            DueAction::Keep | DueAction::GaveUp | DueAction::LetGo => round_up(deadline),
         }
     }
 
@@ -362,34 +362,34 @@ impl Core {
     pub(super) fn schedule(&mut self, now: i64, slot: u32) {
         let Some(entry) = self.entries.get(slot) else { return };
         if entry.in_flight || entry.operations > 0 {
-            return self.unplace(slot);
+            return self.unschedule(slot);
         }
-        let (duty, deadline) = (entry.duty, entry.deadline);
-        self.wait_until(slot, self.due_at(now, slot, duty, deadline));
+        let (action, deadline) = (entry.action, entry.deadline);
+        self.wait_until(slot, self.due_at(now, slot, action, deadline));
     }
 
     /// What of a lane is due becomes ready, or ends: so much at most that it takes little time. Answers whether there may
     /// be more.
     fn move_due(&mut self, now: i64, lane: u32) -> bool {
         // First all reads that miss the cache, which the processor can do at the same time, then the work.
-        let most = LOOK_AT.max(self.policy.max_batch);
-        let due = std::iter::from_fn(|| self.timetable.pop_due(lane, now)).take(most);
+        let max = ENTRIES_PER_STEP.max(self.policy.max_batch);
+        let due = std::iter::from_fn(|| self.schedule.pop_due(lane, now)).take(max);
         let entries = &self.entries;
         let due = due.filter_map(|slot| {
             let entry = entries.get(slot)?;
-            entry.fetch();
-            Some((slot, entry.deadline, entry.duty))
+            entry.prefetch();
+            Some((slot, entry.deadline, entry.action))
         });
         let due: Vec<_> = due.collect();
-        let more = due.len() >= most;
-        for (slot, deadline, duty) in due {
+        let more = due.len() >= max;
+        for (slot, deadline, action) in due {
             if let Some(entry) = self.entries.get_mut(slot) {
-                entry.place = Place::Nowhere;
+                entry.queue_state = QueueState::Unscheduled;
             }
-            match self.duty_now(now, slot, deadline, duty) {
+            match self.due_action(now, slot, deadline, action) {
                 None => {}
-                Some(Duty::Renew | Duty::Return | Duty::Nack) => self.make_ready(slot),
-                Some(Duty::Keep | Duty::GaveUp | Duty::LetGo) => {
+                Some(DueAction::Renew | DueAction::Return | DueAction::Nack) => self.make_ready(slot),
+                Some(DueAction::Keep | DueAction::GaveUp | DueAction::LetGo) => {
                     self.wait_until(slot, round_up(deadline))
                 }
             }
@@ -398,39 +398,39 @@ impl Core {
     }
 
     /// What is to be done about an entry whose time has come; nothing if its lease is over, then it is forgotten.
-    fn duty_now(&mut self, now: i64, slot: u32, deadline: i64, duty: Duty) -> Option<Duty> {
+    fn due_action(&mut self, now: i64, slot: u32, deadline: i64, action: DueAction) -> Option<DueAction> {
         if deadline <= now {
-            let why = match duty {
-                Duty::Renew => Dropped::Late,
-                Duty::Keep => Dropped::Expired,
-                Duty::GaveUp => Dropped::GaveUp,
-                Duty::LetGo => Dropped::LetGo,
-                Duty::Return | Duty::Nack => Dropped::ReturnExpired,
+            let why = match action {
+                DueAction::Renew => DropReason::Late,
+                DueAction::Keep => DropReason::Expired,
+                DueAction::GaveUp => DropReason::GaveUp,
+                DueAction::LetGo => DropReason::LetGo,
+                DueAction::Return | DueAction::Nack => DropReason::ReturnExpired,
             };
             self.drop_entry(slot, why);
             return None;
         }
-        if duty == Duty::Renew && self.draining == Some(DrainPolicy::LeaveToLease) {
-            self.set_duty(slot, Duty::GaveUp);
-            return Some(Duty::GaveUp);
+        if action == DueAction::Renew && self.draining == Some(DrainPolicy::LeaveToLease) {
+            self.set_action(slot, DueAction::GaveUp);
+            return Some(DueAction::GaveUp);
         }
-        Some(duty)
+        Some(action)
     }
 
-    fn batch(&mut self, now: i64, lane: u32, target: u32, most: usize) -> Option<Batch> {
+    fn batch(&mut self, now: i64, lane: u32, target: u32, max: usize) -> Option<Batch> {
         let found = self.names.targets.get(target)?;
         let (group, topic, broker) =
             (found.group.clone(), found.topic.clone(), found.broker.clone());
         let mut items = Vec::new();
-        while items.len() < most {
-            let Some(slot) = self.timetable.pop_ready(target) else { break };
+        while items.len() < max {
+            let Some(slot) = self.schedule.pop_ready(target) else { break };
             let Some(entry) = self.entries.get_mut(slot) else { continue };
-            entry.place = Place::Nowhere;
-            let (deadline, duty, at) = (entry.deadline, entry.duty, entry.at);
-            self.timetable.no_longer_due(at);
-            match self.duty_now(now, slot, deadline, duty) {
-                Some(duty @ (Duty::Renew | Duty::Return | Duty::Nack)) => {
-                    items.extend(self.item(now, slot, duty))
+            entry.queue_state = QueueState::Unscheduled;
+            let (deadline, action, at) = (entry.deadline, entry.action, entry.at);
+            self.schedule.no_longer_due(at);
+            match self.due_action(now, slot, deadline, action) {
+                Some(action @ (DueAction::Renew | DueAction::Return | DueAction::Nack)) => {
+                    items.extend(self.item(now, slot, action))
                 }
                 Some(_) => self.schedule(now, slot),
                 None => {}
@@ -439,36 +439,36 @@ impl Core {
         if items.is_empty() {
             return None;
         }
-        self.timetable.request_began(lane);
+        self.schedule.request_began(lane);
         Some(Batch { lane, group, topic, broker, sent_at: now, items })
     }
 
-    fn item(&mut self, now: i64, slot: u32, duty: Duty) -> Option<Item> {
+    fn item(&mut self, now: i64, slot: u32, action: DueAction) -> Option<BatchItem> {
         self.keep_from_shedding(slot);
         let (id, handle) = (self.id_of(slot)?, self.handle_of(slot)?);
-        let (purpose, ask) = match duty {
-            Duty::Return => (Purpose::Return, Ask::For(self.policy.clear_invisible_ms.max(0))),
-            Duty::Nack => {
+        let (purpose, invisibility) = match action {
+            DueAction::Return => (ChangePurpose::Return, Invisibility::For(self.policy.clear_invisible_ms.max(0))),
+            DueAction::Nack => {
                 let visible_at = self.nacks.get(&slot).copied().unwrap_or(now);
-                (Purpose::Nack, Ask::For(visible_at.saturating_sub(now).max(0)))
+                (ChangePurpose::Nack, Invisibility::For(visible_at.saturating_sub(now).max(0)))
             }
             _ => self.renewal(now, slot)?,
         };
         let entry = self.entries.get_mut(slot)?;
         entry.in_flight = true;
         self.in_flight += 1;
-        let suspend = duty == Duty::Return && entry.undelivered;
-        Some(Item { flight: Flight { id, number: entry.flight }, handle, purpose, ask, suspend })
+        let suspend = action == DueAction::Return && entry.undelivered;
+        Some(BatchItem { request_id: RequestId { id, number: entry.request_id }, handle, purpose, invisibility, suspend })
     }
 
     /// For how long a lease is extended, unless its client has worked for too long.
     ///
     /// The last extension reaches over the limit by the lead of a renewal, so that the lease can be ended at the limit.
-    fn renewal(&self, now: i64, slot: u32) -> Option<(Purpose, Ask)> {
+    fn renewal(&self, now: i64, slot: u32) -> Option<(ChangePurpose, Invisibility)> {
         let (entry, work) = (self.entries.get(slot)?, self.work(slot)?);
         let left = work.ends().saturating_sub(now);
         if left <= 0 {
-            return Some((Purpose::LetGo, Ask::Backoff(entry.reconsume_times.into())));
+            return Some((ChangePurpose::LetGo, Invisibility::Backoff(entry.reconsume_times.into())));
         }
         let steps = &self.policy.renew_steps_ms;
         let step = steps
@@ -476,20 +476,20 @@ impl Core {
             .or(steps.last())
             .copied()
             .unwrap_or(DEFAULT_STEP_MS);
-        let most = left.saturating_add(self.policy.renew_ahead_ms.max(LAST_CALL_MS));
-        Some((Purpose::Renew, Ask::For(step.min(most).max(1))))
+        let max = left.saturating_add(self.policy.renew_ahead_ms.max(LAST_CALL_MS));
+        Some((ChangePurpose::Renew, Invisibility::For(step.min(max).max(1))))
     }
 
     fn note_outlived(&mut self, slot: u32) {
         self.counters.outlived += 1;
-        if self.outlived.len() >= OUTLIVED_TOLD_MAX {
+        if self.outlived.len() >= OUTLIVED_LOGGED_MAX {
             return;
         }
-        let told = || {
+        let report = || {
             let entry = self.entries.get(slot)?;
             let (target, owner) =
                 (self.names.targets.get(entry.target)?, self.names.owners.get(entry.owner)?);
-            Some(Outlived {
+            Some(OutlivedLease {
                 group: owner.group.clone(),
                 topic: target.topic.clone(),
                 client: self.names.clients.get(owner.client)?.id.clone(),
@@ -497,8 +497,8 @@ impl Core {
                 limit_ms: self.work(slot)?.limit_ms,
             })
         };
-        let told = told();
-        self.outlived.extend(told);
+        let report = report();
+        self.outlived.extend(report);
     }
 
     /// Whether [`Self::take_outlived`] has something to tell.
@@ -508,17 +508,17 @@ impl Core {
     }
 
     /// Leases that were ended because of the limit on work since this was last asked; not more than can be told.
-    pub fn take_outlived(&mut self) -> Vec<Outlived> {
+    pub fn take_outlived(&mut self) -> Vec<OutlivedLease> {
         std::mem::take(&mut self.outlived)
     }
 }
 
 /// What a request about an entry with this duty is for.
-fn purpose_of(duty: Duty) -> Purpose {
-    match duty {
-        Duty::Return => Purpose::Return,
-        Duty::Nack => Purpose::Nack,
-        Duty::Renew | Duty::Keep | Duty::GaveUp | Duty::LetGo => Purpose::Renew,
+fn purpose_of(action: DueAction) -> ChangePurpose {
+    match action {
+        DueAction::Return => ChangePurpose::Return,
+        DueAction::Nack => ChangePurpose::Nack,
+        DueAction::Renew | DueAction::Keep | DueAction::GaveUp | DueAction::LetGo => ChangePurpose::Renew,
     }
 }
 

@@ -25,13 +25,13 @@ pub(super) fn slot_of(key: u64) -> u32 {
 
 /// What the answers of a broker say about its handles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Handles {
+pub(super) enum HandleStability {
     /// No renewal was answered yet.
     Unknown,
     /// A renewal keeps the pop time: every handle of a delivery stays valid.
     Stable,
     /// A renewal makes a new handle and the old one is dead.
-    Moving,
+    Replaced,
 }
 
 struct Lane {
@@ -40,7 +40,7 @@ struct Lane {
     /// Targets with something ready, each under its earliest time.
     ready: BTreeSet<(i64, u32)>,
     requests: usize,
-    handles: Handles,
+    handles: HandleStability,
 }
 
 #[derive(Default)]
@@ -50,7 +50,7 @@ struct ReadySet {
 }
 
 /// All queues. Times are not negative.
-pub(super) struct Timetable {
+pub(super) struct RenewalSchedule {
     lanes: Vec<Lane>,
     /// Due entries, by target.
     ready: Vec<ReadySet>,
@@ -59,7 +59,7 @@ pub(super) struct Timetable {
     due_since: BTreeMap<i64, usize>,
 }
 
-impl Timetable {
+impl RenewalSchedule {
     pub(super) fn new() -> Self {
         Self { lanes: Vec::new(), ready: Vec::new(), ready_len: 0, due_since: BTreeMap::new() }
     }
@@ -73,7 +73,7 @@ impl Timetable {
                     waiting: BTreeSet::new(),
                     ready: BTreeSet::new(),
                     requests: 0,
-                    handles: Handles::Unknown,
+                    handles: HandleStability::Unknown,
                 });
                 self.lanes.len() - 1
             });
@@ -88,11 +88,11 @@ impl Timetable {
         self.ready_len
     }
 
-    pub(super) fn handles(&self, lane: u32) -> Handles {
-        self.lanes.get(lane as usize).map_or(Handles::Unknown, |lane| lane.handles)
+    pub(super) fn handles(&self, lane: u32) -> HandleStability {
+        self.lanes.get(lane as usize).map_or(HandleStability::Unknown, |lane| lane.handles)
     }
 
-    pub(super) fn learn(&mut self, lane: u32, handles: Handles) {
+    pub(super) fn learn(&mut self, lane: u32, handles: HandleStability) {
         if let Some(lane) = self.lanes.get_mut(lane as usize) {
             lane.handles = handles;
         }
@@ -182,8 +182,8 @@ impl Timetable {
     }
 
     /// Whether one more request may be sent to the broker of a lane.
-    pub(super) fn has_capacity(&self, lane: u32, most: usize) -> bool {
-        self.lanes.get(lane as usize).is_some_and(|lane| lane.requests < most.max(1))
+    pub(super) fn has_capacity(&self, lane: u32, max: usize) -> bool {
+        self.lanes.get(lane as usize).is_some_and(|lane| lane.requests < max.max(1))
     }
 
     pub(super) fn request_began(&mut self, lane: u32) {
@@ -203,9 +203,9 @@ impl Timetable {
     }
 
     /// When there is something to do: the first time anyone waits for, or `now` if a ready entry could be sent.
-    pub(super) fn next(&self, now: i64, most: usize) -> Option<i64> {
+    pub(super) fn next(&self, now: i64, max: usize) -> Option<i64> {
         let of_lane = |lane: &Lane| {
-            if !lane.ready.is_empty() && lane.requests < most.max(1) {
+            if !lane.ready.is_empty() && lane.requests < max.max(1) {
                 return Some(now);
             }
             lane.waiting.first().map(|&first| at_of(first))

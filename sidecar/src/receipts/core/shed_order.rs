@@ -17,17 +17,17 @@ use crate::receipts::MAX_HANDLES;
 /// if no more slots were ever used than may be held.
 const SLOTS_AT_ONCE: u32 = 32;
 
-fn is_near(held: u32, most: u32) -> bool {
-    held >= most - most / 8
+fn is_near(tracked: u32, max: u32) -> bool {
+    tracked >= max - max / 8
 }
 
-fn is_far(held: u32, most: u32) -> bool {
-    held < most - most / 4
+fn is_far(tracked: u32, max: u32) -> bool {
+    tracked < max - max / 4
 }
 
 /// Handles of one client that may be shed, by the ends of their leases.
 #[derive(Default)]
-struct Order {
+struct ClientOrder {
     handles: BTreeSet<u64>,
     /// All of them are in it; or else only those in slots that the order of all has reached.
     complete: bool,
@@ -35,8 +35,8 @@ struct Order {
 
 /// The orders.
 #[derive(Default)]
-pub(super) struct Latest {
-    of_client: Vec<Order>,
+pub(super) struct ShedOrder {
+    of_client: Vec<ClientOrder>,
     /// How many of them are complete.
     complete: usize,
     /// Clients with something in their order, each under its latest end.
@@ -45,7 +45,7 @@ pub(super) struct Latest {
     reached: u32,
 }
 
-impl Latest {
+impl ShedOrder {
     pub(super) fn of(&self, client: u32) -> Option<u64> {
         self.of_client.get(client as usize)?.handles.last().copied()
     }
@@ -69,9 +69,9 @@ impl Latest {
     fn change(&mut self, client: u32, change: impl FnOnce(&mut BTreeSet<u64>)) {
         let index = client as usize;
         if self.of_client.len() <= index {
-            self.of_client.resize_with(index + 1, Order::default);
+            self.of_client.resize_with(index + 1, ClientOrder::default);
         }
-        let Some(Order { handles, .. }) = self.of_client.get_mut(index) else { return };
+        let Some(ClientOrder { handles, .. }) = self.of_client.get_mut(index) else { return };
         let before = handles.last().copied();
         change(handles);
         let after = handles.last().copied();
@@ -103,13 +103,13 @@ impl Core {
     /// deadline must not change from now on.
     pub(super) fn allow_shedding(&mut self, slot: u32) {
         let Some(entry) = self.entries.get_mut(slot) else { return };
-        if entry.duty.gives_back() || entry.may_be_shed {
+        if entry.action.is_release() || entry.may_be_shed {
             return;
         }
         entry.may_be_shed = true;
         let (key, owner) = (pack(entry.deadline, slot), entry.owner);
         if let Some(client) = self.ordered_of(slot, owner) {
-            self.latest.insert(client, key);
+            self.shed_order.insert(client, key);
         }
     }
 
@@ -121,18 +121,18 @@ impl Core {
         }
         let (key, owner) = (pack(entry.deadline, slot), entry.owner);
         if let Some(client) = self.ordered_of(slot, owner) {
-            self.latest.remove(client, key);
+            self.shed_order.remove(client, key);
         }
     }
 
     /// The client in whose order a slot belongs; nothing if it is in none, which is the rule.
     fn ordered_of(&self, slot: u32, owner: u32) -> Option<u32> {
-        let reached = slot < self.latest.reached;
-        if !reached && self.latest.complete == 0 {
+        let reached = slot < self.shed_order.reached;
+        if !reached && self.shed_order.complete == 0 {
             return None;
         }
         let client = self.names.owners.get(owner)?.client;
-        (reached || self.latest.is_complete(client)).then_some(client)
+        (reached || self.shed_order.is_complete(client)).then_some(client)
     }
 
     /// The client and the key of what is in a slot, if it may be shed.
@@ -142,65 +142,65 @@ impl Core {
     }
 
     /// The most handles of all clients together.
-    pub(super) fn most_of_all(&self) -> u32 {
+    pub(super) fn max_total(&self) -> u32 {
         self.policy.max_handles.min(MAX_HANDLES)
     }
 
     /// Something comes: if the limit of all is near, its order grows.
-    pub(super) fn approach_limit_of_all(&mut self) {
-        if is_near(self.entries.len(), self.most_of_all()) {
+    pub(super) fn grow_shed_order(&mut self) {
+        if is_near(self.entries.len(), self.max_total()) {
             self.reach(SLOTS_AT_ONCE);
         }
     }
 
     fn reach(&mut self, slots: u32) {
-        let from = self.latest.reached;
+        let from = self.shed_order.reached;
         let to = from.saturating_add(slots).min(self.entries.slots());
         for slot in from..to {
             if let Some((client, key)) = self.sheddable(slot) {
-                self.latest.insert(client, key);
+                self.shed_order.insert(client, key);
             }
         }
-        self.latest.reached = to.max(from);
+        self.shed_order.reached = to.max(from);
     }
 
     /// What has the latest deadline of all that may be shed.
     pub(super) fn latest_of_all(&mut self) -> Option<u64> {
         self.reach(u32::MAX);
-        self.latest.of_all()
+        self.shed_order.of_all()
     }
 
     /// What has the latest deadline of a client's handles that may be shed.
     pub(super) fn latest_of(&mut self, client: u32) -> Option<u64> {
-        if !self.latest.is_complete(client) {
+        if !self.shed_order.is_complete(client) {
             let owners = self.names.clients.get(client)?.owners.clone();
-            let held = self.held_by(&owners).into_iter();
+            let tracked = self.entries_of(&owners).into_iter();
             let keys: BTreeSet<u64> =
-                held.filter_map(|id| self.sheddable(id.slot)).map(|(_, key)| key).collect();
-            self.latest.change(client, |handles| *handles = keys);
-            self.latest.set_complete(client, true);
+                tracked.filter_map(|id| self.sheddable(id.slot)).map(|(_, key)| key).collect();
+            self.shed_order.change(client, |handles| *handles = keys);
+            self.shed_order.set_complete(client, true);
         }
-        self.latest.of(client)
+        self.shed_order.of(client)
     }
 
     /// A client holds less: orders that are far from their limits go.
-    pub(super) fn leave_limits(&mut self, client: u32) {
-        let held = self.names.clients.get(client).map_or(0, |client| client.entries);
-        if self.latest.is_complete(client) && is_far(held, self.policy.max_handles_per_client) {
-            let reached = self.latest.reached;
-            self.latest.set_complete(client, false);
-            self.latest.change(client, |handles| handles.retain(|&key| slot_of(key) < reached));
+    pub(super) fn shrink_shed_order(&mut self, client: u32) {
+        let tracked = self.names.clients.get(client).map_or(0, |client| client.entries);
+        if self.shed_order.is_complete(client) && is_far(tracked, self.policy.max_handles_per_client) {
+            let reached = self.shed_order.reached;
+            self.shed_order.set_complete(client, false);
+            self.shed_order.change(client, |handles| handles.retain(|&key| slot_of(key) < reached));
         }
-        if self.latest.reached > 0 && is_far(self.entries.len(), self.most_of_all()) {
-            let from = self.latest.reached.saturating_sub(SLOTS_AT_ONCE);
-            for slot in from..self.latest.reached {
+        if self.shed_order.reached > 0 && is_far(self.entries.len(), self.max_total()) {
+            let from = self.shed_order.reached.saturating_sub(SLOTS_AT_ONCE);
+            for slot in from..self.shed_order.reached {
                 if let Some((client, key)) =
-                    self.sheddable(slot).filter(|&(client, _)| !self.latest.is_complete(client))
+                    self.sheddable(slot).filter(|&(client, _)| !self.shed_order.is_complete(client))
                 {
-                    self.latest.remove(client, key);
+                    self.shed_order.remove(client, key);
                 }
             }
-            self.latest.reached = from;
+            self.shed_order.reached = from;
         }
     }
 }

@@ -5,16 +5,16 @@
 
 use std::collections::VecDeque;
 
-use super::{Core, entry::Duty};
+use super::{Core, entry::DueAction};
 
 /// Groups with a limit of their own that are known at a time.
 const GROUPS_MAX: usize = 10_000;
 
 /// When a delivery was registered: milliseconds, and a number within them, so that no two are equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Order(u64);
+pub(super) struct DeliveryOrder(u64);
 
-impl Order {
+impl DeliveryOrder {
     const WITHIN_BITS: u32 = 20;
 
     /// The order of a delivery that comes now, after `self`.
@@ -33,27 +33,27 @@ impl Order {
 ///
 /// Both orders and times grow: a later end of an earlier delivery takes the place of those before it.
 #[derive(Debug, Default)]
-pub(super) struct Ends(VecDeque<(Order, i64)>);
+pub(super) struct CompletionLog(VecDeque<(DeliveryOrder, i64)>);
 
-impl Ends {
-    /// A client is done with a delivery. `older` is the latest that it still has of those before, and `held` how many it
+impl CompletionLog {
+    /// A client is done with a delivery. `older` is the latest that it still has of those before, and `tracked` how many it
     /// has in all.
-    fn note(&mut self, delivery: Order, now: i64, older: Option<Order>, held: u32) {
+    fn note(&mut self, delivery: DeliveryOrder, now: i64, older: Option<DeliveryOrder>, tracked: u32) {
         // Between these and this one the client has nothing, so that they say the same of all that it has.
-        let says_nothing =
-            |&(end, _): &(Order, i64)| end >= delivery || older.is_none_or(|older| end > older);
-        while self.0.back().is_some_and(says_nothing) {
+        let is_redundant =
+            |&(end, _): &(DeliveryOrder, i64)| end >= delivery || older.is_none_or(|older| end > older);
+        while self.0.back().is_some_and(is_redundant) {
             self.0.pop_back();
         }
         self.0.push_back((delivery, now));
         // Only messages that ended in another way leave more behind.
-        if self.0.len() > held as usize + 1 {
+        if self.0.len() > tracked as usize + 1 {
             self.0.pop_front();
         }
     }
 
     /// When the last delivery before this one ended.
-    fn before(&self, delivery: Order) -> Option<i64> {
+    fn before(&self, delivery: DeliveryOrder) -> Option<i64> {
         let earlier = self.0.partition_point(|&(end, _)| end < delivery);
         self.0.get(earlier.checked_sub(1)?).map(|&(_, at)| at)
     }
@@ -61,7 +61,7 @@ impl Ends {
 
 impl Core {
     /// A client has acknowledged a message, or given it back, whatever became of that.
-    pub(super) fn note_end(&mut self, now: i64, slot: u32) {
+    pub(super) fn record_completion(&mut self, now: i64, slot: u32) {
         let Some(entry) = self.entries.get(slot) else { return };
         let (order, owner) = (entry.order, entry.owner);
         let older = self.entries.get(entry.next).map(|older| older.order);
@@ -71,7 +71,7 @@ impl Core {
     }
 
     /// How long clients of a group may work on a message, milliseconds; 0: as long as the policy says.
-    pub fn limit_work(&mut self, group: &str, limit_ms: i64) {
+    pub fn set_work_limit(&mut self, group: &str, limit_ms: i64) {
         if limit_ms <= 0 {
             if !self.work_limits.is_empty() {
                 self.work_limits.remove(group);
@@ -104,7 +104,7 @@ impl Core {
 
     /// When the work on a message has to be looked at, if that is before `renew_at`.
     pub(super) fn work_ends_before(&self, slot: u32, renew_at: i64) -> Option<i64> {
-        let entry = self.entries.get(slot).filter(|entry| entry.duty == Duty::Renew)?;
+        let entry = self.entries.get(slot).filter(|entry| entry.action == DueAction::Renew)?;
         // Without a look at what the client has ended: that only makes it later.
         let shortest = if self.work_limits.is_empty() {
             self.policy.renew_max_time_ms
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     /// Random numbers from a seed.
-    fn dice(seed: u64) -> impl FnMut(usize) -> usize {
+    fn rng(seed: u64) -> impl FnMut(usize) -> usize {
         let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         move |below| {
             state ^= state << 13;
@@ -156,35 +156,35 @@ mod tests {
     #[test]
     fn the_last_end_of_an_earlier_delivery_is_known_of_all_that_is_held() {
         for seed in 0..200 {
-            let mut dice = dice(seed);
-            let (mut order, mut now, mut held, mut all, mut ends) =
-                (Order::default(), 0, Vec::new(), Vec::new(), Ends::default());
+            let mut rng = rng(seed);
+            let (mut order, mut now, mut tracked, mut all, mut ends) =
+                (DeliveryOrder::default(), 0, Vec::new(), Vec::new(), CompletionLog::default());
             for _ in 0..300 {
-                now += dice(3) as i64;
-                if held.is_empty() || dice(100) < 45 {
+                now += rng(3) as i64;
+                if tracked.is_empty() || rng(100) < 45 {
                     order = order.next(now);
-                    held.push(order);
+                    tracked.push(order);
                 } else {
-                    let place = if dice(2) == 0 { 0 } else { dice(held.len()) };
-                    let older = place.checked_sub(1).map(|older| held[older]);
-                    ends.note(held[place], now, older, held.len() as u32);
-                    all.push((held.remove(place), now));
+                    let index = if rng(2) == 0 { 0 } else { rng(tracked.len()) };
+                    let older = index.checked_sub(1).map(|older| tracked[older]);
+                    ends.note(tracked[index], now, older, tracked.len() as u32);
+                    all.push((tracked.remove(index), now));
                 }
-                for delivery in &held {
+                for delivery in &tracked {
                     let wanted =
                         all.iter().filter(|(end, _)| end < delivery).map(|(_, at)| *at).max();
                     assert_eq!(ends.before(*delivery), wanted, "seed {seed}");
                 }
-                assert!(ends.0.len() <= held.len() + 1);
+                assert!(ends.0.len() <= tracked.len() + 1);
             }
         }
     }
 
     #[test]
     fn deliveries_of_one_moment_have_an_order() {
-        let first = Order::default().next(5);
+        let first = DeliveryOrder::default().next(5);
         let (second, third) = (first.next(5), first.next(5).next(6));
         assert!(first < second && second < third);
-        assert_eq!([first, second, third].map(Order::at), [5, 5, 6]);
+        assert_eq!([first, second, third].map(DeliveryOrder::at), [5, 5, 6]);
     }
 }

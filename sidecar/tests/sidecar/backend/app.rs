@@ -28,7 +28,7 @@ use waybill_protocol::{
         codes::{request, response},
     },
 };
-use waybill_sidecar::{App, Ended, Listeners, config::Config};
+use waybill_sidecar::{App, ShutdownOutcome, Listeners, config::Config};
 
 use crate::backend::{
     scripted::{Scripted, cluster, ok, refuse, route},
@@ -41,7 +41,7 @@ struct Running {
     grpc: SocketAddr,
     admin: SocketAddr,
     stop: CancellationToken,
-    ended: JoinHandle<Ended>,
+    ended: JoinHandle<ShutdownOutcome>,
 }
 
 async fn start(transport: Arc<Scripted>, change: impl FnOnce(&mut Config)) -> Running {
@@ -65,7 +65,7 @@ async fn start(transport: Arc<Scripted>, change: impl FnOnce(&mut Config)) -> Ru
 }
 
 impl Running {
-    async fn end(self) -> Ended {
+    async fn end(self) -> ShutdownOutcome {
         self.stop.cancel();
         soon(self.ended).await.expect("no panic")
     }
@@ -163,7 +163,7 @@ async fn clients_with_tls_and_without_use_the_same_port() {
         let born = properties::get(stored, properties::BORN_HOST).expect("a born host");
         assert!(born.starts_with("127.0.0.1"), "the client's address is kept: {born}");
     }
-    assert_eq!(running.end().await, Ended::Clean);
+    assert_eq!(running.end().await, ShutdownOutcome::Clean);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -182,14 +182,14 @@ async fn the_admin_port_says_how_it_is() {
     ] {
         assert!(metrics.contains(wanted), "{wanted} is missing in {metrics}");
     }
-    assert_eq!(running.end().await, Ended::Clean);
+    assert_eq!(running.end().await, ShutdownOutcome::Clean);
 
     let silent = Scripted::waiting(|_, _| std::future::pending().boxed());
     let running = start(silent, |_| {}).await;
     assert!(get(running.admin, "/healthz").await.starts_with("HTTP/1.1 200"), "alive");
     let answer = get(running.admin, "/readyz").await;
     assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("namesrvAddr"), "{answer}");
-    assert_eq!(running.end().await, Ended::Clean);
+    assert_eq!(running.end().await, ShutdownOutcome::Clean);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -205,7 +205,7 @@ async fn a_call_in_progress_is_finished_before_the_end() {
     go.notify_one();
     let answer = soon(sending).await.expect("no panic").expect("answered").into_inner();
     assert_eq!(answer.status.map(|status| status.code), Some(Code::Ok.into()));
-    assert_eq!(running.end().await, Ended::Clean);
+    assert_eq!(running.end().await, ShutdownOutcome::Clean);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -233,7 +233,7 @@ async fn the_grace_time_ends_what_does_not_end_by_itself() {
     let mut client = plaintext(running.grpc).await;
     let sending = tokio::spawn(async move { client.send_message(send_message()).await });
     soon(arrived.notified()).await;
-    assert_eq!(running.end().await, Ended::CutShort);
+    assert_eq!(running.end().await, ShutdownOutcome::CutShort);
     assert!(soon(sending).await.expect("no panic").is_err(), "the connection is closed");
 }
 

@@ -10,7 +10,7 @@ use waybill_protocol::remoting::{
 };
 use waybill_sidecar::{
     backend::{BackendError, ChangeEntry, ForwardRequest, TransportError},
-    batching::Caller,
+    batching::Initiator,
     receipts::{Change, Changer},
 };
 
@@ -237,11 +237,11 @@ async fn changes_say_on_whose_behalf_they_are() {
             caller,
         };
         let callers = [
-            Caller::Renewal,
-            Caller::Client,
-            Caller::Disconnect,
-            Caller::Undelivered,
-            Caller::Extension,
+            Initiator::Renewal,
+            Initiator::Client,
+            Initiator::Disconnect,
+            Initiator::Undelivered,
+            Initiator::Extension,
         ];
         let changes = (1..).zip(callers).map(|(offset, caller)| by(offset, caller)).collect();
         let results =

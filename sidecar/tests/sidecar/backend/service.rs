@@ -14,7 +14,7 @@ use waybill_protocol::{
 use waybill_sidecar::backend::{
     BackendError, LocalTransport, OutgoingMessage, SendRequest, SendStatus, TransportError, Voucher,
 };
-use waybill_sidecar::session::{Vouch, Words};
+use waybill_sidecar::session::{Vouch, LivenessReport};
 
 use crate::backend::scripted::{Scripted, ok, refuse, route, service, two_brokers};
 
@@ -239,10 +239,10 @@ async fn every_broker_hears_who_is_alive_and_the_most_impatient_one_counts() {
     let setup = service(transport.clone(), |_| {});
     setup.service.route("T").await.expect("a route");
     let voucher = Voucher::new(setup.service.clone());
-    let words = Words {
+    let words = LivenessReport {
         alive: vec!["here".into()],
         gone: vec!["moved".into(), "dead".into()],
-        ..Words::default()
+        ..LivenessReport::default()
     };
     let heard = voucher.vouch(words.clone()).await;
     assert_eq!(heard.elsewhere, ["moved".to_owned()].into());
@@ -283,7 +283,7 @@ async fn a_silent_source_of_routes_does_not_keep_known_brokers_from_hearing_who_
     setup.service.route("T").await.expect("a route");
     let began = tokio::time::Instant::now();
     Voucher::new(setup.service.clone())
-        .vouch(Words { alive: vec!["here".into()], ..Words::default() })
+        .vouch(LivenessReport { alive: vec!["here".into()], ..LivenessReport::default() })
         .await;
     assert_eq!(transport.count(own::VOUCH_FOR_CLIENTS), 1);
     assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());

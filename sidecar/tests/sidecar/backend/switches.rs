@@ -67,10 +67,10 @@ fn write(path: &Path, batches: bool) {
     std::fs::write(&next, text).and_then(|()| std::fs::rename(&next, path)).expect("write");
 }
 
-type Caller = (i64, JoinHandle<Vec<Result<(), BackendError>>>);
+type Initiator = (i64, JoinHandle<Vec<Result<(), BackendError>>>);
 
 /// So many callers, each with one ack.
-async fn acks(service: &MessageService, offsets: Range<i64>) -> Vec<Caller> {
+async fn acks(service: &MessageService, offsets: Range<i64>) -> Vec<Initiator> {
     let callers = offsets.map(|offset| {
         let service = service.clone();
         (offset, tokio::spawn(async move { service.ack(vec![lease("a", offset)]).await }))

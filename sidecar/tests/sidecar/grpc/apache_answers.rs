@@ -408,7 +408,7 @@ async fn ask_receives(asker: &mut Asker) {
     let mut request = asker.peer.request(receive());
     request.metadata_mut().insert("grpc-timeout", "3S".parse().expect("a header value"));
     let stream = asker.peer.client.receive_message(request).await.expect("a stream").into_inner();
-    asker.note("receive.lp_5s_deadline_3", Some(Received::read(stream).await.status));
+    asker.note("receive.lp_5s_deadline_3", Some(ReceivedLease::read(stream).await.status));
 
     let mut stranger = asker.world.peer("stranger").await;
     let received = stranger.receive(receive()).await;

@@ -44,7 +44,7 @@ async fn world() -> World {
     world
 }
 
-fn ids(received: &Received) -> Vec<String> {
+fn ids(received: &ReceivedLease) -> Vec<String> {
     let id = |message: &Message| message.system_properties.clone().unwrap_or_default().message_id;
     received.messages.iter().map(id).collect()
 }
@@ -241,7 +241,7 @@ async fn a_namespace_in_the_header_is_that_of_all_that_says_none() {
     assert_eq!(peer.receive(receive_in("", "t")).await.code(), Code::MessageNotFound);
     let request = within(&peer, "red", receive_in("", "t"));
     let stream = peer.client.receive_message(request).await.expect("a stream").into_inner();
-    let received = Received::read(stream).await;
+    let received = ReceivedLease::read(stream).await;
     assert_eq!(ids(&received), ["1", "2"]);
     assert_eq!(received.messages[0].topic.clone().map(|topic| topic.name).as_deref(), Some("t"));
 

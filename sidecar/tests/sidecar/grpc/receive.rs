@@ -105,7 +105,7 @@ async fn a_client_without_settings_takes_no_message() {
     assert_eq!(stranger.heartbeat().await, Code::UnrecognizedClientType);
     assert_eq!(world.brokers.seen(request::POP_MESSAGE).len(), 0);
     let nameless = stranger.client.receive_message(receive()).await.expect("a stream").into_inner();
-    assert_eq!(Received::read(nameless).await.code(), Code::ClientIdRequired);
+    assert_eq!(ReceivedLease::read(nameless).await.code(), Code::ClientIdRequired);
 }
 
 #[tokio::test]

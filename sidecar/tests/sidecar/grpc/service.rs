@@ -400,7 +400,7 @@ async fn a_change_to_zero_makes_the_message_visible_and_suspend_does_not_count()
     let world = World::new().await;
     let mut peer = world.client("c", simple()).await;
     peer.send(messages(1)).await;
-    let attempt = |received: &Received| {
+    let attempt = |received: &ReceivedLease| {
         received.messages[0].system_properties.as_ref().map(|system| system.delivery_attempt())
     };
     let first = peer.receive(receive()).await;

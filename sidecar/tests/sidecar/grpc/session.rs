@@ -406,14 +406,14 @@ async fn a_client_of_which_the_broker_did_not_say_where_it_is_is_asked_about_aga
                 world.sessions.sweep().await;
             }
         }
-        world.sessions.ask_again().await;
+        world.sessions.recheck_undecided().await;
         assert_eq!(world.brokers.seen(own::VOUCH_FOR_CLIENTS).len(), 4);
         let returned = || world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME).len();
         assert_eq!((returned(), world.receipts.stats().returning), (0, 0), "nobody knows");
         if moved {
             world.brokers.is_elsewhere("a");
         }
-        world.sessions.ask_again().await;
+        world.sessions.recheck_undecided().await;
         if moved {
             assert_eq!(
                 (returned(), world.receipts.stats().returning, world.receipts.stats().held),
@@ -422,7 +422,7 @@ async fn a_client_of_which_the_broker_did_not_say_where_it_is_is_asked_about_aga
         } else {
             world.until("all is returned", || returned() == 3).await;
         }
-        world.sessions.ask_again().await;
+        world.sessions.recheck_undecided().await;
         assert_eq!(world.brokers.seen(own::VOUCH_FOR_CLIENTS).len(), 6, "it is known now");
     }
 }

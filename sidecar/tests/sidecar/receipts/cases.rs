@@ -3,7 +3,7 @@
 use crate::receipts::common::*;
 use waybill_sidecar::receipts::{
     AckOutcome, ChangeError, ChangeOutcome, Mode, Policy,
-    core::{Ask, Dropped, Intent, Purpose},
+    core::{Invisibility, DropReason, Intent, ChangePurpose},
 };
 
 /// C01: after a change, the old handle and the new one both act on the same lease.
@@ -76,13 +76,13 @@ fn a_handler_that_takes_longer_than_the_lease_acks_in_time() {
         while world.now < began + 90_000 {
             let (batch, item) = world.next_item();
             assert!(world.now < deadline);
-            let Ask::For(ms) = item.ask else { panic!("{item:?}") };
+            let Invisibility::For(ms) = item.invisibility else { panic!("{item:?}") };
             deadline = world.now + ms;
             world.answer(&batch, &item, ms, Ok(shape(&item.handle, ms)));
         }
         let begun = world.begin_ack(&first);
         world.end_ack(&begun, AckOutcome::Done);
-        assert_eq!((world.held(), world.dropped(Dropped::Late)), (0, 0));
+        assert_eq!((world.held(), world.dropped(DropReason::Late)), (0, 0));
     }
 }
 
@@ -94,12 +94,12 @@ fn a_clean_up_that_failed_is_repeated_until_done() {
         world.hold(&handle(offset, 77), Mode::Keep);
     }
     let left = world.now;
-    world.core.client_gone(world.now, HOLDER.client, None);
+    world.core.client_lost(world.now, HOLDER.client, None);
     let mut back = 0;
     while world.held() > 0 {
         for batch in world.batches() {
             for item in &batch.items {
-                assert_eq!(item.purpose, Purpose::Return);
+                assert_eq!(item.purpose, ChangePurpose::Return);
                 let reachable = world.now - left >= 10_000;
                 let result = if reachable {
                     Ok(extended(&item.handle, 1_000))
@@ -113,7 +113,7 @@ fn a_clean_up_that_failed_is_repeated_until_done() {
         }
         world.now = world.core.next_wake(world.now).unwrap_or(world.now).max(world.now);
     }
-    assert_eq!((back, world.dropped(Dropped::Returned)), (100, 100));
+    assert_eq!((back, world.dropped(DropReason::Returned)), (100, 100));
     assert!(world.now - left < 16_000, "{}", world.now - left);
 }
 

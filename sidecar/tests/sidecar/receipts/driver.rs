@@ -441,7 +441,7 @@ async fn a_client_that_left_gives_everything_back_after_an_outage() {
         world.hold(&handle(offset, 77), if offset % 2 == 0 { Mode::Renew } else { Mode::Keep });
     }
     world.brokers.behave(|b| b.error = Some(ChangeError::Unavailable));
-    world.receipts.client_gone(HOLDER.client, None);
+    world.receipts.client_lost(HOLDER.client, None);
     settled().await;
     assert_eq!(world.brokers.calls().len(), 1, "one request for all, at once");
     pass(10_000).await;
@@ -473,7 +473,7 @@ async fn thousands_of_clients_dropped_at_once() {
             world.receipts.register(Holder { client, ..HOLDER }, ChannelKind::Grpc, received);
     }
     for client in &clients {
-        world.receipts.client_gone(client, None);
+        world.receipts.client_lost(client, None);
     }
     pass(1_000).await;
     assert_eq!(world.receipts.stats().held, 0);
@@ -515,7 +515,7 @@ async fn new_settings_count_at_once() {
     world.hold(&handle(2, 77), Mode::Renew);
     pass(40_000).await;
     assert_eq!(world.brokers.changes(), 1);
-    world.receipts.client_gone(HOLDER.client, Some(HOLDER.group));
+    world.receipts.client_lost(HOLDER.client, Some(HOLDER.group));
     settled().await;
     assert!(world.brokers.calls()[1].changes.iter().all(|change| change.invisible_ms == 7));
 }

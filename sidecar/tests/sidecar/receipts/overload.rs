@@ -11,7 +11,7 @@ use waybill_protocol::handle::ReceiptHandle;
 use waybill_sidecar::receipts::{
     AckOutcome, Change, ChangeError, ChangeOutcome, Changer, ChannelKind, Holder, MAX_HANDLES,
     Mode, Policy, Receipts,
-    core::{Core, Dropped, Intent, Limit, Purpose},
+    core::{Core, DropReason, Intent, Limit, ChangePurpose},
 };
 
 const B: Holder<'static> = Holder { client: "client-b", ..HOLDER };
@@ -27,7 +27,7 @@ fn world(max_handles: u32, max_handles_per_client: u32) -> World {
 
 /// (limit, of all, client, group, of that client)
 fn told(core: &mut Core) -> Vec<(Limit, u64, String, String, u64)> {
-    let told = core.take_not_kept().into_iter();
+    let told = core.take_overload_reports().into_iter();
     told.map(|it| (it.limit, it.handles, it.client.to_string(), it.group.to_string(), it.of_client))
         .collect()
 }
@@ -40,11 +40,11 @@ fn one_clients_limit_sheds_its_own_latest_deadline() {
     assert_eq!(world.hold(&long, Mode::Keep).held, 1);
     assert_eq!(world.hold(&middle, Mode::Renew).held, 1);
     world.hold_for(B, &lease(4, 900_000), Mode::Keep);
-    assert!(!world.core.has_not_kept());
+    assert!(!world.core.has_overload_reports());
     let next = lease(5, 60_000);
     assert_eq!(world.hold(&next, Mode::Renew).held, 1, "there is room for what ends earlier");
     assert_eq!(
-        (world.newest(&long), world.dropped(Dropped::Shed)),
+        (world.newest(&long), world.dropped(DropReason::Shed)),
         (None, 1),
         "its own latest, nobody else's"
     );
@@ -56,8 +56,8 @@ fn one_clients_limit_sheds_its_own_latest_deadline() {
     assert_eq!(world.hold(&lease(7, 90_001), Mode::Renew).refused, [0]);
     assert_eq!((world.held(), world.core.counters().refused), (4, 2));
     let told = told(&mut world.core);
-    assert_eq!(told, [(Limit::OfClient, 3, "client-a".to_owned(), "group".to_owned(), 3)]);
-    assert!(!world.core.has_not_kept(), "told once");
+    assert_eq!(told, [(Limit::PerClient, 3, "client-a".to_owned(), "group".to_owned(), 3)]);
+    assert!(!world.core.has_overload_reports(), "told once");
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn the_limit_of_all_sheds_the_latest_deadline_whoever_has_it() {
     assert_eq!(world.core.stats().clients, 2, "the last of client-c was shed");
     assert_eq!(
         told(&mut world.core),
-        [(Limit::OfAll, 1, "client-c".to_owned(), "other-group".to_owned(), 1)]
+        [(Limit::Total, 1, "client-c".to_owned(), "other-group".to_owned(), 1)]
     );
     assert_eq!(world.hold_for(C, &lease(5, 60_500), Mode::Renew).refused, [0]);
     assert_eq!(
@@ -120,7 +120,7 @@ fn nothing_is_shed_in_the_middle_of_something() {
     let ack = world.begin_ack(&acked);
     let (batch, item) = world.next_item();
     world.hold_for(B, &lease(3, 900_000), Mode::Keep);
-    world.core.client_gone(world.now, B.client, None);
+    world.core.client_lost(world.now, B.client, None);
     world.core.set_policy(Policy {
         max_handles: 3,
         max_handles_per_client: 1,
@@ -129,7 +129,7 @@ fn nothing_is_shed_in_the_middle_of_something() {
     assert_eq!(world.hold(&lease(4, 1_000), Mode::Keep).refused, [0], "its own are both busy");
     world.core.set_policy(Policy { max_handles: 3, ..Policy::default() });
     assert_eq!(world.hold(&lease(4, 1_000), Mode::Keep).refused, [0], "all are busy or go back");
-    assert_eq!(world.only_item().1.purpose, Purpose::Return);
+    assert_eq!(world.only_item().1.purpose, ChangePurpose::Return);
     // An ack that failed: it can be shed again. One that is due and waits for a request as well.
     world.end_ack(&ack, AckOutcome::Failed);
     assert_eq!(world.hold(&lease(4, 1_000), Mode::Keep).held, 1);
@@ -172,7 +172,7 @@ fn what_is_shed_is_left_to_its_lease() {
     );
     world.pass(29_999);
     world.nothing_sent();
-    world.core.client_gone(world.now, HOLDER.client, None);
+    world.core.client_lost(world.now, HOLDER.client, None);
     assert_eq!(world.only_item().1.handle.offset, 2, "nobody returns it either");
 }
 
@@ -205,12 +205,12 @@ fn a_flood_is_bounded_and_counted() {
             .refused
             .len() as u64;
     }
-    let shed = world.dropped(Dropped::Shed);
+    let shed = world.dropped(DropReason::Shed);
     let counters = *world.core.counters();
     assert_eq!((world.held(), counters.refused), (500, refused));
     assert_eq!(counters.registered - shed, 500);
     assert!(shed > 0 && refused > 0);
-    let told: u64 = world.core.take_not_kept().iter().map(|not_kept| not_kept.handles).sum();
+    let told: u64 = world.core.take_overload_reports().iter().map(|not_kept| not_kept.handles).sum();
     assert_eq!(told, shed + refused, "nothing silently");
 }
 
@@ -235,12 +235,12 @@ fn of_a_flood_what_ends_first_is_kept() {
 fn what_ends_last_goes_however_limits_are_neared_and_left() {
     const CLIENTS: [&str; 5] = ["c0", "c1", "c2", "c3", "c4"];
     let mut world = world(400, 120);
-    let mut dice = 88_172_645_463_325_252_u64;
+    let mut rng = 88_172_645_463_325_252_u64;
     let mut roll = |sides: usize| {
-        dice ^= dice << 13;
-        dice ^= dice >> 7;
-        dice ^= dice << 17;
-        (dice % sides as u64) as usize
+        rng ^= rng << 13;
+        rng ^= rng >> 7;
+        rng ^= rng << 17;
+        (rng % sides as u64) as usize
     };
     // (client, handle, end of the lease), the ends all different.
     let mut held: Vec<(usize, ReceiptHandle, i64)> = Vec::new();
@@ -322,7 +322,7 @@ fn what_is_told_is_bounded() {
     }
     world.hold_for(Holder { client: "client-1", ..HOLDER }, &lease(9_999, 60_000), Mode::Renew);
     let told = told(&mut world.core);
-    assert_eq!(told, [(Limit::OfAll, 5_001, "client-1".to_owned(), "group".to_owned(), 3)]);
+    assert_eq!(told, [(Limit::Total, 5_001, "client-1".to_owned(), "group".to_owned(), 3)]);
 }
 
 /// How late the manager is must be seen exactly when nothing can be sent.

@@ -4,7 +4,7 @@ use crate::receipts::common::*;
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_sidecar::receipts::{
     AckOutcome, ChangeError, ChangeOutcome, ChannelKind, Mode, Policy,
-    core::{Ask, Dropped, Intent, Purpose},
+    core::{Invisibility, DropReason, Intent, ChangePurpose},
 };
 
 /// An ack meets the first renewal in flight: nobody knows yet whether old handles stay valid, so it waits for the new
@@ -75,7 +75,7 @@ fn renew_concurrent_with_change_cannot_overtake_it() {
         world.pass(1);
         assert_eq!(
             world.only_item().1.purpose,
-            Purpose::Renew,
+            ChangePurpose::Renew,
             "ahead of the changed deadline, not of the renewed one"
         );
     }
@@ -164,9 +164,9 @@ fn nothing_is_held_for_ever() {
     while world.held() > 0 {
         for batch in world.batches() {
             let item = batch.items[0].clone();
-            let ms = match item.ask {
-                Ask::For(ms) => ms,
-                Ask::Backoff(_) => 10_000,
+            let ms = match item.invisibility {
+                Invisibility::For(ms) => ms,
+                Invisibility::Backoff(_) => 10_000,
             };
             world.answer(&batch, &item, ms, Ok(extended(&item.handle, ms)));
         }
@@ -215,12 +215,12 @@ fn a_client_that_leaves_during_a_renewal_gives_back_the_newest_handle() {
         let first = handle(1, 77);
         world.hold(&first, Mode::Renew);
         let (batch, item) = world.next_item();
-        world.core.client_gone(world.now, HOLDER.client, None);
+        world.core.client_lost(world.now, HOLDER.client, None);
         world.nothing_sent();
         let renewed = shape(&item.handle, MINUTE);
         world.answer(&batch, &item, MINUTE, Ok(renewed.clone()));
         let (_, item) = world.only_item();
-        assert_eq!((item.purpose, item.handle), (Purpose::Return, renewed));
+        assert_eq!((item.purpose, item.handle), (ChangePurpose::Return, renewed));
     }
 }
 
@@ -232,7 +232,7 @@ fn an_ack_meets_a_return() {
         let mut world = World::new();
         let first = handle(1, 77);
         world.hold(&first, Mode::Renew);
-        world.core.client_gone(world.now, HOLDER.client, None);
+        world.core.client_lost(world.now, HOLDER.client, None);
         // Not sent yet: the ack comes first, and done is done.
         let begun = world.begin_ack(&first);
         world.nothing_sent();
@@ -244,7 +244,7 @@ fn an_ack_meets_a_return() {
         let returned = shape(&item.handle, 1_000);
         assert_eq!(world.settle(&batch, &item, 1_000, Ok(returned.clone())), Some(returned));
         world.end_ack(&begun, AckOutcome::Done);
-        assert_eq!((world.held(), world.dropped(Dropped::Returned)), (0, 1));
+        assert_eq!((world.held(), world.dropped(DropReason::Returned)), (0, 1));
     }
 }
 
@@ -255,7 +255,7 @@ fn a_client_that_leaves_during_its_negative_ack_keeps_its_back_off() {
     let first = handle(1, 77);
     world.hold(&first, Mode::Renew);
     let begun = world.begin(&first, Intent::Change).unwrap();
-    world.core.client_gone(world.now, HOLDER.client, None);
+    world.core.client_lost(world.now, HOLDER.client, None);
     world.end_change(&begun, 90_000, ChangeOutcome::LetGo(moved(&first, 90_000)));
     world.nothing_sent();
     assert_eq!(world.held(), 0);
@@ -294,7 +294,7 @@ fn one_request_per_handle() {
     }
     world.answer(&batch, &item, MINUTE, Err(ChangeError::Timeout));
     world.nothing_sent();
-    assert_eq!((world.held(), world.dropped(Dropped::Late)), (0, 1));
+    assert_eq!((world.held(), world.dropped(DropReason::Late)), (0, 1));
 }
 
 /// Busy is not gone: the lease is not given up for it.
@@ -307,7 +307,7 @@ fn a_busy_broker_costs_no_redelivery() {
         world.answer(&batch, &item, MINUTE, Err(ChangeError::Busy));
     }
     world.renew(extended);
-    assert_eq!((world.held(), world.dropped(Dropped::Late)), (1, 0));
+    assert_eq!((world.held(), world.dropped(DropReason::Late)), (1, 0));
 }
 
 /// What could not be written goes back through the manager, so no renewal with a stale handle follows.
@@ -318,9 +318,9 @@ fn a_failed_write_is_returned_once_and_not_renewed() {
         let first = handle(1, 77);
         world.hold(&first, Mode::Renew);
         let newest = world.renew(shape);
-        world.core.give_back(world.now, HOLDER, ChannelKind::Grpc, vec![first.clone()]);
+        world.core.release_undelivered(world.now, HOLDER, ChannelKind::Grpc, vec![first.clone()]);
         let (batch, item) = world.only_item();
-        assert_eq!((item.purpose, item.suspend, &item.handle), (Purpose::Return, true, &newest));
+        assert_eq!((item.purpose, item.suspend, &item.handle), (ChangePurpose::Return, true, &newest));
         world.answer(&batch, &item, 1_000, Ok(shape(&newest, 1_000)));
         assert_eq!((world.held(), world.core.next_wake(world.now)), (0, None));
     }
@@ -335,7 +335,7 @@ fn an_answer_of_zeros_means_gone() {
     let (batch, item) = world.next_item();
     let zeros = ReceiptHandle { pop_time: 0, invisible_time: 0, revive_queue_id: 0, ..first };
     world.answer(&batch, &item, MINUTE, Ok(zeros));
-    assert_eq!((world.held(), world.dropped(Dropped::Gone)), (0, 1));
+    assert_eq!((world.held(), world.dropped(DropReason::Gone)), (0, 1));
 }
 
 /// An answer about another message is worth nothing.

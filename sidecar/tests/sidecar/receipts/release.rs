@@ -3,7 +3,7 @@
 use crate::receipts::common::*;
 use waybill_sidecar::receipts::{
     AckOutcome, ChangeError, ChannelKind, DrainPolicy, Holder, Mode, Policy,
-    core::{Ask, Dropped, Find, Intent, Purpose},
+    core::{Invisibility, DropReason, Lookup, Intent, ChangePurpose},
 };
 
 #[test]
@@ -14,18 +14,18 @@ fn what_a_client_held_is_returned_at_once_when_it_leaves() {
         world.hold(&handle(offset, 77), mode);
     }
     world.hold_for(Holder { client: "client-b", ..HOLDER }, &handle(50, 77), Mode::Renew);
-    world.core.client_gone(world.now, HOLDER.client, None);
+    world.core.client_lost(world.now, HOLDER.client, None);
     let batches = world.batches();
     assert_eq!((batches.len(), batches[0].items.len()), (1, 10));
     for item in &batches[0].items {
         assert_eq!(
-            (item.purpose, item.ask, item.suspend),
-            (Purpose::Return, Ask::For(1_500), false)
+            (item.purpose, item.invisibility, item.suspend),
+            (ChangePurpose::Return, Invisibility::For(1_500), false)
         );
         assert_eq!(item.handle, handle(item.handle.offset, 77), "kept handles go back unchanged");
         world.settle(&batches[0], item, 1_500, Ok(extended(&item.handle, 1_500)));
     }
-    assert_eq!((world.held(), world.dropped(Dropped::Returned)), (1, 10));
+    assert_eq!((world.held(), world.dropped(DropReason::Returned)), (1, 10));
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn what_was_held_of_many_topics_goes_back_in_full_requests() {
             Mode::Renew,
         );
     }
-    world.core.client_gone(world.now, "client-a", None);
+    world.core.client_lost(world.now, "client-a", None);
     let mut sizes = Vec::new();
     while world.held() > 8 {
         let batches = world.batches();
@@ -74,7 +74,7 @@ fn only_the_left_group_is_returned() {
     let mut world = World::new();
     world.hold(&handle(1, 77), Mode::Renew);
     world.hold_for(Holder { group: "other", ..HOLDER }, &handle(1, 77), Mode::Renew);
-    world.core.client_gone(world.now, HOLDER.client, Some("other"));
+    world.core.client_lost(world.now, HOLDER.client, Some("other"));
     assert_eq!(&*world.only_item().0.group, "other");
     assert!(!world.hold(&handle(2, 77), Mode::Renew).client_gone);
     assert!(
@@ -89,12 +89,12 @@ fn a_return_is_retried_until_done_or_the_lease_is_over() {
     let mut world = World::new();
     world.hold(&handle(1, 77), Mode::Renew);
     let deadline = world.now + LEASE;
-    world.core.client_gone(world.now, HOLDER.client, None);
+    world.core.client_lost(world.now, HOLDER.client, None);
     let mut pauses = Vec::new();
     let mut last = world.now;
     while world.now < deadline - 5_000 {
         let (batch, item) = world.next_item();
-        assert_eq!(item.purpose, Purpose::Return);
+        assert_eq!(item.purpose, ChangePurpose::Return);
         pauses.push(world.now - last);
         last = world.now;
         world.answer(&batch, &item, 1_000, Err(ChangeError::Unavailable));
@@ -103,7 +103,7 @@ fn a_return_is_retried_until_done_or_the_lease_is_over() {
     assert!(pauses[6..].iter().all(|pause| *pause == 5_000), "{pauses:?}");
     world.now = deadline + 5_000;
     world.nothing_sent();
-    assert_eq!((world.held(), world.dropped(Dropped::ReturnExpired)), (0, 1));
+    assert_eq!((world.held(), world.dropped(DropReason::ReturnExpired)), (0, 1));
 }
 
 #[test]
@@ -112,19 +112,19 @@ fn a_client_that_is_back_keeps_what_was_not_returned_yet() {
     for offset in 1..=3 {
         world.hold(&handle(offset, 77), Mode::Renew);
     }
-    world.core.client_gone(world.now, HOLDER.client, None);
+    world.core.client_lost(world.now, HOLDER.client, None);
     let batch = world.batches().remove(0);
-    world.core.client_back(world.now, HOLDER.client);
+    world.core.client_returned(world.now, HOLDER.client);
     // One was returned, one return failed, one is dead.
     world.settle(&batch, &batch.items[0], 1_000, Ok(extended(&batch.items[0].handle, 1_000)));
     world.settle(&batch, &batch.items[1], 1_000, Err(ChangeError::Timeout));
     world.answer(&batch, &batch.items[2].clone(), 1_000, Err(ChangeError::Gone));
     assert_eq!(
-        (world.held(), world.dropped(Dropped::Returned), world.dropped(Dropped::Gone)),
+        (world.held(), world.dropped(DropReason::Returned), world.dropped(DropReason::Gone)),
         (1, 1, 1)
     );
     let (_, item) = world.next_item();
-    assert_eq!((item.purpose, &item.handle), (Purpose::Renew, &batch.items[1].handle));
+    assert_eq!((item.purpose, &item.handle), (ChangePurpose::Renew, &batch.items[1].handle));
     // And what it receives from now on is its own.
     assert!(!world.hold(&handle(9, 77), Mode::Renew).client_gone);
 }
@@ -132,11 +132,11 @@ fn a_client_that_is_back_keeps_what_was_not_returned_yet() {
 #[test]
 fn messages_that_arrive_for_a_client_that_left_go_back_uncounted() {
     let mut world = World::new();
-    world.core.client_gone(world.now, HOLDER.client, None);
+    world.core.client_lost(world.now, HOLDER.client, None);
     let registered = world.hold(&handle(1, 77), Mode::Renew);
     assert!(registered.client_gone);
     let (_, item) = world.only_item();
-    assert_eq!((item.purpose, item.suspend), (Purpose::Return, true));
+    assert_eq!((item.purpose, item.suspend), (ChangePurpose::Return, true));
     // That is not remembered for ever.
     world.pass(60_000);
     assert!(!world.hold(&handle(2, 77), Mode::Renew).client_gone);
@@ -146,7 +146,7 @@ fn messages_that_arrive_for_a_client_that_left_go_back_uncounted() {
 #[test]
 fn that_a_client_left_is_remembered_for_as_long_as_a_poll_may_last() {
     let mut world = World::with(Policy { remember_gone_ms: 640_000, ..Policy::default() });
-    world.core.client_gone(world.now, HOLDER.client, None);
+    world.core.client_lost(world.now, HOLDER.client, None);
     world.pass(639_999);
     assert!(world.hold(&handle(1, 77), Mode::Renew).client_gone);
     world.pass(1);
@@ -159,7 +159,7 @@ fn what_could_not_be_written_goes_back_whether_held_or_not() {
     let (held, unknown, older) = (handle(1, 77), handle(2, 77), handle(3, 60));
     world.hold(&held, Mode::Renew);
     world.hold(&handle(3, 77), Mode::Renew);
-    world.core.give_back(
+    world.core.release_undelivered(
         world.now,
         HOLDER,
         ChannelKind::Grpc,
@@ -169,9 +169,9 @@ fn what_could_not_be_written_goes_back_whether_held_or_not() {
     let mut handles: Vec<_> = batch.items.iter().map(|item| item.handle.clone()).collect();
     handles.sort_by_key(|handle| handle.offset);
     assert_eq!(handles, [held, unknown], "the handle of a past delivery is nobody's");
-    assert!(batch.items.iter().all(|item| item.purpose == Purpose::Return && item.suspend));
+    assert!(batch.items.iter().all(|item| item.purpose == ChangePurpose::Return && item.suspend));
     // A client that comes back does not get them: it never saw them.
-    world.core.client_back(world.now, HOLDER.client);
+    world.core.client_returned(world.now, HOLDER.client);
     for item in &batch.items {
         world.settle(&batch, item, 1_000, Err(ChangeError::Busy));
     }
@@ -193,11 +193,11 @@ fn a_drain_releases_everything() {
     assert_eq!(world.batches()[0].items.len(), 4);
     // An ack that is under way comes first; one that fails does not keep the message.
     world.end_ack(&acking, AckOutcome::Failed);
-    assert_eq!(world.only_item().1.purpose, Purpose::Return);
+    assert_eq!(world.only_item().1.purpose, ChangePurpose::Return);
     // What is popped in the last moment goes back too, and a client that comes back gets nothing.
-    world.core.client_back(world.now, HOLDER.client);
+    world.core.client_returned(world.now, HOLDER.client);
     assert!(world.hold(&handle(9, 77), Mode::Renew).client_gone);
-    assert_eq!(world.only_item().1.purpose, Purpose::Return);
+    assert_eq!(world.only_item().1.purpose, ChangePurpose::Return);
 }
 
 #[test]
@@ -206,9 +206,9 @@ fn a_drain_leaves_everything_to_its_lease() {
     let first = handle(1, 77);
     world.hold(&first, Mode::Renew);
     world.hold_for(Holder { client: "gone", ..HOLDER }, &handle(2, 77), Mode::Renew);
-    world.core.client_gone(world.now, "gone", None);
+    world.core.client_lost(world.now, "gone", None);
     world.core.drain(DrainPolicy::LeaveToLease);
-    assert_eq!(world.only_item().1.purpose, Purpose::Return, "a client that is gone is gone");
+    assert_eq!(world.only_item().1.purpose, ChangePurpose::Return, "a client that is gone is gone");
     world.pass(LEASE - 1);
     world.nothing_sent();
     assert!(world.newest(&first).is_some(), "acks are still taken");
@@ -226,17 +226,17 @@ fn names_and_queues_are_forgotten_with_their_last_handle() {
         let holder = Holder { client: &client, group: "group", topic: &topic };
         world.hold_for(holder, &handle(1, 77), Mode::Renew);
         assert_eq!(world.core.stats().clients, 1);
-        let begun = world.core.begin(holder, Find::Handle(&handle(1, 77)), Intent::Finish).unwrap();
+        let begun = world.core.begin(holder, Lookup::Handle(&handle(1, 77)), Intent::Finish).unwrap();
         world.end_ack(&begun, AckOutcome::Done);
         assert_eq!((world.core.stats().clients, world.core.stats().held), (0, 0));
     }
     assert_eq!(world.core.next_wake(world.now), None);
-    world.core.client_gone(world.now, "nobody", None);
+    world.core.client_lost(world.now, "nobody", None);
     assert_eq!(world.core.stats().clients, 1, "remembered as gone");
     world.pass(60_000);
-    world.core.client_gone(world.now, "somebody", None);
+    world.core.client_lost(world.now, "somebody", None);
     assert_eq!(world.core.stats().clients, 1, "nobody is forgotten");
-    world.core.client_back(world.now, "somebody");
+    world.core.client_returned(world.now, "somebody");
     assert_eq!(world.core.stats().clients, 0);
 }
 
@@ -244,15 +244,15 @@ fn names_and_queues_are_forgotten_with_their_last_handle() {
 fn what_could_not_be_written_and_is_received_again_is_kept() {
     let mut world = World::new();
     let first = handle(1, 77);
-    world.core.give_back(world.now, HOLDER, ChannelKind::Grpc, vec![first.clone()]);
+    world.core.release_undelivered(world.now, HOLDER, ChannelKind::Grpc, vec![first.clone()]);
     // The client repeats its receive; the broker answers with the same delivery.
     assert!(!world.hold(&first, Mode::Renew).client_gone);
     world.nothing_sent();
     world.renew(extended);
     // An older delivery of the message changes nothing, and neither does one for a client that is gone.
-    world.core.give_back(world.now, HOLDER, ChannelKind::Grpc, vec![first.clone()]);
+    world.core.release_undelivered(world.now, HOLDER, ChannelKind::Grpc, vec![first.clone()]);
     world.hold(&handle(1, 60), Mode::Renew);
-    world.core.client_gone(world.now, HOLDER.client, None);
+    world.core.client_lost(world.now, HOLDER.client, None);
     assert!(world.hold(&first, Mode::Renew).client_gone);
-    assert_eq!(world.only_item().1.purpose, Purpose::Return);
+    assert_eq!(world.only_item().1.purpose, ChangePurpose::Return);
 }

@@ -2,9 +2,9 @@
 
 use crate::receipts::common::*;
 use waybill_sidecar::receipts::{
-    AckOutcome, ChangeError, ChangeOutcome, ChannelKind, Holder, Mode, Policy, PromiseSettings,
-    core::{Ask, Dropped, Find, Intent, Purpose},
-    promise,
+    AckOutcome, ChangeError, ChangeOutcome, ChannelKind, Holder, Mode, Policy, LeaseSettings,
+    core::{Invisibility, DropReason, Lookup, Intent, ChangePurpose},
+    initial_lease,
 };
 
 #[test]
@@ -21,8 +21,8 @@ fn renews_ahead_of_the_deadline_along_the_policy() {
         world.now = due;
         let (batch, item) = world.only_item();
         assert_eq!(
-            (item.purpose, item.ask, item.suspend),
-            (Purpose::Renew, Ask::For(minutes * MINUTE), false)
+            (item.purpose, item.invisibility, item.suspend),
+            (ChangePurpose::Renew, Invisibility::For(minutes * MINUTE), false)
         );
         lease_began = world.now;
         lease = minutes * MINUTE;
@@ -36,7 +36,7 @@ fn renews_ahead_of_the_deadline_along_the_policy() {
     // The last step counts for all further renewals; the lease is counted from when the request was made, not from the
     // answer.
     world.now = lease_began + lease - 10_000;
-    assert_eq!(world.only_item().1.ask, Ask::For(60 * MINUTE));
+    assert_eq!(world.only_item().1.invisibility, Invisibility::For(60 * MINUTE));
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn lets_go_with_the_groups_back_off_after_the_longest_time() {
         5 * MINUTE,
         "not earlier, and not when a renewal would have been due"
     );
-    assert_eq!((item.purpose, item.ask), (Purpose::LetGo, Ask::Backoff(4)));
+    assert_eq!((item.purpose, item.invisibility), (ChangePurpose::LetGo, Invisibility::Backoff(4)));
     let let_go = extended(&item.handle, 30_000);
     world.answer(&batch, &item, 30_000, Ok(let_go.clone()));
     // A late ack still finds the newest handle, until the message is visible again.
@@ -69,7 +69,7 @@ fn lets_go_with_the_groups_back_off_after_the_longest_time() {
     );
     world.pass(30_100);
     world.nothing_sent();
-    assert_eq!((world.held(), world.dropped(Dropped::LetGo)), (0, 1));
+    assert_eq!((world.held(), world.dropped(DropReason::LetGo)), (0, 1));
 }
 
 /// One thread works two minutes on each of five messages that came together; the limit is three minutes.
@@ -85,7 +85,7 @@ fn time_in_the_clients_own_buffer_is_no_work() {
         while world.now < begun + nth * 2 * MINUTE {
             for batch in world.batches() {
                 for item in &batch.items {
-                    let Ask::For(ms) = item.ask else {
+                    let Invisibility::For(ms) = item.invisibility else {
                         panic!("{item:?} after {} ms", world.now - begun)
                     };
                     world.settle(&batch, item, ms, Ok(extended(&item.handle, ms)));
@@ -103,15 +103,15 @@ fn time_in_the_clients_own_buffer_is_no_work() {
 #[test]
 fn a_group_may_have_a_limit_of_its_own() {
     let mut world = World::with(Policy { renew_max_time_ms: 5 * MINUTE, ..Policy::default() });
-    world.core.limit_work("group", 20_000);
+    world.core.set_work_limit("group", 20_000);
     world.hold(&handle(1, 77), Mode::Renew);
     let held_since = world.now;
     let (batch, item) = world.next_item();
-    assert_eq!((world.now - held_since, item.purpose), (20_000, Purpose::LetGo));
+    assert_eq!((world.now - held_since, item.purpose), (20_000, ChangePurpose::LetGo));
     // A longer one counts for what is held already.
     world.answer(&batch, &item, 0, Err(ChangeError::Busy));
-    world.core.limit_work("group", 0);
-    assert_eq!(world.next_item().1.purpose, Purpose::Renew);
+    world.core.set_work_limit("group", 0);
+    assert_eq!(world.next_item().1.purpose, ChangePurpose::Renew);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_kept_handle_is_never_renewed_and_forgotten_when_its_lease_is_over() {
     }
     world.pass(160);
     world.nothing_sent();
-    assert_eq!((world.held(), world.dropped(Dropped::Expired)), (0, 1));
+    assert_eq!((world.held(), world.dropped(DropReason::Expired)), (0, 1));
     assert_eq!(world.core.next_wake(world.now), None, "nothing left to wake for");
 }
 
@@ -152,16 +152,16 @@ fn found_by_first_handle_by_any_later_one_and_by_message_id() {
     for known in [&first, &second, &third] {
         assert_eq!(world.newest(known), Some(third.clone()));
     }
-    assert_eq!(world.core.newest(HOLDER, Find::MessageId("id-1")), Some(third.clone()));
+    assert_eq!(world.core.newest(HOLDER, Lookup::MessageId("id-1")), Some(third.clone()));
     // Of another client the id is not enough, the handle is.
     let other = Holder { client: "client-b", ..HOLDER };
-    assert_eq!(world.core.newest(other, Find::MessageId("id-1")), None);
-    assert_eq!(world.core.newest(other, Find::Handle(&first)), Some(third));
+    assert_eq!(world.core.newest(other, Lookup::MessageId("id-1")), None);
+    assert_eq!(world.core.newest(other, Lookup::Handle(&first)), Some(third));
     // Neither another group's nor another topic's.
-    assert_eq!(world.core.newest(Holder { group: "other", ..HOLDER }, Find::Handle(&first)), None);
-    assert_eq!(world.core.newest(Holder { topic: "other", ..HOLDER }, Find::Handle(&first)), None);
+    assert_eq!(world.core.newest(Holder { group: "other", ..HOLDER }, Lookup::Handle(&first)), None);
+    assert_eq!(world.core.newest(Holder { topic: "other", ..HOLDER }, Lookup::Handle(&first)), None);
     assert_eq!(
-        world.core.newest(Holder { topic: "other", ..HOLDER }, Find::MessageId("id-1")),
+        world.core.newest(Holder { topic: "other", ..HOLDER }, Lookup::MessageId("id-1")),
         None
     );
     // A handle of a past or a future delivery of the same message is not this one's.
@@ -195,7 +195,7 @@ fn a_newer_delivery_replaces_the_older_whoever_held_it() {
     let stale = world.begin_ack(&old);
     let other = Holder { client: "client-b", ..HOLDER };
     assert_eq!(world.hold_for(other, &new, Mode::Renew).held, 1);
-    assert_eq!((world.held(), world.dropped(Dropped::Replaced)), (1, 1));
+    assert_eq!((world.held(), world.dropped(DropReason::Replaced)), (1, 1));
     assert_eq!((world.newest(&old), world.newest(&new)), (None, Some(new.clone())));
     // The ack of the old delivery ends; the new one is untouched.
     world.end_ack(&stale, AckOutcome::Done);
@@ -231,8 +231,8 @@ fn a_transient_failure_is_retried_within_the_lease_so_often_and_the_last_time_ne
         for _ in 0..4 {
             let (batch, item) = world.next_item();
             assert_eq!(
-                (item.purpose, item.ask, &item.handle),
-                (Purpose::Renew, Ask::For(MINUTE), &first)
+                (item.purpose, item.invisibility, &item.handle),
+                (ChangePurpose::Renew, Invisibility::For(MINUTE), &first)
             );
             tried.push(deadline - world.now);
             world.answer(&batch, &item, MINUTE, Err(error));
@@ -245,7 +245,7 @@ fn a_transient_failure_is_retried_within_the_lease_so_often_and_the_last_time_ne
         assert_eq!(world.newest(&first), Some(first.clone()));
         world.now = deadline;
         world.nothing_sent();
-        assert_eq!((world.held(), world.dropped(Dropped::GaveUp)), (0, 1));
+        assert_eq!((world.held(), world.dropped(DropReason::GaveUp)), (0, 1));
     }
 }
 
@@ -269,7 +269,7 @@ fn a_dead_handle_is_dropped_a_refused_one_is_only_not_renewed() {
     world.hold(&handle(1, 77), Mode::Renew);
     let (batch, item) = world.next_item();
     world.answer(&batch, &item, MINUTE, Err(ChangeError::Gone));
-    assert_eq!((world.held(), world.dropped(Dropped::Gone)), (0, 1));
+    assert_eq!((world.held(), world.dropped(DropReason::Gone)), (0, 1));
 
     world.hold(&handle(2, 77), Mode::Renew);
     let (batch, item) = world.next_item();
@@ -382,7 +382,7 @@ fn a_broker_that_does_not_answer_delays_no_other_and_the_most_urgent_go_first() 
     world.pass(20_000);
     world.core.end_request(batches[0].lane);
     world.nothing_sent();
-    assert_eq!(world.dropped(Dropped::Late), 3);
+    assert_eq!(world.dropped(DropReason::Late), 3);
 }
 
 #[test]
@@ -409,12 +409,12 @@ fn nothing_is_sent_while_an_ack_is_under_way() {
     world.hold(&first, Mode::Renew);
     let (one, two) = (world.begin_ack(&first), world.begin_ack(&first));
     world.pass(LEASE - 5_000);
-    world.core.client_gone(world.now, HOLDER.client, None);
+    world.core.client_lost(world.now, HOLDER.client, None);
     world.nothing_sent();
     world.end_ack(&one, AckOutcome::Failed);
     world.nothing_sent();
     world.end_ack(&two, AckOutcome::Failed);
-    assert_eq!(world.only_item().1.purpose, Purpose::Return);
+    assert_eq!(world.only_item().1.purpose, ChangePurpose::Return);
 }
 
 #[test]
@@ -431,7 +431,7 @@ fn an_extending_change_goes_on_with_the_new_handle_from_the_new_deadline() {
     world.nothing_sent();
     world.pass(1);
     let (_, item) = world.only_item();
-    assert_eq!((item.purpose, item.handle), (Purpose::Renew, changed));
+    assert_eq!((item.purpose, item.handle), (ChangePurpose::Renew, changed));
 }
 
 #[test]
@@ -444,7 +444,7 @@ fn a_negative_ack_lets_go() {
     world.end_change(&begun, 90_000, ChangeOutcome::LetGo(changed.clone()));
     // Never renewed, and not returned early when the client leaves: the back-off is the client's own wish.
     world.pass(85_000);
-    world.core.client_gone(world.now, HOLDER.client, None);
+    world.core.client_lost(world.now, HOLDER.client, None);
     world.nothing_sent();
     // Until then old handles find the new one, so that an ack with an old handle is not an OK without effect.
     assert_eq!(world.newest(&first), Some(changed));
@@ -460,16 +460,16 @@ fn a_negative_ack_that_failed_is_repeated_and_nothing_renewed() {
     let first = handle(1, 77);
     world.hold(&first, Mode::Renew);
     let begun = world.begin(&first, Intent::Change).unwrap();
-    world.end_change(&begun, 30_000, ChangeOutcome::NotLetGo);
+    world.end_change(&begun, 30_000, ChangeOutcome::NackPending);
     let given_back = world.now;
     for _ in 0..5 {
         let (batch, item) = world.next_item();
         let left = given_back + 30_000 - world.now;
-        assert_eq!((item.purpose, item.ask, item.suspend), (Purpose::Nack, Ask::For(left), false));
+        assert_eq!((item.purpose, item.invisibility, item.suspend), (ChangePurpose::Nack, Invisibility::For(left), false));
         world.answer(&batch, &item, left, Err(ChangeError::Timeout));
         // Whatever becomes of the client meanwhile.
-        world.core.client_gone(world.now, HOLDER.client, None);
-        world.core.client_back(world.now, HOLDER.client);
+        world.core.client_lost(world.now, HOLDER.client, None);
+        world.core.client_returned(world.now, HOLDER.client);
     }
     let (batch, item) = world.next_item();
     let left = given_back + 30_000 - world.now;
@@ -477,7 +477,7 @@ fn a_negative_ack_that_failed_is_repeated_and_nothing_renewed() {
     assert_eq!((world.core.stats().let_go, world.core.stats().returning), (1, 0));
     world.pass(left + 100);
     world.nothing_sent();
-    assert_eq!((world.held(), world.dropped(Dropped::LetGo)), (0, 1));
+    assert_eq!((world.held(), world.dropped(DropReason::LetGo)), (0, 1));
 }
 
 #[test]
@@ -496,7 +496,7 @@ fn a_failed_change_changes_nothing() {
 
 #[test]
 fn a_flip_of_the_switch_leaves_what_was_popped_before_under_its_promise() {
-    let settings = |grpc_renew| PromiseSettings {
+    let settings = |grpc_renew| LeaseSettings {
         grpc_renew,
         group_renew: None,
         default_invisible_ms: MINUTE,
@@ -505,7 +505,7 @@ fn a_flip_of_the_switch_leaves_what_was_popped_before_under_its_promise() {
     };
     let mut world = World::new();
     for (offset, renew) in [(1, true), (2, false), (3, true)] {
-        let (mode, invisible_ms) = promise(ChannelKind::Grpc, &settings(renew));
+        let (mode, invisible_ms) = initial_lease(ChannelKind::Grpc, &settings(renew));
         let mut handle = handle(offset, 77);
         handle.invisible_time = invisible_ms;
         world.hold(&handle, mode);
@@ -522,30 +522,30 @@ fn a_flip_of_the_switch_leaves_what_was_popped_before_under_its_promise() {
 
 #[test]
 fn promises() {
-    let base = PromiseSettings {
+    let base = LeaseSettings {
         grpc_renew: true,
         group_renew: None,
         default_invisible_ms: MINUTE,
         consume_timeout_minutes: 15,
         max_invisible_ms: 720 * MINUTE,
     };
-    let off = PromiseSettings { grpc_renew: false, ..base };
-    assert_eq!(promise(ChannelKind::Grpc, &base), (Mode::Renew, MINUTE));
-    assert_eq!(promise(ChannelKind::Grpc, &off), (Mode::Keep, 15 * MINUTE));
-    assert_eq!(promise(ChannelKind::Remoting, &off), (Mode::Renew, MINUTE));
+    let off = LeaseSettings { grpc_renew: false, ..base };
+    assert_eq!(initial_lease(ChannelKind::Grpc, &base), (Mode::Renew, MINUTE));
+    assert_eq!(initial_lease(ChannelKind::Grpc, &off), (Mode::Keep, 15 * MINUTE));
+    assert_eq!(initial_lease(ChannelKind::Remoting, &off), (Mode::Renew, MINUTE));
     // The group's word counts before the sidecar's.
     assert_eq!(
-        promise(ChannelKind::Grpc, &PromiseSettings { group_renew: Some(false), ..base }).0,
+        initial_lease(ChannelKind::Grpc, &LeaseSettings { group_renew: Some(false), ..base }).0,
         Mode::Keep
     );
     assert_eq!(
-        promise(ChannelKind::Grpc, &PromiseSettings { group_renew: Some(true), ..off }).0,
+        initial_lease(ChannelKind::Grpc, &LeaseSettings { group_renew: Some(true), ..off }).0,
         Mode::Renew
     );
     // No longer than may be asked for, and something in any case.
-    let odd = |minutes| PromiseSettings { consume_timeout_minutes: minutes, ..off };
-    assert_eq!(promise(ChannelKind::Grpc, &odd(i64::MAX)).1, 720 * MINUTE);
-    assert_eq!(promise(ChannelKind::Grpc, &odd(-1)).1, 1);
+    let odd = |minutes| LeaseSettings { consume_timeout_minutes: minutes, ..off };
+    assert_eq!(initial_lease(ChannelKind::Grpc, &odd(i64::MAX)).1, 720 * MINUTE);
+    assert_eq!(initial_lease(ChannelKind::Grpc, &odd(-1)).1, 1);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::request;
 use waybill_sidecar::backend::{MessageService, PoppedMessage, Transport, TransportError};
-use waybill_sidecar::receipts::{ChannelKind, Holder, Mode, Policy, Receipts, Received};
+use waybill_sidecar::receipts::{ChannelKind, Holder, Mode, Policy, Receipts, ReceivedLease};
 
 use super::rig::{
     BrokerRig, introduce, pop_of, pop_request, send, send_to, take, take_of, until, waiting,
@@ -52,7 +52,7 @@ impl World {
         world.service.ack(early.into_iter().map(lease).collect()).await;
         send(&world.service, COUNT).await;
         let taken = take(&world.service, "c", COUNT, invisible_ms).await;
-        let received = taken.into_iter().map(|message| Received {
+        let received = taken.into_iter().map(|message| ReceivedLease {
             handle: message.handle,
             message_id: message.message_id,
             reconsume_times: message.message.reconsume_times,
@@ -76,7 +76,7 @@ fn lease(message: PoppedMessage) -> waybill_sidecar::backend::LeaseRef {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_is_gone_gives_everything_back_with_few_requests() {
     let world = World::held(600_000).await;
-    world.receipts.client_gone("c", None);
+    world.receipts.client_lost("c", None);
     until("all is returned", || world.receipts.stats().held == 0).await;
     assert_eq!(world.rig.changes(), (0, REQUESTS));
     let again = take(&world.service, "d", COUNT, 600_000).await;
@@ -96,7 +96,7 @@ async fn what_could_not_be_written_goes_back_with_few_requests() {
     let taken = take(&world.service, "c", COUNT, 600_000).await;
     // The client does not ask for renewal, so the sidecar tracks no receipts.
     let handles = taken.into_iter().map(|message| message.handle).collect();
-    world.receipts.give_back(HOLDER, ChannelKind::Grpc, handles);
+    world.receipts.release_undelivered(HOLDER, ChannelKind::Grpc, handles);
     until("all is returned", || world.receipts.stats().held == 0).await;
     assert_eq!(world.rig.changes(), (0, REQUESTS));
     let again = take(&world.service, "d", COUNT, 600_000).await;
@@ -134,7 +134,7 @@ async fn what_a_client_held_of_many_topics_and_groups_goes_back_with_few_request
     // A client receives from its topics in rotation.
     while held.iter().any(|messages| messages.len() > 0) {
         for ((group, topic), messages) in targets.iter().zip(&mut held) {
-            let received = messages.by_ref().take(32).map(|message| Received {
+            let received = messages.by_ref().take(32).map(|message| ReceivedLease {
                 handle: message.handle,
                 message_id: message.message_id,
                 reconsume_times: 0,
@@ -146,7 +146,7 @@ async fn what_a_client_held_of_many_topics_and_groups_goes_back_with_few_request
         }
     }
     assert_eq!(world.receipts.stats().held, 8 * OF_EACH as u64);
-    world.receipts.client_gone("c", None);
+    world.receipts.client_lost("c", None);
     until("all is returned", || world.receipts.stats().held == 0).await;
     assert_eq!(world.rig.changes(), (0, 8 * OF_EACH.div_ceil(MOST) as u64));
 }

@@ -14,7 +14,7 @@ use waybill_ops::clock::SystemClock;
 use waybill_ops::config::Live;
 use waybill_protocol::grpc::v2;
 use waybill_sidecar::backend::Transport;
-use waybill_sidecar::{App, Ended, Listeners, config::Config};
+use waybill_sidecar::{App, ShutdownOutcome, Listeners, config::Config};
 
 use crate::support::PATIENCE;
 use crate::support::client;
@@ -24,7 +24,7 @@ pub(crate) struct Sidecar {
     pub(crate) endpoint: Endpoint,
     admin: SocketAddr,
     stop: CancellationToken,
-    running: JoinHandle<Ended>,
+    running: JoinHandle<ShutdownOutcome>,
 }
 
 impl Sidecar {
@@ -69,7 +69,7 @@ impl Sidecar {
 
     pub(crate) async fn stop(self) {
         self.stop.cancel();
-        assert_eq!(self.running.await.expect("no panic"), Ended::Clean);
+        assert_eq!(self.running.await.expect("no panic"), ShutdownOutcome::Clean);
     }
 }
 

@@ -20,7 +20,7 @@ use waybill_protocol::remoting::{
     BatchAckBody, Command, JsonBody, SubscriptionGroupConfig, VouchBody,
 };
 use waybill_sidecar::backend::{RemoteTransport, Transport, TransportError, remote_options};
-use waybill_sidecar::{App, Ended, Listeners, config::Config};
+use waybill_sidecar::{App, ShutdownOutcome, Listeners, config::Config};
 
 use crate::support::PATIENCE;
 pub(crate) use crate::support::broker::BrokerRig;
@@ -84,7 +84,7 @@ pub(crate) struct Sidecar {
     pub(crate) endpoint: String,
     admin: String,
     pub(crate) stop: CancellationToken,
-    running: JoinHandle<Ended>,
+    running: JoinHandle<ShutdownOutcome>,
     said: Arc<Said>,
     file: PathBuf,
     header: String,
@@ -132,7 +132,7 @@ impl Sidecar {
         Arc::clone(&self.said)
     }
 
-    pub(crate) async fn ended(self) -> Ended {
+    pub(crate) async fn ended(self) -> ShutdownOutcome {
         tokio::time::timeout(PATIENCE, self.running).await.expect("in time").expect("no panic")
     }
 }

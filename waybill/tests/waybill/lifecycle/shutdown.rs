@@ -1,7 +1,7 @@
 //! The effect of `shutdownPolicy` on leases.
 
 use waybill_protocol::grpc::v2::Code;
-use waybill_sidecar::Ended;
+use waybill_sidecar::ShutdownOutcome;
 
 use super::client::{Client, receive};
 use super::rig::{BrokerRig, Sidecar, until};
@@ -33,7 +33,7 @@ async fn leave_keeps_the_leases_and_says_nothing_of_the_clients() {
     let handles = draining(&rig, &first).await;
     let before = rig.leases("g").await;
     let told = first.said();
-    assert_eq!(first.ended().await, Ended::Clean);
+    assert_eq!(first.ended().await, ShutdownOutcome::Clean);
     assert_eq!(told.departures(), [], "the client may be at another sidecar soon");
     assert_eq!(rig.leases("g").await, before, "as they were");
     assert_eq!(before.len(), 2);
@@ -54,7 +54,7 @@ async fn release_gives_back_what_clients_hold() {
     let handles = draining(&rig, &first).await;
     assert_eq!(handles.len(), 2);
     let told = first.said();
-    assert_eq!(first.ended().await, Ended::Clean);
+    assert_eq!(first.ended().await, ShutdownOutcome::Clean);
     assert_eq!(told.departures(), []);
     let mut other = Client::new(&second.endpoint, "other", "g").await;
     assert_eq!(other.receive(3).await.len(), 3, "at once, not after a minute");
@@ -69,5 +69,5 @@ async fn nobody_is_waited_for_who_holds_nothing() {
     let handle = client.receive(1).await.remove(0);
     sidecar.stop.cancel();
     assert_eq!(client.ack(&handle).await, Some(Code::Ok));
-    assert_eq!(sidecar.ended().await, Ended::Clean, "not after an hour");
+    assert_eq!(sidecar.ended().await, ShutdownOutcome::Clean, "not after an hour");
 }

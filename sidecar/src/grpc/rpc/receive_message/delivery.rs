@@ -12,7 +12,7 @@ use waybill_protocol::grpc::v2::{
 use waybill_protocol::handle::ReceiptHandle;
 
 use crate::backend::{PopRequest, PoppedMessage};
-use crate::grpc::{Room, convert, errors::Problem};
+use crate::grpc::{ServiceContext, convert, errors::Problem};
 use crate::namespace;
 use crate::receipts::{ChannelKind, Holder};
 use crate::session::WaitingCall;
@@ -20,7 +20,7 @@ use crate::session::WaitingCall;
 /// The right of a client to messages that were leased for it. Dropped before [`Delivery::done`], it gives them back to
 /// the broker.
 pub(super) struct Delivery {
-    room: Arc<Room>,
+    context: Arc<ServiceContext>,
     client: String,
     group: String,
     topic: String,
@@ -32,32 +32,32 @@ pub(super) struct Delivery {
     /// The client works on what it has read even if the answer breaks off.
     keeps_written: bool,
     /// The message, if it is the only one.
-    alone: Option<Alone>,
+    alone: Option<SingleMessage>,
 }
 
 /// What is to be known of a message that a client does not read.
-struct Alone {
+struct SingleMessage {
     message_id: String,
     earlier_deliveries: i32,
 }
 
 impl Delivery {
     pub(super) fn new(
-        room: Arc<Room>,
+        context: Arc<ServiceContext>,
         pop: &PopRequest,
         keeps_written: bool,
         messages: &[PoppedMessage],
     ) -> Self {
         let sizes = || messages.iter().map(|message| message.message.body.len());
         let alone = match messages {
-            [one] => Some(Alone {
+            [one] => Some(SingleMessage {
                 message_id: one.message_id.clone(),
                 earlier_deliveries: one.message.reconsume_times,
             }),
             _ => None,
         };
         Self {
-            room,
+            context,
             client: pop.client_id.clone(),
             group: pop.group.clone(),
             topic: pop.topic.clone(),
@@ -72,8 +72,8 @@ impl Delivery {
 
     /// The client has the messages.
     fn done(mut self) {
-        self.room.metrics.delivered(self.handles.len(), self.bytes);
-        self.room.refusals.read(self.room.clock.now_ms(), &self.client, &self.group, self.largest);
+        self.context.metrics.delivered(self.handles.len(), self.bytes);
+        self.context.resets.read(self.context.clock.now_ms(), &self.client, &self.group, self.largest);
         self.handles.clear();
     }
 
@@ -86,31 +86,31 @@ impl Delivery {
         let mut handles = std::mem::take(&mut self.handles);
         if self.keeps_written {
             let written = handles.drain(..self.written.min(handles.len()));
-            self.room.metrics.delivered(written.len(), 0);
+            self.context.metrics.delivered(written.len(), 0);
         }
         if handles.is_empty() {
             return;
         }
-        self.room.metrics.undelivered(handles.len());
+        self.context.metrics.undelivered(handles.len());
         // Nothing was reset that was not begun.
         let read_bytes = match self.written {
             0 => None,
-            _ => self.room.refusals.reset(self.room.clock.now_ms(), &self.client, &self.group),
+            _ => self.context.resets.reset(self.context.clock.now_ms(), &self.client, &self.group),
         };
         match (self.alone.take(), read_bytes) {
             (Some(alone), Some(read_bytes)) => self.refused(alone, read_bytes, handles),
             _ => {
                 let holder =
                     Holder { client: &self.client, group: &self.group, topic: &self.topic };
-                self.room.receipts.give_back(holder, ChannelKind::Grpc, handles);
+                self.context.receipts.release_undelivered(holder, ChannelKind::Grpc, handles);
             }
         }
     }
 
     /// The client gets messages singly and has not read this one: it was tried, and comes again as if the client had given it back.
-    fn refused(&self, alone: Alone, read_bytes: usize, handles: Vec<ReceiptHandle>) {
-        let Alone { message_id, earlier_deliveries } = alone;
-        self.room.metrics.refused();
+    fn refused(&self, alone: SingleMessage, read_bytes: usize, handles: Vec<ReceiptHandle>) {
+        let SingleMessage { message_id, earlier_deliveries } = alone;
+        self.context.metrics.refused();
         tracing::warn!(
             group = self.group,
             topic = self.topic,
@@ -122,12 +122,12 @@ impl Delivery {
              otherwise): it comes again after the delay of the group, and is a dead letter in the end. Let the client take more, or send \
              a reference to what is large"
         );
-        let (room, client, group, topic) =
-            (Arc::clone(&self.room), self.client.clone(), self.group.clone(), self.topic.clone());
+        let (context, client, group, topic) =
+            (Arc::clone(&self.context), self.client.clone(), self.group.clone(), self.topic.clone());
         tokio::spawn(async move {
             let holder = Holder { client: &client, group: &group, topic: &topic };
-            let delay_ms = room.backoff_ms(holder, earlier_deliveries).await.unwrap_or(0);
-            room.receipts.give_back_counted(holder, ChannelKind::Grpc, handles, delay_ms);
+            let delay_ms = context.backoff_ms(holder, earlier_deliveries).await.unwrap_or(0);
+            context.receipts.release_with_backoff(holder, ChannelKind::Grpc, handles, delay_ms);
         });
     }
 }
@@ -141,13 +141,13 @@ impl Drop for Delivery {
 }
 
 /// How a receive ended.
-pub(super) struct Outcome {
+pub(super) struct ReceiveOutcome {
     status: Status,
     messages: Vec<PoppedMessage>,
     delivery: Option<Delivery>,
 }
 
-impl Outcome {
+impl ReceiveOutcome {
     pub(super) fn refused(problem: &Problem) -> Self {
         Self { status: problem.status(), messages: Vec::new(), delivery: None }
     }
@@ -162,7 +162,7 @@ impl Outcome {
 /// A client that resets the call, or whose connection breaks, before the end of the stream has not received anything:
 /// clients hand messages to the application only when the call has ended well. (The C++ client hands over what it has.)
 pub struct ReceiveStream {
-    room: Arc<Room>,
+    context: Arc<ServiceContext>,
     began: Instant,
     /// While the stream is open the client is there.
     _waiting: Option<WaitingCall>,
@@ -172,8 +172,8 @@ pub struct ReceiveStream {
 }
 
 enum State {
-    Polling(BoxFuture<'static, Outcome>),
-    Status(Outcome),
+    Polling(BoxFuture<'static, ReceiveOutcome>),
+    Status(ReceiveOutcome),
     Messages(std::vec::IntoIter<PoppedMessage>, Option<Delivery>),
     Ending(Option<Delivery>),
     Done,
@@ -182,19 +182,19 @@ enum State {
 impl ReceiveStream {
     /// The poll is under way.
     pub(super) fn polling(
-        room: Arc<Room>,
+        context: Arc<ServiceContext>,
         began: Instant,
         waiting: WaitingCall,
         topic: Resource,
-        poll: impl Future<Output = Outcome> + Send + 'static,
+        poll: impl Future<Output = ReceiveOutcome> + Send + 'static,
     ) -> Self {
-        Self { room, began, _waiting: Some(waiting), topic, state: State::Polling(Box::pin(poll)) }
+        Self { context, began, _waiting: Some(waiting), topic, state: State::Polling(Box::pin(poll)) }
     }
 
     /// There will be no poll.
-    pub(super) fn refused(room: Arc<Room>, began: Instant, problem: &Problem) -> Self {
-        let state = State::Status(Outcome::refused(problem));
-        Self { room, began, _waiting: None, topic: Resource::default(), state }
+    pub(super) fn refused(context: Arc<ServiceContext>, began: Instant, problem: &Problem) -> Self {
+        let state = State::Status(ReceiveOutcome::refused(problem));
+        Self { context, began, _waiting: None, topic: Resource::default(), state }
     }
 }
 
@@ -208,8 +208,8 @@ impl Stream for ReceiveStream {
             this.state = State::Status(outcome);
         }
         let content = match std::mem::replace(&mut this.state, State::Done) {
-            State::Status(Outcome { status, messages, delivery }) => {
-                this.room.metrics.call("ReceiveMessage", status.code, this.began.elapsed());
+            State::Status(ReceiveOutcome { status, messages, delivery }) => {
+                this.context.metrics.call("ReceiveMessage", status.code, this.began.elapsed());
                 this.state = State::Messages(messages.into_iter(), delivery);
                 Content::Status(status)
             }
@@ -219,13 +219,13 @@ impl Stream for ReceiveStream {
                         delivery.written += 1;
                     }
                     this.state = State::Messages(messages, delivery);
-                    let mut message = convert::incoming(message, this.room.body_max());
+                    let mut message = convert::incoming(message, this.context.body_max());
                     namespace::show_message(&mut message, &this.topic);
                     Content::Message(message)
                 }
                 None => {
                     this.state = State::Ending(delivery);
-                    Content::DeliveryTimestamp(convert::timestamp(this.room.clock.now_ms()))
+                    Content::DeliveryTimestamp(convert::timestamp(this.context.clock.now_ms()))
                 }
             },
             State::Ending(Some(delivery)) => {

@@ -10,70 +10,70 @@ use parking_lot::Mutex;
 use crate::limits;
 
 /// How often those are looked for that are to be forgotten, in milliseconds.
-const LOOK_MS: i64 = 1_000;
+const SWEEP_INTERVAL_MS: i64 = 1_000;
 
 /// Clients whose answers were reset, in one consumer group each.
 #[derive(Debug, Default)]
-pub(in crate::grpc) struct Refusals {
-    known: Mutex<Known>,
+pub(in crate::grpc) struct StreamResets {
+    known: Mutex<ResetTable>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    clients: HashMap<(String, String), Refuser>,
+struct ResetTable {
+    clients: HashMap<(String, String), ResetClient>,
     /// When to look for those that are to be forgotten.
-    look_ms: i64,
+    next_sweep_ms: i64,
 }
 
-impl Known {
+impl ResetTable {
     fn forget(&mut self, now_ms: i64) {
-        if now_ms >= self.look_ms {
-            self.look_ms = now_ms.saturating_add(LOOK_MS);
-            self.clients.retain(|_, refuser| now_ms < refuser.singly_until_ms);
+        if now_ms >= self.next_sweep_ms {
+            self.next_sweep_ms = now_ms.saturating_add(SWEEP_INTERVAL_MS);
+            self.clients.retain(|_, state| now_ms < state.singly_until_ms);
         }
     }
 
-    fn get(&mut self, now_ms: i64, client: &str, group: &str) -> Option<&mut Refuser> {
+    fn get(&mut self, now_ms: i64, client: &str, group: &str) -> Option<&mut ResetClient> {
         // Copying the names is for those few moments in which there is somebody.
         if self.clients.is_empty() {
             return None;
         }
         self.forget(now_ms);
-        self.clients.get_mut(&key(client, group)).filter(|refuser| now_ms < refuser.singly_until_ms)
+        self.clients.get_mut(&key(client, group)).filter(|state| now_ms < state.singly_until_ms)
     }
 }
 
 #[derive(Debug)]
-struct Refuser {
+struct ResetClient {
     singly_until_ms: i64,
     /// The largest message that it read since, bytes.
     read_bytes: usize,
 }
 
-impl Refusals {
+impl StreamResets {
     /// Whether a client is to get messages singly.
-    pub(super) fn gets_singly(&self, now_ms: i64, client: &str, group: &str) -> bool {
+    pub(super) fn is_limited_to_one(&self, now_ms: i64, client: &str, group: &str) -> bool {
         self.known.lock().get(now_ms, client, group).is_some()
     }
 
     /// A client has read an answer whose largest message has so many bytes.
     pub(super) fn read(&self, now_ms: i64, client: &str, group: &str, bytes: usize) {
-        if let Some(refuser) = self.known.lock().get(now_ms, client, group) {
-            refuser.read_bytes = refuser.read_bytes.max(bytes);
+        if let Some(state) = self.known.lock().get(now_ms, client, group) {
+            state.read_bytes = state.read_bytes.max(bytes);
         }
     }
 
     /// A client has reset an answer. It gets messages singly from now on for a while; if it did already, what it can read is told: the
     /// largest message since, in bytes.
     pub(super) fn reset(&self, now_ms: i64, client: &str, group: &str) -> Option<usize> {
-        let singly_until_ms = now_ms.saturating_add(limits::SINGLY_MS);
+        let singly_until_ms = now_ms.saturating_add(limits::SINGLE_DELIVERY_MS);
         let mut known = self.known.lock();
-        if let Some(refuser) = known.get(now_ms, client, group) {
-            refuser.singly_until_ms = singly_until_ms;
-            return Some(refuser.read_bytes);
+        if let Some(state) = known.get(now_ms, client, group) {
+            state.singly_until_ms = singly_until_ms;
+            return Some(state.read_bytes);
         }
         if known.clients.len() < limits::CLIENTS {
-            known.clients.insert(key(client, group), Refuser { singly_until_ms, read_bytes: 0 });
+            known.clients.insert(key(client, group), ResetClient { singly_until_ms, read_bytes: 0 });
         }
         None
     }
@@ -89,27 +89,27 @@ mod tests {
 
     #[test]
     fn what_is_reset_alone_is_known() {
-        let refusals = Refusals::default();
-        assert!(!refusals.gets_singly(0, "c", "g"));
-        assert_eq!(refusals.reset(0, "c", "g"), None, "nobody knows which message it was");
-        assert!(refusals.gets_singly(1, "c", "g"));
-        assert!(!refusals.gets_singly(1, "c", "other") && !refusals.gets_singly(1, "d", "g"));
-        refusals.read(1, "c", "g", 700);
-        refusals.read(1, "c", "g", 70);
-        assert_eq!(refusals.reset(2, "c", "g"), Some(700));
-        assert!(refusals.gets_singly(limits::SINGLY_MS + 1, "c", "g"), "from then on");
-        assert!(!refusals.gets_singly(limits::SINGLY_MS + 2, "c", "g"));
-        assert_eq!(refusals.reset(limits::SINGLY_MS + 2, "c", "g"), None);
+        let resets = StreamResets::default();
+        assert!(!resets.is_limited_to_one(0, "c", "g"));
+        assert_eq!(resets.reset(0, "c", "g"), None, "nobody knows which message it was");
+        assert!(resets.is_limited_to_one(1, "c", "g"));
+        assert!(!resets.is_limited_to_one(1, "c", "other") && !resets.is_limited_to_one(1, "d", "g"));
+        resets.read(1, "c", "g", 700);
+        resets.read(1, "c", "g", 70);
+        assert_eq!(resets.reset(2, "c", "g"), Some(700));
+        assert!(resets.is_limited_to_one(limits::SINGLE_DELIVERY_MS + 1, "c", "g"), "from then on");
+        assert!(!resets.is_limited_to_one(limits::SINGLE_DELIVERY_MS + 2, "c", "g"));
+        assert_eq!(resets.reset(limits::SINGLE_DELIVERY_MS + 2, "c", "g"), None);
     }
 
     #[test]
     fn there_is_a_limit() {
-        let refusals = Refusals::default();
+        let resets = StreamResets::default();
         for n in 0..=limits::CLIENTS {
-            refusals.reset(0, &n.to_string(), "g");
+            resets.reset(0, &n.to_string(), "g");
         }
-        assert_eq!(refusals.known.lock().clients.len(), limits::CLIENTS);
-        refusals.reset(limits::SINGLY_MS, "c", "g");
-        assert_eq!(refusals.known.lock().clients.len(), 1, "the others are over");
+        assert_eq!(resets.known.lock().clients.len(), limits::CLIENTS);
+        resets.reset(limits::SINGLE_DELIVERY_MS, "c", "g");
+        assert_eq!(resets.known.lock().clients.len(), 1, "the others are over");
     }
 }

@@ -22,7 +22,7 @@ use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_sidecar::access::Access;
 use waybill_sidecar::backend::{BackendMetrics, MessageService, Voucher};
 use waybill_sidecar::config::Config;
-use waybill_sidecar::grpc::{Messaging, Metrics, Parts, router};
+use waybill_sidecar::grpc::{Messaging, Metrics, ServiceParts, router};
 use waybill_sidecar::receipts::{Policy, Receipts};
 use waybill_sidecar::session::Sessions;
 
@@ -74,7 +74,7 @@ impl World {
         let metrics = Metrics::default();
         let access = Access::new(config.clone()).expect("users");
         tokio::spawn(access.clone().watch(stop.clone()));
-        let parts = Parts {
+        let parts = ServiceParts {
             messages,
             receipts: receipts.clone(),
             sessions: sessions.clone(),
@@ -199,10 +199,10 @@ impl Peer {
         self.client.send_message(request).await.expect("an answer").into_inner()
     }
 
-    pub(crate) async fn receive(&mut self, request: ReceiveMessageRequest) -> Received {
+    pub(crate) async fn receive(&mut self, request: ReceiveMessageRequest) -> ReceivedLease {
         let request = self.request(request);
         let stream = self.client.receive_message(request).await.expect("a stream").into_inner();
-        Received::read(stream).await
+        ReceivedLease::read(stream).await
     }
 
     pub(crate) async fn ack(&mut self, handles: &[String]) -> v2::AckMessageResponse {
@@ -227,14 +227,14 @@ impl Peer {
 }
 
 /// What came out of a receive, element by element.
-pub(crate) struct Received {
+pub(crate) struct ReceivedLease {
     pub(crate) status: Status,
     pub(crate) messages: Vec<Message>,
     /// Kinds of the elements, repetitions left out.
     pub(crate) order: Vec<&'static str>,
 }
 
-impl Received {
+impl ReceivedLease {
     pub(crate) async fn read(mut stream: Streaming<ReceiveMessageResponse>) -> Self {
         let mut received =
             Self { status: Status::default(), messages: Vec::new(), order: Vec::new() };

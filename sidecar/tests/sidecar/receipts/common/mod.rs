@@ -3,9 +3,9 @@
 
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_sidecar::receipts::{
-    AckOutcome, ChangeError, ChangeOutcome, ChannelKind, Holder, Mode, Policy, Received,
-    Registered,
-    core::{Ask, Batch, Begun, Core, Dropped, Find, Intent, Item, Purpose},
+    AckOutcome, ChangeError, ChangeOutcome, ChannelKind, Holder, Mode, Policy, ReceivedLease,
+    Registration,
+    core::{Invisibility, Batch, PendingOperation, Core, DropReason, Lookup, Intent, BatchItem, ChangePurpose},
 };
 
 pub const HOLDER: Holder<'static> = Holder { client: "client-a", group: "group", topic: "topic" };
@@ -48,8 +48,8 @@ pub type Shape = fn(&ReceiptHandle, i64) -> ReceiptHandle;
 /// How our broker answers, and how Apache's does.
 pub const SHAPES: [Shape; 2] = [extended, moved];
 
-pub fn received(handle: ReceiptHandle, mode: Mode) -> Received {
-    Received { message_id: format!("id-{}", handle.offset), handle, reconsume_times: 0, mode }
+pub fn received(handle: ReceiptHandle, mode: Mode) -> ReceivedLease {
+    ReceivedLease { message_id: format!("id-{}", handle.offset), handle, reconsume_times: 0, mode }
 }
 
 /// The core, a clock, and short names for what the tests do all the time.
@@ -67,7 +67,7 @@ impl World {
         Self { core: Core::new(policy), now: 1_000_000 }
     }
 
-    pub fn hold(&mut self, handle: &ReceiptHandle, mode: Mode) -> Registered {
+    pub fn hold(&mut self, handle: &ReceiptHandle, mode: Mode) -> Registration {
         self.hold_for(HOLDER, handle, mode)
     }
 
@@ -76,7 +76,7 @@ impl World {
         holder: Holder<'_>,
         handle: &ReceiptHandle,
         mode: Mode,
-    ) -> Registered {
+    ) -> Registration {
         self.core.register(self.now, holder, ChannelKind::Grpc, &[received(handle.clone(), mode)])
     }
 
@@ -93,7 +93,7 @@ impl World {
 
     /// The one item that is sent now.
     #[track_caller]
-    pub fn only_item(&mut self) -> (Batch, Item) {
+    pub fn only_item(&mut self) -> (Batch, BatchItem) {
         let mut batches = self.batches();
         assert_eq!(batches.iter().map(|batch| batch.items.len()).sum::<usize>(), 1, "{batches:?}");
         let batch = batches.remove(0);
@@ -110,17 +110,17 @@ impl World {
     pub fn settle(
         &mut self,
         batch: &Batch,
-        item: &Item,
+        item: &BatchItem,
         invisible_ms: i64,
         result: Result<ReceiptHandle, ChangeError>,
     ) -> Option<ReceiptHandle> {
-        self.core.settle(self.now, item.flight, item.purpose, (batch.sent_at, invisible_ms), result)
+        self.core.settle(self.now, item.request_id, item.purpose, (batch.sent_at, invisible_ms), result)
     }
 
     pub fn answer(
         &mut self,
         batch: &Batch,
-        item: &Item,
+        item: &BatchItem,
         invisible_ms: i64,
         result: Result<ReceiptHandle, ChangeError>,
     ) {
@@ -130,7 +130,7 @@ impl World {
 
     /// Waits for the first thing that is sent, and takes it.
     #[track_caller]
-    pub fn next_item(&mut self) -> (Batch, Item) {
+    pub fn next_item(&mut self) -> (Batch, BatchItem) {
         for _ in 0..10 {
             let batches = self.batches();
             if let Some(batch) = batches.first() {
@@ -143,32 +143,32 @@ impl World {
         panic!("woken ten times for nothing");
     }
 
-    pub fn begin(&mut self, handle: &ReceiptHandle, intent: Intent) -> Option<Begun> {
-        self.core.begin(HOLDER, Find::Handle(handle), intent)
+    pub fn begin(&mut self, handle: &ReceiptHandle, intent: Intent) -> Option<PendingOperation> {
+        self.core.begin(HOLDER, Lookup::Handle(handle), intent)
     }
 
     #[track_caller]
-    pub fn begin_ack(&mut self, handle: &ReceiptHandle) -> Begun {
+    pub fn begin_ack(&mut self, handle: &ReceiptHandle) -> PendingOperation {
         self.begin(handle, Intent::Finish).expect("held")
     }
 
-    pub fn end_ack(&mut self, begun: &Begun, outcome: AckOutcome) {
+    pub fn end_ack(&mut self, begun: &PendingOperation, outcome: AckOutcome) {
         self.core.end_ack(self.now, begun.id, outcome);
     }
 
-    pub fn end_change(&mut self, begun: &Begun, invisible_ms: i64, outcome: ChangeOutcome) {
+    pub fn end_change(&mut self, begun: &PendingOperation, invisible_ms: i64, outcome: ChangeOutcome) {
         self.core.end_change(self.now, begun.id, (self.now, invisible_ms), outcome);
     }
 
     pub fn newest(&self, handle: &ReceiptHandle) -> Option<ReceiptHandle> {
-        self.core.newest(HOLDER, Find::Handle(handle))
+        self.core.newest(HOLDER, Lookup::Handle(handle))
     }
 
     pub fn held(&self) -> u64 {
         self.core.stats().held
     }
 
-    pub fn dropped(&self, why: Dropped) -> u64 {
+    pub fn dropped(&self, why: DropReason) -> u64 {
         self.core.counters().dropped(why)
     }
 
@@ -176,8 +176,8 @@ impl World {
     #[track_caller]
     pub fn renew(&mut self, shape: fn(&ReceiptHandle, i64) -> ReceiptHandle) -> ReceiptHandle {
         let (batch, item) = self.next_item();
-        assert_eq!(item.purpose, Purpose::Renew);
-        let Ask::For(ms) = item.ask else { panic!("{item:?}") };
+        assert_eq!(item.purpose, ChangePurpose::Renew);
+        let Invisibility::For(ms) = item.invisibility else { panic!("{item:?}") };
         let newest = shape(&item.handle, ms);
         self.answer(&batch, &item, ms, Ok(newest.clone()));
         newest

@@ -1,7 +1,7 @@
 //! What must be true of each delivery, kept in the plainest way.
 
 use waybill_protocol::handle::ReceiptHandle;
-use waybill_sidecar::receipts::{Mode, core::Purpose};
+use waybill_sidecar::receipts::{Mode, core::ChangePurpose};
 
 /// One delivery that was registered.
 pub struct Delivery {
@@ -21,7 +21,7 @@ pub struct Delivery {
     pub deadline: i64,
     pub operations: u32,
     /// What the request under way is for.
-    pub flight: Option<Purpose>,
+    pub request_id: Option<ChangePurpose>,
     pub returning: bool,
     pub undelivered: bool,
     pub let_go: bool,
@@ -49,13 +49,13 @@ impl Delivery {
     /// Whether the broker may think otherwise of the lease than the manager: it was over, or the answer that tells it
     /// was lost or is on its way.
     pub fn is_doubtful(&self, now: i64) -> bool {
-        let ending = matches!(self.flight, Some(Purpose::Return | Purpose::LetGo | Purpose::Nack));
+        let ending = matches!(self.request_id, Some(ChangePurpose::Return | ChangePurpose::LetGo | ChangePurpose::Nack));
         self.newest.is_none() || self.is_over(now) || self.answer_lost || ending
     }
 
     /// Whether it must have forgotten it, after it was given the chance at `now`: timers are rounded.
     pub fn must_be_forgotten(&self, now: i64) -> bool {
-        self.deadline + 100 <= now && self.operations == 0 && self.flight.is_none()
+        self.deadline + 100 <= now && self.operations == 0 && self.request_id.is_none()
     }
 
     pub fn forget(&mut self, why: &'static str) {
@@ -74,8 +74,8 @@ impl Delivery {
     }
 
     /// What a request about it is for, if it is not to be renewed.
-    pub fn ending(&self) -> Option<Purpose> {
-        self.nack.map(|_| Purpose::Nack).or(self.returning.then_some(Purpose::Return))
+    pub fn ending(&self) -> Option<ChangePurpose> {
+        self.nack.map(|_| ChangePurpose::Nack).or(self.returning.then_some(ChangePurpose::Return))
     }
 
     /// Its client is gone, or never got it.

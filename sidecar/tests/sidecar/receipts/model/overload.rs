@@ -1,7 +1,7 @@
 //! What the limits must do, said in the plainest way: whoever comes when there is no room takes the place of what has the latest
 //! deadline, of the same client or of all, unless that is its own.
 
-use waybill_sidecar::receipts::{Received, Registered, core::Find};
+use waybill_sidecar::receipts::{ReceivedLease, Registration, core::Lookup};
 
 use super::world::{World, holder};
 
@@ -35,15 +35,15 @@ struct Way {
 /// Whom a limit is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
-    OfClient(usize),
-    OfAll,
+    PerClient(usize),
+    Total,
 }
 
 impl Scope {
     fn has(self, held: &Held) -> bool {
         match self {
-            Self::OfClient(client) => held.client == client,
-            Self::OfAll => true,
+            Self::PerClient(client) => held.client == client,
+            Self::Total => true,
         }
     }
 }
@@ -67,7 +67,7 @@ impl World {
         }
         let held = self.live.iter().copied().filter(|&live| self.is_held(live)).map(|live| {
             let delivery = &self.deliveries[live];
-            let busy = delivery.flight.is_some() || delivery.operations > 0;
+            let busy = delivery.request_id.is_some() || delivery.operations > 0;
             let may_be_shed = !busy && !delivery.returning;
             Held {
                 delivery: Some(live),
@@ -84,7 +84,7 @@ impl World {
     fn is_held(&self, delivery: usize) -> bool {
         let delivery = &self.deliveries[delivery];
         self.core
-            .newest(holder(delivery.client, delivery.place), Find::Handle(delivery.first()))
+            .newest(holder(delivery.client, delivery.place), Lookup::Handle(delivery.first()))
             .is_some()
     }
 
@@ -93,8 +93,8 @@ impl World {
         &mut self,
         before: Option<Before>,
         (client, place): (usize, usize),
-        received: &[Received],
-        outcome: &Registered,
+        received: &[ReceivedLease],
+        outcome: &Registration,
     ) {
         let Some(Before { held }) = before else {
             return assert!(outcome.refused.is_empty(), "refused although there is room");
@@ -108,7 +108,7 @@ impl World {
                     !held.delivery.is_some_and(|old| self.is_replaced(old, place, item))
                 });
                 for (mut way, room) in
-                    self.make_room(way, &[Scope::OfClient(client), Scope::OfAll], deadline)
+                    self.make_room(way, &[Scope::PerClient(client), Scope::Total], deadline)
                 {
                     match room {
                         true => way.held.push(Held {
@@ -134,8 +134,8 @@ impl World {
             .expect("what ends last is shed, and nothing else, and only for lack of room");
         for (shed, scope) in way.gone {
             match scope {
-                Scope::OfClient(_) => self.seen.shed_of_client += 1,
-                Scope::OfAll => self.seen.shed_of_all += 1,
+                Scope::PerClient(_) => self.seen.shed_of_client += 1,
+                Scope::Total => self.seen.shed_of_all += 1,
             }
             let delivery = &mut self.deliveries[shed];
             delivery.forget("shed");
@@ -144,7 +144,7 @@ impl World {
     }
 
     /// Whether a held delivery makes way for a later one of the same message.
-    fn is_replaced(&self, old: usize, place: usize, item: &Received) -> bool {
+    fn is_replaced(&self, old: usize, place: usize, item: &ReceivedLease) -> bool {
         let old = &self.deliveries[old];
         old.place == place
             && (old.first().offset, old.first().topic_type)
@@ -204,8 +204,8 @@ impl World {
     fn most(&self, scope: Scope) -> usize {
         let policy = self.core.policy();
         match scope {
-            Scope::OfClient(_) => policy.max_handles_per_client as usize,
-            Scope::OfAll => policy.max_handles as usize,
+            Scope::PerClient(_) => policy.max_handles_per_client as usize,
+            Scope::Total => policy.max_handles as usize,
         }
     }
 }

@@ -3,7 +3,7 @@
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_sidecar::receipts::{
     AckOutcome, ChangeError, ChangeOutcome, DrainPolicy, Mode,
-    core::{Ask, Batch, Find, Flight, Intent, Item, Purpose},
+    core::{Invisibility, Batch, Lookup, RequestId, Intent, BatchItem, ChangePurpose},
 };
 
 use super::{
@@ -24,14 +24,14 @@ enum Fate {
     Failed(ChangeError),
 }
 
-fn is_ending(purpose: Purpose) -> bool {
-    matches!(purpose, Purpose::Return | Purpose::Nack)
+fn is_ending(purpose: ChangePurpose) -> bool {
+    matches!(purpose, ChangePurpose::Return | ChangePurpose::Nack)
 }
 
-fn asked(item: &Item) -> i64 {
-    match item.ask {
-        Ask::For(ms) => ms,
-        Ask::Backoff(_) => BACK_OFF,
+fn asked(item: &BatchItem) -> i64 {
+    match item.invisibility {
+        Invisibility::For(ms) => ms,
+        Invisibility::Backoff(_) => BACK_OFF,
     }
 }
 
@@ -39,8 +39,8 @@ impl World {
     /// Takes everything that is to be sent now, and checks it.
     pub fn pump(&mut self) {
         while let Some(batch) = self.core.next_batch(self.now) {
-            let of_broker = |request: &&Request| request.batch.broker == batch.broker;
-            let before = self.requests.iter().filter(of_broker).count();
+            let per_broker = |request: &&Request| request.batch.broker == batch.broker;
+            let before = self.requests.iter().filter(per_broker).count();
             assert!(before < self.core.policy().max_requests_per_broker, "too many requests");
             assert!(!batch.items.is_empty() && batch.items.len() <= self.core.policy().max_batch);
             let deliveries: Vec<usize> =
@@ -50,7 +50,7 @@ impl World {
         }
     }
 
-    fn check_item(&mut self, batch: &Batch, item: &Item) -> usize {
+    fn check_item(&mut self, batch: &Batch, item: &BatchItem) -> usize {
         let place = PLACES.iter().position(|(group, topic, broker, ..)| {
             **group == *batch.group && **topic == *batch.topic && **broker == *batch.broker
         });
@@ -67,7 +67,7 @@ impl World {
             .expect("nothing that was acked, returned, replaced, or renamed is sent");
         let (now, draining) = (self.now, self.draining);
         let delivery = &mut self.deliveries[found];
-        assert!(delivery.flight.is_none(), "two requests about one handle");
+        assert!(delivery.request_id.is_none(), "two requests about one handle");
         assert_eq!(delivery.operations, 0, "a request during an ack");
         assert!(!delivery.is_over(now), "a request about a lease that is over");
         assert!(!delivery.let_go, "what was let go is left alone");
@@ -87,20 +87,20 @@ impl World {
         }
         let steps = &self.core.policy().renew_steps_ms;
         match item.purpose {
-            Purpose::Renew => {
+            ChangePurpose::Renew => {
                 // The last one is shorter, by what the client ended meanwhile.
                 let step = steps[delivery.renewals.min(steps.len() - 1)];
                 let left = delivery.held_since + self.core.policy().renew_max_time_ms - now;
                 let least = step.min(left + self.core.policy().renew_ahead_ms);
                 assert!((least..=step).contains(&asked(item)), "{item:?}, {left} left");
             }
-            Purpose::LetGo => assert!(worked),
-            Purpose::Nack => {
-                assert_eq!(delivery.nack.map(|at| Ask::For((at - now).max(0))), Some(item.ask))
+            ChangePurpose::LetGo => assert!(worked),
+            ChangePurpose::Nack => {
+                assert_eq!(delivery.nack.map(|at| Invisibility::For((at - now).max(0))), Some(item.invisibility))
             }
-            Purpose::Return => assert_eq!(item.ask, Ask::For(1_000)),
+            ChangePurpose::Return => assert_eq!(item.invisibility, Invisibility::For(1_000)),
         }
-        delivery.flight = Some(item.purpose);
+        delivery.request_id = Some(item.purpose);
         found
     }
 
@@ -108,7 +108,7 @@ impl World {
         if self.calm {
             return Fate::Answered;
         }
-        match self.dice.below(100) {
+        match self.rng.below(100) {
             0..70 => Fate::Answered,
             70..76 => Fate::AnswerLost,
             76..84 => Fate::Failed(ChangeError::Busy),
@@ -124,10 +124,10 @@ impl World {
         if self.requests.is_empty() {
             return;
         }
-        let index = self.dice.below(self.requests.len());
+        let index = self.rng.below(self.requests.len());
         let size = self.requests[index].deliveries.len();
-        if !self.calm && self.dice.percent(30) {
-            let item = self.dice.below(size);
+        if !self.calm && self.rng.percent(30) {
+            let item = self.rng.below(size);
             self.serve(index, item);
             return;
         }
@@ -178,27 +178,27 @@ impl World {
     fn settle(
         &mut self,
         index: usize,
-        item: &Item,
+        item: &BatchItem,
         sent_at: i64,
         result: Result<ReceiptHandle, ChangeError>,
     ) {
         let delivery = &mut self.deliveries[index];
-        let current = delivery.newest.is_some() && delivery.flight.is_some();
+        let current = delivery.newest.is_some() && delivery.request_id.is_some();
         let awaited = current && delivery.operations > 0;
         let newest = self.core.settle(
             self.now,
-            item.flight,
+            item.request_id,
             item.purpose,
             (sent_at, asked(item)),
             result.clone(),
         );
         let expected = result.as_ref().ok().or(delivery.newest.as_ref()).filter(|_| awaited);
         assert_eq!(newest.as_ref(), expected);
-        self.settled.push_back((item.flight, item.purpose));
+        self.settled.push_back((item.request_id, item.purpose));
         if self.settled.len() > 64 {
             self.settled.pop_front();
         }
-        delivery.flight = None;
+        delivery.request_id = None;
         if current {
             match result {
                 Ok(handle) => {
@@ -206,14 +206,14 @@ impl World {
                     delivery.deadline = sent_at + asked(item);
                     delivery.failures = 0;
                     match item.purpose {
-                        Purpose::Renew => {
+                        ChangePurpose::Renew => {
                             self.seen.renewals += 1;
                             self.seen.renewed_over_flip +=
                                 u64::from(delivery.popped_in_renewal && !self.renew);
                             self.seen.remoting_renewed += u64::from(!delivery.popped_in_renewal);
                             delivery.renewals += 1;
                         }
-                        Purpose::LetGo => {
+                        ChangePurpose::LetGo => {
                             self.seen.lets_go += 1;
                             delivery.let_go = true;
                             delivery.nack = None;
@@ -221,12 +221,12 @@ impl World {
                                 delivery.forget("let go, client gone");
                             }
                         }
-                        Purpose::Nack => {
+                        ChangePurpose::Nack => {
                             self.seen.nacks += 1;
                             delivery.let_go = true;
                             delivery.nack = None;
                         }
-                        Purpose::Return => {
+                        ChangePurpose::Return => {
                             self.seen.returns += 1;
                             if delivery.mode == Mode::Keep {
                                 self.seen.kept_returned += 1;
@@ -291,18 +291,18 @@ impl World {
         if self.deliveries.is_empty() || self.operations.len() >= 20 {
             return;
         }
-        let any = match self.dice.percent(80) {
-            true => self.dice.pick(&self.live).copied().unwrap_or(0),
-            false => self.dice.below(self.deliveries.len()),
+        let any = match self.rng.percent(80) {
+            true => self.rng.pick(&self.live).copied().unwrap_or(0),
+            false => self.rng.below(self.deliveries.len()),
         };
         let (place, client, known) = {
             let delivery = &self.deliveries[any];
             (delivery.place, delivery.client, delivery.known.len())
         };
-        let handle = self.deliveries[any].known[self.dice.below(known)].clone();
-        let intent = if self.dice.percent(65) { Intent::Finish } else { Intent::Change };
-        let change = ([1_000, 15_000, 90_000][self.dice.below(3)], self.dice.percent(60));
-        let begun = self.core.begin(holder(client, place), Find::Handle(&handle), intent);
+        let handle = self.deliveries[any].known[self.rng.below(known)].clone();
+        let intent = if self.rng.percent(65) { Intent::Finish } else { Intent::Change };
+        let change = ([1_000, 15_000, 90_000][self.rng.below(3)], self.rng.percent(60));
+        let begun = self.core.begin(holder(client, place), Lookup::Handle(&handle), intent);
         let delivery = &mut self.deliveries[any];
         match &begun {
             Some(begun) => {
@@ -314,10 +314,10 @@ impl World {
                     delivery.forgotten
                 );
                 let moving = PLACES[place].3 == Shape::Moving;
-                let must = delivery.flight.is_some() && (intent == Intent::Change || moving);
+                let must = delivery.request_id.is_some() && (intent == Intent::Change || moving);
                 assert!(!must || begun.wait, "did not wait for a request whose answer matters");
                 assert!(
-                    !begun.wait || delivery.flight.is_some() || delivery.operations > 0,
+                    !begun.wait || delivery.request_id.is_some() || delivery.operations > 0,
                     "waits for nothing"
                 );
                 delivery.operations += 1;
@@ -349,10 +349,10 @@ impl World {
         if self.operations.is_empty() {
             return;
         }
-        let index = self.dice.below(self.operations.len());
+        let index = self.rng.below(self.operations.len());
         let waits = self.operations[index].begun.as_ref().is_some_and(|begun| begun.wait);
         if waits {
-            if self.dice.percent(5) {
+            if self.rng.percent(5) {
                 let operation = self.operations.swap_remove(index);
                 if let (Some(begun), Some(delivery)) = (operation.begun, operation.delivery) {
                     // A client that gives a message back does so even if nobody hears the end of its call.
@@ -439,7 +439,7 @@ impl World {
             Some(Ok(handle)) if !lost && let_go => ChangeOutcome::LetGo(handle),
             Some(Ok(handle)) if !lost => ChangeOutcome::Extended(handle),
             Some(Err(_)) => ChangeOutcome::Gone,
-            _ if let_go => ChangeOutcome::NotLetGo,
+            _ if let_go => ChangeOutcome::NackPending,
             _ => ChangeOutcome::Failed,
         };
         delivery.answer_lost |= lost;
@@ -458,7 +458,7 @@ impl World {
                     delivery.nack = None;
                 }
                 ChangeOutcome::Gone => delivery.forget("change: gone"),
-                ChangeOutcome::NotLetGo => delivery.owe_nack(operation.sent_at + invisible_ms),
+                ChangeOutcome::NackPending => delivery.owe_nack(operation.sent_at + invisible_ms),
                 ChangeOutcome::Failed => {}
             }
         }
@@ -482,16 +482,16 @@ impl World {
 
     /// Old results arrive again, and say whatever they like.
     pub fn repeat_old_result(&mut self) {
-        let Some(&(flight, purpose)) = self.settled.get(self.dice.below(self.settled.len())) else {
+        let Some(&(request_id, purpose)) = self.settled.get(self.rng.below(self.settled.len())) else {
             return;
         };
-        let flight: Flight = flight;
+        let request_id: RequestId = request_id;
         let garbage = match self.live.first() {
-            Some(&live) if self.dice.percent(50) => Ok(self.deliveries[live].first().clone()),
+            Some(&live) if self.rng.percent(50) => Ok(self.deliveries[live].first().clone()),
             _ => Err(ChangeError::Gone),
         };
         let stale = self.core.counters().stale;
-        assert_eq!(self.core.settle(self.now, flight, purpose, (self.now, 1), garbage), None);
+        assert_eq!(self.core.settle(self.now, request_id, purpose, (self.now, 1), garbage), None);
         assert_eq!(self.core.counters().stale, stale + 1, "an old result counted");
     }
 }

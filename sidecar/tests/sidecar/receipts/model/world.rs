@@ -4,15 +4,15 @@ use std::collections::VecDeque;
 
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_sidecar::receipts::{
-    ChangeError, ChannelKind, DrainPolicy, Holder, Mode, Policy, PromiseSettings, Received,
-    core::{Batch, Begun, Core, Dropped, Find, Flight, Intent, Purpose},
-    promise,
+    ChangeError, ChannelKind, DrainPolicy, Holder, Mode, Policy, LeaseSettings, ReceivedLease,
+    core::{Batch, PendingOperation, Core, DropReason, Lookup, RequestId, Intent, ChangePurpose},
+    initial_lease,
 };
 
 use super::{
     broker::{Broker, Shape},
     oracle::Delivery,
-    rng::Dice,
+    rng::Rng,
 };
 
 const CLIENTS: [&str; 4] = ["client-0", "client-1", "client-2", "client-3"];
@@ -100,7 +100,7 @@ pub struct Operation {
     pub place: usize,
     /// The delivery, if the manager knew it.
     pub delivery: Option<usize>,
-    pub begun: Option<Begun>,
+    pub begun: Option<PendingOperation>,
     pub intent: Intent,
     pub handle: ReceiptHandle,
     /// Of a change: the invisible duration, and whether it is a negative ack.
@@ -109,7 +109,7 @@ pub struct Operation {
 }
 
 pub struct World {
-    pub dice: Dice,
+    pub rng: Rng,
     pub now: i64,
     pub core: Core,
     /// No failures, no delays.
@@ -129,7 +129,7 @@ pub struct World {
     gone_until: [i64; CLIENTS.len()],
     pub requests: Vec<Request>,
     pub operations: Vec<Operation>,
-    pub settled: VecDeque<(Flight, Purpose)>,
+    pub settled: VecDeque<(RequestId, ChangePurpose)>,
     pub seen: Seen,
 }
 
@@ -141,22 +141,22 @@ fn group_of(place: usize) -> usize {
     usize::from(PLACES[place].0 == "group-1")
 }
 
-fn policy(dice: &mut Dice) -> Policy {
+fn policy(rng: &mut Rng) -> Policy {
     Policy {
-        renew_ahead_ms: [10_000, 5_000][dice.below(2)],
-        renew_max_time_ms: [10_800_000, 120_000][dice.below(2)],
-        max_batch: [1, 3, 1_024][dice.below(3)],
-        max_requests_per_broker: [1, 4][dice.below(2)],
-        max_handles: [60, 1_000][dice.below(2)],
-        max_handles_per_client: [20, 1_000][dice.below(2)],
+        renew_ahead_ms: [10_000, 5_000][rng.below(2)],
+        renew_max_time_ms: [10_800_000, 120_000][rng.below(2)],
+        max_batch: [1, 3, 1_024][rng.below(3)],
+        max_requests_per_broker: [1, 4][rng.below(2)],
+        max_handles: [60, 1_000][rng.below(2)],
+        max_handles_per_client: [20, 1_000][rng.below(2)],
         ..Policy::default()
     }
 }
 
 impl World {
     pub fn new(seed: u64) -> Self {
-        let mut dice = Dice::new(seed);
-        let policy = policy(&mut dice);
+        let mut rng = Rng::new(seed);
+        let policy = policy(&mut rng);
         let broker = |(_, _, name, shape, skew): &(_, _, &str, Shape, i64)| {
             Broker::new(name, *shape, *skew, MESSAGES)
         };
@@ -178,7 +178,7 @@ impl World {
             operations: Vec::new(),
             settled: VecDeque::new(),
             seen: Seen::default(),
-            dice,
+            rng,
         }
     }
 
@@ -199,34 +199,34 @@ impl World {
     }
 
     fn step(&mut self) {
-        match self.dice.below(100) {
+        match self.rng.below(100) {
             0..20 => self.pass(),
             20..40 => self.receive(),
             40..60 => self.advance_request(),
             60..72 => self.begin_operation(),
             72..92 => self.end_operation(),
             92..95 => self.client_leaves_or_returns(),
-            95 => self.give_back(),
+            95 => self.release_undelivered(),
             96 => {
                 self.renew = !self.renew;
                 self.seen.flips[usize::from(self.renew)] += 1;
             }
             97..99 => self.repeat_old_result(),
             _ => {
-                let policy = policy(&mut self.dice);
+                let policy = policy(&mut self.rng);
                 self.core.set_policy(policy);
             }
         }
-        if self.calm || self.dice.percent(70) {
+        if self.calm || self.rng.percent(70) {
             self.pump();
         }
     }
 
     fn pass(&mut self) {
-        let ms = match self.dice.below(10) {
-            0..6 => self.dice.ms(300),
-            6..9 => self.dice.ms(5_000),
-            _ => self.dice.ms(70_000),
+        let ms = match self.rng.below(10) {
+            0..6 => self.rng.ms(300),
+            6..9 => self.rng.ms(5_000),
+            _ => self.rng.ms(70_000),
         };
         let until = self.now + ms;
         if self.calm {
@@ -257,36 +257,36 @@ impl World {
     }
 
     fn receive(&mut self) {
-        let (client, place) = (self.dice.below(CLIENTS.len()), self.dice.below(PLACES.len()));
-        let kind = if self.dice.percent(25) { ChannelKind::Remoting } else { ChannelKind::Grpc };
-        let (mode, lease) = promise(kind, &self.promises());
+        let (client, place) = (self.rng.below(CLIENTS.len()), self.rng.below(PLACES.len()));
+        let kind = if self.rng.percent(25) { ChannelKind::Remoting } else { ChannelKind::Grpc };
+        let (mode, lease) = initial_lease(kind, &self.promises());
         let renewed = kind == ChannelKind::Remoting || self.renew;
         assert_eq!(
             mode,
             if renewed { Mode::Renew } else { Mode::Keep },
             "the switch is for gRPC only"
         );
-        let mut received: Vec<Received> = Vec::new();
+        let mut received: Vec<ReceivedLease> = Vec::new();
         let mut messages = Vec::new();
-        for _ in 0..1 + self.dice.below(4) {
-            let message = self.dice.below(MESSAGES);
+        for _ in 0..1 + self.rng.below(4) {
+            let message = self.rng.below(MESSAGES);
             if let Some(handle) = self.brokers[place].pop(message, self.now, lease) {
                 self.check_redelivery(place, message);
                 let message_id = format!("{place}-{message}");
                 // What the switch says: the manager must know that it is not for everybody.
                 let mode = if self.renew { Mode::Renew } else { Mode::Keep };
-                received.push(Received { handle, message_id, reconsume_times: 0, mode });
+                received.push(ReceivedLease { handle, message_id, reconsume_times: 0, mode });
                 messages.push(message);
             }
         }
         let gone = self.gone[client][group_of(place)] && self.now < self.gone_until[client];
         let gone = gone || self.draining == Some(DrainPolicy::Release);
         let before = if gone { None } else { self.before_register(client, received.len()) };
-        let shed = self.core.counters().dropped(Dropped::Shed);
+        let shed = self.core.counters().dropped(DropReason::Shed);
         let outcome = self.core.register(self.now, holder(client, place), kind, &received);
         assert_eq!(outcome.client_gone, gone);
         assert!(
-            before.is_some() || self.core.counters().dropped(Dropped::Shed) == shed,
+            before.is_some() || self.core.counters().dropped(DropReason::Shed) == shed,
             "shed although there is room"
         );
         self.check_overload(before, (client, place), &received, &outcome);
@@ -307,7 +307,7 @@ impl World {
                 held_since: self.now,
                 deadline: self.now + lease,
                 operations: 0,
-                flight: None,
+                request_id: None,
                 returning: gone,
                 undelivered: gone,
                 let_go: false,
@@ -334,7 +334,7 @@ impl World {
             let (now, core, deliveries) = (self.now, &self.core, &self.deliveries);
             self.live.retain(|&live| {
                 let delivery = &deliveries[live];
-                let find = Find::Handle(delivery.first());
+                let find = Lookup::Handle(delivery.first());
                 let held = || core.newest(holder(delivery.client, delivery.place), find).is_some();
                 delivery.newest.is_some() && (!delivery.must_be_forgotten(now) || held())
             });
@@ -352,7 +352,7 @@ impl World {
             old.deadline,
             self.now
         );
-        if old.newest.is_none() || old.answer_lost || old.flight.is_some() {
+        if old.newest.is_none() || old.answer_lost || old.request_id.is_some() {
             return;
         }
         let renewed = old.mode == Mode::Renew
@@ -366,9 +366,9 @@ impl World {
     }
 
     fn client_leaves_or_returns(&mut self) {
-        let client = self.dice.below(CLIENTS.len());
-        if self.dice.percent(75) {
-            self.core.client_back(self.now, CLIENTS[client]);
+        let client = self.rng.below(CLIENTS.len());
+        if self.rng.percent(75) {
+            self.core.client_returned(self.now, CLIENTS[client]);
             self.gone[client] = [false; 2];
             if self.draining == Some(DrainPolicy::Release) {
                 return;
@@ -383,16 +383,16 @@ impl World {
             }
             return;
         }
-        let group = self.dice.percent(30).then(|| self.dice.below(2));
-        self.client_gone(client, group);
+        let group = self.rng.percent(30).then(|| self.rng.below(2));
+        self.client_lost(client, group);
     }
 
     /// What decides at a pop, as it is now.
-    fn promises(&mut self) -> PromiseSettings {
-        PromiseSettings {
+    fn promises(&mut self) -> LeaseSettings {
+        LeaseSettings {
             grpc_renew: self.renew,
             group_renew: None,
-            default_invisible_ms: [12_000, 60_000, 60_000, 60_000][self.dice.below(4)],
+            default_invisible_ms: [12_000, 60_000, 60_000, 60_000][self.rng.below(4)],
             consume_timeout_minutes: 15,
             max_invisible_ms: 43_200_000,
         }
@@ -418,11 +418,11 @@ impl World {
         }
     }
 
-    fn client_gone(&mut self, client: usize, group: Option<usize>) {
+    fn client_lost(&mut self, client: usize, group: Option<usize>) {
         if self.now >= self.gone_until[client] {
             self.gone[client] = [false; 2];
         }
-        self.core.client_gone(
+        self.core.client_lost(
             self.now,
             CLIENTS[client],
             group.map(|group| ["group-0", "group-1"][group]),
@@ -443,17 +443,17 @@ impl World {
     }
 
     /// A write to the client failed.
-    fn give_back(&mut self) {
-        let Some(&live) = self.dice.pick(&self.live) else { return };
+    fn release_undelivered(&mut self) {
+        let Some(&live) = self.rng.pick(&self.live) else { return };
         let delivery = &mut self.deliveries[live];
         if delivery.newest.is_none() || delivery.is_over(self.now) {
             return;
         }
         let known = delivery.known.len();
-        let handle = delivery.known[self.dice.below(known)].clone();
+        let handle = delivery.known[self.rng.below(known)].clone();
         delivery.undelivered = true;
         delivery.go_back();
-        self.core.give_back(
+        self.core.release_undelivered(
             self.now,
             holder(delivery.client, delivery.place),
             ChannelKind::Grpc,
@@ -465,7 +465,7 @@ impl World {
     fn check(&self, delivery: &Delivery) {
         let holder = holder(delivery.client, delivery.place);
         for handle in delivery.known.iter().chain(&delivery.newest) {
-            let newest = self.core.newest(holder, Find::Handle(handle));
+            let newest = self.core.newest(holder, Lookup::Handle(handle));
             match &delivery.newest {
                 Some(expected) if !delivery.is_over(self.now) => {
                     assert_eq!(newest.as_ref(), Some(expected))
@@ -479,7 +479,7 @@ impl World {
     }
 
     fn check_one(&mut self) {
-        if let Some(&live) = self.dice.pick(&self.live) {
+        if let Some(&live) = self.rng.pick(&self.live) {
             self.check(&self.deliveries[live]);
         }
     }
@@ -493,7 +493,7 @@ impl World {
             self.check(delivery);
             // What is due but has no free request is looked at later.
             if stats.due == 0 && delivery.must_be_forgotten(now) {
-                let find = Find::Handle(delivery.first());
+                let find = Lookup::Handle(delivery.first());
                 assert_eq!(
                     self.core.newest(holder(delivery.client, delivery.place), find),
                     None,
@@ -515,7 +515,7 @@ impl World {
         self.calm = true;
         self.run_quietly(self.now);
         for client in 0..CLIENTS.len() {
-            self.client_gone(client, None);
+            self.client_lost(client, None);
         }
         self.run_quietly(self.now + 6_000);
         self.now += 6_000;
@@ -538,15 +538,15 @@ impl World {
         }
         self.run_quietly(i64::MAX);
         self.now += 24 * 3_600_000;
-        self.core.client_back(self.now, CLIENTS[0]);
+        self.core.client_returned(self.now, CLIENTS[0]);
         let stats = self.core.stats();
         assert_eq!((stats.held, stats.clients, self.core.requests()), (0, 0, 0), "{stats:?}");
         let counters = self.core.counters();
-        let dropped: u64 = Dropped::ALL.iter().map(|why| counters.dropped(*why)).sum();
+        let dropped: u64 = DropReason::ALL.iter().map(|why| counters.dropped(*why)).sum();
         assert_eq!(counters.registered, dropped, "every handle has one end");
         self.seen.stale = counters.stale;
         if self.draining == Some(DrainPolicy::LeaveToLease) {
-            self.seen.left_to_lease += counters.dropped(Dropped::GaveUp);
+            self.seen.left_to_lease += counters.dropped(DropReason::GaveUp);
         }
     }
 }
