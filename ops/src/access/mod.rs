@@ -4,6 +4,8 @@ mod error;
 mod rules;
 mod secret;
 mod signature;
+#[cfg(test)]
+mod tests;
 mod users;
 
 pub use self::{

@@ -6,8 +6,6 @@
 //! ends when its user may no longer have it: [`Access::revoked`].
 
 mod metrics;
-#[cfg(test)]
-mod tests;
 
 use std::future::pending;
 use std::sync::Arc;

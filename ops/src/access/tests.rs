@@ -1,11 +1,13 @@
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use proptest::prelude::*;
 use ring::hmac;
-use waybill_ops::config::Live;
+use serde_json::{Value as Json, json};
 
 use super::rules::permit;
 use super::*;
+use crate::config::{ConfigError, Live};
 
 /// What the published clients make of the secret key "sk" (Java, Python), and of stranger ones (Python).
 const GOLDEN: [(&str, &str, &str); 4] = [
