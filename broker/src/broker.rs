@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
+use waybill_net::remoting::server::Peer;
 use waybill_net::tls::Acceptor;
 use waybill_ops::address::with_port;
 use waybill_ops::clock::Clock;
@@ -22,7 +23,6 @@ use crate::core::retention::{Memory, Retention};
 use crate::core::{Core, store_options};
 use crate::error::BrokerError;
 use crate::metrics::Metrics;
-use crate::server::Peer;
 use crate::store::{Health, Options};
 
 /// One broker. Its requests come over TCP ([`Broker::serve`]) or from this process ([`Broker::handle`]).

@@ -4,6 +4,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod accept;
 pub mod connect;
 pub mod listen;
 pub mod remoting;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::EnvFilter;
@@ -71,9 +72,39 @@ fn parse_filter(text: &str) -> (EnvFilter, Option<String>) {
     }
 }
 
+/// Limits a log line that peers can trigger to one in five seconds, and counts the rest.
+#[derive(Debug, Default)]
+pub struct LogLimiter {
+    last_line: Option<Instant>,
+    suppressed: u64,
+}
+
+impl LogLimiter {
+    const INTERVAL: Duration = Duration::from_secs(5);
+
+    /// Records an event. If a line is due, returns the number of events suppressed since the last.
+    pub fn record(&mut self, now: Instant) -> Option<u64> {
+        if self.last_line.is_some_and(|last| now.duration_since(last) < Self::INTERVAL) {
+            self.suppressed += 1;
+            return None;
+        }
+        self.last_line = Some(now);
+        Some(std::mem::take(&mut self.suppressed))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_limiter_counts_the_lines_it_suppresses() {
+        let mut limiter = LogLimiter::default();
+        let start = Instant::now();
+        let mut at = |seconds| limiter.record(start + Duration::from_secs(seconds));
+        assert_eq!((at(0), at(1), at(4)), (Some(0), None, None));
+        assert_eq!((at(5), at(9), at(10)), (Some(2), None, Some(1)));
+    }
 
     #[test]
     fn formats_have_names() {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::error::BrokerError;
 use crate::limits;
-use crate::server::Channel;
+use waybill_net::remoting::server::Channel;
 
 /// How a client speaks to the broker, and is spoken to.
 #[derive(Debug, Clone)]

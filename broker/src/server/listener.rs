@@ -1,70 +1,134 @@
-//! The remoting listener: accepts connections until it is told to stop, then waits for what is in hand.
+//! The remoting port: joins the accept loop and the connections of `waybill_net` to the broker.
 
+use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use parking_lot::Mutex;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::{debug, info, warn};
-use waybill_net::listen::canonical;
+use tracing::{info, warn};
+use waybill_net::accept::{NewConnection, Overflow, accept_loop};
+use waybill_net::remoting::server::{self, Handler, Limits, Peer};
+use waybill_net::tls::{Stream, TlsDetector, first_byte};
+use waybill_ops::logs::LogLimiter;
+use waybill_protocol::remoting::codes::own;
+use waybill_protocol::remoting::{Command, DEFAULT_MAX_FRAME};
 
-use super::connection;
-use super::door::Door;
-use crate::Broker;
+use crate::broker::Broker;
+use crate::config::TlsServerMode;
 use crate::limits;
 
-static CONNECTIONS: AtomicU64 = AtomicU64::new(1);
+const CONNECTION_LIMITS: Limits = Limits {
+    frame_bytes: DEFAULT_MAX_FRAME,
+    requests: limits::REQUESTS_PER_CONNECTION_MAX,
+    response_bytes: limits::RESPONSE_BYTES_PER_CONNECTION_MAX,
+    // As in Apache's broker.
+    idle: Duration::from_secs(120),
+};
+/// Time limit of a TLS handshake, including the wait for other handshakes.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Serves remoting requests until `stop`, then lets requests in hand finish for at most `grace`.
+impl Handler for Broker {
+    fn handle(
+        &self,
+        peer: &Peer,
+        request: Command,
+    ) -> impl Future<Output = Option<Command>> + Send {
+        Broker::handle(self, peer, request)
+    }
+
+    fn is_ordered(&self, request: &Command) -> bool {
+        // Of two reports about a client the later one wins, so it must not overtake the earlier.
+        request.code == own::VOUCH_FOR_CLIENTS
+    }
+
+    fn on_malformed_frame(&self) {
+        self.metrics.malformed_frame();
+    }
+
+    fn on_close(&self, peer: &Peer, by_peer: bool) {
+        self.connection_closed(peer, by_peer);
+    }
+}
+
+/// Serves remoting requests until `stop`, then waits at most `grace` for requests in progress.
 pub(crate) async fn serve(
     broker: Arc<Broker>,
     listener: TcpListener,
     stop: CancellationToken,
     grace: Duration,
 ) {
-    let slots = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));
-    let tasks = TaskTracker::new();
-    let door = Arc::new(Door::new(broker.tls().cloned()));
-    loop {
-        let accepted = tokio::select! {
-            () = stop.cancelled() => break,
-            accepted = listener.accept() => accepted,
-        };
-        let (stream, address) = match accepted {
-            Ok((stream, address)) => (stream, canonical(address)),
-            Err(error) => {
-                // Out of file descriptors, most often: accepting again at once would spin.
-                warn!(%error, "a connection could not be accepted");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-        };
-        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
-            broker.metrics.connection_refused();
-            warn!(%address, limit = limits::CONNECTIONS_MAX, "too many connections, this one is closed");
-            continue;
-        };
-        let id = CONNECTIONS.fetch_add(1, Ordering::Relaxed);
-        let (broker, door, stop) = (Arc::clone(&broker), Arc::clone(&door), stop.clone());
+    let (tasks, limit) = (TaskTracker::new(), limits::CONNECTIONS_MAX);
+    let admission = Arc::new(Admission {
+        detector: TlsDetector::new(broker.tls().cloned(), limits::HANDSHAKES_MAX),
+        log: Mutex::default(),
+    });
+    let reject = |address: SocketAddr| {
+        broker.metrics.connection_refused();
+        warn!(%address, limit, "too many connections, closing the new one");
+    };
+    let spawn = |NewConnection { socket, peer, permit }| {
+        let (broker, admission, stop) = (Arc::clone(&broker), Arc::clone(&admission), stop.clone());
         tasks.spawn(async move {
-            if let Err(error) = stream.set_nodelay(true) {
-                debug!(%address, %error, "TCP_NODELAY could not be set");
+            let admitted = stop.run_until_cancelled(admission.admit(&broker, socket, peer)).await;
+            if let Some(stream) = admitted.flatten() {
+                server::serve(stream, peer, broker, CONNECTION_LIMITS, stop).await;
             }
-            let mode = broker.in_force().tls_server_mode;
-            if let Some(stream) = door.let_in(stream, address, mode, &broker.metrics, &stop).await {
-                connection::serve(stream, address, id, broker, stop).await;
-            }
-            drop(slot);
+            drop(permit);
         });
-    }
+    };
+    stop.run_until_cancelled(accept_loop(&listener, limit, Overflow::Reject(&reject), spawn)).await;
     drop(listener);
     tasks.close();
-    if tokio::time::timeout(grace, tasks.wait()).await.is_err() {
+    if timeout(grace, tasks.wait()).await.is_err() {
         warn!(connections = tasks.len(), "stopped with requests in hand, the grace time is over");
     } else {
         info!("every request in hand was answered");
+    }
+}
+
+/// Applies `tlsServerMode` to new connections.
+struct Admission {
+    detector: TlsDetector,
+    log: Mutex<LogLimiter>,
+}
+
+impl Admission {
+    /// Returns the stream to serve, or `None` after closing the connection.
+    async fn admit(
+        &self,
+        broker: &Broker,
+        socket: TcpStream,
+        address: SocketAddr,
+    ) -> Option<Stream> {
+        let mode = broker.in_force().tls_server_mode;
+        if broker.tls().is_none() || mode == TlsServerMode::Disabled {
+            return Some(Stream::Plain(socket));
+        }
+        // A peer that sends nothing is usually a port check, which is not worth a log line.
+        let first = timeout(CONNECTION_LIMITS.idle, first_byte(&socket)).await.ok()?.ok()?;
+        let reject = |refusal: &'static str, cause: &dyn fmt::Display| {
+            broker.metrics.tls_refused(refusal);
+            if let Some(suppressed) = self.log.lock().record(Instant::now()) {
+                warn!(%address, refusal, suppressed, "a connection is closed: {cause}");
+            }
+            None
+        };
+        match timeout(HANDSHAKE_TIMEOUT, self.detector.accept(socket, first)).await {
+            Ok(Ok(stream)) if stream.is_tls() => {
+                broker.metrics.tls_connection();
+                Some(stream)
+            }
+            Ok(Ok(_plain)) if mode == TlsServerMode::Enforcing => {
+                reject("plaintext", &"tlsServerMode is enforcing")
+            }
+            Ok(Ok(plain)) => Some(plain),
+            Ok(Err(error)) => reject("handshake", &error),
+            Err(_elapsed) => reject("handshake", &"the TLS handshake timed out"),
+        }
     }
 }

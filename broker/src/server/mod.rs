@@ -1,11 +1,8 @@
 //! Remoting requests: which code is answered by whom. One file per family; none of them knows sockets, except the listener.
 
 mod ack;
-mod channel;
 mod clients;
-mod connection;
 mod counts;
-mod door;
 mod groups;
 mod leases;
 mod listener;
@@ -20,9 +17,8 @@ mod send;
 mod topics;
 mod transaction;
 
-pub use channel::Channel;
-pub use connection::Peer;
 pub(crate) use listener::serve;
+pub use waybill_net::remoting::server::{Channel, Peer};
 
 use waybill_protocol::remoting::codes::{canonical, own, request, response};
 use waybill_protocol::remoting::{BodyError, Command, Header, HeaderError, JsonBody};

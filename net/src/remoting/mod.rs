@@ -1,7 +1,9 @@
 //! Both ends of a connection that speaks RocketMQ's remoting protocol.
 
+mod channel;
 pub mod client;
 mod incoming;
+pub mod server;
 mod transport;
 
 pub use self::{

@@ -2,12 +2,14 @@
 
 mod certificate;
 mod client;
+mod detector;
 mod form;
 mod server;
 mod stream;
 
 pub use certificate::{CertificateError, CertificateSource};
 pub use client::{Connector, Trust};
+pub use detector::{TlsDetector, first_byte};
 pub use server::Acceptor;
 pub use stream::{ReadHalf, Stream, WriteHalf};
 

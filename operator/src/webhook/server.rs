@@ -26,13 +26,12 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info, warn};
-use waybill_net::listen::canonical;
+use waybill_net::accept::{NewConnection, Overflow, accept_loop};
 
 use super::certificate_secret::{CERTIFICATE, KEY};
 use super::limits::{Bounds, is_bounded};
@@ -90,37 +89,22 @@ pub async fn serve(
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let asked = Arc::new(Asked { context: context.clone(), scope, bounds: Bounds::default() });
-    let (connections, room) = (TaskTracker::new(), Arc::new(Semaphore::new(CONNECTIONS)));
+    let connections = TaskTracker::new();
     let follow = follow(&current, &context, &webhook, &ready);
     let (closing, leaving) = (CancellationToken::new(), context.pace.leaving);
-    let accept = async {
-        loop {
-            let Ok(place) = room.clone().acquire_owned().await else { return };
-            match listener.accept().await {
-                Ok((socket, peer)) => {
-                    let Some(seat) = asked.bounds.seat(peer.ip()) else {
-                        debug!(peer = %canonical(peer), "a connection is closed: the address has too many");
-                        continue;
-                    };
-                    let serving = connection(
-                        socket,
-                        acceptor.clone(),
-                        asked.clone(),
-                        stop.clone(),
-                        closing.clone(),
-                    );
-                    connections.spawn(async move {
-                        serving.await;
-                        drop((place, seat));
-                    });
-                }
-                Err(error) => {
-                    warn!(%error, "a connection could not be accepted");
-                    tokio::time::sleep(Duration::from_millis(100)).await;
-                }
-            }
-        }
+    let spawn = |NewConnection { socket, peer, permit }| {
+        let Some(seat) = asked.bounds.seat(peer.ip()) else {
+            debug!(%peer, "a connection is closed: the address has too many");
+            return;
+        };
+        let serving =
+            connection(socket, acceptor.clone(), asked.clone(), stop.clone(), closing.clone());
+        connections.spawn(async move {
+            serving.await;
+            drop((permit, seat));
+        });
     };
+    let accept = accept_loop(&listener, CONNECTIONS, Overflow::Wait, spawn);
     let left = async {
         stop.cancelled().await;
         tokio::time::sleep(leaving).await;

@@ -2,17 +2,15 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::{counter::Counter, family::Family};
 use prometheus_client::registry::Registry;
+use waybill_ops::logs::LogLimiter;
 
 use super::Refusal;
-
-/// A line for each reason at most so often; what comes in between is counted.
-const EVERY: Duration = Duration::from_secs(5);
 
 /// Names and meanings of what is shown of the file with the users.
 pub(super) const OF_THE_FILE: [(&str, &str); 4] = [
@@ -27,18 +25,11 @@ struct Labels {
     reason: &'static str,
 }
 
-/// When a reason was last in the log, and how often it has come up since.
-#[derive(Debug)]
-struct Said {
-    at: Instant,
-    since: u64,
-}
-
 /// Counters. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Metrics {
     refused: Family<Labels, Counter>,
-    said: Arc<Mutex<HashMap<&'static str, Said>>>,
+    limiters: Arc<Mutex<HashMap<&'static str, LogLimiter>>>,
 }
 
 impl Metrics {
@@ -57,26 +48,14 @@ impl Metrics {
 
     /// How many were not said since the last line about the reason, if it is time for one.
     fn to_be_said(&self, reason: &'static str, now: Instant) -> Option<u64> {
-        let mut said = self.said.lock();
-        match said.get_mut(reason) {
-            Some(last) if now.duration_since(last.at) < EVERY => {
-                last.since += 1;
-                None
-            }
-            Some(last) => {
-                last.at = now;
-                Some(std::mem::take(&mut last.since))
-            }
-            None => {
-                said.insert(reason, Said { at: now, since: 0 });
-                Some(0)
-            }
-        }
+        self.limiters.lock().entry(reason).or_default().record(now)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

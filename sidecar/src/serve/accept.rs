@@ -11,12 +11,16 @@ use prometheus_client::{
 use tokio::{
     io::AsyncReadExt,
     net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
-    time::{sleep, timeout},
+    sync::{OwnedSemaphorePermit, mpsc},
+    time::timeout,
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
-use waybill_net::{listen::canonical, tls::TLS_HANDSHAKE};
+use waybill_net::{
+    accept::{NewConnection, Overflow, accept_loop},
+    listen::canonical,
+    tls::{Stream, TlsDetector, first_byte},
+};
 
 use super::{
     io::{ClientIo, PREFACE},
@@ -24,8 +28,6 @@ use super::{
     tls::Tls,
 };
 
-/// After a failed accept (mostly: too many open files) it is not tried again at once.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Connections that are ready and wait for the server to take them.
 const READY: usize = 64;
 
@@ -98,8 +100,7 @@ impl Drop for Place {
 
 /// What a new connection needs to become a [`ClientIo`].
 struct Door {
-    tls: Tls,
-    handshakes: Semaphore,
+    detector: TlsDetector,
     limits: Limits,
     metrics: ServeMetrics,
     ready: mpsc::Sender<io::Result<ClientIo>>,
@@ -116,33 +117,18 @@ pub fn incoming(
     cut: CancellationToken,
 ) -> ReceiverStream<io::Result<ClientIo>> {
     let (ready, connections) = mpsc::channel(READY);
-    let handshakes = Semaphore::new(limits.handshakes.clamp(1, Semaphore::MAX_PERMITS));
-    let door = Arc::new(Door { tls, handshakes, limits, metrics, ready, cut });
-    tokio::spawn(async move {
-        tokio::select! {
-            () = accept_loop(listener, door) => {}
-            () = stop.cancelled() => {}
-        }
-    });
+    let detector = tls.into_detector(limits.handshakes);
+    let door = Arc::new(Door { detector, limits, metrics, ready, cut });
+    tokio::spawn(stop.run_until_cancelled_owned(accept_clients(listener, door)));
     ReceiverStream::new(connections)
 }
 
-async fn accept_loop(listener: TcpListener, door: Arc<Door>) {
-    let places = Arc::new(Semaphore::new(door.limits.connections.clamp(1, Semaphore::MAX_PERMITS)));
-    loop {
-        let (socket, peer) = match listener.accept().await {
-            Ok((socket, peer)) => (socket, canonical(peer)),
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection");
-                sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
-        let Ok(permit) = Arc::clone(&places).try_acquire_owned() else {
-            door.metrics.refused.inc();
-            tracing::debug!(%peer, "too many connections");
-            continue;
-        };
+async fn accept_clients(listener: TcpListener, door: Arc<Door>) {
+    let reject = |peer: SocketAddr| {
+        door.metrics.refused.inc();
+        tracing::debug!(%peer, "too many connections");
+    };
+    let spawn = |NewConnection { socket, peer, permit }| {
         let place = Place::new(permit, &door.metrics.open, door.cut.clone());
         let door = Arc::clone(&door);
         tokio::spawn(async move {
@@ -155,7 +141,8 @@ async fn accept_loop(listener: TcpListener, door: Arc<Door>) {
                 Err(_late) => door.refuse(peer, "too slow"),
             }
         });
-    }
+    };
+    accept_loop(&listener, door.limits.connections, Overflow::Reject(&reject), spawn).await;
 }
 
 impl Door {
@@ -170,7 +157,6 @@ impl Door {
         mut peer: SocketAddr,
         place: Place,
     ) -> io::Result<ClientIo> {
-        socket.set_nodelay(true)?;
         let mut first = first_byte(&socket).await?;
         if self.limits.proxy_protocol {
             let client = match first {
@@ -180,7 +166,7 @@ impl Door {
                     let mut seen = [0; proxy::V1.len()];
                     socket.read_exact(&mut seen).await?;
                     if seen != *proxy::V1 {
-                        return ClientIo::plain(socket, &seen, peer, place).await;
+                        return ClientIo::new(Stream::Plain(socket), &seen, peer, place).await;
                     }
                     Some(proxy::read_v1(&mut socket).await?)
                 }
@@ -191,22 +177,6 @@ impl Door {
                 first = first_byte(&socket).await?;
             }
         }
-        if first != TLS_HANDSHAKE {
-            return ClientIo::plain(socket, &[], peer, place).await;
-        }
-        let socket = {
-            let _handshake = self.handshakes.acquire().await.map_err(io::Error::other)?;
-            self.tls.accept(socket).await?
-        };
-        ClientIo::tls(socket, peer, place).await
-    }
-}
-
-/// The first byte that comes, which stays to be read.
-async fn first_byte(socket: &TcpStream) -> io::Result<u8> {
-    let mut first = [0];
-    match socket.peek(&mut first).await? {
-        0 => Err(io::ErrorKind::UnexpectedEof.into()),
-        _ => Ok(first[0]),
+        ClientIo::new(self.detector.accept(socket, first).await?, &[], peer, place).await
     }
 }

@@ -8,22 +8,14 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
-    net::TcpStream,
-};
-use tokio_rustls::server::TlsStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
+use waybill_net::tls::Stream;
 
 use super::{accept::Place, gather::Gather, link::Link};
 
 /// What every HTTP/2 client sends first.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-
-enum Socket {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-}
 
 /// What each call says of the connection that it came over.
 #[derive(Clone, Debug)]
@@ -36,7 +28,7 @@ pub struct ClientInfo {
 
 /// A connection that has shown that it speaks HTTP/2.
 pub struct ClientIo {
-    socket: Socket,
+    socket: Stream,
     /// How much of the preface, which was read already, is still to be given to the server.
     preface_left: usize,
     info: ClientInfo,
@@ -47,28 +39,18 @@ pub struct ClientIo {
 
 impl ClientIo {
     /// `seen` was read already.
-    pub(super) async fn plain(
-        mut socket: TcpStream,
+    pub(super) async fn new(
+        mut socket: Stream,
         seen: &[u8],
         peer: SocketAddr,
         place: Place,
     ) -> io::Result<Self> {
-        read_preface(&mut seen.chain(&mut socket)).await?;
-        Ok(Self::new(Socket::Plain(socket), peer, place))
-    }
-
-    pub(super) async fn tls(
-        mut socket: TlsStream<TcpStream>,
-        peer: SocketAddr,
-        place: Place,
-    ) -> io::Result<Self> {
-        read_preface(&mut socket).await?;
-        Ok(Self::new(Socket::Tls(Box::new(socket)), peer, place))
-    }
-
-    fn new(socket: Socket, peer: SocketAddr, place: Place) -> Self {
+        match &mut socket {
+            Stream::Plain(socket) => read_preface(&mut seen.chain(socket)).await?,
+            Stream::Tls(socket) => read_preface(&mut seen.chain(socket)).await?,
+        }
         let info = ClientInfo { peer, link: Arc::default() };
-        Self { socket, preface_left: PREFACE.len(), info, gather: Gather::default(), place }
+        Ok(Self { socket, preface_left: PREFACE.len(), info, gather: Gather::default(), place })
     }
 
     fn noting_failure<T>(&self, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
@@ -80,8 +62,8 @@ impl ClientIo {
 
     fn write_half(self: Pin<&mut Self>) -> Pin<&mut (dyn AsyncWrite + Send + Unpin)> {
         let socket: &mut (dyn AsyncWrite + Send + Unpin) = match &mut self.get_mut().socket {
-            Socket::Plain(socket) => socket,
-            Socket::Tls(socket) => socket,
+            Stream::Plain(socket) => socket,
+            Stream::Tls(socket) => socket,
         };
         Pin::new(socket)
     }
@@ -115,8 +97,8 @@ impl AsyncRead for ClientIo {
         }
         let before = into.filled().len();
         let read = match &mut this.socket {
-            Socket::Plain(socket) => Pin::new(socket).poll_read(context, into),
-            Socket::Tls(socket) => Pin::new(socket).poll_read(context, into),
+            Stream::Plain(socket) => Pin::new(socket).poll_read(context, into),
+            Stream::Tls(socket) => Pin::new(socket).poll_read(context, into),
         };
         if matches!(read, Poll::Ready(Ok(())))
             && into.filled().len() == before
@@ -151,8 +133,8 @@ impl AsyncWrite for ClientIo {
 
     fn is_write_vectored(&self) -> bool {
         match &self.socket {
-            Socket::Plain(socket) => socket.is_write_vectored(),
-            Socket::Tls(socket) => socket.is_write_vectored(),
+            Stream::Plain(socket) => socket.is_write_vectored(),
+            Stream::Tls(socket) => socket.is_write_vectored(),
         }
     }
 

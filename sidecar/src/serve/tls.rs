@@ -1,11 +1,9 @@
 //! TLS towards clients.
 
-use std::{io, time::Duration};
+use std::time::Duration;
 
-use tokio::net::TcpStream;
-use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
-use waybill_net::tls::{Acceptor, CertificateError, CertificateSource};
+use waybill_net::tls::{Acceptor, CertificateError, CertificateSource, TlsDetector};
 
 /// The only protocol spoken inside TLS.
 const ALPN: &[u8] = b"h2";
@@ -29,11 +27,8 @@ impl Tls {
         Acceptor::new(source, &[ALPN]).map(|acceptor| Self(Some(acceptor)))
     }
 
-    pub(super) async fn accept(&self, socket: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        match &self.0 {
-            Some(acceptor) => acceptor.accept(socket).await,
-            None => Err(io::Error::new(io::ErrorKind::Unsupported, "TLS is switched off")),
-        }
+    pub(super) fn into_detector(self, max_handshakes: usize) -> TlsDetector {
+        TlsDetector::new(self.0, max_handshakes)
     }
 
     /// Reads the certificate again when its files have changed, until `stop`. New connections get the new one; a bad

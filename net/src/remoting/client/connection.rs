@@ -343,7 +343,7 @@ async fn read_frames(
             Ok(0) => return "closed by the other side".to_owned(),
             Ok(_) => shared.heard.fetch_add(1, Ordering::Relaxed),
             Err(error) => return error.to_string(),
-        }
+        };
     }
 }
 

@@ -6,6 +6,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -13,21 +14,53 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
-use waybill_net::tls::{ReadHalf, Stream, WriteHalf};
-use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{self, Command};
 
-use super::channel::Channel;
-use crate::Broker;
-use crate::limits;
+pub use super::channel::Channel;
+use crate::tls::{ReadHalf, Stream, WriteHalf};
 
-/// A connection without a byte from its peer and without work in hand is closed after this long, as upstream does.
-pub(super) const IDLE: Duration = Duration::from_secs(120);
 /// Answers written with one system call, at most.
 const WRITE_BATCH: usize = 256;
 const READ_CHUNK: usize = 64 * 1024;
 /// How long the end of a connection may take to be told.
 const FAREWELL: Duration = Duration::from_secs(1);
+
+static NEXT_CONNECTION: AtomicU64 = AtomicU64::new(1);
+
+/// The program behind a remoting port.
+pub trait Handler: Send + Sync + 'static {
+    /// Returns the response to `request`, if any; see [`Command::reply_to`].
+    ///
+    /// Each request runs in its own task, to completion even if the connection closes. A response
+    /// to a one-way request is discarded.
+    fn handle(&self, peer: &Peer, request: Command)
+    -> impl Future<Output = Option<Command>> + Send;
+
+    /// Whether `request` must finish before the next request of its connection starts.
+    fn is_ordered(&self, _request: &Command) -> bool {
+        false
+    }
+
+    /// Reports a malformed frame, which closes its connection.
+    fn on_malformed_frame(&self) {}
+
+    /// Reports the end of a connection. `by_peer` is true if the peer closed or reset it, and false
+    /// if it timed out or this side closed it.
+    fn on_close(&self, _peer: &Peer, _by_peer: bool) {}
+}
+
+/// Limits of one connection.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// Maximum size of a frame, in bytes.
+    pub frame_bytes: usize,
+    /// Maximum number of requests in progress. At the limit, reading pauses.
+    pub requests: usize,
+    /// Maximum size of the responses that wait to be written, in bytes.
+    pub response_bytes: usize,
+    /// Time after which a connection without input and without requests in progress is closed.
+    pub idle: Duration,
+}
 
 /// Who sent a request.
 #[derive(Debug, Clone)]
@@ -65,33 +98,50 @@ struct Outgoing {
 
 const KIB: usize = 1024;
 
-fn kib(bytes: usize) -> u32 {
-    let most = limits::RESPONSE_BYTES_PER_CONNECTION_MAX / KIB;
-    u32::try_from((bytes / KIB + 1).min(most)).unwrap_or(u32::MAX)
+/// Bounds the bytes that wait to be written. One permit stands for one KiB.
+#[derive(Clone)]
+struct WriteBudget {
+    permits: Arc<Semaphore>,
+    total: usize,
 }
 
-/// Serves one connection until it is closed by either side.
-pub(crate) async fn serve(
+impl WriteBudget {
+    fn new(bytes: usize) -> Self {
+        let total = bytes.div_ceil(KIB);
+        Self { permits: Arc::new(Semaphore::new(total)), total }
+    }
+
+    /// Returns the permits that `command` needs; never more than exist, or it would wait forever.
+    fn cost(&self, command: &Command) -> u32 {
+        u32::try_from((command.body.len() / KIB + 1).min(self.total)).unwrap_or(u32::MAX)
+    }
+}
+
+/// Serves one connection until either side closes it.
+///
+/// `stop` ends the reading; requests in progress are still answered.
+pub async fn serve(
     stream: Stream,
     address: SocketAddr,
-    connection: u64,
-    broker: Arc<Broker>,
+    handler: Arc<impl Handler>,
+    limits: Limits,
     stop: CancellationToken,
 ) {
     let (reader, writer) = stream.into_split();
     let (answers, to_write) = mpsc::channel(WRITE_BATCH);
-    let room = Arc::new(Semaphore::new(limits::RESPONSE_BYTES_PER_CONNECTION_MAX / KIB));
-    let channel = way_back(&answers, Arc::clone(&room));
+    let room = WriteBudget::new(limits.response_bytes);
+    let channel = way_back(&answers, room.clone());
+    let connection = NEXT_CONNECTION.fetch_add(1, Ordering::Relaxed);
     let peer = Peer { address, connection, gone: CancellationToken::new(), channel };
     let writing = tokio::spawn(write_answers(writer, to_write, peer.clone()));
-    let mut cut = read_requests(reader, answers, room, &broker, &peer, &stop).await;
+    let mut cut = read_requests(reader, answers, room, &handler, limits, &peer, &stop).await;
     // Requests in hand still hold a sender; the writer ends with the last of them, or at once if the peer is gone.
     match writing.await {
         Ok(by_peer) => cut |= by_peer,
         Err(error) => warn!(%address, %error, "the writer of a connection failed"),
     }
     peer.gone.cancel();
-    broker.connection_closed(&peer, cut);
+    handler.on_close(&peer, cut);
 }
 
 /// Whether the other side ended a connection that failed so, and did not just fall silent.
@@ -101,11 +151,12 @@ fn is_cut(error: &io::Error) -> bool {
 }
 
 /// What the broker asks goes the way of the answers, and waits for nothing. It keeps no connection open.
-fn way_back(answers: &mpsc::Sender<Outgoing>, room: Arc<Semaphore>) -> Channel {
+fn way_back(answers: &mpsc::Sender<Outgoing>, room: WriteBudget) -> Channel {
     let answers = answers.downgrade();
     Channel::new(move |command| {
         let Some(answers) = answers.upgrade() else { return false };
-        let Ok(permit) = Arc::clone(&room).try_acquire_many_owned(kib(command.body.len())) else {
+        let Ok(permit) = Arc::clone(&room.permits).try_acquire_many_owned(room.cost(&command))
+        else {
             return false;
         };
         answers.try_send(Outgoing { command, _room: permit }).is_ok()
@@ -116,26 +167,27 @@ fn way_back(answers: &mpsc::Sender<Outgoing>, room: Arc<Semaphore>) -> Channel {
 async fn read_requests(
     mut reader: ReadHalf,
     answers: mpsc::Sender<Outgoing>,
-    room: Arc<Semaphore>,
-    broker: &Arc<Broker>,
+    room: WriteBudget,
+    handler: &Arc<impl Handler>,
+    limits: Limits,
     peer: &Peer,
     stop: &CancellationToken,
 ) -> bool {
-    let requests = Arc::new(Semaphore::new(limits::REQUESTS_PER_CONNECTION_MAX));
+    let requests = Arc::new(Semaphore::new(limits.requests));
     let mut buffer = BytesMut::new();
     loop {
         loop {
-            match remoting::decode(&mut buffer, remoting::DEFAULT_MAX_FRAME) {
+            match remoting::decode(&mut buffer, limits.frame_bytes) {
                 Ok(Some(command)) => {
                     // A closed semaphore does not happen: nobody closes it.
                     let Ok(turn) = Arc::clone(&requests).acquire_owned().await else {
                         return false;
                     };
-                    let in_order = command.code == own::VOUCH_FOR_CLIENTS;
-                    let (broker, answers, room) =
-                        (Arc::clone(broker), answers.clone(), Arc::clone(&room));
+                    let in_order = handler.is_ordered(&command);
+                    let (handler, answers, room) =
+                        (Arc::clone(handler), answers.clone(), room.clone());
                     let answering = tokio::spawn(answer_one(
-                        broker,
+                        handler,
                         peer.clone(),
                         command,
                         answers,
@@ -143,13 +195,12 @@ async fn read_requests(
                         turn,
                     ));
                     if in_order {
-                        // Of two words about a client the later one counts; it must not be heard first.
                         let _ended = answering.await;
                     }
                 }
                 Ok(None) => break,
                 Err(error) => {
-                    broker.metrics.malformed_frame();
+                    handler.on_malformed_frame();
                     warn!(address = %peer.address, %error, "malformed frame, connection closed");
                     peer.gone.cancel();
                     return false;
@@ -162,7 +213,7 @@ async fn read_requests(
         tokio::select! {
             () = stop.cancelled() => return false,
             () = peer.gone.cancelled() => return false,
-            read = tokio::time::timeout(IDLE, reader.read_buf(&mut buffer)) => match read {
+            read = tokio::time::timeout(limits.idle, reader.read_buf(&mut buffer)) => match read {
                 Ok(Ok(0)) => {
                     peer.gone.cancel();
                     return true;
@@ -173,7 +224,7 @@ async fn read_requests(
                     peer.gone.cancel();
                     return is_cut(&error);
                 }
-                Err(_) if requests.available_permits() == limits::REQUESTS_PER_CONNECTION_MAX => {
+                Err(_) if requests.available_permits() == limits.requests => {
                     debug!(address = %peer.address, "idle connection closed");
                     return false;
                 }
@@ -188,11 +239,11 @@ async fn read_requests(
 }
 
 async fn answer_one(
-    broker: Arc<Broker>,
+    handler: Arc<impl Handler>,
     peer: Peer,
     request: Command,
     answers: mpsc::Sender<Outgoing>,
-    room: Arc<Semaphore>,
+    room: WriteBudget,
     _turn: OwnedSemaphorePermit,
 ) {
     if request.is_response() {
@@ -200,12 +251,13 @@ async fn answer_one(
         return;
     }
     let oneway = request.is_oneway();
-    let Some(reply) = broker.handle(&peer, request).await else { return };
+    let Some(reply) = handler.handle(&peer, request).await else { return };
     if oneway {
         return;
     }
+    let cost = room.cost(&reply);
     // Neither fails while the connection lives; what a gone peer was to be answered has nowhere to go.
-    if let Ok(permit) = room.acquire_many_owned(kib(reply.body.len())).await {
+    if let Ok(permit) = room.permits.acquire_many_owned(cost).await {
         let _ = answers.send(Outgoing { command: reply, _room: permit }).await;
     }
 }
