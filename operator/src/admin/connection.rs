@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use bytes::BytesMut;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
-use waybill_net::connect::connect as reach;
-use waybill_net::tls::{Connector, ReadHalf, Stream, WriteHalf};
+use waybill_net::remoting::client::{self, CloseReason, ConnectError, RemoteOptions};
+use waybill_net::tls::Connector;
+use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::response;
-use waybill_protocol::remoting::{self, Command};
 
 use super::AdminError;
 
@@ -47,52 +45,26 @@ impl Way {
     /// [`AdminError::Unreachable`].
     pub async fn open(&self, address: &str) -> Result<Connection, AdminError> {
         let tls = self.tls.as_ref().map_err(|reason| AdminError::Unreachable(reason.clone()))?;
-        let limit = self.limits.connect;
-        let (reader, writer) = match timeout(limit, connect(address, tls.as_ref(), limit)).await {
-            Ok(connected) => connected?.into_split(),
-            Err(_elapsed) => {
-                return Err(AdminError::Unreachable(
-                    "it does not take the connection in time".into(),
-                ));
-            }
+        let options = RemoteOptions {
+            connect_timeout: self.limits.connect,
+            max_in_flight: 1,
+            max_frame: ANSWER_MAX,
         };
-        Ok(Connection {
-            reader,
-            writer,
-            answer: self.limits.answer,
-            read: BytesMut::new(),
-            asked: 0,
-        })
-    }
-}
-
-async fn connect(
-    address: &str,
-    tls: Option<&Connector>,
-    limit: Duration,
-) -> Result<Stream, AdminError> {
-    // The kind without its number: the same failure always reads the same.
-    let socket = reach(address, limit)
-        .await
-        .map_err(|error| AdminError::Unreachable(error.kind().to_string()))?;
-    let _slower_without = socket.set_nodelay(true);
-    match tls {
-        None => Ok(Stream::Plain(socket)),
-        Some(tls) => {
-            let stream = tls.connect(socket, address).await;
-            stream.map(Stream::from).map_err(|error| AdminError::Unreachable(error.to_string()))
-        }
+        let reason = match client::Connection::open(address, tls.as_ref(), &options).await {
+            Ok(inner) => return Ok(Connection { inner, response_timeout: self.limits.answer }),
+            Err(ConnectError::Tcp(error)) => error.kind().to_string(),
+            Err(ConnectError::Tls(error)) => error.to_string(),
+            Err(ConnectError::Timeout) => "it does not take the connection in time".to_owned(),
+        };
+        Err(AdminError::Unreachable(reason))
     }
 }
 
 /// A connection to one broker. It is of no more use after an error other than [`AdminError::Refused`].
 #[derive(Debug)]
 pub struct Connection {
-    reader: ReadHalf,
-    writer: WriteHalf,
-    answer: Duration,
-    read: BytesMut,
-    asked: i32,
+    inner: client::Connection,
+    response_timeout: Duration,
 }
 
 impl Connection {
@@ -101,12 +73,16 @@ impl Connection {
     /// # Errors
     /// [`AdminError::Unreachable`].
     pub async fn ask(&mut self, request: Command) -> Result<Command, AdminError> {
-        self.asked = self.asked.wrapping_add(1);
-        let request = Command { opaque: self.asked, ..request };
-        match timeout(self.answer, self.exchange(&request)).await {
-            Ok(answered) => answered,
-            Err(_elapsed) => Err(AdminError::Unreachable("it does not answer in time".into())),
-        }
+        let reason = match timeout(self.response_timeout, self.inner.call(request)).await {
+            Ok(Ok(response)) => return Ok(response),
+            Ok(Err(CloseReason::Io(error))) => error.kind().to_string(),
+            Ok(Err(CloseReason::BadFrame(error))) => format!("its answer cannot be read: {error}"),
+            Ok(Err(CloseReason::Remote | CloseReason::Local)) => {
+                "it closed the connection".to_owned()
+            }
+            Ok(Err(CloseReason::Silence)) | Err(_) => "it does not answer in time".to_owned(),
+        };
+        Err(AdminError::Unreachable(reason))
     }
 
     /// Asks, and takes every code but SUCCESS as a refusal.
@@ -116,33 +92,6 @@ impl Connection {
     pub async fn demand(&mut self, request: Command) -> Result<Command, AdminError> {
         let answer = self.ask(request).await?;
         if answer.code == response::SUCCESS { Ok(answer) } else { Err(refusal(&answer)) }
-    }
-
-    async fn exchange(&mut self, request: &Command) -> Result<Command, AdminError> {
-        let broken = |error: std::io::Error| AdminError::Unreachable(error.kind().to_string());
-        let mut frame = BytesMut::new();
-        remoting::encode(request, &mut frame);
-        self.writer.write_all(&frame).await.map_err(broken)?;
-        self.writer.flush().await.map_err(broken)?;
-        loop {
-            match remoting::decode(&mut self.read, ANSWER_MAX) {
-                Ok(Some(answer)) if answer.is_response() && answer.opaque == request.opaque => {
-                    return Ok(answer);
-                }
-                // Brokers may ask their clients something, which is none of ours.
-                Ok(Some(_other)) => {}
-                Ok(None) => {
-                    if self.reader.read_buf(&mut self.read).await.map_err(broken)? == 0 {
-                        return Err(AdminError::Unreachable("it closed the connection".into()));
-                    }
-                }
-                Err(error) => {
-                    return Err(AdminError::Unreachable(format!(
-                        "its answer cannot be read: {error}"
-                    )));
-                }
-            }
-        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    fmt, io,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering},
@@ -9,7 +10,6 @@ use std::{
     time::Duration,
 };
 
-use crate::tls::{ReadHalf, Stream, WriteHalf};
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use tokio::{
@@ -17,7 +17,7 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::{sleep, timeout},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use waybill_protocol::remoting::{
     self, Command, HeartbeatData, Language, SerializeType,
     codes::{request, response},
@@ -26,8 +26,10 @@ use waybill_protocol::remoting::{
 use super::{
     RemoteOptions,
     silence::{self, Silence, Step},
+    socket::{self, ConnectError},
 };
 use crate::remoting::{incoming::FromBrokers, transport::TransportError};
+use crate::tls::{Connector, ReadHalf, Stream, WriteHalf};
 
 /// Requests that wait for the writer. Callers wait beyond that.
 const OUTBOX: usize = 1_024;
@@ -54,10 +56,38 @@ pub(super) enum NotSent {
     Overloaded,
 }
 
-/// A connection with its reader and its writer.
-pub(super) struct Connection {
+/// The reason why a connection ended.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum CloseReason {
+    /// The server closed it.
+    #[error("closed by the other side")]
+    Remote,
+    /// This side closed it.
+    #[error("closed")]
+    Local,
+    /// Reading or writing failed.
+    #[error("{0}")]
+    Io(Arc<io::Error>),
+    /// The server sent a malformed or oversized frame.
+    #[error("{0}")]
+    BadFrame(String),
+    /// The server owed a response and sent nothing for several seconds.
+    #[error("the other side stopped responding")]
+    Silence,
+}
+
+/// A connection to one server, with a reader task and a writer task.
+pub struct Connection {
     outbox: mpsc::Sender<Command>,
     shared: Arc<Shared>,
+    /// Aborts the tasks on drop. Without it, queued requests are written first.
+    _abort: Option<DropGuard>,
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection").field("address", &self.shared.address).finish_non_exhaustive()
+    }
 }
 
 struct Shared {
@@ -67,8 +97,6 @@ struct Shared {
     next_opaque: AtomicI32,
     /// How often something was read.
     heard: AtomicU64,
-    /// It was closed because nothing came any more.
-    silent: AtomicBool,
     /// The broker said that it is going away: answers still come, nothing new is asked.
     retired: AtomicBool,
     /// The broker is a Waybill, as its answers say, and reads the codes that a binary header cuts. Apache's do not.
@@ -81,7 +109,7 @@ struct Shared {
 struct Waiting {
     answers: HashMap<i32, oneshot::Sender<Result<Command, TransportError>>>,
     /// Set once, when the connection fails: nothing may be added afterwards, nobody would answer it.
-    failed: bool,
+    close_reason: Option<CloseReason>,
 }
 
 /// A request that was handed to the connection. Dropping it forgets the request; a late answer is then ignored.
@@ -92,13 +120,44 @@ pub(super) struct InFlight {
 }
 
 impl Connection {
+    /// Opens a connection to `address` (`host:port`) for a short series of requests.
+    ///
+    /// Unlike [`RemoteTransport`](super::RemoteTransport), it remembers no earlier failure, never
+    /// reconnects and does not probe a silent server.
+    ///
+    /// # Errors
+    /// No connection was made within `options.connect_timeout`.
+    pub async fn open(
+        address: &str,
+        tls: Option<&Connector>,
+        options: &RemoteOptions,
+    ) -> Result<Self, ConnectError> {
+        let stream = socket::connect(address, tls, options.connect_timeout).await?;
+        let connection = Self::start(address, stream, options, FromBrokers::default());
+        Ok(Self { _abort: Some(connection.shared.closed.clone().drop_guard()), ..connection })
+    }
+
+    /// Sends `request` and returns the response, whatever its code. The caller adds the timeout.
+    ///
+    /// # Errors
+    /// The connection ended before the response arrived.
+    pub async fn call(&mut self, request: Command) -> Result<Command, CloseReason> {
+        // With `&mut self` no other request is in flight, so only a closed connection fails.
+        if let Ok(in_flight) = self.send(request).await
+            && let Ok(response) = in_flight.answer().await
+        {
+            return Ok(response);
+        }
+        Err(self.shared.waiting.lock().close_reason.clone().unwrap_or(CloseReason::Local))
+    }
+
     /// Takes over a connected socket.
     pub(super) fn start(
         address: &str,
         stream: Stream,
         options: &RemoteOptions,
         from_brokers: FromBrokers,
-    ) -> Arc<Self> {
+    ) -> Self {
         let (outbox, inbox) = mpsc::channel(OUTBOX);
         let shared = Arc::new(Shared {
             address: address.to_owned(),
@@ -106,7 +165,6 @@ impl Connection {
             max_in_flight: options.max_in_flight,
             next_opaque: AtomicI32::new(FIRST_OPAQUE),
             heard: AtomicU64::new(0),
-            silent: AtomicBool::new(false),
             retired: AtomicBool::new(false),
             binary: AtomicBool::new(false),
             closed: CancellationToken::new(),
@@ -115,9 +173,13 @@ impl Connection {
         let (read, write) = stream.into_split();
         tokio::spawn(write_loop(write, inbox, Arc::clone(&shared)));
         // Neither may keep the writer alive: dropping the connection ends all three.
-        tokio::spawn(watch(outbox.downgrade(), Arc::clone(&shared)));
         tokio::spawn(read_loop(read, options.max_frame, outbox.downgrade(), Arc::clone(&shared)));
-        Arc::new(Self { outbox, shared })
+        Self { outbox, shared, _abort: None }
+    }
+
+    /// Starts the task that probes a silent server and finally closes the connection.
+    pub(super) fn watch_for_silence(&self) {
+        tokio::spawn(watch(self.outbox.downgrade(), Arc::clone(&self.shared)));
     }
 
     /// Whether new requests may be sent.
@@ -127,15 +189,7 @@ impl Connection {
 
     /// Whether it was closed because the other side said nothing any more.
     pub(super) fn fell_silent(&self) -> bool {
-        self.shared.silent.load(Ordering::Relaxed)
-    }
-
-    /// Whether the other side answers anything.
-    pub(super) async fn answers(&self) -> bool {
-        match self.send(sign_of_life()).await {
-            Ok(asked) => asked.answer().await.is_ok(),
-            Err(_) => false,
-        }
+        matches!(self.shared.waiting.lock().close_reason, Some(CloseReason::Silence))
     }
 
     /// Sends a request whose answer will be waited for.
@@ -147,7 +201,7 @@ impl Connection {
         let (sender, answer) = oneshot::channel();
         {
             let mut waiting = self.shared.waiting.lock();
-            if waiting.failed {
+            if waiting.close_reason.is_some() {
                 return Err(NotSent::Closed(Box::new(request)));
             }
             if waiting.answers.len() >= self.shared.max_in_flight {
@@ -187,17 +241,17 @@ impl Drop for InFlight {
 
 impl Shared {
     /// Fails everything that waits. Only the first reason is kept.
-    fn fail(&self, reason: &str) {
-        self.end(&TransportError::Connection(format!("{}: {reason}", self.address)));
-    }
-
-    fn end(&self, failure: &TransportError) {
+    fn close(&self, reason: CloseReason) {
+        let failure = match &reason {
+            CloseReason::Silence => TransportError::Silent(self.address.clone()),
+            other => TransportError::Connection(format!("{}: {other}", self.address)),
+        };
         let answers = {
             let mut waiting = self.waiting.lock();
-            if waiting.failed {
+            if waiting.close_reason.is_some() {
                 return;
             }
-            waiting.failed = true;
+            waiting.close_reason = Some(reason);
             std::mem::take(&mut waiting.answers)
         };
         self.closed.cancel();
@@ -233,8 +287,7 @@ async fn watch(outbox: mpsc::WeakSender<Command>, shared: Arc<Shared>) {
                     address = shared.address,
                     "nothing comes from there any more, the connection is closed"
                 );
-                shared.silent.store(true, Ordering::Relaxed);
-                shared.end(&TransportError::Silent(shared.address.clone()));
+                shared.close(CloseReason::Silence);
                 return;
             }
         }
@@ -242,7 +295,7 @@ async fn watch(outbox: mpsc::WeakSender<Command>, shared: Arc<Shared>) {
 }
 
 /// What every broker answers at once and from memory, however slow its disk is. A name server does not know it, and says so.
-fn sign_of_life() -> Command {
+pub(super) fn sign_of_life() -> Command {
     let beat = HeartbeatData { client_id: ASKER.to_owned(), ..HeartbeatData::default() };
     Command::request(request::HEART_BEAT).with_json(&beat)
 }
@@ -274,12 +327,12 @@ async fn write_loop(
             () = shared.closed.cancelled() => break,
         };
         if let Err(error) = written {
-            shared.fail(&error.to_string());
+            shared.close(CloseReason::Io(Arc::new(error)));
             break;
         }
         taken.clear();
     }
-    shared.fail("closed");
+    shared.close(CloseReason::Local);
     // A broker that does not read need not hear the end of it.
     let _ = timeout(FAREWELL, socket.shutdown()).await;
 }
@@ -289,7 +342,7 @@ async fn write_all(
     socket: &mut WriteHalf,
     buffer: &mut BytesMut,
     commands: impl Iterator<Item = Command>,
-) -> std::io::Result<()> {
+) -> io::Result<()> {
     for command in commands {
         if command.body.len() < COPY_BELOW {
             remoting::encode(&command, buffer);
@@ -316,7 +369,7 @@ async fn read_loop(
         reason = read_frames(&mut socket, max_frame, &outbox, &shared) => reason,
         () = shared.closed.cancelled() => return,
     };
-    shared.fail(&reason);
+    shared.close(reason);
 }
 
 /// Reads until the connection ends; returns why.
@@ -325,7 +378,7 @@ async fn read_frames(
     max_frame: usize,
     outbox: &mpsc::WeakSender<Command>,
     shared: &Shared,
-) -> String {
+) -> CloseReason {
     let mut buffer = BytesMut::new();
     loop {
         loop {
@@ -334,15 +387,15 @@ async fn read_frames(
                 Ok(None) => break,
                 Err(error) => {
                     tracing::warn!(address = shared.address, %error, "closing a connection that sent something that is no frame");
-                    return error.to_string();
+                    return CloseReason::BadFrame(error.to_string());
                 }
             }
         }
         buffer.reserve(READ_BYTES);
         match socket.read_buf(&mut buffer).await {
-            Ok(0) => return "closed by the other side".to_owned(),
+            Ok(0) => return CloseReason::Remote,
             Ok(_) => shared.heard.fetch_add(1, Ordering::Relaxed),
-            Err(error) => return error.to_string(),
+            Err(error) => return CloseReason::Io(Arc::new(error)),
         };
     }
 }

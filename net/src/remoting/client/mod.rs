@@ -19,7 +19,11 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 use waybill_protocol::remoting::{Command, FLAG_ONEWAY};
 
-use self::connection::{Connection, NotSent};
+use self::connection::{NotSent, sign_of_life};
+pub use self::{
+    connection::{CloseReason, Connection},
+    socket::ConnectError,
+};
 use super::{
     incoming::{FromBrokers, OnRequest},
     transport::{Transport, TransportError},
@@ -148,18 +152,22 @@ impl RemoteTransport {
 
     async fn connect(&self, peer: &Peer, address: &str) -> io::Result<Arc<Connection>> {
         let (limit, tls) = (self.options.connect_timeout, (self.tls)().map_err(io::Error::other)?);
-        let stream = socket::connect(address, tls.as_ref(), limit).await?;
-        let connection =
+        let stream =
+            socket::connect(address, tls.as_ref(), limit).await.map_err(io::Error::other)?;
+        let mut connection =
             Connection::start(address, stream, &self.options, self.from_brokers.clone());
+        connection.watch_for_silence();
         // A process that stands still, or a relay whose far side is gone, takes connections all the same. What was not sent there
         // can go to another broker.
-        if peer.fell_silent() && !timeout(limit, connection.answers()).await.unwrap_or(false) {
+        if peer.fell_silent()
+            && !matches!(timeout(limit, connection.call(sign_of_life())).await, Ok(Ok(_)))
+        {
             return Err(io::Error::new(
                 io::ErrorKind::TimedOut,
                 "it takes connections and answers nothing",
             ));
         }
-        Ok(connection)
+        Ok(Arc::new(connection))
     }
 
     /// Runs `step` on the connection to `address`; once more on a new one if the first turned out to be closed before

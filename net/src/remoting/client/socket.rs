@@ -19,19 +19,35 @@ const KEEPALIVE_RETRIES: u32 = 3;
 /// confirms.
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(10);
 
+/// The step at which connecting failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    /// Name resolution or the TCP connection failed.
+    #[error(transparent)]
+    Tcp(#[from] io::Error),
+    /// The TLS handshake failed. The same cause always gives the same text.
+    #[error(transparent)]
+    Tls(io::Error),
+    /// The time limit expired.
+    #[error("no connection in time")]
+    Timeout,
+}
+
 /// Connects to `address` (`host:port`), and speaks TLS there if there is a connector. The name is resolved anew each time, since a pod
 /// that moved has a new address. All of it takes at most `limit`.
 pub(super) async fn connect(
     address: &str,
     tls: Option<&Connector>,
     limit: Duration,
-) -> io::Result<Stream> {
-    timeout(limit, connecting(address, tls, limit))
-        .await
-        .map_err(|_late| io::Error::new(io::ErrorKind::TimedOut, "no connection in time"))?
+) -> Result<Stream, ConnectError> {
+    timeout(limit, connecting(address, tls, limit)).await.map_err(|_late| ConnectError::Timeout)?
 }
 
-async fn connecting(address: &str, tls: Option<&Connector>, limit: Duration) -> io::Result<Stream> {
+async fn connecting(
+    address: &str,
+    tls: Option<&Connector>,
+    limit: Duration,
+) -> Result<Stream, ConnectError> {
     let stream = reach(address, limit).await?;
     stream.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
@@ -43,6 +59,6 @@ async fn connecting(address: &str, tls: Option<&Connector>, limit: Duration) -> 
     socket.set_tcp_user_timeout(Some(UNCONFIRMED_MAX))?;
     match tls {
         None => Ok(Stream::Plain(stream)),
-        Some(tls) => Ok(tls.connect(stream, address).await?.into()),
+        Some(tls) => Ok(tls.connect(stream, address).await.map_err(ConnectError::Tls)?.into()),
     }
 }
