@@ -52,8 +52,7 @@ fmt: ## Format the Rust code
 	cargo fmt --all
 
 docs: setup ## Write the generated pages under docs/, crds/ and charts/ again
-	WAYBILL_WRITE_DOCS=1 cargo test --locked -p waybill generated_docs
-	cargo run --locked -q -p waybill-sidecar -- --print-config-docs > .cache/page && mv .cache/page docs/configuration-sidecar.md
+	WAYBILL_WRITE_DOCS=1 cargo test --locked -p waybill -p waybill-ops generated_docs
 	cargo run --locked -q -p waybill-operator -- crds && cp crds/*.yaml charts/waybill/crds/
 	charts/dashboards.py && .cache/tools/bin/python charts/readme.py
 

@@ -132,7 +132,7 @@ impl Broker {
         self.in_force.load_full()
     }
 
-    /// Puts the keys of `file` in force that need no restart ([`crate::DYNAMIC`]). Answers those of the others that differ.
+    /// Puts the keys of `file` in force that need no restart. Answers those of the others that differ.
     ///
     /// # Errors
     /// What does not fit together with what the broker was started with; nothing is changed.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use waybill_net::tls::{Acceptor, CertificateError, CertificateSource};
-pub use waybill_ops::config::broker::{BrokerConfig, DYNAMIC, FlushDiskType, TlsServerMode};
+pub use waybill_ops::config::broker::{BrokerConfig, FlushDiskType, TlsServerMode};
 
 /// The effective configuration. Load it once per operation, so the operation sees one state.
 pub(crate) type InForce = Arc<ArcSwap<BrokerConfig>>;

@@ -25,7 +25,7 @@ pub mod server;
 pub mod store;
 
 pub use broker::Broker;
-pub use config::{BrokerConfig, DYNAMIC, FlushDiskType, TlsServerMode};
+pub use config::{BrokerConfig, FlushDiskType, TlsServerMode};
 pub use error::BrokerError;
 pub use metrics::Metrics;
 pub use server::{Channel, Peer};

@@ -23,7 +23,7 @@ use waybill_ops::{
 use waybill_sidecar::{
     App, BuildError, Listeners,
     backend::{RemoteTransport, SigningTransport, Transport, remote_options, tls_of},
-    config::{Config, Value},
+    config::Config,
 };
 
 const EXIT_CODES: &str = "\
@@ -73,9 +73,7 @@ fn addresses(text: &str) -> Result<String, String> {
     let allowed =
         Config::keys().into_iter().find(|key| key.name == "namesrvAddr").map(|key| key.allowed);
     match allowed {
-        Some(allowed) if !allowed.accepts(&Value::Text(text.to_owned())) => {
-            Err(format!("use {allowed}"))
-        }
+        Some(allowed) if !allowed.accepts(&text.into()) => Err(format!("use {allowed}")),
         _allowed => Ok(text.to_owned()),
     }
 }

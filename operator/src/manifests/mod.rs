@@ -20,7 +20,6 @@ use serde_json::{Value, json};
 use crate::api::{FIELD_MANAGER, ImagePullPolicy};
 
 pub use broker::{BrokerObjects, Standing, broker, leaving};
-pub use broker_keys::{KEYS as BROKER_KEYS, Key as BrokerKey, Takes as BrokerKeyTakes};
 pub use injected::{
     ENDPOINTS, INJECT, INJECT_NAMESPACE, INJECTION, PROXY_NAMESPACE, SIDECAR, Sidecar,
     UNUSED_SINCE, injected, proxy_of, sidecar,

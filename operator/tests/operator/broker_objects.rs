@@ -2,11 +2,9 @@
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use waybill_broker::{BrokerConfig, DYNAMIC};
+use waybill_broker::BrokerConfig;
 use waybill_operator::api::{Broker, ImagePullPolicy};
-use waybill_operator::manifests::{
-    self, BROKER_KEYS, BrokerKeyTakes, BrokerObjects, Images, Standing,
-};
+use waybill_operator::manifests::{self, BrokerObjects, Images, Standing};
 use waybill_ops::config::Validate;
 
 /// Specifications of Brokers that are valid.
@@ -334,53 +332,26 @@ fn what_cannot_be_is_refused_by_its_field() {
     assert_eq!(invalid.field, "spec.image");
 }
 
-/// A configuration file with this one key.
-fn broker_takes(key: &str, value: &Value) -> bool {
-    let mut file = json!({ "mappedFileSizeCommitLog": 1 << 30 });
-    file[key] = value.clone();
-    serde_json::from_value::<BrokerConfig>(file).is_ok_and(|config| config.validate().is_ok())
-}
-
 #[test]
-fn the_table_of_keys_is_the_brokers() {
-    let defaults = serde_json::to_value(BrokerConfig::default()).expect("JSON");
-    let mut theirs: Vec<&str> =
-        defaults.as_object().expect("keys").keys().map(String::as_str).collect();
-    let mut ours: Vec<&str> = BROKER_KEYS.iter().map(|key| key.name).collect();
-    theirs.sort_unstable();
-    ours.sort_unstable();
-    assert_eq!(ours, theirs);
-    for key in BROKER_KEYS {
-        assert_eq!(key.dynamic, DYNAMIC.contains(&key.name), "{}", key.name);
-        let (good, bad): (Vec<Value>, Vec<Value>) = match key.takes {
-            BrokerKeyTakes::Elsewhere(_) => continue,
-            // How many may be in flight has no bound of the broker's.
-            BrokerKeyTakes::Number(low, high) if key.name == "popInflightMessageThreshold" => {
-                (vec![json!(low), json!(high)], vec![json!(low - 1)])
+fn operator_and_broker_agree_at_the_ends_of_ranges() {
+    for (key, good, bad) in [
+        ("defaultTopicQueueNums", json!([1, 1024]), json!([0, 1025, "8"])),
+        ("clientGoneAfter", json!([0, 3000, 86_400_000]), json!([-1, 2999, 86_400_001])),
+        ("popInflightMessageThreshold", json!([0, 1_000_000_000]), json!([-1, 1.5])),
+        ("brokerPermission", json!([0, 2, 4, 6]), json!([1, 7])),
+        ("autoCreateTopicEnable", json!([true, false]), json!([1, "yes"])),
+        ("autoCreateTopicMessageType", json!(["FIFO", "MIXED"]), json!(["OTHER"])),
+    ] {
+        for (values, valid) in [(good, true), (bad, false)] {
+            for value in values.as_array().expect("a list") {
+                let file = json!({ key: value });
+                let resource = broker(json!({ "configuration": file }));
+                let objects = manifests::broker(&resource, &images(), &Standing::default(), 1);
+                assert_eq!(objects.is_ok(), valid, "operator: {key} {value}");
+                let config = serde_json::from_value::<BrokerConfig>(file);
+                let accepted = config.is_ok_and(|config| config.validate().is_ok());
+                assert_eq!(accepted, valid, "broker: {key} {value}");
             }
-            BrokerKeyTakes::Number(low, high) => {
-                (vec![json!(low), json!(high)], vec![json!(low - 1), json!(high + 1)])
-            }
-            BrokerKeyTakes::ZeroOr(low, high) => {
-                (vec![json!(0), json!(low), json!(high)], vec![json!(low - 1), json!(high + 1)])
-            }
-            BrokerKeyTakes::Bool => (vec![json!(true), json!(false)], vec![json!(1), json!("yes")]),
-            BrokerKeyTakes::Word(words) => {
-                (words.iter().map(|word| json!(word)).collect(), vec![json!("OTHER")])
-            }
-            BrokerKeyTakes::OneOf(numbers) => {
-                (numbers.iter().map(|n| json!(n)).collect(), vec![json!(1), json!(7)])
-            }
-        };
-        for value in good {
-            assert!(
-                key.name.starts_with("mapped") || broker_takes(key.name, &value),
-                "{} {value}",
-                key.name
-            );
-        }
-        for value in bad {
-            assert!(!broker_takes(key.name, &value), "{} {value}", key.name);
         }
     }
 }

@@ -4,6 +4,7 @@
 //! nothing: the last good one stays in force and all mistakes are reported at once, with file, line and key.
 
 pub mod broker;
+mod document;
 mod error;
 mod file;
 mod key;
@@ -32,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use error::{ConfigError, Invalid};
 use file::{Fingerprint, Hasher, Poller, Step};
-pub use key::{Allowed, Effect, Key, Value};
+pub use key::{Allowed, Effect, Key};
 use parse::parse;
 pub use rocketmq::Guide;
 

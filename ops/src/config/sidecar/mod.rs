@@ -1,6 +1,5 @@
 //! The configuration of a sidecar: one table of keys, from which come the struct, the validation and the documentation.
 
-mod document;
 mod keys;
 mod reload;
 mod rocketmq;
@@ -8,12 +7,12 @@ mod rocketmq;
 use crate::config::{Guide, Invalid, Validate};
 
 pub use self::{
-    document::document,
     keys::{
         Config, DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, MAX_HANDLES, ShutdownPolicy,
     },
     reload::{effective, report_changes},
 };
+pub use super::document::sidecar_page as document;
 
 /// The addresses in a list separated by `;` or `,`, in order, without blanks and repetitions.
 #[must_use]
@@ -33,14 +32,12 @@ impl Validate for Config {
     fn validate(&self) -> Result<(), Invalid> {
         for (key, value) in Self::keys().into_iter().zip(self.values()) {
             if !key.allowed.accepts(&value) {
-                let unit =
-                    if key.unit.is_empty() { String::new() } else { format!(" {}", key.unit) };
                 let wrong = if value == key.default {
                     "is not set".to_owned()
                 } else {
                     format!("{value} is not allowed")
                 };
-                return Err(Invalid::new(key.name, format!("{wrong}; use {}{unit}", key.allowed)));
+                return Err(Invalid::new(key.name, format!("{wrong}; use {}", key.expected())));
             }
         }
         self.check_tls()?;

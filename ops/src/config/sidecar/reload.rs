@@ -7,25 +7,14 @@ use serde_json::{Value as Json, json};
 use tokio_util::sync::CancellationToken;
 
 use super::Config;
-use crate::config::Effect;
-
-/// The names of the keys that `new` changes and that only count after a restart.
-fn waiting_for_restart(running: &Config, new: &Config) -> Vec<&'static str> {
-    Config::keys()
-        .into_iter()
-        .zip(running.values().into_iter().zip(new.values()))
-        .filter(|(key, (old, new))| key.effect == Effect::Restart && old != new)
-        .map(|(key, _)| key.name)
-        .collect()
-}
 
 /// For `/config`: the values that count, and which keys of the file wait for a restart. `running` is what the process
 /// was started with.
 #[must_use]
 pub fn effective(running: &Config, live: &Live<Config>) -> Json {
     let file = live.get();
-    let config = Config::clone(&file).with_restart_keys_of(running);
-    json!({ "config": config, "needsRestart": waiting_for_restart(running, &file), "file": live.status() })
+    let config = running.with_dynamic_keys_of(&file);
+    json!({ "config": config, "needsRestart": running.needs_restart(&file), "file": live.status() })
 }
 
 /// Says in the log which changes of the file wait for a restart, until `stop`.
@@ -40,7 +29,7 @@ pub async fn report_changes(
             () = stop.cancelled() => return,
             changed = generations.changed() => if changed.is_err() { return },
         }
-        for key in waiting_for_restart(&running, &live.get()) {
+        for key in running.needs_restart(&live.get()) {
             tracing::warn!(key, "the changed value counts after a restart");
         }
     }
@@ -54,7 +43,7 @@ mod tests {
     fn only_keys_that_need_a_restart_wait_for_it() {
         let running = Config { namesrv_addr: "127.0.0.1:9876".into(), ..Config::default() };
         let new = Config { grpc_server_port: 9_000, enable_batch_ack: true, ..running.clone() };
-        assert_eq!(waiting_for_restart(&running, &new), ["grpcServerPort"]);
+        assert_eq!(running.needs_restart(&new), ["grpcServerPort"]);
         let shown = effective(&running, &Live::fixed(new));
         assert_eq!(shown["needsRestart"], json!(["grpcServerPort"]));
         assert_eq!(shown["config"]["grpcServerPort"], json!(8081), "still the old one");

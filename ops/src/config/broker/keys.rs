@@ -1,0 +1,183 @@
+//! The table of the broker's keys.
+
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::address;
+use crate::config::key::Allowed::{
+    self, Any, Bool, Number, Numbers, OneOf, Text, Unsigned, ZeroOr,
+};
+use crate::config::key::{DAY, GIB, KIB, MIB, MINUTE, PATH, PORT, SECOND, keys};
+
+pub(super) const LOG_BYTES_MAX: i64 = 1 << 60;
+/// Leaves space for headers and properties in a frame of 16 MiB.
+pub(super) const MESSAGE_BYTES_MAX: i64 = 15 * MIB;
+/// This many entries fit into the largest body of a batch request.
+const BATCH_ENTRIES_MAX: i64 = 16_384;
+const NAME: Allowed = Text(is_name, "1 to 127 letters, digits, '-', '_' and '.'");
+
+keys! {
+    /// The configuration of a broker. Keys that Apache's broker has keep their names.
+    pub struct BrokerConfig;
+
+    /// Name of this broker. It is part of every receipt handle, so it must never change.
+    broker_name: String = "brokerName", "broker-a".into(), NAME, "", Restart;
+    /// Name of the broker's cluster.
+    broker_cluster_name: String = "brokerClusterName", "DefaultCluster".into(), NAME, "", Restart;
+    /// Host that routes announce to clients. On Kubernetes, use a stable DNS name, never a pod's
+    /// address.
+    broker_host: String =
+        "brokerIP1", "127.0.0.1".into(), Text(is_host, "a host name or an address"), "", Restart;
+    /// Address of the remoting port. `::` means all IPv6 and IPv4 addresses and also works without
+    /// IPv6; `0.0.0.0` means IPv4 only.
+    bind_address: IpAddr =
+        "bindAddress", Ipv6Addr::UNSPECIFIED.into(), Any("an IP address"), "", Restart;
+    /// Remoting port. 0 picks a free one.
+    listen_port: u16 = "listenPort", 10_911, PORT, "", Restart;
+    /// Port that routes announce, behind a port mapping. 0 announces the bound port.
+    announced_port: u16 = "announcedPort", 0, PORT, "", Restart;
+    /// Whether new connections to the remoting port use plaintext (`disabled`), TLS (`enforcing`)
+    /// or either, detected by their first byte (`permissive`). Without a certificate they use
+    /// plaintext. Apache: `tls.server.mode`.
+    tls_server_mode: TlsServerMode = "tlsServerMode",
+        TlsServerMode::Permissive, OneOf(&["disabled", "permissive", "enforcing"]), "", Dynamic;
+    /// PEM file with the certificate chain of the remoting port. New connections get a changed
+    /// certificate within seconds. Apache: `tls.server.certPath`.
+    tls_server_cert_path: PathBuf = "tlsServerCertPath", PathBuf::new(), PATH, "", Restart;
+    /// PEM file with the unencrypted private key, reloaded with the certificate. Apache:
+    /// `tls.server.keyPath`.
+    tls_server_key_path: PathBuf = "tlsServerKeyPath", PathBuf::new(), PATH, "", Restart;
+    /// Address of `/healthz`, `/readyz`, `/metrics` and `/config`; see `bindAddress`. Null turns
+    /// the admin port off.
+    admin_listen: Option<SocketAddr> = "adminListen",
+        Some((Ipv6Addr::UNSPECIFIED, 10_915).into()), Any("address:port or null"), "", Restart;
+
+    /// Directory of the store. Only one process can use it at a time.
+    store_path_root_dir: PathBuf = "storePathRootDir", "data".into(), PATH, "", Restart;
+    /// `SYNC_FLUSH` responds once the data is on disk. `ASYNC_FLUSH`, Apache's default, responds
+    /// once the operating system has it, and syncs every 500 ms.
+    flush_disk_type: FlushDiskType =
+        "flushDiskType", FlushDiskType::Sync, OneOf(&["SYNC_FLUSH", "ASYNC_FLUSH"]), "", Restart;
+    /// Size of a log segment. Disk space for two segments is always reserved.
+    mapped_file_size_commit_log: u64 =
+        "mappedFileSizeCommitLog", 64 << 20, Number(MIB, GIB), "bytes", Restart;
+    /// The index is checkpointed after this much log, or after 30 s. A start replays the log from
+    /// the last checkpoint.
+    index_checkpoint_bytes: u64 =
+        "indexCheckpointBytes", 64 << 20, Number(64 * KIB, 16 * GIB), "bytes", Restart;
+    /// Older messages are dropped, consumed or not, one segment at a time. Downtime of the broker
+    /// is not counted. A topic can have a shorter time: `waybill topic create --retention`, or its
+    /// attribute `reserve.time` in hours.
+    file_reserved_time: u64 = "fileReservedTime", 72, Number(1, 876_000), "hours", Dynamic;
+    /// Disk usage above which the oldest messages are dropped early. The log may always use a
+    /// twentieth of the disk. 100 lets the disk fill up.
+    disk_max_used_space_ratio: u64 =
+        "diskMaxUsedSpaceRatio", 75, Number(10, 100), "percent", Dynamic;
+    /// Log size above which the oldest messages are dropped early; at least 4 segments. 0: no
+    /// limit.
+    log_bytes_max: u64 = "logBytesMax", 0, ZeroOr(4 * MIB, LOG_BYTES_MAX), "bytes", Dynamic;
+
+    /// Create a topic on first use. Apache's default is true.
+    auto_create_topic_enable: bool = "autoCreateTopicEnable", false, Bool, "", Dynamic;
+    /// Message type of topics created on first use.
+    auto_create_topic_message_type: String = "autoCreateTopicMessageType",
+        "NORMAL".into(), OneOf(&["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"]), "", Dynamic;
+    /// Create a consumer group on first use. Apache's default is true.
+    auto_create_subscription_group: bool = "autoCreateSubscriptionGroup", false, Bool, "", Dynamic;
+    /// Queues of a topic created on first use. A producer can request fewer: 4.x clients request 4,
+    /// while the sidecar leaves the number to the broker.
+    default_topic_queue_nums: u32 = "defaultTopicQueueNums", 8, Number(1, 1_024), "", Dynamic;
+    /// Maximum size of a message body; at most half a segment.
+    max_message_size: usize =
+        "maxMessageSize", 4 << 20, Number(1, MESSAGE_BYTES_MAX), "bytes", Dynamic;
+    /// Permission of the whole broker: 2 write, 4 read, 6 both.
+    broker_permission: i32 = "brokerPermission", 6, Numbers(&[0, 2, 4, 6]), "", Dynamic;
+    /// Brokers that reject new messages regardless of `brokerPermission`. Deliveries, acks, delayed
+    /// messages and transaction decisions continue. The operator lists draining brokers here, so
+    /// all brokers can share one file.
+    read_only_brokers: Vec<String> =
+        "readOnlyBrokers", Vec::new(), Any("a list of broker names"), "", Dynamic;
+
+    /// Maximum number of leases per consumer group and queue. 0: no limit.
+    pop_inflight_message_threshold: usize =
+        "popInflightMessageThreshold", 10_000, Unsigned, "", Dynamic;
+    /// Maximum number of waiting polls and notifications per consumer group and topic. More get
+    /// POLLING_FULL (`pollingFull`).
+    pop_polling_size: usize = "popPollingSize", 1_024, Number(1, 1 << 20), "", Dynamic;
+    /// Maximum number of waiting polls and notifications in the whole broker.
+    max_pop_polling_size: usize = "maxPopPollingSize", 100_000, Number(1, 1 << 24), "", Dynamic;
+    /// Maximum number of entries in a batch of acks or of invisible durations. A longer batch is
+    /// rejected as a whole (MESSAGE_ILLEGAL).
+    batch_max_entries: usize = "batchMaxEntries", 1_024, Number(1, BATCH_ENTRIES_MAX), "", Dynamic;
+    /// Time without a heartbeat after which a client is forgotten.
+    channel_expired_timeout: u64 =
+        "channelExpiredTimeout", 120_000, Number(SECOND, DAY), "ms", Restart;
+    /// The broker releases a client's leases when no sidecar has vouched for it for this long. A
+    /// client that is merely silent keeps the leases whose duration it chose itself. Clients
+    /// without a Waybill sidecar keep all their leases. 0: never.
+    client_gone_after: u64 = "clientGoneAfter", 30_000, ZeroOr(3 * SECOND, DAY), "ms", Restart;
+
+    /// Maximum lateness of a delayed message, which is never early. Due messages move to their
+    /// queues at multiples of half this time; the other half is for the work. A backlog does not
+    /// hold up messages that are due now.
+    timer_precision_ms: u64 = "timerPrecisionMs", 1_000, Number(1, MINUTE), "ms", Restart;
+    /// Maximum delay. A longer one is rejected with MESSAGE_ILLEGAL, or ILLEGAL_DELIVERY_TIME over
+    /// gRPC. The sidecar's `maxDelayTimeMills` (24 h) is checked first. The 18 delay levels are
+    /// always accepted.
+    timer_max_delay_sec: u64 =
+        "timerMaxDelaySec", 3 * 86_400, Number(1, 10 * 365 * 86_400), "s", Dynamic;
+
+    /// Time until the first transaction check of a half message. A message can override it with
+    /// `orphaned_transaction_recovery_duration`.
+    transaction_time_out: u64 = "transactionTimeOut", 6_000, Number(1, DAY), "ms", Restart;
+    /// Interval between the checks of one transaction.
+    transaction_check_interval: u64 =
+        "transactionCheckInterval", 30_000, Number(1, DAY), "ms", Restart;
+    /// Checks after which an undecided transaction is rolled back. Its message is kept in the topic
+    /// `TRANS_CHECK_MAX_TIME_TOPIC`, logged, and counted in
+    /// `waybill_broker_transactions_given_up_total`. Unlike in Apache's broker, a check is not
+    /// counted while no producer is connected.
+    transaction_check_max: u32 = "transactionCheckMax", 15, Number(1, 1_000), "", Restart;
+    /// Age at which a transaction is rolled back likewise, even if no producer could be reached.
+    transaction_give_up_after: u64 =
+        "transactionGiveUpAfter", 3 * 86_400_000, Number(SECOND, 30 * DAY), "ms", Restart;
+
+    /// Time that a stopping broker waits for requests in progress.
+    shutdown_grace_seconds: u64 = "shutdownGraceSeconds", 10, Number(0, 3_600), "s", Restart;
+}
+
+/// When a send, a lease or an acknowledgement is answered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FlushDiskType {
+    /// When it is on disk (`fdatasync`); the default.
+    #[serde(rename = "SYNC_FLUSH")]
+    Sync,
+    /// When the operating system has it; synced every 500 ms. Upstream's default.
+    #[serde(rename = "ASYNC_FLUSH")]
+    Async,
+}
+
+/// What connections to the remoting port may be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum TlsServerMode {
+    /// Plain text.
+    Disabled,
+    /// TLS if there is a certificate, or plain text: the first byte decides.
+    Permissive,
+    /// TLS.
+    Enforcing,
+}
+
+/// Receipt handles contain the name and use spaces as separators.
+fn is_name(name: &str) -> bool {
+    (1..=127).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
+
+/// Clients must be able to parse the host in a route.
+fn is_host(host: &str) -> bool {
+    address::check(&address::with_port(host, 1)).is_ok()
+}
