@@ -18,7 +18,7 @@ use waybill_protocol::remoting::VouchBody;
 
 use crate::clients::liveness::{Gone, Liveness};
 use crate::clients::registry::Clients;
-use crate::config::{BrokerConfig, InForce};
+use crate::config::{BrokerConfig, EffectiveConfig};
 use crate::core::retention::{Memory, Retention};
 use crate::core::{Core, store_options};
 use crate::error::BrokerError;
@@ -30,7 +30,7 @@ pub struct Broker {
     /// As it was started.
     config: Arc<BrokerConfig>,
     /// As it is now, which is another one in some keys.
-    in_force: InForce,
+    in_force: EffectiveConfig,
     store_options: Options,
     clock: Arc<dyn Clock>,
     pub(crate) metrics: Arc<Metrics>,
@@ -67,7 +67,7 @@ impl Broker {
         let metrics = Arc::new(Metrics::default());
         let mut store_options = store_options(&config);
         adjust(&mut store_options);
-        let in_force: InForce = Arc::new(ArcSwap::new(Arc::clone(&config)));
+        let in_force: EffectiveConfig = Arc::new(ArcSwap::new(Arc::clone(&config)));
         let core = Core::open(
             Arc::clone(&in_force),
             Arc::clone(&clock),

@@ -7,7 +7,7 @@ use waybill_net::tls::{Acceptor, CertificateError, CertificateSource};
 pub use waybill_ops::config::broker::{BrokerConfig, FlushDiskType, TlsServerMode};
 
 /// The effective configuration. Load it once per operation, so the operation sees one state.
-pub(crate) type InForce = Arc<ArcSwap<BrokerConfig>>;
+pub(crate) type EffectiveConfig = Arc<ArcSwap<BrokerConfig>>;
 
 /// Returns the TLS acceptor of the remoting port, or `None` if no certificate is configured.
 ///

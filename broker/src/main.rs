@@ -76,7 +76,7 @@ fn main() -> ExitCode {
             return ExitCode::from(BAD_CONFIG);
         }
     };
-    if let Some(reason) = file.get().store_of_rocketmq() {
+    if let Some(reason) = file.get().foreign_store_error() {
         error!("{reason}");
         return ExitCode::from(BAD_CONFIG);
     }

@@ -22,7 +22,7 @@ use crate::{
     backend::{BackendMetrics, MessageService, Transport, Voucher},
     config::{Config, ShutdownPolicy, effective, report_changes},
     effective_config::with_groups,
-    grpc::{self, Messaging, TransactionChecks, ServiceParts, GrpcServices},
+    grpc::{self, GrpcServices, Messaging, ServiceParts, TransactionChecks},
     readiness::Readiness,
     receipts::{DrainPolicy, Policy, Receipts},
     serve::{ClientIo, Limits, ServeMetrics, Tls, incoming},
@@ -133,7 +133,8 @@ impl App {
             draining: draining.clone(),
             stop: calls_stop.clone(),
         });
-        let transaction_checks = TransactionChecks::new(messages.clone(), sessions.clone(), grpc_metrics.clone());
+        let transaction_checks =
+            TransactionChecks::new(messages.clone(), sessions.clone(), grpc_metrics.clone());
         let served = grpc::router(messaging, &started_with).await?;
         let serve_metrics = ServeMetrics::default();
         let mut registry = Registry::default();
@@ -188,7 +189,7 @@ impl App {
         let config = move || {
             let mut shown = with_groups(effective(&started_with, &live), &live.get(), &messages);
             if let Some(shown) = shown.as_object_mut() {
-                shown.insert("users".to_owned(), access.shown());
+                shown.insert("users".to_owned(), access.status());
             }
             shown
         };

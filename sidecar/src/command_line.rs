@@ -22,7 +22,7 @@ use waybill_ops::{
 };
 use waybill_sidecar::{
     App, BuildError, Listeners,
-    backend::{RemoteTransport, SigningTransport, Transport, remote_options, tls_of},
+    backend::{RemoteTransport, SigningTransport, Transport, remote_options, tls_provider},
     config::Config,
 };
 
@@ -119,7 +119,7 @@ fn transport(
     stop: &CancellationToken,
 ) -> Result<Arc<dyn Transport>, Failure> {
     let config = live.get();
-    let tls = tls_of(Arc::clone(live));
+    let tls = tls_provider(Arc::clone(live));
     match tls() {
         Err(error) => return Err(Failure::Config(format!("{error}; see tlsClientTrustCertPath"))),
         Ok(Some(_)) if config.tls_client_trust_cert_path.is_empty() => {

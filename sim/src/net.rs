@@ -101,7 +101,7 @@ impl SimTransport {
     /// The process ends: brokers see its connections close.
     pub fn close(&self) {
         for connection in std::mem::take(&mut *self.connections.lock()).into_values() {
-            connection.peer.gone.cancel();
+            connection.peer.closed.cancel();
         }
     }
 
@@ -116,7 +116,7 @@ impl SimTransport {
         }
         let number = self.net.numbers.fetch_add(1, Ordering::SeqCst) + 1;
         let (address, gone) = (([10, 0, 0, 1], 40_000).into(), CancellationToken::new());
-        let peer = Peer { address, connection: number, gone, channel: Channel::none() };
+        let peer = Peer { address, connection: number, closed: gone, channel: Channel::none() };
         connections.insert(
             broker.address.clone(),
             Connection { number, broker_process: process, peer: peer.clone() },
@@ -126,7 +126,7 @@ impl SimTransport {
 
     fn disconnect(&self, broker: &BrokerNode) {
         if let Some(connection) = self.connections.lock().remove(&broker.address) {
-            connection.peer.gone.cancel();
+            connection.peer.closed.cancel();
         }
     }
 

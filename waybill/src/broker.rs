@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use waybill_net::remoting::client::{RemoteOptions, RemoteTransport, TlsNow};
+use waybill_net::remoting::client::{RemoteOptions, RemoteTransport, TlsProvider};
 use waybill_net::remoting::{Transport, TransportError};
 use waybill_net::tls::{Connector, Trust};
 use waybill_protocol::remoting::codes::response;
@@ -57,8 +57,8 @@ impl Address {
         self.tls || self.tls_ca.is_some()
     }
 
-    fn tls(&self) -> TlsNow {
-        let trust = self.tls_ca.clone().map_or(Trust::Anybody, Trust::File);
+    fn tls(&self) -> TlsProvider {
+        let trust = self.tls_ca.clone().map_or(Trust::AnyCertificate, Trust::File);
         let speaks_tls = self.speaks_tls();
         Arc::new(move || speaks_tls.then(|| Connector::new(&trust)).transpose())
     }

@@ -39,7 +39,7 @@ pub use retention::unread::Unread;
 pub use topics::send::{OutgoingMessage, Send, Sent};
 pub use transactions::{End, Question};
 
-use crate::config::InForce;
+use crate::config::EffectiveConfig;
 use crate::error::BrokerError;
 use crate::metrics::Metrics;
 use crate::rows::group::GroupInfo;
@@ -63,7 +63,7 @@ use transactions::state::Transactions;
 
 /// Everything a broker knows, in memory and on disk.
 pub struct Core {
-    config: InForce,
+    config: EffectiveConfig,
     clock: Arc<dyn Clock>,
     lease_clock: LeaseClock,
     metrics: Arc<Metrics>,

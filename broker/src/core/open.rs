@@ -23,7 +23,7 @@ use super::delivery::ledger::{Lease, Ledger, Progress};
 use super::delivery::suspects::Suspects;
 use super::retention::floor::LeftBehind;
 use super::topics::catalog::Catalog;
-use crate::config::{BrokerConfig, FlushDiskType, InForce};
+use crate::config::{BrokerConfig, EffectiveConfig, FlushDiskType};
 use crate::error::BrokerError;
 use crate::metrics::Metrics;
 use crate::rows::lease::{lease_key, progress_key, read_lease, read_progress};
@@ -45,7 +45,7 @@ impl Core {
     /// # Errors
     /// A store that is in use, damaged or unreadable; rows of a newer version.
     pub fn open(
-        in_force: InForce,
+        in_force: EffectiveConfig,
         clock: Arc<dyn Clock>,
         metrics: Arc<Metrics>,
         port: u16,

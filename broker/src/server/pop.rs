@@ -41,9 +41,14 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Answ
     }
     broker
         .core()
-        .topic_for_pop(&pop.topic, &pop.group, pop.born_ms.saturating_add(pop.poll_ms), &peer.gone)
+        .topic_for_pop(
+            &pop.topic,
+            &pop.group,
+            pop.born_ms.saturating_add(pop.poll_ms),
+            &peer.closed,
+        )
         .await?;
-    let answer = broker.core().pop(&pop, &peer.gone).await?;
+    let answer = broker.core().pop(&pop, &peer.closed).await?;
     Ok(found(&answer))
 }
 
@@ -67,9 +72,14 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
     };
     broker
         .core()
-        .topic_for_pop(&pop.topic, &pop.group, pop.born_ms.saturating_add(pop.poll_ms), &peer.gone)
+        .topic_for_pop(
+            &pop.topic,
+            &pop.group,
+            pop.born_ms.saturating_add(pop.poll_ms),
+            &peer.closed,
+        )
         .await?;
-    let notice = broker.core().notice(&pop, &peer.gone).await?;
+    let notice = broker.core().notice(&pop, &peer.closed).await?;
     Ok(ok_with(&NotificationResponseHeader {
         has_msg: notice == Notice::Messages,
         polling_full: Some(notice == Notice::Full),

@@ -116,6 +116,6 @@ impl Broker {
         producers[first..]
             .iter()
             .chain(&producers[..first])
-            .any(|producer| producer.tell(request.clone()))
+            .any(|producer| producer.send(request.clone()))
     }
 }

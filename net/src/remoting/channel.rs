@@ -22,7 +22,7 @@ impl Channel {
 
     /// Hands over a request. False: the other side is gone or reads too slowly, and will not see it.
     #[must_use]
-    pub fn tell(&self, request: Command) -> bool {
+    pub fn send(&self, request: Command) -> bool {
         self.0.as_ref().is_some_and(|take| take(request.oneway()))
     }
 }

@@ -9,9 +9,9 @@ pub type OnRequest = Arc<dyn Fn(&str, Command) + Send + Sync>;
 
 /// The place where whoever wants to hear brokers leaves word. Clones are the same place.
 #[derive(Clone, Default)]
-pub struct FromBrokers(Arc<OnceLock<OnRequest>>);
+pub struct IncomingRequests(Arc<OnceLock<OnRequest>>);
 
-impl FromBrokers {
+impl IncomingRequests {
     /// From now on requests are given to `take`. Only the first who wants them gets them.
     pub fn listen(&self, take: OnRequest) {
         if self.0.set(take).is_err() {
@@ -20,7 +20,7 @@ impl FromBrokers {
     }
 
     /// Hands over a request. False: nobody wants it.
-    pub fn give(&self, address: &str, request: Command) -> bool {
+    pub fn dispatch(&self, address: &str, request: Command) -> bool {
         match self.0.get() {
             Some(take) => {
                 take(address, request);

@@ -7,6 +7,6 @@ pub mod server;
 mod transport;
 
 pub use self::{
-    incoming::{FromBrokers, OnRequest},
+    incoming::{IncomingRequests, OnRequest},
     transport::{Transport, TransportError},
 };

@@ -70,7 +70,7 @@ pub struct Peer {
     /// Number of the connection, unique while the broker runs.
     pub connection: u64,
     /// Cancelled when the connection is closed.
-    pub gone: CancellationToken,
+    pub closed: CancellationToken,
     /// The way back.
     pub channel: Channel,
 }
@@ -86,7 +86,7 @@ impl Peer {
     #[must_use]
     pub fn local_with(channel: Channel) -> Self {
         let address = SocketAddr::from(([127, 0, 0, 1], 0));
-        Self { address, connection: 0, gone: CancellationToken::new(), channel }
+        Self { address, connection: 0, closed: CancellationToken::new(), channel }
     }
 }
 
@@ -132,7 +132,7 @@ pub async fn serve(
     let room = WriteBudget::new(limits.response_bytes);
     let channel = way_back(&answers, room.clone());
     let connection = NEXT_CONNECTION.fetch_add(1, Ordering::Relaxed);
-    let peer = Peer { address, connection, gone: CancellationToken::new(), channel };
+    let peer = Peer { address, connection, closed: CancellationToken::new(), channel };
     let writing = tokio::spawn(write_answers(writer, to_write, peer.clone()));
     let mut cut = read_requests(reader, answers, room, &handler, limits, &peer, &stop).await;
     // Requests in hand still hold a sender; the writer ends with the last of them, or at once if the peer is gone.
@@ -140,7 +140,7 @@ pub async fn serve(
         Ok(by_peer) => cut |= by_peer,
         Err(error) => warn!(%address, %error, "the writer of a connection failed"),
     }
-    peer.gone.cancel();
+    peer.closed.cancel();
     handler.on_close(&peer, cut);
 }
 
@@ -202,7 +202,7 @@ async fn read_requests(
                 Err(error) => {
                     handler.on_malformed_frame();
                     warn!(address = %peer.address, %error, "malformed frame, connection closed");
-                    peer.gone.cancel();
+                    peer.closed.cancel();
                     return false;
                 }
             }
@@ -212,16 +212,16 @@ async fn read_requests(
         }
         tokio::select! {
             () = stop.cancelled() => return false,
-            () = peer.gone.cancelled() => return false,
+            () = peer.closed.cancelled() => return false,
             read = tokio::time::timeout(limits.idle, reader.read_buf(&mut buffer)) => match read {
                 Ok(Ok(0)) => {
-                    peer.gone.cancel();
+                    peer.closed.cancel();
                     return true;
                 }
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => {
                     debug!(address = %peer.address, %error, "connection lost");
-                    peer.gone.cancel();
+                    peer.closed.cancel();
                     return is_cut(&error);
                 }
                 Err(_) if requests.available_permits() == limits.requests => {
@@ -293,7 +293,7 @@ async fn write_answers(
         }
         if let Err(error) = written {
             debug!(address = %peer.address, %error, "answers could not be written");
-            peer.gone.cancel();
+            peer.closed.cancel();
             return is_cut(&error);
         }
     }

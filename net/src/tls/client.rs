@@ -22,7 +22,7 @@ use super::certificate::{CertificateError, Fingerprint, authorities, fingerprint
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trust {
     /// Everybody, as RocketMQ's own clients do: nobody can listen, but somebody in between who takes the server's place is not noticed.
-    Anybody,
+    AnyCertificate,
     /// Those for whom an authority of this PEM file vouches, under the name that they were reached by. Read again when it changes.
     File(PathBuf),
     /// The same, with the text in place of a file.
@@ -54,7 +54,7 @@ impl Connector {
     /// There is no authority where some should be.
     pub fn new(trust: &Trust) -> Result<Self, CertificateError> {
         let (file, seen, config) = match trust {
-            Trust::Anybody => (None, None, anybody()?),
+            Trust::AnyCertificate => (None, None, anybody()?),
             Trust::Authorities(text) => (None, None, trusting(text, &PathBuf::from("ca.crt"))?),
             Trust::File(path) => {
                 (Some(path.clone()), fingerprint(path), trusting(&read(path)?, path)?)
@@ -158,15 +158,15 @@ fn anybody() -> Result<ClientConfig, CertificateError> {
     Ok(ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
         .with_no_client_auth())
 }
 
 /// Believes every certificate, so a signature made with its key proves nothing and is not looked at either.
 #[derive(Debug)]
-struct Anybody;
+struct AcceptAnyCertificate;
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _certificate: &CertificateDer<'_>,

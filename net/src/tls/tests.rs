@@ -83,7 +83,7 @@ async fn a_client_believes_whom_it_is_told_to() {
     let dir = tempfile::tempdir().expect("a directory");
     write(dir.path(), "broker.test", |_| {});
     let port = echo(acceptor(dir.path())).await;
-    let anybody = Connector::new(&Trust::Anybody).expect("needs nothing");
+    let anybody = Connector::new(&Trust::AnyCertificate).expect("needs nothing");
     assert_eq!(talk(&anybody, "whoever", port).await, Ok(()));
 
     let file = dir.path().join("ca.crt");
@@ -128,7 +128,7 @@ async fn why_a_server_is_not_believed_is_always_said_in_the_same_words() {
 
 #[tokio::test]
 async fn a_server_without_tls_is_told_as_that() {
-    let connector = Connector::new(&Trust::Anybody).expect("needs nothing");
+    let connector = Connector::new(&Trust::AnyCertificate).expect("needs nothing");
     for answer in [&b"HTTP/1.1 400 Bad Request\r\n\r\n"[..], b""] {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();

@@ -31,14 +31,14 @@ impl Default for Limits {
 
 /// How brokers are spoken with.
 #[derive(Debug, Clone)]
-pub struct Way {
+pub struct BrokerConnector {
     /// How long they are waited for.
     pub limits: Limits,
     /// How to speak TLS; none: plain text. An error: whom to believe is not known, and why, for people; then none is asked.
     pub tls: Result<Option<Connector>, String>,
 }
 
-impl Way {
+impl BrokerConnector {
     /// Connects to `address`, host:port; the host is looked up anew each time, so a pod's new address is found.
     ///
     /// # Errors

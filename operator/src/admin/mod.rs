@@ -10,7 +10,7 @@ pub(crate) mod topic;
 mod unresponsive;
 
 pub use config_endpoint::{InForce, configuration};
-pub use connection::{Connection, Limits, Way};
+pub use connection::{BrokerConnector, Connection, Limits};
 pub(crate) use counts::counts;
 pub(crate) use drain_report::{in_words, left};
 pub use group::GroupSettings;

@@ -85,7 +85,7 @@ pub fn of_proxy<'a>(users: &'a [User], proxy: &Proxy) -> Vec<&'a User> {
 #[must_use]
 pub fn mistake(user: &User) -> Option<String> {
     let entry = entry(Known { user, secret_key: "any" });
-    access::mistake(&json!({ "users": [entry] }).to_string())
+    access::find_error(&json!({ "users": [entry] }).to_string())
 }
 
 /// Older ones come first.

@@ -16,7 +16,7 @@ use tracing::warn;
 
 use super::status::{self, Outcome};
 use super::{ApiError, Context, Kind, broker_tls, finalizer};
-use crate::admin::{AdminError, Applied, Connection, Gone, Way};
+use crate::admin::{AdminError, Applied, BrokerConnector, Connection, Gone};
 use crate::api::{AppliedStatus, BrokerRef, ConditionStatus, DeletionPolicy, Reason, Told};
 use crate::names::key;
 
@@ -236,7 +236,7 @@ pub(super) struct Brokers {
     /// How many of them are to stay. The others, behind them, drain: their consumers go on, so they are to know what changes.
     staying: usize,
     /// How they are spoken with.
-    pub(super) way: Way,
+    pub(super) way: BrokerConnector,
 }
 
 /// The brokers. None: there is no such Broker.

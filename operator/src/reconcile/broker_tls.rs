@@ -5,7 +5,7 @@ use kube::{Api, ResourceExt};
 use waybill_net::tls::{Connector, Trust};
 
 use super::{ApiError, Context, while_doing};
-use crate::admin::Way;
+use crate::admin::BrokerConnector;
 use crate::api::Broker;
 use crate::manifests::Authorities;
 
@@ -13,16 +13,16 @@ use crate::manifests::Authorities;
 const AUTHORITIES: &str = "ca.crt";
 
 /// How the brokers of `broker` are spoken with.
-pub(super) async fn way(broker: &Broker, context: &Context) -> Result<Way, ApiError> {
+pub(super) async fn way(broker: &Broker, context: &Context) -> Result<BrokerConnector, ApiError> {
     let tls = match authorities(broker, context).await? {
         None => Ok(None),
         Some(Authorities::Missing(reason)) => Err(reason),
-        Some(Authorities::Anybody) => connector(&Trust::Anybody).map(Some),
+        Some(Authorities::Anybody) => connector(&Trust::AnyCertificate).map(Some),
         Some(Authorities::These(text)) => {
             connector(&Trust::Authorities(text.into_bytes())).map(Some)
         }
     };
-    Ok(Way { limits: context.limits, tls })
+    Ok(BrokerConnector { limits: context.limits, tls })
 }
 
 /// Whose signature the certificates of the brokers have. None: they do not speak TLS yet, or are not to any more. The Secret is not

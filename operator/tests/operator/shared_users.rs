@@ -71,7 +71,7 @@ impl Shared {
         let file: k8s_openapi::ByteString =
             serde_json::from_value(secret["data"].get(USERS_FILE)?.clone()).expect("base64");
         let file = String::from_utf8(file.0).expect("text");
-        assert_eq!(access::mistake(&file), None, "sidecars take it");
+        assert_eq!(access::find_error(&file), None, "sidecars take it");
         let file: Value = serde_json::from_str(&file).expect("JSON");
         let users = file["users"].as_array().expect("users").iter();
         Some(users.map(|user| user["accessKey"].as_str().expect("text").to_owned()).collect())

@@ -104,7 +104,7 @@ impl Users {
     /// The file that the sidecars of the Proxy read.
     fn file(&self, proxy: &str) -> Option<Value> {
         let file = text(&self.rig.api.get(SECRETS, &users_secret(proxy))?["data"][USERS_FILE]);
-        assert_eq!(access::mistake(&file), None, "the sidecars take it");
+        assert_eq!(access::find_error(&file), None, "the sidecars take it");
         Some(serde_json::from_str(&file).expect("JSON"))
     }
 

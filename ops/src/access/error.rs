@@ -2,7 +2,7 @@
 
 /// Why a call is refused. What is told of the caller's proof is the same for all that have none that is good.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum AccessError {
     /// It does not say whose it is.
     #[error("access is for users only: the call has no access key")]
     Unsigned,
@@ -28,7 +28,7 @@ pub enum Refusal {
     },
 }
 
-impl Refusal {
+impl AccessError {
     /// Whether it is about what the user may do; otherwise it is about who it is.
     #[must_use]
     pub fn is_forbidden(&self) -> bool {

@@ -9,9 +9,9 @@ mod tests;
 mod users;
 
 pub use self::{
-    error::Refusal,
+    error::AccessError,
     rules::{Action, Decision, Need, Permission, Resource},
     secret::SecretKey,
-    signature::{Signed, authorization},
-    users::{User, Users, mistake},
+    signature::{CallSignature, authorization},
+    users::{User, Users, find_error},
 };

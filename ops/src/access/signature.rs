@@ -7,7 +7,7 @@
 
 use ring::hmac;
 
-use super::Refusal;
+use super::AccessError;
 use super::secret::SecretKey;
 
 /// The only algorithm that clients use.
@@ -28,44 +28,44 @@ pub fn authorization(access_key: &str, secret_key: &str, date_time: &str) -> Str
 
 /// Who somebody says they are, and the proof, which is yet to be looked at.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Signed {
+pub struct CallSignature {
     access_key: String,
     date_time: String,
     signature: [u8; SIGNATURE_BYTES],
 }
 
-impl Signed {
+impl CallSignature {
     /// Reads the headers `authorization` and `x-mq-date-time`.
     ///
     /// # Errors
-    /// [`Refusal::Unsigned`] if the call names nobody, [`Refusal::Malformed`] if it does so in another form.
-    pub fn read(authorization: Option<&str>, date_time: Option<&str>) -> Result<Self, Refusal> {
+    /// [`AccessError::Unsigned`] if the call names nobody, [`AccessError::Malformed`] if it does so in another form.
+    pub fn read(authorization: Option<&str>, date_time: Option<&str>) -> Result<Self, AccessError> {
         let authorization = authorization
             .map(str::trim)
             .filter(|text| !text.is_empty())
-            .ok_or(Refusal::Unsigned)?;
-        let (algorithm, parts) = authorization.split_once(' ').ok_or(Refusal::Malformed)?;
+            .ok_or(AccessError::Unsigned)?;
+        let (algorithm, parts) = authorization.split_once(' ').ok_or(AccessError::Malformed)?;
         if algorithm != ALGORITHM {
-            return Err(Refusal::Malformed);
+            return Err(AccessError::Malformed);
         }
         let part = |name: &str| {
             let pairs = parts.split(',').filter_map(|part| part.trim().split_once('='));
             pairs.into_iter().find_map(|(key, value)| (key == name).then_some(value))
         };
         // The published Go client writes `<access key>//Rocketmq`.
-        let credential = part("Credential").ok_or(Refusal::Malformed)?;
+        let credential = part("Credential").ok_or(AccessError::Malformed)?;
         let access_key = credential.split('/').next().unwrap_or_default();
         if access_key.is_empty() {
             // Some clients always write the header, also without credentials.
-            return Err(Refusal::Unsigned);
+            return Err(AccessError::Unsigned);
         }
         let mut signature = [0; SIGNATURE_BYTES];
-        let hex = part("Signature").ok_or(Refusal::Malformed)?;
-        hex::decode_to_slice(hex, &mut signature).map_err(|_not_one| Refusal::Malformed)?;
+        let hex = part("Signature").ok_or(AccessError::Malformed)?;
+        hex::decode_to_slice(hex, &mut signature).map_err(|_not_one| AccessError::Malformed)?;
         if access_key.len() > ACCESS_KEY_BYTES {
-            return Err(Refusal::Malformed);
+            return Err(AccessError::Malformed);
         }
-        let date_time = date_time.ok_or(Refusal::Malformed)?.to_owned();
+        let date_time = date_time.ok_or(AccessError::Malformed)?.to_owned();
         Ok(Self { access_key: access_key.to_owned(), date_time, signature })
     }
 

@@ -65,15 +65,15 @@ fn the_signatures_of_the_published_clients_are_good() {
         let users = users(&format!("users: [{{ accessKey: ak, secretKey: {secret_key:?} }}]"));
         // As Java and Python write it, and as Go does.
         for credential in ["ak", "ak//Rocketmq"] {
-            let signed = Signed::read(Some(&header(credential, signature)), Some(date_time))
+            let signed = CallSignature::read(Some(&header(credential, signature)), Some(date_time))
                 .expect("readable");
             assert_eq!(users.authenticate(&signed).map(drop), Ok(()), "{secret_key} {date_time}");
         }
-        let other = Signed::read(Some(&header("ak", signature)), Some("20261130T193001Z"))
+        let other = CallSignature::read(Some(&header("ak", signature)), Some("20261130T193001Z"))
             .expect("readable");
         assert_eq!(
             users.authenticate(&other).map(drop),
-            Err(Refusal::WrongSignature),
+            Err(AccessError::WrongSignature),
             "another time"
         );
     }
@@ -88,7 +88,8 @@ fn our_own_client_signs_as_they_do() {
 #[test]
 fn what_is_not_a_signature_is_told_apart() {
     let good = sign("sk", "now");
-    let read = |authorization: Option<&str>| Signed::read(authorization, Some("now")).map(drop);
+    let read =
+        |authorization: Option<&str>| CallSignature::read(authorization, Some("now")).map(drop);
     for unsigned in [
         None,
         Some(""),
@@ -96,7 +97,7 @@ fn what_is_not_a_signature_is_told_apart() {
         Some(header("", &good).as_str()),
         Some(header("//Rocketmq", &good).as_str()),
     ] {
-        assert_eq!(read(unsigned), Err(Refusal::Unsigned), "{unsigned:?}");
+        assert_eq!(read(unsigned), Err(AccessError::Unsigned), "{unsigned:?}");
     }
     let long = "k".repeat(129);
     for malformed in [
@@ -109,11 +110,11 @@ fn what_is_not_a_signature_is_told_apart() {
         format!("MQv2-HMAC-SHA1 Signature={good}"),
         header(&long, &good),
     ] {
-        assert_eq!(read(Some(&malformed)), Err(Refusal::Malformed), "{malformed}");
+        assert_eq!(read(Some(&malformed)), Err(AccessError::Malformed), "{malformed}");
     }
     assert_eq!(
-        Signed::read(Some(&header("ak", &good)), None).map(drop),
-        Err(Refusal::Malformed),
+        CallSignature::read(Some(&header("ak", &good)), None).map(drop),
+        Err(AccessError::Malformed),
         "without a time"
     );
 }
@@ -124,24 +125,24 @@ fn who_is_no_user_is_not_let_in() {
         "users: [{ accessKey: ak, secretKey: sk }, { accessKey: off, secretKey: sk, enabled: false }]",
     );
     let authenticate = |access_key: &str, signature: &str| {
-        let signed =
-            Signed::read(Some(&header(access_key, signature)), Some("now")).expect("readable");
+        let signed = CallSignature::read(Some(&header(access_key, signature)), Some("now"))
+            .expect("readable");
         users.authenticate(&signed).map(drop)
     };
     let good = sign("sk", "now");
     assert_eq!(authenticate("ak", &good), Ok(()));
-    assert_eq!(authenticate("aK", &good), Err(Refusal::UnknownAccessKey));
-    assert_eq!(authenticate("ak", &sign("sK", "now")), Err(Refusal::WrongSignature));
-    assert_eq!(authenticate("off", &good), Err(Refusal::Disabled));
+    assert_eq!(authenticate("aK", &good), Err(AccessError::UnknownAccessKey));
+    assert_eq!(authenticate("ak", &sign("sK", "now")), Err(AccessError::WrongSignature));
+    assert_eq!(authenticate("off", &good), Err(AccessError::Disabled));
     assert_eq!(
         authenticate("off", &sign("", "now")),
-        Err(Refusal::WrongSignature),
+        Err(AccessError::WrongSignature),
         "told only to who has the secret"
     );
-    assert_eq!(authenticate("nobody", &sign("", "now")), Err(Refusal::UnknownAccessKey));
+    assert_eq!(authenticate("nobody", &sign("", "now")), Err(AccessError::UnknownAccessKey));
     assert_eq!(
-        Refusal::UnknownAccessKey.to_string(),
-        Refusal::WrongSignature.to_string(),
+        AccessError::UnknownAccessKey.to_string(),
+        AccessError::WrongSignature.to_string(),
         "which keys exist is not told"
     );
 }
@@ -336,8 +337,8 @@ proptest! {
     #[test]
     fn nothing_strange_is_let_in(authorization in "(MQv2-HMAC-SHA1 )?[ -~]{0,80}", date_time in "\\PC{0,20}") {
         let users = Users::default();
-        if let Ok(signed) = Signed::read(Some(&authorization), Some(&date_time)) {
-            prop_assert_eq!(users.authenticate(&signed).map(drop), Err(Refusal::UnknownAccessKey));
+        if let Ok(signed) = CallSignature::read(Some(&authorization), Some(&date_time)) {
+            prop_assert_eq!(users.authenticate(&signed).map(drop), Err(AccessError::UnknownAccessKey));
         }
     }
 
@@ -346,12 +347,12 @@ proptest! {
     fn only_the_secret_makes_a_good_signature(secret in "[ -~]{1,70}", other in "[ -~]{1,70}", date_time in "[ -~]{0,40}") {
         let users = users(&json!({ "users": [{ "accessKey": "ak", "secretKey": secret }] }).to_string());
         let authenticate = |key: &str| {
-            let signed = Signed::read(Some(&header("ak", &sign(key, &date_time))), Some(&date_time)).expect("readable");
+            let signed = CallSignature::read(Some(&header("ak", &sign(key, &date_time))), Some(&date_time)).expect("readable");
             users.authenticate(&signed).map(drop)
         };
         prop_assert_eq!(authenticate(&secret), Ok(()));
         if secret != other {
-            prop_assert_eq!(authenticate(&other), Err(Refusal::WrongSignature));
+            prop_assert_eq!(authenticate(&other), Err(AccessError::WrongSignature));
         }
     }
 }

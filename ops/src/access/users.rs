@@ -6,10 +6,10 @@ use crate::config::{Invalid, Validate};
 use ring::hmac;
 use serde::Deserialize;
 
-use super::Refusal;
+use super::AccessError;
 use super::rules::{Need, Permission, permit};
 use super::secret::SecretKey;
-use super::signature::{ACCESS_KEY_BYTES, Signed};
+use super::signature::{ACCESS_KEY_BYTES, CallSignature};
 
 /// A user.
 #[derive(Debug, Deserialize)]
@@ -79,15 +79,15 @@ impl Users {
     ///
     /// # Errors
     /// There is none, or the signature is not that user's. Which of the two takes as long to find out either way.
-    pub fn authenticate(&self, signed: &Signed) -> Result<&User, Refusal> {
+    pub fn authenticate(&self, signed: &CallSignature) -> Result<&User, AccessError> {
         let user = self.get(signed.access_key());
         let nobody = SecretKey::new("");
         let key = user.map_or(nobody.key(), |user| user.secret_key.key());
         let genuine = hmac::verify(key, signed.content(), signed.proof()).is_ok();
         match user {
-            None => Err(Refusal::UnknownAccessKey),
-            Some(_) if !genuine => Err(Refusal::WrongSignature),
-            Some(user) if !user.enabled => Err(Refusal::Disabled),
+            None => Err(AccessError::UnknownAccessKey),
+            Some(_) if !genuine => Err(AccessError::WrongSignature),
+            Some(user) if !user.enabled => Err(AccessError::Disabled),
             Some(user) => Ok(user),
         }
     }
@@ -95,7 +95,7 @@ impl Users {
 
 /// What is wrong with the text of a file with users, if anything. Nothing that is written in it is repeated.
 #[must_use]
-pub fn mistake(text: &str) -> Option<String> {
+pub fn find_error(text: &str) -> Option<String> {
     let Ok(mut users) = serde_json::from_str::<Users>(text) else {
         return Some("it is not in the form of such a file".to_owned());
     };

@@ -10,7 +10,7 @@ use prometheus_client::metrics::{counter::Counter, family::Family};
 use prometheus_client::registry::Registry;
 use waybill_ops::logs::LogLimiter;
 
-use super::Refusal;
+use super::AccessError;
 
 /// Names and meanings of what is shown of the file with the users.
 pub(super) const OF_THE_FILE: [(&str, &str); 4] = [
@@ -39,7 +39,7 @@ impl Metrics {
     }
 
     /// A call was refused.
-    pub(super) fn refused(&self, refusal: &Refusal) {
+    pub(super) fn refused(&self, refusal: &AccessError) {
         let reason = refusal.reason();
         self.refused.get_or_create(&Labels { reason }).inc();
         let Some(unsaid) = self.to_be_said(reason, Instant::now()) else { return };

@@ -1,6 +1,6 @@
 //! Access control: who calls, and what that user may do.
 //!
-//! The signature ([`Signed`]), the users ([`Users`]) and their permissions (in `rules`) are pure. [`Access`] puts them together with the
+//! The signature ([`CallSignature`]), the users ([`Users`]) and their permissions (in `rules`) are pure. [`Access`] puts them together with the
 //! file, which is read again when it changes, and with what is counted. Nothing is remembered of a caller: each call proves anew who it
 //! is, which costs about a microsecond, so a changed file counts at once. What lasts (telemetry streams, receives that wait)
 //! ends when its user may no longer have it: [`Access::revoked`].
@@ -13,8 +13,8 @@ use std::sync::Arc;
 use prometheus_client::registry::Registry;
 use serde_json::{Value as Json, json};
 use tokio_util::sync::CancellationToken;
-pub use waybill_ops::access::{Action, Need, Refusal, Resource, authorization};
-use waybill_ops::access::{Signed, Users};
+pub use waybill_ops::access::{AccessError, Action, Need, Resource, authorization};
+use waybill_ops::access::{CallSignature, Users};
 use waybill_ops::config::{ConfigError, Live};
 
 use self::metrics::Metrics;
@@ -22,7 +22,7 @@ use crate::config::Config;
 
 /// What a caller has shown: nothing where nobody is asked, or who it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pass(Option<Signed>);
+pub struct CallerIdentity(Option<CallSignature>);
 
 /// Lets callers in. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -50,7 +50,7 @@ impl Access {
 
     /// Whether callers are asked who they are.
     #[must_use]
-    pub fn asks(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.users.is_some()
     }
 
@@ -62,11 +62,11 @@ impl Access {
         &self,
         authorization: Option<&str>,
         date_time: Option<&str>,
-    ) -> Result<Pass, Refusal> {
-        let Some(users) = &self.users else { return Ok(Pass::default()) };
-        let known = Signed::read(authorization, date_time).and_then(|signed| {
+    ) -> Result<CallerIdentity, AccessError> {
+        let Some(users) = &self.users else { return Ok(CallerIdentity::default()) };
+        let known = CallSignature::read(authorization, date_time).and_then(|signed| {
             users.get().authenticate(&signed)?;
-            Ok(Pass(Some(signed)))
+            Ok(CallerIdentity(Some(signed)))
         });
         known.inspect_err(|refusal| self.metrics.refused(refusal))
     }
@@ -77,14 +77,14 @@ impl Access {
     /// The first need that is not met.
     pub fn authorize<'a>(
         &self,
-        pass: &Pass,
+        pass: &CallerIdentity,
         needs: impl IntoIterator<Item = Need<'a>>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), AccessError> {
         self.allowed(pass, needs).inspect_err(|refusal| self.metrics.refused(refusal))
     }
 
     /// Waits until the caller is no user any more, or may no longer do what it needs. For ever where access control is off.
-    pub async fn revoked<'a, N>(&self, pass: &Pass, needs: N) -> Refusal
+    pub async fn revoked<'a, N>(&self, pass: &CallerIdentity, needs: N) -> AccessError
     where
         N: IntoIterator<Item = Need<'a>> + Clone,
     {
@@ -110,15 +110,15 @@ impl Access {
 
     fn allowed<'a>(
         &self,
-        pass: &Pass,
+        pass: &CallerIdentity,
         needs: impl IntoIterator<Item = Need<'a>>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), AccessError> {
         let (Some(users), true) = (&self.users, self.config.get().authorization_enabled) else {
             return Ok(());
         };
-        let signed = pass.0.as_ref().ok_or(Refusal::Unsigned)?;
+        let signed = pass.0.as_ref().ok_or(AccessError::Unsigned)?;
         let users = users.get();
-        let user = users.get(signed.access_key()).ok_or(Refusal::UnknownAccessKey)?;
+        let user = users.get(signed.access_key()).ok_or(AccessError::UnknownAccessKey)?;
         match needs.into_iter().find(|need| !user.may(*need)) {
             Some(need) => Err(forbidden(signed.access_key(), need)),
             None => Ok(()),
@@ -136,7 +136,7 @@ impl Access {
     /// What `/config` shows of the users: which state of the file is in force, and what is wrong with it as it is now. Null where
     /// nobody is asked.
     #[must_use]
-    pub fn shown(&self) -> Json {
+    pub fn status(&self) -> Json {
         let Some(users) = &self.users else { return Json::Null };
         let (now, status) = (users.get(), users.status());
         json!({
@@ -156,7 +156,7 @@ impl Access {
     }
 }
 
-fn forbidden(access_key: &str, need: Need<'_>) -> Refusal {
+fn forbidden(access_key: &str, need: Need<'_>) -> AccessError {
     let Need { resource, any_of } = need;
     let what = match (resource, any_of) {
         (_, [Action::Pub]) => format!("send to {resource}"),
@@ -164,5 +164,5 @@ fn forbidden(access_key: &str, need: Need<'_>) -> Refusal {
         (_, [Action::Sub]) => format!("consume {resource}"),
         _ => format!("send to or consume {resource}"),
     };
-    Refusal::Forbidden { access_key: access_key.to_owned(), what }
+    AccessError::Forbidden { access_key: access_key.to_owned(), what }
 }

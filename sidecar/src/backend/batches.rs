@@ -6,12 +6,15 @@ use super::{
     broker_features::Feature,
     change::ChangeRequest,
     error::BackendError,
-    leases::{PendingLease, LeaseResult, LeaseRequest},
+    leases::{LeaseRequest, LeaseResult, PendingLease},
     metrics::{Fallback, LeaseOutcome},
     service::MessageService,
 };
 use crate::{
-    batching::{Initiator, BatchSender, Batcher, LeaseAction, NotSent, Plan, SendMode, Target, core::QueuedLease},
+    batching::{
+        BatchSender, Batcher, Initiator, LeaseAction, NotSent, Plan, SendMode, Target,
+        core::QueuedLease,
+    },
     limits,
 };
 
@@ -143,7 +146,9 @@ impl MessageService {
 
     async fn send_one(&self, entry: &PendingLease) -> LeaseResult {
         match entry.request {
-            LeaseRequest::Ack => self.ack_one(&entry.lease).await.map(|()| entry.lease.handle.clone()),
+            LeaseRequest::Ack => {
+                self.ack_one(&entry.lease).await.map(|()| entry.lease.handle.clone())
+            }
             LeaseRequest::Change { invisible_ms, suspend } => {
                 self.change_one((&entry.lease, invisible_ms, suspend, entry.caller)).await
             }
@@ -194,7 +199,13 @@ impl MessageService {
                 } else {
                     self.inner.metrics.count_fallback(kind, Fallback::TooLarge);
                 }
-                items.into_iter().map(|item| QueuedLease { max_entries: item.max_entries.min(max_entries), ..item }).collect()
+                items
+                    .into_iter()
+                    .map(|item| QueuedLease {
+                        max_entries: item.max_entries.min(max_entries),
+                        ..item
+                    })
+                    .collect()
             }
         }
     }
@@ -213,7 +224,12 @@ impl MessageService {
                     "the broker does not take batches; they go one by one"
                 ),
                 max_entries => {
-                    tracing::info!(broker, requests, most = max_entries, "the broker takes smaller batches only")
+                    tracing::info!(
+                        broker,
+                        requests,
+                        most = max_entries,
+                        "the broker takes smaller batches only"
+                    )
                 }
             }
         }
@@ -226,7 +242,11 @@ impl MessageService {
         match (&result, entry.request) {
             (Ok(_), LeaseRequest::Ack) => self.inner.replaced_handles.finished(&entry.lease),
             (Ok(newest), LeaseRequest::Change { .. }) => {
-                self.inner.replaced_handles.replaced(&entry.lease, newest, self.inner.clock.steady_ms());
+                self.inner.replaced_handles.replaced(
+                    &entry.lease,
+                    newest,
+                    self.inner.clock.steady_ms(),
+                );
             }
             (Err(_), _) => {}
         }

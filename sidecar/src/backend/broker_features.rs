@@ -55,8 +55,11 @@ impl BrokerFeatures {
         if self.known.read().get(broker).is_some_and(same) {
             return;
         }
-        let peer =
-            BrokerInfo { address: address.to_owned(), language: Some(language), ..BrokerInfo::default() };
+        let peer = BrokerInfo {
+            address: address.to_owned(),
+            language: Some(language),
+            ..BrokerInfo::default()
+        };
         self.known.write().insert(broker.to_owned(), peer);
     }
 
@@ -130,10 +133,16 @@ impl BrokerFeatures {
             peer.connection = connection;
             peer.support.clear();
         }
-        let is_new =
-            !peer.support.iter().any(|support| support.feature == feature && support.max_entries == max_entries);
+        let is_new = !peer
+            .support
+            .iter()
+            .any(|support| support.feature == feature && support.max_entries == max_entries);
         peer.support.retain(|support| support.feature != feature);
-        peer.support.push(FeatureSupport { feature, max_entries, ask_again: Instant::now() + probe });
+        peer.support.push(FeatureSupport {
+            feature,
+            max_entries,
+            ask_again: Instant::now() + probe,
+        });
         is_new
     }
 }

@@ -57,10 +57,10 @@ impl MessageService {
     pub(super) fn reject_expired(&self, lease: &LeaseRef) -> Result<(), BackendError> {
         const CLOCK_MARGIN_MS: i64 = 500;
         let ends_ms = lease.handle.next_visible_time().saturating_add(CLOCK_MARGIN_MS);
-        let broker_ms =
-            self.inner.features.apache_time_ms(&lease.handle.broker_name, || {
-                self.inner.clock.steady_ms()
-            });
+        let broker_ms = self
+            .inner
+            .features
+            .apache_time_ms(&lease.handle.broker_name, || self.inner.clock.steady_ms());
         if broker_ms.is_some_and(|now_ms| ends_ms < now_ms) {
             return Err(BackendError::InvalidReceiptHandle(
                 "the invisible duration is over".to_owned(),

@@ -43,7 +43,11 @@ impl Changer for MessageService {
                 (change.caller, entry)
             })
             .collect();
-        self.change_for(entries).await.into_iter().map(|result| result.map_err(to_change_error)).collect()
+        self.change_for(entries)
+            .await
+            .into_iter()
+            .map(|result| result.map_err(to_change_error))
+            .collect()
     }
 
     fn batch_limit(&self, broker: &str) -> usize {

@@ -14,7 +14,7 @@ use super::{
     service::MessageService,
     types::{ChangeEntry, LeaseRef},
 };
-use crate::batching::{Initiator, Batcher, LeaseAction, LeaseRun, Target, core::QueuedLease};
+use crate::batching::{Batcher, Initiator, LeaseAction, LeaseRun, Target, core::QueuedLease};
 
 /// What a request answered for one lease: the newest handle (that of an ack is the one it had).
 pub(super) type LeaseResult = Result<ReceiptHandle, BackendError>;
@@ -149,14 +149,20 @@ impl MessageService {
     }
 
     /// [`Self::change_invisible`], each on behalf of somebody.
-    pub(crate) async fn change_for(&self, entries: Vec<(Initiator, ChangeEntry)>) -> Vec<LeaseResult> {
+    pub(crate) async fn change_for(
+        &self,
+        entries: Vec<(Initiator, ChangeEntry)>,
+    ) -> Vec<LeaseResult> {
         let request = |(caller, ChangeEntry { lease, invisible_ms, suspend })| {
             (lease, LeaseRequest::Change { invisible_ms, suspend }, caller)
         };
         self.wait_for(entries.into_iter().map(request).collect()).await
     }
 
-    async fn wait_for(&self, requests: Vec<(LeaseRef, LeaseRequest, Initiator)>) -> Vec<LeaseResult> {
+    async fn wait_for(
+        &self,
+        requests: Vec<(LeaseRef, LeaseRequest, Initiator)>,
+    ) -> Vec<LeaseResult> {
         let answers = self.enqueue(requests).await.unwrap_or_default();
         // What a defect has lost is answered all the same.
         answers
@@ -179,7 +185,14 @@ impl MessageService {
         for (index, (mut lease, request, caller)) in requests.into_iter().enumerate() {
             self.inner.replaced_handles.refresh(&mut lease);
             let refused = self.reject_invalid(&lease);
-            let entry = PendingLease { lease, request, caller, since, index, answers: Arc::clone(&answers) };
+            let entry = PendingLease {
+                lease,
+                request,
+                caller,
+                since,
+                index,
+                answers: Arc::clone(&answers),
+            };
             if let Err(error) = refused {
                 self.inner.metrics.lease(entry.kind(), caller, LeaseOutcome::RefusedHere);
                 entry.respond(Err(error));
@@ -193,7 +206,9 @@ impl MessageService {
                 value: entry,
             };
             match runs.last_mut() {
-                Some(run) if run.items.last().is_some_and(|last| last.value.has_same_target(&entry)) => {
+                Some(run)
+                    if run.items.last().is_some_and(|last| last.value.has_same_target(&entry)) =>
+                {
                     run.items.push(item(entry, group_max));
                 }
                 _ => {

@@ -11,7 +11,7 @@ use std::{
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use tokio::time::timeout;
-use waybill_net::remoting::{FromBrokers, OnRequest, Transport, TransportError};
+use waybill_net::remoting::{IncomingRequests, OnRequest, Transport, TransportError};
 use waybill_protocol::remoting::{Command, FLAG_ONEWAY};
 
 type Handler = dyn Fn(Command) -> BoxFuture<'static, Command> + Send + Sync;
@@ -22,7 +22,7 @@ type Handler = dyn Fn(Command) -> BoxFuture<'static, Command> + Send + Sync;
 pub struct LocalTransport {
     handler: Arc<Handler>,
     next_opaque: AtomicI32,
-    from_broker: FromBrokers,
+    from_broker: IncomingRequests,
 }
 
 impl LocalTransport {
@@ -33,13 +33,13 @@ impl LocalTransport {
         Self {
             handler: Arc::new(handler),
             next_opaque: AtomicI32::new(1),
-            from_broker: FromBrokers::default(),
+            from_broker: IncomingRequests::default(),
         }
     }
 
     /// What the broker asks by itself is given to `from_broker` by whoever made the handler.
     #[must_use]
-    pub fn with_requests(self, from_broker: FromBrokers) -> Self {
+    pub fn with_requests(self, from_broker: IncomingRequests) -> Self {
         Self { from_broker, ..self }
     }
 

@@ -32,7 +32,7 @@ mod types;
 mod vouch;
 
 pub use waybill_net::remoting::{
-    FromBrokers, OnRequest, Transport, TransportError,
+    IncomingRequests, OnRequest, Transport, TransportError,
     client::{RemoteOptions, RemoteTransport},
 };
 
@@ -40,7 +40,7 @@ pub use self::{
     error::BackendError,
     local::LocalTransport,
     metrics::BackendMetrics,
-    remote::{remote_options, tls_of},
+    remote::{remote_options, tls_provider},
     service::MessageService,
     signing::SigningTransport,
     transactions::{Announcer, EndTransaction},

@@ -14,7 +14,7 @@ use waybill_protocol::remoting::{
 use super::{
     arrivals::Listener,
     error::{BackendError, Subject, from_response, unreadable},
-    pop::{ALL_QUEUES, PopAnswer, BORN_NOW},
+    pop::{ALL_QUEUES, BORN_NOW, PopAnswer},
     service::{MessageService, millis},
     types::{PopRequest, PopResult, PopStatus},
 };

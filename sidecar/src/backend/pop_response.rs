@@ -93,7 +93,10 @@ fn queue_of(message: &StoredMessage) -> Queue {
 }
 
 /// The offsets of each queue's messages, ascending. Fills in the starts if the answer had none.
-fn queue_offsets(stored: &[StoredMessage], starts: &mut HashMap<Queue, i64>) -> HashMap<Queue, Vec<i64>> {
+fn queue_offsets(
+    stored: &[StoredMessage],
+    starts: &mut HashMap<Queue, i64>,
+) -> HashMap<Queue, Vec<i64>> {
     let without_starts = starts.is_empty();
     let mut queue_offsets: HashMap<Queue, Vec<i64>> = HashMap::new();
     for message in stored {

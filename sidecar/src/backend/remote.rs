@@ -4,7 +4,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use waybill_net::{
-    remoting::client::{RemoteOptions, TlsNow},
+    remoting::client::{RemoteOptions, TlsProvider},
     tls::{Connector, Trust},
 };
 use waybill_ops::config::Live;
@@ -13,7 +13,7 @@ use crate::config::Config;
 
 /// What the configuration says of it. A changed file with authorities is read again; connections that are there stay as they are.
 #[must_use]
-pub fn tls_of(config: Arc<Live<Config>>) -> TlsNow {
+pub fn tls_provider(config: Arc<Live<Config>>) -> TlsProvider {
     let made: Mutex<Option<(Trust, Connector)>> = Mutex::new(None);
     Arc::new(move || {
         let now = config.get();
@@ -21,7 +21,7 @@ pub fn tls_of(config: Arc<Live<Config>>) -> TlsNow {
             return Ok(None);
         }
         let trust = match now.tls_client_trust_cert_path.as_str() {
-            "" => Trust::Anybody,
+            "" => Trust::AnyCertificate,
             path => Trust::File(PathBuf::from(path)),
         };
         let mut made = made.lock();

@@ -94,9 +94,10 @@ impl ReplacedHandles {
         }
         leases.evict(now_ms);
         if leases.changed.len() < LEASES_MAX {
-            leases
-                .changed
-                .insert(message_key, HandleHistory { newest: newest.clone(), earlier: vec![old], ends_ms });
+            leases.changed.insert(
+                message_key,
+                HandleHistory { newest: newest.clone(), earlier: vec![old], ends_ms },
+            );
         }
     }
 

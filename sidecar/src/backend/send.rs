@@ -93,7 +93,8 @@ impl MessageService {
         mut command: Command,
     ) -> Result<Result<SendResult, BackendError>, NoResponse> {
         command.ext.set_number(QUEUE_ID, queue.queue_id);
-        let answer = self.call(&queue.broker_name, &request.topic, command, request.timeout).await?;
+        let answer =
+            self.call(&queue.broker_name, &request.topic, command, request.timeout).await?;
         Ok(read_answer(&answer, queue, request))
     }
 }

@@ -8,7 +8,7 @@ use waybill_protocol::remoting::{Command, SubscriptionGroupConfig, TopicConfig};
 
 use super::{
     arrivals::AllArrivals,
-    broker_features::{Feature, BrokerFeatures},
+    broker_features::{BrokerFeatures, Feature},
     error::BackendError,
     leases::PendingLease,
     metrics::{BackendMetrics, Outcome},
@@ -156,16 +156,23 @@ impl MessageService {
 
     /// The most entries to send to a broker with one request of a feature; 0 if it does not have it, `usize::MAX` if it may.
     pub(super) fn max_entries(&self, broker: &str, feature: Feature) -> usize {
-        self.inner.features.max_entries(broker, feature, |address| self.inner.transport.connection(address))
+        self.inner
+            .features
+            .max_entries(broker, feature, |address| self.inner.transport.connection(address))
     }
 
     /// A broker takes at most so many entries of a feature, 0 if it does not have it; it is asked again after
     /// `batchProbeIntervalMillis`. Returns whether that is news.
-    pub(super) fn record_max_entries(&self, broker: &str, feature: Feature, max_entries: usize) -> bool {
+    pub(super) fn record_max_entries(
+        &self,
+        broker: &str,
+        feature: Feature,
+        max_entries: usize,
+    ) -> bool {
         let probe = millis(self.inner.config.get().batch_probe_interval_ms);
-        self.inner
-            .features
-            .learn(broker, feature, max_entries, probe, |address| self.inner.transport.connection(address))
+        self.inner.features.learn(broker, feature, max_entries, probe, |address| {
+            self.inner.transport.connection(address)
+        })
     }
 
     /// How long a broker may take to answer what it does not wait for.

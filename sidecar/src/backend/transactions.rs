@@ -152,7 +152,8 @@ impl Announcer {
             } else {
                 // The connection may have been made for it.
                 let connection = self.connection(&broker).await;
-                self.announced.insert(broker, Announcement { topics, connection, at: Instant::now() });
+                self.announced
+                    .insert(broker, Announcement { topics, connection, at: Instant::now() });
             }
         }
     }

@@ -12,7 +12,7 @@ use waybill_protocol::remoting::{
 
 use super::{broker_features::Feature, service::MessageService};
 use crate::limits;
-use crate::session::{LivenessAnswer, Vouch, LivenessReport};
+use crate::session::{LivenessAnswer, LivenessReport, Vouch};
 
 /// Vouches for clients under the name of this process.
 pub struct Voucher {
@@ -99,8 +99,8 @@ impl Vouch for Voucher {
         let bodies = bodies(&self.sidecar_id, report);
         let requests =
             brokers.iter().flat_map(|broker| bodies.iter().map(move |body| (broker, body)));
-        let answers =
-            requests.map(|(broker, body)| async move { (broker, self.send_report(broker, body).await) });
+        let answers = requests
+            .map(|(broker, body)| async move { (broker, self.send_report(broker, body).await) });
         let mut combined = LivenessAnswer::default();
         for (broker, answer) in join_all(answers).await {
             let Ok(answer) = answer else {
@@ -159,7 +159,13 @@ mod tests {
         let max_entries = limits::CLIENTS_PER_VOUCH;
         assert_eq!(
             sizes,
-            [(max_entries, 0, false), (max_entries, 0, false), (1, 0, false), (0, 3, false), (0, 2, true)]
+            [
+                (max_entries, 0, false),
+                (max_entries, 0, false),
+                (1, 0, false),
+                (0, 3, false),
+                (0, 2, true)
+            ]
         );
     }
 }

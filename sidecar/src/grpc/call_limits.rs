@@ -95,7 +95,10 @@ mod tests {
         assert_eq!(began.elapsed(), limits::REJECTION_DELAY);
         let waits = call_limits.delay_rejection(&stop);
         call_limits.refusals.forget_permits(limits::REJECTIONS_DELAYED);
-        assert!(call_limits.delay_rejection(&stop).now_or_never().is_some(), "too many wait already");
+        assert!(
+            call_limits.delay_rejection(&stop).now_or_never().is_some(),
+            "too many wait already"
+        );
         call_limits.refusals.add_permits(1);
         stop.cancel();
         assert!(waits.now_or_never().is_some(), "nobody waits for the end");

@@ -27,15 +27,21 @@ pub(super) enum DecompressError {
 ///
 /// # Errors
 /// What is damaged, too large, or in another format.
-pub(super) fn decompressed(body: &[u8], max_bytes: usize) -> Result<Option<Bytes>, DecompressError> {
+pub(super) fn decompressed(
+    body: &[u8],
+    max_bytes: usize,
+) -> Result<Option<Bytes>, DecompressError> {
     match body {
         [0x1f, 0x8b, ..] => Ok(None),
         [0x04, 0x22, 0x4d, 0x18, ..] => bounded(FrameDecoder::new(body), max_bytes).map(Some),
         [0x28, 0xb5, 0x2f, 0xfd, ..] => {
             let window = WINDOW_MIN.max(max_bytes as u64);
             let decoder = StreamingDecoder::new_with_max_window_size(body, window);
-            bounded(decoder.map_err(|error| DecompressError::Damaged(error.to_string()))?, max_bytes)
-                .map(Some)
+            bounded(
+                decoder.map_err(|error| DecompressError::Damaged(error.to_string()))?,
+                max_bytes,
+            )
+            .map(Some)
         }
         // A method of 8, and the two bytes as a number are a multiple of 31.
         [first, second, ..]
@@ -136,7 +142,10 @@ mod tests {
     fn what_is_damaged_is_not_passed_off_as_whole() {
         for whole in [zlib(&[7; 5_000], 5), lz4(&[7; 5_000]), zstd(&[7; 5_000])] {
             let half = &whole[..whole.len() / 2];
-            assert!(matches!(decompressed(half, 10_000), Err(DecompressError::Damaged(_))), "{half:x?}");
+            assert!(
+                matches!(decompressed(half, 10_000), Err(DecompressError::Damaged(_))),
+                "{half:x?}"
+            );
         }
         for other in [&b""[..], b"x", b"hello", &[0x78, 0x5f]] {
             assert!(matches!(decompressed(other, 10_000), Err(DecompressError::Format)));

@@ -6,7 +6,7 @@
 use waybill_protocol::grpc::v2::{Code, Status};
 use waybill_protocol::{message::MAX_PROPERTIES, names::NameError};
 
-use crate::access::Refusal;
+use crate::access::AccessError;
 use crate::backend::BackendError;
 use crate::limits;
 
@@ -15,7 +15,7 @@ use crate::limits;
 pub(super) enum Problem {
     // Who calls
     #[error(transparent)]
-    Access(#[from] Refusal),
+    Access(#[from] AccessError),
     #[error("client id cannot be empty")]
     ClientIdRequired,
     #[error("client id cannot be longer than {} bytes", limits::CLIENT_ID_BYTES)]

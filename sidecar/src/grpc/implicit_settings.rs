@@ -39,7 +39,8 @@ pub(super) async fn profile(
         subscribed: "".into(),
         ..Profile::new(Some(group.into()), Arc::new(own), merged)
     };
-    context.sessions
+    context
+        .sessions
         .adopt(&caller.client_id, profile.clone())
         .map_err(|_full| Problem::TooManyClients)?;
     tracing::info!(

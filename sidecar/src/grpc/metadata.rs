@@ -6,7 +6,7 @@ use std::time::Duration;
 use tonic::{Request, metadata::MetadataMap};
 
 use super::errors::Problem;
-use crate::access::{Access, Pass};
+use crate::access::{Access, CallerIdentity};
 use crate::limits;
 use crate::serve::{ClientInfo, Link};
 
@@ -19,7 +19,7 @@ pub(super) struct Caller {
     /// `x-mq-client-id`: the identity of the client everywhere.
     pub(super) client_id: String,
     /// Who it is for access control.
-    pub(super) pass: Pass,
+    pub(super) pass: CallerIdentity,
     /// `x-mq-client-version`, as it was sent.
     version: Option<String>,
     /// `x-mq-language` says that it is the C++ client.
@@ -68,7 +68,7 @@ impl Caller {
         }
         Ok(Self {
             client_id: client_id.to_owned(),
-            pass: Pass::default(),
+            pass: CallerIdentity::default(),
             version: text("x-mq-client-version").map(str::to_owned),
             cpp: text("x-mq-language").is_some_and(|language| language.eq_ignore_ascii_case("cpp")),
             namespace: text("x-mq-namespace").unwrap_or_default().trim().to_owned(),

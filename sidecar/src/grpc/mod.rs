@@ -30,7 +30,7 @@ use self::call_limits::CallLimits;
 use self::errors::Problem;
 use self::metadata::Caller;
 pub use self::metrics::Metrics;
-pub use self::server::{SERVICE, GrpcServices, router};
+pub use self::server::{GrpcServices, SERVICE, router};
 pub use self::service::Messaging;
 pub use self::transaction_checks::TransactionChecks;
 use crate::access::Access;
@@ -80,9 +80,19 @@ struct ServiceContext {
 
 impl ServiceContext {
     fn new(parts: ServiceParts) -> Self {
-        let ServiceParts { messages, receipts, sessions, access, config, clock, metrics, draining, stop } =
-            parts;
-        let (call_limits, resets) = (CallLimits::default(), rpc::receive_message::StreamResets::default());
+        let ServiceParts {
+            messages,
+            receipts,
+            sessions,
+            access,
+            config,
+            clock,
+            metrics,
+            draining,
+            stop,
+        } = parts;
+        let (call_limits, resets) =
+            (CallLimits::default(), rpc::receive_message::StreamResets::default());
         Self {
             messages,
             receipts,
@@ -100,7 +110,7 @@ impl ServiceContext {
 
     /// Whether the caller is the client that it names, as far as users go: that client consumes in a group that the user may consume in.
     fn authorize_client_id(&self, caller: &Caller) -> Result<(), Problem> {
-        if !self.access.asks() {
+        if !self.access.is_enabled() {
             return Ok(());
         }
         let group = self.sessions.profile(&caller.client_id).and_then(|profile| profile.group);

@@ -17,7 +17,7 @@ use super::rpc::{
     notify_client_termination, query_assignment, query_route, recall_message, receive_message,
     send_message, sync_lite_subscription, telemetry,
 };
-use super::{ServiceParts, ServiceContext, errors::Problem};
+use super::{ServiceContext, ServiceParts, errors::Problem};
 use crate::serve::ClientInfo;
 
 /// `apache.rocketmq.v2.MessagingService`. Cheap to clone.
@@ -46,7 +46,11 @@ impl Messaging {
     }
 
     /// Puts the namespace into the names of a request, and lets it pass if the caller may have it.
-    fn check<Q: ResourceNames + RequiredPermissions>(&self, caller: &Caller, request: &mut Q) -> Result<(), Problem> {
+    fn check<Q: ResourceNames + RequiredPermissions>(
+        &self,
+        caller: &Caller,
+        request: &mut Q,
+    ) -> Result<(), Problem> {
         request.resolve(&caller.namespace)?;
         Ok(self.context.access.authorize(&caller.pass, request.required_permissions())?)
     }
@@ -187,7 +191,9 @@ impl MessagingService for Messaging {
         request: Request<v2::ReceiveMessageRequest>,
     ) -> Reply<Self::ReceiveMessageStream> {
         let caller = Caller::admit(&request, &self.context.access);
-        Ok(Response::new(receive_message::answer(&self.context, caller, request.into_inner()).await))
+        Ok(Response::new(
+            receive_message::answer(&self.context, caller, request.into_inner()).await,
+        ))
     }
 
     async fn ack_message(
@@ -215,8 +221,8 @@ impl MessagingService for Messaging {
         &self,
         request: Request<Streaming<v2::TelemetryCommand>>,
     ) -> Reply<Self::TelemetryStream> {
-        let caller =
-            Caller::admit(&request, &self.context.access).map_err(|problem| problem.stream_error())?;
+        let caller = Caller::admit(&request, &self.context.access)
+            .map_err(|problem| problem.stream_error())?;
         Ok(Response::new(telemetry::answer(&self.context, caller, request.into_inner())))
     }
 

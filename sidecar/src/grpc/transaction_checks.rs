@@ -141,10 +141,15 @@ impl TransactionChecks {
                 transaction_id: check.id.to_string(),
             };
             let command = telemetry_command::Command::RecoverOrphanedTransactionCommand(command);
-            permit.send(Ok(TelemetryCommand { status: Some(errors::ok()), command: Some(command) }));
+            permit
+                .send(Ok(TelemetryCommand { status: Some(errors::ok()), command: Some(command) }));
             return DispatchOutcome::Now;
         }
-        tracing::debug!(topic, ?outcome, "no producer of the topic can be asked about a transaction");
+        tracing::debug!(
+            topic,
+            ?outcome,
+            "no producer of the topic can be asked about a transaction"
+        );
         outcome
     }
 }
@@ -196,7 +201,11 @@ impl CheckBacklog {
     }
 
     /// Tries them again, each topic until one has to wait on. `lost` hears how many have waited for too long.
-    fn retry(&mut self, dispatch: impl Fn(&TransactionCheck) -> DispatchOutcome, lost: impl Fn(usize)) {
+    fn retry(
+        &mut self,
+        dispatch: impl Fn(&TransactionCheck) -> DispatchOutcome,
+        lost: impl Fn(usize),
+    ) {
         for checks in self.by_topic.values_mut() {
             while let Some(check) = checks.front() {
                 let over = check.since.elapsed() >= limits::CHECK_TIMEOUT;
@@ -270,8 +279,7 @@ mod tests {
     #[tokio::test]
     async fn what_waits_is_bounded_for_each_topic_and_for_all() {
         let mut waiting = CheckBacklog::default();
-        let taken =
-            (0..2 * limits::CHECKS_QUEUED).filter(|_| waiting.take(check("a", 1))).count();
+        let taken = (0..2 * limits::CHECKS_QUEUED).filter(|_| waiting.take(check("a", 1))).count();
         assert_eq!(taken, limits::CHECKS_QUEUED);
         assert!(waiting.take(check("b", 1)), "another topic has room");
         assert!(!waiting.take(check("c", limits::CHECK_BYTES_QUEUED)));

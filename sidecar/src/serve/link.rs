@@ -18,9 +18,9 @@ pub enum LinkState {
     /// It is there.
     Open,
     /// Its other side closed or broke it.
-    Cut,
+    ClosedByPeer,
     /// This side ended it, because nothing was heard or because the process stops.
-    Left,
+    ClosedLocally,
 }
 
 impl Link {
@@ -29,8 +29,8 @@ impl Link {
     pub fn state(&self) -> LinkState {
         match self.0.load(Ordering::Relaxed) {
             OPEN => LinkState::Open,
-            CUT => LinkState::Cut,
-            _ => LinkState::Left,
+            CUT => LinkState::ClosedByPeer,
+            _ => LinkState::ClosedLocally,
         }
     }
 
@@ -67,8 +67,8 @@ mod tests {
             link.left();
             link.state()
         };
-        assert_eq!(ended(io::ErrorKind::ConnectionReset), LinkState::Cut);
-        assert_eq!(ended(io::ErrorKind::TimedOut), LinkState::Left);
-        assert_eq!(ended(io::ErrorKind::HostUnreachable), LinkState::Left);
+        assert_eq!(ended(io::ErrorKind::ConnectionReset), LinkState::ClosedByPeer);
+        assert_eq!(ended(io::ErrorKind::TimedOut), LinkState::ClosedLocally);
+        assert_eq!(ended(io::ErrorKind::HostUnreachable), LinkState::ClosedLocally);
     }
 }

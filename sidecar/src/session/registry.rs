@@ -108,10 +108,10 @@ impl<S> Client<S> {
     /// Whether nothing says that the client is gone, but that it says nothing.
     fn is_only_silent(&self) -> bool {
         match self.link.as_ref().map(|link| link.state()) {
-            Some(LinkState::Left) => true,
+            Some(LinkState::ClosedLocally) => true,
             // Something between may have ended the stream because the client is gone, and kept the connection for others.
             Some(LinkState::Open) => self.stream.is_some() || self.streamless,
-            Some(LinkState::Cut) | None => false,
+            Some(LinkState::ClosedByPeer) | None => false,
         }
     }
 }
@@ -198,7 +198,12 @@ impl<S> Registry<S> {
     }
 
     /// The client called, over that connection if it is known. True if it had been away.
-    pub(super) fn record_activity(&mut self, now_ms: i64, client_id: &str, link: Option<&Arc<Link>>) -> bool {
+    pub(super) fn record_activity(
+        &mut self,
+        now_ms: i64,
+        client_id: &str,
+        link: Option<&Arc<Link>>,
+    ) -> bool {
         let Some(client) = self.clients.get_mut(client_id) else { return false };
         client.active_ms = now_ms;
         if client.link.as_ref().map(Arc::as_ptr) != link.map(Arc::as_ptr) {
@@ -341,11 +346,21 @@ mod tests {
     }
 
     fn away(id: &str) -> Vec<DepartedClient> {
-        vec![DepartedClient { client_id: id.into(), forgotten: false, consumes: true, silent: false }]
+        vec![DepartedClient {
+            client_id: id.into(),
+            forgotten: false,
+            consumes: true,
+            silent: false,
+        }]
     }
 
     fn forgotten(id: &str) -> Vec<DepartedClient> {
-        vec![DepartedClient { client_id: id.into(), forgotten: true, consumes: true, silent: false }]
+        vec![DepartedClient {
+            client_id: id.into(),
+            forgotten: true,
+            consumes: true,
+            silent: false,
+        }]
     }
 
     #[test]

@@ -23,9 +23,9 @@ use waybill_ops::logs::{self, LogFormat};
 use waybill_ops::signal::shutdown_requested;
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::response;
-use waybill_sidecar::backend::{FromBrokers, LocalTransport};
+use waybill_sidecar::backend::{IncomingRequests, LocalTransport};
 use waybill_sidecar::config::Config as SidecarConfig;
-use waybill_sidecar::{App, BuildError, ShutdownOutcome, Listeners};
+use waybill_sidecar::{App, BuildError, Listeners, ShutdownOutcome};
 
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -369,9 +369,10 @@ fn open(config: BrokerConfig, data_dir: &std::path::Path) -> Result<Arc<Broker>,
 
 /// Returns a transport that passes the sidecar's requests straight to the broker.
 fn local(broker: Arc<Broker>) -> LocalTransport {
-    let from_broker = FromBrokers::default();
+    let from_broker = IncomingRequests::default();
     let way_back = from_broker.clone();
-    let peer = Arc::new(Peer::local_with(Channel::new(move |request| way_back.give("", request))));
+    let peer =
+        Arc::new(Peer::local_with(Channel::new(move |request| way_back.dispatch("", request))));
     LocalTransport::new(move |request: Command| {
         let (broker, peer) = (Arc::clone(&broker), Arc::clone(&peer));
         async move {

@@ -19,9 +19,9 @@ use waybill_protocol::grpc::v2::{
 };
 use waybill_protocol::remoting::{Command, codes::response};
 use waybill_sidecar::backend::{
-    FromBrokers, LocalTransport, RemoteTransport, Transport, remote_options,
+    IncomingRequests, LocalTransport, RemoteTransport, Transport, remote_options,
 };
-use waybill_sidecar::{App, ShutdownOutcome, Listeners, config::Config};
+use waybill_sidecar::{App, Listeners, ShutdownOutcome, config::Config};
 
 /// Long enough that no transaction check happens during a test.
 const NEVER_MS: u64 = 3_600_000;
@@ -64,9 +64,9 @@ impl Sidecar {
 
     /// Connects in-process, as `waybill standalone` does.
     async fn local(rig: &BrokerRig) -> Self {
-        let from_broker = FromBrokers::default();
+        let from_broker = IncomingRequests::default();
         let way_back = from_broker.clone();
-        let peer = Peer::local_with(Channel::new(move |request| way_back.give("", request)));
+        let peer = Peer::local_with(Channel::new(move |request| way_back.dispatch("", request)));
         let broker = Arc::clone(&rig.broker);
         let transport = LocalTransport::new(move |request| {
             let (broker, peer) = (Arc::clone(&broker), peer.clone());

@@ -28,7 +28,7 @@ use super::{
     silence::{self, Silence, Step},
     socket::{self, ConnectError},
 };
-use crate::remoting::{incoming::FromBrokers, transport::TransportError};
+use crate::remoting::{incoming::IncomingRequests, transport::TransportError};
 use crate::tls::{Connector, ReadHalf, Stream, WriteHalf};
 
 /// Requests that wait for the writer. Callers wait beyond that.
@@ -102,7 +102,7 @@ struct Shared {
     /// The broker is a Waybill, as its answers say, and reads the codes that a binary header cuts. Apache's do not.
     binary: AtomicBool,
     closed: CancellationToken,
-    from_brokers: FromBrokers,
+    from_brokers: IncomingRequests,
 }
 
 #[derive(Default)]
@@ -133,7 +133,7 @@ impl Connection {
         options: &RemoteOptions,
     ) -> Result<Self, ConnectError> {
         let stream = socket::connect(address, tls, options.connect_timeout).await?;
-        let connection = Self::start(address, stream, options, FromBrokers::default());
+        let connection = Self::start(address, stream, options, IncomingRequests::default());
         Ok(Self { _abort: Some(connection.shared.closed.clone().drop_guard()), ..connection })
     }
 
@@ -156,7 +156,7 @@ impl Connection {
         address: &str,
         stream: Stream,
         options: &RemoteOptions,
-        from_brokers: FromBrokers,
+        from_brokers: IncomingRequests,
     ) -> Self {
         let (outbox, inbox) = mpsc::channel(OUTBOX);
         let shared = Arc::new(Shared {
@@ -420,7 +420,7 @@ fn receive(command: Command, outbox: &mpsc::WeakSender<Command>, shared: &Shared
         }
         return;
     }
-    if command.is_oneway() && shared.from_brokers.give(&shared.address, command.clone()) {
+    if command.is_oneway() && shared.from_brokers.dispatch(&shared.address, command.clone()) {
         return;
     }
     tracing::debug!(

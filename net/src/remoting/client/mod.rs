@@ -25,7 +25,7 @@ pub use self::{
     socket::ConnectError,
 };
 use super::{
-    incoming::{FromBrokers, OnRequest},
+    incoming::{IncomingRequests, OnRequest},
     transport::{Transport, TransportError},
 };
 use crate::tls::{CertificateError, Connector};
@@ -48,18 +48,18 @@ pub struct RemoteOptions {
 }
 
 /// Asked before each connection: how to speak TLS there, or `None` for plain text.
-pub type TlsNow = Arc<dyn Fn() -> Result<Option<Connector>, CertificateError> + Send + Sync>;
+pub type TlsProvider = Arc<dyn Fn() -> Result<Option<Connector>, CertificateError> + Send + Sync>;
 
 /// Talks to brokers and name servers over TCP.
 ///
 /// Must be used within a tokio runtime. When it is dropped, its connections are closed.
 pub struct RemoteTransport {
     options: RemoteOptions,
-    tls: TlsNow,
+    tls: TlsProvider,
     peers: Mutex<HashMap<String, Arc<Peer>>>,
     /// Connections made so far.
     made: AtomicU64,
-    from_brokers: FromBrokers,
+    from_brokers: IncomingRequests,
 }
 
 /// One address.
@@ -88,13 +88,13 @@ impl RemoteTransport {
             tls: Arc::new(|| Ok(None)),
             peers: Mutex::default(),
             made: AtomicU64::new(0),
-            from_brokers: FromBrokers::default(),
+            from_brokers: IncomingRequests::default(),
         }
     }
 
     /// The same, with connections as `tls` says at the time when each is made.
     #[must_use]
-    pub fn with_tls(self, tls: TlsNow) -> Self {
+    pub fn with_tls(self, tls: TlsProvider) -> Self {
         Self { tls, ..self }
     }
 

@@ -46,7 +46,7 @@ impl BrokerConfig {
 
     /// Why the store cannot be where this says, if it is RocketMQ's own that lies there.
     #[must_use]
-    pub fn store_of_rocketmq(&self) -> Option<String> {
+    pub fn foreign_store_error(&self) -> Option<String> {
         let dir = &self.store_path_root_dir;
         let is_there = dir.join("commitlog").is_dir() && !dir.join("log").is_dir();
         is_there.then(|| {

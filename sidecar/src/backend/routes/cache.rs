@@ -67,7 +67,12 @@ impl<V: Send + Sync + 'static> Cache<V> {
     }
 
     /// The value of `key`; `load` looks it up if that is needed.
-    pub(crate) async fn get<F>(&self, key: &str, ages: CacheAges, load: impl FnOnce() -> F) -> LookupResult<V>
+    pub(crate) async fn get<F>(
+        &self,
+        key: &str,
+        ages: CacheAges,
+        load: impl FnOnce() -> F,
+    ) -> LookupResult<V>
     where
         F: Future<Output = Result<V, BackendError>> + Send + 'static,
     {
@@ -134,7 +139,12 @@ impl<V: Send + Sync + 'static> Cache<V> {
     }
 
     /// The look-up goes on if those who wait for it go away.
-    fn start<F>(&self, key: &str, ages: CacheAges, load: F) -> SharedFuture<BoxFuture<'static, LookupResult<V>>>
+    fn start<F>(
+        &self,
+        key: &str,
+        ages: CacheAges,
+        load: F,
+    ) -> SharedFuture<BoxFuture<'static, LookupResult<V>>>
     where
         F: Future<Output = Result<V, BackendError>> + Send + 'static,
     {
@@ -151,7 +161,13 @@ impl<V: Send + Sync + 'static> Cache<V> {
     }
 
     /// Keeps what was found and returns what is to be used.
-    fn finish(&self, key: &str, ages: CacheAges, asked_at: Instant, found: LookupResult<V>) -> LookupResult<V> {
+    fn finish(
+        &self,
+        key: &str,
+        ages: CacheAges,
+        asked_at: Instant,
+        found: LookupResult<V>,
+    ) -> LookupResult<V> {
         let slots = &mut self.slots.lock().by_key;
         let Some(slot) = slots.get_mut(key) else { return found };
         slot.loading = None;
@@ -244,7 +260,8 @@ mod tests {
 
     use super::*;
 
-    const AGES: CacheAges = CacheAges { refresh: Duration::from_secs(20), expire: Duration::from_secs(300) };
+    const AGES: CacheAges =
+        CacheAges { refresh: Duration::from_secs(20), expire: Duration::from_secs(300) };
 
     #[derive(Clone, Default)]
     struct Source(Arc<AtomicU32>);

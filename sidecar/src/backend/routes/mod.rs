@@ -18,7 +18,7 @@ use waybill_protocol::remoting::{
 
 pub use self::topic::{MASTER, TopicRoute, WriteQueue};
 pub(crate) use self::{
-    cache::{CacheAges, Cache},
+    cache::{Cache, CacheAges},
     cluster::Cluster,
 };
 use self::{duplicate_names::DuplicateNames, sources::Sources};
@@ -239,7 +239,9 @@ impl Routes {
         match silent {
             Some(error) if found.is_empty() => Err(error),
             silent => {
-                self.log_duplicate_names(found.iter().flat_map(|info| info.broker_addr_table.values()));
+                self.log_duplicate_names(
+                    found.iter().flat_map(|info| info.broker_addr_table.values()),
+                );
                 let cluster = Cluster::merge(found, silent);
                 self.learn(&cluster.brokers);
                 Ok(cluster)

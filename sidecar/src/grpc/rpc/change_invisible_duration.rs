@@ -8,7 +8,9 @@ use waybill_protocol::{
 
 use crate::backend::{BackendError, ChangeEntry, LeaseRef};
 use crate::batching;
-use crate::grpc::{ServiceContext, call_limits::Permit, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{
+    ServiceContext, call_limits::Permit, errors, errors::Problem, metadata::Caller, validate,
+};
 use crate::receipts::{ChangeOutcome, Holder};
 
 /// `permit`: a message that a client gives back while too much is under way is not kept for it any longer all the same.
@@ -84,6 +86,10 @@ fn nacks_by_change(kind: ClientType) -> bool {
 /// How long a message rests that a push consumer gives back for no time at all: as long as its group's policy says. A client that does
 /// not know that kind of policy (the published Node client knows no lists) asks for nothing, and would use up all attempts in a moment.
 /// Nothing for messages that are not held here.
-async fn backoff_ms(context: &ServiceContext, holder: Holder<'_>, handle: &ReceiptHandle) -> Option<i64> {
+async fn backoff_ms(
+    context: &ServiceContext,
+    holder: Holder<'_>,
+    handle: &ReceiptHandle,
+) -> Option<i64> {
     context.backoff_ms(holder, context.receipts.earlier_deliveries(holder, handle)?).await
 }

@@ -35,8 +35,13 @@ pub(in crate::grpc) async fn answer(
     if let Some(commit) = commit {
         let from_check = request.source() == TransactionSource::SourceServerCheck;
         let message_id = request.message_id;
-        let end =
-            EndTransaction { id, message_id, commit, from_check, timeout: context.broker_timeout() };
+        let end = EndTransaction {
+            id,
+            message_id,
+            commit,
+            from_check,
+            timeout: context.broker_timeout(),
+        };
         context.messages.end_transaction(end).await.map_err(|error| match error {
             BackendError::UnknownBroker(_) => {
                 Problem::TransactionId("it is for a broker that is not known".to_owned())

@@ -20,25 +20,26 @@ use waybill_protocol::{
 pub(in crate::grpc) use self::delivery::ReceiveStream;
 use self::delivery::{Delivery, ReceiveOutcome};
 pub(in crate::grpc) use self::refused::StreamResets;
-use crate::access::Pass;
+use crate::access::CallerIdentity;
 use crate::backend::{
     BackendError, ForwardRequest, LeaseRef, PopRequest, PopResult, PopStatus, PoppedMessage,
 };
 use crate::batching;
 use crate::config::Config;
 use crate::grpc::{
-    ServiceContext, call_limits::Permit, errors, errors::Problem, implicit_settings, metadata::Caller,
-    permissions, permissions::RequiredPermissions as _, resource_names::ResourceNames as _, validate,
+    ServiceContext, call_limits::Permit, errors, errors::Problem, implicit_settings,
+    metadata::Caller, permissions, permissions::RequiredPermissions as _,
+    resource_names::ResourceNames as _, validate,
 };
 use crate::namespace;
-use crate::receipts::{self, ChannelKind, Holder, Mode, LeaseSettings, ReceivedLease};
+use crate::receipts::{self, ChannelKind, Holder, LeaseSettings, Mode, ReceivedLease};
 use crate::session::{Profile, is_fifo, max_attempts};
 
 /// A receive that was found to be in order.
 struct Receive {
     pop: PopRequest,
     /// Who receives, for access control.
-    pass: Pass,
+    pass: CallerIdentity,
     lease: LeaseSource,
     /// How the leases are kept, if this sidecar keeps them.
     mode: Option<Mode>,
@@ -169,7 +170,11 @@ impl LeaseSource {
             Self::Sidecar => {
                 let (mode, ms) = receipts::initial_lease(
                     ChannelKind::Grpc,
-                    &LeaseSettings::of(config, &settings.overrides, settings.consume_timeout_minutes),
+                    &LeaseSettings::of(
+                        config,
+                        &settings.overrides,
+                        settings.consume_timeout_minutes,
+                    ),
                 );
                 (Some(mode), ms)
             }
@@ -260,7 +265,8 @@ async fn poll(context: Arc<ServiceContext>, receive: Receive) -> ReceiveOutcome 
         context.call_limits.delay_rejection(&context.stop).await;
     }
     let (outcome, rejected) =
-        MessageSorter { context: &context, pop: &pop, mode, max_attempts, keeps_written }.sort(result);
+        MessageSorter { context: &context, pop: &pop, mode, max_attempts, keeps_written }
+            .sort(result);
     if !rejected.is_empty() {
         let context = context.clone();
         tokio::spawn(async move { rejected.finish(&context, &pop).await });
@@ -269,7 +275,12 @@ async fn poll(context: Arc<ServiceContext>, receive: Receive) -> ReceiveOutcome 
 }
 
 /// Ends when messages are to be given out with other leases than this poll asks for: a switch was turned, here or for the group.
-async fn outdated(context: &ServiceContext, pop: &PopRequest, lease: LeaseSource, mode: Option<Mode>) {
+async fn outdated(
+    context: &ServiceContext,
+    pop: &PopRequest,
+    lease: LeaseSource,
+    mode: Option<Mode>,
+) {
     if let LeaseSource::Client(_) = lease {
         return std::future::pending().await;
     }
@@ -278,7 +289,9 @@ async fn outdated(context: &ServiceContext, pop: &PopRequest, lease: LeaseSource
         let Ok(group) = context.messages.group_config(&pop.group, Some(&pop.topic)).await else {
             continue;
         };
-        if lease.resolve(&context.config.get(), &GroupSettings::of(&group)) != (mode, pop.invisible_ms) {
+        if lease.resolve(&context.config.get(), &GroupSettings::of(&group))
+            != (mode, pop.invisible_ms)
+        {
             return;
         }
     }
@@ -297,15 +310,23 @@ impl MessageSorter<'_> {
     fn sort(&self, result: Result<PopResult, BackendError>) -> (ReceiveOutcome, RejectedMessages) {
         let result = match result {
             Ok(result) => result,
-            Err(error) => return (ReceiveOutcome::refused(&error.into()), RejectedMessages::default()),
+            Err(error) => {
+                return (ReceiveOutcome::refused(&error.into()), RejectedMessages::default());
+            }
         };
         match result.status {
             PopStatus::Found => {}
             PopStatus::NoNewMessage => {
-                return (ReceiveOutcome::refused(&Problem::NoNewMessage), RejectedMessages::default());
+                return (
+                    ReceiveOutcome::refused(&Problem::NoNewMessage),
+                    RejectedMessages::default(),
+                );
             }
             PopStatus::PollingFull => {
-                return (ReceiveOutcome::refused(&Problem::PollingFull), RejectedMessages::default());
+                return (
+                    ReceiveOutcome::refused(&Problem::PollingFull),
+                    RejectedMessages::default(),
+                );
             }
         }
         let (messages, rejected) = self.split(result.messages);
@@ -377,8 +398,12 @@ impl RejectedMessages {
             handle: message.handle,
         };
         if !self.unwanted.is_empty() {
-            context.messages
-                .ack_for(batching::Initiator::Filter, self.unwanted.into_iter().map(lease).collect())
+            context
+                .messages
+                .ack_for(
+                    batching::Initiator::Filter,
+                    self.unwanted.into_iter().map(lease).collect(),
+                )
                 .await;
         }
         for message in self.dead {

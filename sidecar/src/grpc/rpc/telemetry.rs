@@ -17,8 +17,8 @@ use waybill_protocol::{
 
 use crate::backend::BackendError;
 use crate::grpc::{
-    ServiceContext, errors::Problem, metadata::Caller, permissions::RequiredPermissions as _, resource_names::ResourceNames as _,
-    validate,
+    ServiceContext, errors::Problem, metadata::Caller, permissions::RequiredPermissions as _,
+    resource_names::ResourceNames as _, validate,
 };
 use crate::limits;
 use crate::session::{CommandSender, Profile, carry_over, merge, settings_command};

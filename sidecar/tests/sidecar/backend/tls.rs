@@ -19,7 +19,7 @@ use waybill_net::tls::{Acceptor, CertificateSource, Stream, TLS_HANDSHAKE};
 use waybill_ops::config::Live;
 use waybill_protocol::remoting::{self, Command, codes::response};
 use waybill_sidecar::{
-    backend::{RemoteOptions, RemoteTransport, Transport, TransportError, tls_of},
+    backend::{RemoteOptions, RemoteTransport, Transport, TransportError, tls_provider},
     config::Config,
 };
 
@@ -103,7 +103,7 @@ fn transport(config: Config) -> RemoteTransport {
         max_in_flight: 100,
         max_frame: 2 * LARGE,
     };
-    RemoteTransport::new(options).with_tls(tls_of(Arc::new(Live::fixed(config))))
+    RemoteTransport::new(options).with_tls(tls_provider(Arc::new(Live::fixed(config))))
 }
 
 fn trusting(path: &Path) -> Config {
@@ -182,7 +182,7 @@ async fn a_change_of_the_switch_counts_for_new_connections() {
     let connect = || {
         let options =
             RemoteOptions { connect_timeout: LONG, max_in_flight: 100, max_frame: 2 * LARGE };
-        RemoteTransport::new(options).with_tls(tls_of(Arc::clone(&live)))
+        RemoteTransport::new(options).with_tls(tls_provider(Arc::clone(&live)))
     };
     let transport = connect();
     assert_eq!(ask(&transport, &broker.address, 10).await, Ok(()));

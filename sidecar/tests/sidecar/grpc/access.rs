@@ -56,7 +56,7 @@ impl Guarded {
     /// The state of the file becomes another one; `so` tells from `/config`'s part about users when that is over.
     async fn rewrite(&self, users: &str, so: impl Fn(&serde_json::Value) -> bool) {
         replace(&self.file, users);
-        self.world.until("the file is read again", || so(&self.world.access.shown())).await;
+        self.world.until("the file is read again", || so(&self.world.access.status())).await;
     }
 
     /// How often calls were refused for the reason.
@@ -384,7 +384,7 @@ async fn permissions_and_secrets_change_while_clients_are_there() {
     guarded
         .rewrite("users: [{ accessKey: sender, secretKey: '' }]", |shown| !shown["error"].is_null())
         .await;
-    let shown = guarded.world.access.shown();
+    let shown = guarded.world.access.status();
     assert!(
         shown["error"].as_str().expect("text").contains("users[0].secretKey: it is empty"),
         "{shown}"
@@ -397,7 +397,7 @@ async fn permissions_and_secrets_change_while_clients_are_there() {
         USERS.replace("topic: t, actions: [PUB]", "topic: u, actions: [PUB]")
     );
     guarded.rewrite(&narrower, |shown| shown["revision"] == "narrower").await;
-    assert!(guarded.world.access.shown()["error"].is_null());
+    assert!(guarded.world.access.status()["error"].is_null());
     assert_eq!(code(sender.send(messages(1)).await.status), Code::Forbidden);
 
     let rotated = format!("revision: rotated\n{}", USERS.replace("sender-secret", "new-secret"));

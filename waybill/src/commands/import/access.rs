@@ -128,7 +128,7 @@ fn user(account: Account) -> Result<(User, Vec<String>), String> {
         permissions,
     };
     // Use the sidecars' own validation, whose errors never quote secrets.
-    match access::mistake(&serde_json::json!({ "users": [&user] }).to_string()) {
+    match access::find_error(&serde_json::json!({ "users": [&user] }).to_string()) {
         Some(mistake) => Err(mistake),
         None => Ok((user, remarks)),
     }
@@ -215,7 +215,7 @@ fn of_groups(default: bool, rules: BTreeMap<String, Vec<&'static str>>) -> Vec<P
 pub(super) fn file(users: &[(User, Vec<String>)]) -> Result<String, Failure> {
     let users: Vec<&User> = users.iter().map(|(user, _remarks)| user).collect();
     let file = serde_json::json!({ "users": users });
-    if let Some(mistake) = access::mistake(&file.to_string()) {
+    if let Some(mistake) = access::find_error(&file.to_string()) {
         return Err(Failure::failed(format!("these accounts cannot be users together: {mistake}")));
     }
     Ok(format!(

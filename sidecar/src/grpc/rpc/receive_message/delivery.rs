@@ -73,7 +73,12 @@ impl Delivery {
     /// The client has the messages.
     fn done(mut self) {
         self.context.metrics.delivered(self.handles.len(), self.bytes);
-        self.context.resets.read(self.context.clock.now_ms(), &self.client, &self.group, self.largest);
+        self.context.resets.read(
+            self.context.clock.now_ms(),
+            &self.client,
+            &self.group,
+            self.largest,
+        );
         self.handles.clear();
     }
 
@@ -122,8 +127,12 @@ impl Delivery {
              otherwise): it comes again after the delay of the group, and is a dead letter in the end. Let the client take more, or send \
              a reference to what is large"
         );
-        let (context, client, group, topic) =
-            (Arc::clone(&self.context), self.client.clone(), self.group.clone(), self.topic.clone());
+        let (context, client, group, topic) = (
+            Arc::clone(&self.context),
+            self.client.clone(),
+            self.group.clone(),
+            self.topic.clone(),
+        );
         tokio::spawn(async move {
             let holder = Holder { client: &client, group: &group, topic: &topic };
             let delay_ms = context.backoff_ms(holder, earlier_deliveries).await.unwrap_or(0);
@@ -188,7 +197,13 @@ impl ReceiveStream {
         topic: Resource,
         poll: impl Future<Output = ReceiveOutcome> + Send + 'static,
     ) -> Self {
-        Self { context, began, _waiting: Some(waiting), topic, state: State::Polling(Box::pin(poll)) }
+        Self {
+            context,
+            began,
+            _waiting: Some(waiting),
+            topic,
+            state: State::Polling(Box::pin(poll)),
+        }
     }
 
     /// There will be no poll.

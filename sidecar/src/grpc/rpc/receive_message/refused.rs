@@ -73,7 +73,9 @@ impl StreamResets {
             return Some(state.read_bytes);
         }
         if known.clients.len() < limits::CLIENTS {
-            known.clients.insert(key(client, group), ResetClient { singly_until_ms, read_bytes: 0 });
+            known
+                .clients
+                .insert(key(client, group), ResetClient { singly_until_ms, read_bytes: 0 });
         }
         None
     }
@@ -93,7 +95,9 @@ mod tests {
         assert!(!resets.is_limited_to_one(0, "c", "g"));
         assert_eq!(resets.reset(0, "c", "g"), None, "nobody knows which message it was");
         assert!(resets.is_limited_to_one(1, "c", "g"));
-        assert!(!resets.is_limited_to_one(1, "c", "other") && !resets.is_limited_to_one(1, "d", "g"));
+        assert!(
+            !resets.is_limited_to_one(1, "c", "other") && !resets.is_limited_to_one(1, "d", "g")
+        );
         resets.read(1, "c", "g", 700);
         resets.read(1, "c", "g", 70);
         assert_eq!(resets.reset(2, "c", "g"), Some(700));
