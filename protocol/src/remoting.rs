@@ -3,6 +3,7 @@
 //! [`decode`] and [`encode`] turn bytes into a [`Command`] and back; [`Header`]s are typed views of its fields, [`body`] has the
 //! JSON bodies, [`codes`] the numbers.
 
+pub mod admin;
 mod binary;
 pub mod body;
 mod changed_by;

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 use serde_json::json;
+use waybill_protocol::remoting::admin::{CountAnswer, GroupCounts};
 use waybill_protocol::remoting::queue_table;
 use waybill_protocol::remoting::{
     Command, GetConsumeStatsRequestHeader, MessageQueue, TopicRequestHeader,
@@ -9,25 +10,8 @@ use waybill_protocol::remoting::{
 
 use super::{Answer, ok, ok_json, wanted};
 use crate::Broker;
-use crate::core::GroupCounts;
 use crate::error::BrokerError;
 use crate::limits;
-
-#[derive(Serialize)]
-struct Group {
-    #[serde(flatten)]
-    counts: GroupCounts,
-    /// Clients that consume in it, as far as this broker sees them.
-    members: usize,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Counted {
-    groups: Vec<Group>,
-    /// There are more.
-    truncated: bool,
-}
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -50,9 +34,9 @@ pub(super) fn messages(broker: &Broker, command: &Command) -> Answer {
     let alive = |client: &str| broker.is_watched(client);
     let groups = groups.into_iter().map(|counts| {
         let members = broker.core().members(&counts.group, &alive);
-        Group { counts, members }
+        GroupCounts { members, ..counts }
     });
-    json_body(&Counted { groups: groups.collect(), truncated })
+    Ok(ok_json(&CountAnswer { groups: groups.collect(), truncated }))
 }
 
 /// Our own request, which the operator asks before it takes a broker away.

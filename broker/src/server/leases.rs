@@ -3,46 +3,14 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use serde::Serialize;
+use waybill_protocol::remoting::admin::{GroupLeaseSettings, LeaseList};
 use waybill_protocol::remoting::{Command, GroupOverrides};
 
-use super::{Answer, ok, wanted};
+use super::{Answer, ok_json, wanted};
 use crate::Broker;
-use crate::core::{LeaseQuery, LeaseView};
+use crate::core::LeaseQuery;
 use crate::error::BrokerError;
 use crate::limits;
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Leases {
-    leases: Vec<LeaseView>,
-    /// There are more behind the last one.
-    truncated: bool,
-    /// When this was so, milliseconds since 1970.
-    now: i64,
-    /// Part of every receipt handle.
-    broker_name: String,
-    /// What one batch request may have.
-    batch_max_entries: usize,
-    /// Those that hold these leases and are watched: when somebody last vouched for them, milliseconds since 1970.
-    watched: BTreeMap<String, i64>,
-    /// The groups of these leases.
-    groups: BTreeMap<String, OfGroup>,
-}
-
-/// What a group says of its leases.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct OfGroup {
-    consume_timeout_minutes: i32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    renew: Option<bool>,
-    /// Milliseconds.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    invisible_time: Option<i64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    batch_max: Option<usize>,
-}
 
 pub(super) fn list(broker: &Broker, command: &Command) -> Answer {
     let query = query(command)?;
@@ -56,16 +24,16 @@ pub(super) fn list(broker: &Broker, command: &Command) -> Answer {
             && let Some(group) = core.catalog().group(&lease.group)
         {
             let own = GroupOverrides::understood(&group.config.attributes);
-            let of_group = OfGroup {
+            let settings = GroupLeaseSettings {
                 consume_timeout_minutes: group.config.consume_timeout_minute,
                 renew: own.renew,
                 invisible_time: own.invisible_ms,
                 batch_max: own.batch_max,
             };
-            groups.insert(lease.group.clone(), of_group);
+            groups.insert(lease.group.clone(), settings);
         }
     }
-    let answer = Leases {
+    let answer = LeaseList {
         watched: broker.vouched_for(leases.iter().map(|lease| lease.holder.as_str())),
         leases,
         truncated,
@@ -74,9 +42,7 @@ pub(super) fn list(broker: &Broker, command: &Command) -> Answer {
         batch_max_entries: broker.in_force().batch_max_entries,
         groups,
     };
-    let body =
-        serde_json::to_vec(&answer).map_err(|error| BrokerError::Internal(error.to_string()))?;
-    Ok(ok().with_body(body))
+    Ok(ok_json(&answer))
 }
 
 fn query(command: &Command) -> Result<LeaseQuery, BrokerError> {

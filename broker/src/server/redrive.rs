@@ -1,10 +1,9 @@
 //! Our own request: dead letters go back. `waybill message redrive` asks it until it is done.
 
-use std::collections::HashSet;
 use std::str::FromStr;
 
-use serde::Deserialize;
 use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::admin::RedriveBody;
 
 use super::Answer;
 use super::counts::json_body;
@@ -13,12 +12,6 @@ use crate::core::Redrive;
 use crate::error::BrokerError;
 use crate::limits;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Wanted {
-    ids: HashSet<String>,
-}
-
 pub(super) async fn redrive(broker: &Broker, command: &Command) -> Answer {
     if command.body.len() > limits::BATCH_BODY_BYTES_MAX {
         return Err(BrokerError::InvalidParameter(format!(
@@ -26,8 +19,8 @@ pub(super) async fn redrive(broker: &Broker, command: &Command) -> Answer {
             limits::BATCH_BODY_BYTES_MAX
         )));
     }
-    let wanted: Wanted = match command.body.is_empty() {
-        true => Wanted::default(),
+    let wanted: RedriveBody = match command.body.is_empty() {
+        true => RedriveBody::default(),
         false => serde_json::from_slice(&command.body).map_err(|error| {
             BrokerError::InvalidParameter(format!("the body is no list of ids: {error}"))
         })?,
@@ -37,7 +30,7 @@ pub(super) async fn redrive(broker: &Broker, command: &Command) -> Answer {
         group.ok_or_else(|| BrokerError::InvalidParameter("consumerGroup is missing".into()))?;
     let redrive = Redrive {
         group: group.to_owned(),
-        ids: wanted.ids,
+        ids: wanted.ids.into_iter().collect(),
         from: (number(command, "queueId")?.unwrap_or(0), number(command, "offset")?.unwrap_or(0)),
         stored_until_ms: number(command, "storedUntil")?,
         max: number(command, "max")?.unwrap_or(usize::MAX),

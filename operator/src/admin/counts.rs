@@ -2,45 +2,24 @@
 
 use std::collections::HashMap;
 
-use serde::Deserialize;
 use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::admin::{self, CountAnswer, TopicCounts};
 use waybill_protocol::remoting::codes::own;
 
 use super::{AdminError, Connection};
 use crate::api::GroupCounts;
 
-/// The broker's answer to COUNT_MESSAGES, as far as it is used here.
-#[derive(Deserialize)]
-struct Answer {
-    groups: Vec<Group>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Group {
-    group: String,
-    #[serde(default)]
-    members: i64,
-    dead_letters: i64,
-    topics: Vec<OfTopic>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct OfTopic {
-    lag: i64,
-    in_flight: i64,
-}
-
-impl From<&Group> for GroupCounts {
-    fn from(group: &Group) -> Self {
-        let sum =
-            |of: fn(&OfTopic) -> i64| group.topics.iter().map(of).fold(0, i64::saturating_add);
+impl From<&admin::GroupCounts> for GroupCounts {
+    fn from(group: &admin::GroupCounts) -> Self {
+        let signed = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
+        let sum = |count: fn(&TopicCounts) -> u64| {
+            signed(group.topics.iter().map(count).fold(0, u64::saturating_add))
+        };
         Self {
-            members: group.members,
+            members: signed(group.members as u64),
             lag: sum(|topic| topic.lag),
             in_flight: sum(|topic| topic.in_flight),
-            dead_letters: group.dead_letters,
+            dead_letters: signed(group.dead_letters),
         }
     }
 }
@@ -53,7 +32,7 @@ pub(crate) async fn counts(
     broker: &mut Connection,
 ) -> Result<HashMap<String, GroupCounts>, AdminError> {
     let answer = broker.demand(Command::request(own::COUNT_MESSAGES)).await?;
-    let answer: Answer = serde_json::from_slice(&answer.body)
+    let answer: CountAnswer = serde_json::from_slice(&answer.body)
         .map_err(|error| AdminError::Unreachable(format!("its answer cannot be read: {error}")))?;
     Ok(answer.groups.iter().map(|group| (group.group.clone(), GroupCounts::from(group))).collect())
 }

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::Serialize;
 use tracing::info;
 use waybill_protocol::message::{StoredMessage, java_hash, properties, sys_flag};
 use waybill_protocol::names::{DLQ_PREFIX, dlq_topic};
+use waybill_protocol::remoting::admin::{RedriveAnswer, RedrivenMessage};
 
 use super::marks::Marks;
 use crate::core::Core;
@@ -35,44 +35,9 @@ pub struct Redrive {
     pub dry_run: bool,
 }
 
-/// One dead letter, and where it went.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Letter {
-    /// The id that the producer gave the message.
-    pub message_id: String,
-    /// Queue of the dead-letter topic.
-    pub queue_id: u32,
-    /// Offset there.
-    pub offset: u64,
-    /// When it died, milliseconds since 1970.
-    pub died_at: i64,
-    /// Where it came from, as far as that is known.
-    pub topic: String,
-    /// Why it stays where it is; nothing if it goes back.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub refused: Option<String>,
-}
-
-/// What a redrive came to.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct RedriveAnswer {
-    /// Those that went back, or would.
-    pub moved: Vec<Letter>,
-    /// Those that cannot go back and stay.
-    pub refused: Vec<Letter>,
-    /// Letters looked at.
-    pub looked_at: usize,
-    /// Where to go on: queue and offset; nothing at the end.
-    pub next: Option<(u32, u64)>,
-    /// The broker's time, milliseconds since 1970.
-    pub now: i64,
-}
-
 /// A letter that can go back.
 struct Ready {
-    letter: Letter,
+    letter: RedrivenMessage,
     message: StoredMessage,
     topic: Arc<TopicInfo>,
 }
@@ -149,10 +114,10 @@ impl Core {
                     }
                     let payload = match self.store.read(entry.position) {
                         Err(gone @ (StoreError::NotFound(_) | StoreError::Corrupt { .. })) => {
-                            let letter = Letter {
+                            let letter = RedrivenMessage {
                                 queue_id: queue,
                                 offset: entry.offset,
-                                ..Letter::default()
+                                ..RedrivenMessage::default()
                             };
                             let letter = letter.refuse(format!("it cannot be read: {gone}"));
                             if redrive.wants(&letter) {
@@ -181,12 +146,12 @@ impl Core {
         queue: u32,
         entry: &Entry,
         mut payload: Bytes,
-    ) -> Result<Ready, Letter> {
-        let mut letter = Letter {
+    ) -> Result<Ready, RedrivenMessage> {
+        let mut letter = RedrivenMessage {
             queue_id: queue,
             offset: entry.offset,
             died_at: entry.store_time_ms,
-            ..Letter::default()
+            ..RedrivenMessage::default()
         };
         let message = match StoredMessage::decode(&mut payload) {
             Ok(message) => message,
@@ -223,7 +188,7 @@ impl Core {
         answer: &mut RedriveAnswer,
     ) -> (Commit, BTreeSet<(u32, u32)>) {
         let now = self.date();
-        let mut by_queue: BTreeMap<(u32, u32), Vec<(Letter, Encoded)>> = BTreeMap::new();
+        let mut by_queue: BTreeMap<(u32, u32), Vec<(RedrivenMessage, Encoded)>> = BTreeMap::new();
         let mut topics: HashMap<u32, Arc<TopicInfo>> = HashMap::new();
         for Ready { letter, mut message, topic } in ready {
             let queue = self.queue_for(&message, &topic);
@@ -294,15 +259,8 @@ impl Core {
 }
 
 impl Redrive {
-    fn wants(&self, letter: &Letter) -> bool {
+    fn wants(&self, letter: &RedrivenMessage) -> bool {
         self.ids.is_empty() || self.ids.contains(&letter.message_id)
-    }
-}
-
-impl Letter {
-    fn refuse(mut self, reason: String) -> Self {
-        self.refused = Some(reason);
-        self
     }
 }
 

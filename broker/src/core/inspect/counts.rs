@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use waybill_protocol::names::dlq_topic;
+use waybill_protocol::remoting::admin::{GroupCounts, TopicCounts};
 
 use crate::core::Core;
 use crate::core::delivery::group_topic::GroupTopic;
@@ -13,46 +14,6 @@ use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
 use crate::store::QueueKey;
-
-/// What a group has before it on one topic. Ready, in flight, waiting for a retry, blocked and limited are all of the lag.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct TopicCounts {
-    /// The topic.
-    pub topic: String,
-    /// Messages that are not done.
-    pub lag: u64,
-    /// Those that a receive could take now.
-    pub ready: u64,
-    /// Those that a consumer holds.
-    pub in_flight: u64,
-    /// Those that were given back and come again later.
-    pub waiting_retry: u64,
-    /// Those of which somebody holds another one of their message group. A message that no receive has come to yet counts as ready.
-    pub blocked: u64,
-    /// Those that wait because consumers hold as many messages of their queue as they may (`popInflightMessageThreshold`).
-    pub limited: u64,
-    /// Messages of the topic that are not due yet. They are in no queue, so the lag does not count them.
-    pub delayed: u64,
-    /// The filters that members of the group use, if they differ: what one of them does not want is done for all.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub differing_filters: Vec<String>,
-}
-
-/// What a group has before it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct GroupCounts {
-    /// The group.
-    pub group: String,
-    /// Messages in its dead-letter topic that were not redriven.
-    pub dead_letters: u64,
-    /// The lists of topics that its members subscribe to, each joined by commas, if they differ.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub differing_topics: Vec<String>,
-    /// By topic that it reads, in the order of their names.
-    pub topics: Vec<TopicCounts>,
-}
 
 /// How far a group is in one queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -70,6 +31,8 @@ pub struct QueueStats {
 
 impl Core {
     /// What one group, or every group, has before it on one topic, or on every one that it reads.
+    ///
+    /// `members` is left at 0 for the caller, which knows the live clients.
     ///
     /// # Errors
     /// [`BrokerError::GroupNotFound`], [`BrokerError::TopicNotFound`].
@@ -111,7 +74,13 @@ impl Core {
             let subscribed = self.subscribed.lock().get(&group.id).cloned();
             let differing_topics = subscribed.map(|lists| lists.differing(now)).unwrap_or_default();
             let group = group.config.group_name.clone();
-            GroupCounts { dead_letters: self.dead_letters(&group), differing_topics, group, topics }
+            GroupCounts {
+                dead_letters: self.dead_letters(&group),
+                differing_topics,
+                group,
+                topics,
+                members: 0,
+            }
         });
         Ok(counts.collect())
     }

@@ -1,96 +1,16 @@
 //! Where a message is, and what each group has done with it.
 
-use serde::Serialize;
 use waybill_protocol::message::{
     StoredMessage, offset_msg_id, peek_properties, peek_sys_flag, properties, sys_flag,
 };
 use waybill_protocol::names::dlq_topic;
+use waybill_protocol::remoting::admin::{DescribeAnswer, GroupState, MessageDescription};
 
 use crate::core::{Core, Match, Query, Wanted};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
 use crate::store::{Keyspace, ParkedMessage};
-
-/// What a group has done with a message.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct GroupState {
-    /// The group.
-    pub group: String,
-    /// `Ready` (can be delivered), `Inflight` (a consumer holds it), `WaitingRetry` (given back until a time), `Commit` (done, or not
-    /// wanted by the group's filter), `DLQ` (given up).
-    pub state: &'static str,
-    /// Who holds it, if that is known.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub holder: Option<String>,
-    /// Until when, milliseconds since 1970.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub until: Option<i64>,
-    /// Deliveries so far, as long as it is not done.
-    pub attempts: u32,
-    /// It waits for a message before it in its message group.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub blocked: bool,
-    /// Its offset in the dead-letter topic of the group.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub dead_letter_offset: Option<u64>,
-}
-
-/// Where a message is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Described {
-    /// The id the producer gave it.
-    pub message_id: String,
-    /// The broker's id, which says where it lies.
-    pub offset_message_id: String,
-    /// `Stored` (in its queue), `Timing` (delayed until a time), `Half` (of a transaction that is not decided).
-    pub state: &'static str,
-    /// When it is due (`Timing`), milliseconds since 1970.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub due: Option<i64>,
-    /// The topic.
-    pub topic: String,
-    /// The queue it is in, or will be.
-    pub queue_id: u32,
-    /// Its place there, once it is there.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub offset: Option<u64>,
-    /// Its place in the log.
-    pub position: u64,
-    /// When the producer made it, milliseconds since 1970.
-    pub born_timestamp: i64,
-    /// The producer's address.
-    pub born_host: String,
-    /// When it came into its queue, or to the broker if it is not there yet, milliseconds since 1970.
-    pub store_timestamp: i64,
-    /// Bytes of its body as it was sent.
-    pub body_bytes: usize,
-    /// All its properties.
-    pub properties: std::collections::BTreeMap<String, String>,
-    /// What the groups that read the topic have done with it.
-    pub groups: Vec<GroupState>,
-}
-
-/// Described messages, and how far the search came.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct DescribeAnswer {
-    /// The messages.
-    pub messages: Vec<Described>,
-    /// Messages looked at.
-    pub looked_at: usize,
-    /// See [`crate::core::QueryAnswer::oldest_first`].
-    pub oldest_first: bool,
-    /// See [`crate::core::QueryAnswer::since_ms`].
-    pub since: i64,
-    /// See [`crate::core::QueryAnswer::cut_at`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cut_at: Option<i64>,
-    /// Not all delayed messages and halves could be looked at.
-    pub held_cut: bool,
-}
 
 impl Core {
     /// Searches a topic, and the first of the messages that wait to come into it, and says of each message where it is.
@@ -122,16 +42,20 @@ impl Core {
         Ok(answer)
     }
 
-    fn described(&self, payload: &bytes::Bytes, position: u64) -> Result<Described, BrokerError> {
+    fn described(
+        &self,
+        payload: &bytes::Bytes,
+        position: u64,
+    ) -> Result<MessageDescription, BrokerError> {
         let message = StoredMessage::decode(&mut payload.clone());
         let message = message.map_err(|error| BrokerError::Internal(error.to_string()))?;
         let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
-        Ok(Described {
+        Ok(MessageDescription {
             message_id: properties::get(&message.properties, properties::UNIQ_KEY)
                 .unwrap_or_default()
                 .to_owned(),
             offset_message_id: offset_msg_id(self.store_host, position.cast_signed()),
-            state: "Stored",
+            state: "Stored".to_owned(),
             due: None,
             queue_id: message.queue_id.cast_unsigned(),
             offset: None,
@@ -164,7 +88,7 @@ impl Core {
                     continue;
                 }
                 let mut described = self.described(&payload, row.position)?;
-                described.state = state;
+                described.state = state.to_owned();
                 described.due = (keyspace == Keyspace::Timer).then_some(row.time_ms.cast_signed());
                 described.queue_id = row.queue.queue;
                 described.topic.clone_from(&query.topic);
@@ -229,7 +153,7 @@ impl Core {
             if state.state == "Commit" && !id.is_empty() {
                 let letter = self.dead_letter_of(name, id, found.entry.store_time_ms).await?;
                 if letter.is_some() {
-                    (state.state, state.dead_letter_offset) = ("DLQ", letter);
+                    (state.state, state.dead_letter_offset) = ("DLQ".to_owned(), letter);
                 }
             }
             states.push(state);
@@ -244,7 +168,7 @@ impl Core {
         let (queue, offset) = (found.queue, found.entry.offset);
         let mut state = GroupState {
             group: name.to_owned(),
-            state: "Ready",
+            state: "Ready".to_owned(),
             holder: None,
             until: None,
             attempts: 0,
@@ -256,12 +180,15 @@ impl Core {
                 state.attempts = lease.attempts;
                 state.blocked = lease.is_deferred();
                 if lease.is_live(self.now()) {
-                    state.state = if lease.is_given_back() { "WaitingRetry" } else { "Inflight" };
+                    state.state =
+                        if lease.is_given_back() { "WaitingRetry" } else { "Inflight" }.to_owned();
                     state.until = Some(lease.deadline_ms());
                     state.holder = self.holders.name(lease.holder).map(|name| name.to_string());
                 }
             }
-            None if ledger.next(queue).is_some_and(|next| offset < next) => state.state = "Commit",
+            None if ledger.next(queue).is_some_and(|next| offset < next) => {
+                state.state = "Commit".to_owned()
+            }
             None => {}
         }
         Some(state)

@@ -1,41 +1,10 @@
 //! Looking without touching: leases, offsets, bounds. And offsets that pull consumers commit by themselves.
 
-use serde::Serialize;
+use waybill_protocol::remoting::admin::LeaseView;
 
 use crate::core::Core;
 use crate::core::delivery::ledger::Lease;
 use crate::error::BrokerError;
-
-/// One open lease, as `waybill lease list` shows it.
-#[derive(Debug, Clone, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct LeaseView {
-    /// Consumer group.
-    pub group: String,
-    /// Topic.
-    pub topic: String,
-    /// Queue.
-    pub queue_id: u32,
-    /// Offset in the queue.
-    pub offset: u64,
-    /// Client that holds the message; empty if it did not say who it is.
-    pub holder: String,
-    /// When the message was given out, milliseconds since 1970.
-    pub pop_time: i64,
-    /// Invisible duration from then on, milliseconds.
-    pub invisible_time: i64,
-    /// When the message is visible again, milliseconds since 1970; in the past if nobody asked for it since.
-    pub deadline: i64,
-    /// Deliveries so far.
-    pub attempts: u32,
-    /// How often the invisible duration of this delivery was changed.
-    pub changes: u32,
-    /// So many of these were renewals by a sidecar that said so; 255 = 255 or more.
-    pub renewals: u8,
-    /// On whose behalf it was changed last; nothing if it was not, or nobody said.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub changed_by: Option<&'static str>,
-}
 
 /// Which leases are looked for. What is not said does not matter.
 #[derive(Debug, Clone, Default)]
@@ -117,7 +86,7 @@ impl Core {
                     attempts: lease.attempts,
                     changes: lease.changes,
                     renewals: lease.renewals,
-                    changed_by: lease.changed_by.word(),
+                    changed_by: lease.changed_by.word().map(str::to_owned),
                 });
             }
             if views.len() >= max {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
+use waybill_protocol::remoting::admin::{LeaseList, LeaseView};
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
     BatchChangeInvisibleBody, BatchChangeInvisibleEntry, BatchChangeInvisibleResult,
@@ -11,7 +12,6 @@ use waybill_protocol::remoting::{
 };
 
 use super::ChangeArgs;
-use super::list::{Lease, Leases};
 use crate::broker::{Broker, body};
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -32,7 +32,7 @@ pub(super) enum Wish {
 
 impl Wish {
     /// Returns the invisible duration, counted from now, that gives the requested deadline.
-    fn invisible_ms(self, lease: &Lease, now_ms: i64) -> i64 {
+    fn invisible_ms(self, lease: &LeaseView, now_ms: i64) -> i64 {
         match self {
             Self::Release => 0,
             Self::By(ms) => lease.deadline.saturating_sub(now_ms).saturating_add(ms),
@@ -68,7 +68,7 @@ pub(super) async fn run(args: ChangeArgs, wish: Wish, format: Format) -> Result<
     let mut after = None;
     loop {
         let listed = broker.leases(&args.filters, after.as_ref()).await?;
-        let live: Vec<&Lease> =
+        let live: Vec<&LeaseView> =
             listed.leases.iter().filter(|lease| lease.deadline > listed.now).collect();
         outcome.found += live.len();
         if !args.dry_run {
@@ -92,8 +92,8 @@ pub(super) async fn run(args: ChangeArgs, wish: Wish, format: Format) -> Result<
 /// Sends one request per group and topic, or several if the leases exceed the batch limit.
 async fn change(
     broker: &Broker,
-    listed: &Leases,
-    live: &[&Lease],
+    listed: &LeaseList,
+    live: &[&LeaseView],
     wish: Wish,
     outcome: &mut Outcome,
 ) -> Result<(), Failure> {
@@ -122,23 +122,23 @@ async fn change(
 }
 
 /// Builds a batch entry from the lease's latest handle and the new duration.
-fn entry(lease: &Lease, listed: &Leases, wish: Wish) -> BatchChangeInvisibleEntry {
+fn entry(lease: &LeaseView, listed: &LeaseList, wish: Wish) -> BatchChangeInvisibleEntry {
     let handle = ReceiptHandle {
-        start_offset: lease.offset,
+        start_offset: lease.offset.cast_signed(),
         pop_time: lease.pop_time,
         invisible_time: lease.invisible_time,
         revive_queue_id: 0,
         topic_type: TopicType::of(&lease.topic),
         broker_name: listed.broker_name.clone(),
-        queue_id: lease.queue_id,
-        offset: lease.offset,
+        queue_id: lease.queue_id.cast_signed(),
+        offset: lease.offset.cast_signed(),
         commit_log_offset: None,
     };
     BatchChangeInvisibleEntry {
         consumer_group: lease.group.clone(),
         topic: lease.topic.clone(),
-        queue_id: lease.queue_id,
-        offset: lease.offset,
+        queue_id: lease.queue_id.cast_signed(),
+        offset: lease.offset.cast_signed(),
         extra_info: handle.to_string(),
         invisible_time: wish.invisible_ms(lease, listed.now),
         changed_by: ChangedBy::Operator.word().map(str::to_owned),
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn durations_count_from_now_or_from_the_end() {
-        let lease = Lease { pop_time: 1_000, deadline: 11_000, ..Lease::default() };
+        let lease = LeaseView { pop_time: 1_000, deadline: 11_000, ..LeaseView::default() };
         let ms = |wish: Wish| wish.invisible_ms(&lease, 4_000);
         assert_eq!(
             (ms(Wish::Release), ms(Wish::By(5_000)), ms(Wish::For(5_000))),

@@ -9,7 +9,6 @@ use std::time::Duration;
 use clap::ArgGroup;
 use clap::builder::NonEmptyStringValueParser;
 
-use self::list::Leases;
 use crate::broker::Address;
 use crate::failure::Failure;
 use crate::names;
@@ -144,6 +143,6 @@ fn millis(duration: Duration) -> i64 {
 }
 
 async fn list(args: ListArgs, format: Format) -> Result<(), Failure> {
-    let leases: Leases = args.address.broker().leases(&args.filters, None).await?;
+    let leases = args.address.broker().leases(&args.filters, None).await?;
     output::print(format, &leases, table::table)
 }

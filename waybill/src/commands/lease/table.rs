@@ -1,10 +1,11 @@
 //! Formats leases as a table.
 
-use super::list::{Lease, Leases};
+use waybill_protocol::remoting::admin::{LeaseList, LeaseView};
+
 use crate::output;
 use crate::quantity::millis;
 
-pub(super) fn table(leases: &Leases) -> String {
+pub(super) fn table(leases: &LeaseList) -> String {
     let now_ms = leases.now;
     let rows = leases.leases.iter().map(|lease| {
         let heard = leases.watched.get(&lease.holder).map(|last_ms| millis(now_ms - last_ms));
@@ -70,7 +71,7 @@ fn printable(name: &str) -> String {
 }
 
 /// Formats the group settings that apply to new leases.
-fn groups(leases: &Leases) -> String {
+fn groups(leases: &LeaseList) -> String {
     if leases.groups.is_empty() {
         return String::new();
     }
@@ -91,7 +92,7 @@ fn groups(leases: &Leases) -> String {
 }
 
 /// Returns the reason for the lease's current deadline.
-fn why(leases: &Leases, lease: &Lease) -> &'static str {
+fn why(leases: &LeaseList, lease: &LeaseView) -> &'static str {
     match lease.changed_by.as_deref() {
         Some("renewal") => "renewed",
         Some("client") => "by client",
@@ -106,19 +107,18 @@ fn why(leases: &Leases, lease: &Lease) -> &'static str {
 }
 
 /// Whether the lease lasts for the group's whole consume timeout.
-fn is_whole(leases: &Leases, lease: &Lease) -> bool {
+fn is_whole(leases: &LeaseList, lease: &LeaseView) -> bool {
     let minutes = leases.groups.get(&lease.group).map(|group| group.consume_timeout_minutes);
     // Pop times strictly increase, so one can be a few milliseconds ahead of the clock.
-    minutes.is_some_and(|minutes| {
-        lease.invisible_time.abs_diff(minutes.saturating_mul(60_000)) < 1_000
-    })
+    minutes
+        .is_some_and(|minutes| lease.invisible_time.abs_diff(i64::from(minutes) * 60_000) < 1_000)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn leases(json: &str) -> Leases {
+    fn leases(json: &str) -> LeaseList {
         serde_json::from_str(json).expect("JSON")
     }
 
@@ -166,12 +166,12 @@ mod tests {
             let changed_by = changed_by.map(str::to_owned);
             why(
                 &leases,
-                &Lease {
+                &LeaseView {
                     group: "g".to_owned(),
                     changes,
                     changed_by,
                     invisible_time,
-                    ..Lease::default()
+                    ..LeaseView::default()
                 },
             )
         };

@@ -1,12 +1,10 @@
 //! `waybill message describe`: where a message is, and what each group has done with it.
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
 use waybill_protocol::remoting::Command as Remoting;
+use waybill_protocol::remoting::admin::{DescribeAnswer, MessageDescription};
 use waybill_protocol::remoting::codes::{own, response};
 
-use crate::broker::{Address, Broker};
+use crate::broker::{Address, Broker, body};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::{names, timestamp};
@@ -24,53 +22,6 @@ pub(crate) struct DescribeArgs {
     /// The message id assigned by the producer or by the broker
     #[arg(long, value_name = "MESSAGE_ID")]
     id: String,
-}
-
-/// Times in milliseconds since 1970.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Message {
-    message_id: String,
-    offset_message_id: String,
-    state: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    due: Option<i64>,
-    topic: String,
-    queue_id: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    offset: Option<u64>,
-    position: u64,
-    born_timestamp: i64,
-    born_host: String,
-    store_timestamp: i64,
-    body_bytes: u64,
-    properties: BTreeMap<String, String>,
-    groups: Vec<OfGroup>,
-}
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct OfGroup {
-    group: String,
-    state: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    holder: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    until: Option<i64>,
-    attempts: u32,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    blocked: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    dead_letter_offset: Option<u64>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Answer {
-    messages: Vec<Message>,
-    oldest_first: bool,
-    cut_at: Option<i64>,
-    held_cut: bool,
 }
 
 pub(crate) async fn run(args: DescribeArgs, format: Format) -> Result<(), Failure> {
@@ -103,7 +54,7 @@ pub(crate) async fn run(args: DescribeArgs, format: Format) -> Result<(), Failur
     output::print(format, &answer.messages, |messages| messages.iter().map(text).collect())
 }
 
-fn text(message: &Message) -> String {
+fn text(message: &MessageDescription) -> String {
     let mut out = format!("message {}\n", message.message_id);
     let mut line = |name: &str, value: String| out.push_str(&format!("  {name:<8} {value}\n"));
     line(
@@ -137,17 +88,22 @@ fn text(message: &Message) -> String {
         line("groups", "no group reads the topic yet".to_owned());
         return out;
     }
-    let rows = message.groups.iter().map(|of| {
-        let until = of.until.map_or_else(|| "-".to_owned(), timestamp::text);
-        let letter =
-            of.dead_letter_offset.map(|offset| format!(" at offset {offset}")).unwrap_or_default();
-        let blocked = if of.blocked { ", behind another of its message group" } else { "" };
-        let holder =
-            of.holder.clone().filter(|holder| !holder.is_empty()).unwrap_or_else(|| "-".to_owned());
+    let rows = message.groups.iter().map(|group| {
+        let until = group.until.map_or_else(|| "-".to_owned(), timestamp::text);
+        let letter = group
+            .dead_letter_offset
+            .map(|offset| format!(" at offset {offset}"))
+            .unwrap_or_default();
+        let blocked = if group.blocked { ", behind another of its message group" } else { "" };
+        let holder = group
+            .holder
+            .clone()
+            .filter(|holder| !holder.is_empty())
+            .unwrap_or_else(|| "-".to_owned());
         [
-            of.group.clone(),
-            format!("{}{letter}{blocked}", of.state),
-            of.attempts.to_string(),
+            group.group.clone(),
+            format!("{}{letter}{blocked}", group.state),
+            group.attempts.to_string(),
             holder,
             until,
         ]
@@ -162,7 +118,7 @@ impl Broker {
         args: &DescribeArgs,
         since: i64,
         until: i64,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<DescribeAnswer, Failure> {
         let mut question = Remoting::request(own::DESCRIBE_MESSAGE);
         question.ext.set("topic", &args.topic);
         question.ext.set("messageId", &args.id);
@@ -170,9 +126,7 @@ impl Broker {
         question.ext.set_number("endTimestamp", until);
         let answer = self.ask(question).await?;
         match answer.code {
-            response::SUCCESS => serde_json::from_slice(&answer.body).map_err(|error| {
-                Failure::failed(format!("the broker's answer cannot be read: {error}"))
-            }),
+            response::SUCCESS => body(&answer),
             response::REQUEST_CODE_NOT_SUPPORTED => Err(Failure::failed(
                 "this broker does not describe messages: only Waybill's brokers do",
             )

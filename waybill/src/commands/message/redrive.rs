@@ -1,11 +1,12 @@
 //! `waybill message redrive`: moves dead letters back to their original topic.
 
 use clap::ArgGroup;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use waybill_protocol::remoting::Command as Remoting;
+use waybill_protocol::remoting::admin::{RedriveAnswer, RedriveBody, RedrivenMessage};
 use waybill_protocol::remoting::codes::{own, response};
 
-use crate::broker::{Address, Broker};
+use crate::broker::{Address, Broker, body};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::{names, timestamp};
@@ -35,30 +36,6 @@ pub(crate) struct RedriveArgs {
     dry_run: bool,
 }
 
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Letter {
-    message_id: String,
-    queue_id: u32,
-    offset: u64,
-    /// Milliseconds since 1970.
-    died_at: i64,
-    /// Where it came from.
-    topic: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    refused: Option<String>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Answer {
-    moved: Vec<Letter>,
-    refused: Vec<Letter>,
-    looked_at: u64,
-    next: Option<(u32, u64)>,
-    now: i64,
-}
-
 /// The printed result.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -68,7 +45,7 @@ struct Done {
     moved: u64,
     refused: u64,
     /// The first dead letters, whether moved or rejected.
-    letters: Vec<Letter>,
+    letters: Vec<RedrivenMessage>,
 }
 
 pub(crate) async fn run(args: RedriveArgs, format: Format) -> Result<(), Failure> {
@@ -145,7 +122,7 @@ impl Broker {
         at: (u32, u64),
         until: Option<i64>,
         most: u64,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<RedriveAnswer, Failure> {
         let mut question = Remoting::request(own::REDRIVE_DEAD_LETTERS);
         let ext = &mut question.ext;
         ext.set("consumerGroup", &args.group);
@@ -161,13 +138,11 @@ impl Broker {
             ext.set("dryRun", "true");
         }
         if !args.ids.is_empty() {
-            question = question.with_body(serde_json::json!({ "ids": args.ids }).to_string());
+            question = question.with_json(&RedriveBody { ids: args.ids.clone() });
         }
         let answer = self.ask(question).await?;
         match answer.code {
-            response::SUCCESS => serde_json::from_slice(&answer.body).map_err(|error| {
-                Failure::failed(format!("the broker's answer cannot be read: {error}"))
-            }),
+            response::SUCCESS => body(&answer),
             response::REQUEST_CODE_NOT_SUPPORTED => Err(Failure::failed(
                 "this broker does not redrive dead letters: only Waybill's brokers do",
             )),

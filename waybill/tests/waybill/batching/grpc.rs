@@ -14,7 +14,7 @@ use waybill_ops::clock::SystemClock;
 use waybill_ops::config::Live;
 use waybill_protocol::grpc::v2;
 use waybill_sidecar::backend::Transport;
-use waybill_sidecar::{App, ShutdownOutcome, Listeners, config::Config};
+use waybill_sidecar::{App, Listeners, ShutdownOutcome, config::Config};
 
 use crate::support::PATIENCE;
 use crate::support::client;

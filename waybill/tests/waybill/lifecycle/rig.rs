@@ -20,7 +20,7 @@ use waybill_protocol::remoting::{
     BatchAckBody, Command, JsonBody, SubscriptionGroupConfig, VouchBody,
 };
 use waybill_sidecar::backend::{RemoteTransport, Transport, TransportError, remote_options};
-use waybill_sidecar::{App, ShutdownOutcome, Listeners, config::Config};
+use waybill_sidecar::{App, Listeners, ShutdownOutcome, config::Config};
 
 use crate::support::PATIENCE;
 pub(crate) use crate::support::broker::BrokerRig;
