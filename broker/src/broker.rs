@@ -13,7 +13,7 @@ use waybill_net::remoting::server::Peer;
 use waybill_net::tls::Acceptor;
 use waybill_ops::address::with_port;
 use waybill_ops::clock::Clock;
-use waybill_ops::config::{Invalid, Validate};
+use waybill_ops::config::{Invalid, Live, Validate};
 use waybill_protocol::remoting::VouchBody;
 
 use crate::clients::liveness::{Gone, Liveness};
@@ -130,6 +130,17 @@ impl Broker {
     /// The configuration that counts now.
     pub fn in_force(&self) -> Arc<BrokerConfig> {
         self.in_force.load_full()
+    }
+
+    /// Returns the body of `/config`: the effective configuration and the state of its file.
+    ///
+    /// No key of the broker is secret.
+    pub fn config_page(&self, file: &Live<BrokerConfig>) -> serde_json::Value {
+        serde_json::json!({
+            "config": *self.in_force(),
+            "needsRestart": self.config().needs_restart(&file.get()),
+            "file": file.status(),
+        })
     }
 
     /// Puts the keys of `file` in force that need no restart. Answers those of the others that differ.

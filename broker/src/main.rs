@@ -9,7 +9,6 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::{CommandFactory, Parser};
-use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 use waybill_broker::{Broker, BrokerConfig, FlushDiskType};
@@ -199,10 +198,6 @@ fn admin_of(broker: &Arc<Broker>, file: &Arc<Live<BrokerConfig>>) -> Admin {
     Admin::new(
         broker.metrics().registry(),
         move || ready.ready(),
-        // Nothing in it is secret.
-        move || {
-            let needs_restart = broker.config().needs_restart(&file.get());
-            json!({ "config": *broker.in_force(), "needsRestart": needs_restart, "file": file.status() })
-        },
+        move || broker.config_page(&file),
     )
 }

@@ -125,7 +125,7 @@ impl Args {
         let addresses = ports.addresses()?;
         let broker_config = self.broker_config(&addresses)?;
         let sidecar_config = Arc::new(self.sidecar_config(&addresses)?);
-        let broker = open(broker_config, &self.data_dir)?;
+        let broker = open((*broker_config.get()).clone(), &self.data_dir)?;
 
         let listeners = Listeners { grpc: ports.clients, admin: None };
         let transport = Arc::new(local(Arc::clone(&broker)));
@@ -135,7 +135,10 @@ impl Args {
                 BuildError::Users(error) => Failure::config(error.to_string()),
                 error => Failure::failed(error.to_string()),
             })?;
-        let admin = Admin::joined([("broker", broker_admin(&broker)), ("sidecar", app.admin())]);
+        let admin = Admin::joined([
+            ("broker", broker_admin(&broker, broker_config)),
+            ("sidecar", app.admin()),
+        ]);
 
         // Listen for signals before serving: one may arrive as soon as the server is up.
         let mut asked_to_stop = pin!(shutdown_requested());
@@ -198,7 +201,7 @@ impl Args {
     }
 
     /// Loads the broker's settings and applies the command line options over them.
-    fn broker_config(&self, addresses: &Addresses) -> Result<BrokerConfig, Failure> {
+    fn broker_config(&self, addresses: &Addresses) -> Result<Live<BrokerConfig>, Failure> {
         let adjust = {
             let (listen, admin) = (addresses.broker, addresses.admin);
             let (data_dir, flush) = (self.data_dir.clone(), self.flush);
@@ -226,7 +229,6 @@ impl Args {
             decided,
             adjust,
         )
-        .map(|live| (*live.get()).clone())
     }
 
     fn creates_topics(&self) -> bool {
@@ -387,12 +389,21 @@ fn local(broker: Arc<Broker>) -> LocalTransport {
     .with_requests(from_broker)
 }
 
-fn broker_admin(broker: &Arc<Broker>) -> Admin {
-    let (ready, config) = (Arc::clone(broker), Arc::clone(broker));
+fn broker_admin(broker: &Arc<Broker>, file: Live<BrokerConfig>) -> Admin {
+    let (ready, broker) = (Arc::clone(broker), Arc::clone(broker));
     Admin::new(
         broker.metrics().registry(),
         move || ready.ready(),
-        move || serde_json::to_value(config.config()).unwrap_or_default(),
+        move || {
+            let mut page = broker.config_page(&file);
+            // Scripts written for 0.1.0 read the keys at the top level, so they appear there too.
+            if let Some(page) = page.as_object_mut()
+                && let Some(serde_json::Value::Object(keys)) = page.get("config").cloned()
+            {
+                page.extend(keys);
+            }
+            page
+        },
     )
 }
 

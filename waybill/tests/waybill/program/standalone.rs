@@ -41,6 +41,9 @@ fn one_admin_port_tells_of_both_halves() {
 
     let config: serde_json::Value = serde_json::from_str(&waybill.get("/config")).expect("JSON");
     assert_eq!(config["broker"]["flushDiskType"], "ASYNC_FLUSH");
+    assert_eq!(config["broker"]["config"]["flushDiskType"], "ASYNC_FLUSH");
+    assert_eq!(config["broker"]["needsRestart"], serde_json::json!([]));
+    assert!(config["broker"].get("file").is_some(), "{config}");
     let port: i64 =
         waybill.admin.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
     assert_eq!(config["broker"]["adminListen"], waybill.admin.as_str());
