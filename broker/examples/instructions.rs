@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use waybill_broker::core::delivery::ledger::{
-    Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Source, Verdict,
+    ChangeArgs, ChangedBy, DeliveryRef, HolderLoad, Ledger, LedgerChange, PopArgs, Source, Verdict,
 };
 use waybill_broker::{Broker, BrokerConfig, FlushDiskType, Peer};
 use waybill_ops::clock::ManualClock;
@@ -212,8 +212,8 @@ impl Source for Endless {
 }
 
 /// Takes all messages, 32 at a time; the leases.
-fn pops(ledger: &mut Ledger) -> Vec<LeaseRef> {
-    let (mut taken, mut changes) = (Vec::with_capacity(CALLS), Vec::<Change>::new());
+fn pops(ledger: &mut Ledger) -> Vec<DeliveryRef> {
+    let (mut taken, mut changes) = (Vec::with_capacity(CALLS), Vec::<LedgerChange>::new());
     let args = PopArgs {
         now_ms: NOW_MS,
         queues: 0..QUEUES.cast_unsigned(),
@@ -226,13 +226,13 @@ fn pops(ledger: &mut Ledger) -> Vec<LeaseRef> {
         scan_max: 800,
         dead_letter: true,
         named: false,
-        elsewhere: Company::ANY,
+        elsewhere: HolderLoad::ANY,
     };
     for _ in 0..CALLS / POP {
         changes.clear();
         let popped = ledger.pop(&args, &mut Endless, &mut changes);
         let pop_time_ms = popped.pop_time_ms;
-        taken.extend(popped.messages.iter().map(|m| LeaseRef {
+        taken.extend(popped.messages.iter().map(|m| DeliveryRef {
             queue: m.queue,
             offset: m.offset,
             pop_time_ms,

@@ -10,7 +10,7 @@
 use std::hint::black_box;
 
 use waybill_broker::core::delivery::ledger::{
-    Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Source, Verdict,
+    ChangeArgs, ChangedBy, DeliveryRef, HolderLoad, Ledger, LedgerChange, PopArgs, Source, Verdict,
 };
 use waybill_broker::rows::lease::{LEASE_VALUE_MAX, write_lease};
 
@@ -44,9 +44,9 @@ impl Source for Endless {
 struct Bench {
     ledger: Ledger,
     source: Endless,
-    changes: Vec<Change>,
+    changes: Vec<LedgerChange>,
     now: i64,
-    open: Vec<LeaseRef>,
+    open: Vec<DeliveryRef>,
     random: u64,
 }
 
@@ -69,7 +69,7 @@ impl Bench {
         bench
     }
 
-    fn pop(&mut self) -> Vec<LeaseRef> {
+    fn pop(&mut self) -> Vec<DeliveryRef> {
         self.changes.clear();
         let args = PopArgs {
             now_ms: self.now,
@@ -83,14 +83,14 @@ impl Bench {
             scan_max: 800,
             dead_letter: true,
             named: false,
-            elsewhere: Company::ANY,
+            elsewhere: HolderLoad::ANY,
         };
         let popped = self.ledger.pop(&args, &mut self.source, &mut self.changes);
         let pop_time_ms = popped.pop_time_ms;
         popped
             .messages
             .iter()
-            .map(|m| LeaseRef { queue: m.queue, offset: m.offset, pop_time_ms })
+            .map(|m| DeliveryRef { queue: m.queue, offset: m.offset, pop_time_ms })
             .collect()
     }
 

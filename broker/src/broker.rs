@@ -16,10 +16,10 @@ use waybill_ops::clock::Clock;
 use waybill_ops::config::{Invalid, Live, Validate};
 use waybill_protocol::remoting::VouchBody;
 
-use crate::clients::liveness::{Gone, Liveness};
+use crate::clients::liveness::{ExpiredClients, Liveness};
 use crate::clients::registry::Clients;
 use crate::config::{BrokerConfig, EffectiveConfig};
-use crate::core::retention::{Memory, Retention};
+use crate::core::retention::{Retention, RetentionState};
 use crate::core::{Core, store_options};
 use crate::error::BrokerError;
 use crate::metrics::Metrics;
@@ -30,7 +30,7 @@ pub struct Broker {
     /// As it was started.
     config: Arc<BrokerConfig>,
     /// As it is now, which is another one in some keys.
-    in_force: EffectiveConfig,
+    effective_config: EffectiveConfig,
     store_options: Options,
     clock: Arc<dyn Clock>,
     pub(crate) metrics: Arc<Metrics>,
@@ -38,7 +38,7 @@ pub struct Broker {
     clients: Mutex<Clients>,
     /// None: leases are never given back before their time.
     liveness: Option<Mutex<Liveness>>,
-    retention: Mutex<Memory>,
+    retention: Mutex<RetentionState>,
     port: AtomicU16,
     tls: Option<Acceptor>,
     stop: CancellationToken,
@@ -67,21 +67,21 @@ impl Broker {
         let metrics = Arc::new(Metrics::default());
         let mut store_options = store_options(&config);
         adjust(&mut store_options);
-        let in_force: EffectiveConfig = Arc::new(ArcSwap::new(Arc::clone(&config)));
+        let effective_config: EffectiveConfig = Arc::new(ArcSwap::new(Arc::clone(&config)));
         let core = Core::open(
-            Arc::clone(&in_force),
+            Arc::clone(&effective_config),
             Arc::clone(&clock),
             Arc::clone(&metrics),
             config.listen_port,
             store_options.clone(),
         )?;
         let liveness = watch(&config, core.now(), &core);
-        let retention = Mutex::new(Memory::restore(&core)?);
+        let retention = Mutex::new(RetentionState::restore(&core)?);
         Ok(Self {
             port: AtomicU16::new(config.listen_port),
             tls,
             config,
-            in_force,
+            effective_config,
             store_options,
             clock,
             metrics,
@@ -97,8 +97,8 @@ impl Broker {
     pub fn close(&self) {
         self.stop.cancel();
         self.core().stop_polls();
-        self.core().keep_lease_clock(true);
-        self.retention().live(true);
+        self.core().save_lease_clock(true);
+        self.retention().update_uptime(true);
         match self.core().store().close() {
             Ok(()) => info!("the store is closed"),
             Err(error) => {
@@ -128,8 +128,8 @@ impl Broker {
     }
 
     /// The configuration that counts now.
-    pub fn in_force(&self) -> Arc<BrokerConfig> {
-        self.in_force.load_full()
+    pub fn effective_config(&self) -> Arc<BrokerConfig> {
+        self.effective_config.load_full()
     }
 
     /// Returns the body of `/config`: the effective configuration and the state of its file.
@@ -137,7 +137,7 @@ impl Broker {
     /// No key of the broker is secret.
     pub fn config_page(&self, file: &Live<BrokerConfig>) -> serde_json::Value {
         serde_json::json!({
-            "config": *self.in_force(),
+            "config": *self.effective_config(),
             "needsRestart": self.config().needs_restart(&file.get()),
             "file": file.status(),
         })
@@ -150,7 +150,7 @@ impl Broker {
     pub fn reconfigure(&self, file: &BrokerConfig) -> Result<Vec<String>, Invalid> {
         let wanted = self.config.with_dynamic_keys_of(file);
         wanted.validate()?;
-        self.in_force.store(Arc::new(wanted));
+        self.effective_config.store(Arc::new(wanted));
         Ok(self.config.needs_restart(file))
     }
 
@@ -239,7 +239,7 @@ impl Broker {
     pub(crate) fn vouch(
         &self,
         peer: &Peer,
-        said: VouchBody,
+        body: VouchBody,
         silent: bool,
     ) -> Result<Vec<String>, BrokerError> {
         let Some(liveness) = &self.liveness else {
@@ -248,21 +248,21 @@ impl Broker {
             ));
         };
         let now = self.now();
-        let sidecar: Arc<str> = said.sidecar_id.into();
+        let sidecar: Arc<str> = body.sidecar_id.into();
         let mut liveness = liveness.lock();
         liveness.sidecar_seen(&sidecar, peer.connection);
-        for client in &said.alive {
+        for client in &body.alive {
             if !client.is_empty() && !liveness.vouch(now, &sidecar, client) {
                 self.metrics.client_not_watched();
             }
         }
-        for client in &said.left {
-            liveness.goodbye(now, &sidecar, client);
+        for client in &body.left {
+            liveness.client_left(now, &sidecar, client);
         }
-        Ok(said
+        Ok(body
             .gone
             .into_iter()
-            .filter(|client| liveness.leave(now, &sidecar, client, !silent))
+            .filter(|client| liveness.client_lost(now, &sidecar, client, !silent))
             .collect())
     }
 
@@ -270,10 +270,10 @@ impl Broker {
     ///
     /// # Errors
     /// The store takes no writes; the clients are taken up again, and the next call tries once more.
-    pub async fn release_gone_clients(&self) -> Result<u64, BrokerError> {
+    pub async fn release_lost_clients(&self) -> Result<u64, BrokerError> {
         let Some(liveness) = &self.liveness else { return Ok(0) };
         let gone = liveness.lock().sweep(self.now());
-        if gone == Gone::default() {
+        if gone == ExpiredClients::default() {
             return Ok(0);
         }
         let clients = gone.lost.len() + gone.silent.len();
@@ -349,7 +349,7 @@ impl Broker {
             return;
         }
         match Core::open(
-            Arc::clone(&self.in_force),
+            Arc::clone(&self.effective_config),
             Arc::clone(&self.clock),
             Arc::clone(&self.metrics),
             port,

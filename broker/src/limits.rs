@@ -56,13 +56,13 @@ pub const TIMER_BATCH: usize = 1_024;
 /// … and how many more, of those that are due just now, while older ones wait in a longer line.
 pub const TIMER_FRESH: usize = 256;
 /// Messages due in the same millisecond that one recall looks at …
-pub const RECALL_LOOKS_MAX: usize = 1_024;
+pub const RECALL_SCAN_MAX: usize = 1_024;
 /// … and bytes of them that it reads. The one that the handle names is found at once.
 pub const RECALL_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Leases one answer to `waybill lease list` carries.
 pub const LEASE_LIST_MAX: usize = 10_000;
 /// Dead letters that one REDRIVE_DEAD_LETTERS looks at, and so the most that it moves.
-pub const REDRIVE_LOOK_MAX: usize = 512;
+pub const REDRIVE_SCAN_MAX: usize = 512;
 /// Bytes of dead letters after which one REDRIVE_DEAD_LETTERS looks at no more.
 pub const REDRIVE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Topics that one answer to COUNT_LEFT names.
@@ -70,7 +70,7 @@ pub const LEFT_TOPICS_MAX: usize = 16;
 /// Groups and topics one answer to COUNT_MESSAGES carries.
 pub const COUNTS_MAX: usize = 10_000;
 /// Messages that one search looks at.
-pub const QUERY_LOOK_MAX: usize = 20_000;
+pub const QUERY_SCAN_MAX: usize = 20_000;
 /// Bytes of messages after which one search looks at no more.
 pub const QUERY_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Messages that one search finds at most; upstream's tools ask for 64.
@@ -78,11 +78,11 @@ pub const QUERY_MESSAGES_MAX: usize = 64;
 /// Entries of queues among which one is looked for by its place in the log.
 pub const QUERY_ENTRIES_MAX: usize = 1_000_000;
 /// Delayed messages, and halves of transactions, of a topic that one search looks at.
-pub const QUERY_HELD_MAX: usize = 2_000;
+pub const QUERY_PARKED_MAX: usize = 2_000;
 /// Letters among which one search looks for a message that a group has done with.
 pub const QUERY_LETTERS_MAX: usize = 1_000;
 /// Ledgers (consumer group on topic) in memory.
 pub const LEDGERS_MAX: usize = 100_000;
 
 /// How often a receive looks whether the topic that it waits for has been created by its first message.
-pub(crate) const NEW_TOPIC_LOOK: Duration = Duration::from_millis(100);
+pub(crate) const NEW_TOPIC_INTERVAL: Duration = Duration::from_millis(100);

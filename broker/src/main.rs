@@ -103,20 +103,22 @@ fn main() -> ExitCode {
 }
 
 fn read_config(args: Args) -> Result<Live<BrokerConfig>, String> {
-    let told = |error: ConfigError| format!("{error}; {KEYS}");
+    let with_hint = |error: ConfigError| format!("{error}; {KEYS}");
     let mut config = match &args.config {
         None => BrokerConfig::default(),
-        Some(path) => config::read::<BrokerConfig>(path).map_err(told)?,
+        Some(path) => config::read::<BrokerConfig>(path).map_err(with_hint)?,
     };
     overlay(&args, &mut config);
     // File and defaults were good: what is wrong now was said on the command line.
     if let Err(invalid) = config.validate() {
-        let said = format!("{} {}", invalid.key, invalid.reason);
-        Args::command().error(clap::error::ErrorKind::ValueValidation, said).exit()
+        let reason = format!("{} {}", invalid.key, invalid.reason);
+        Args::command().error(clap::error::ErrorKind::ValueValidation, reason).exit()
     }
     match args.config.clone() {
         None => Ok(Live::fixed(config)),
-        Some(path) => Live::load_adjusted(path, move |config| overlay(&args, config)).map_err(told),
+        Some(path) => {
+            Live::load_adjusted(path, move |config| overlay(&args, config)).map_err(with_hint)
+        }
     }
 }
 

@@ -75,7 +75,7 @@ pub struct Metrics {
     bytes_dropped: Family<ByCause, Counter>,
     messages_dropped: Family<ByCause, Counter>,
     unread_dropped: Family<ByTopicAndGroup, Counter>,
-    timer_held: Family<ByTopic, Counter>,
+    timer_parked: Family<ByTopic, Counter>,
     timer_moved: Family<ByTopic, Counter>,
     timer_recalled: Counter,
     timer_dropped: Counter,
@@ -83,7 +83,7 @@ pub struct Metrics {
     rolled_back: Counter,
     given_up: Counter,
     transaction_checks: Counter,
-    nobody_to_ask: Counter,
+    checks_postponed: Counter,
 }
 
 impl Default for Metrics {
@@ -116,7 +116,7 @@ impl Default for Metrics {
             bytes_dropped: Family::default(),
             messages_dropped: Family::default(),
             unread_dropped: Family::default(),
-            timer_held: Family::default(),
+            timer_parked: Family::default(),
             timer_moved: Family::default(),
             timer_recalled: Counter::default(),
             timer_dropped: Counter::default(),
@@ -124,7 +124,7 @@ impl Default for Metrics {
             rolled_back: Counter::default(),
             given_up: Counter::default(),
             transaction_checks: Counter::default(),
-            nobody_to_ask: Counter::default(),
+            checks_postponed: Counter::default(),
         };
         let mut registry = metrics.registry.lock();
         registry.register(
@@ -252,12 +252,12 @@ impl Default for Metrics {
         registry.register(
             "waybill_broker_transaction_checks_unheard",
             "Times nobody could be asked about an open transaction",
-            metrics.nobody_to_ask.clone(),
+            metrics.checks_postponed.clone(),
         );
         registry.register(
             "rocketmq_timer_enqueue",
             "Messages stored that are delivered later",
-            metrics.timer_held.clone(),
+            metrics.timer_parked.clone(),
         );
         registry.register(
             "rocketmq_timer_dequeue",
@@ -336,7 +336,7 @@ impl Metrics {
         let label = ByTopic { topic: topic.to_owned() };
         self.messages_in.remove(&label);
         self.bytes_in.remove(&label);
-        self.timer_held.remove(&label);
+        self.timer_parked.remove(&label);
         self.timer_moved.remove(&label);
         for group in groups {
             self.forget(topic, group);
@@ -410,7 +410,7 @@ impl Metrics {
         self.leases_of_gone.inc_by(leases);
     }
 
-    pub(crate) fn held_of_deleted(&self, leases: u64) {
+    pub(crate) fn leases_of_deleted(&self, leases: u64) {
         self.leases_of_deleted.inc_by(leases);
     }
 
@@ -431,12 +431,12 @@ impl Metrics {
         self.transaction_checks.inc_by(times);
     }
 
-    pub(crate) fn nobody_to_ask(&self, times: u64) {
-        self.nobody_to_ask.inc_by(times);
+    pub(crate) fn checks_postponed(&self, times: u64) {
+        self.checks_postponed.inc_by(times);
     }
 
-    pub(crate) fn timer_held(&self, topic: &str, count: u64) {
-        self.timer_held.get_or_create(&ByTopic { topic: topic.to_owned() }).inc_by(count);
+    pub(crate) fn timer_parked(&self, topic: &str, count: u64) {
+        self.timer_parked.get_or_create(&ByTopic { topic: topic.to_owned() }).inc_by(count);
     }
 
     pub(crate) fn timer_moved(&self, topic: &str, count: u64) {

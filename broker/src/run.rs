@@ -11,8 +11,8 @@ use waybill_ops::clock::{Clock, SystemClock};
 
 use crate::Broker;
 use crate::config::BrokerConfig;
-use crate::core::retention::{By, Retained};
-use crate::core::{Step, Unread};
+use crate::core::retention::{PinReason, RetentionReport};
+use crate::core::{DeliveryStep, UnreadCount};
 use crate::error::BrokerError;
 use crate::scrape;
 use crate::server;
@@ -22,19 +22,19 @@ use crate::store::{Health, Options};
 const HOUSEKEEPING: Duration = Duration::from_secs(1);
 
 /// How often it is looked whether the certificate has changed.
-const CERTIFICATE_LOOK: Duration = Duration::from_secs(1);
+const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often it is looked whether anything may go. Costs next to nothing.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long segments gather after some went: all that still holds is said again once for all that go together.
-const GATHER: Duration = Duration::from_secs(10);
+const COALESCE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// When it is tried again after nothing could go that should.
-const RETRY: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How often it is looked for old messages of topics with a time of their own.
-const OF_TOPICS: Duration = Duration::from_secs(60);
+const TOPIC_RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Broker {
     /// Opens the store and everything in it.
@@ -76,9 +76,9 @@ impl Broker {
             self.set_port(address.port());
             info!(name = self.config().broker_name, %address, announced = self.announced_address(), "broker listens");
         }
-        let housekeeping = tokio::spawn(Arc::clone(self).keep_house());
+        let housekeeping = tokio::spawn(Arc::clone(self).run_housekeeping());
         if let Some(tls) = self.tls().cloned() {
-            tokio::spawn(tls.watch(CERTIFICATE_LOOK, stop.clone()));
+            tokio::spawn(tls.watch(CERTIFICATE_INTERVAL, stop.clone()));
         }
         let accepting = CancellationToken::new();
         let grace = Duration::from_secs(self.config().shutdown_grace_seconds);
@@ -98,12 +98,12 @@ impl Broker {
 
     /// Delivers delayed messages when they are due, drops old ones, and looks after the store and after silent clients once a second,
     /// until the broker stops. [`Broker::serve`] does it; whoever only calls [`Broker::handle`] runs it beside.
-    pub async fn keep_house(self: Arc<Self>) {
+    pub async fn run_housekeeping(self: Arc<Self>) {
         tokio::join!(
             self.deliver_delayed(),
             self.end_last_attempts(),
-            self.keep_log_short(),
-            self.look_after()
+            self.run_retention(),
+            self.check_health()
         );
     }
 
@@ -115,8 +115,8 @@ impl Broker {
         let mut messages = 0;
         loop {
             match self.core().deliver_due().await? {
-                Step::Moved(more) => messages += more,
-                Step::Wait(_) => return Ok(messages),
+                DeliveryStep::Moved(more) => messages += more,
+                DeliveryStep::Wait(_) => return Ok(messages),
             }
         }
     }
@@ -126,12 +126,12 @@ impl Broker {
         while !self.is_stopping() {
             let core = self.core();
             let wait = match core.deliver_due().await {
-                Ok(Step::Moved(_)) => {
+                Ok(DeliveryStep::Moved(_)) => {
                     tokio::task::yield_now().await;
                     continue;
                 }
-                Ok(Step::Wait(None)) => HOUSEKEEPING,
-                Ok(Step::Wait(Some(at))) => {
+                Ok(DeliveryStep::Wait(None)) => HOUSEKEEPING,
+                Ok(DeliveryStep::Wait(Some(at))) => {
                     let now = u64::try_from(core.date()).unwrap_or(0);
                     Duration::from_millis(at.saturating_sub(now)).min(HOUSEKEEPING)
                 }
@@ -144,7 +144,7 @@ impl Broker {
             };
             tokio::select! {
                 () = self.stopping().cancelled() => return,
-                () = core.until_sooner(wait) => {}
+                () = core.wait_for_earlier_due(wait) => {}
             }
         }
     }
@@ -154,12 +154,12 @@ impl Broker {
         while !self.is_stopping() {
             let core = self.core();
             let wait = match core.end_last_attempts().await {
-                Ok(Step::Moved(_)) => {
+                Ok(DeliveryStep::Moved(_)) => {
                     tokio::task::yield_now().await;
                     continue;
                 }
-                Ok(Step::Wait(None)) => HOUSEKEEPING,
-                Ok(Step::Wait(Some(at))) => {
+                Ok(DeliveryStep::Wait(None)) => HOUSEKEEPING,
+                Ok(DeliveryStep::Wait(Some(at))) => {
                     let now = u64::try_from(self.now()).unwrap_or(0);
                     Duration::from_millis(at.saturating_sub(now)).min(HOUSEKEEPING)
                 }
@@ -172,12 +172,12 @@ impl Broker {
             };
             tokio::select! {
                 () = self.stopping().cancelled() => return,
-                () = core.until_sooner_end(wait) => {}
+                () = core.wait_for_earlier_last_attempt(wait) => {}
             }
         }
     }
 
-    async fn look_after(&self) {
+    async fn check_health(&self) {
         let expiry = i64::try_from(self.config().channel_expired_timeout).unwrap_or(i64::MAX);
         loop {
             tokio::select! {
@@ -186,9 +186,9 @@ impl Broker {
             }
             let now = self.now();
             self.clients().expire(now, expiry);
-            self.core().keep_lease_clock(false);
+            self.core().save_lease_clock(false);
             self.reopen_if_failed();
-            if let Err(error) = self.release_gone_clients().await {
+            if let Err(error) = self.release_lost_clients().await {
                 warn!(%error, "what gone clients hold could not be given back; tried again in a second");
             }
             if let Err(error) = self.check_transactions().await {
@@ -198,19 +198,19 @@ impl Broker {
     }
 
     /// Looks once a second whether messages are to go, until the broker stops.
-    async fn keep_log_short(self: &Arc<Self>) {
+    async fn run_retention(self: &Arc<Self>) {
         let (mut topics_at, mut log_at) = (Instant::now(), Instant::now());
         loop {
-            self.retention().live(false);
+            self.retention().update_uptime(false);
             if Instant::now() >= topics_at {
-                topics_at = Instant::now() + OF_TOPICS;
-                if let Err(error) = self.drop_old_of_topics().await {
+                topics_at = Instant::now() + TOPIC_RETENTION_INTERVAL;
+                if let Err(error) = self.apply_topic_retention().await {
                     warn!(%error, "old messages of topics with a reserve.time could not be dropped; it will be tried again");
                 }
             }
             if Instant::now() >= log_at {
-                let retained = match self.shorten_log().await {
-                    Ok(retained) => Some(retained),
+                let report = match self.truncate_log().await {
+                    Ok(report) => Some(report),
                     Err(error) => {
                         if !self.is_stopping() {
                             warn!(%error, "old messages could not be dropped; it will be tried again");
@@ -218,13 +218,13 @@ impl Broker {
                         None
                     }
                 };
-                self.retention().foresee().await;
+                self.retention().update_forecast().await;
                 let full = self.core().store().health() == Health::DiskFull;
-                log_at = Instant::now() + pause(retained, full);
+                log_at = Instant::now() + pause(report, full);
             }
             tokio::select! {
                 () = self.stopping().cancelled() => return,
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(CHECK_INTERVAL) => {}
             }
         }
     }
@@ -233,42 +233,46 @@ impl Broker {
     ///
     /// # Errors
     /// The store cannot be read or written. The call can be retried.
-    pub async fn shorten_log(&self) -> Result<Retained, BrokerError> {
+    pub async fn truncate_log(&self) -> Result<RetentionReport, BrokerError> {
         if self.is_stopping() {
-            return Ok(Retained::default());
+            return Ok(RetentionReport::default());
         }
-        self.retention().shorten_log().await
+        self.retention().truncate_log().await
     }
 
     /// Drops messages older than their topic's `reserve.time` and returns their number.
     ///
     /// # Errors
     /// The store cannot be read or written. The call can be retried.
-    pub async fn drop_old_of_topics(&self) -> Result<u64, BrokerError> {
+    pub async fn apply_topic_retention(&self) -> Result<u64, BrokerError> {
         if self.is_stopping() {
             return Ok(0);
         }
-        self.retention().drop_old_of_topics().await
+        self.retention().apply_topic_retention().await
     }
 
     /// Returns the unread messages that retention will drop soon, and logs hourly warnings.
     ///
     /// # Errors
     /// The store cannot be read.
-    pub async fn tell_what_goes_soon(&self) -> Result<Vec<Unread>, BrokerError> {
-        self.retention().tell_what_goes_soon().await
+    pub async fn forecast_unread(&self) -> Result<Vec<UnreadCount>, BrokerError> {
+        self.retention().forecast_unread().await
     }
 }
 
 /// How long to wait until the next look. `retained`: what this one came to, if it did not fail.
-fn pause(retained: Option<Retained>, disk_full: bool) -> Duration {
-    match retained {
-        Some(Retained { dropped: 0, held_back: 0, postponed: 0, .. }) => LOOK,
+fn pause(report: Option<RetentionReport>, disk_full: bool) -> Duration {
+    match report {
+        Some(RetentionReport { dropped: 0, pinned: 0, postponed: 0, .. }) => CHECK_INTERVAL,
         // Nobody can send until something goes: what it is held for may end at any time.
-        _ if disk_full => GATHER,
-        Some(Retained { dropped: 0, held_by, .. }) if held_by != Some(By::Lease) => RETRY,
-        Some(_) => GATHER,
-        None => RETRY,
+        _ if disk_full => COALESCE_INTERVAL,
+        Some(RetentionReport { dropped: 0, pinned_by, .. })
+            if pinned_by != Some(PinReason::Lease) =>
+        {
+            RETRY_INTERVAL
+        }
+        Some(_) => COALESCE_INTERVAL,
+        None => RETRY_INTERVAL,
     }
 }
 
@@ -278,12 +282,23 @@ mod tests {
 
     #[test]
     fn a_full_disk_is_looked_at_again_soon() {
-        let held = Retained { held_back: 3, held_by: Some(By::Timer), ..Retained::default() };
-        assert_eq!(pause(Some(held), false), RETRY);
-        assert_eq!(pause(Some(held), true), GATHER, "what is delayed may be due in a moment");
-        assert_eq!(pause(Some(Retained { postponed: 1, ..Retained::default() }), true), GATHER);
-        assert_eq!(pause(None, true), GATHER);
-        assert_eq!(pause(None, false), RETRY);
-        assert_eq!(pause(Some(Retained::default()), false), LOOK);
+        let parked = RetentionReport {
+            pinned: 3,
+            pinned_by: Some(PinReason::Timer),
+            ..RetentionReport::default()
+        };
+        assert_eq!(pause(Some(parked), false), RETRY_INTERVAL);
+        assert_eq!(
+            pause(Some(parked), true),
+            COALESCE_INTERVAL,
+            "what is delayed may be due in a moment"
+        );
+        assert_eq!(
+            pause(Some(RetentionReport { postponed: 1, ..RetentionReport::default() }), true),
+            COALESCE_INTERVAL
+        );
+        assert_eq!(pause(None, true), COALESCE_INTERVAL);
+        assert_eq!(pause(None, false), RETRY_INTERVAL);
+        assert_eq!(pause(Some(RetentionReport::default()), false), CHECK_INTERVAL);
     }
 }

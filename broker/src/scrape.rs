@@ -11,9 +11,9 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use crate::Broker;
-use crate::core::Unread;
+use crate::core::UnreadCount;
 use crate::core::delivery::ledger::Counts;
-use crate::core::retention::By;
+use crate::core::retention::PinReason;
 use crate::metrics::{ByGroup, ByTopic, ByTopicAndGroup};
 use crate::store::Health;
 
@@ -24,7 +24,7 @@ pub(crate) fn register(broker: &Arc<Broker>) {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ByPromise {
+struct ByPinReason {
     promised: &'static str,
 }
 
@@ -228,12 +228,12 @@ fn encode_log(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<()
         None,
         MetricType::Gauge,
     )?;
-    for Unread { topic, group, messages } in broker.retention().expiring() {
+    for UnreadCount { topic, group, messages } in broker.retention().expiring() {
         let labels = ByTopicAndGroup { topic, consumer_group: group };
         ConstGauge::new(i64::try_from(messages).unwrap_or(i64::MAX))
             .encode(family.encode_family(&labels)?)?;
     }
-    let retained = broker.retention().retained();
+    let report = broker.retention().report();
     let help = "Segments that stay only because messages in them, or before them, are promised";
     let mut family = encoder.encode_descriptor(
         "waybill_retention_segments_held_back",
@@ -241,10 +241,10 @@ fn encode_log(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<()
         None,
         MetricType::Gauge,
     )?;
-    for by in By::ALL {
-        let held_back = if retained.held_by == Some(by) { retained.held_back } else { 0 };
-        let gauge = ConstGauge::new(i64::try_from(held_back).unwrap_or(i64::MAX));
-        gauge.encode(family.encode_family(&ByPromise { promised: by.word() })?)?;
+    for by in PinReason::ALL {
+        let pinned = if report.pinned_by == Some(by) { report.pinned } else { 0 };
+        let gauge = ConstGauge::new(i64::try_from(pinned).unwrap_or(i64::MAX));
+        gauge.encode(family.encode_family(&ByPinReason { promised: by.label() })?)?;
     }
     Ok(())
 }

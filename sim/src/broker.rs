@@ -125,7 +125,7 @@ impl BrokerNode {
         self.sim.audit().broker_started(&self.name, clock.now_ms());
         self.exhibit.started();
         let mut tasks = JoinSet::new();
-        tasks.spawn(broker.clone().keep_house());
+        tasks.spawn(broker.clone().run_housekeeping());
         tasks.spawn(commit(self.sim.clone(), broker.clone(), self.disk.clone(), bell));
         tasks.spawn(checkpoint(self.sim.clone(), broker.clone(), self.disk.clone()));
         if start > 1 && self.exhibit.forgets_order() {

@@ -44,7 +44,7 @@ struct Voucher {
 
 /// Clients that nobody has vouched for long enough, in no order.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Gone {
+pub(crate) struct ExpiredClients {
     /// Their connection is gone, too.
     pub(crate) lost: Vec<Arc<str>>,
     /// They may be busy.
@@ -79,7 +79,7 @@ impl Liveness {
     }
 
     /// What these clients hold could not be released: the next sweep names them again.
-    pub(crate) fn not_released(&mut self, now_ms: i64, gone: &Gone) {
+    pub(crate) fn not_released(&mut self, now_ms: i64, gone: &ExpiredClients) {
         let since_ms = now_ms.saturating_sub(self.gone_after_ms);
         for (clients, cut_off) in [(&gone.lost, true), (&gone.silent, false)] {
             for name in clients {
@@ -157,9 +157,9 @@ impl Liveness {
     /// A client said goodbye to a sidecar, which gives back what it kept for it. If another one vouches for it, it is alive. If it
     /// was never anywhere else, it is watched no more: it may have left its handles to somebody else, so its leases run to their
     /// end. Otherwise a sidecar that it left may still extend what it holds, or be dead: it is gone with the next sweep.
-    pub(crate) fn goodbye(&mut self, now_ms: i64, sidecar: &str, client: &str) {
+    pub(crate) fn client_left(&mut self, now_ms: i64, sidecar: &str, client: &str) {
         if self.clients.contains_key(client)
-            && !self.leave(now_ms, sidecar, client, true)
+            && !self.client_lost(now_ms, sidecar, client, true)
             && self.clients.get(client).is_some_and(|known| !known.moved)
         {
             self.clients.remove(client);
@@ -170,7 +170,7 @@ impl Liveness {
     /// gone with the next sweep: what it got elsewhere would otherwise wait for longer than what it got there.
     ///
     /// `cut_off`: its connection was closed or broken; else it is only silent.
-    pub(crate) fn leave(
+    pub(crate) fn client_lost(
         &mut self,
         now_ms: i64,
         sidecar: &str,
@@ -196,7 +196,7 @@ impl Liveness {
     }
 
     /// Clients that are gone; they are watched no more.
-    pub(crate) fn sweep(&mut self, now_ms: i64) -> Gone {
+    pub(crate) fn sweep(&mut self, now_ms: i64) -> ExpiredClients {
         let pause = now_ms.saturating_sub(self.swept_ms);
         self.swept_ms = now_ms;
         if pause > ASLEEP_MS {
@@ -210,7 +210,7 @@ impl Liveness {
             }
         }
         let oldest_ms = now_ms.saturating_sub(self.gone_after_ms);
-        let mut gone = Gone::default();
+        let mut gone = ExpiredClients::default();
         for (name, client) in self.clients.extract_if(|_, client| client.last_ms <= oldest_ms) {
             let list = if client.cut_off { &mut gone.lost } else { &mut gone.silent };
             list.push(name);
@@ -235,7 +235,7 @@ mod tests {
 
     const GONE: i64 = 30_000;
 
-    fn all(gone: Gone) -> Vec<Arc<str>> {
+    fn all(gone: ExpiredClients) -> Vec<Arc<str>> {
         gone.lost.into_iter().chain(gone.silent).collect()
     }
 
@@ -271,11 +271,11 @@ mod tests {
         liveness.vouch(0, &b, "moved");
         liveness.vouch(0, &a, "moved");
         liveness.vouch(0, &a, "died");
-        assert!(!liveness.leave(1_000, "a", "died", true));
-        assert!(liveness.leave(1_000, "a", "moved", true));
-        assert!(!liveness.leave(1_000, "a", "unheard-of", true));
+        assert!(!liveness.client_lost(1_000, "a", "died", true));
+        assert!(liveness.client_lost(1_000, "a", "moved", true));
+        assert!(!liveness.client_lost(1_000, "a", "unheard-of", true));
         liveness.seen(29_000, "moved");
-        assert!(!liveness.leave(GONE, "a", "moved", true), "b vouched too long ago");
+        assert!(!liveness.client_lost(GONE, "a", "moved", true), "b vouched too long ago");
     }
 
     #[test]
@@ -285,8 +285,8 @@ mod tests {
         liveness.vouch(0, &a, "done");
         liveness.vouch(0, &a, "moved");
         liveness.vouch(0, &b, "moved");
-        liveness.goodbye(1, "a", "done");
-        liveness.goodbye(1, "a", "moved");
+        liveness.client_left(1, "a", "done");
+        liveness.client_left(1, "a", "moved");
         assert_eq!(swept(&mut liveness, 100_000), ["moved".into()]);
     }
 
@@ -299,12 +299,12 @@ mod tests {
             liveness.vouch(0, &b, "moved");
             liveness.vouch(0, &b, "new");
             assert!(liveness.holds(0, "old") && liveness.vouch(0, &b, "old"));
-            assert!(liveness.leave(1, "a", "moved", true), "b vouches for it");
+            assert!(liveness.client_lost(1, "a", "moved", true), "b vouches for it");
             for client in ["moved", "new", "old"] {
                 if bye {
-                    liveness.goodbye(2, "b", client);
+                    liveness.client_left(2, "b", client);
                 } else {
-                    assert!(!liveness.leave(2, "b", client, true));
+                    assert!(!liveness.client_lost(2, "b", client, true));
                 }
             }
             let mut gone = all(liveness.sweep(1_000));
@@ -324,8 +324,8 @@ mod tests {
         let mut liveness = Liveness::new(0, GONE);
         liveness.vouch(0, &a, "moved");
         liveness.vouch(0, &b, "moved");
-        liveness.leave(1, "a", "moved", true);
-        liveness.leave(1, "b", "moved", true);
+        liveness.client_lost(1, "a", "moved", true);
+        liveness.client_lost(1, "b", "moved", true);
         liveness.vouch(2, &a, "moved");
         assert!(swept(&mut liveness, GONE).is_empty());
         assert_eq!(swept(&mut liveness, GONE + 1_000), ["moved".into()]);
@@ -358,8 +358,8 @@ mod tests {
         for client in ["busy", "cut", "moved", "reconnects", "of-b"] {
             liveness.vouch(0, if client == "of-b" { &b } else { &a }, client);
         }
-        liveness.leave(0, "a", "busy", false);
-        liveness.leave(0, "a", "cut", true);
+        liveness.client_lost(0, "a", "busy", false);
+        liveness.client_lost(0, "a", "cut", true);
         liveness.connection_ended(0, 1, true);
         assert!(!liveness.clients["moved"].cut_off, "the sidecar has another connection since");
         liveness.vouch(0, &b, "moved");
@@ -376,7 +376,7 @@ mod tests {
             ["busy", "moved", "of-b", "reconnects"].map(Arc::from),
             "b was silent, and no more"
         );
-        assert!(!liveness.leave(GONE, "a", "busy", true), "a connection breaks in the end");
+        assert!(!liveness.client_lost(GONE, "a", "busy", true), "a connection breaks in the end");
         assert_eq!(liveness.sweep(GONE).lost, ["busy".into()]);
         liveness.not_released(GONE, &gone);
         assert_eq!(liveness.sweep(GONE).lost, gone.lost);

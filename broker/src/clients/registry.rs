@@ -8,7 +8,7 @@ use waybill_net::remoting::server::Channel;
 
 /// How a client speaks to the broker, and is spoken to.
 #[derive(Debug, Clone)]
-pub(crate) struct Way {
+pub(crate) struct ClientConnection {
     /// The number of the connection.
     pub(crate) connection: u64,
     /// The way back.
@@ -17,7 +17,7 @@ pub(crate) struct Way {
 
 #[derive(Debug)]
 struct Client {
-    way: Way,
+    link: ClientConnection,
     last_heartbeat_ms: i64,
     consumer_groups: BTreeSet<String>,
     producer_groups: BTreeSet<String>,
@@ -39,7 +39,7 @@ impl Clients {
     pub(crate) fn heartbeat(
         &mut self,
         now_ms: i64,
-        way: Way,
+        link: ClientConnection,
         client_id: &str,
         consumer_groups: BTreeSet<String>,
         producer_groups: BTreeSet<String>,
@@ -66,7 +66,7 @@ impl Clients {
         for group in &producer_groups {
             self.producers.entry(group.clone()).or_default().insert(client_id.to_owned());
         }
-        let client = Client { way, last_heartbeat_ms: now_ms, consumer_groups, producer_groups };
+        let client = Client { link, last_heartbeat_ms: now_ms, consumer_groups, producer_groups };
         self.clients.insert(client_id.to_owned(), client);
         Ok(())
     }
@@ -94,7 +94,7 @@ impl Clients {
 
     /// A connection is closed: forgets the clients that last spoke through it.
     pub(crate) fn connection_closed(&mut self, connection: u64) {
-        self.forget(|client| client.way.connection == connection);
+        self.forget(|client| client.link.connection == connection);
     }
 
     /// Forgets clients that sent no heartbeat for `expiry_ms`.
@@ -110,7 +110,9 @@ impl Clients {
     /// The ways to those who produce in a group, in the order of their ids; not more than can be tried for one question.
     pub(crate) fn producers(&self, group: &str) -> Vec<Channel> {
         let ids = self.producers.get(group).into_iter().flatten().take(limits::PRODUCERS_TRIED);
-        ids.filter_map(|id| self.clients.get(id)).map(|client| client.way.channel.clone()).collect()
+        ids.filter_map(|id| self.clients.get(id))
+            .map(|client| client.link.channel.clone())
+            .collect()
     }
 
     fn forget(&mut self, gone: impl Fn(&Client) -> bool) {
@@ -155,8 +157,8 @@ mod tests {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
-    fn by(connection: u64) -> Way {
-        Way { connection, channel: Channel::none() }
+    fn by(connection: u64) -> ClientConnection {
+        ClientConnection { connection, channel: Channel::none() }
     }
 
     #[test]

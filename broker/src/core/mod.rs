@@ -24,19 +24,20 @@ use waybill_ops::clock::Clock;
 
 pub use dead_letters::forward::Forward;
 pub use dead_letters::redrive::Redrive;
-pub use delay::deliver::Step;
-pub use delivery::ack::{ChangeEntry, HandleRef};
+pub use delay::deliver::DeliveryStep;
+pub use delivery::ack::ChangeEntry;
+pub use delivery::ledger::DeliveryRef;
 pub use delivery::notification::Notice;
-pub use delivery::pop::{Delivered, Pop, PopAnswer};
+pub use delivery::pop::{DeliveredMessage, Pop, PopAnswer};
 pub use delivery::reset::{Reset, ResetTo};
 pub use delivery::send_back::SendBack;
 pub use inspect::counts::QueueStats;
 pub use inspect::leases::LeaseQuery;
-pub use inspect::query::{Match, Query, QueryAnswer, Wanted};
+pub use inspect::query::{Match, MessageSelector, Query, QueryAnswer};
 pub(crate) use open::store_options;
-pub use retention::unread::Unread;
-pub use topics::send::{OutgoingMessage, Send, Sent};
-pub use transactions::{End, Question};
+pub use retention::unread::UnreadCount;
+pub use topics::send::{OutgoingMessage, Send, SendOutcome};
+pub use transactions::{EndTransaction, TransactionCheck};
 
 use crate::config::EffectiveConfig;
 use crate::error::BrokerError;
@@ -46,7 +47,7 @@ use crate::rows::lease::CHANGE_BYTES_MAX;
 use crate::rows::topic::TopicInfo;
 use crate::store::Store;
 use dead_letters::last_attempts::LastAttempts;
-use dead_letters::marks::Redriven;
+use dead_letters::marks::RedriveMarks;
 use delay::deliver::Delays;
 use delay::recall_key::RecallKey;
 use delivery::group_topic::GroupTopic;
@@ -55,7 +56,7 @@ use delivery::lease_clock::LeaseClock;
 use delivery::ledger::Ledger;
 use delivery::subscriptions::Subscriptions;
 use delivery::suspects::Suspects;
-use retention::floor::LeftBehind;
+use retention::floor::RetentionFloor;
 use topics::catalog::Catalog;
 use topics::queues::TopicQueues;
 use transactions::state::Transactions;
@@ -77,8 +78,8 @@ pub struct Core {
     last_attempts: LastAttempts,
     suspects: Suspects,
     pub(crate) recall_key: RecallKey,
-    redriven: Redriven,
-    left_behind: LeftBehind,
+    redrive_marks: RedriveMarks,
+    floor: RetentionFloor,
     /// Locked before the counters of queues and after the catalog's writer.
     transactions: Mutex<Transactions>,
     polls: Arc<AtomicUsize>,
@@ -149,12 +150,16 @@ impl Core {
     }
 
     /// The ledger of a group on a topic, if that group ever read it.
-    fn existing_ledger(&self, group: u32, topic: u32) -> Option<Arc<GroupTopic>> {
+    fn find_group_topic(&self, group: u32, topic: u32) -> Option<Arc<GroupTopic>> {
         self.ledgers.read().get(&(group, topic)).cloned()
     }
 
-    fn ledger(&self, group: &GroupInfo, topic: &TopicInfo) -> Result<Arc<GroupTopic>, BrokerError> {
-        if let Some(ledger) = self.existing_ledger(group.id, topic.id) {
+    fn open_group_topic(
+        &self,
+        group: &GroupInfo,
+        topic: &TopicInfo,
+    ) -> Result<Arc<GroupTopic>, BrokerError> {
+        if let Some(ledger) = self.find_group_topic(group.id, topic.id) {
             return Ok(ledger);
         }
         let mut ledgers = self.ledgers.write();
@@ -178,20 +183,20 @@ impl Core {
         let subscribed = self.subscribed_by(group.id);
         let fresh = Arc::new(GroupTopic::new(group, topic.id, Ledger::new(ordered), subscribed));
         ledgers.insert((group.id, topic.id), Arc::clone(&fresh));
-        self.topic_queues(topic.id).add_consumer(Arc::clone(&fresh));
+        self.topic_queues(topic.id).add_group_topic(Arc::clone(&fresh));
         Ok(fresh)
     }
 
     /// The ledgers of a group, in the order of locks.
-    fn consumers_of(&self, group: u32) -> Vec<Arc<GroupTopic>> {
-        let mut consumers: Vec<_> = self
+    fn group_topics_of(&self, group: u32) -> Vec<Arc<GroupTopic>> {
+        let mut group_topics: Vec<_> = self
             .ledgers
             .read()
             .values()
-            .filter(|consumer| consumer.group == group)
+            .filter(|group_topic| group_topic.group == group)
             .cloned()
             .collect();
-        consumers.sort_by_key(|consumer| consumer.topic);
-        consumers
+        group_topics.sort_by_key(|group_topic| group_topic.topic);
+        group_topics
     }
 }

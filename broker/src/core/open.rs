@@ -13,7 +13,7 @@ use waybill_ops::clock::Clock;
 
 use super::Core;
 use super::dead_letters::last_attempts::LastAttempts;
-use super::dead_letters::marks::Redriven;
+use super::dead_letters::marks::RedriveMarks;
 use super::delay::deliver::Delays;
 use super::delay::recall_key::RecallKey;
 use super::delivery::group_topic::GroupTopic;
@@ -21,7 +21,7 @@ use super::delivery::holders::Holders;
 use super::delivery::lease_clock::LeaseClock;
 use super::delivery::ledger::{Lease, Ledger, Progress};
 use super::delivery::suspects::Suspects;
-use super::retention::floor::LeftBehind;
+use super::retention::floor::RetentionFloor;
 use super::topics::catalog::Catalog;
 use crate::config::{BrokerConfig, EffectiveConfig, FlushDiskType};
 use crate::error::BrokerError;
@@ -30,7 +30,7 @@ use crate::rows::lease::{lease_key, progress_key, read_lease, read_progress};
 use crate::store::{Flush, Keyspace, Options, Store};
 
 #[derive(Default)]
-struct Rows {
+struct LedgerRows {
     progress: Vec<(u32, Progress)>,
     leases: Vec<(u32, u64, Lease)>,
     /// Queues whose reset was not ended …
@@ -45,16 +45,16 @@ impl Core {
     /// # Errors
     /// A store that is in use, damaged or unreadable; rows of a newer version.
     pub fn open(
-        in_force: EffectiveConfig,
+        effective_config: EffectiveConfig,
         clock: Arc<dyn Clock>,
         metrics: Arc<Metrics>,
         port: u16,
         options: Options,
     ) -> Result<Self, BrokerError> {
-        let config = in_force.load_full();
+        let config = effective_config.load_full();
         let store = Store::open(options)?;
         let catalog = Catalog::load(&store)?;
-        let mut rows: HashMap<(u32, u32), Rows> = HashMap::new();
+        let mut rows: HashMap<(u32, u32), LedgerRows> = HashMap::new();
         for (key, value) in store.scan(Keyspace::Progress, &[])? {
             let row = read_progress(&key, &value)
                 .map_err(|error| BrokerError::Internal(error.to_string()))?;
@@ -81,8 +81,8 @@ impl Core {
         let holders = Holders::load(&store, &holders)?;
         let recall_key = RecallKey::load(&store)?;
         let delays = Delays::new(config.timer_precision_ms);
-        let redriven =
-            Redriven::load(&store, &catalog.topics().iter().map(|topic| topic.id).collect())?;
+        let redrive_marks =
+            RedriveMarks::load(&store, &catalog.topics().iter().map(|topic| topic.id).collect())?;
         let transactions = Mutex::new(super::transactions::restore(&config, &store)?);
         let core = Self {
             store_host: SocketAddr::new(
@@ -91,7 +91,7 @@ impl Core {
                     .unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
                 port,
             ),
-            config: in_force,
+            config: effective_config,
             clock,
             lease_clock,
             metrics,
@@ -105,18 +105,18 @@ impl Core {
             last_attempts: LastAttempts::default(),
             suspects: Suspects::default(),
             recall_key,
-            redriven,
-            left_behind: LeftBehind::default(),
+            redrive_marks,
+            floor: RetentionFloor::default(),
             transactions,
             polls: Arc::new(AtomicUsize::new(0)),
             stop: CancellationToken::new(),
         };
         core.adopt(rows);
-        core.keep_lease_clock(false);
+        core.save_lease_clock(false);
         Ok(core)
     }
 
-    fn adopt(&self, rows: HashMap<(u32, u32), Rows>) {
+    fn adopt(&self, rows: HashMap<(u32, u32), LedgerRows>) {
         let groups: HashMap<u32, _> =
             self.catalog.groups().into_iter().map(|group| (group.id, group)).collect();
         let topics: HashSet<u32> = self.catalog.topics().iter().map(|topic| topic.id).collect();
@@ -143,11 +143,11 @@ impl Core {
             if ledger.has_suspects() {
                 self.suspects.add(group);
             }
-            let consumer =
+            let group_topic =
                 Arc::new(GroupTopic::new(info, topic, ledger, self.subscribed_by(group)));
-            self.look_for_last_attempts(&consumer, info);
-            self.topic_queues(topic).add_consumer(Arc::clone(&consumer));
-            self.ledgers.write().insert((group, topic), consumer);
+            self.reschedule_last_attempts(&group_topic, info);
+            self.topic_queues(topic).add_group_topic(Arc::clone(&group_topic));
+            self.ledgers.write().insert((group, topic), group_topic);
         }
         info!(topics = topics.len(), groups = groups.len(), ledgers, leases, "state restored");
     }
@@ -155,7 +155,7 @@ impl Core {
 
 impl Core {
     /// A pop that met the deletion of its topic or group may have written these rows after it; numbers are never reused.
-    fn sweep(&self, group: u32, topic: u32, rows: &Rows) {
+    fn sweep(&self, group: u32, topic: u32, rows: &LedgerRows) {
         let progress = rows.progress.iter().map(|(queue, _)| progress_key(group, topic, *queue));
         let leases = rows
             .leases
@@ -171,7 +171,7 @@ impl Core {
 }
 
 /// The latest lease time that these rows name.
-fn latest_ms(rows: &HashMap<(u32, u32), Rows>) -> i64 {
+fn latest_ms(rows: &HashMap<(u32, u32), LedgerRows>) -> i64 {
     let leases = rows.values().flat_map(|rows| &rows.leases).map(|(_, _, lease)| lease.pop_time_ms);
     let floors =
         rows.values().flat_map(|rows| &rows.progress).map(|(_, progress)| progress.pop_floor_ms);

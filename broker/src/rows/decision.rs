@@ -21,9 +21,9 @@ pub enum Decision {
 
 /// What is written about a transaction, under the position of its half.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Row {
+pub enum DecisionRow {
     /// It is open, and its producer was asked.
-    Asked {
+    Checked {
         /// How often.
         checks: u32,
         /// When it is asked next.
@@ -46,13 +46,13 @@ pub fn key(position: u64) -> [u8; 8] {
 
 /// Reads a row of [`Keyspace::Decision`]; `None` if it is damaged or of a newer version.
 #[must_use]
-pub fn read(key: &[u8], value: &[u8]) -> Option<(u64, Row)> {
+pub fn read(key: &[u8], value: &[u8]) -> Option<(u64, DecisionRow)> {
     let position = u64::from_be_bytes(key.try_into().ok()?);
     let (kind, rest) = value.split_first()?;
     let row = match kind {
         0 => {
             let (checks, next) = rest.split_first_chunk()?;
-            Row::Asked {
+            DecisionRow::Checked {
                 checks: u32::from_le_bytes(*checks),
                 next_check_ms: i64::from_le_bytes(next.try_into().ok()?),
             }
@@ -64,7 +64,7 @@ pub fn read(key: &[u8], value: &[u8]) -> Option<(u64, Row)> {
                 3 => Decision::GivenUp,
                 _ => return None,
             };
-            Row::Decided { decision, at_ms: i64::from_le_bytes(rest.try_into().ok()?) }
+            DecisionRow::Decided { decision, at_ms: i64::from_le_bytes(rest.try_into().ok()?) }
         }
     };
     Some((position, row))
@@ -72,12 +72,12 @@ pub fn read(key: &[u8], value: &[u8]) -> Option<(u64, Row)> {
 
 /// The value of a row.
 #[must_use]
-pub fn value(row: Row) -> Vec<u8> {
+pub fn value(row: DecisionRow) -> Vec<u8> {
     match row {
-        Row::Asked { checks, next_check_ms } => {
+        DecisionRow::Checked { checks, next_check_ms } => {
             [&[0], &checks.to_le_bytes()[..], &next_check_ms.to_le_bytes()[..]].concat()
         }
-        Row::Decided { decision, at_ms } => {
+        DecisionRow::Decided { decision, at_ms } => {
             let kind = match decision {
                 Decision::Commit => 1,
                 Decision::Rollback => 2,

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `next-id` | the next topic or group id, u32 big-endian |
 //! | `lease-clock` | [`LeaseClockRow`] as JSON |
-//! | `lived` | [`Lived`] as JSON |
+//! | `lived` | [`Uptime`] as JSON |
 //! | `recall-key` | a secret of 32 bytes, then the end of the log at its creation, u64 big-endian |
 
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ pub(crate) struct Span {
 /// The dates that the broker has lived through.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Lived {
+pub struct Uptime {
     /// In the order in which they were lived through. Of the first it is not known when it began. There is at least one.
     pub(crate) spans: Vec<Span>,
     /// The last date that was seen, milliseconds since 1970: the end of the last span.

@@ -14,17 +14,17 @@ use waybill_protocol::remoting::{
 };
 
 use super::pop::number;
-use super::{Answer, ok, ok_json, ok_with};
+use super::{HandlerResult, ok, ok_json, ok_with};
 use crate::Broker;
 use crate::core::delivery::ledger::{AckOutcome, ChangeOutcome};
-use crate::core::{ChangeEntry, HandleRef};
+use crate::core::{ChangeEntry, DeliveryRef};
 use crate::error::BrokerError;
 use crate::limits;
 
 /// Asks for one code per entry in the answer to BATCH_ACK_MESSAGE; without it the answer is upstream's.
 const ENTRY_RESULTS: &str = "entryResults";
 
-pub(super) async fn ack(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn ack(broker: &Broker, command: &Command) -> HandlerResult {
     let header: AckMessageRequestHeader = command.header()?;
     let handle = parse(broker, &header.extra_info, header.queue_id, header.offset)?;
     let outcomes = broker.core().ack(&header.consumer_group, &header.topic, &[handle]).await?;
@@ -34,7 +34,7 @@ pub(super) async fn ack(broker: &Broker, command: &Command) -> Answer {
     }
 }
 
-pub(super) async fn change(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn change(broker: &Broker, command: &Command) -> HandlerResult {
     let header: ChangeInvisibleTimeRequestHeader = command.header()?;
     check_invisible(header.invisible_time)?;
     let entry = ChangeEntry {
@@ -59,7 +59,7 @@ pub(super) async fn change(broker: &Broker, command: &Command) -> Answer {
     }
 }
 
-pub(super) async fn batch_change(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn batch_change(broker: &Broker, command: &Command) -> HandlerResult {
     let header: BatchChangeInvisibleTimeRequestHeader = command.header()?;
     if header.consumer_group.trim().is_empty() || header.topic.trim().is_empty() {
         return Err(BrokerError::Illegal(
@@ -70,7 +70,7 @@ pub(super) async fn batch_change(broker: &Broker, command: &Command) -> Answer {
         return Err(BrokerError::GroupNotFound(header.consumer_group));
     }
     let body: BatchChangeInvisibleBody = bounded(command)?;
-    let max = broker.in_force().batch_max_entries;
+    let max = broker.effective_config().batch_max_entries;
     if body.entries.len() > max {
         return Err(too_many(body.entries.len(), max));
     }
@@ -101,9 +101,9 @@ pub(super) async fn batch_change(broker: &Broker, command: &Command) -> Answer {
     Ok(ok_json(&BatchChangeInvisibleResult { entries }))
 }
 
-pub(super) async fn batch_ack(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn batch_ack(broker: &Broker, command: &Command) -> HandlerResult {
     let body: BatchAckBody = bounded(command)?;
-    let (parts, mut codes) = parts_by_ledger(&body, broker.in_force().batch_max_entries)?;
+    let (parts, mut codes) = parts_by_ledger(&body, broker.effective_config().batch_max_entries)?;
     if codes.is_empty() {
         return Err(BrokerError::StaleHandle("the batch is empty".into()));
     }
@@ -112,7 +112,7 @@ pub(super) async fn batch_ack(broker: &Broker, command: &Command) -> Answer {
     let outcomes =
         join_all(parts.iter().map(|part| core.ack(part.group, &part.topic, &part.handles))).await;
     for (part, outcomes) in parts.iter().zip(&outcomes) {
-        for (position, place) in part.places.iter().enumerate() {
+        for (position, index) in part.indexes.iter().enumerate() {
             let code = match outcomes {
                 Ok(outcomes) => match outcomes.get(position).map(acked) {
                     Some(Ok(())) => response::SUCCESS,
@@ -121,7 +121,7 @@ pub(super) async fn batch_ack(broker: &Broker, command: &Command) -> Answer {
                 },
                 Err(error) => error.code(),
             };
-            if let Some(slot) = codes.get_mut(*place) {
+            if let Some(slot) = codes.get_mut(*index) {
                 *slot = code;
             }
         }
@@ -148,31 +148,31 @@ pub(super) async fn batch_ack(broker: &Broker, command: &Command) -> Answer {
 }
 
 /// What a batch acknowledges for one group on one topic, in the order of the request.
-struct Part<'a> {
+struct LedgerPart<'a> {
     group: &'a str,
     topic: String,
-    handles: Vec<HandleRef>,
+    handles: Vec<DeliveryRef>,
     /// Where the answers of `handles` belong among those of the whole request.
-    places: Vec<usize>,
+    indexes: Vec<usize>,
 }
 
 /// Splits a batch by group and topic. Also answers a code for each of its messages, for those that are in no part for good.
 fn parts_by_ledger(
     body: &BatchAckBody,
     max: usize,
-) -> Result<(Vec<Part<'_>>, Vec<i32>), BrokerError> {
-    let mut parts: Vec<Part<'_>> = Vec::new();
+) -> Result<(Vec<LedgerPart<'_>>, Vec<i32>), BrokerError> {
+    let mut parts: Vec<LedgerPart<'_>> = Vec::new();
     let mut known: HashMap<(&str, &str, TopicType), usize> = HashMap::new();
     let mut codes = Vec::new();
     for ack in &body.acks {
         let part =
             *known.entry((&ack.consumer_group, &ack.topic, ack.retry)).or_insert_with(|| {
                 let topic = ack.retry.real_topic(&ack.consumer_group, &ack.topic);
-                parts.push(Part {
+                parts.push(LedgerPart {
                     group: &ack.consumer_group,
                     topic,
                     handles: Vec::new(),
-                    places: Vec::new(),
+                    indexes: Vec::new(),
                 });
                 parts.len() - 1
             });
@@ -183,8 +183,8 @@ fn parts_by_ledger(
             }
             match (u32::try_from(ack.queue_id), u64::try_from(offset)) {
                 (Ok(queue), Ok(offset)) => {
-                    part.handles.push(HandleRef { queue, offset, pop_time_ms: ack.pop_time });
-                    part.places.push(codes.len());
+                    part.handles.push(DeliveryRef { queue, offset, pop_time_ms: ack.pop_time });
+                    part.indexes.push(codes.len());
                     codes.push(response::NO_MESSAGE);
                 }
                 // As for a single ack, a queue or offset below 0 is a mistake.
@@ -247,7 +247,7 @@ fn parse(
     extra_info: &str,
     queue_id: i32,
     offset: i64,
-) -> Result<HandleRef, BrokerError> {
+) -> Result<DeliveryRef, BrokerError> {
     let handle: ReceiptHandle =
         extra_info.parse().map_err(|error| BrokerError::Illegal(format!("extraInfo: {error}")))?;
     handle_ref(broker, &handle, queue_id, offset)
@@ -259,7 +259,7 @@ pub(super) fn handle_ref(
     handle: &ReceiptHandle,
     queue_id: i32,
     offset: i64,
-) -> Result<HandleRef, BrokerError> {
+) -> Result<DeliveryRef, BrokerError> {
     if handle.broker_name != broker.name() {
         return Err(BrokerError::StaleHandle(format!(
             "it was given out by broker {}, this is {}",
@@ -273,7 +273,7 @@ pub(super) fn handle_ref(
         ));
     }
     match (u32::try_from(queue_id), u64::try_from(offset)) {
-        (Ok(queue), Ok(offset)) => Ok(HandleRef { queue, offset, pop_time_ms: handle.pop_time }),
+        (Ok(queue), Ok(offset)) => Ok(DeliveryRef { queue, offset, pop_time_ms: handle.pop_time }),
         _ => Err(BrokerError::Illegal(format!("queueId {queue_id} or offset {offset} is below 0"))),
     }
 }

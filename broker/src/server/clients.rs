@@ -5,15 +5,15 @@ use waybill_protocol::remoting::{
     UnregisterClientRequestHeader, VouchAnswer, VouchBody,
 };
 
-use super::{Answer, Peer, ok, ok_json};
+use super::{HandlerResult, Peer, ok, ok_json};
 use crate::Broker;
-use crate::clients::registry::Way;
+use crate::clients::registry::ClientConnection;
 use crate::error::BrokerError;
 use crate::limits;
 
-pub(super) async fn heartbeat(broker: &Broker, peer: &Peer, command: &Command) -> Answer {
+pub(super) async fn heartbeat(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
     let data: HeartbeatData = command.json()?;
-    if broker.in_force().auto_create_subscription_group {
+    if broker.effective_config().auto_create_subscription_group {
         for consumer in &data.consumer_data_set {
             broker.core().group_for_pop(&consumer.group_name).await?;
         }
@@ -22,12 +22,12 @@ pub(super) async fn heartbeat(broker: &Broker, peer: &Peer, command: &Command) -
         data.consumer_data_set.into_iter().map(|consumer| consumer.group_name).collect();
     let producers =
         data.producer_data_set.into_iter().map(|producer| producer.group_name).collect();
-    let way = Way { connection: peer.connection, channel: peer.channel.clone() };
-    broker.clients().heartbeat(broker.now(), way, &data.client_id, consumers, producers)?;
+    let link = ClientConnection { connection: peer.connection, channel: peer.channel.clone() };
+    broker.clients().heartbeat(broker.now(), link, &data.client_id, consumers, producers)?;
     Ok(ok())
 }
 
-pub(super) fn unregister(broker: &Broker, command: &Command) -> Answer {
+pub(super) fn unregister(broker: &Broker, command: &Command) -> HandlerResult {
     let header: UnregisterClientRequestHeader = command.header()?;
     broker.clients().unregister(
         &header.client_id,
@@ -37,7 +37,7 @@ pub(super) fn unregister(broker: &Broker, command: &Command) -> Answer {
     Ok(ok())
 }
 
-pub(super) fn consumers(broker: &Broker, command: &Command) -> Answer {
+pub(super) fn consumers(broker: &Broker, command: &Command) -> HandlerResult {
     let header: GetConsumerListByGroupRequestHeader = command.header()?;
     let ids = broker.clients().consumers(&header.consumer_group);
     if ids.is_empty() {
@@ -46,7 +46,7 @@ pub(super) fn consumers(broker: &Broker, command: &Command) -> Answer {
     Ok(ok_json(&ConsumerList { consumer_id_list: ids }))
 }
 
-pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> Answer {
+pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
     let body: VouchBody = command.json()?;
     if body.sidecar_id.is_empty() {
         return Err(BrokerError::InvalidParameter("sidecarId is empty".into()));

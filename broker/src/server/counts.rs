@@ -3,12 +3,11 @@
 use serde::Serialize;
 use serde_json::json;
 use waybill_protocol::remoting::admin::{CountAnswer, GroupCounts};
-use waybill_protocol::remoting::queue_table;
 use waybill_protocol::remoting::{
-    Command, GetConsumeStatsRequestHeader, MessageQueue, TopicRequestHeader,
+    Command, GetConsumeStatsRequestHeader, MessageQueue, TopicRequestHeader, queue_table,
 };
 
-use super::{Answer, ok, ok_json, wanted};
+use super::{HandlerResult, ok, ok_json, selector_field};
 use crate::Broker;
 use crate::error::BrokerError;
 use crate::limits;
@@ -22,9 +21,10 @@ struct TopicOffset {
 }
 
 /// Our own request, which `waybill group describe` and the operator ask.
-pub(super) fn messages(broker: &Broker, command: &Command) -> Answer {
-    let mut groups =
-        broker.core().counts(wanted(command, "consumerGroup")?, wanted(command, "topic")?)?;
+pub(super) fn messages(broker: &Broker, command: &Command) -> HandlerResult {
+    let mut groups = broker
+        .core()
+        .counts(selector_field(command, "consumerGroup")?, selector_field(command, "topic")?)?;
     let (mut rows, all) = (0, groups.len());
     groups.retain(|group| {
         rows += 1 + group.topics.len();
@@ -40,12 +40,12 @@ pub(super) fn messages(broker: &Broker, command: &Command) -> Answer {
 }
 
 /// Our own request, which the operator asks before it takes a broker away.
-pub(super) fn left(broker: &Broker) -> Command {
-    ok_json(&broker.core().left())
+pub(super) fn drain_report(broker: &Broker) -> Command {
+    ok_json(&broker.core().drain_report())
 }
 
 /// GET_CONSUME_STATS.
-pub(super) fn consume_stats(broker: &Broker, command: &Command) -> Answer {
+pub(super) fn consume_stats(broker: &Broker, command: &Command) -> HandlerResult {
     let header: GetConsumeStatsRequestHeader = command.header()?;
     let topic = header.topic.as_deref().filter(|topic| !topic.is_empty());
     let rows: Vec<_> = broker
@@ -58,7 +58,7 @@ pub(super) fn consume_stats(broker: &Broker, command: &Command) -> Answer {
 }
 
 /// GET_TOPIC_STATS_INFO.
-pub(super) fn topic_stats(broker: &Broker, command: &Command) -> Answer {
+pub(super) fn topic_stats(broker: &Broker, command: &Command) -> HandlerResult {
     let header: TopicRequestHeader = command.header()?;
     let rows: Vec<_> = broker
         .core()
@@ -73,7 +73,7 @@ pub(super) fn topic_stats(broker: &Broker, command: &Command) -> Answer {
 }
 
 /// QUERY_TOPIC_CONSUME_BY_WHO.
-pub(super) fn groups_of(broker: &Broker, command: &Command) -> Answer {
+pub(super) fn groups_of(broker: &Broker, command: &Command) -> HandlerResult {
     let header: TopicRequestHeader = command.header()?;
     let groups = broker.core().groups_of(&header.topic)?;
     let names: Vec<&str> = groups.iter().map(|group| group.config.group_name.as_str()).collect();
@@ -88,7 +88,7 @@ fn queue_of(broker: &Broker, topic: &str, queue: u32) -> MessageQueue {
     }
 }
 
-pub(super) fn json_body(value: &impl Serialize) -> Answer {
+pub(super) fn json_body(value: &impl Serialize) -> HandlerResult {
     let body =
         serde_json::to_vec(value).map_err(|error| BrokerError::Internal(error.to_string()))?;
     Ok(ok().with_body(body))

@@ -7,10 +7,10 @@ use waybill_protocol::remoting::{
     SubscriptionGroupConfig, SubscriptionGroupTable,
 };
 
-use super::{Answer, ok, ok_json};
+use super::{HandlerResult, ok, ok_json};
 use crate::Broker;
 
-pub(super) async fn create(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn create(broker: &Broker, command: &Command) -> HandlerResult {
     let mut config: SubscriptionGroupConfig = command.json()?;
     let name = config.group_name.clone();
     let make = |old: Option<&SubscriptionGroupConfig>| {
@@ -30,13 +30,13 @@ pub(super) async fn create(broker: &Broker, command: &Command) -> Answer {
     Ok(ok())
 }
 
-pub(super) async fn delete(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn delete(broker: &Broker, command: &Command) -> HandlerResult {
     let header: DeleteSubscriptionGroupRequestHeader = command.header()?;
     broker.core().delete_group(&header.group_name).await?;
     Ok(ok())
 }
 
-pub(super) async fn get(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn get(broker: &Broker, command: &Command) -> HandlerResult {
     let header: GetSubscriptionGroupConfigRequestHeader = command.header()?;
     let group = broker.core().group_for_pop(&header.group).await?;
     Ok(ok_json(&group.config))

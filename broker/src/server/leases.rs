@@ -6,13 +6,13 @@ use std::str::FromStr;
 use waybill_protocol::remoting::admin::{GroupLeaseSettings, LeaseList};
 use waybill_protocol::remoting::{Command, GroupOverrides};
 
-use super::{Answer, ok_json, wanted};
+use super::{HandlerResult, ok_json, selector_field};
 use crate::Broker;
 use crate::core::LeaseQuery;
 use crate::error::BrokerError;
 use crate::limits;
 
-pub(super) fn list(broker: &Broker, command: &Command) -> Answer {
+pub(super) fn list(broker: &Broker, command: &Command) -> HandlerResult {
     let query = query(command)?;
     let core = broker.core();
     let mut leases = core.leases(&query, limits::LEASE_LIST_MAX + 1)?;
@@ -39,7 +39,7 @@ pub(super) fn list(broker: &Broker, command: &Command) -> Answer {
         truncated,
         now: broker.now(),
         broker_name: broker.name().to_owned(),
-        batch_max_entries: broker.in_force().batch_max_entries,
+        batch_max_entries: broker.effective_config().batch_max_entries,
         groups,
     };
     Ok(ok_json(&answer))
@@ -65,11 +65,11 @@ fn query(command: &Command) -> Result<LeaseQuery, BrokerError> {
 }
 
 fn text(command: &Command, name: &str) -> Result<Option<String>, BrokerError> {
-    Ok(wanted(command, name)?.map(str::to_owned))
+    Ok(selector_field(command, name)?.map(str::to_owned))
 }
 
 fn number<N: FromStr>(command: &Command, name: &str) -> Result<Option<N>, BrokerError> {
-    let Some(text) = wanted(command, name)? else { return Ok(None) };
+    let Some(text) = selector_field(command, name)? else { return Ok(None) };
     text.parse().map(Some).map_err(|_| {
         BrokerError::InvalidParameter(format!("{name} is {text:?}, expected a number"))
     })

@@ -105,7 +105,7 @@ impl Admission {
         socket: TcpStream,
         address: SocketAddr,
     ) -> Option<Stream> {
-        let mode = broker.in_force().tls_server_mode;
+        let mode = broker.effective_config().tls_server_mode;
         if broker.tls().is_none() || mode == TlsServerMode::Disabled {
             return Some(Stream::Plain(socket));
         }

@@ -27,7 +27,7 @@ use crate::Broker;
 use crate::error::BrokerError;
 
 /// An answer, or why there is none of the kind that was asked for.
-type Answer = Result<Command, BrokerError>;
+type HandlerResult = Result<Command, BrokerError>;
 
 impl From<HeaderError> for BrokerError {
     fn from(error: HeaderError) -> Self {
@@ -53,11 +53,15 @@ impl Broker {
 /// Answers one request.
 pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) -> Command {
     let answer = match canonical(command.code) {
-        request::SEND_MESSAGE => send::send(broker, peer, command, send::Form::LongNames).await,
-        request::SEND_MESSAGE_V2 => {
-            send::send(broker, peer, command, send::Form::SingleLetters).await
+        request::SEND_MESSAGE => {
+            send::send(broker, peer, command, send::SendFormat::LongNames).await
         }
-        request::SEND_BATCH_MESSAGE => send::send(broker, peer, command, send::Form::Batch).await,
+        request::SEND_MESSAGE_V2 => {
+            send::send(broker, peer, command, send::SendFormat::SingleLetters).await
+        }
+        request::SEND_BATCH_MESSAGE => {
+            send::send(broker, peer, command, send::SendFormat::Batch).await
+        }
         request::RECALL_MESSAGE => recall::recall(broker, command).await,
         request::CONSUMER_SEND_MSG_BACK => send::send_back(broker, command).await,
         request::END_TRANSACTION => transaction::end(broker, command).await,
@@ -94,7 +98,7 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         request::GET_CONSUME_STATS => counts::consume_stats(broker, command),
         request::GET_TOPIC_STATS_INFO => counts::topic_stats(broker, command),
         request::QUERY_TOPIC_CONSUME_BY_WHO => counts::groups_of(broker, command),
-        own::COUNT_LEFT => Ok(counts::left(broker)),
+        own::COUNT_LEFT => Ok(counts::drain_report(broker)),
         own::COUNT_MESSAGES => counts::messages(broker, command),
         own::REDRIVE_DEAD_LETTERS => redrive::redrive(broker, command).await,
         request::QUERY_MESSAGE => query::by_key(broker, command).await,
@@ -125,7 +129,7 @@ fn ok_json(body: &impl JsonBody) -> Command {
 }
 
 /// A field that narrows down what is asked about. Left out it narrows nothing; empty it is a mistake, and must not stand for all.
-fn wanted<'a>(command: &'a Command, name: &str) -> Result<Option<&'a str>, BrokerError> {
+fn selector_field<'a>(command: &'a Command, name: &str) -> Result<Option<&'a str>, BrokerError> {
     match command.ext.get(name) {
         Some("") => Err(BrokerError::InvalidParameter(format!(
             "{name} is empty; leave it out to ask about all"

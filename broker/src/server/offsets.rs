@@ -5,7 +5,7 @@ use waybill_protocol::remoting::{
     SearchOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
 };
 
-use super::{Answer, ok, ok_with, queue_number};
+use super::{HandlerResult, ok, ok_with, queue_number};
 use crate::Broker;
 use crate::error::BrokerError;
 
@@ -18,7 +18,7 @@ pub(super) enum Bound {
     Max,
 }
 
-pub(super) fn query(broker: &Broker, command: &Command) -> Answer {
+pub(super) fn query(broker: &Broker, command: &Command) -> HandlerResult {
     let header: QueryConsumerOffsetRequestHeader = command.header()?;
     let queue = queue_number(header.queue_id)?;
     match broker.core().consumer_offset(&header.consumer_group, &header.topic, queue)? {
@@ -30,7 +30,7 @@ pub(super) fn query(broker: &Broker, command: &Command) -> Answer {
     }
 }
 
-pub(super) async fn update(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn update(broker: &Broker, command: &Command) -> HandlerResult {
     let header: UpdateConsumerOffsetRequestHeader = command.header()?;
     let queue = queue_number(header.queue_id)?;
     let offset = u64::try_from(header.commit_offset).map_err(|_| {
@@ -40,7 +40,7 @@ pub(super) async fn update(broker: &Broker, command: &Command) -> Answer {
     Ok(ok())
 }
 
-pub(super) fn bound(broker: &Broker, command: &Command, which: Bound) -> Answer {
+pub(super) fn bound(broker: &Broker, command: &Command, which: Bound) -> HandlerResult {
     let header: QueueRequestHeader = command.header()?;
     let (min, max) = broker.core().bounds(&header.topic, queue_number(header.queue_id)?)?;
     let offset = match which {
@@ -50,7 +50,7 @@ pub(super) fn bound(broker: &Broker, command: &Command, which: Bound) -> Answer 
     Ok(ok_with(&OffsetResponseHeader { offset: offset.cast_signed() }))
 }
 
-pub(super) fn search(broker: &Broker, command: &Command) -> Answer {
+pub(super) fn search(broker: &Broker, command: &Command) -> HandlerResult {
     let header: SearchOffsetRequestHeader = command.header()?;
     let upper = header.boundary_type.is_some_and(|boundary| boundary.eq_ignore_ascii_case("upper"));
     let queue = queue_number(header.queue_id)?;
@@ -59,7 +59,7 @@ pub(super) fn search(broker: &Broker, command: &Command) -> Answer {
 }
 
 /// Upstream answers -1 where there is no message.
-pub(super) fn earliest(broker: &Broker, command: &Command) -> Answer {
+pub(super) fn earliest(broker: &Broker, command: &Command) -> HandlerResult {
     let header: QueueRequestHeader = command.header()?;
     let time = broker.core().earliest_store_time(&header.topic, queue_number(header.queue_id)?)?;
     let mut answer = ok();

@@ -13,12 +13,12 @@ use waybill_protocol::remoting::{
     QueueRequestHeader, SUBSCRIBED_TOPICS,
 };
 
-use super::{Answer, Peer, ok_with};
+use super::{HandlerResult, Peer, ok_with};
 use crate::Broker;
 use crate::core::{Notice, Pop, PopAnswer};
 use crate::limits;
 
-pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Answer {
+pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
     let header: PopMessageRequestHeader = command.header()?;
     let pop = Pop {
         group: header.consumer_group,
@@ -52,7 +52,7 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Answ
     Ok(found(&answer))
 }
 
-pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command) -> Answer {
+pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
     let header: NotificationRequestHeader = command.header()?;
     let pop = Pop {
         group: header.consumer_group,
@@ -86,7 +86,7 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
     }))
 }
 
-pub(super) fn polling_info(broker: &Broker, command: &Command) -> Answer {
+pub(super) fn polling_info(broker: &Broker, command: &Command) -> HandlerResult {
     let header: QueueRequestHeader = command.header()?;
     let group = command.ext.get("consumerGroup").unwrap_or_default();
     let waiting = broker.core().polling(group, &header.topic)?;

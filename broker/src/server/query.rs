@@ -9,21 +9,25 @@ use waybill_protocol::remoting::{
 };
 
 use super::counts::json_body;
-use super::{Answer, ok};
+use super::{HandlerResult, ok};
 use crate::Broker;
-use crate::core::{Query, Wanted};
+use crate::core::{MessageSelector, Query};
 use crate::error::BrokerError;
 use crate::limits;
 
 /// QUERY_MESSAGE. That the search was cut is told in fields of ours: `cutAt` (a store time), `oldestFirst`.
-pub(super) async fn by_key(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn by_key(broker: &Broker, command: &Command) -> HandlerResult {
     let header: QueryMessageRequestHeader = command.header()?;
     let by_id =
         command.ext.get(UNIQUE_KEY_QUERY).is_some_and(|text| text.eq_ignore_ascii_case("true"));
     let max = usize::try_from(header.max_num).unwrap_or(0).clamp(1, limits::QUERY_MESSAGES_MAX);
     let query = Query {
         topic: header.topic,
-        wanted: if by_id { Wanted::Id(header.key) } else { Wanted::Key(header.key) },
+        wanted: if by_id {
+            MessageSelector::Id(header.key)
+        } else {
+            MessageSelector::Key(header.key)
+        },
         since_ms: header.begin_timestamp,
         until_ms: header.end_timestamp.min(i64::MAX - 1),
         max,
@@ -56,7 +60,7 @@ pub(super) async fn by_key(broker: &Broker, command: &Command) -> Answer {
 }
 
 /// VIEW_MESSAGE_BY_ID.
-pub(super) async fn by_position(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn by_position(broker: &Broker, command: &Command) -> HandlerResult {
     let header: ViewMessageRequestHeader = command.header()?;
     let none =
         || BrokerError::Internal(format!("can not find message by the offset, {}", header.offset));
@@ -73,13 +77,13 @@ pub(super) async fn by_position(broker: &Broker, command: &Command) -> Answer {
 }
 
 /// Our own request, which `waybill message query` and `describe` ask.
-pub(super) async fn describe(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn describe(broker: &Broker, command: &Command) -> HandlerResult {
     let text =
         |name: &str| command.ext.get(name).filter(|text| !text.is_empty()).map(str::to_owned);
     let missing = |what: &str| BrokerError::InvalidParameter(format!("{what} is missing"));
     let wanted = match (text("messageId"), text("key")) {
-        (Some(id), _) => Wanted::Id(id),
-        (None, Some(key)) => Wanted::Key(key),
+        (Some(id), _) => MessageSelector::Id(id),
+        (None, Some(key)) => MessageSelector::Key(key),
         (None, None) => return Err(missing("messageId or key")),
     };
     let max: usize = number(command, "maxNum")?.unwrap_or(limits::QUERY_MESSAGES_MAX);

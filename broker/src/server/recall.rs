@@ -5,12 +5,12 @@ use waybill_protocol::remoting::{
     Command, RecallMessageRequestHeader, RecallMessageResponseHeader,
 };
 
-use super::{Answer, ok_with};
+use super::{HandlerResult, ok_with};
 use crate::Broker;
 use crate::error::BrokerError;
 
 /// A producer takes a delayed message back.
-pub(super) async fn recall(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn recall(broker: &Broker, command: &Command) -> HandlerResult {
     let header: RecallMessageRequestHeader = command.header()?;
     let handle: RecallHandle = header.recall_handle.parse().map_err(|error| {
         BrokerError::IllegalOperation(format!("the recall handle is none: {error}"))

@@ -5,14 +5,14 @@ use std::str::FromStr;
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::admin::RedriveBody;
 
-use super::Answer;
+use super::HandlerResult;
 use super::counts::json_body;
 use crate::Broker;
 use crate::core::Redrive;
 use crate::error::BrokerError;
 use crate::limits;
 
-pub(super) async fn redrive(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn redrive(broker: &Broker, command: &Command) -> HandlerResult {
     if command.body.len() > limits::BATCH_BODY_BYTES_MAX {
         return Err(BrokerError::InvalidParameter(format!(
             "more than {} bytes of ids",

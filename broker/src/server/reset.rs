@@ -3,12 +3,12 @@
 use waybill_protocol::remoting::queue_table;
 use waybill_protocol::remoting::{Command, MessageQueue, ResetOffsetRequestHeader};
 
-use super::{Answer, ok, queue_number};
+use super::{HandlerResult, ok, queue_number};
 use crate::Broker;
 use crate::core::{Reset, ResetTo};
 
 /// INVOKE_BROKER_TO_RESET_OFFSET. Upstream's `isForce` is of clients that keep their offsets themselves, and is not looked at.
-pub(super) async fn reset(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn reset(broker: &Broker, command: &Command) -> HandlerResult {
     let header: ResetOffsetRequestHeader = command.header()?;
     let queue = header.queue_id.filter(|queue| *queue != -1).map(queue_number).transpose()?;
     let to = match header.offset.and_then(|offset| u64::try_from(offset).ok()) {

@@ -7,7 +7,7 @@ use waybill_protocol::remoting::{
     TopicRouteData,
 };
 
-use super::{Answer, ok_json};
+use super::{HandlerResult, ok_json};
 use crate::Broker;
 use crate::error::BrokerError;
 
@@ -17,13 +17,13 @@ pub(super) fn topic(broker: &Broker, name: &str) -> Result<TopicConfig, BrokerEr
     let core = broker.core();
     let known = core.catalog().topic(name).map(|topic| topic.config.clone());
     known
-        .or_else(|| core.topic_to_be(name, 0))
+        .or_else(|| core.auto_topic_config(name, 0))
         .ok_or_else(|| BrokerError::TopicNotFound(name.to_owned()))
 }
 
-pub(super) fn route(broker: &Broker, command: &Command) -> Answer {
+pub(super) fn route(broker: &Broker, command: &Command) -> HandlerResult {
     let header: GetRouteInfoRequestHeader = command.header()?;
-    let config = broker.in_force();
+    let config = broker.effective_config();
     // Proxies find brokers by asking for the topic that is named like the broker or the cluster.
     let (read, write, perm) =
         if header.topic == config.broker_name || header.topic == config.broker_cluster_name {

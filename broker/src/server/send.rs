@@ -6,9 +6,9 @@ use waybill_protocol::remoting::{
     Command, ConsumerSendMsgBackRequestHeader, SendMessageRequestHeader, SendMessageResponseHeader,
 };
 
-use super::{Answer, Peer, ack::handle_ref, ok, ok_with};
+use super::{HandlerResult, Peer, ack::handle_ref, ok, ok_with};
 use crate::Broker;
-use crate::core::{Forward, OutgoingMessage, Send, SendBack, Sent};
+use crate::core::{Forward, OutgoingMessage, Send, SendBack, SendOutcome};
 use crate::error::BrokerError;
 
 /// The version of clients from which on they say how often a message may come again.
@@ -16,7 +16,7 @@ const V3_4_9: i32 = 121;
 
 /// How the request is written down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum SendFormat {
     /// Header fields have their full names.
     LongNames,
     /// Header fields are single letters.
@@ -25,13 +25,20 @@ pub(super) enum Form {
     Batch,
 }
 
-pub(super) async fn send(broker: &Broker, peer: &Peer, command: &Command, form: Form) -> Answer {
+pub(super) async fn send(
+    broker: &Broker,
+    peer: &Peer,
+    command: &Command,
+    form: SendFormat,
+) -> HandlerResult {
     let header = match form {
-        Form::LongNames => SendMessageRequestHeader::decode_v1(&command.ext)?,
-        Form::SingleLetters | Form::Batch => SendMessageRequestHeader::decode_v2(&command.ext)?,
+        SendFormat::LongNames => SendMessageRequestHeader::decode_v1(&command.ext)?,
+        SendFormat::SingleLetters | SendFormat::Batch => {
+            SendMessageRequestHeader::decode_v2(&command.ext)?
+        }
     };
     let half = header.sys_flag & sys_flag::TRANSACTION == sys_flag::TRANSACTION_PREPARED;
-    let messages = if form == Form::Batch || header.batch == Some(true) {
+    let messages = if form == SendFormat::Batch || header.batch == Some(true) {
         decode_batch(command.body.clone())
             .map_err(|error| BrokerError::Illegal(error.to_string()))?
             .into_iter()
@@ -86,7 +93,12 @@ pub(super) async fn send(broker: &Broker, peer: &Peer, command: &Command, form: 
 }
 
 /// What takes a delayed message back: there is one if it was sent alone, and has an id.
-fn recall_handle(broker: &Broker, topic: &str, sent: &Sent, ids: &[String]) -> Option<String> {
+fn recall_handle(
+    broker: &Broker,
+    topic: &str,
+    sent: &SendOutcome,
+    ids: &[String],
+) -> Option<String> {
     let ([position], [id]) = (sent.positions.as_slice(), ids) else { return None };
     let time_ms = i64::try_from(sent.due_ms?).ok()?;
     let handle = RecallHandle {
@@ -100,7 +112,7 @@ fn recall_handle(broker: &Broker, topic: &str, sent: &Sent, ids: &[String]) -> O
 }
 
 /// A client gives a message back, for later or for good.
-pub(super) async fn send_back(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn send_back(broker: &Broker, command: &Command) -> HandlerResult {
     let header: ConsumerSendMsgBackRequestHeader = command.header()?;
     let position = u64::try_from(header.offset).map_err(|_| {
         BrokerError::InvalidParameter(format!("offset {} is below 0", header.offset))

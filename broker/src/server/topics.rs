@@ -5,12 +5,12 @@ use waybill_protocol::remoting::{
     GetTopicConfigRequestHeader, TopicConfig, TopicConfigTable, TopicList,
 };
 
-use super::{Answer, ok, ok_json, route};
+use super::{HandlerResult, ok, ok_json, route};
 use crate::Broker;
 use crate::core::topics::catalog::apply_attributes;
 use crate::error::BrokerError;
 
-pub(super) async fn create(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn create(broker: &Broker, command: &Command) -> HandlerResult {
     let header: CreateTopicRequestHeader = command.header()?;
     let name = header.topic.clone();
     let make = |old: Option<&TopicConfig>| {
@@ -31,7 +31,7 @@ pub(super) async fn create(broker: &Broker, command: &Command) -> Answer {
     Ok(ok())
 }
 
-pub(super) async fn delete(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn delete(broker: &Broker, command: &Command) -> HandlerResult {
     let header: DeleteTopicRequestHeader = command.header()?;
     match header.only_if_empty {
         Some(true) => broker.core().delete_empty_topic(&header.topic).await?,
@@ -40,20 +40,20 @@ pub(super) async fn delete(broker: &Broker, command: &Command) -> Answer {
     Ok(ok())
 }
 
-pub(super) fn get(broker: &Broker, command: &Command) -> Answer {
+pub(super) fn get(broker: &Broker, command: &Command) -> HandlerResult {
     let header: GetTopicConfigRequestHeader = command.header()?;
     let core = broker.core();
     let Some(topic) = core.catalog().topic(&header.topic) else {
         // Sidecars and Apache's proxy, which say `lo`, ask for the type of messages before the first is sent.
         return match header.lo {
-            Some(true) => route::topic(broker, &header.topic).map(|to_be| ok_json(&to_be)),
+            Some(true) => route::topic(broker, &header.topic).map(|config| ok_json(&config)),
             _other => Err(BrokerError::TopicNotFound(header.topic)),
         };
     };
     let mut answer = ok_json(&topic.config);
     // Ours, for `waybill topic describe`.
     answer.ext.set_number(DELAYED_MESSAGES, core.delayed(&topic));
-    answer.ext.set_number("fileReservedTime", broker.in_force().file_reserved_time);
+    answer.ext.set_number("fileReservedTime", broker.effective_config().file_reserved_time);
     Ok(answer)
 }
 

@@ -7,9 +7,9 @@ use waybill_protocol::remoting::{
     CheckTransactionStateRequestHeader, Command, EndTransactionRequestHeader,
 };
 
-use super::{Answer, ok};
+use super::{HandlerResult, ok};
 use crate::Broker;
-use crate::core::{End, Question};
+use crate::core::{EndTransaction, TransactionCheck};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::decision::Decision;
@@ -17,7 +17,7 @@ use crate::rows::decision::Decision;
 /// The topic that questions are said to be about, as upstream has it. There is none of this name here.
 const HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
 
-pub(super) async fn end(broker: &Broker, command: &Command) -> Answer {
+pub(super) async fn end(broker: &Broker, command: &Command) -> HandlerResult {
     let header: EndTransactionRequestHeader = command.header()?;
     let decision = match header.commit_or_rollback {
         sys_flag::TRANSACTION_COMMIT => Decision::Commit,
@@ -32,13 +32,13 @@ pub(super) async fn end(broker: &Broker, command: &Command) -> Answer {
             )));
         }
     };
-    let (place, position) = (header.tran_state_table_offset, header.commit_log_offset);
-    let position = u64::try_from(position).ok().filter(|_| place == position).ok_or_else(|| {
+    let (table_offset, position) = (header.tran_state_table_offset, header.commit_log_offset);
+    let position = u64::try_from(position).ok().filter(|_| table_offset == position).ok_or_else(|| {
         BrokerError::NotFound(format!(
-            "tranStateTableOffset {place} and commitLogOffset {position} name no transaction"
+            "tranStateTableOffset {table_offset} and commitLogOffset {position} name no transaction"
         ))
     })?;
-    let end = End {
+    let end = EndTransaction {
         position,
         producer_group: header.producer_group,
         message_id: header.msg_id,
@@ -49,12 +49,12 @@ pub(super) async fn end(broker: &Broker, command: &Command) -> Answer {
 }
 
 /// The request that asks a producer. `None` for a message that cannot be written.
-fn check_request(broker: &Broker, question: &Question) -> Option<Command> {
-    let position = question.position.cast_signed();
+fn check_request(broker: &Broker, check: &TransactionCheck) -> Option<Command> {
+    let position = check.position.cast_signed();
     let message = StoredMessage {
         queue_offset: position,
         physical_offset: position,
-        ..question.message.clone()
+        ..check.message.clone()
     };
     let mut body = BytesMut::new();
     message.encode(&mut body).ok()?;
@@ -82,37 +82,35 @@ impl Broker {
     /// # Errors
     /// The store takes no writes; the next call tries once more.
     pub async fn check_transactions(&self) -> Result<u64, BrokerError> {
-        let mut told = 0;
+        let mut sent = 0;
         loop {
             let core = self.core();
             let due = core.transactions_due(limits::CHECKS_PER_BATCH).await?;
             if due.is_empty() {
-                return Ok(told);
+                return Ok(sent);
             }
-            let (mut asked, mut postponed) = (Vec::new(), Vec::new());
+            let (mut checked, mut postponed) = (Vec::new(), Vec::new());
             // It may have been decided meanwhile.
-            for question in
-                due.iter().filter(|question| core.open_half(question.position).is_some())
-            {
-                let list = if self.ask(question) { &mut asked } else { &mut postponed };
-                list.push(question.position);
+            for check in due.iter().filter(|check| core.open_half(check.position).is_some()) {
+                let list = if self.send_check(check) { &mut checked } else { &mut postponed };
+                list.push(check.position);
             }
-            self.metrics.transaction_checks(asked.len() as u64);
-            self.metrics.nobody_to_ask(postponed.len() as u64);
-            told += asked.len() as u64;
+            self.metrics.transaction_checks(checked.len() as u64);
+            self.metrics.checks_postponed(postponed.len() as u64);
+            sent += checked.len() as u64;
             // What nobody was told does not count as a question. (After a crash right here one is asked once more than is counted.)
-            core.asked(&asked, &postponed).await?;
+            core.record_checks(&checked, &postponed).await?;
         }
     }
 
     /// Asks a producer what became of a transaction. False if none can be told.
-    fn ask(&self, question: &Question) -> bool {
-        let producers = self.clients().producers(&question.producer_group);
-        let Some(request) = check_request(self, question).filter(|_| !producers.is_empty()) else {
+    fn send_check(&self, check: &TransactionCheck) -> bool {
+        let producers = self.clients().producers(&check.producer_group);
+        let Some(request) = check_request(self, check).filter(|_| !producers.is_empty()) else {
             return false;
         };
         // Another one each time, as far as there are others.
-        let first = question.checks as usize % producers.len();
+        let first = check.checks as usize % producers.len();
         producers[first..]
             .iter()
             .chain(&producers[..first])

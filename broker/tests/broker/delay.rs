@@ -262,7 +262,7 @@ async fn c21_what_fell_due_while_the_broker_was_down_comes_in_order() {
     rig.clock.set(START_MS + DAY);
     assert_eq!(
         rig.broker.core().deliver_due().await.unwrap(),
-        waybill_broker::core::Step::Moved(1_024)
+        waybill_broker::core::DeliveryStep::Moved(1_024)
     );
     rig = rig.reopen();
     rig.broker.deliver_due().await.unwrap();
@@ -300,7 +300,7 @@ async fn what_fell_due_while_the_broker_was_down_does_not_hold_up_new_traffic() 
         rig.clock.advance(10);
         let step = rig.broker.core().deliver_due().await.unwrap();
         assert!(
-            matches!(step, waybill_broker::core::Step::Moved(_)),
+            matches!(step, waybill_broker::core::DeliveryStep::Moved(_)),
             "after {} nothing more is due",
             seen.len()
         );
@@ -333,7 +333,7 @@ async fn a_waiting_poll_is_woken() {
 #[tokio::test]
 async fn the_broker_does_it_by_itself() {
     let rig = rig_with(1, 10).await;
-    let house = tokio::spawn(std::sync::Arc::clone(&rig.broker).keep_house());
+    let house = tokio::spawn(std::sync::Arc::clone(&rig.broker).run_housekeeping());
     send_at(&rig, "m", START_MS + SECOND).await;
     rig.clock.advance(SECOND);
     // What is due sooner than what the broker waits for wakes it.

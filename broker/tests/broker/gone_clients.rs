@@ -40,7 +40,7 @@ async fn pass(rig: &Rig, seconds: i64) -> u64 {
     let mut released = 0;
     for _ in 0..seconds {
         rig.clock.advance(1_000);
-        released += rig.broker.release_gone_clients().await.unwrap();
+        released += rig.broker.release_lost_clients().await.unwrap();
     }
     released
 }

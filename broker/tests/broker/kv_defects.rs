@@ -318,7 +318,7 @@ async fn a_failed_write_of_a_redelivery_or_a_dead_letter_loses_nothing() {
             "what could not be written is not given out"
         );
         disk.0.store(false, Ordering::SeqCst);
-        let housekeeping = tokio::spawn(Arc::clone(&rig.broker).keep_house());
+        let housekeeping = tokio::spawn(Arc::clone(&rig.broker).run_housekeeping());
         let healed = async {
             loop {
                 let answer = rig.pop_raw(rig.pop_command("g", "t", 1, 10_000)).await;

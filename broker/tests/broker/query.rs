@@ -3,7 +3,7 @@
 use crate::support::{Rig, START_MS};
 use serde_json::{Value, json};
 use waybill_broker::FlushDiskType;
-use waybill_broker::core::{Query, Wanted};
+use waybill_broker::core::{MessageSelector, Query};
 use waybill_broker::limits;
 use waybill_protocol::message::{BatchItem, encode_batch, properties};
 use waybill_protocol::remoting::codes::{own, request, response};
@@ -13,12 +13,12 @@ use waybill_protocol::remoting::{
 };
 
 fn for_key(key: &str) -> Query {
-    let wanted = Wanted::Key(key.into());
+    let wanted = MessageSelector::Key(key.into());
     Query { topic: "t".into(), wanted, since_ms: 0, until_ms: i64::MAX - 1, max: 64 }
 }
 
 fn for_id(id: &str) -> Query {
-    Query { wanted: Wanted::Id(id.into()), ..for_key("") }
+    Query { wanted: MessageSelector::Id(id.into()), ..for_key("") }
 }
 
 async fn found(rig: &Rig, query: &Query) -> Vec<String> {
@@ -149,7 +149,7 @@ async fn a_search_is_bounded_and_can_be_gone_on_with() {
     let rig = Rig::with(|config| config.flush_disk_type = FlushDiskType::Async);
     rig.topic("t", 3).await;
     send(&rig, "needle", "rare", &[]).await;
-    let many = limits::QUERY_LOOK_MAX + 100;
+    let many = limits::QUERY_SCAN_MAX + 100;
     for n in 0..many {
         if n % 100 == 0 {
             rig.clock.advance(1);
@@ -157,7 +157,7 @@ async fn a_search_is_bounded_and_can_be_gone_on_with() {
         rig.send("t", "straw").await;
     }
     let first = rig.broker.core().query(&for_key("rare")).await.unwrap();
-    assert_eq!((first.matches.len(), first.looked_at), (0, limits::QUERY_LOOK_MAX));
+    assert_eq!((first.matches.len(), first.looked_at), (0, limits::QUERY_SCAN_MAX));
     let cut_at = first.cut_at.expect("it was cut");
     let rest =
         rig.broker.core().query(&Query { until_ms: cut_at, ..for_key("rare") }).await.unwrap();

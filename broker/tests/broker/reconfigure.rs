@@ -53,7 +53,7 @@ async fn limits_count_from_then_on_and_the_rest_waits_for_a_restart() {
     assert_eq!(rig.broker.reconfigure(&changed).unwrap(), ["clientGoneAfter"]);
     let refused = rig.call(Rig::send_command("t", "long", None, "longer than four bytes")).await;
     assert_eq!(refused.code, response::MESSAGE_ILLEGAL);
-    assert_eq!(rig.broker.in_force().client_gone_after, 30_000);
+    assert_eq!(rig.broker.effective_config().client_gone_after, 30_000);
 }
 
 #[tokio::test]
@@ -64,5 +64,5 @@ async fn what_does_not_fit_to_what_counts_since_the_start_changes_nothing() {
     });
     let changed = file(&rig, |file| file.max_message_size = 4 << 20);
     assert_eq!(rig.broker.reconfigure(&changed).unwrap_err().key, "maxMessageSize");
-    assert_eq!(rig.broker.in_force().max_message_size, 1 << 18);
+    assert_eq!(rig.broker.effective_config().max_message_size, 1 << 18);
 }

@@ -626,7 +626,7 @@ async fn a_store_that_is_gone_is_not_replaced_by_an_empty_one() {
     let rig = Rig::new();
     rig.topic("t", 1).await;
     rig.send("t", "m").await;
-    let house = tokio::spawn(Arc::clone(&rig.broker).keep_house());
+    let house = tokio::spawn(Arc::clone(&rig.broker).run_housekeeping());
     let elsewhere = rig.dir.path().with_extension("elsewhere");
     std::fs::rename(rig.dir.path(), &elsewhere).unwrap();
     let failed = async {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::support::{Got, Rig, START_MS};
 use waybill_broker::core::delivery::ledger::Counts;
-use waybill_broker::core::retention::{By, Retained};
+use waybill_broker::core::retention::{PinReason, RetentionReport};
 use waybill_broker::store::{Batch, Disk, DiskUsage, EntryMeta, Keyspace, ParkedMessage, QueueKey};
 use waybill_broker::{Broker, BrokerConfig, Peer};
 use waybill_ops::clock::ManualClock;
@@ -62,7 +62,7 @@ async fn bounds(rig: &Rig, topic: &str) -> (i64, i64) {
 
 /// What nobody has to wait for: segments that went.
 async fn dropped(rig: &Rig) -> usize {
-    rig.broker.shorten_log().await.unwrap().dropped
+    rig.broker.truncate_log().await.unwrap().dropped
 }
 
 fn counts(rig: &Rig, group: &str) -> Counts {
@@ -134,26 +134,27 @@ async fn what_is_held_by_a_consumer_stays_and_can_be_acknowledged() {
     let held: Got = rig.pop("g", "t", 1, 100 * HOUR).await.remove(0);
     fill(&rig, "t", 15, 30).await;
     rig.clock.advance(80 * HOUR);
-    let Retained { dropped, held_back, held_by, .. } = rig.broker.shorten_log().await.unwrap();
-    assert_eq!((dropped, held_by), (0, Some(By::Lease)));
+    let RetentionReport { dropped, pinned, pinned_by, .. } =
+        rig.broker.truncate_log().await.unwrap();
+    assert_eq!((dropped, pinned_by), (0, Some(PinReason::Lease)));
     // Of what only stays for this, nothing more is given out.
     let young = counts(&rig, "g");
     assert_eq!((young.in_flight, young.ready), (1, 0));
     assert!(young.lag < 20, "{young:?}");
     let next = rig.pop("g", "t", 1, 1_000).await.remove(0).handle.offset;
     assert!(next > 25, "{next}");
-    assert!(held_back >= 3);
+    assert!(pinned >= 3);
     assert_eq!(
         metric(&rig, "waybill_retention_segments_held_back{promised=\"lease\"}"),
-        held_back as i64
+        pinned as i64
     );
     assert_eq!(metric(&rig, "waybill_retention_segments_held_back{promised=\"timer\"}"), 0);
     assert_eq!(bounds(&rig, "t").await, (0, 45));
     let longer = rig.change("g", "t", &held.handle, 100 * HOUR).await.unwrap();
     assert_eq!(rig.ack("g", "t", &longer).await, response::SUCCESS);
     rig.clock.advance(2_000);
-    let went = rig.broker.shorten_log().await.unwrap();
-    assert!(went.dropped >= 3 && went.held_back == 0, "{went:?}");
+    let went = rig.broker.truncate_log().await.unwrap();
+    assert!(went.dropped >= 3 && went.pinned == 0, "{went:?}");
     assert_eq!(metric(&rig, "waybill_retention_segments_held_back{promised=\"lease\"}"), 0);
 }
 
@@ -172,8 +173,8 @@ async fn on_what_is_to_go_no_group_begins() {
     rig.clock.advance(80 * HOUR);
     fill(&rig, "t", 45, 1).await;
     let young = async |group: &str| {
-        let Retained { dropped, held_by, .. } = rig.broker.shorten_log().await.unwrap();
-        assert_eq!((dropped, held_by), (0, Some(By::Lease)));
+        let RetentionReport { dropped, pinned_by, .. } = rig.broker.truncate_log().await.unwrap();
+        assert_eq!((dropped, pinned_by), (0, Some(PinReason::Lease)));
         rig.group(group).await;
         rig.pop(group, "t", 1, 100 * HOUR).await.remove(0)
     };
@@ -225,8 +226,8 @@ async fn what_is_before_a_held_message_goes() {
         }
     }
     rig.clock.advance(80 * HOUR);
-    let went = rig.broker.shorten_log().await.unwrap();
-    assert!(went.dropped >= 2 && went.held_back >= 1, "{went:?}");
+    let went = rig.broker.truncate_log().await.unwrap();
+    assert!(went.dropped >= 2 && went.pinned >= 1, "{went:?}");
     let (min, _) = bounds(&rig, "t").await;
     assert!(min > 15 && min <= 35, "{min}");
     // Given back, it comes again as it was.
@@ -286,15 +287,15 @@ async fn hold(rig: &Rig, keyspace: Keyspace) -> u64 {
 
 #[tokio::test]
 async fn what_is_delayed_or_undecided_stays() {
-    for (keyspace, by) in [(Keyspace::Timer, By::Timer), (Keyspace::Half, By::Half)] {
+    for (keyspace, by) in [(Keyspace::Timer, PinReason::Timer), (Keyspace::Half, PinReason::Half)] {
         let rig = rig();
         rig.topic("t", 1).await;
         fill(&rig, "t", 0, 15).await;
         let position = hold(&rig, keyspace).await;
         fill(&rig, "t", 15, 30).await;
         rig.clock.advance(80 * HOUR);
-        let went = rig.broker.shorten_log().await.unwrap();
-        assert_eq!((went.dropped, went.held_by), (1, Some(by)));
+        let went = rig.broker.truncate_log().await.unwrap();
+        assert_eq!((went.dropped, went.pinned_by), (1, Some(by)));
         assert_eq!(&rig.broker.core().store().read(position).unwrap()[..], b"held");
         let mut batch = Batch::new();
         batch.delete(keyspace, &ParkedMessage::key(5, position));
@@ -324,8 +325,8 @@ async fn what_came_into_its_queue_late_can_be_received() {
     fill(&rig, "t", 0, 60).await;
     rig.clock.advance(HOUR);
     assert_eq!(rig.broker.deliver_due().await.unwrap(), 1);
-    let kept = rig.broker.shorten_log().await.unwrap();
-    assert_eq!((kept.dropped, kept.held_by), (0, Some(By::Arrival)));
+    let kept = rig.broker.truncate_log().await.unwrap();
+    assert_eq!((kept.dropped, kept.pinned_by), (0, Some(PinReason::Arrival)));
     rig.clock.advance(10 * 60_000 - 1);
     let rig = rig.reopen();
     assert_eq!(dropped(&rig).await, 0, "so it is after a restart");
@@ -390,10 +391,10 @@ async fn a_disk_that_fills_up_takes_the_oldest_and_not_what_is_promised() {
     rig.group("g").await;
     // Eight segments, and the one that is kept ready.
     fill(&rig, "t", 0, 75).await;
-    assert_eq!(rig.broker.shorten_log().await.unwrap(), Retained::default());
+    assert_eq!(rig.broker.truncate_log().await.unwrap(), RetentionReport::default());
     fill(&rig, "t", 75, 40).await;
-    let went = rig.broker.shorten_log().await.unwrap();
-    assert!(went.dropped >= 2 && went.held_back == 0, "{went:?}");
+    let went = rig.broker.truncate_log().await.unwrap();
+    assert!(went.dropped >= 2 && went.pinned == 0, "{went:?}");
     assert_eq!(
         metric(&rig, "waybill_retention_segments_dropped_total{cause=\"disk\"}"),
         went.dropped as i64
@@ -406,9 +407,9 @@ async fn a_disk_that_fills_up_takes_the_oldest_and_not_what_is_promised() {
     // Somebody holds the oldest: nothing goes.
     let held = rig.pop("g", "t", 1, HOUR).await.remove(0);
     disk.others.store(14 * SEGMENT, Ordering::SeqCst);
-    let went = rig.broker.shorten_log().await.unwrap();
-    assert_eq!((went.dropped, went.held_by), (0, Some(By::Lease)));
-    assert!(went.held_back >= 3);
+    let went = rig.broker.truncate_log().await.unwrap();
+    assert_eq!((went.dropped, went.pinned_by), (0, Some(PinReason::Lease)));
+    assert!(went.pinned >= 3);
     // Others have filled it: a twentieth, two segments, may always be there.
     disk.others.store(30 * SEGMENT, Ordering::SeqCst);
     assert_eq!(rig.ack("g", "t", &held.handle).await, response::SUCCESS);
@@ -436,7 +437,7 @@ async fn the_log_is_kept_short_by_itself() {
         config.log_bytes_max = 4 * SEGMENT;
     });
     rig.topic("t", 1).await;
-    let house = tokio::spawn(Arc::clone(&rig.broker).keep_house());
+    let house = tokio::spawn(Arc::clone(&rig.broker).run_housekeeping());
     fill(&rig, "t", 0, 100).await;
     let short = async {
         while metric(&rig, "waybill_store_log_bytes") > 4 * SEGMENT as i64 {
@@ -489,7 +490,7 @@ async fn the_first_of_many_leases_counts() {
             assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS);
         }
     }
-    assert_eq!(rig.broker.shorten_log().await.unwrap().held_by, Some(By::Lease));
+    assert_eq!(rig.broker.truncate_log().await.unwrap().pinned_by, Some(PinReason::Lease));
     assert_eq!(dropped(&rig).await, 0);
 }
 
@@ -517,7 +518,7 @@ async fn a_topic_can_keep_its_messages_for_a_shorter_time() {
         }
     }
     let rig = rig.reopen();
-    assert_eq!(rig.broker.drop_old_of_topics().await.unwrap(), 0);
+    assert_eq!(rig.broker.apply_topic_retention().await.unwrap(), 0);
     rig.clock.advance(2 * HOUR);
     // What is held stays, and what comes after it.
     let mut got = Vec::new();
@@ -529,10 +530,10 @@ async fn a_topic_can_keep_its_messages_for_a_shorter_time() {
             assert_eq!(rig.ack("g", "short", &got.handle).await, response::SUCCESS);
         }
     }
-    assert_eq!(rig.broker.drop_old_of_topics().await.unwrap(), 100);
+    assert_eq!(rig.broker.apply_topic_retention().await.unwrap(), 100);
     assert_eq!(bounds(&rig, "short").await, (100, 600));
     assert_eq!(rig.ack("g", "short", &got[100].handle).await, response::SUCCESS);
-    assert_eq!(rig.broker.drop_old_of_topics().await.unwrap(), 200);
+    assert_eq!(rig.broker.apply_topic_retention().await.unwrap(), 200);
     assert_eq!(metric(&rig, "waybill_retention_messages_dropped_total{cause=\"topic\"}"), 300);
     assert_eq!(bounds(&rig, "short").await, (300, 600));
     assert_eq!(bounds(&rig, "long").await, (0, 600));
@@ -565,7 +566,7 @@ async fn a_topic_cannot_keep_its_messages_longer_than_the_broker() {
     );
     assert!(rig.broker.core().catalog().topic("t").is_none());
     assert_eq!(put(1, "+reserve.time=72").await.code, response::SUCCESS);
-    let mut shorter = rig.broker.in_force().as_ref().clone();
+    let mut shorter = rig.broker.effective_config().as_ref().clone();
     shorter.file_reserved_time = 24;
     rig.broker.reconfigure(&shorter).unwrap();
     // What it has it may keep, so that other settings can still be changed; but it gets it no more.
@@ -637,9 +638,9 @@ async fn what_goes_unread_is_told_before_and_when_it_goes() {
         assert!(got.starts_with('m'));
     }
     rig.clock.advance(59 * HOUR);
-    assert_eq!(rig.broker.tell_what_goes_soon().await.unwrap(), []);
+    assert_eq!(rig.broker.forecast_unread().await.unwrap(), []);
     rig.clock.advance(2 * HOUR);
-    let soon = rig.broker.tell_what_goes_soon().await.unwrap();
+    let soon = rig.broker.forecast_unread().await.unwrap();
     let names: Vec<_> =
         soon.iter().map(|unread| (unread.topic.as_str(), unread.group.as_str())).collect();
     assert_eq!(names, [("nobody", ""), ("t", "sleeps")]);
@@ -656,7 +657,7 @@ async fn what_goes_unread_is_told_before_and_when_it_goes() {
         metric(&rig, &format!("waybill_retention_unread_dropped_total{of_sleeper}")),
         soon[1].messages as i64
     );
-    assert_eq!(rig.broker.tell_what_goes_soon().await.unwrap(), []);
+    assert_eq!(rig.broker.forecast_unread().await.unwrap(), []);
 }
 
 /// The space of a topic that is deleted comes back with the next look, as far as nothing else lies before its messages.

@@ -2,7 +2,7 @@
 //! what decides it, how its attempts are counted, and where it ends. Cases C18 and C19.
 
 use crate::support::{Got, Rig};
-use waybill_broker::core::Step;
+use waybill_broker::core::DeliveryStep;
 use waybill_protocol::message::{offset_of_msg_id, properties, sys_flag};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
@@ -113,7 +113,7 @@ async fn vouch(rig: &Rig, alive: &[&str], gone: &[&str]) {
 async fn pass(rig: &Rig, seconds: i64) {
     for _ in 0..seconds {
         rig.clock.advance(1_000);
-        rig.broker.release_gone_clients().await.unwrap();
+        rig.broker.release_lost_clients().await.unwrap();
     }
 }
 
@@ -178,7 +178,7 @@ async fn attempts_are_counted_the_same_however_they_fail() {
 
 /// Moves to the dead-letter topics what a running broker moves by itself.
 async fn end_last_attempts(rig: &Rig) {
-    while let Step::Moved(_) = rig.broker.core().end_last_attempts().await.unwrap() {}
+    while let DeliveryStep::Moved(_) = rig.broker.core().end_last_attempts().await.unwrap() {}
 }
 
 /// Nobody asks for messages after the last failure, and a restart makes no difference. Whoever gives the message back for ten minutes does

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use waybill_broker::core::delay::{Look, Refusal, Timer};
+use waybill_broker::core::delay::{RecallError, Timer, TimerStep};
 use waybill_broker::store::{ParkedMessage, QueueKey};
 
 const START_MS: u64 = 1_800_000_000_000;
@@ -83,15 +83,18 @@ impl Model {
             Event::Tell(which) => {
                 if !self.untold.is_empty() {
                     let (due, _) = self.untold.remove(which % self.untold.len());
-                    self.timer.held(due);
+                    self.timer.schedule(due);
                 }
             }
             Event::Advance(ms) => self.now += ms,
             Event::Batch(max, fails) => drop(self.batch(max, fails)),
             Event::Recall(which) => {
                 if let Some(key) = self.store.keys().nth(which % self.store.len().max(1)).copied() {
-                    let expected =
-                        if self.recalling.contains(&key) { Err(Refusal::Recalled) } else { Ok(()) };
+                    let expected = if self.recalling.contains(&key) {
+                        Err(RecallError::Recalled)
+                    } else {
+                        Ok(())
+                    };
                     assert_eq!(self.timer.recall(key.1), expected, "no batch is under way");
                     if expected.is_ok() {
                         self.recalling.push(key);
@@ -113,7 +116,9 @@ impl Model {
 
     /// One batch; false if there was nothing to do.
     fn batch(&mut self, max: usize, fails: bool) -> bool {
-        let Look::Rows { from, until_ms, fresh } = self.timer.look(self.now) else { return false };
+        let TimerStep::Rows { from, until_ms, fresh } = self.timer.next_step(self.now) else {
+            return false;
+        };
         assert!(until_ms <= self.now + 1, "nothing is early");
         let found: Vec<ParkedMessage> =
             self.store.range(from..(until_ms, 0)).map(|(_, row)| *row).take(max).collect();
@@ -132,13 +137,18 @@ impl Model {
             self.timer.found_fresh(&found, (found.len() < FRESH).then_some(until_ms))
         });
         if done {
-            self.timer.next_is(self.store.range((until_ms, 0)..).next().map(|((due, _), _)| *due));
+            self.timer
+                .set_next_due(self.store.range((until_ms, 0)..).next().map(|((due, _), _)| *due));
         }
         assert!(batch.len() <= max);
         assert!(batch.is_sorted_by_key(|row| (row.time_ms, row.position)), "in order of time");
         assert!(fresh.len() <= FRESH);
         for row in batch.iter().chain(&fresh) {
-            assert_eq!(self.timer.recall(row.position), Err(Refusal::TooLate), "it is being moved");
+            assert_eq!(
+                self.timer.recall(row.position),
+                Err(RecallError::TooLate),
+                "it is being moved"
+            );
         }
         if fails {
             self.timer.failed();
@@ -170,7 +180,9 @@ impl Model {
         });
         assert_eq!(left, None, "late");
         // What it waits for is the first that is left, at a step that is not before it.
-        let Look::Wait(at) = self.timer.look(self.now) else { panic!("there is nothing to do") };
+        let TimerStep::Wait(at) = self.timer.next_step(self.now) else {
+            panic!("there is nothing to do")
+        };
         if let Some(first) = self
             .store
             .keys()
@@ -203,7 +215,7 @@ proptest! {
         model.until_nothing_is_due();
         prop_assert!(model.store.is_empty());
         prop_assert_eq!((model.moved.len() + model.recalled.len()) as u64, model.sent);
-        prop_assert_eq!(model.timer.look(model.now), Look::Wait(None));
+        prop_assert_eq!(model.timer.next_step(model.now), TimerStep::Wait(None));
         prop_assert_eq!(model.timer.overdue_ms(model.now), 0);
     }
 }

@@ -3,7 +3,7 @@
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use waybill_broker::BrokerConfig;
-use waybill_broker::core::{HandleRef, Pop};
+use waybill_broker::core::{DeliveryRef, Pop};
 use waybill_operator::api::Reason;
 use waybill_protocol::message::sys_flag;
 use waybill_protocol::remoting::codes::response;
@@ -64,7 +64,7 @@ impl Two {
     }
 
     /// What the broker that is to go gives out to group "g".
-    async fn receive(&self) -> Vec<HandleRef> {
+    async fn receive(&self) -> Vec<DeliveryRef> {
         let pop = Pop {
             group: "g".into(),
             topic: "t".into(),
@@ -81,11 +81,11 @@ impl Two {
         };
         let answer =
             self.goes.broker.core().pop(&pop, &CancellationToken::new()).await.expect("messages");
-        let handle = |queue, offset| HandleRef { queue, offset, pop_time_ms: answer.pop_time_ms };
+        let handle = |queue, offset| DeliveryRef { queue, offset, pop_time_ms: answer.pop_time_ms };
         answer.messages.iter().map(|message| handle(message.queue, message.offset)).collect()
     }
 
-    async fn ack(&self, handles: &[HandleRef]) {
+    async fn ack(&self, handles: &[DeliveryRef]) {
         self.goes.broker.core().ack("g", "t", handles).await.expect("acknowledged");
     }
 }

@@ -10,14 +10,14 @@ use tracing::{info, warn};
 use waybill_protocol::message::{StoredMessage, offset_msg_id, properties, sys_flag};
 use waybill_protocol::names::dlq_topic;
 
-use crate::core::delivery::candidates::Messages;
-use crate::core::delivery::ledger::{AckOutcome, Taken};
+use crate::core::delivery::candidates::LogCandidates;
+use crate::core::delivery::ledger::{AckOutcome, LeasedMessage};
 use crate::core::delivery::record::record_changes;
 use crate::core::topics::catalog::Writer;
 use crate::core::topics::create::topic_config;
 use crate::core::topics::queues::TopicQueues;
-use crate::core::topics::send::{Encoded, encode};
-use crate::core::{Core, HandleRef};
+use crate::core::topics::send::{EncodedMessage, encode};
+use crate::core::{Core, DeliveryRef};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::group::GroupInfo;
@@ -34,8 +34,11 @@ pub(in crate::core) struct DeadLetter {
 }
 
 /// What is dead, with the messages as the source found them good.
-pub(in crate::core) fn letters(source: &mut Messages<'_>, dead: &[Taken]) -> Vec<DeadLetter> {
-    let letter = |taken: &Taken| {
+pub(in crate::core) fn letters(
+    source: &mut LogCandidates<'_>,
+    dead: &[LeasedMessage],
+) -> Vec<DeadLetter> {
+    let letter = |taken: &LeasedMessage| {
         let (entry, payload) = source.take(taken.queue, taken.offset)?;
         Some(DeadLetter {
             payload,
@@ -48,12 +51,12 @@ pub(in crate::core) fn letters(source: &mut Messages<'_>, dead: &[Taken]) -> Vec
 }
 
 /// A batch on its way to the log, perhaps with dead letters in it.
-pub(in crate::core) struct Buried {
+pub(in crate::core) struct PendingCommit {
     commit: Commit,
     dead_letters: Option<Arc<TopicQueues>>,
 }
 
-impl Buried {
+impl PendingCommit {
     /// Waits until the batch is durable, then wakes those who wait for dead letters.
     pub(in crate::core) async fn done(self) -> Result<(), StoreError> {
         self.commit.await?;
@@ -72,7 +75,7 @@ pub struct Forward {
     /// Topic that the message was received from.
     pub topic: String,
     /// The delivery, if the client's handle is known: copy and end of the lease are then one step, and a repetition is harmless.
-    pub handle: Option<HandleRef>,
+    pub handle: Option<DeliveryRef>,
     /// Position of the message in the log.
     pub position: u64,
 }
@@ -89,18 +92,18 @@ impl Core {
         let Some(handle) = forward.handle else {
             let payload = self.read_received(&group, forward.position).await?;
             let letter = DeadLetter { payload, position: forward.position, attempts: 0, deaths: 0 };
-            self.bury_and_submit(&group.config.group_name, vec![letter], Batch::new())
+            self.submit_with_dead_letters(&group.config.group_name, vec![letter], Batch::new())
                 .done()
                 .await?;
             return Ok(());
         };
-        let Some(consumer) = self.consumer(&forward.group, &forward.topic)? else {
+        let Some(group_topic) = self.group_topic_by_name(&forward.group, &forward.topic)? else {
             return Err(BrokerError::StaleHandle(format!(
                 "group {} never read {}",
                 forward.group, forward.topic
             )));
         };
-        let key = QueueKey { topic: consumer.topic, queue: handle.queue };
+        let key = QueueKey { topic: group_topic.topic, queue: handle.queue };
         let entry = self
             .store
             .entries(key, handle.offset, 1)?
@@ -115,16 +118,16 @@ impl Core {
         let payload = self.store.read(entry.position)?;
         let (outcome, commit) = {
             let gone = || BrokerError::StaleHandle(format!("{} was deleted", forward.topic));
-            let mut ledger = consumer.open_ledger().ok_or_else(gone)?;
+            let mut ledger = group_topic.open_ledger().ok_or_else(gone)?;
             let attempts =
                 ledger.get(handle.queue, handle.offset).map_or(0, |lease| lease.attempts);
             let mut changes = Vec::with_capacity(1);
             let outcome = ledger.ack(self.now(), handle, &mut changes);
             let commit = matches!(outcome, AckOutcome::Acked { .. }).then(|| {
                 let mut batch = Batch::new();
-                record_changes(&mut batch, consumer.group, consumer.topic, &changes);
+                record_changes(&mut batch, group_topic.group, group_topic.topic, &changes);
                 let letter = DeadLetter { payload, position: entry.position, attempts, deaths: 0 };
-                self.bury_and_submit(&group.config.group_name, vec![letter], batch)
+                self.submit_with_dead_letters(&group.config.group_name, vec![letter], batch)
             });
             (outcome, commit)
         };
@@ -134,7 +137,7 @@ impl Core {
         match outcome {
             AckOutcome::Acked { wake } => {
                 if wake {
-                    consumer.waiters.ring(handle.queue);
+                    group_topic.waiters.wake_queue(handle.queue);
                 }
                 Ok(())
             }
@@ -159,8 +162,9 @@ impl Core {
         position: u64,
     ) -> Result<Bytes, BrokerError> {
         let found = self.at_position(position).await?.filter(|(topic, found)| {
-            let consumer = self.existing_ledger(group.id, topic.id);
-            let next = consumer.and_then(|consumer| consumer.open_ledger()?.next(found.queue));
+            let group_topic = self.find_group_topic(group.id, topic.id);
+            let next =
+                group_topic.and_then(|group_topic| group_topic.open_ledger()?.next(found.queue));
             next.is_some_and(|next| found.entry.offset < next)
         });
         found.map(|(_, found)| found.payload).ok_or_else(|| {
@@ -173,14 +177,14 @@ impl Core {
 
     /// Adds copies in the dead-letter topic to `batch`, creating the topic if need be, and submits it.
     /// The caller holds the ledger's lock, if the batch has changes of it.
-    pub(in crate::core) fn bury_and_submit(
+    pub(in crate::core) fn submit_with_dead_letters(
         &self,
         group: &str,
         dead: Vec<DeadLetter>,
         mut batch: Batch,
-    ) -> Buried {
+    ) -> PendingCommit {
         if dead.is_empty() {
-            return Buried { commit: self.store.submit(batch), dead_letters: None };
+            return PendingCommit { commit: self.store.submit(batch), dead_letters: None };
         }
         let now = self.date();
         // Held until the batch is submitted: a message never enters the log before the topic it is in.
@@ -190,10 +194,10 @@ impl Core {
             Err(error) => {
                 self.metrics.damaged_message();
                 warn!(group, %error, "dead letters are dropped, their topic cannot be created");
-                return Buried { commit: self.store.submit(batch), dead_letters: None };
+                return PendingCommit { commit: self.store.submit(batch), dead_letters: None };
             }
         };
-        let encoded: Vec<Encoded> =
+        let encoded: Vec<EncodedMessage> =
             dead.iter().filter_map(|letter| self.dead_letter(group, letter, now)).collect();
         let queues = self.topic_queues(topic);
         let counter = queues.next_offset(0, &self.store);
@@ -207,10 +211,10 @@ impl Core {
         };
         self.metrics.dead_letters(group, encoded.len() as u64);
         info!(group, messages = encoded.len(), "messages went to the dead-letter topic");
-        Buried { commit, dead_letters: Some(queues) }
+        PendingCommit { commit, dead_letters: Some(queues) }
     }
 
-    fn dead_letter(&self, group: &str, letter: &DeadLetter, now: i64) -> Option<Encoded> {
+    fn dead_letter(&self, group: &str, letter: &DeadLetter, now: i64) -> Option<EncodedMessage> {
         let mut message = match StoredMessage::decode(&mut letter.payload.clone()) {
             Ok(message) => message,
             Err(error) => {

@@ -12,44 +12,44 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::forward::{Buried, letters};
-use crate::core::delivery::candidates::{Asked, Messages};
+use super::forward::{PendingCommit, letters};
+use crate::core::delivery::candidates::{LogCandidates, ResolvedPop};
 use crate::core::delivery::filter::Filter;
 use crate::core::delivery::group_topic::{GroupTopic, max_attempts};
-use crate::core::delivery::ledger::Change;
+use crate::core::delivery::ledger::LedgerChange;
 use crate::core::delivery::record::record_changes;
-use crate::core::{Core, Step};
+use crate::core::{Core, DeliveryStep};
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::store::{Admit, Batch};
 
 /// Ends within so many milliseconds share one look at the ledger.
-const TOGETHER_MS: i64 = 200;
+const COALESCE_MS: i64 = 200;
 /// How long to wait while there is no room for dead letters.
-const FULL_MS: i64 = 1_000;
+const DISK_FULL_RETRY_MS: i64 = 1_000;
 /// Dead letters of one batch.
 const LETTERS_MAX: usize = 256;
 
 /// A group on a topic, by their numbers.
-type Key = (u32, u32);
+type LedgerKey = (u32, u32);
 
 #[derive(Debug, Default)]
-struct Times {
-    by_time: BTreeSet<(i64, Key)>,
-    of: HashMap<Key, i64>,
+struct Deadlines {
+    by_time: BTreeSet<(i64, LedgerKey)>,
+    of: HashMap<LedgerKey, i64>,
 }
 
 /// When ledgers are to be looked at.
 #[derive(Debug, Default)]
 pub(in crate::core) struct LastAttempts {
-    times: Mutex<Times>,
+    times: Mutex<Deadlines>,
     /// Rings when one is to be looked at sooner than any before.
     sooner: Notify,
 }
 
 impl LastAttempts {
     /// A last attempt ends at `end_ms`.
-    fn note(&self, key: Key, end_ms: i64) {
+    fn note(&self, key: LedgerKey, end_ms: i64) {
         let mut times = self.times.lock();
         let known = times.of.get(&key).copied();
         if known.is_some_and(|known| known <= end_ms) {
@@ -68,7 +68,7 @@ impl LastAttempts {
     }
 
     /// The next ledger that is due at `now_ms`, or when one is.
-    fn take(&self, now_ms: i64) -> Result<Key, Option<i64>> {
+    fn take(&self, now_ms: i64) -> Result<LedgerKey, Option<i64>> {
         let mut times = self.times.lock();
         match times.by_time.first().copied() {
             Some((end_ms, key)) if end_ms <= now_ms => {
@@ -83,23 +83,31 @@ impl LastAttempts {
 
 impl Core {
     /// Notes when those of these leases end that are on their last attempt.
-    pub(in crate::core) fn note_last_attempts(&self, consumer: &GroupTopic, changes: &[Change]) {
-        let max_attempts = consumer.max_attempts.load(Ordering::Relaxed);
+    pub(in crate::core) fn note_last_attempts(
+        &self,
+        group_topic: &GroupTopic,
+        changes: &[LedgerChange],
+    ) {
+        let max_attempts = group_topic.max_attempts.load(Ordering::Relaxed);
         let ends = changes.iter().filter_map(|change| match change {
-            Change::Put(_, _, lease) if lease.is_exhausted(max_attempts) => {
+            LedgerChange::Put(_, _, lease) if lease.is_exhausted(max_attempts) => {
                 Some(lease.deadline_ms())
             }
             _ => None,
         });
         if let Some(end_ms) = ends.min() {
-            self.last_attempts.note((consumer.group, consumer.topic), end_ms);
+            self.last_attempts.note((group_topic.group, group_topic.topic), end_ms);
         }
     }
 
     /// The group's limit of attempts may have changed, or its ledgers come from the store.
-    pub(in crate::core) fn look_for_last_attempts(&self, consumer: &GroupTopic, group: &GroupInfo) {
-        consumer.set_attempts(group);
-        self.last_attempts.note((consumer.group, consumer.topic), self.now());
+    pub(in crate::core) fn reschedule_last_attempts(
+        &self,
+        group_topic: &GroupTopic,
+        group: &GroupInfo,
+    ) {
+        group_topic.set_attempts(group);
+        self.last_attempts.note((group_topic.group, group_topic.topic), self.now());
     }
 
     /// Moves messages of one group and topic that have no attempts left to the dead-letter topic, if the time has come. Durable when it
@@ -107,69 +115,79 @@ impl Core {
     ///
     /// # Errors
     /// A store that takes no writes.
-    pub async fn end_last_attempts(&self) -> Result<Step, BrokerError> {
+    pub async fn end_last_attempts(&self) -> Result<DeliveryStep, BrokerError> {
         let now = self.now();
-        let wait =
-            |until: Option<i64>| Step::Wait(until.map(|until| u64::try_from(until).unwrap_or(0)));
+        let wait = |until: Option<i64>| {
+            DeliveryStep::Wait(until.map(|until| u64::try_from(until).unwrap_or(0)))
+        };
         if self.store.admit(Admit::Append).is_err() {
-            return Ok(wait(Some(now.saturating_add(FULL_MS))));
+            return Ok(wait(Some(now.saturating_add(DISK_FULL_RETRY_MS))));
         }
         let (group, topic) = match self.last_attempts.take(now) {
             Ok(key) => key,
             Err(until) => return Ok(wait(until)),
         };
-        let Some(consumer) = self.existing_ledger(group, topic) else { return Ok(Step::Moved(0)) };
-        let group =
-            self.catalog.group(&consumer.group_name).filter(|group| group.id == consumer.group);
+        let Some(group_topic) = self.find_group_topic(group, topic) else {
+            return Ok(DeliveryStep::Moved(0));
+        };
+        let group = self
+            .catalog
+            .group(&group_topic.group_name)
+            .filter(|group| group.id == group_topic.group);
         let (Some(group), Some(topic)) = (group, self.catalog.topic_by_id(topic)) else {
-            return Ok(Step::Moved(0));
+            return Ok(DeliveryStep::Moved(0));
         };
         // What was delivered once is wanted, whatever filters there are now.
-        let asked = Asked {
+        let resolved = ResolvedPop {
             group,
             topic,
             queues: 0..0,
             filter: Filter::All,
-            consumer: Arc::clone(&consumer),
+            group_topic: Arc::clone(&group_topic),
         };
-        let Some((moved, commit)) = self.end_exhausted(&asked) else { return Ok(Step::Moved(0)) };
+        let Some((moved, commit)) = self.end_exhausted(&resolved) else {
+            return Ok(DeliveryStep::Moved(0));
+        };
         commit.done().await?;
         // Successors in their message groups, and new messages under the in-flight limit.
-        consumer.waiters.ring_all();
-        if self.suspects.has(consumer.group) {
-            self.wake_group(consumer.group);
+        group_topic.waiters.wake_each_queue();
+        if self.suspects.has(group_topic.group) {
+            self.wake_group(group_topic.group);
         }
-        Ok(Step::Moved(moved))
+        Ok(DeliveryStep::Moved(moved))
     }
 
-    fn end_exhausted(&self, asked: &Asked) -> Option<(usize, Buried)> {
-        let mut source = Messages::new(self, asked, self.payload_bytes_max());
+    fn end_exhausted(&self, resolved: &ResolvedPop) -> Option<(usize, PendingCommit)> {
+        let mut source = LogCandidates::new(self, resolved, self.payload_bytes_max());
         let mut changes = Vec::new();
-        let mut ledger = asked.consumer.open_ledger()?;
+        let mut ledger = resolved.group_topic.open_ledger()?;
         let now = self.now();
         let ended = ledger.end_exhausted(
             now,
-            max_attempts(&asked.group),
+            max_attempts(&resolved.group),
             LETTERS_MAX,
             &mut source,
             &mut changes,
         );
         if let Some(next_ms) = ended.next_ms {
             let together =
-                if next_ms > now { next_ms.saturating_add(TOGETHER_MS) } else { next_ms };
-            self.last_attempts.note((asked.group.id, asked.topic.id), together);
+                if next_ms > now { next_ms.saturating_add(COALESCE_MS) } else { next_ms };
+            self.last_attempts.note((resolved.group.id, resolved.topic.id), together);
         }
         if changes.is_empty() {
             return None;
         }
         let mut batch = Batch::new();
-        record_changes(&mut batch, asked.group.id, asked.topic.id, &changes);
+        record_changes(&mut batch, resolved.group.id, resolved.topic.id, &changes);
         let dead = letters(&mut source, &ended.dead);
-        Some((ended.dead.len(), self.bury_and_submit(&asked.group.config.group_name, dead, batch)))
+        Some((
+            ended.dead.len(),
+            self.submit_with_dead_letters(&resolved.group.config.group_name, dead, batch),
+        ))
     }
 
     /// Until a last attempt ends sooner than any before, at most so long.
-    pub(crate) async fn until_sooner_end(&self, limit: Duration) {
+    pub(crate) async fn wait_for_earlier_last_attempt(&self, limit: Duration) {
         let _over = tokio::time::timeout(limit, self.last_attempts.sooner.notified()).await;
     }
 }

@@ -16,18 +16,18 @@ type Blocks = BTreeMap<(u32, u64), Bits>;
 
 /// All marks of a broker, by topic. Locked after the catalog's writer and before the counters of queues.
 #[derive(Debug, Default)]
-pub(in crate::core) struct Redriven(pub(in crate::core) Mutex<Marks>);
+pub(in crate::core) struct RedriveMarks(pub(in crate::core) Mutex<MarkTable>);
 
-/// See [`Redriven`].
+/// See [`RedriveMarks`].
 #[derive(Debug, Default)]
-pub(in crate::core) struct Marks {
+pub(in crate::core) struct MarkTable {
     topics: HashMap<u32, Blocks>,
 }
 
-impl Redriven {
+impl RedriveMarks {
     /// Reads the marks of the topics that are there, and removes the rows of those that are not.
     pub(in crate::core) fn load(store: &Store, topics: &HashSet<u32>) -> Result<Self, BrokerError> {
-        let (mut marks, mut gone) = (Marks::default(), Vec::new());
+        let (mut marks, mut gone) = (MarkTable::default(), Vec::new());
         for (key, value) in store.scan(Keyspace::Redriven, &[])? {
             match (read_key(&key), Bits::try_from(value.as_ref())) {
                 (Some((queue, block)), Ok(bits)) if topics.contains(&queue.topic) => {
@@ -41,7 +41,7 @@ impl Redriven {
     }
 }
 
-impl Marks {
+impl MarkTable {
     /// Whether the letter at this offset went back.
     pub(in crate::core) fn has(&self, queue: QueueKey, offset: u64) -> bool {
         let bits = self
@@ -114,7 +114,7 @@ mod tests {
         #[test]
         fn marks_are_a_set(offsets in proptest::collection::vec(0_u64..5_000, 0..60), min in 0_u64..5_000) {
             let queue = QueueKey { topic: 7, queue: 3 };
-            let (mut marks, mut batch) = (Marks::default(), Batch::new());
+            let (mut marks, mut batch) = (MarkTable::default(), Batch::new());
             for some in offsets.chunks(5) {
                 marks.mark(queue, 0, some, &mut batch);
             }

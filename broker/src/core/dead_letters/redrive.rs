@@ -10,9 +10,9 @@ use waybill_protocol::message::{StoredMessage, java_hash, properties, sys_flag};
 use waybill_protocol::names::{DLQ_PREFIX, dlq_topic};
 use waybill_protocol::remoting::admin::{RedriveAnswer, RedrivenMessage};
 
-use super::marks::Marks;
+use super::marks::MarkTable;
 use crate::core::Core;
-use crate::core::topics::send::{Encoded, check_queue, encode};
+use crate::core::topics::send::{EncodedMessage, check_queue, encode};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
@@ -36,7 +36,7 @@ pub struct Redrive {
 }
 
 /// A letter that can go back.
-struct Ready {
+struct RedriveCandidate {
     letter: RedrivenMessage,
     message: StoredMessage,
     topic: Arc<TopicInfo>,
@@ -57,14 +57,14 @@ impl Core {
         }
         let (answer, sent) = {
             // Held from the look to the batch: two redrives do not move the same letter.
-            let mut marks = self.redriven.0.lock();
+            let mut marks = self.redrive_marks.0.lock();
             let mut answer = RedriveAnswer { now: self.date(), ..RedriveAnswer::default() };
             let ready = self.dead_letters_for(redrive, &dead, &marks, &mut answer)?;
             if redrive.dry_run || ready.is_empty() {
                 answer.moved = ready.into_iter().map(|ready| ready.letter).collect();
                 return Ok(answer);
             }
-            let sent = self.back_to_topics(ready, &dead, &mut marks, &mut answer);
+            let sent = self.submit_redrive(ready, &dead, &mut marks, &mut answer);
             (answer, sent)
         };
         let (commit, arrivals) = sent;
@@ -82,9 +82,9 @@ impl Core {
         &self,
         redrive: &Redrive,
         dead: &TopicInfo,
-        marks: &Marks,
+        marks: &MarkTable,
         answer: &mut RedriveAnswer,
-    ) -> Result<Vec<Ready>, BrokerError> {
+    ) -> Result<Vec<RedriveCandidate>, BrokerError> {
         let (mut ready, mut bytes) = (Vec::new(), 0);
         let most = self.payload_bytes_max().min(limits::REDRIVE_BYTES_MAX);
         let queues = u32::try_from(dead.config.read_queue_nums.max(dead.config.write_queue_nums))
@@ -94,13 +94,13 @@ impl Core {
             let (min, end) = self.store.bounds(key);
             let mut at = if queue == redrive.from.0 { redrive.from.1.max(min) } else { min };
             while at < end {
-                let entries = self.store.entries(key, at, limits::REDRIVE_LOOK_MAX)?;
+                let entries = self.store.entries(key, at, limits::REDRIVE_SCAN_MAX)?;
                 if entries.is_empty() {
                     break;
                 }
                 for entry in entries {
                     let full =
-                        ready.len() >= redrive.max || answer.looked_at >= limits::REDRIVE_LOOK_MAX;
+                        ready.len() >= redrive.max || answer.looked_at >= limits::REDRIVE_SCAN_MAX;
                     if full || bytes > 0 && bytes + entry.len as usize > most {
                         answer.next = Some((queue, entry.offset));
                         return Ok(ready);
@@ -128,7 +128,7 @@ impl Core {
                         payload => payload?,
                     };
                     bytes += payload.len();
-                    match self.judge_letter(&redrive.group, queue, &entry, payload) {
+                    match self.check_letter(&redrive.group, queue, &entry, payload) {
                         Ok(letter) if redrive.wants(&letter.letter) => ready.push(letter),
                         Err(letter) if redrive.wants(&letter) => answer.refused.push(letter),
                         _other => {}
@@ -140,13 +140,13 @@ impl Core {
     }
 
     /// Whether a letter can go back, and where to.
-    fn judge_letter(
+    fn check_letter(
         &self,
         group: &str,
         queue: u32,
         entry: &Entry,
         mut payload: Bytes,
-    ) -> Result<Ready, RedrivenMessage> {
+    ) -> Result<RedriveCandidate, RedrivenMessage> {
         let mut letter = RedrivenMessage {
             queue_id: queue,
             offset: entry.offset,
@@ -175,22 +175,27 @@ impl Core {
             Some(topic) if topic.config.perm & 2 == 0 => {
                 Err(letter.refuse(format!("topic {origin} may not be written")))
             }
-            Some(topic) => Ok(Ready { message: back(message, group, &origin), letter, topic }),
+            Some(topic) => Ok(RedriveCandidate {
+                message: restore_message(message, group, &origin),
+                letter,
+                topic,
+            }),
         }
     }
 
     /// Stores copies of the letters, marks the letters, and hands the batch over. Answers the queues that get messages.
-    fn back_to_topics(
+    fn submit_redrive(
         &self,
-        ready: Vec<Ready>,
+        ready: Vec<RedriveCandidate>,
         dead: &TopicInfo,
-        marks: &mut Marks,
+        marks: &mut MarkTable,
         answer: &mut RedriveAnswer,
     ) -> (Commit, BTreeSet<(u32, u32)>) {
         let now = self.date();
-        let mut by_queue: BTreeMap<(u32, u32), Vec<(RedrivenMessage, Encoded)>> = BTreeMap::new();
+        let mut by_queue: BTreeMap<(u32, u32), Vec<(RedrivenMessage, EncodedMessage)>> =
+            BTreeMap::new();
         let mut topics: HashMap<u32, Arc<TopicInfo>> = HashMap::new();
-        for Ready { letter, mut message, topic } in ready {
+        for RedriveCandidate { letter, mut message, topic } in ready {
             let queue = self.queue_for(&message, &topic);
             message.queue_id = queue.cast_signed();
             message.store_timestamp = now;
@@ -253,7 +258,7 @@ impl Core {
         match (was.filter(|queue| *queue < queues), group) {
             (Some(queue), _) => queue,
             (None, Some(group)) => java_hash(group).cast_unsigned() % queues,
-            (None, None) => self.topic_queues(topic.id).take_turn(queues),
+            (None, None) => self.topic_queues(topic.id).next_round_robin(queues),
         }
     }
 }
@@ -265,7 +270,7 @@ impl Redrive {
 }
 
 /// A dead letter as the message that it was, for this group only.
-fn back(mut message: StoredMessage, group: &str, origin: &str) -> StoredMessage {
+fn restore_message(mut message: StoredMessage, group: &str, origin: &str) -> StoredMessage {
     origin.clone_into(&mut message.topic);
     for name in [
         properties::REAL_TOPIC,

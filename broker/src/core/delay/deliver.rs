@@ -11,8 +11,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tracing::warn;
 
-use super::{Look, Timer};
-use crate::core::topics::queues::{TopicQueues, link, queue_now};
+use super::{Timer, TimerStep, parse_delay};
+use crate::core::topics::queues::{TopicQueues, current_queue, link};
 use crate::core::{Core, OutgoingMessage};
 use crate::error::BrokerError;
 use crate::limits;
@@ -29,7 +29,7 @@ pub(in crate::core) struct Delays {
 
 /// What one look for due messages came to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum DeliveryStep {
     /// So many messages went to their queues; there may be more.
     Moved(usize),
     /// Nothing is due before this time, milliseconds since 1970; `None`: nothing waits.
@@ -37,14 +37,14 @@ pub enum Step {
 }
 
 /// Rows that are due and nobody else's.
-struct Due {
+struct DueRows {
     rows: Vec<ParkedMessage>,
     /// Keys of rows that cannot be read.
     damaged: Vec<Bytes>,
 }
 
 /// A batch of due messages on its way to the log.
-struct Linked {
+struct PendingDelivery {
     commit: Commit,
     /// The queues that get messages.
     queues: Vec<(QueueKey, Arc<TopicQueues>)>,
@@ -59,11 +59,11 @@ impl Delays {
         Self { timer: Mutex::new(Timer::new(precision_ms / 2)), sooner: Notify::new() }
     }
 
-    fn held(&self, due_ms: impl Iterator<Item = u64>) {
+    fn schedule(&self, due_ms: impl Iterator<Item = u64>) {
         let mut timer = self.timer.lock();
         let mut sooner = false;
         for due_ms in due_ms {
-            sooner |= timer.held(due_ms);
+            sooner |= timer.schedule(due_ms);
         }
         drop(timer);
         if sooner {
@@ -83,11 +83,11 @@ impl Core {
         let now = self.date();
         let mut delays = Vec::with_capacity(messages.len());
         for message in messages {
-            let asked = ask(&message.properties, now, max_ms)
+            let request = parse_delay(&message.properties, now, max_ms)
                 .map_err(|refused| BrokerError::Illegal(refused.to_string()))?;
-            delays.push(asked.map(|asked| {
-                message.properties = asked.properties;
-                asked.due_ms
+            delays.push(request.map(|request| {
+                message.properties = request.properties;
+                request.due_ms
             }));
         }
         Ok(delays)
@@ -100,15 +100,15 @@ impl Core {
     }
 
     /// Messages with these due times are committed.
-    pub(in crate::core) fn held(
+    pub(in crate::core) fn note_delayed(
         &self,
         topic: &TopicInfo,
         due_ms: impl Iterator<Item = u64> + Clone,
     ) {
         let count = due_ms.clone().count() as u64;
         if count > 0 {
-            self.delays.held(due_ms);
-            self.metrics.timer_held(&topic.config.topic_name, count);
+            self.delays.schedule(due_ms);
+            self.metrics.timer_parked(&topic.config.topic_name, count);
         }
     }
 
@@ -116,16 +116,16 @@ impl Core {
     ///
     /// # Errors
     /// A store that takes no writes or cannot be read; nothing is lost, and the next call tries the same messages.
-    pub async fn deliver_due(&self) -> Result<Step, BrokerError> {
+    pub async fn deliver_due(&self) -> Result<DeliveryStep, BrokerError> {
         self.store.admit(Admit::State)?;
         let due = match self.take_due()? {
             Ok(due) => due,
             Err(wait) => return Ok(wait),
         };
         if due.rows.is_empty() && due.damaged.is_empty() {
-            return Ok(Step::Moved(0));
+            return Ok(DeliveryStep::Moved(0));
         }
-        let Linked { commit, queues, moved } = self.link(&due);
+        let PendingDelivery { commit, queues, moved } = self.link(&due);
         if let Err(error) = commit.await {
             self.delays.timer.lock().failed();
             return Err(error.into());
@@ -150,20 +150,20 @@ impl Core {
         for _ in &due.damaged {
             self.metrics.damaged_message();
         }
-        Ok(Step::Moved(due.rows.len()))
+        Ok(DeliveryStep::Moved(due.rows.len()))
     }
 
     /// Until a message is due sooner than any before, or `limit` is over.
-    pub(crate) async fn until_sooner(&self, limit: Duration) {
+    pub(crate) async fn wait_for_earlier_due(&self, limit: Duration) {
         let _over = tokio::time::timeout(limit, self.delays.sooner.notified()).await;
     }
 
-    fn take_due(&self) -> Result<Result<Due, Step>, BrokerError> {
+    fn take_due(&self) -> Result<Result<DueRows, DeliveryStep>, BrokerError> {
         // Held until they are marked as being moved, so that a recall comes before or after and not in between.
         let mut timer = self.delays.timer.lock();
-        let (from, until_ms, fresh) = match timer.look(self.now_unsigned()) {
-            Look::Wait(at) => return Ok(Err(Step::Wait(at))),
-            Look::Rows { from, until_ms, fresh } => {
+        let (from, until_ms, fresh) = match timer.next_step(self.now_unsigned()) {
+            TimerStep::Wait(at) => return Ok(Err(DeliveryStep::Wait(at))),
+            TimerStep::Rows { from, until_ms, fresh } => {
                 (ParkedMessage::key(from.0, from.1), until_ms, fresh)
             }
         };
@@ -193,13 +193,13 @@ impl Core {
         if let Some(next) = next {
             // The time is the front of the key, whatever the row says.
             let time = |key: &Bytes| key.first_chunk().copied().map(u64::from_be_bytes);
-            timer.next_is(next.first().and_then(|(key, _)| time(key)));
+            timer.set_next_due(next.first().and_then(|(key, _)| time(key)));
         }
-        Ok(Ok(Due { rows, damaged }))
+        Ok(Ok(DueRows { rows, damaged }))
     }
 
     /// Submits the batch that moves these messages.
-    fn link(&self, due: &Due) -> Linked {
+    fn link(&self, due: &DueRows) -> PendingDelivery {
         let mut plan = self.plan(&due.rows);
         loop {
             let mut queues: BTreeMap<QueueKey, (Arc<TopicQueues>, Arc<Mutex<u64>>)> =
@@ -242,7 +242,7 @@ impl Core {
             }
             let commit = self.store.submit(batch);
             drop(next);
-            return Linked {
+            return PendingDelivery {
                 commit,
                 queues: queues.into_iter().map(|(key, (topic, _))| (key, topic)).collect(),
                 moved,
@@ -260,7 +260,7 @@ impl Core {
                     .entry(topic)
                     .or_insert_with(|| self.catalog.topic_by_id(topic))
                     .as_ref()?;
-                Some(QueueKey { topic, queue: queue_now(info, row.queue.queue) })
+                Some(QueueKey { topic, queue: current_queue(info, row.queue.queue) })
             })
             .collect()
     }

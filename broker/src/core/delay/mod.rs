@@ -7,5 +7,5 @@ pub(super) mod recall;
 pub(super) mod recall_key;
 pub(super) mod schedule;
 
-pub use properties::{Ask, AskError, LEVELS_MS, ask, level_ms};
-pub use schedule::{Look, Refusal, Timer};
+pub use properties::{DelayError, DelayRequest, LEVELS_MS, level_ms, parse_delay};
+pub use schedule::{RecallError, Timer, TimerStep};

@@ -41,7 +41,7 @@ pub fn level_ms(level: u32) -> i64 {
 
 /// A message is to be delivered later.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ask {
+pub struct DelayRequest {
     /// When, milliseconds since 1970; after the time it was asked at.
     pub due_ms: u64,
     /// The properties with which it is delivered then: a client that sends them again does not ask for the same delay once more, and
@@ -51,10 +51,10 @@ pub struct Ask {
 
 /// Why a wish for a later delivery is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum AskError {
+pub enum DelayError {
     /// A property that should be a number is none.
     #[error("{name} is {value:?}, no whole number")]
-    NoNumber {
+    NotANumber {
         /// The property.
         name: &'static str,
         /// What it says, cut short.
@@ -78,22 +78,26 @@ pub enum AskError {
 ///
 /// # Errors
 /// What is no number, and what is more than `max_delay_ms` away.
-pub fn ask(raw: &str, now_ms: i64, max_delay_ms: i64) -> Result<Option<Ask>, AskError> {
+pub fn parse_delay(
+    raw: &str,
+    now_ms: i64,
+    max_delay_ms: i64,
+) -> Result<Option<DelayRequest>, DelayError> {
     // Part of each of the names: most messages have none of them, and this is quicker than to look for each.
     if !raw.contains("DEL") {
         return Ok(None);
     }
-    let said = Said::read(raw);
-    let level = number(DELAY, said.level)?.unwrap_or(0);
+    let given = DelayProperties::read(raw);
+    let level = number(DELAY, given.level)?.unwrap_or(0);
     if level > 0 {
         let level = u32::try_from(level).unwrap_or(u32::MAX).min(LEVELS_MS.len() as u32);
         return Ok(Some(leveled(raw, level, now_ms.saturating_add(level_ms(level)))));
     }
-    let due_ms = if let Some(seconds) = number(TIMER_DELAY_SEC, said.seconds)? {
+    let due_ms = if let Some(seconds) = number(TIMER_DELAY_SEC, given.seconds)? {
         now_ms.saturating_add(seconds.saturating_mul(SECOND))
-    } else if let Some(ms) = number(TIMER_DELAY_MS, said.ms)? {
+    } else if let Some(ms) = number(TIMER_DELAY_MS, given.ms)? {
         now_ms.saturating_add(ms)
-    } else if let Some(at) = number(TIMER_DELIVER_MS, said.at)? {
+    } else if let Some(at) = number(TIMER_DELIVER_MS, given.at)? {
         at
     } else {
         return Ok(None);
@@ -103,22 +107,22 @@ pub fn ask(raw: &str, now_ms: i64, max_delay_ms: i64) -> Result<Option<Ask>, Ask
     }
     let delay_ms = due_ms.saturating_sub(now_ms);
     if delay_ms > max_delay_ms {
-        return Err(AskError::TooLate { delay_ms, max_ms: max_delay_ms });
+        return Err(DelayError::TooLate { delay_ms, max_ms: max_delay_ms });
     }
-    let names: &[&str] = match (said.seconds, said.ms, said.out) {
+    let names: &[&str] = match (given.seconds, given.ms, given.out) {
         (None, None, false) => &[],
         _ => &[TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_OUT_MS],
     };
     let properties = delivered(raw, names, &[(TIMER_OUT_MS, due_ms)]);
-    Ok(Some(Ask { due_ms: due_ms.unsigned_abs(), properties }))
+    Ok(Some(DelayRequest { due_ms: due_ms.unsigned_abs(), properties }))
 }
 
-fn leveled(raw: &str, level: u32, due_ms: i64) -> Ask {
+fn leveled(raw: &str, level: u32, due_ms: i64) -> DelayRequest {
     let names =
         [DELAY, TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS, TIMER_DELAY_LEVEL, TIMER_OUT_MS];
     let properties =
         delivered(raw, &names, &[(TIMER_DELAY_LEVEL, level.into()), (TIMER_OUT_MS, due_ms)]);
-    Ask { due_ms: due_ms.max(0).unsigned_abs(), properties }
+    DelayRequest { due_ms: due_ms.max(0).unsigned_abs(), properties }
 }
 
 /// The properties without these names, and with these numbers.
@@ -137,7 +141,7 @@ fn delivered(raw: &str, names: &[&str], numbers: &[(&str, i64)]) -> String {
 
 /// What the properties say of a delay; of each the last that is said.
 #[derive(Default)]
-struct Said<'a> {
+struct DelayProperties<'a> {
     level: Option<&'a str>,
     seconds: Option<&'a str>,
     ms: Option<&'a str>,
@@ -146,31 +150,31 @@ struct Said<'a> {
     out: bool,
 }
 
-impl<'a> Said<'a> {
+impl<'a> DelayProperties<'a> {
     fn read(raw: &'a str) -> Self {
-        let mut said = Self::default();
+        let mut given = Self::default();
         for (name, value) in properties::iter(raw) {
             let of = match name {
-                DELAY => &mut said.level,
-                TIMER_DELAY_SEC => &mut said.seconds,
-                TIMER_DELAY_MS => &mut said.ms,
-                TIMER_DELIVER_MS => &mut said.at,
+                DELAY => &mut given.level,
+                TIMER_DELAY_SEC => &mut given.seconds,
+                TIMER_DELAY_MS => &mut given.ms,
+                TIMER_DELIVER_MS => &mut given.at,
                 TIMER_OUT_MS => {
-                    said.out = true;
+                    given.out = true;
                     continue;
                 }
                 _ => continue,
             };
             *of = Some(value);
         }
-        said
+        given
     }
 }
 
-fn number(name: &'static str, said: Option<&str>) -> Result<Option<i64>, AskError> {
-    let Some(text) = said else { return Ok(None) };
+fn number(name: &'static str, given: Option<&str>) -> Result<Option<i64>, DelayError> {
+    let Some(text) = given else { return Ok(None) };
     let value = || text.chars().take(32).collect();
-    text.trim().parse().map(Some).map_err(|_| AskError::NoNumber { name, value: value() })
+    text.trim().parse().map(Some).map_err(|_| DelayError::NotANumber { name, value: value() })
 }
 
 #[cfg(test)]
@@ -185,9 +189,9 @@ mod tests {
     }
 
     fn due(pairs: &[(&str, &str)]) -> Option<i64> {
-        ask(&raw(pairs), NOW, MAX)
+        parse_delay(&raw(pairs), NOW, MAX)
             .expect("it may be asked")
-            .map(|ask| ask.due_ms.cast_signed() - NOW)
+            .map(|request| request.due_ms.cast_signed() - NOW)
     }
 
     #[test]
@@ -200,17 +204,17 @@ mod tests {
             .collect();
         assert_eq!(expected.len(), 18);
         for (level, expected) in (1..).zip(expected) {
-            let asked = ask(&raw(&[("a", "b"), ("DELAY", &level.to_string())]), NOW, 1)
+            let request = parse_delay(&raw(&[("a", "b"), ("DELAY", &level.to_string())]), NOW, 1)
                 .expect("any level may be asked");
-            let asked = asked.expect("it is delayed");
-            assert_eq!(asked.due_ms.cast_signed() - NOW, expected, "level {level}");
-            let due = asked.due_ms.to_string();
+            let request = request.expect("it is delayed");
+            assert_eq!(request.due_ms.cast_signed() - NOW, expected, "level {level}");
+            let due = request.due_ms.to_string();
             let delivered = raw(&[
                 ("a", "b"),
                 ("TIMER_DELAY_LEVEL", &level.to_string()),
                 ("TIMER_OUT_MS", &due),
             ]);
-            assert_eq!(asked.properties, delivered);
+            assert_eq!(request.properties, delivered);
         }
         assert_eq!(due(&[("DELAY", "19")]), Some(2 * HOUR));
         assert_eq!(due(&[("DELAY", &i64::MAX.to_string())]), Some(2 * HOUR));
@@ -230,20 +234,20 @@ mod tests {
         assert_eq!(due(&[("TIMER_DELAY_SEC", "1"), ("DELAY", "2")]), Some(5_000));
         assert_eq!(due(&[("TIMER_DELAY_SEC", "1"), ("DELAY", "0")]), Some(1_000));
         assert_eq!(due(&[]), None);
-        let asked = ask(&raw(&[("TIMER_DELIVER_MS", &at), ("x", "y")]), NOW, MAX)
+        let request = parse_delay(&raw(&[("TIMER_DELIVER_MS", &at), ("x", "y")]), NOW, MAX)
             .expect("allowed")
             .expect("delayed");
         assert_eq!(
-            asked.properties,
+            request.properties,
             raw(&[("TIMER_DELIVER_MS", &at), ("x", "y"), ("TIMER_OUT_MS", &at)])
         );
         for (name, value) in [("TIMER_DELAY_MS", "3000"), ("TIMER_DELAY_SEC", "3")] {
-            let asked = ask(&raw(&[(name, value), ("x", "y")]), NOW, MAX)
+            let request = parse_delay(&raw(&[(name, value), ("x", "y")]), NOW, MAX)
                 .expect("allowed")
                 .expect("delayed");
-            assert_eq!(asked.properties, raw(&[("x", "y"), ("TIMER_OUT_MS", &at)]));
+            assert_eq!(request.properties, raw(&[("x", "y"), ("TIMER_OUT_MS", &at)]));
             assert_eq!(
-                ask(&asked.properties, NOW + 3_000, MAX),
+                parse_delay(&request.properties, NOW + 3_000, MAX),
                 Ok(None),
                 "sent again as it was received"
             );
@@ -252,25 +256,26 @@ mod tests {
 
     #[test]
     fn limits() {
-        let ask = |name: &str, value: i64| {
-            ask(&raw(&[(name, &value.to_string())]), NOW, MAX).map(|asked| asked.is_some())
+        let parse_delay = |name: &str, value: i64| {
+            parse_delay(&raw(&[(name, &value.to_string())]), NOW, MAX)
+                .map(|request| request.is_some())
         };
         for (name, now) in [("TIMER_DELIVER_MS", NOW), ("TIMER_DELAY_MS", 0)] {
-            assert_eq!(ask(name, now), Ok(false), "now");
-            assert_eq!(ask(name, now - 1), Ok(false), "past");
-            assert_eq!(ask(name, i64::MIN), Ok(false), "long past");
-            assert_eq!(ask(name, now + 1), Ok(true));
-            assert_eq!(ask(name, now + MAX), Ok(true), "the most");
+            assert_eq!(parse_delay(name, now), Ok(false), "now");
+            assert_eq!(parse_delay(name, now - 1), Ok(false), "past");
+            assert_eq!(parse_delay(name, i64::MIN), Ok(false), "long past");
+            assert_eq!(parse_delay(name, now + 1), Ok(true));
+            assert_eq!(parse_delay(name, now + MAX), Ok(true), "the most");
             assert_eq!(
-                ask(name, now + MAX + 1),
-                Err(AskError::TooLate { delay_ms: MAX + 1, max_ms: MAX })
+                parse_delay(name, now + MAX + 1),
+                Err(DelayError::TooLate { delay_ms: MAX + 1, max_ms: MAX })
             );
-            assert!(ask(name, i64::MAX).is_err(), "no overflow");
+            assert!(parse_delay(name, i64::MAX).is_err(), "no overflow");
         }
-        assert_eq!(ask("TIMER_DELAY_SEC", i64::MAX).map_err(|_| ()), Err(()));
-        assert_eq!(ask("TIMER_DELAY_SEC", i64::MIN), Ok(false));
+        assert_eq!(parse_delay("TIMER_DELAY_SEC", i64::MAX).map_err(|_| ()), Err(()));
+        assert_eq!(parse_delay("TIMER_DELAY_SEC", i64::MIN), Ok(false));
         assert_eq!(
-            ask("TIMER_DELIVER_MS", 253_402_300_799_999).map_err(|_| ()),
+            parse_delay("TIMER_DELIVER_MS", 253_402_300_799_999).map_err(|_| ()),
             Err(()),
             "the year 9999"
         );
@@ -279,9 +284,9 @@ mod tests {
     #[test]
     fn what_is_no_number() {
         for name in ["DELAY", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS"] {
-            let refused = ask(&raw(&[(name, "soon")]), NOW, MAX);
+            let refused = parse_delay(&raw(&[(name, "soon")]), NOW, MAX);
             assert!(
-                matches!(refused, Err(AskError::NoNumber { name: said, .. }) if said == name),
+                matches!(refused, Err(DelayError::NotANumber { name: given, .. }) if given == name),
                 "{refused:?}"
             );
         }

@@ -4,7 +4,7 @@
 use waybill_protocol::message::{peek_properties, properties};
 use waybill_protocol::recall::RecallHandle;
 
-use super::Refusal;
+use super::RecallError;
 use super::deliver::readable;
 use crate::core::Core;
 use crate::error::BrokerError;
@@ -12,7 +12,7 @@ use crate::limits;
 use crate::store::{Admit, Batch, Commit, Keyspace, ParkedMessage, StoreError};
 
 /// Messages that are taken back.
-struct Taken {
+struct PendingRecall {
     rows: Vec<ParkedMessage>,
     commit: Commit,
 }
@@ -36,9 +36,12 @@ impl Core {
         if handle.topic != topic {
             return Err(illegal(format!("is for topic {}, not for {topic}", handle.topic)));
         }
-        let here = self.config.load().broker_name.clone();
-        if handle.broker_name != here {
-            return Err(illegal(format!("is for broker {}, this is {here}", handle.broker_name)));
+        let broker_name = self.config.load().broker_name.clone();
+        if handle.broker_name != broker_name {
+            return Err(illegal(format!(
+                "is for broker {}, this is {broker_name}",
+                handle.broker_name
+            )));
         }
         let now = self.date();
         let due_ms = u64::try_from(handle.time_ms).unwrap_or(0);
@@ -50,12 +53,12 @@ impl Core {
         }
         self.store.admit(Admit::State)?;
         let copies = self.recall_key.allowed(text, self.copies(info.id, due_ms, handle).await?);
-        let taken = match self.take_back(&copies)? {
-            Ok(taken) => taken,
-            Err(Refusal::TooLate) => {
+        let pending = match self.begin_recall(&copies)? {
+            Ok(pending) => pending,
+            Err(RecallError::TooLate) => {
                 return Err(illegal("comes too late: the message is being delivered".into()));
             }
-            Err(Refusal::Recalled) => {
+            Err(RecallError::Recalled) => {
                 let what = format!(
                     "no message {} waits in {topic} for {due_ms}: it was recalled, or never there",
                     handle.message_id
@@ -63,42 +66,48 @@ impl Core {
                 return Err(BrokerError::NotFound(what));
             }
         };
-        let count = self.gone(taken).await?;
+        let count = self.finish_recall(pending).await?;
         self.metrics.timer_recalled(count);
         Ok(())
     }
 
     /// Submits a batch without these rows, or with those of them that are nobody else's. They were read a moment ago: by now they may
     /// be in their queues, or recalled.
-    fn take_back(&self, rows: &[ParkedMessage]) -> Result<Result<Taken, Refusal>, BrokerError> {
+    fn begin_recall(
+        &self,
+        rows: &[ParkedMessage],
+    ) -> Result<Result<PendingRecall, RecallError>, BrokerError> {
         let mut timer = self.delays.timer.lock();
-        let mut there = Vec::with_capacity(rows.len());
+        let mut parked = Vec::with_capacity(rows.len());
         for row in rows {
             if self
                 .store
                 .get(Keyspace::Timer, &ParkedMessage::key(row.time_ms, row.position))?
                 .is_some()
             {
-                there.push(*row);
+                parked.push(*row);
             }
         }
-        let gone = rows.iter().any(|row| row.time_ms <= self.now_unsigned());
-        let mut refusal = if gone { Refusal::TooLate } else { Refusal::Recalled };
-        there.retain(|row| {
+        let is_due = rows.iter().any(|row| row.time_ms <= self.now_unsigned());
+        let mut refusal = if is_due { RecallError::TooLate } else { RecallError::Recalled };
+        parked.retain(|row| {
             timer.recall(row.position).inspect_err(|refused| refusal = *refused).is_ok()
         });
-        Ok(if there.is_empty() { Err(refusal) } else { Ok(self.remove(there)) })
+        Ok(if parked.is_empty() { Err(refusal) } else { Ok(self.remove(parked)) })
     }
 
     /// Submits a batch without these rows, which the timer has let out of its hands; its lock is held.
-    fn remove(&self, rows: Vec<ParkedMessage>) -> Taken {
+    fn remove(&self, rows: Vec<ParkedMessage>) -> PendingRecall {
         let mut batch = Batch::new();
         rows.iter().for_each(|row| batch.unpark(Keyspace::Timer, row));
-        Taken { rows, commit: self.store.submit(batch) }
+        PendingRecall { rows, commit: self.store.submit(batch) }
     }
 
     /// Waits until they are gone; how many that are.
-    async fn gone(&self, Taken { rows, commit }: Taken) -> Result<u64, BrokerError> {
+    async fn finish_recall(
+        &self,
+        PendingRecall { rows, commit }: PendingRecall,
+    ) -> Result<u64, BrokerError> {
         let committed = commit.await;
         let mut timer = self.delays.timer.lock();
         for row in &rows {
@@ -124,7 +133,7 @@ impl Core {
         };
         let (from, to) =
             (ParkedMessage::key(due_ms, 0), ParkedMessage::key(due_ms.saturating_add(1), 0));
-        let near = self.store.range(Keyspace::Timer, &from, &to, limits::RECALL_LOOKS_MAX)?;
+        let near = self.store.range(Keyspace::Timer, &from, &to, limits::RECALL_SCAN_MAX)?;
         // A copy is as long as the message, and has its tag.
         let like = |row: &ParkedMessage| {
             named.is_none_or(|named| {
@@ -174,7 +183,7 @@ impl Core {
         let mut dropped = 0;
         let mut pages = self.store.pages(Keyspace::Timer, limits::TIMER_BATCH);
         while self.store.admit(Admit::State).is_ok() {
-            let taken = {
+            let pending = {
                 // Read under it, so that what was read is there, or in the timer's hands.
                 let mut timer = self.delays.timer.lock();
                 let Some(page) = pages.next() else { break };
@@ -184,7 +193,7 @@ impl Core {
                 };
                 self.remove(rows.into_iter().filter(free).collect())
             };
-            dropped += self.gone(taken).await?;
+            dropped += self.finish_recall(pending).await?;
             tokio::task::yield_now().await;
         }
         self.metrics.timer_dropped(dropped);

@@ -6,7 +6,7 @@ use crate::store::ParkedMessage;
 
 /// What to do now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Look {
+pub enum TimerStep {
     /// Nothing is due before this time, milliseconds since 1970; `None`: nothing waits.
     Wait(Option<u64>),
     /// Rows from this time and position on are due, and those before `until_ms`. Read some, and tell [`Timer::found`].
@@ -23,7 +23,7 @@ pub enum Look {
 
 /// Why a message cannot be recalled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal {
+pub enum RecallError {
     /// It is on its way to its queue.
     TooLate,
     /// Somebody is recalling it just now.
@@ -35,7 +35,7 @@ pub enum Refusal {
 /// Time is looked at in steps of `precision_ms`: at each step everything is due whose time has come by then, so nothing is early and
 /// nothing later than a step and the work before it. The rows are in the store, in the order of (due time, position in the log); this
 /// keeps only up to where they are done, and the time of the first that is left. A row that is committed late, behind that place, is
-/// told with [`Timer::held`] and looked at again.
+/// told with [`Timer::schedule`] and looked at again.
 ///
 /// While older ones wait in a long line, a part of each batch is for those of the last step: a million messages of one second, or of
 /// an hour without a broker, do not make late what is due now.
@@ -69,7 +69,7 @@ impl Timer {
     }
 
     /// A row with this due time is in the store. True if that is sooner than anything before: whoever waits looks again.
-    pub fn held(&mut self, due_ms: u64) -> bool {
+    pub fn schedule(&mut self, due_ms: u64) -> bool {
         self.from = self.from.min((due_ms, 0));
         self.fresh = self.fresh.min((due_ms, 0));
         let sooner = due_ms < self.earliest_ms;
@@ -79,20 +79,20 @@ impl Timer {
 
     /// What to do at this time.
     #[must_use]
-    pub fn look(&self, now_ms: u64) -> Look {
+    pub fn next_step(&self, now_ms: u64) -> TimerStep {
         let step = now_ms - now_ms % self.precision_ms;
         if self.earliest_ms <= step {
             let until_ms = step.saturating_add(1);
             let last_step = until_ms.saturating_sub(self.precision_ms);
             let fresh = self.fresh.max((last_step, 0));
             let fresh = (self.earliest_ms < last_step && fresh < (until_ms, 0)).then_some(fresh);
-            return Look::Rows { from: self.from, until_ms, fresh };
+            return TimerStep::Rows { from: self.from, until_ms, fresh };
         }
         let at = self.earliest_ms.div_ceil(self.precision_ms).saturating_mul(self.precision_ms);
-        Look::Wait((self.earliest_ms != u64::MAX).then_some(at))
+        TimerStep::Wait((self.earliest_ms != u64::MAX).then_some(at))
     }
 
-    /// These rows are there, in order, from the key on that [`Look::Rows`] named. `done_until_ms`: there are no more before this time.
+    /// These rows are there, in order, from the key on that [`TimerStep::Rows`] named. `done_until_ms`: there are no more before this time.
     /// Answers which of them to move, in one batch; then comes [`Timer::moved`] or [`Timer::failed`].
     pub fn found(
         &mut self,
@@ -107,10 +107,10 @@ impl Timer {
             self.from = (until, 0);
             self.earliest_ms = until;
         }
-        self.free(rows)
+        self.claim(rows)
     }
 
-    /// These rows are there, in order, from the key on that [`Look::Rows`] named for the last step. `done_until_ms`: there are no more
+    /// These rows are there, in order, from the key on that [`TimerStep::Rows`] named for the last step. `done_until_ms`: there are no more
     /// before this time. Answers which of them to move, in the batch of [`Timer::found`].
     pub fn found_fresh(
         &mut self,
@@ -123,11 +123,11 @@ impl Timer {
         if let Some(until) = done_until_ms {
             self.fresh = (until, 0);
         }
-        self.free(rows)
+        self.claim(rows)
     }
 
     /// Those that are nobody else's are being moved from now on.
-    fn free(&mut self, rows: &[ParkedMessage]) -> Vec<ParkedMessage> {
+    fn claim(&mut self, rows: &[ParkedMessage]) -> Vec<ParkedMessage> {
         let free: Vec<_> =
             rows.iter().filter(|row| !self.recalling.contains(&row.position)).copied().collect();
         self.moving.extend(free.iter().map(|row| row.position));
@@ -135,7 +135,7 @@ impl Timer {
     }
 
     /// The time of the first row that is left, if there is one; asked for when everything that was due is done.
-    pub fn next_is(&mut self, due_ms: Option<u64>) {
+    pub fn set_next_due(&mut self, due_ms: Option<u64>) {
         self.earliest_ms = due_ms.unwrap_or(u64::MAX);
     }
 
@@ -154,18 +154,18 @@ impl Timer {
     ///
     /// # Errors
     /// It is in other hands.
-    pub fn recall(&mut self, position: u64) -> Result<(), Refusal> {
+    pub fn recall(&mut self, position: u64) -> Result<(), RecallError> {
         if self.moving.contains(&position) {
-            return Err(Refusal::TooLate);
+            return Err(RecallError::TooLate);
         }
-        if self.recalling.insert(position) { Ok(()) } else { Err(Refusal::Recalled) }
+        if self.recalling.insert(position) { Ok(()) } else { Err(RecallError::Recalled) }
     }
 
     /// The recall has ended: the row is gone from the store, or, with `still_due_ms`, it stays after all.
     pub fn recalled(&mut self, position: u64, still_due_ms: Option<u64>) {
         self.recalling.remove(&position);
         if let Some(due_ms) = still_due_ms {
-            self.held(due_ms);
+            self.schedule(due_ms);
         }
     }
 

@@ -5,20 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::group_topic::GroupTopic;
-use super::ledger::{AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, LeaseRef};
+use super::ledger::{AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, DeliveryRef, LedgerChange};
 use super::record::record_changes;
 use crate::core::Core;
 use crate::error::BrokerError;
 use crate::store::{Admit, Batch, Commit};
 
-/// The delivery that a receipt handle names.
-pub type HandleRef = LeaseRef;
-
 /// A change of one message's invisible duration.
 #[derive(Debug, Clone, Copy)]
 pub struct ChangeEntry {
     /// Which delivery.
-    pub handle: HandleRef,
+    pub handle: DeliveryRef,
     /// New invisible duration from now, milliseconds; 0 or less = visible at once.
     pub invisible_ms: i64,
     /// Whether the next delivery counts as one more attempt.
@@ -40,31 +37,31 @@ impl Core {
         &self,
         group: &str,
         topic: &str,
-        handles: &[HandleRef],
+        handles: &[DeliveryRef],
     ) -> Result<Vec<AckOutcome>, BrokerError> {
-        let Some(consumer) = self.consumer(group, topic)? else {
+        let Some(group_topic) = self.group_topic_by_name(group, topic)? else {
             return Ok(vec![AckOutcome::Unknown; handles.len()]);
         };
         self.store.admit(Admit::State)?;
         let (outcomes, commit) = {
             let mut changes = Vec::with_capacity(handles.len());
-            let Some(mut ledger) = consumer.open_ledger() else {
+            let Some(mut ledger) = group_topic.open_ledger() else {
                 return Ok(vec![AckOutcome::Unknown; handles.len()]);
             };
             let outcomes = ledger.ack_many(self.now(), handles, &mut changes);
-            (outcomes, self.submit_if_any(&consumer, &changes))
+            (outcomes, self.submit_if_any(&group_topic, &changes))
         };
-        self.on_disk(commit, outcomes.contains(&AckOutcome::AlreadyDone)).await?;
+        self.wait_durable(commit, outcomes.contains(&AckOutcome::AlreadyDone)).await?;
         let woken: BTreeSet<u32> = outcomes
             .iter()
             .zip(handles)
             .filter(|(outcome, _)| matches!(outcome, AckOutcome::Acked { wake: true }))
             .map(|(_, handle)| handle.queue)
             .collect();
-        if self.suspects.has(consumer.group) {
-            self.wake_group(consumer.group);
+        if self.suspects.has(group_topic.group) {
+            self.wake_group(group_topic.group);
         } else {
-            woken.into_iter().for_each(|queue| consumer.waiters.ring(queue));
+            woken.into_iter().for_each(|queue| group_topic.waiters.wake_queue(queue));
         }
         let acked =
             outcomes.iter().filter(|outcome| matches!(outcome, AckOutcome::Acked { .. })).count();
@@ -82,12 +79,12 @@ impl Core {
         topic: &str,
         entries: &[ChangeEntry],
     ) -> Result<Vec<ChangeOutcome>, BrokerError> {
-        let Some(consumer) = self.consumer(group, topic)? else {
+        let Some(group_topic) = self.group_topic_by_name(group, topic)? else {
             return Ok(vec![ChangeOutcome::Unknown; entries.len()]);
         };
         self.store.admit(Admit::State)?;
-        let (outcomes, commit) = self.submit_changes(&consumer, entries);
-        self.on_disk(commit, outcomes.contains(&ChangeOutcome::AlreadyDone)).await?;
+        let (outcomes, commit) = self.submit_changes(&group_topic, entries);
+        self.wait_durable(commit, outcomes.contains(&ChangeOutcome::AlreadyDone)).await?;
         let changed = outcomes
             .iter()
             .filter(|outcome| matches!(outcome, ChangeOutcome::Changed { .. }))
@@ -97,7 +94,7 @@ impl Core {
     }
 
     /// Waits for what was submitted, and for what it repeats: a repetition hears that it is done, so the first must be on disk, too.
-    async fn on_disk(&self, commit: Option<Commit>, repeats: bool) -> Result<(), BrokerError> {
+    async fn wait_durable(&self, commit: Option<Commit>, repeats: bool) -> Result<(), BrokerError> {
         match commit {
             Some(commit) => drop(commit.await?),
             None if repeats => drop(self.store.barrier().await?),
@@ -109,18 +106,18 @@ impl Core {
     /// Changes leases in memory and hands the batch to the store. A poll whose timer would now be too late looks again.
     pub(in crate::core) fn submit_changes(
         &self,
-        consumer: &Arc<GroupTopic>,
+        group_topic: &Arc<GroupTopic>,
         entries: &[ChangeEntry],
     ) -> (Vec<ChangeOutcome>, Option<Commit>) {
-        let Some(mut ledger) = consumer.open_ledger() else {
+        let Some(mut ledger) = group_topic.open_ledger() else {
             return (vec![ChangeOutcome::Unknown; entries.len()], None);
         };
-        let max_attempts = consumer.max_attempts.load(Ordering::Relaxed);
+        let max_attempts = group_topic.max_attempts.load(Ordering::Relaxed);
         // After its last failure a message does not come again, so there is nothing to wait for.
         let is_last = |entry: &ChangeEntry| {
-            let gives_back = entry.by == ChangedBy::Client && entry.count;
+            let releases = entry.by == ChangedBy::Client && entry.count;
             let lease = || ledger.get(entry.handle.queue, entry.handle.offset);
-            gives_back && lease().is_some_and(|lease| lease.is_exhausted(max_attempts))
+            releases && lease().is_some_and(|lease| lease.is_exhausted(max_attempts))
         };
         let args: Vec<ChangeArgs> = entries
             .iter()
@@ -135,22 +132,22 @@ impl Core {
             .collect();
         let mut changes = Vec::with_capacity(args.len());
         let outcomes = ledger.change_many(self.now(), &args, &mut changes);
-        let commit = self.submit_if_any(consumer, &changes);
+        let commit = self.submit_if_any(group_topic, &changes);
         let earliest = outcomes.iter().filter_map(deadline).min();
         drop(ledger);
         if entries.iter().any(|entry| entry.died_with.is_some()) {
-            self.suspects.add(consumer.group);
+            self.suspects.add(group_topic.group);
         }
-        let gives_back =
+        let releases =
             |entry: &ChangeEntry| !matches!(entry.by, ChangedBy::Renewal | ChangedBy::Extension);
-        if entries.iter().any(gives_back) && self.suspects.has(consumer.group) {
-            self.wake_group(consumer.group);
+        if entries.iter().any(releases) && self.suspects.has(group_topic.group) {
+            self.wake_group(group_topic.group);
         } else if earliest
-            .is_some_and(|deadline| deadline < consumer.armed_ms.load(Ordering::Relaxed))
+            .is_some_and(|deadline| deadline < group_topic.armed_ms.load(Ordering::Relaxed))
         {
-            consumer.waiters.ring_all();
+            group_topic.waiters.wake_each_queue();
         } else if earliest.is_some() {
-            consumer.waiters.tell();
+            group_topic.waiters.notify_observers();
         }
         (outcomes, commit)
     }
@@ -159,28 +156,28 @@ impl Core {
     /// them; it is committed only if all are.
     pub(in crate::core) fn submit_if_any(
         &self,
-        consumer: &GroupTopic,
-        changes: &[super::ledger::Change],
+        group_topic: &GroupTopic,
+        changes: &[LedgerChange],
     ) -> Option<Commit> {
-        self.note_last_attempts(consumer, changes);
+        self.note_last_attempts(group_topic, changes);
         let parts = changes.chunks(self.rows_at_once());
         let submit = |part| {
             let mut batch = Batch::new();
-            record_changes(&mut batch, consumer.group, consumer.topic, part);
+            record_changes(&mut batch, group_topic.group, group_topic.topic, part);
             self.store.submit(batch)
         };
         parts.map(submit).last()
     }
 
     /// The ledger that handles of this group and topic belong to; `None` if the group never read the topic.
-    pub(in crate::core) fn consumer(
+    pub(in crate::core) fn group_topic_by_name(
         &self,
         group: &str,
         topic: &str,
     ) -> Result<Option<Arc<GroupTopic>>, BrokerError> {
         let topic = self.topic(topic)?;
         let Some(group) = self.catalog.group(group) else { return Ok(None) };
-        Ok(self.existing_ledger(group.id, topic.id))
+        Ok(self.find_group_topic(group.id, topic.id))
     }
 }
 

@@ -13,7 +13,7 @@ use super::filter::Filter;
 use super::group_topic::GroupTopic;
 use super::ledger::{Ledger, Source, Verdict};
 use crate::core::Core;
-use crate::core::retention::floor::LeftBehind;
+use crate::core::retention::floor::RetentionFloor;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::metrics::Metrics;
@@ -25,25 +25,25 @@ use crate::store::{Entry, QueueKey, Store, StoreError};
 const CHUNK: usize = limits::POP_MAX_MESSAGES;
 
 /// A pop whose names are resolved.
-pub(in crate::core) struct Asked {
+pub(in crate::core) struct ResolvedPop {
     pub(in crate::core) group: Arc<GroupInfo>,
     pub(in crate::core) topic: Arc<TopicInfo>,
     pub(in crate::core) queues: Range<u32>,
     pub(in crate::core) filter: Filter,
-    pub(in crate::core) consumer: Arc<GroupTopic>,
+    pub(in crate::core) group_topic: Arc<GroupTopic>,
 }
 
-impl Asked {
+impl ResolvedPop {
     pub(super) fn open_ledger(&self) -> Result<MappedMutexGuard<'_, Ledger>, BrokerError> {
         let gone = || BrokerError::TopicNotFound(self.topic.config.topic_name.clone());
-        self.consumer.open_ledger().ok_or_else(gone)
+        self.group_topic.open_ledger().ok_or_else(gone)
     }
 }
 
 /// Messages of one topic as one pop sees them.
-pub(in crate::core) struct Messages<'a> {
+pub(in crate::core) struct LogCandidates<'a> {
     store: &'a Store,
-    left_behind: &'a LeftBehind,
+    floor: &'a RetentionFloor,
     metrics: &'a Metrics,
     topic: u32,
     group: &'a str,
@@ -55,24 +55,17 @@ pub(in crate::core) struct Messages<'a> {
     bytes_max: usize,
 }
 
-impl<'a> Messages<'a> {
-    pub(in crate::core) fn new(core: &'a Core, asked: &'a Asked, bytes_max: usize) -> Self {
-        let Core { store, left_behind, metrics, .. } = core;
-        let Asked { group, topic, filter, .. } = asked;
+impl<'a> LogCandidates<'a> {
+    pub(in crate::core) fn new(
+        core: &'a Core,
+        resolved: &'a ResolvedPop,
+        bytes_max: usize,
+    ) -> Self {
+        let Core { store, floor, metrics, .. } = core;
+        let ResolvedPop { group, topic, filter, .. } = resolved;
         let (topic, group) = (topic.id, group.config.group_name.as_str());
         let (chunks, found) = (HashMap::new(), HashMap::new());
-        Self {
-            store,
-            left_behind,
-            metrics,
-            topic,
-            group,
-            filter,
-            chunks,
-            found,
-            bytes: 0,
-            bytes_max,
-        }
+        Self { store, floor, metrics, topic, group, filter, chunks, found, bytes: 0, bytes_max }
     }
 
     /// The entry and the payload of a message that was found good; `None` for any other.
@@ -125,9 +118,9 @@ fn find(chunk: &[Entry], offset: u64) -> Option<Entry> {
     chunk.get(index).copied()
 }
 
-impl Source for Messages<'_> {
+impl Source for LogCandidates<'_> {
     fn bounds(&self, queue: u32) -> (u64, u64) {
-        self.left_behind.bounds(QueueKey { topic: self.topic, queue }, self.store)
+        self.floor.bounds(QueueKey { topic: self.topic, queue }, self.store)
     }
 
     /// A new group begins with the oldest message that stays: it misses none, and where it begins does not depend on chance.

@@ -12,7 +12,7 @@ use crate::rows::group::GroupInfo;
 
 /// A ledger, unless its topic or group was deleted: then nothing may be written for it any more.
 #[derive(Debug)]
-pub(in crate::core) struct Slot {
+pub(in crate::core) struct LedgerSlot {
     pub(in crate::core) ledger: Ledger,
     pub(in crate::core) closed: bool,
 }
@@ -28,7 +28,7 @@ pub(crate) struct GroupTopic {
     pub(in crate::core) group_name: String,
     /// Deliveries that a message gets.
     pub(in crate::core) max_attempts: AtomicU32,
-    pub(in crate::core) ledger: Mutex<Slot>,
+    pub(in crate::core) ledger: Mutex<LedgerSlot>,
     pub(in crate::core) waiters: Arc<Waiters>,
     /// The earliest lease deadline for which a waiting poll has set its timer, milliseconds since 1970.
     pub(in crate::core) armed_ms: AtomicI64,
@@ -47,7 +47,7 @@ impl GroupTopic {
         ledger: Ledger,
         topics: Arc<Subscriptions>,
     ) -> Self {
-        let slot = Slot { ledger, closed: false };
+        let slot = LedgerSlot { ledger, closed: false };
         Self {
             group: group.id,
             topic,
@@ -85,7 +85,11 @@ pub(in crate::core) fn max_attempts(group: &GroupInfo) -> u32 {
 }
 
 /// Locks several ledgers; they are in the order of group and topic, which is the order everywhere.
-pub(in crate::core) fn lock_all(consumers: &[Arc<GroupTopic>]) -> Vec<MutexGuard<'_, Slot>> {
-    debug_assert!(consumers.is_sorted_by_key(|consumer| (consumer.group, consumer.topic)));
-    consumers.iter().map(|consumer| consumer.ledger.lock()).collect()
+pub(in crate::core) fn lock_all(
+    group_topics: &[Arc<GroupTopic>],
+) -> Vec<MutexGuard<'_, LedgerSlot>> {
+    debug_assert!(
+        group_topics.is_sorted_by_key(|group_topic| (group_topic.group, group_topic.topic))
+    );
+    group_topics.iter().map(|group_topic| group_topic.ledger.lock()).collect()
 }

@@ -45,7 +45,7 @@ impl LeaseClock {
     }
 
     /// The row to write, if the written one would mislead the next start, or in any case if `anyway`.
-    fn row(&self, anyway: bool) -> Option<LeaseClockRow> {
+    fn row(&self, force: bool) -> Option<LeaseClockRow> {
         let now = self.now();
         let row = LeaseClockRow {
             boot: self.clock.boot().to_owned(),
@@ -54,18 +54,18 @@ impl LeaseClock {
             seen_ms: now,
         };
         let mut written = self.written.lock();
-        let is_right = written.as_ref().is_some_and(|written| {
+        let is_current = written.as_ref().is_some_and(|written| {
             (&written.boot, written.anchor_ms) == (&row.boot, row.anchor_ms)
                 && written.ahead_ms.abs_diff(row.ahead_ms) <= DRIFT_MS.unsigned_abs()
         });
-        (anyway || !is_right).then(|| written.insert(row).clone())
+        (force || !is_current).then(|| written.insert(row).clone())
     }
 }
 
 /// Lease time minus steady time, from this start on.
 fn anchor(clock: &dyn Clock, row: Option<&LeaseClockRow>, latest_ms: i64, idle: bool) -> i64 {
     let (steady, wall) = (clock.steady_ms(), clock.wall_ms());
-    let goes_on = match row {
+    let resumed = match row {
         Some(row) if !row.boot.is_empty() && row.boot == clock.boot() => {
             steady.saturating_add(row.anchor_ms)
         }
@@ -74,17 +74,17 @@ fn anchor(clock: &dyn Clock, row: Option<&LeaseClockRow>, latest_ms: i64, idle: 
         Some(row) => wall.saturating_add(row.ahead_ms).max(row.seen_ms),
         None => wall,
     };
-    let now = if idle { goes_on.max(wall) } else { goes_on };
+    let now = if idle { resumed.max(wall) } else { resumed };
     now.max(latest_ms).saturating_sub(steady)
 }
 
 impl Core {
     /// Writes down what the next start needs to go on with the lease clock, if that has changed, or in any case if `anyway`.
-    pub(crate) fn keep_lease_clock(&self, anyway: bool) {
+    pub(crate) fn save_lease_clock(&self, force: bool) {
         if self.store.admit(Admit::State).is_err() {
             return;
         }
-        let row = self.lease_clock.row(anyway).and_then(|row| serde_json::to_vec(&row).ok());
+        let row = self.lease_clock.row(force).and_then(|row| serde_json::to_vec(&row).ok());
         if let Some(row) = row {
             let mut batch = Batch::new();
             batch.put(Keyspace::Meta, LEASE_CLOCK, &row);

@@ -4,21 +4,22 @@ use std::sync::Arc;
 
 use tracing::{info, warn};
 
-use super::candidates::Asked;
+use super::candidates::ResolvedPop;
 use super::pop::Pop;
 use super::subscriptions::{Subscriptions, text};
 use crate::core::Core;
 
 impl Core {
     /// Notes what a client asks for. Said once when members begin to differ, and once when they are alike again.
-    pub(in crate::core) fn note_subscription(&self, pop: &Pop, asked: &Asked) {
+    pub(in crate::core) fn note_subscription(&self, pop: &Pop, resolved: &ResolvedPop) {
         let Some(client) = pop.client_id.as_deref().filter(|client| !client.is_empty()) else {
             return;
         };
-        let group = &asked.group.config.group_name;
-        asked.consumer.topics.note_member(self.now(), client);
+        let group = &resolved.group.config.group_name;
+        resolved.group_topic.topics.note_member(self.now(), client);
         if let Some(topics) = &pop.subscribed_topics
-            && let Some((differ, topics)) = asked.consumer.topics.asked(self.now(), client, topics)
+            && let Some((differ, topics)) =
+                resolved.group_topic.topics.record(self.now(), client, topics)
         {
             if differ {
                 warn!(
@@ -30,12 +31,13 @@ impl Core {
                 info!(group, "all members of the group subscribe to the same topics again");
             }
         }
-        let text = text(&asked.filter, pop.expression.as_deref());
-        let Some((differ, filters)) = asked.consumer.filters.asked(self.now(), client, &text)
+        let text = text(&resolved.filter, pop.expression.as_deref());
+        let Some((differ, filters)) =
+            resolved.group_topic.filters.record(self.now(), client, &text)
         else {
             return;
         };
-        let topic = &asked.topic.config.topic_name;
+        let topic = &resolved.topic.config.topic_name;
         if differ {
             warn!(
                 group,
@@ -51,18 +53,18 @@ impl Core {
     /// Groups whose members use different filters on a topic: topic, group, how many filters.
     pub fn differing_filters(&self) -> Vec<(String, String, usize)> {
         let now = self.now();
-        let consumers: Vec<_> = self.ledgers.read().values().cloned().collect();
-        let differing = consumers.into_iter().filter_map(|consumer| {
-            match consumer.differing_filters(now).len() {
+        let group_topics: Vec<_> = self.ledgers.read().values().cloned().collect();
+        let differing = group_topics.into_iter().filter_map(|group_topic| {
+            match group_topic.differing_filters(now).len() {
                 0 => None,
-                filters => Some((consumer, filters)),
+                filters => Some((group_topic, filters)),
             }
         });
-        let named = differing.filter_map(|(consumer, filters)| {
+        let named = differing.filter_map(|(group_topic, filters)| {
             let topic =
-                self.catalog.topics().into_iter().find(|topic| topic.id == consumer.topic)?;
+                self.catalog.topics().into_iter().find(|topic| topic.id == group_topic.topic)?;
             let group =
-                self.catalog.groups().into_iter().find(|group| group.id == consumer.group)?;
+                self.catalog.groups().into_iter().find(|group| group.id == group_topic.group)?;
             Some((topic.config.topic_name.clone(), group.config.group_name.clone(), filters))
         });
         named.collect()

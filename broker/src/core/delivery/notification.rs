@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::candidates::{Asked, Messages};
+use super::candidates::{LogCandidates, ResolvedPop};
 use super::pop::Pop;
-use super::waiters::For;
+use super::waiters::WaitKind;
 use crate::core::Core;
 use crate::error::BrokerError;
 use crate::limits;
@@ -29,25 +29,25 @@ impl Core {
     /// # Errors
     /// [`BrokerError::PollingTimeout`] if `gone` was cancelled, and everything that is wrong with the request.
     pub async fn notice(&self, pop: &Pop, gone: &CancellationToken) -> Result<Notice, BrokerError> {
-        let mut asked = self.resolve(pop).await?;
-        if self.look(&asked)?.0 {
+        let mut resolved = self.resolve(pop).await?;
+        if self.peek(&resolved)?.0 {
             return Ok(Notice::Messages);
         }
         let end = pop.born_ms.saturating_add(pop.poll_ms.max(0)) - limits::POLL_EARLY_MS;
         if self.now() >= end {
             return Ok(Notice::Nothing);
         }
-        let consumer = asked.consumer.clone();
-        let _waiting = match self.enter(&asked, For::Word) {
+        let group_topic = resolved.group_topic.clone();
+        let _waiting = match self.enter(&resolved, WaitKind::Notification) {
             Err(BrokerError::PollingFull(_)) => return Ok(Notice::Full),
-            place => place?,
+            guard => guard?,
         };
         loop {
             // Before the look: what comes between the look and the wait rings, too.
-            let told = consumer.waiters.told();
-            tokio::pin!(told);
-            told.as_mut().enable();
-            let (found, next_deadline) = self.look(&asked)?;
+            let notification = group_topic.waiters.notification();
+            tokio::pin!(notification);
+            notification.as_mut().enable();
+            let (found, next_deadline) = self.peek(&resolved)?;
             if found {
                 return Ok(Notice::Messages);
             }
@@ -59,26 +59,26 @@ impl Core {
             let pause =
                 Duration::from_millis(u64::try_from(until - now).unwrap_or(0).saturating_add(1));
             tokio::select! {
-                () = told => {}
+                () = notification => {}
                 () = tokio::time::sleep(pause) => {}
                 () = gone.cancelled() => return Err(BrokerError::PollingTimeout),
                 () = self.stop.cancelled() => return Ok(Notice::Nothing),
             }
             // As in a pop: there may be more queues now, or another topic of the same name.
-            asked = self.resolve(pop).await?;
-            if !std::sync::Arc::ptr_eq(&asked.consumer, &consumer) {
+            resolved = self.resolve(pop).await?;
+            if !std::sync::Arc::ptr_eq(&resolved.group_topic, &group_topic) {
                 return Ok(Notice::Nothing);
             }
         }
     }
 
     /// Whether a pop would find something now, and when the next lease runs out.
-    fn look(&self, asked: &Asked) -> Result<(bool, Option<i64>), BrokerError> {
-        let mut source = Messages::new(self, asked, limits::POP_MAX_BYTES);
+    fn peek(&self, resolved: &ResolvedPop) -> Result<(bool, Option<i64>), BrokerError> {
+        let mut source = LogCandidates::new(self, resolved, limits::POP_MAX_BYTES);
         let limit = self.in_flight_max();
-        let mut ledger = asked.open_ledger()?;
+        let mut ledger = resolved.open_ledger()?;
         let now = self.now();
-        let found = ledger.rest(now, asked.queues.clone(), limit, &mut source) > 0;
-        Ok((found, ledger.next_deadline(now, asked.queues.clone())))
+        let found = ledger.rest(now, resolved.queues.clone(), limit, &mut source) > 0;
+        Ok((found, ledger.next_deadline(now, resolved.queues.clone())))
     }
 }

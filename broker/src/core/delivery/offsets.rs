@@ -99,8 +99,8 @@ impl Core {
             return Ok(Some(offset));
         }
         Ok(self
-            .existing_ledger(group.id, topic.id)
-            .and_then(|consumer| consumer.open_ledger()?.committed(queue)))
+            .find_group_topic(group.id, topic.id)
+            .and_then(|group_topic| group_topic.open_ledger()?.committed(queue)))
     }
 
     /// Remembers the offset that a pull consumer commits. Key as of the group's progress; value: offset u64 big-endian.

@@ -10,14 +10,15 @@ use tracing::warn;
 use waybill_protocol::message::{Delivery, StoredMessage, java_hash, patch_delivery};
 use waybill_protocol::names::RETRY_PREFIX;
 
-use super::candidates::{Asked, Messages};
+use super::ack::ChangeEntry;
+use super::candidates::{LogCandidates, ResolvedPop};
 use super::filter::Filter;
 use super::group_topic::max_attempts;
-use super::ledger::{Company, PopArgs, Popped};
+use super::ledger::{ChangedBy, DeliveryRef, HolderLoad, LeasedBatch, PopArgs};
 use super::record::record_changes;
-use super::waiters::{For, Waiting};
+use super::waiters::{WaitGuard, WaitKind};
 use crate::core::Core;
-use crate::core::dead_letters::forward::{Buried, letters};
+use crate::core::dead_letters::forward::{PendingCommit, letters};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::store::{Admit, Batch, Entry};
@@ -63,7 +64,7 @@ pub struct Pop {
 
 /// One message that was given out.
 #[derive(Debug, Clone)]
-pub struct Delivered {
+pub struct DeliveredMessage {
     /// Queue it is in.
     pub queue: u32,
     /// Offset in that queue.
@@ -80,21 +81,21 @@ pub struct PopAnswer {
     /// How much more could be had.
     pub rest: u64,
     /// The messages, by queue and offset in the order of `body`.
-    pub messages: Vec<Delivered>,
+    pub messages: Vec<DeliveredMessage>,
     /// Their encodings, one after the other.
     pub body: Bytes,
     /// The most messages that the client may hold in all while it holds these.
     pub held_max: Option<usize>,
 }
 
-enum Attempt {
+enum PopAttempt {
     Found {
-        popped: Popped,
-        commit: Buried,
+        popped: LeasedBatch,
+        commit: PendingCommit,
         payloads: Vec<(Entry, Bytes)>,
     },
     /// Nothing to give out, but messages without attempts left went to the dead-letter topic.
-    OnlyDead(Buried),
+    OnlyDead(PendingCommit),
     /// The scan ended before anything was found; there may be more.
     ScanOn,
     Nothing {
@@ -113,25 +114,24 @@ impl Core {
         if self.now() > poll_end.saturating_add(limits::POP_LATE_MS) {
             return Err(BrokerError::PollingTimeout);
         }
-        let mut asked = self.resolve(pop).await?;
-        self.note_subscription(pop, &asked);
-        if let Some(answer) = self.take_until_nothing(pop, &asked, gone).await?.0 {
+        let mut resolved = self.resolve(pop).await?;
+        self.note_subscription(pop, &resolved);
+        if let Some(answer) = self.pop_available(pop, &resolved, gone).await?.0 {
             return Ok(answer);
         }
         let wait_end = poll_end - limits::POLL_EARLY_MS;
         if pop.poll_ms <= 0 || self.now() >= wait_end {
             return Err(BrokerError::PollingTimeout);
         }
-        let _waiting = self.enter(&asked, For::Messages)?;
-        let bell = asked
-            .consumer
-            .waiters
-            .bell((asked.queues.len() == 1 && pop.queue_id >= 0).then_some(asked.queues.start));
+        let _waiting = self.enter(&resolved, WaitKind::Pop)?;
+        let signal = resolved.group_topic.waiters.signal(
+            (resolved.queues.len() == 1 && pop.queue_id >= 0).then_some(resolved.queues.start),
+        );
         loop {
-            let rung = bell.notified();
-            tokio::pin!(rung);
-            rung.as_mut().enable();
-            let (answer, next_deadline) = self.take_until_nothing(pop, &asked, gone).await?;
+            let woken = signal.notified();
+            tokio::pin!(woken);
+            woken.as_mut().enable();
+            let (answer, next_deadline) = self.pop_available(pop, &resolved, gone).await?;
             if let Some(answer) = answer {
                 return Ok(answer);
             }
@@ -143,7 +143,7 @@ impl Core {
             let pause =
                 Duration::from_millis(u64::try_from(until - now).unwrap_or(0).saturating_add(1));
             tokio::select! {
-                () = rung => {}
+                () = woken => {}
                 () = tokio::time::sleep(pause) => {}
                 () = gone.cancelled() => return Err(BrokerError::PollingTimeout),
                 () = self.stop.cancelled() => return Err(BrokerError::PollingTimeout),
@@ -154,10 +154,10 @@ impl Core {
             }
             // Queues may have been added meanwhile, and what rang may be a message in one of them.
             let fresh = self.resolve(pop).await?;
-            if !Arc::ptr_eq(&fresh.consumer, &asked.consumer) {
+            if !Arc::ptr_eq(&fresh.group_topic, &resolved.group_topic) {
                 return Err(BrokerError::PollingTimeout);
             }
-            asked = fresh;
+            resolved = fresh;
         }
     }
 
@@ -165,18 +165,22 @@ impl Core {
     pub fn polling(&self, group: &str, topic: &str) -> Result<usize, BrokerError> {
         let (group, topic) = (self.group(group)?, self.topic(topic)?);
         Ok(self
-            .existing_ledger(group.id, topic.id)
-            .map_or(0, |consumer| consumer.waiters.waiting()))
+            .find_group_topic(group.id, topic.id)
+            .map_or(0, |group_topic| group_topic.waiters.waiting()))
     }
 
     /// A place among those who wait.
-    pub(super) fn enter(&self, asked: &Asked, what: For) -> Result<Waiting, BrokerError> {
+    pub(super) fn enter(
+        &self,
+        resolved: &ResolvedPop,
+        kind: WaitKind,
+    ) -> Result<WaitGuard, BrokerError> {
         let config = self.config.load();
         let (here, everywhere) = (config.pop_polling_size, config.max_pop_polling_size);
-        asked
-            .consumer
+        resolved
+            .group_topic
             .waiters
-            .enter(what, &self.polls, here, everywhere)
+            .enter(kind, &self.polls, here, everywhere)
             .map_err(BrokerError::PollingFull)
     }
 
@@ -191,7 +195,7 @@ impl Core {
         )))
     }
 
-    pub(super) async fn resolve(&self, pop: &Pop) -> Result<Asked, BrokerError> {
+    pub(super) async fn resolve(&self, pop: &Pop) -> Result<ResolvedPop, BrokerError> {
         self.may_read()?;
         if pop.max == 0 || pop.max > limits::POP_MAX_MESSAGES {
             return Err(BrokerError::InvalidParameter(format!(
@@ -233,43 +237,43 @@ impl Core {
             )));
         }
         let filter = Filter::parse(pop.expression_type.as_deref(), pop.expression.as_deref())?;
-        let consumer = self.ledger(&group, &topic)?;
-        Ok(Asked { group, topic, queues, filter, consumer })
+        let group_topic = self.open_group_topic(&group, &topic)?;
+        Ok(ResolvedPop { group, topic, queues, filter, group_topic })
     }
 
     /// Looks until something is found or there is nothing. With nothing, says when the next lease runs out.
-    async fn take_until_nothing(
+    async fn pop_available(
         &self,
         pop: &Pop,
-        asked: &Asked,
+        resolved: &ResolvedPop,
         gone: &CancellationToken,
     ) -> Result<(Option<PopAnswer>, Option<i64>), BrokerError> {
         // What was passed over is done for the group, so the next request goes on where this one stops.
         let poll_end = pop.born_ms.saturating_add(pop.poll_ms.max(0));
         let scan_end = poll_end.max(self.now().saturating_add(limits::SCAN_MS_MAX));
         loop {
-            match self.attempt(pop, asked)? {
-                Attempt::Nothing { next_deadline_ms } => return Ok((None, next_deadline_ms)),
-                Attempt::ScanOn
+            match self.attempt(pop, resolved)? {
+                PopAttempt::Nothing { next_deadline_ms } => return Ok((None, next_deadline_ms)),
+                PopAttempt::ScanOn
                     if gone.is_cancelled() || self.stop.is_cancelled() || self.now() > scan_end =>
                 {
                     return Err(BrokerError::PollingTimeout);
                 }
-                Attempt::ScanOn => tokio::task::yield_now().await,
-                Attempt::OnlyDead(buried) => buried.done().await?,
-                Attempt::Found { popped, commit, payloads } => {
+                PopAttempt::ScanOn => tokio::task::yield_now().await,
+                PopAttempt::OnlyDead(pending) => pending.done().await?,
+                PopAttempt::Found { popped, commit, payloads } => {
                     commit.done().await?;
                     if gone.is_cancelled() {
-                        self.release_undelivered(asked, &popped);
+                        self.release_undelivered(resolved, &popped);
                         return Err(BrokerError::PollingTimeout);
                     }
                     if popped.rest > 0 {
-                        asked.consumer.waiters.ring_all();
+                        resolved.group_topic.waiters.wake_each_queue();
                     }
                     // Who deletes the group or the topic closes the ledger before it forgets what was counted.
-                    if let Ok(_open) = asked.open_ledger() {
+                    if let Ok(_open) = resolved.open_ledger() {
                         let (topic, group) =
-                            (&asked.topic.config.topic_name, &asked.group.config.group_name);
+                            (&resolved.topic.config.topic_name, &resolved.group.config.group_name);
                         self.metrics.messages_out(topic, group, &payloads);
                     }
                     return Ok((Some(answer(&pop.topic, popped, payloads)?), None));
@@ -278,41 +282,41 @@ impl Core {
         }
     }
 
-    fn attempt(&self, pop: &Pop, asked: &Asked) -> Result<Attempt, BrokerError> {
+    fn attempt(&self, pop: &Pop, resolved: &ResolvedPop) -> Result<PopAttempt, BrokerError> {
         self.store.admit(Admit::State)?;
         let bytes_max = self.payload_bytes_max().min(limits::POP_MAX_BYTES);
-        let mut source = Messages::new(self, asked, bytes_max);
+        let mut source = LogCandidates::new(self, resolved, bytes_max);
         let mut changes = Vec::new();
         let mut batch = Batch::new();
-        let elsewhere = self.company_elsewhere(&asked.consumer, pop.client_id.as_deref());
-        let mut ledger = asked.open_ledger()?;
+        let elsewhere = self.load_elsewhere(&resolved.group_topic, pop.client_id.as_deref());
+        let mut ledger = resolved.open_ledger()?;
         let now = self.now();
         let args = PopArgs {
             now_ms: now,
-            queues: asked.queues.clone(),
+            queues: resolved.queues.clone(),
             max: pop.max,
             invisible_ms: pop.invisible_ms,
             holder: pop
                 .client_id
                 .as_deref()
                 .map_or(0, |client| self.holders.number(client, &mut batch)),
-            attempt: pop.attempt_id.as_deref().filter(|id| !id.is_empty()).map_or(0, name_of),
-            max_attempts: max_attempts(&asked.group),
+            attempt: pop.attempt_id.as_deref().filter(|id| !id.is_empty()).map_or(0, attempt_hash),
+            max_attempts: max_attempts(&resolved.group),
             in_flight_max: self.in_flight_max(),
             scan_max: SCAN_MAX,
             dead_letter: self.store.admit(Admit::Append).is_ok(),
             named: pop.named,
-            elsewhere: Company { held: elsewhere.held.max(pop.held_elsewhere), ..elsewhere },
+            elsewhere: HolderLoad { leased: elsewhere.leased.max(pop.held_elsewhere), ..elsewhere },
         };
         let popped = ledger.pop(&args, &mut source, &mut changes);
         if popped.limited {
-            self.limit_is_full(asked, args.in_flight_max);
+            self.report_in_flight_limit(resolved, args.in_flight_max);
         }
-        let next_deadline_ms = ledger.next_deadline(now, asked.queues.clone());
+        let next_deadline_ms = ledger.next_deadline(now, resolved.queues.clone());
         if popped.messages.is_empty() && !popped.more {
             // The timer of a poll for one queue says nothing about the others: then every change is worth a look.
             let armed_ms = if pop.queue_id < 0 { next_deadline_ms } else { None };
-            asked.consumer.armed_ms.store(armed_ms.unwrap_or(i64::MAX), Ordering::Relaxed);
+            resolved.group_topic.armed_ms.store(armed_ms.unwrap_or(i64::MAX), Ordering::Relaxed);
         }
         let payloads: Vec<_> = popped
             .messages
@@ -325,34 +329,34 @@ impl Core {
                 drop(self.store.submit(batch));
             }
             return Ok(if popped.more {
-                Attempt::ScanOn
+                PopAttempt::ScanOn
             } else {
-                Attempt::Nothing { next_deadline_ms }
+                PopAttempt::Nothing { next_deadline_ms }
             });
         }
-        record_changes(&mut batch, asked.group.id, asked.topic.id, &changes);
-        self.note_last_attempts(&asked.consumer, &changes);
+        record_changes(&mut batch, resolved.group.id, resolved.topic.id, &changes);
+        self.note_last_attempts(&resolved.group_topic, &changes);
         let dead = letters(&mut source, &popped.dead);
-        let commit = self.bury_and_submit(&asked.group.config.group_name, dead, batch);
+        let commit = self.submit_with_dead_letters(&resolved.group.config.group_name, dead, batch);
         drop(ledger);
         if !popped.messages.is_empty() {
-            return Ok(Attempt::Found { popped, commit, payloads });
+            return Ok(PopAttempt::Found { popped, commit, payloads });
         }
         if !popped.dead.is_empty() {
-            return Ok(Attempt::OnlyDead(commit));
+            return Ok(PopAttempt::OnlyDead(commit));
         }
         // Only progress past messages that this subscription does not want: nobody waits for it.
-        Ok(if popped.more { Attempt::ScanOn } else { Attempt::Nothing { next_deadline_ms } })
+        Ok(if popped.more { PopAttempt::ScanOn } else { PopAttempt::Nothing { next_deadline_ms } })
     }
 
     /// Messages wait although a client asks for them.
-    fn limit_is_full(&self, asked: &Asked, limit: usize) {
-        let (group, topic) = (&asked.group.config.group_name, &asked.topic.config.topic_name);
+    fn report_in_flight_limit(&self, resolved: &ResolvedPop, limit: usize) {
+        let (group, topic) = (&resolved.group.config.group_name, &resolved.topic.config.topic_name);
         self.metrics.in_flight_full(topic, group);
         let now = self.now();
-        let logged_ms = asked.consumer.limit_logged_ms.load(Ordering::Relaxed);
+        let logged_ms = resolved.group_topic.limit_logged_ms.load(Ordering::Relaxed);
         if now.saturating_sub(logged_ms) >= LIMIT_LOGGED_EVERY_MS {
-            asked.consumer.limit_logged_ms.store(now, Ordering::Relaxed);
+            resolved.group_topic.limit_logged_ms.store(now, Ordering::Relaxed);
             warn!(
                 group,
                 topic,
@@ -370,37 +374,37 @@ impl Core {
     }
 
     /// The client went away while its messages were being leased: they are visible again at once, and nothing is counted.
-    fn release_undelivered(&self, asked: &Asked, popped: &Popped) {
+    fn release_undelivered(&self, resolved: &ResolvedPop, popped: &LeasedBatch) {
         let entries: Vec<_> = popped
             .messages
             .iter()
-            .map(|taken| crate::core::ChangeEntry {
-                handle: crate::core::HandleRef {
+            .map(|taken| ChangeEntry {
+                handle: DeliveryRef {
                     queue: taken.queue,
                     offset: taken.offset,
                     pop_time_ms: popped.pop_time_ms,
                 },
                 invisible_ms: 0,
-                by: super::ledger::ChangedBy::Return,
+                by: ChangedBy::Return,
                 count: false,
                 named: None,
                 died_with: None,
             })
             .collect();
         // Nobody waits for it. If it cannot be written the broker opens the store anew, and the leases end by themselves.
-        drop(self.submit_changes(&asked.consumer, &entries));
+        drop(self.submit_changes(&resolved.group_topic, &entries));
     }
 }
 
 /// A number for the id of an attempt. Two ids of one client with the same number are as unlikely as that they were made twice.
-fn name_of(attempt_id: &str) -> u32 {
+fn attempt_hash(attempt_id: &str) -> u32 {
     java_hash(attempt_id).cast_unsigned().max(1)
 }
 
 /// Copies the messages into one body, each with its place and its attempt.
 fn answer(
     topic: &str,
-    popped: Popped,
+    popped: LeasedBatch,
     payloads: Vec<(Entry, Bytes)>,
 ) -> Result<PopAnswer, BrokerError> {
     // A copy there is one more attempt of the message that it is a copy of.
@@ -429,7 +433,7 @@ fn answer(
         patch_delivery(&mut message, &delivery)
             .map_err(|error| BrokerError::Internal(error.to_string()))?;
         body.unsplit(message);
-        messages.push(Delivered { queue: taken.queue, offset: taken.offset });
+        messages.push(DeliveredMessage { queue: taken.queue, offset: taken.offset });
     }
     Ok(PopAnswer {
         pop_time_ms: popped.pop_time_ms,

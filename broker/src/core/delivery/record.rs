@@ -1,6 +1,6 @@
 //! Turns a ledger's changes into rows of a batch.
 
-use super::ledger::Change;
+use super::ledger::LedgerChange;
 use crate::rows::lease::{
     LEASE_VALUE_MAX, Progress, lease_key, progress_key, write_lease, write_progress, write_reset,
 };
@@ -11,20 +11,20 @@ pub(in crate::core) fn record_changes(
     batch: &mut Batch,
     group: u32,
     topic: u32,
-    changes: &[Change],
+    changes: &[LedgerChange],
 ) {
     let mut value = Vec::with_capacity(LEASE_VALUE_MAX);
     for change in changes {
         value.clear();
         match change {
-            Change::Put(queue, offset, lease) => {
+            LedgerChange::Put(queue, offset, lease) => {
                 write_lease(lease, &mut value);
                 batch.put(Keyspace::Lease, &lease_key(group, topic, *queue, *offset), &value);
             }
-            Change::Delete(queue, offset) => {
+            LedgerChange::Delete(queue, offset) => {
                 batch.delete(Keyspace::Lease, &lease_key(group, topic, *queue, *offset))
             }
-            Change::Progress(queue, progress) => {
+            LedgerChange::Progress(queue, progress) => {
                 write_progress(progress, &mut value);
                 batch.put(Keyspace::Progress, &progress_key(group, topic, *queue), &value);
             }

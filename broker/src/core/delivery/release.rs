@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 
 use super::ledger::Lease;
-use crate::clients::liveness::Gone;
+use crate::clients::liveness::ExpiredClients;
 use crate::core::Core;
 use crate::error::BrokerError;
 use crate::store::Admit;
@@ -23,38 +23,38 @@ impl Core {
     ///
     /// # Errors
     /// The store takes no writes; the broker opens it anew and tries again.
-    pub(crate) async fn release_clients(&self, gone: &Gone) -> Result<u64, BrokerError> {
+    pub(crate) async fn release_clients(&self, gone: &ExpiredClients) -> Result<u64, BrokerError> {
         let (lost, silent) = (self.holders.numbers(&gone.lost), self.holders.numbers(&gone.silent));
         if lost.is_empty() && silent.is_empty() {
             return Ok(0);
         }
-        let consumers: Vec<_> = self.ledgers.read().values().cloned().collect();
+        let group_topics: Vec<_> = self.ledgers.read().values().cloned().collect();
         self.store.admit(Admit::State)?;
         let is_over = |lease: &Lease| {
             lost.contains(&lease.holder) || (silent.contains(&lease.holder) && !lease.named)
         };
         // What a client held in all says how much each of its messages is suspected to have killed it.
-        let mut held: HashMap<u32, u32> = HashMap::new();
-        for consumer in &consumers {
-            let Some(ledger) = consumer.open_ledger() else { continue };
-            for lease in ledger.held(self.now()).filter(|lease| is_over(lease)) {
-                *held.entry(lease.holder).or_default() += 1;
+        let mut leased: HashMap<u32, u32> = HashMap::new();
+        for group_topic in &group_topics {
+            let Some(ledger) = group_topic.open_ledger() else { continue };
+            for lease in ledger.leased(self.now()).filter(|lease| is_over(lease)) {
+                *leased.entry(lease.holder).or_default() += 1;
             }
         }
         let mut released = 0;
         let mut commits = Vec::new();
-        for consumer in consumers {
+        for group_topic in group_topics {
             let mut changes = Vec::new();
-            let Some(mut ledger) = consumer.open_ledger() else { continue };
+            let Some(mut ledger) = group_topic.open_ledger() else { continue };
             let died_with = |lease: &Lease| {
-                is_over(lease).then(|| held.get(&lease.holder).copied().unwrap_or(1))
+                is_over(lease).then(|| leased.get(&lease.holder).copied().unwrap_or(1))
             };
-            released += ledger.release_held_by(self.now(), died_with, 0, &mut changes);
-            commits.extend(self.submit_if_any(&consumer, &changes));
+            released += ledger.release_of_lost_holders(self.now(), died_with, 0, &mut changes);
+            commits.extend(self.submit_if_any(&group_topic, &changes));
             drop(ledger);
             if !changes.is_empty() {
-                self.suspects.add(consumer.group);
-                consumer.waiters.ring_all();
+                self.suspects.add(group_topic.group);
+                group_topic.waiters.wake_each_queue();
             }
         }
         join_all(commits).await.into_iter().collect::<Result<Vec<_>, _>>()?;

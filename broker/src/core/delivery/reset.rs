@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tracing::info;
 
 use super::group_topic::GroupTopic;
-use super::ledger::{Change, Progress};
+use super::ledger::{LedgerChange, Progress};
 use super::record::{record_changes, record_reset};
 use crate::core::Core;
 use crate::error::BrokerError;
@@ -57,10 +57,10 @@ impl Core {
             }
         };
         self.store.admit(Admit::State)?;
-        let consumer = self.ledger(&group, &topic)?;
+        let group_topic = self.open_group_topic(&group, &topic)?;
         let (offsets, commit) = {
             let gone = || BrokerError::TopicNotFound(reset.topic.clone());
-            let mut ledger = consumer.open_ledger().ok_or_else(gone)?;
+            let mut ledger = group_topic.open_ledger().ok_or_else(gone)?;
             // Under the lock: what retention decides later it makes this ledger leave behind, too.
             let offset = |queue| {
                 Ok((queue, self.reset_offset(QueueKey { topic: topic.id, queue }, reset.to)?))
@@ -71,10 +71,10 @@ impl Core {
             for (queue, offset) in &offsets {
                 ledger.reset(now, *queue, *offset, &mut changes);
             }
-            (offsets, self.submit_reset(&consumer, &changes))
+            (offsets, self.submit_reset(&group_topic, &changes))
         };
         commit.await?;
-        consumer.waiters.ring_all();
+        group_topic.waiters.wake_each_queue();
         info!(group = reset.group, topic = reset.topic, to = ?reset.to, ?offsets, "offsets were reset");
         Ok(offsets)
     }
@@ -83,11 +83,11 @@ impl Core {
     /// that it has begun, and so that the leases of these queues are void; the last one that it is done. The caller holds the ledger's
     /// lock until all are submitted, so nothing else is written of these queues between them, and whoever finds only the first, after a
     /// crash, can end it ([`Core::end_reset`]).
-    fn submit_reset(&self, consumer: &GroupTopic, changes: &[Change]) -> Commit {
-        let GroupTopic { group, topic, .. } = consumer;
+    fn submit_reset(&self, group_topic: &GroupTopic, changes: &[LedgerChange]) -> Commit {
+        let GroupTopic { group, topic, .. } = group_topic;
         let mut first = Batch::new();
         let moved = changes.iter().filter_map(|change| match change {
-            Change::Progress(queue, progress) => Some((*queue, *progress)),
+            LedgerChange::Progress(queue, progress) => Some((*queue, *progress)),
             _ => None,
         });
         for (queue, _) in moved.clone() {
@@ -105,7 +105,7 @@ impl Core {
         // Nobody has to wait for any but the last.
         drop(self.store.submit(first));
         let void = changes.iter().filter_map(|change| match change {
-            Change::Delete(queue, offset) => Some((*queue, *offset)),
+            LedgerChange::Delete(queue, offset) => Some((*queue, *offset)),
             _ => None,
         });
         self.end_reset(*group, *topic, void, &moved)
@@ -127,14 +127,16 @@ impl Core {
                 drop(self.store.submit(std::mem::take(&mut batch)));
             }
         }
-        let done: Vec<Change> =
-            moved.iter().map(|(queue, progress)| Change::Progress(*queue, *progress)).collect();
+        let done: Vec<LedgerChange> = moved
+            .iter()
+            .map(|(queue, progress)| LedgerChange::Progress(*queue, *progress))
+            .collect();
         record_changes(&mut batch, group, topic, &done);
         self.store.submit(batch)
     }
 
     fn reset_offset(&self, key: QueueKey, to: ResetTo) -> Result<u64, BrokerError> {
-        let (min, next) = self.left_behind.bounds(key, &self.store);
+        let (min, next) = self.floor.bounds(key, &self.store);
         match to {
             ResetTo::Latest => Ok(next),
             ResetTo::Time(time_ms) => Ok(self.offset_at(key, time_ms)?.max(min)),

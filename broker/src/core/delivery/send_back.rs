@@ -47,9 +47,10 @@ impl Core {
         let Some(handle) = back.forward.handle else {
             return self.retry_copy(back, &group, retries, delay_ms).await;
         };
-        let consumer = self.consumer(&back.forward.group, &back.forward.topic)?;
-        let lease = consumer
-            .and_then(|consumer| consumer.open_ledger()?.get(handle.queue, handle.offset).copied());
+        let group_topic = self.group_topic_by_name(&back.forward.group, &back.forward.topic)?;
+        let lease = group_topic.and_then(|group_topic| {
+            group_topic.open_ledger()?.get(handle.queue, handle.offset).copied()
+        });
         let attempts = lease.map_or(1, |lease| lease.counted());
         if attempts > retries {
             return self.forward_to_dead_letters(&back.forward).await;

@@ -21,7 +21,7 @@ const MEMBERS_MAX: usize = 1_024;
 const TEXT_BYTES_MAX: usize = 512;
 
 #[derive(Debug)]
-struct Seen {
+struct FilterUsage {
     filter: String,
     /// Who asked with it last, and when.
     clients: Vec<(String, i64)>,
@@ -29,13 +29,13 @@ struct Seen {
 
 #[derive(Debug, Default)]
 struct State {
-    seen: Vec<Seen>,
+    seen: Vec<FilterUsage>,
     differ: bool,
     /// Clients that asked for messages, and when last. Only kept of a whole group.
     members: HashMap<String, i64>,
 }
 
-impl Seen {
+impl FilterUsage {
     fn note(&mut self, client: &str, now_ms: i64) {
         if let Some((_, at_ms)) = self.clients.iter_mut().find(|(known, _)| known == client) {
             *at_ms = now_ms;
@@ -57,13 +57,13 @@ pub(in crate::core) struct Subscriptions(Mutex<State>);
 
 impl Subscriptions {
     /// A client asks with a filter. Answers whether the group's filters differ, if that is news, and which there are.
-    pub(super) fn asked(
+    pub(super) fn record(
         &self,
         now_ms: i64,
         client: &str,
         filter: &str,
     ) -> Option<(bool, Vec<String>)> {
-        let (client, filter) = (cut(client), cut(filter));
+        let (client, filter) = (truncate(client), truncate(filter));
         let mut state = self.0.lock();
         let state = &mut *state;
         for seen in &mut state.seen {
@@ -76,7 +76,7 @@ impl Subscriptions {
         if let Some(seen) = state.seen.iter_mut().find(|seen| seen.filter == filter) {
             seen.note(client, now_ms);
         } else if state.seen.len() < FILTERS_MAX {
-            state.seen.push(Seen {
+            state.seen.push(FilterUsage {
                 filter: filter.to_owned(),
                 clients: vec![(client.to_owned(), now_ms)],
             });
@@ -90,7 +90,7 @@ impl Subscriptions {
 
     /// A client asks for messages.
     pub(super) fn note_member(&self, now_ms: i64, client: &str) {
-        let client = cut(client);
+        let client = truncate(client);
         let members = &mut self.0.lock().members;
         if let Some(at_ms) = members.get_mut(client) {
             *at_ms = now_ms;
@@ -113,7 +113,8 @@ impl Subscriptions {
 
     /// The filters in use.
     fn now(&self, now_ms: i64) -> Vec<String> {
-        let fresh = |seen: &&Seen| seen.clients.iter().any(|(_, at_ms)| is_fresh(*at_ms, now_ms));
+        let fresh =
+            |seen: &&FilterUsage| seen.clients.iter().any(|(_, at_ms)| is_fresh(*at_ms, now_ms));
         self.0.lock().seen.iter().filter(fresh).map(|seen| seen.filter.clone()).collect()
     }
 
@@ -142,7 +143,7 @@ fn is_fresh(at_ms: i64, now_ms: i64) -> bool {
     now_ms.saturating_sub(at_ms) < REMEMBERED_MS
 }
 
-fn cut(text: &str) -> &str {
+fn truncate(text: &str) -> &str {
     let mut end = text.len().min(TEXT_BYTES_MAX);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -161,22 +162,22 @@ mod tests {
     #[test]
     fn two_members_with_different_filters_are_news_once() {
         let group = Subscriptions::default();
-        assert_eq!(group.asked(0, "a", "A"), None);
-        assert_eq!(group.asked(1, "b", "A"), None);
-        assert_eq!(group.asked(2, "c", "B"), differ(&["A", "B"]));
-        assert_eq!(group.asked(3, "a", "A"), None);
-        assert_eq!(group.asked(4, "c", "B"), None);
-        assert_eq!(group.asked(59_999, "a", "A"), None);
+        assert_eq!(group.record(0, "a", "A"), None);
+        assert_eq!(group.record(1, "b", "A"), None);
+        assert_eq!(group.record(2, "c", "B"), differ(&["A", "B"]));
+        assert_eq!(group.record(3, "a", "A"), None);
+        assert_eq!(group.record(4, "c", "B"), None);
+        assert_eq!(group.record(59_999, "a", "A"), None);
         assert_eq!(group.now(60_003), ["A", "B"]);
         assert_eq!(group.now(60_004), ["A"], "c asks no more");
-        assert_eq!(group.asked(60_004, "a", "A"), differ(&["A"]), "alike again");
+        assert_eq!(group.record(60_004, "a", "A"), differ(&["A"]), "alike again");
     }
 
     #[test]
     fn one_member_may_change_its_mind() {
         let group = Subscriptions::default();
         for (now, filter) in ["A", "B", "C"].into_iter().enumerate() {
-            assert_eq!(group.asked(now as i64, "a", filter), None);
+            assert_eq!(group.record(now as i64, "a", filter), None);
         }
         assert_eq!(group.now(3), ["C"]);
     }
@@ -199,7 +200,7 @@ mod tests {
     fn what_is_kept_is_bounded() {
         let group = Subscriptions::default();
         for n in 0..100 {
-            group.asked(0, &format!("client {n}"), &format!("{n}{}", "ü".repeat(10_000)));
+            group.record(0, &format!("client {n}"), &format!("{n}{}", "ü".repeat(10_000)));
         }
         for n in 0..2 * MEMBERS_MAX {
             group.note_member(0, &format!("client {n}"));

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 
 use super::group_topic::GroupTopic;
-use super::ledger::Company;
+use super::ledger::HolderLoad;
 use crate::core::Core;
 
 /// Groups that may have suspects.
@@ -35,45 +35,42 @@ impl Suspects {
 
 impl Core {
     /// What a client holds of the group's other topics, and how many messages it may hold because of them.
-    pub(in crate::core) fn company_elsewhere(
+    pub(in crate::core) fn load_elsewhere(
         &self,
-        consumer: &GroupTopic,
+        group_topic: &GroupTopic,
         client: Option<&str>,
-    ) -> Company {
-        let mut company = Company::ANY;
-        if !self.suspects.has(consumer.group) {
-            return company;
+    ) -> HolderLoad {
+        let mut load = HolderLoad::ANY;
+        if !self.suspects.has(group_topic.group) {
+            return load;
         }
         let holder =
             client.and_then(|client| self.holders.numbers(&[client.into()]).into_iter().next());
         let mut suspects = false;
-        for other in self.consumers_of(consumer.group) {
+        for other in self.group_topics_of(group_topic.group) {
             let Some(ledger) = other.open_ledger() else { continue };
             suspects |= ledger.has_suspects();
             if let Some(holder) = holder
-                && other.topic != consumer.topic
+                && other.topic != group_topic.topic
             {
-                let there = ledger.company_of(
-                    self.now(),
-                    holder,
-                    other.max_attempts.load(Ordering::Relaxed),
-                );
-                company = company.and(there);
+                let there =
+                    ledger.load_of(self.now(), holder, other.max_attempts.load(Ordering::Relaxed));
+                load = load.and(there);
             }
         }
         if !suspects {
-            self.forget_suspects(consumer.group);
+            self.forget_suspects(group_topic.group);
         }
-        company
+        load
     }
 
     fn forget_suspects(&self, group: u32) {
         let mut groups = self.suspects.groups.lock();
         // A holder may have died since; who adds the group then waits for this lock.
-        let has_suspects = |consumer: &GroupTopic| {
-            consumer.open_ledger().is_some_and(|ledger| ledger.has_suspects())
+        let has_suspects = |group_topic: &GroupTopic| {
+            group_topic.open_ledger().is_some_and(|ledger| ledger.has_suspects())
         };
-        if !self.consumers_of(group).iter().any(|consumer| has_suspects(consumer)) {
+        if !self.group_topics_of(group).iter().any(|group_topic| has_suspects(group_topic)) {
             groups.remove(&group);
             self.suspects.count.store(groups.len(), Ordering::Relaxed);
         }
@@ -81,6 +78,6 @@ impl Core {
 
     /// A client has fewer messages than before. Which poll may take more now depends on who waits, so all of the group look again.
     pub(in crate::core) fn wake_group(&self, group: u32) {
-        self.consumers_of(group).iter().for_each(|consumer| consumer.waiters.release_everyone());
+        self.group_topics_of(group).iter().for_each(|group_topic| group_topic.waiters.wake_all());
     }
 }

@@ -18,22 +18,22 @@ pub(crate) struct Waiters {
     any: Arc<Notify>,
     by_queue: Mutex<HashMap<u32, Arc<Notify>>>,
     /// Rings for all who only want to be told, at the same time.
-    told: Notify,
+    observers: Notify,
     waiting: AtomicUsize,
 }
 
 /// What somebody waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum For {
+pub(crate) enum WaitKind {
     /// To take messages (POP_MESSAGE).
-    Messages,
+    Pop,
     /// To be told of messages (NOTIFICATION).
-    Word,
+    Notification,
 }
 
 impl Waiters {
     /// The bell of polls for `queue`, or of polls for all queues.
-    pub(crate) fn bell(&self, queue: Option<u32>) -> Arc<Notify> {
+    pub(crate) fn signal(&self, queue: Option<u32>) -> Arc<Notify> {
         match queue {
             None => Arc::clone(&self.any),
             Some(queue) => Arc::clone(self.by_queue.lock().entry(queue).or_default()),
@@ -41,8 +41,8 @@ impl Waiters {
     }
 
     /// The bell of those who only want to be told.
-    pub(crate) fn told(&self) -> Notified<'_> {
-        self.told.notified()
+    pub(crate) fn notification(&self) -> Notified<'_> {
+        self.observers.notified()
     }
 
     /// How many wait now, for messages or to be told.
@@ -51,46 +51,46 @@ impl Waiters {
     }
 
     /// Something became available in `queue`: wakes one poll for all queues and one for just this queue.
-    pub(crate) fn ring(&self, queue: u32) {
+    pub(crate) fn wake_queue(&self, queue: u32) {
         if self.waiting() == 0 {
             return;
         }
-        self.tell();
+        self.notify_observers();
         self.any.notify_one();
         let by_queue = self.by_queue.lock();
-        if let Some(bell) = by_queue.get(&queue) {
-            bell.notify_one();
+        if let Some(signal) = by_queue.get(&queue) {
+            signal.notify_one();
         }
     }
 
     /// Something may have become available in any queue, or deadlines moved: one poll of each kind looks again.
-    pub(crate) fn ring_all(&self) {
+    pub(crate) fn wake_each_queue(&self) {
         if self.waiting() == 0 {
             return;
         }
-        self.tell();
-        self.pass_on();
+        self.notify_observers();
+        self.wake_next();
     }
 
     /// Deadlines moved, but none that a poll need look at: those who only want to be told look again.
-    pub(crate) fn tell(&self) {
-        self.told.notify_waiters();
+    pub(crate) fn notify_observers(&self) {
+        self.observers.notify_waiters();
     }
 
     /// One poll of each kind looks again.
-    fn pass_on(&self) {
+    fn wake_next(&self) {
         self.any.notify_one();
-        for bell in self.by_queue.lock().values() {
-            bell.notify_one();
+        for signal in self.by_queue.lock().values() {
+            signal.notify_one();
         }
     }
 
     /// Wakes everybody; used when a topic or a group goes away.
-    pub(crate) fn release_everyone(&self) {
-        self.tell();
+    pub(crate) fn wake_all(&self) {
+        self.notify_observers();
         self.any.notify_waiters();
-        for bell in self.by_queue.lock().values() {
-            bell.notify_waiters();
+        for signal in self.by_queue.lock().values() {
+            signal.notify_waiters();
         }
     }
 
@@ -98,44 +98,44 @@ impl Waiters {
     /// `total`; answers the limit that leaves no room.
     pub(crate) fn enter(
         self: &Arc<Self>,
-        what: For,
+        kind: WaitKind,
         total: &Arc<AtomicUsize>,
-        most_here: usize,
-        most: usize,
-    ) -> Result<Waiting, usize> {
-        if !count_in(&self.waiting, most_here) {
-            return Err(most_here);
+        local_max: usize,
+        max: usize,
+    ) -> Result<WaitGuard, usize> {
+        if !try_increment(&self.waiting, local_max) {
+            return Err(local_max);
         }
-        if !count_in(total, most) {
+        if !try_increment(total, max) {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
-            return Err(most);
+            return Err(max);
         }
-        Ok(Waiting { waiters: Arc::clone(self), total: Arc::clone(total), what })
+        Ok(WaitGuard { waiters: Arc::clone(self), total: Arc::clone(total), kind })
     }
 }
 
-fn count_in(counter: &AtomicUsize, most: usize) -> bool {
+fn try_increment(counter: &AtomicUsize, max: usize) -> bool {
     counter
         .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
-            (count < most).then_some(count + 1)
+            (count < max).then_some(count + 1)
         })
         .is_ok()
 }
 
 /// One that waits. When a poll leaves, another poll looks again, since this one may have held the wake-up or the earliest timer.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct WaitGuard {
     waiters: Arc<Waiters>,
     total: Arc<AtomicUsize>,
-    what: For,
+    kind: WaitKind,
 }
 
-impl Drop for Waiting {
+impl Drop for WaitGuard {
     fn drop(&mut self) {
         self.waiters.waiting.fetch_sub(1, Ordering::Relaxed);
         self.total.fetch_sub(1, Ordering::Relaxed);
-        if self.what == For::Messages && self.waiters.waiting() > 0 {
-            self.waiters.pass_on();
+        if self.kind == WaitKind::Pop && self.waiters.waiting() > 0 {
+            self.waiters.wake_next();
         }
     }
 }
@@ -144,8 +144,8 @@ impl Drop for Waiting {
 mod tests {
     use super::*;
 
-    fn poll(waiters: &Arc<Waiters>, total: &Arc<AtomicUsize>) -> Waiting {
-        waiters.enter(For::Messages, total, 9, 9).expect("there is room")
+    fn poll(waiters: &Arc<Waiters>, total: &Arc<AtomicUsize>) -> WaitGuard {
+        waiters.enter(WaitKind::Pop, total, 9, 9).expect("there is room")
     }
 
     #[tokio::test]
@@ -154,13 +154,13 @@ mod tests {
         let total = Arc::new(AtomicUsize::new(0));
         let first = poll(&waiters, &total);
         let second = poll(&waiters, &total);
-        let bell = waiters.bell(None);
-        let one = bell.notified();
-        let two = bell.notified();
+        let signal = waiters.signal(None);
+        let one = signal.notified();
+        let two = signal.notified();
         tokio::pin!(one, two);
         assert!(!one.as_mut().enable());
         assert!(!two.as_mut().enable());
-        waiters.ring(0);
+        waiters.wake_queue(0);
         one.as_mut().await;
         assert!(futures::poll!(two.as_mut()).is_pending(), "one arrival wakes one poll");
         drop(first);
@@ -174,13 +174,13 @@ mod tests {
         let waiters = Arc::new(Waiters::default());
         let total = Arc::new(AtomicUsize::new(0));
         let _here = poll(&waiters, &total);
-        let bell = waiters.bell(Some(3));
-        let wait = bell.notified();
+        let signal = waiters.signal(Some(3));
+        let wait = signal.notified();
         tokio::pin!(wait);
         wait.as_mut().enable();
-        waiters.ring(5);
+        waiters.wake_queue(5);
         assert!(futures::poll!(wait.as_mut()).is_pending());
-        waiters.ring(3);
+        waiters.wake_queue(3);
         wait.await;
     }
 
@@ -189,15 +189,15 @@ mod tests {
         let waiters = Arc::new(Waiters::default());
         let total = Arc::new(AtomicUsize::new(0));
         let _polls = poll(&waiters, &total);
-        let bell = waiters.bell(None);
-        let polled = bell.notified();
-        let (one, two) = (waiters.told(), waiters.told());
+        let signal = waiters.signal(None);
+        let polled = signal.notified();
+        let (one, two) = (waiters.notification(), waiters.notification());
         tokio::pin!(polled, one, two);
         for wait in [one.as_mut(), two.as_mut()] {
             wait.enable();
         }
         polled.as_mut().enable();
-        waiters.ring(0);
+        waiters.wake_queue(0);
         one.await;
         two.await;
         polled.await;
@@ -207,17 +207,17 @@ mod tests {
     fn both_limits_hold_whatever_is_waited_for() {
         let waiters = Arc::new(Waiters::default());
         let total = Arc::new(AtomicUsize::new(0));
-        let one = waiters.enter(For::Word, &total, 2, 3).expect("there is room");
-        let _two = waiters.enter(For::Messages, &total, 2, 3).expect("there is room");
-        assert_eq!(waiters.enter(For::Word, &total, 2, 3).err(), Some(2));
+        let one = waiters.enter(WaitKind::Notification, &total, 2, 3).expect("there is room");
+        let _two = waiters.enter(WaitKind::Pop, &total, 2, 3).expect("there is room");
+        assert_eq!(waiters.enter(WaitKind::Notification, &total, 2, 3).err(), Some(2));
         let elsewhere = Arc::new(Waiters::default());
-        let _three = elsewhere.enter(For::Word, &total, 2, 3).expect("there is room");
-        assert_eq!(elsewhere.enter(For::Messages, &total, 2, 3).err(), Some(3));
+        let _three = elsewhere.enter(WaitKind::Notification, &total, 2, 3).expect("there is room");
+        assert_eq!(elsewhere.enter(WaitKind::Pop, &total, 2, 3).err(), Some(3));
         assert_eq!(
             (waiters.waiting(), elsewhere.waiting(), total.load(Ordering::Relaxed)),
             (2, 1, 3)
         );
         drop(one);
-        assert!(elsewhere.enter(For::Messages, &total, 2, 3).is_ok());
+        assert!(elsewhere.enter(WaitKind::Pop, &total, 2, 3).is_ok());
     }
 }

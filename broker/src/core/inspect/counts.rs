@@ -62,8 +62,8 @@ impl Core {
                 limited,
                 delayed: self.delayed(&topic),
                 differing_filters: self
-                    .existing_ledger(group.id, topic.id)
-                    .map(|consumer| consumer.differing_filters(self.now()))
+                    .find_group_topic(group.id, topic.id)
+                    .map(|group_topic| group_topic.differing_filters(self.now()))
                     .unwrap_or_default(),
             });
         }
@@ -97,7 +97,7 @@ impl Core {
     /// Letters in the dead-letter topic of a group that were not redriven.
     pub fn dead_letters(&self, group: &str) -> u64 {
         let Some(topic) = self.catalog.topic(&dlq_topic(group)) else { return 0 };
-        let marks = self.redriven.0.lock();
+        let marks = self.redrive_marks.0.lock();
         let of_queue = |queue| {
             let key = QueueKey { topic: topic.id, queue };
             let (min, next) = self.store.bounds(key);
@@ -114,17 +114,17 @@ impl Core {
         let now = self.now();
         let groups: HashMap<u32, _> = groups.iter().map(|group| (group.id, group)).collect();
         let topics: HashMap<u32, _> = topics.iter().map(|topic| (topic.id, topic)).collect();
-        let consumers: Vec<Arc<GroupTopic>> = self.ledgers.read().values().cloned().collect();
+        let group_topics: Vec<Arc<GroupTopic>> = self.ledgers.read().values().cloned().collect();
         let mut all = Vec::new();
-        for consumer in consumers {
+        for group_topic in group_topics {
             let (Some(topic), Some(group)) =
-                (topics.get(&consumer.topic), groups.get(&consumer.group))
+                (topics.get(&group_topic.topic), groups.get(&group_topic.group))
             else {
                 continue;
             };
-            let Some(mut ledger) = consumer.open_ledger() else { continue };
+            let Some(mut ledger) = group_topic.open_ledger() else { continue };
             let bounds = |queue| {
-                self.left_behind.bounds(QueueKey { topic: consumer.topic, queue }, &self.store)
+                self.floor.bounds(QueueKey { topic: group_topic.topic, queue }, &self.store)
             };
             all.push((
                 Arc::clone(group),
@@ -151,14 +151,14 @@ impl Core {
         };
         let mut all = Vec::new();
         for topic in topics {
-            let Some(consumer) = self.existing_ledger(group.id, topic.id) else { continue };
+            let Some(group_topic) = self.find_group_topic(group.id, topic.id) else { continue };
             for queue in 0..queues(&topic) {
                 let key = QueueKey { topic: topic.id, queue };
                 let (min, next) = self.store.bounds(key);
-                let progress = consumer
+                let progress = group_topic
                     .open_ledger()
                     .map(|ledger| (ledger.committed(queue), ledger.next(queue)));
-                let (done, given_out) = progress.unwrap_or_default();
+                let (done, delivered) = progress.unwrap_or_default();
                 let consumer_offset = done.unwrap_or(min);
                 let last = match consumer_offset.checked_sub(1) {
                     Some(last) if last >= min => {
@@ -170,7 +170,7 @@ impl Core {
                     broker_offset: next.max(consumer_offset),
                     consumer_offset,
                     last_timestamp: last.unwrap_or(0),
-                    pull_offset: given_out.unwrap_or(consumer_offset),
+                    pull_offset: delivered.unwrap_or(consumer_offset),
                 };
                 all.push((topic.config.topic_name.clone(), queue, stats));
             }
@@ -184,7 +184,7 @@ impl Core {
     /// [`BrokerError::TopicNotFound`].
     pub fn groups_of(&self, topic: &str) -> Result<Vec<Arc<GroupInfo>>, BrokerError> {
         let topic = self.topic(topic)?;
-        let reads = |group: &Arc<GroupInfo>| self.existing_ledger(group.id, topic.id).is_some();
+        let reads = |group: &Arc<GroupInfo>| self.find_group_topic(group.id, topic.id).is_some();
         Ok(self.catalog.groups().into_iter().filter(reads).collect())
     }
 

@@ -6,7 +6,7 @@ use waybill_protocol::message::{
 use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::admin::{DescribeAnswer, GroupState, MessageDescription};
 
-use crate::core::{Core, Match, Query, Wanted};
+use crate::core::{Core, Match, MessageSelector, Query};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
@@ -37,7 +37,7 @@ impl Core {
             answer.messages.push(described);
         }
         if answer.messages.is_empty() {
-            self.describe_held(query, &topic, &mut answer).await?;
+            self.describe_parked(query, &topic, &mut answer).await?;
         }
         Ok(answer)
     }
@@ -71,14 +71,14 @@ impl Core {
     }
 
     /// Delayed messages and halves: the first of the topic's by time, since they are not in the order in which they came.
-    async fn describe_held(
+    async fn describe_parked(
         &self,
         query: &Query,
         topic: &TopicInfo,
         answer: &mut DescribeAnswer,
     ) -> Result<(), BrokerError> {
         for (keyspace, state) in [(Keyspace::Timer, "Timing"), (Keyspace::Half, "Half")] {
-            for row in self.first_held(keyspace, topic.id, answer).await? {
+            for row in self.first_parked(keyspace, topic.id, answer).await? {
                 tokio::task::yield_now().await;
                 let Ok(payload) = self.store.read(row.position) else { continue };
                 if !query
@@ -102,20 +102,20 @@ impl Core {
     }
 
     /// So many of what is held for a topic as one search may look at; `answer` hears if there are more.
-    async fn first_held(
+    async fn first_parked(
         &self,
         keyspace: Keyspace,
         topic: u32,
         answer: &mut DescribeAnswer,
     ) -> Result<Vec<ParkedMessage>, BrokerError> {
         let (mut of_topic, mut bytes, mut rows) = (Vec::new(), 0, 0);
-        for page in self.store.pages(keyspace, limits::QUERY_HELD_MAX) {
+        for page in self.store.pages(keyspace, limits::QUERY_PARKED_MAX) {
             let page = page?;
             for row in page.iter().filter_map(|(key, value)| ParkedMessage::read(key, value)) {
                 if row.queue.topic != topic {
                     continue;
                 }
-                if of_topic.len() >= limits::QUERY_HELD_MAX || bytes >= limits::QUERY_BYTES_MAX {
+                if of_topic.len() >= limits::QUERY_PARKED_MAX || bytes >= limits::QUERY_BYTES_MAX {
                     answer.held_cut = true;
                     return Ok(of_topic);
                 }
@@ -163,8 +163,8 @@ impl Core {
 
     /// `None` if the group is gone by now.
     fn group_state(&self, name: &str, group: u32, topic: u32, found: &Match) -> Option<GroupState> {
-        let consumer = self.existing_ledger(group, topic)?;
-        let ledger = consumer.open_ledger()?;
+        let group_topic = self.find_group_topic(group, topic)?;
+        let ledger = group_topic.open_ledger()?;
         let (queue, offset) = (found.queue, found.entry.offset);
         let mut state = GroupState {
             group: name.to_owned(),
@@ -181,7 +181,7 @@ impl Core {
                 state.blocked = lease.is_deferred();
                 if lease.is_live(self.now()) {
                     state.state =
-                        if lease.is_given_back() { "WaitingRetry" } else { "Inflight" }.to_owned();
+                        if lease.is_released() { "WaitingRetry" } else { "Inflight" }.to_owned();
                     state.until = Some(lease.deadline_ms());
                     state.holder = self.holders.name(lease.holder).map(|name| name.to_string());
                 }
@@ -207,7 +207,7 @@ impl Core {
         }
         let query = Query {
             topic: name,
-            wanted: Wanted::Id(id.to_owned()),
+            wanted: MessageSelector::Id(id.to_owned()),
             since_ms,
             until_ms: i64::MAX - 1,
             max: usize::MAX,

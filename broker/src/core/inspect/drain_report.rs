@@ -12,7 +12,7 @@ use crate::store::QueueKey;
 
 impl Core {
     /// What is left here that somebody waits for; at most [`limits::LEFT_TOPICS_MAX`] topics are named.
-    pub fn left(&self) -> LeftBody {
+    pub fn drain_report(&self) -> LeftBody {
         // Before it is counted: what was taken until then is in the counts.
         let mut left =
             LeftBody { permission: self.config.load().permission(), ..LeftBody::default() };
@@ -43,11 +43,11 @@ impl Core {
             match dead_letters.get(name) {
                 Some(group) => add(self.dead_letters(group), name, &mut left.dead_letters),
                 None => {
-                    let held = |queue| {
+                    let stored = |queue| {
                         let (min, end) = self.store.bounds(QueueKey { topic: topic.id, queue });
                         end.saturating_sub(min)
                     };
-                    add((0..queues(&topic)).map(held).sum(), name, &mut left.unread);
+                    add((0..queues(&topic)).map(stored).sum(), name, &mut left.unread);
                 }
             }
         }

@@ -61,8 +61,8 @@ impl Core {
         for (group, topic) in
             groups.iter().flat_map(|group| topics.iter().map(move |topic| (group, topic)))
         {
-            let Some(consumer) = self.existing_ledger(group.id, topic.id) else { continue };
-            let Some(ledger) = consumer.open_ledger() else { continue };
+            let Some(group_topic) = self.find_group_topic(group.id, topic.id) else { continue };
+            let Some(ledger) = group_topic.open_ledger() else { continue };
             let (group, topic) = (&group.config, &topic.config);
             let wanted = |(queue, offset, lease): &(u32, u64, &Lease)| {
                 !lease.is_deferred()

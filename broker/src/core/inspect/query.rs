@@ -21,7 +21,7 @@ use crate::store::{Entry, QueueKey, StoreError};
 /// Entries of a queue that are fetched at a time.
 const CHUNK: u64 = 256;
 /// Messages that are looked at before others get their turn.
-const TURN: usize = 64;
+const YIELD_EVERY: usize = 64;
 /// What ids of the official clients count their seconds from: 2021-01-01T00:00:00 UTC, milliseconds since 1970.
 const ID_EPOCH_MS: i64 = 1_609_459_200_000;
 /// How much a client's clock may be ahead of the broker's, milliseconds: a message is looked for from so long before the time in its id.
@@ -29,7 +29,7 @@ const CLOCKS_APART_MS: i64 = 10 * 60_000;
 
 /// Which messages are looked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wanted {
+pub enum MessageSelector {
     /// Those with this id: the producer's, or the broker's, which says where the message lies.
     Id(String),
     /// Those with this word among their keys.
@@ -42,7 +42,7 @@ pub struct Query {
     /// The topic.
     pub topic: String,
     /// What is looked for.
-    pub wanted: Wanted,
+    pub wanted: MessageSelector,
     /// Stored then or later, milliseconds since 1970.
     pub since_ms: i64,
     /// Stored then or earlier, milliseconds since 1970.
@@ -84,7 +84,7 @@ impl Core {
     /// # Errors
     /// [`BrokerError::TopicNotFound`], a store that cannot be read.
     pub async fn query(&self, query: &Query) -> Result<QueryAnswer, BrokerError> {
-        self.search(query, limits::QUERY_LOOK_MAX).await
+        self.search(query, limits::QUERY_SCAN_MAX).await
     }
 
     /// As [`Core::query`]; looks at `look_max` messages at most.
@@ -94,7 +94,7 @@ impl Core {
         look_max: usize,
     ) -> Result<QueryAnswer, BrokerError> {
         let topic = self.topic(&query.topic)?;
-        if let Wanted::Id(id) = &query.wanted
+        if let MessageSelector::Id(id) = &query.wanted
             && let Some((_, found)) =
                 self.by_message_id(id).await?.filter(|(found, _)| found.id == topic.id)
         {
@@ -106,8 +106,8 @@ impl Core {
             });
         }
         let made_ms = match &query.wanted {
-            Wanted::Id(id) => time_of_id(id),
-            Wanted::Key(_) => None,
+            MessageSelector::Id(id) => time_of_id(id),
+            MessageSelector::Key(_) => None,
         };
         let since_ms =
             made_ms.map_or(query.since_ms, |made_ms| query.since_ms.max(made_ms - CLOCKS_APART_MS));
@@ -142,7 +142,7 @@ impl Core {
             }
             answer.looked_at += 1;
             bytes += entry.len as usize;
-            if answer.looked_at.is_multiple_of(TURN) {
+            if answer.looked_at.is_multiple_of(YIELD_EVERY) {
                 tokio::task::yield_now().await;
             }
             // Retention may take a message between the look at its entry and at itself, and a damaged one is no hit.
@@ -221,7 +221,7 @@ impl Core {
     }
 }
 
-impl Wanted {
+impl MessageSelector {
     /// Whether it is a message with these properties, or the one whose place is in the broker's id.
     pub(in crate::core) fn names(
         &self,
@@ -236,7 +236,7 @@ impl Wanted {
         match self {
             Self::Id(id) => properties::get(raw, properties::UNIQ_KEY) == Some(id),
             Self::Key(key) => properties::get(raw, properties::KEYS)
-                .is_some_and(|keys| keys.split(' ').any(|word| word == key)),
+                .is_some_and(|keys| keys.split(' ').any(|candidate| candidate == key)),
         }
     }
 }

@@ -12,13 +12,13 @@ use crate::store::{QueueKey, Store};
 
 /// The offsets below which nothing is given out for the first time any more, by queue; of queues that are not here the store knows.
 #[derive(Debug, Default)]
-pub(in crate::core) struct LeftBehind {
+pub(in crate::core) struct RetentionFloor {
     mins: ArcSwap<HashMap<QueueKey, u64>>,
     /// Held by who changes it.
     writer: Mutex<()>,
 }
 
-impl LeftBehind {
+impl RetentionFloor {
     /// What lies below these offsets is to go. Whoever takes a ledger's lock after this sees it.
     pub(in crate::core) fn raise(&self, mins: &HashMap<QueueKey, u64>, store: &Store) {
         let _writer = self.writer.lock();

@@ -8,7 +8,7 @@ use crate::core::delivery::group_topic::GroupTopic;
 use crate::core::topics::catalog::reserved_hours;
 use crate::core::transactions::GIVEN_UP_TOPIC;
 use crate::error::BrokerError;
-use crate::rows::meta::Lived;
+use crate::rows::meta::Uptime;
 use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Commit, QueueKey, StoreError};
 
@@ -19,13 +19,13 @@ impl Core {
     /// The position of the first message in the log that somebody holds. Looks at each lease.
     pub(crate) async fn lowest_leased(&self) -> Result<Option<u64>, BrokerError> {
         let mut lowest = None;
-        for consumer in self.consumers() {
-            let live: Vec<(u32, u64)> = match consumer.open_ledger() {
+        for group_topic in self.group_topics() {
+            let live: Vec<(u32, u64)> = match group_topic.open_ledger() {
                 Some(ledger) => ledger.live(self.now()).collect(),
                 None => continue,
             };
             for of_queue in live.chunk_by(|one, other| one.0 == other.0) {
-                let found = self.lowest_of_queue(consumer.topic, of_queue).await?;
+                let found = self.lowest_of_queue(group_topic.topic, of_queue).await?;
                 lowest = lowest.into_iter().chain(found).min();
             }
             tokio::task::yield_now().await;
@@ -45,10 +45,10 @@ impl Core {
             let Some(last) = entries.last() else { break };
             let here = wanted.partition_point(|(_, offset)| *offset <= last.offset);
             let (of_chunk, rest) = wanted.split_at(here);
-            let held = entries
+            let leased = entries
                 .iter()
                 .filter(|entry| of_chunk.binary_search_by_key(&entry.offset, |row| row.1).is_ok());
-            lowest = lowest.into_iter().chain(held.map(|entry| entry.position)).min();
+            lowest = lowest.into_iter().chain(leased.map(|entry| entry.position)).min();
             wanted = rest;
             tokio::task::yield_now().await;
         }
@@ -58,7 +58,7 @@ impl Core {
     /// Has all groups leave behind what is below these offsets, because it is to go: but for what somebody holds, it is done for them, and
     /// for those that come later, too.
     /// `false` if somebody holds some of it; that must not go yet.
-    pub(crate) async fn leave_behind(
+    pub(crate) async fn raise_floor(
         &self,
         mins: &HashMap<QueueKey, u64>,
     ) -> Result<bool, BrokerError> {
@@ -68,39 +68,39 @@ impl Core {
         }
         let unread = self.unread(mins);
         // Before any of them is looked at: one that begins meanwhile begins behind it.
-        self.left_behind.raise(mins, &self.store);
+        self.floor.raise(mins, &self.store);
         let mut nothing_left = true;
-        for consumer in self.consumers() {
-            let Some(mins) = of_topic.get(&consumer.topic) else { continue };
+        for group_topic in self.group_topics() {
+            let Some(mins) = of_topic.get(&group_topic.topic) else { continue };
             self.store.admit(Admit::State)?;
-            let (done, commit) = self.leave_behind_one(&consumer, mins);
+            let (done, commit) = self.raise_ledger_floor(&group_topic, mins);
             nothing_left &= done;
             if let Some(commit) = commit {
                 commit.await?;
             }
         }
-        self.tell_dropped(&unread);
+        self.report_dropped(&unread);
         Ok(nothing_left)
     }
 
-    fn leave_behind_one(
+    fn raise_ledger_floor(
         &self,
-        consumer: &GroupTopic,
+        group_topic: &GroupTopic,
         mins: &[(u32, u64)],
     ) -> (bool, Option<Commit>) {
-        let Some(mut ledger) = consumer.open_ledger() else { return (true, None) };
+        let Some(mut ledger) = group_topic.open_ledger() else { return (true, None) };
         let mut changes = Vec::new();
-        let done = ledger.leave_behind(self.now(), mins, &mut changes);
-        (done, self.submit_if_any(consumer, &changes))
+        let done = ledger.raise_floor(self.now(), mins, &mut changes);
+        (done, self.submit_if_any(group_topic, &changes))
     }
 
     /// Takes from the queues of topics with a time of their own (`reserve.time`) what is older and held by nobody. Answers how many
     /// messages. Their bytes stay in the log until their segment goes.
-    pub(crate) async fn drop_old_of_topics(&self, lived: &Lived) -> Result<u64, BrokerError> {
+    pub(crate) async fn apply_topic_retention(&self, uptime: &Uptime) -> Result<u64, BrokerError> {
         let mut messages = 0;
         for topic in self.catalog.topics() {
             if let Some(hours) = reserved_hours(&topic.config) {
-                messages += self.drop_old_of_topic(&topic, hours, lived).await?;
+                messages += self.drop_old_of_topic(&topic, hours, uptime).await?;
             }
         }
         Ok(messages)
@@ -110,9 +110,9 @@ impl Core {
         &self,
         topic: &TopicInfo,
         hours: i64,
-        lived: &Lived,
+        uptime: &Uptime,
     ) -> Result<u64, BrokerError> {
-        let is_old = |stored_ms| lived.age_ms(stored_ms) > hours.saturating_mul(3_600_000);
+        let is_old = |stored_ms| uptime.age_ms(stored_ms) > hours.saturating_mul(3_600_000);
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
         let mut mins = HashMap::new();
         for queue in 0..u32::try_from(queues).unwrap_or(0) {
@@ -125,9 +125,9 @@ impl Core {
         if mins.is_empty() {
             return Ok(0);
         }
-        if !self.leave_behind(&mins).await? {
-            for consumer in self.topic_queues(topic.id).consumers() {
-                let Some(ledger) = consumer.open_ledger() else { continue };
+        if !self.raise_floor(&mins).await? {
+            for group_topic in self.topic_queues(topic.id).group_topics() {
+                let Some(ledger) = group_topic.open_ledger() else { continue };
                 for (queue, offset) in ledger.live(self.now()) {
                     if let Some(min) = mins.get_mut(&QueueKey { topic: topic.id, queue }) {
                         *min = offset.min(*min);
@@ -175,7 +175,7 @@ impl Core {
         Ok(lowest)
     }
 
-    fn consumers(&self) -> Vec<Arc<GroupTopic>> {
+    fn group_topics(&self) -> Vec<Arc<GroupTopic>> {
         self.ledgers.read().values().cloned().collect()
     }
 }

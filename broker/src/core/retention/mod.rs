@@ -30,8 +30,8 @@ mod state;
 pub(super) mod unread;
 pub(super) mod uptime;
 
-pub use crate::rows::meta::Lived;
+pub use crate::rows::meta::Uptime;
 pub(crate) use pass::Retention;
-pub use plan::{By, Cause, Plan, Policy, Promise, arrival, plan};
-pub(crate) use state::Memory;
-pub use state::Retained;
+pub use plan::{Pin, PinReason, Plan, Policy, TruncationCause, arrival, plan};
+pub use state::RetentionReport;
+pub(crate) use state::RetentionState;

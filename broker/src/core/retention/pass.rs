@@ -7,41 +7,41 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-use super::plan::{By, Cause, Plan, Policy, Promise, arrival, plan};
-use super::state::{Memory, Retained};
+use super::plan::{Pin, PinReason, Plan, Policy, TruncationCause, arrival, plan};
+use super::state::{RetentionReport, RetentionState};
 use crate::config::BrokerConfig;
 use crate::core::Core;
 use crate::error::BrokerError;
-use crate::rows::meta::Lived;
+use crate::rows::meta::Uptime;
 use crate::store::{Health, Keyspace, SegmentInfo, Store};
 
 /// How often it is told that there is too little space.
-const TELL: Duration = Duration::from_secs(60);
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 /// How often it is written down which dates the broker has lived through. A crash makes messages younger by less than this.
-const KEEP: Duration = Duration::from_secs(600);
+const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// After a longer pause than this the process stood still, milliseconds: nobody could read meanwhile.
 const ASLEEP_MS: i64 = 60_000;
 /// Bytes of the log that are looked through at once for messages of topics that are still there.
 const LIVING_BYTES: u64 = 4 * 1024 * 1024;
 /// What goes must be so many times what is said again for it; else the log would grow by being shortened.
-const WORTH: u64 = 2;
+const GAIN_FACTOR: u64 = 2;
 
 /// Retention at work on the current core, with state that outlives that core.
 pub(crate) struct Retention<'a> {
     pub(crate) core: Arc<Core>,
-    pub(crate) state: &'a Mutex<Memory>,
+    pub(crate) state: &'a Mutex<RetentionState>,
 }
 
 impl Retention<'_> {
     /// Has the broker live until now, and writes that down now and then, or at once if `last`.
-    pub(crate) fn live(&self, last: bool) {
+    pub(crate) fn update_uptime(&self, last: bool) {
         let core = &*self.core;
-        let mut memory = self.state.lock();
+        let mut state = self.state.lock();
         // At the end nobody has waited for its next look.
-        memory.live(core, if last { i64::MAX } else { ASLEEP_MS });
-        if last || memory.kept.elapsed() >= KEEP {
-            memory.kept = Instant::now();
-            memory.keep(core);
+        state.update_uptime(core, if last { i64::MAX } else { ASLEEP_MS });
+        if last || state.saved.elapsed() >= SAVE_INTERVAL {
+            state.saved = Instant::now();
+            state.save(core);
         }
     }
 
@@ -49,10 +49,10 @@ impl Retention<'_> {
     pub(super) async fn segments_to_judge(
         &self,
         core: &Core,
-        lived: &Lived,
+        uptime: &Uptime,
     ) -> Result<Vec<SegmentInfo>, BrokerError> {
         let living = self.first_living(core).await?;
-        let at = |date_ms| if date_ms == i64::MAX { date_ms } else { lived.at(date_ms) };
+        let at = |date_ms| if date_ms == i64::MAX { date_ms } else { uptime.at(date_ms) };
         let judged = |info: SegmentInfo| SegmentInfo {
             first_ms: info.first_ms.map(at),
             newest_ms: info.newest_ms.filter(|_| info.end > living).map(at),
@@ -81,43 +81,43 @@ impl Retention<'_> {
     }
 
     /// What the broker has lived through until now.
-    pub(super) fn lived(&self, core: &Core) -> Lived {
-        self.state.lock().live(core, i64::MAX).clone()
+    pub(super) fn uptime(&self, core: &Core) -> Uptime {
+        self.state.lock().update_uptime(core, i64::MAX).clone()
     }
 
-    /// Drops the messages that are to go by the rules of [`crate::core::retention`]. [`Broker::keep_house`] calls it when it is time.
+    /// Drops the messages that are to go by the rules of [`crate::core::retention`]. [`Broker::run_housekeeping`] calls it when it is time.
     ///
     /// # Errors
     /// The store takes no writes or cannot be read. It can be tried again.
-    pub(crate) async fn shorten_log(&self) -> Result<Retained, BrokerError> {
+    pub(crate) async fn truncate_log(&self) -> Result<RetentionReport, BrokerError> {
         let core = &*self.core;
         let store = core.store();
         if matches!(store.health(), Health::Failed(_)) {
-            return Ok(Retained::default());
+            return Ok(RetentionReport::default());
         }
         let policy = policy(&core.config.load());
         let disk = if policy.disk_max_percent < 100 { Some(store.disk_usage()?) } else { None };
-        let lived = self.lived(core);
-        let segments = self.segments_to_judge(core, &lived).await?;
-        let plan = |promise| plan(lived.now(), policy, &segments, disk, promise);
+        let uptime = self.uptime(core);
+        let segments = self.segments_to_judge(core, &uptime).await?;
+        let plan = |pin| plan(uptime.now(), policy, &segments, disk, pin);
         let wanted = plan(None);
         if wanted.drop.is_empty() {
             if wanted.excess > 0 || wanted.filled_by_others {
-                self.tell_of_excess(&wanted, policy, None);
+                self.warn_of_excess(&wanted, policy, None);
             }
-            return Ok(self.remember(Retained::default()));
+            return Ok(self.remember(RetentionReport::default()));
         }
 
-        let held = store.oldest_parked().await?;
-        let of_store = held.lowest().map(|(position, keyspace)| {
-            let by = if keyspace == Keyspace::Half { By::Half } else { By::Timer };
-            Promise { position, by }
+        let parked = store.oldest_parked().await?;
+        let of_store = parked.lowest().map(|(position, keyspace)| {
+            let by = if keyspace == Keyspace::Half { PinReason::Half } else { PinReason::Timer };
+            Pin { position, by }
         });
         let is_full = store.health() == Health::DiskFull;
-        let of_store = of_store.into_iter().chain(arrival(lived.now(), is_full, &segments)).min();
+        let of_store = of_store.into_iter().chain(arrival(uptime.now(), is_full, &segments)).min();
         let restated_bytes = self.state.lock().restated_bytes;
         let is_little = |plan: &Plan| {
-            let little = !plan.drop.is_empty() && plan.bytes() < WORTH * restated_bytes;
+            let little = !plan.drop.is_empty() && plan.bytes() < GAIN_FACTOR * restated_bytes;
             if little {
                 debug!(
                     bytes = plan.bytes(),
@@ -128,67 +128,69 @@ impl Retention<'_> {
         };
         let free = plan(of_store);
         if is_little(&free) {
-            return Ok(
-                self.remember(Retained { postponed: free.drop.len(), ..Retained::default() })
-            );
+            return Ok(self.remember(RetentionReport {
+                postponed: free.drop.len(),
+                ..RetentionReport::default()
+            }));
         }
         // No more leases are given on what is to go, else a group that is far behind would hold it for ever.
-        let held = match free.start() {
+        let parked = match free.start() {
             Some(start) => {
-                let cut = store.plan_truncation(held, start).await?;
-                core.leave_behind(cut.mins()).await?;
+                let cut = store.plan_truncation(parked, start).await?;
+                core.raise_floor(cut.mins()).await?;
                 cut.into_oldest_parked()
             }
-            None => held,
+            None => parked,
         };
         let leased =
-            core.lowest_leased().await?.map(|position| Promise { position, by: By::Lease });
-        let promise = of_store.into_iter().chain(leased).min();
-        let plan = plan(promise);
-        let held_by = promise.map(|promise| promise.by).filter(|_| plan.held_back > 0);
-        let nothing = Retained { held_back: plan.held_back, held_by, ..Retained::default() };
+            core.lowest_leased().await?.map(|position| Pin { position, by: PinReason::Lease });
+        let pin = of_store.into_iter().chain(leased).min();
+        let plan = plan(pin);
+        let pinned_by = pin.map(|pin| pin.by).filter(|_| plan.pinned > 0);
+        let nothing =
+            RetentionReport { pinned: plan.pinned, pinned_by, ..RetentionReport::default() };
         if plan.excess > 0 || plan.filled_by_others {
-            self.tell_of_excess(&plan, policy, held_by);
+            self.warn_of_excess(&plan, policy, pinned_by);
         }
         let Some(start) = plan.start() else {
             debug!(
-                segments = plan.held_back,
-                by = held_by.map(By::word),
+                segments = plan.pinned,
+                by = pinned_by.map(PinReason::label),
                 "old messages stay because some are promised"
             );
             return Ok(self.remember(nothing));
         };
         if is_little(&plan) {
-            return Ok(self.remember(Retained { postponed: plan.drop.len(), ..nothing }));
+            return Ok(self.remember(RetentionReport { postponed: plan.drop.len(), ..nothing }));
         }
 
-        let cut = store.plan_truncation(held, start).await?;
-        if !core.leave_behind(cut.mins()).await? {
-            let held_back = plan.held_back + plan.drop.len();
-            return Ok(self.remember(Retained {
-                held_back,
-                held_by: Some(By::Lease),
-                ..Retained::default()
+        let cut = store.plan_truncation(parked, start).await?;
+        if !core.raise_floor(cut.mins()).await? {
+            let pinned = plan.pinned + plan.drop.len();
+            return Ok(self.remember(RetentionReport {
+                pinned,
+                pinned_by: Some(PinReason::Lease),
+                ..RetentionReport::default()
             }));
         }
         let done = store.truncate(cut).await?;
         self.state.lock().restated_bytes = done.restated_bytes;
         let gone: Vec<_> =
             plan.drop.iter().filter(|(segment, _)| segment.end <= done.start).copied().collect();
-        self.tell_what_went(&gone, done.restated_bytes, store);
-        Ok(self.remember(Retained { dropped: gone.len(), ..nothing }))
+        self.report_truncation(&gone, done.restated_bytes, store);
+        Ok(self.remember(RetentionReport { dropped: gone.len(), ..nothing }))
     }
 
-    /// Drops the old messages of topics with a `reserve.time`. [`Broker::keep_house`] calls it once a minute.
+    /// Drops the old messages of topics with a `reserve.time`. [`Broker::run_housekeeping`] calls it once a minute.
     ///
     /// # Errors
-    /// As of [`Broker::shorten_log`].
-    pub(crate) async fn drop_old_of_topics(&self) -> Result<u64, BrokerError> {
+    /// As of [`Broker::truncate_log`].
+    pub(crate) async fn apply_topic_retention(&self) -> Result<u64, BrokerError> {
         let core = &*self.core;
         if matches!(core.store().health(), Health::Failed(_)) {
             return Ok(0);
         }
-        let messages = core.drop_old_of_topics(&self.lived(core)).await?;
+        let messages = core.apply_topic_retention(&self.uptime(core)).await?;
         if messages > 0 {
             self.core.metrics.dropped_of_topics(messages);
             info!(messages, "messages older than the reserve.time of their topic are dropped");
@@ -197,16 +199,21 @@ impl Retention<'_> {
     }
 
     /// What the last look at the log came to.
-    pub(crate) fn retained(&self) -> Retained {
+    pub(crate) fn report(&self) -> RetentionReport {
         self.state.lock().last
     }
 
-    fn remember(&self, retained: Retained) -> Retained {
-        self.state.lock().last = retained;
-        retained
+    fn remember(&self, report: RetentionReport) -> RetentionReport {
+        self.state.lock().last = report;
+        report
     }
 
-    fn tell_what_went(&self, gone: &[(SegmentInfo, Cause)], restated_bytes: u64, store: &Store) {
+    fn report_truncation(
+        &self,
+        gone: &[(SegmentInfo, TruncationCause)],
+        restated_bytes: u64,
+        store: &Store,
+    ) {
         let mut messages = 0;
         for (segment, cause) in gone {
             messages += segment.messages;
@@ -216,7 +223,7 @@ impl Retention<'_> {
                 segment.messages,
             );
         }
-        let by_age = gone.iter().filter(|(_, cause)| *cause == Cause::Age).count();
+        let by_age = gone.iter().filter(|(_, cause)| *cause == TruncationCause::Age).count();
         let stats = store.stats();
         info!(
             segments = gone.len(),
@@ -229,15 +236,15 @@ impl Retention<'_> {
         );
     }
 
-    fn tell_of_excess(&self, plan: &Plan, policy: Policy, held_by: Option<By>) {
-        let told = self.state.lock().told.replace(Instant::now());
-        if let Some(told) = told.filter(|told| told.elapsed() < TELL) {
-            self.state.lock().told = Some(told);
+    fn warn_of_excess(&self, plan: &Plan, policy: Policy, pinned_by: Option<PinReason>) {
+        let warned = self.state.lock().warned.replace(Instant::now());
+        if let Some(warned) = warned.filter(|warned| warned.elapsed() < WARN_INTERVAL) {
+            self.state.lock().warned = Some(warned);
             return;
         }
-        let Plan { excess, held_back, filled_by_others, .. } = plan;
+        let Plan { excess, pinned, filled_by_others, .. } = plan;
         let (ratio, longest) = (policy.disk_max_percent, policy.log_bytes_max);
-        match held_by {
+        match pinned_by {
             _ if *filled_by_others => warn!(
                 ratio,
                 "the disk is fuller than diskMaxUsedSpaceRatio without any message of this broker; of its own it drops no more than to a twentieth of the disk"
@@ -246,8 +253,8 @@ impl Retention<'_> {
                 excess,
                 ratio,
                 longest,
-                segments = held_back,
-                by = by.word(),
+                segments = pinned,
+                by = by.label(),
                 "the log takes more of the disk than it may, and what is old cannot go because some of it is promised"
             ),
             None => warn!(

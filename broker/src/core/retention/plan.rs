@@ -26,14 +26,14 @@ pub struct Policy {
 
 /// Why a segment goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Cause {
+pub enum TruncationCause {
     /// Its messages are too old.
     Age,
     /// There is too little space.
     Disk,
 }
 
-impl Cause {
+impl TruncationCause {
     /// Returns the value of the `cause` label in metrics.
     #[must_use]
     pub fn label(self) -> &'static str {
@@ -46,7 +46,7 @@ impl Cause {
 
 /// What a message is promised for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum By {
+pub enum PinReason {
     /// A consumer holds it.
     Lease,
     /// It is delayed.
@@ -57,38 +57,39 @@ pub enum By {
     Arrival,
 }
 
-impl By {
+impl PinReason {
     /// All of them.
-    pub const ALL: [By; 4] = [By::Lease, By::Timer, By::Half, By::Arrival];
+    pub const ALL: [PinReason; 4] =
+        [PinReason::Lease, PinReason::Timer, PinReason::Half, PinReason::Arrival];
 
     /// As labels of metrics and log lines say it.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
-            By::Lease => "lease",
-            By::Timer => "timer",
-            By::Half => "half",
-            By::Arrival => "arrival",
+            PinReason::Lease => "lease",
+            PinReason::Timer => "timer",
+            PinReason::Half => "half",
+            PinReason::Arrival => "arrival",
         }
     }
 }
 
 /// The first message in the log that is promised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Promise {
+pub struct Pin {
     /// Its position in the log.
     pub position: u64,
     /// What for.
-    pub by: By,
+    pub by: PinReason,
 }
 
 /// What may go, and what may not.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// What goes, the oldest first.
-    pub drop: Vec<(SegmentInfo, Cause)>,
+    pub drop: Vec<(SegmentInfo, TruncationCause)>,
     /// Segments that would go if nothing were promised.
-    pub held_back: usize,
+    pub pinned: usize,
     /// Bytes that are still too many when all that may go is gone.
     pub excess: u64,
     /// The disk is fuller than it may be without any of the log.
@@ -112,7 +113,7 @@ impl Plan {
 /// The first segment, of those in order, into which a message came a short while ago that had been held: its newest message is younger than
 /// the first one behind it.
 #[must_use]
-pub fn arrival(now_ms: i64, is_full: bool, segments: &[SegmentInfo]) -> Option<Promise> {
+pub fn arrival(now_ms: i64, is_full: bool, segments: &[SegmentInfo]) -> Option<Pin> {
     let grace_ms = if is_full { ARRIVAL_ON_FULL_DISK_MS } else { ARRIVAL_MS };
     // Of each segment, when the first message behind it was taken.
     let mut behind_ms = None;
@@ -123,7 +124,7 @@ pub fn arrival(now_ms: i64, is_full: bool, segments: &[SegmentInfo]) -> Option<P
                 && now_ms.saturating_sub(newest_ms) < grace_ms
         };
         if segment.newest_ms.is_some_and(is_late) {
-            first = Some(Promise { position: segment.base, by: By::Arrival });
+            first = Some(Pin { position: segment.base, by: PinReason::Arrival });
         }
         behind_ms = segment.first_ms.or(behind_ms);
     }
@@ -137,7 +138,7 @@ pub fn plan(
     policy: Policy,
     segments: &[SegmentInfo],
     disk: Option<DiskUsage>,
-    promise: Option<Promise>,
+    pin: Option<Pin>,
 ) -> Plan {
     let log_bytes: u64 = segments.iter().map(size).sum();
     let too_long = match policy.log_bytes_max {
@@ -149,8 +150,8 @@ pub fn plan(
         let allowed = (u128::from(disk.total) * u128::from(policy.disk_max_percent) / 100) as u64;
         let others = disk.used.saturating_sub(log_bytes);
         plan.filled_by_others = others > allowed;
-        let room = allowed.saturating_sub(others).max(disk.total / OWN_SHARE);
-        plan.excess = plan.excess.max(log_bytes.saturating_sub(room));
+        let budget = allowed.saturating_sub(others).max(disk.total / OWN_SHARE);
+        plan.excess = plan.excess.max(log_bytes.saturating_sub(budget));
     }
     let Some((_, closed)) = segments.split_last() else { return plan };
     let oldest_ms = now_ms.saturating_sub(policy.age_ms);
@@ -158,13 +159,13 @@ pub fn plan(
     for segment in closed {
         // One without messages goes with those before it.
         let cause = match segment.newest_ms {
-            newest if newest.is_none_or(|newest_ms| newest_ms < oldest_ms) => Cause::Age,
-            _ if excess > 0 => Cause::Disk,
+            newest if newest.is_none_or(|newest_ms| newest_ms < oldest_ms) => TruncationCause::Age,
+            _ if excess > 0 => TruncationCause::Disk,
             _ => break,
         };
         excess = excess.saturating_sub(size(segment));
-        if promise.is_some_and(|promise| promise.position < segment.end) {
-            plan.held_back += 1;
+        if pin.is_some_and(|pin| pin.position < segment.end) {
+            plan.pinned += 1;
         } else {
             plan.excess = excess;
             plan.drop.push((*segment, cause));
@@ -199,7 +200,7 @@ mod tests {
         all.collect()
     }
 
-    fn causes(plan: &Plan) -> Vec<Cause> {
+    fn causes(plan: &Plan) -> Vec<TruncationCause> {
         plan.drop.iter().map(|(_, cause)| *cause).collect()
     }
 
@@ -211,10 +212,10 @@ mod tests {
     fn what_is_too_old_goes_and_never_the_last() {
         let old = segments(&[100, 80, 73, 72, 71, 1]);
         let found = plan(0, POLICY, &old, None, None);
-        assert_eq!(causes(&found), [Cause::Age; 3]);
+        assert_eq!(causes(&found), [TruncationCause::Age; 3]);
         assert_eq!((found.start(), found.bytes()), (Some(300), 300));
         let found = plan(100 * HOUR, POLICY, &old, None, None);
-        assert_eq!(causes(&found), [Cause::Age; 5]);
+        assert_eq!(causes(&found), [TruncationCause::Age; 5]);
         assert_eq!(plan(0, POLICY, &segments(&[71, 1]), None, None), Plan::default());
         assert_eq!(plan(0, POLICY, &[], None, None), Plan::default());
     }
@@ -237,12 +238,12 @@ mod tests {
         let young = segments(&[5, 4, 3, 2, 1]);
         assert_eq!(plan(0, POLICY, &young, disk(750), None), Plan::default());
         let found = plan(0, POLICY, &young, disk(751), None);
-        assert_eq!((causes(&found), found.excess), (vec![Cause::Disk], 0));
+        assert_eq!((causes(&found), found.excess), (vec![TruncationCause::Disk], 0));
         let found = plan(0, POLICY, &young, disk(920), None);
-        assert_eq!((causes(&found), found.excess), (vec![Cause::Disk; 2], 0));
+        assert_eq!((causes(&found), found.excess), (vec![TruncationCause::Disk; 2], 0));
         // What is too old frees space, too.
         let found = plan(0, POLICY, &segments(&[80, 4, 3, 1]), disk(910), None);
-        assert_eq!(causes(&found), [Cause::Age, Cause::Disk]);
+        assert_eq!(causes(&found), [TruncationCause::Age, TruncationCause::Disk]);
     }
 
     #[test]
@@ -262,7 +263,7 @@ mod tests {
     fn the_log_has_a_length_of_its_own() {
         let found =
             plan(0, Policy { log_bytes_max: 250, ..POLICY }, &segments(&[5, 4, 3, 2]), None, None);
-        assert_eq!((causes(&found), found.excess), (vec![Cause::Disk; 2], 0));
+        assert_eq!((causes(&found), found.excess), (vec![TruncationCause::Disk; 2], 0));
         let found = plan(0, Policy { log_bytes_max: 10, ..POLICY }, &segments(&[5, 4]), None, None);
         assert_eq!((found.drop.len(), found.excess), (1, 90));
     }
@@ -273,13 +274,13 @@ mod tests {
         for (position, dropped) in
             [(0, 0), (99, 0), (100, 1), (250, 2), (399, 3), (400, 4), (480, 4)]
         {
-            let promise = Promise { position, by: By::Timer };
-            let found = plan(0, POLICY, &old, None, Some(promise));
-            assert_eq!((found.drop.len(), found.held_back), (dropped, 4 - dropped), "{position}");
+            let pin = Pin { position, by: PinReason::Timer };
+            let found = plan(0, POLICY, &old, None, Some(pin));
+            assert_eq!((found.drop.len(), found.pinned), (dropped, 4 - dropped), "{position}");
         }
-        let promise = Promise { position: 150, by: By::Lease };
-        let found = plan(0, POLICY, &segments(&[4, 3, 2, 1]), disk(1000), Some(promise));
-        assert_eq!((found.drop.len(), found.held_back, found.excess), (1, 2, 150));
+        let pin = Pin { position: 150, by: PinReason::Lease };
+        let found = plan(0, POLICY, &segments(&[4, 3, 2, 1]), disk(1000), Some(pin));
+        assert_eq!((found.drop.len(), found.pinned, found.excess), (1, 2, 150));
     }
 
     #[test]
@@ -290,21 +291,18 @@ mod tests {
         assert_eq!(arrival(now, false, &all), None, "each came where it lies");
         all[1].newest_ms = Some(now - MINUTE);
         all[2].newest_ms = Some(now - MINUTE);
-        assert_eq!(arrival(now, false, &all), Some(Promise { position: 100, by: By::Arrival }));
-        assert_eq!(
-            arrival(now + 9 * MINUTE - 1, false, &all).map(|promise| promise.position),
-            Some(100)
-        );
+        assert_eq!(arrival(now, false, &all), Some(Pin { position: 100, by: PinReason::Arrival }));
+        assert_eq!(arrival(now + 9 * MINUTE - 1, false, &all).map(|pin| pin.position), Some(100));
         assert_eq!(arrival(now + 9 * MINUTE, false, &all), None, "its time is over");
         assert_eq!(
             arrival(now, true, &all),
             None,
             "one minute, where nothing can be stored any more"
         );
-        assert_eq!(arrival(now - 1, true, &all).map(|promise| promise.position), Some(100));
+        assert_eq!(arrival(now - 1, true, &all).map(|pin| pin.position), Some(100));
         all[2].first_ms = None;
         assert_eq!(
-            arrival(now, false, &all).map(|promise| promise.position),
+            arrival(now, false, &all).map(|pin| pin.position),
             Some(100),
             "one without messages says nothing"
         );
@@ -325,8 +323,8 @@ mod tests {
                 segment.newest_ms = segment.newest_ms.filter(|_| hours.is_some());
             }
             let policy = Policy { log_bytes_max, ..POLICY };
-            let promise = promised.map(|position| Promise { position, by: By::Half });
-            let found = plan(0, policy, &all, disk(used), promise);
+            let pin = promised.map(|position| Pin { position, by: PinReason::Half });
+            let found = plan(0, policy, &all, disk(used), pin);
             prop_assert!(found.drop.len() < all.len().max(1));
             prop_assert!(found.drop.iter().map(|(segment, _)| segment).eq(all.iter().take(found.drop.len())));
             if let (Some(start), Some(position)) = (found.start(), promised) {
@@ -335,11 +333,11 @@ mod tests {
             let mut free = 0;
             for (segment, cause) in &found.drop {
                 match cause {
-                    Cause::Age => prop_assert!(segment.newest_ms.is_none_or(|newest| newest < -72 * HOUR)),
-                    Cause::Disk => {
+                    TruncationCause::Age => prop_assert!(segment.newest_ms.is_none_or(|newest| newest < -72 * HOUR)),
+                    TruncationCause::Disk => {
                         let log = 100 * all.len() as u64;
-                        let room = 750_u64.saturating_sub(used.saturating_sub(log)).max(50);
-                        prop_assert!((log_bytes_max > 0 && log > log_bytes_max + free) || log > room + free);
+                        let budget = 750_u64.saturating_sub(used.saturating_sub(log)).max(50);
+                        prop_assert!((log_bytes_max > 0 && log > log_bytes_max + free) || log > budget + free);
                     }
                 }
                 free += 100;

@@ -9,13 +9,13 @@ use crate::core::Core;
 use crate::core::delivery::group_topic::GroupTopic;
 use crate::core::topics::catalog::reserved_hours;
 use crate::error::BrokerError;
-use crate::rows::meta::Lived;
+use crate::rows::meta::Uptime;
 use crate::rows::topic::TopicInfo;
 use crate::store::QueueKey;
 
 /// Messages that a group has not finished.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unread {
+pub struct UnreadCount {
     /// The topic.
     pub topic: String,
     /// The group; of dead letters the one that gave up on them, and empty if no group reads the topic.
@@ -26,10 +26,10 @@ pub struct Unread {
 
 impl Core {
     /// The messages below these offsets that groups have not finished, but for those that were to go before.
-    pub(crate) fn unread(&self, mins: &HashMap<QueueKey, u64>) -> Vec<Unread> {
+    pub(crate) fn unread(&self, mins: &HashMap<QueueKey, u64>) -> Vec<UnreadCount> {
         let mut of_topic: BTreeMap<u32, Vec<(u32, u64, u64)>> = BTreeMap::new();
         for (key, min) in mins {
-            let (low, next) = self.left_behind.bounds(*key, &self.store);
+            let (low, next) = self.floor.bounds(*key, &self.store);
             of_topic.entry(key.topic).or_default().push((key.queue, low, (*min).min(next)));
         }
         let mut all = Vec::new();
@@ -44,32 +44,32 @@ impl Core {
     }
 
     /// `spans`: queue, first offset, and one past the last; in order.
-    fn unread_of(&self, topic: &TopicInfo, spans: &[(u32, u64, u64)]) -> Vec<Unread> {
+    fn unread_of(&self, topic: &TopicInfo, spans: &[(u32, u64, u64)]) -> Vec<UnreadCount> {
         let name = &topic.config.topic_name;
-        let unread = |group: &str, messages| Unread {
+        let unread = |group: &str, messages| UnreadCount {
             topic: name.clone(),
             group: group.to_owned(),
             messages,
         };
-        let consumers = self.topic_queues(topic.id).consumers();
-        if consumers.is_empty() {
+        let group_topics = self.topic_queues(topic.id).group_topics();
+        if group_topics.is_empty() {
             let messages = spans.iter().map(|(_, low, end)| end.saturating_sub(*low)).sum();
             return vec![unread(name.strip_prefix(DLQ_PREFIX).unwrap_or_default(), messages)];
         }
         let groups = self.catalog.groups();
-        let of_group = |consumer: &GroupTopic| {
-            let group = groups.iter().find(|group| group.id == consumer.group)?;
-            Some(unread(&group.config.group_name, unfinished(consumer, spans)?))
+        let of_group = |group_topic: &GroupTopic| {
+            let group = groups.iter().find(|group| group.id == group_topic.group)?;
+            Some(unread(&group.config.group_name, unfinished(group_topic, spans)?))
         };
-        consumers.iter().filter_map(|consumer| of_group(consumer)).collect()
+        group_topics.iter().filter_map(|group_topic| of_group(group_topic)).collect()
     }
 
     /// The same of topics with a time of their own: what is older than all but one `part` of it.
     pub(crate) fn unread_of_topics(
         &self,
-        lived: &Lived,
+        uptime: &Uptime,
         part: i64,
-    ) -> Result<Vec<Unread>, BrokerError> {
+    ) -> Result<Vec<UnreadCount>, BrokerError> {
         let mut mins = HashMap::new();
         for topic in self.catalog.topics() {
             let Some(hours) = reserved_hours(&topic.config) else { continue };
@@ -77,7 +77,7 @@ impl Core {
             let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
             for queue in 0..u32::try_from(queues).unwrap_or(0) {
                 let key = QueueKey { topic: topic.id, queue };
-                let young = self.first_after(key, |stored_ms| lived.age_ms(stored_ms) > old_ms)?;
+                let young = self.first_after(key, |stored_ms| uptime.age_ms(stored_ms) > old_ms)?;
                 if young > self.store.bounds(key).0 {
                     mins.insert(key, young);
                 }
@@ -87,8 +87,8 @@ impl Core {
     }
 
     /// Says that these are gone for their groups.
-    pub(in crate::core) fn tell_dropped(&self, unread: &[Unread]) {
-        for Unread { topic, group, messages } in unread {
+    pub(in crate::core) fn report_dropped(&self, unread: &[UnreadCount]) {
+        for UnreadCount { topic, group, messages } in unread {
             self.metrics.unread_dropped(topic, group, *messages);
             warn!(topic, group, messages, "unread messages were dropped by retention");
         }
@@ -96,8 +96,8 @@ impl Core {
 }
 
 /// Messages within these spans that a group has not had or not finished; what it holds now stays. `None` if its topic is gone.
-fn unfinished(consumer: &GroupTopic, spans: &[(u32, u64, u64)]) -> Option<u64> {
-    let ledger = consumer.open_ledger()?;
+fn unfinished(group_topic: &GroupTopic, spans: &[(u32, u64, u64)]) -> Option<u64> {
+    let ledger = group_topic.open_ledger()?;
     let fresh = spans
         .iter()
         .map(|(queue, low, end)| end.saturating_sub(ledger.next(*queue).unwrap_or(0).max(*low)));

@@ -4,14 +4,14 @@
 //! retention must not count that, else a store would lose what nobody had the time to read. So it is written down which dates the broker has
 //! lived through. Pure: it is given the date.
 
-use crate::rows::meta::{Lived, Span};
+use crate::rows::meta::{Span, Uptime};
 
 /// The date may run away by so much from the time that passes before it counts as a jump, milliseconds: clocks are corrected all the time.
 const JUMP_MS: i64 = 60_000;
 /// Spans that are told apart; then those with the least between them become one.
 const SPANS: usize = 128;
 
-impl Lived {
+impl Uptime {
     /// Nothing is written down yet; the broker was certainly there at `seen_ms`.
     #[must_use]
     pub fn since(seen_ms: i64) -> Self {
@@ -19,19 +19,19 @@ impl Lived {
     }
 
     /// It is `date_ms` now, and the broker has lived for `passed_ms` since the last call; 0 after a start. Returns whether the date has jumped.
-    pub fn see(&mut self, date_ms: i64, passed_ms: i64) -> bool {
+    pub fn observe(&mut self, date_ms: i64, passed_ms: i64) -> bool {
         let jump_ms = date_ms.saturating_sub(self.seen_ms).saturating_sub(passed_ms);
         let jumped = jump_ms.unsigned_abs() > JUMP_MS.unsigned_abs();
         if jumped {
             let lived_ms = self.now().saturating_add(passed_ms);
             self.spans.push(Span { date_ms, lived_ms });
-            self.unite();
+            self.merge_spans();
         }
         self.seen_ms = date_ms;
         jumped
     }
 
-    /// For how long the broker has lived, milliseconds; it means something only beside [`Lived::at`].
+    /// For how long the broker has lived, milliseconds; it means something only beside [`Uptime::at`].
     #[must_use]
     pub fn now(&self) -> i64 {
         self.spans.last().map_or(0, |last| {
@@ -65,7 +65,7 @@ impl Lived {
     }
 
     /// Forgets the least of the jumps if there are too many. Messages behind it look younger by it, and stay longer.
-    fn unite(&mut self) {
+    fn merge_spans(&mut self) {
         if self.spans.len() <= SPANS {
             return;
         }
@@ -96,16 +96,16 @@ mod tests {
 
     #[test]
     fn time_off_does_not_count() {
-        let mut lived = Lived::since(START);
-        assert!(!lived.see(START + HOUR, HOUR));
-        assert!(lived.see(START + 4 * DAY, 0), "off for four days");
-        assert_eq!(lived.age_ms(START), HOUR);
-        assert_eq!(lived.age_ms(START - DAY), DAY + HOUR, "from before anything was written down");
-        lived.see(START + 4 * DAY + 2 * HOUR, 2 * HOUR);
-        assert_eq!(lived.age_ms(START), 3 * HOUR);
-        assert_eq!(lived.age_ms(START + 4 * DAY + HOUR), HOUR);
+        let mut uptime = Uptime::since(START);
+        assert!(!uptime.observe(START + HOUR, HOUR));
+        assert!(uptime.observe(START + 4 * DAY, 0), "off for four days");
+        assert_eq!(uptime.age_ms(START), HOUR);
+        assert_eq!(uptime.age_ms(START - DAY), DAY + HOUR, "from before anything was written down");
+        uptime.observe(START + 4 * DAY + 2 * HOUR, 2 * HOUR);
+        assert_eq!(uptime.age_ms(START), 3 * HOUR);
+        assert_eq!(uptime.age_ms(START + 4 * DAY + HOUR), HOUR);
         assert_eq!(
-            lived.age_ms(START + HOUR + 5_000),
+            uptime.age_ms(START + HOUR + 5_000),
             2 * HOUR,
             "stored after the last look before it went off"
         );
@@ -113,26 +113,26 @@ mod tests {
 
     #[test]
     fn a_clock_set_forward_by_a_year_and_back_makes_nothing_old_or_young() {
-        let mut lived = Lived::since(START);
-        lived.see(START + HOUR, HOUR);
-        assert!(lived.see(START + YEAR, 1_000));
-        assert!(!lived.see(START + YEAR + HOUR, HOUR));
-        assert_eq!(lived.age_ms(START + HOUR), HOUR + 1_000);
-        assert!(lived.see(START + 2 * HOUR, 1_000));
-        assert_eq!(lived.age_ms(START + YEAR), HOUR + 1_000, "stored while the clock was wrong");
-        lived.see(START + 3 * HOUR, HOUR);
-        assert_eq!(lived.age_ms(START + YEAR), 2 * HOUR + 1_000);
-        assert_eq!(lived.age_ms(START + HOUR), 2 * HOUR + 2_000);
+        let mut uptime = Uptime::since(START);
+        uptime.observe(START + HOUR, HOUR);
+        assert!(uptime.observe(START + YEAR, 1_000));
+        assert!(!uptime.observe(START + YEAR + HOUR, HOUR));
+        assert_eq!(uptime.age_ms(START + HOUR), HOUR + 1_000);
+        assert!(uptime.observe(START + 2 * HOUR, 1_000));
+        assert_eq!(uptime.age_ms(START + YEAR), HOUR + 1_000, "stored while the clock was wrong");
+        uptime.observe(START + 3 * HOUR, HOUR);
+        assert_eq!(uptime.age_ms(START + YEAR), 2 * HOUR + 1_000);
+        assert_eq!(uptime.age_ms(START + HOUR), 2 * HOUR + 2_000);
     }
 
     #[test]
     fn small_corrections_and_short_restarts_are_no_jumps() {
-        let mut lived = Lived::since(START);
+        let mut uptime = Uptime::since(START);
         for n in 1..=100 {
-            assert!(!lived.see(START + n * 1_100, 1_000));
+            assert!(!uptime.observe(START + n * 1_100, 1_000));
         }
-        assert!(!lived.see(START + 110_000 + 59_000, 0));
-        assert_eq!(lived.age_ms(START), 169_000);
+        assert!(!uptime.observe(START + 110_000 + 59_000, 0));
+        assert_eq!(uptime.age_ms(START), 169_000);
     }
 
     proptest! {
@@ -140,19 +140,19 @@ mod tests {
         fn nothing_is_older_than_the_time_that_the_broker_has_lived_since(
             steps in prop::collection::vec((0..3 * HOUR, prop_oneof![Just(0), -YEAR..YEAR, 0..3 * DAY]), 1..300),
         ) {
-            let mut lived = Lived::since(START);
+            let mut uptime = Uptime::since(START);
             let (mut date, mut true_ms, mut stored) = (START, 0, vec![(START, 0)]);
             for (passed, jump) in steps {
                 date += passed + jump;
                 true_ms += passed;
-                lived.see(date, passed);
+                uptime.observe(date, passed);
                 stored.push((date, true_ms));
-                prop_assert!(lived.spans.len() <= SPANS);
+                prop_assert!(uptime.spans.len() <= SPANS);
             }
             // Corrections of less than a minute each count as time that passed.
             let slack = JUMP_MS * stored.len() as i64;
             for (date, at_ms) in stored {
-                prop_assert!(lived.age_ms(date) <= true_ms - at_ms + slack, "{date} {at_ms}");
+                prop_assert!(uptime.age_ms(date) <= true_ms - at_ms + slack, "{date} {at_ms}");
             }
         }
     }

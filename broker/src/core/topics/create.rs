@@ -36,10 +36,10 @@ impl Core {
         let (info, commit) = {
             let mut batch = Batch::new();
             let queues = self.catalog.topic(name).map(|topic| self.topic_queues(topic.id));
-            let mut consumers =
-                queues.as_ref().map(|queues| queues.consumers()).unwrap_or_default();
-            consumers.sort_by_key(|consumer| consumer.group);
-            let slots = lock_all(&consumers);
+            let mut group_topics =
+                queues.as_ref().map(|queues| queues.group_topics()).unwrap_or_default();
+            group_topics.sort_by_key(|group_topic| group_topic.group);
+            let slots = lock_all(&group_topics);
             let mut writer = self.catalog.writer();
             let old = self.catalog.topic(name);
             let wanted = make(old.as_ref().map(|old| &old.config))?;
@@ -59,10 +59,10 @@ impl Core {
                         "{name} was replaced by another topic just now, try again"
                     )));
                 }
-                let readers: Vec<_> = consumers
+                let readers: Vec<_> = group_topics
                     .iter()
                     .zip(&slots)
-                    .map(|(consumer, slot)| Reader { consumer, slot })
+                    .map(|(group_topic, slot)| Reader { group_topic, slot })
                     .collect();
                 let ends: Vec<u64> = ends.iter().map(|end| **end).collect();
                 self.check_emptied(old, change, &ends, &readers)?;
@@ -130,9 +130,9 @@ impl Core {
             self.reorder(info.id, ordered);
         }
         if old.is_some_and(|old| old.config.retry_max_times != info.config.retry_max_times) {
-            self.consumers_of(info.id)
+            self.group_topics_of(info.id)
                 .iter()
-                .for_each(|consumer| self.look_for_last_attempts(consumer, &info));
+                .for_each(|group_topic| self.reschedule_last_attempts(group_topic, &info));
         }
         if let Some(commit) = commit {
             commit.await?;
@@ -155,12 +155,12 @@ impl Core {
             Err(missing) => missing,
             found => return found,
         };
-        let fresh = self.topic_to_be(name, default_queues).ok_or(missing)?;
+        let fresh = self.auto_topic_config(name, default_queues).ok_or(missing)?;
         self.put_topic(name, |old| Ok(old.cloned().unwrap_or(fresh))).await
     }
 
     /// What a topic that does not exist will be once a message is sent to it. None if the first message does not create it.
-    pub(crate) fn topic_to_be(&self, name: &str, default_queues: i32) -> Option<TopicConfig> {
+    pub(crate) fn auto_topic_config(&self, name: &str, default_queues: i32) -> Option<TopicConfig> {
         let config = self.config.load();
         if !config.auto_create_topic_enable
             || validate_topic(name).is_err()
@@ -185,7 +185,7 @@ impl Core {
         end_ms: i64,
         gone: &CancellationToken,
     ) -> Result<(), BrokerError> {
-        while self.topic(name).is_err() && self.topic_to_be(name, 0).is_some() {
+        while self.topic(name).is_err() && self.auto_topic_config(name, 0).is_some() {
             if !self.config.load().auto_create_subscription_group {
                 self.group(group)?;
             }
@@ -194,7 +194,7 @@ impl Core {
                 return Err(BrokerError::PollingTimeout);
             }
             tokio::select! {
-                () = tokio::time::sleep(limits::NEW_TOPIC_LOOK.min(Duration::from_millis(left))) => {}
+                () = tokio::time::sleep(limits::NEW_TOPIC_INTERVAL.min(Duration::from_millis(left))) => {}
                 () = gone.cancelled() => return Err(BrokerError::PollingTimeout),
                 () = self.stop.cancelled() => return Err(BrokerError::PollingTimeout),
             }
@@ -228,14 +228,14 @@ impl Core {
 
     /// A group's order setting changed: its ledgers are built anew from what they hold.
     fn reorder(&self, group: u32, ordered: bool) {
-        for consumer in self.consumers_of(group) {
-            let Some(mut ledger) = consumer.open_ledger() else { continue };
+        for group_topic in self.group_topics_of(group) {
+            let Some(mut ledger) = group_topic.open_ledger() else { continue };
             let progress: Vec<_> = ledger.progress().collect();
             let leases: Vec<_> =
                 ledger.iter().map(|(queue, offset, lease)| (queue, offset, *lease)).collect();
             *ledger = Ledger::restore(ordered, progress, leases);
             drop(ledger);
-            consumer.waiters.ring_all();
+            group_topic.waiters.wake_each_queue();
         }
     }
 }

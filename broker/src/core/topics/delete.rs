@@ -6,7 +6,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tracing::{info, warn};
 
 use crate::core::Core;
-use crate::core::delivery::group_topic::{GroupTopic, Slot, lock_all};
+use crate::core::delivery::group_topic::{GroupTopic, LedgerSlot, lock_all};
 use crate::core::transactions::state::Transactions;
 use crate::error::BrokerError;
 use crate::rows::lease::{lease_key, progress_key};
@@ -36,9 +36,9 @@ impl Core {
         let Some(topic) = self.catalog.topic(name) else { return Ok(()) };
         let commit = {
             let mut batch = Batch::new();
-            let mut consumers = self.topic_queues(topic.id).consumers();
-            consumers.sort_by_key(|consumer| consumer.group);
-            let mut slots = lock_all(&consumers);
+            let mut group_topics = self.topic_queues(topic.id).group_topics();
+            group_topics.sort_by_key(|group_topic| group_topic.group);
+            let mut slots = lock_all(&group_topics);
             let mut writer = self.catalog.writer();
             // As it is now; another one of the name has other consumers.
             let topic = match self.catalog.topic(name) {
@@ -52,7 +52,7 @@ impl Core {
             };
             // All three are held until nobody finds the topic any more: nothing comes between the look and the deletion.
             let transactions = only_empty.then(|| self.transactions.lock());
-            let mut redriven = self.redriven.0.lock();
+            let mut redriven = self.redrive_marks.0.lock();
             let counters = if only_empty { self.counters_of(&topic) } else { Vec::new() };
             let ends: Vec<_> = counters.iter().map(|counter| counter.lock()).collect();
             if let Some(transactions) = &transactions {
@@ -64,24 +64,24 @@ impl Core {
             if writer.delete_topic(name, &mut batch).is_none() {
                 return Ok(());
             }
-            for (consumer, slot) in consumers.iter().zip(&mut slots) {
-                self.forget(consumer, slot, &mut batch);
+            for (group_topic, slot) in group_topics.iter().zip(&mut slots) {
+                self.forget(group_topic, slot, &mut batch);
             }
             redriven.forget(topic.id, &mut batch);
             let commit = self.store.submit(batch);
-            self.forget_leases(&consumers, &slots);
-            let held: usize = slots.iter().map(|slot| slot.ledger.live(self.now()).count()).sum();
-            if held > 0 {
-                self.metrics.held_of_deleted(held as u64);
+            self.forget_leases(&group_topics, &slots);
+            let leased: usize = slots.iter().map(|slot| slot.ledger.live(self.now()).count()).sum();
+            if leased > 0 {
+                self.metrics.leases_of_deleted(leased as u64);
                 warn!(
                     topic = name,
-                    messages = held,
+                    messages = leased,
                     "the deleted topic had messages that consumers held"
                 );
             }
             commit
         };
-        self.forget_late(|consumer| consumer.topic == topic.id);
+        self.forget_late(|group_topic| group_topic.topic == topic.id);
         self.topics.write().remove(&topic.id);
         let groups: Vec<_> = self.catalog.groups();
         self.metrics
@@ -116,21 +116,21 @@ impl Core {
         let Some(group) = self.catalog.group(name) else { return Ok(()) };
         let commit = {
             let mut batch = Batch::new();
-            let consumers = self.consumers_of(group.id);
-            let mut slots = lock_all(&consumers);
+            let group_topics = self.group_topics_of(group.id);
+            let mut slots = lock_all(&group_topics);
             let mut writer = self.catalog.writer();
             if writer.delete_group(name, &mut batch).is_none() {
                 return Ok(());
             }
-            for (consumer, slot) in consumers.iter().zip(&mut slots) {
-                self.forget(consumer, slot, &mut batch);
-                self.topic_queues(consumer.topic).remove_consumer(group.id);
+            for (group_topic, slot) in group_topics.iter().zip(&mut slots) {
+                self.forget(group_topic, slot, &mut batch);
+                self.topic_queues(group_topic.topic).remove_group_topic(group.id);
             }
             let commit = self.store.submit(batch);
-            self.forget_leases(&consumers, &slots);
+            self.forget_leases(&group_topics, &slots);
             commit
         };
-        self.forget_late(|consumer| consumer.group == group.id);
+        self.forget_late(|group_topic| group_topic.group == group.id);
         let topics: Vec<_> = self.catalog.topics();
         self.subscribed.lock().remove(&group.id);
         self.metrics
@@ -141,28 +141,33 @@ impl Core {
     }
 
     /// Takes a ledger out of memory and its progress out of the store; nothing is written for it any more.
-    fn forget(&self, consumer: &Arc<GroupTopic>, slot: &mut Slot, batch: &mut Batch) {
-        self.ledgers.write().remove(&(consumer.group, consumer.topic));
+    fn forget(&self, group_topic: &Arc<GroupTopic>, slot: &mut LedgerSlot, batch: &mut Batch) {
+        self.ledgers.write().remove(&(group_topic.group, group_topic.topic));
         slot.closed = true;
         for (queue, _) in slot.ledger.progress() {
-            let key = progress_key(consumer.group, consumer.topic, queue);
+            let key = progress_key(group_topic.group, group_topic.topic, queue);
             batch.delete(Keyspace::Progress, &key);
             batch.delete(Keyspace::Offset, &key);
         }
-        consumer.waiters.release_everyone();
+        group_topic.waiters.wake_all();
     }
 
     /// A receive that came just before the deletion of its topic or group may have begun a ledger that the deletion did not see. None begins
     /// one afterwards.
     fn forget_late(&self, is_deleted: impl Fn(&GroupTopic) -> bool) {
-        let mut late: Vec<_> =
-            self.ledgers.read().values().filter(|consumer| is_deleted(consumer)).cloned().collect();
-        late.sort_by_key(|consumer| (consumer.group, consumer.topic));
+        let mut late: Vec<_> = self
+            .ledgers
+            .read()
+            .values()
+            .filter(|group_topic| is_deleted(group_topic))
+            .cloned()
+            .collect();
+        late.sort_by_key(|group_topic| (group_topic.group, group_topic.topic));
         let mut batch = Batch::new();
         let mut slots = lock_all(&late);
-        for (consumer, slot) in late.iter().zip(&mut slots) {
-            self.forget(consumer, slot, &mut batch);
-            self.topic_queues(consumer.topic).remove_consumer(consumer.group);
+        for (group_topic, slot) in late.iter().zip(&mut slots) {
+            self.forget(group_topic, slot, &mut batch);
+            self.topic_queues(group_topic.topic).remove_group_topic(group_topic.group);
         }
         // If this fails the core is built anew, and what is left over is removed then.
         drop(self.submit_if_changed(batch));
@@ -171,9 +176,14 @@ impl Core {
 
     /// Removes the leases of ledgers whose topic or group is deleted. There may be more than one batch can hold; what a crash leaves of them,
     /// the next start removes.
-    fn forget_leases(&self, consumers: &[Arc<GroupTopic>], slots: &[MutexGuard<'_, Slot>]) {
-        for (consumer, slot) in consumers.iter().zip(slots) {
-            let key = |(queue, offset, _)| lease_key(consumer.group, consumer.topic, queue, offset);
+    fn forget_leases(
+        &self,
+        group_topics: &[Arc<GroupTopic>],
+        slots: &[MutexGuard<'_, LedgerSlot>],
+    ) {
+        for (group_topic, slot) in group_topics.iter().zip(slots) {
+            let key =
+                |(queue, offset, _)| lease_key(group_topic.group, group_topic.topic, queue, offset);
             self.store.clean_up(Keyspace::Lease, slot.ledger.iter().map(key));
         }
     }

@@ -10,7 +10,7 @@ use crate::rows::topic::TopicInfo;
 use crate::store::{Batch, ParkedMessage, QueueKey, Store};
 
 /// The queue a message goes to that was sent to `queue`: another one if the topic has fewer by now.
-pub(in crate::core) fn queue_now(topic: &TopicInfo, queue: u32) -> u32 {
+pub(in crate::core) fn current_queue(topic: &TopicInfo, queue: u32) -> u32 {
     let number = |number: i32| u32::try_from(number).unwrap_or(0);
     match (number(topic.config.write_queue_nums), number(topic.config.read_queue_nums)) {
         (0, 0) => queue,
@@ -40,13 +40,18 @@ pub(crate) struct TopicQueues {
     pub(crate) id: u32,
     /// Next offset to give, per queue. Held while a batch is submitted, so that offsets enter the log in order.
     next: RwLock<Vec<Arc<Mutex<u64>>>>,
-    consumers: RwLock<Vec<Arc<GroupTopic>>>,
-    turn: AtomicU32,
+    group_topics: RwLock<Vec<Arc<GroupTopic>>>,
+    round_robin: AtomicU32,
 }
 
 impl TopicQueues {
     pub(crate) fn new(id: u32) -> Self {
-        Self { id, next: RwLock::default(), consumers: RwLock::default(), turn: AtomicU32::new(0) }
+        Self {
+            id,
+            next: RwLock::default(),
+            group_topics: RwLock::default(),
+            round_robin: AtomicU32::new(0),
+        }
     }
 
     /// The counter of a queue.
@@ -70,27 +75,27 @@ impl TopicQueues {
     }
 
     /// The queue whose turn it is, out of `count`.
-    pub(crate) fn take_turn(&self, count: u32) -> u32 {
-        self.turn.fetch_add(1, Ordering::Relaxed) % count.max(1)
+    pub(crate) fn next_round_robin(&self, count: u32) -> u32 {
+        self.round_robin.fetch_add(1, Ordering::Relaxed) % count.max(1)
     }
 
     /// A group that consumes this topic, to be woken when messages arrive.
-    pub(crate) fn add_consumer(&self, consumer: Arc<GroupTopic>) {
-        self.consumers.write().push(consumer);
+    pub(crate) fn add_group_topic(&self, group_topic: Arc<GroupTopic>) {
+        self.group_topics.write().push(group_topic);
     }
 
-    pub(crate) fn remove_consumer(&self, group: u32) {
-        self.consumers.write().retain(|consumer| consumer.group != group);
+    pub(crate) fn remove_group_topic(&self, group: u32) {
+        self.group_topics.write().retain(|group_topic| group_topic.group != group);
     }
 
-    pub(crate) fn consumers(&self) -> Vec<Arc<GroupTopic>> {
-        self.consumers.read().clone()
+    pub(crate) fn group_topics(&self) -> Vec<Arc<GroupTopic>> {
+        self.group_topics.read().clone()
     }
 
     /// Messages are there: wakes one poll of every group.
     pub(crate) fn arrived(&self, queue: u32) {
-        for consumer in self.consumers.read().iter() {
-            consumer.waiters.ring(queue);
+        for group_topic in self.group_topics.read().iter() {
+            group_topic.waiters.wake_queue(queue);
         }
     }
 }

@@ -49,7 +49,7 @@ pub struct Send {
 
 /// Where the messages are now.
 #[derive(Debug, Clone)]
-pub struct Sent {
+pub struct SendOutcome {
     /// The queue they are in.
     pub queue_id: u32,
     /// Offset of the first; the others follow without a gap. Of a message that is in no queue yet, its position.
@@ -68,7 +68,7 @@ pub(in crate::core) struct Target {
 }
 
 /// A message as the store keeps it. Offset, position and attempts are filled in when it is delivered.
-pub(in crate::core) struct Encoded {
+pub(in crate::core) struct EncodedMessage {
     pub(in crate::core) meta: EntryMeta,
     pub(in crate::core) payload: BytesMut,
 }
@@ -78,7 +78,7 @@ impl Core {
     ///
     /// # Errors
     /// A missing or unwritable topic, an illegal message, a full disk, a store that cannot take writes.
-    pub async fn send(&self, mut send: Send) -> Result<Sent, BrokerError> {
+    pub async fn send(&self, mut send: Send) -> Result<SendOutcome, BrokerError> {
         forget_delivery(&mut send.messages);
         let delays = self.delays_of(&mut send.messages)?;
         let Target { topic, queues, queue } = self.target(&send).await?;
@@ -115,11 +115,11 @@ impl Core {
             ((*next > first).then_some(first), self.store.submit(batch))
         };
         let committed = commit.await?;
-        self.held(&topic, delays.iter().copied().flatten());
+        self.note_delayed(&topic, delays.iter().copied().flatten());
         if delays.iter().any(Option::is_some) {
             // Who deletes the topic if it is empty sees what is delayed only when it is on disk.
             let _no_deletion = counter.lock();
-            self.still_there(&topic, &send.topic)?;
+            self.check_not_deleted(&topic, &send.topic)?;
         }
         self.metrics.messages_in(&send.topic, encoded.len() as u64, bytes as u64);
         if first_offset.is_some() {
@@ -127,11 +127,11 @@ impl Core {
         }
         let first_offset = first_offset.or(committed.positions.first().copied()).unwrap_or(0);
         let due_ms = delays.first().copied().flatten();
-        Ok(Sent { queue_id: queue, first_offset, due_ms, positions: committed.positions })
+        Ok(SendOutcome { queue_id: queue, first_offset, due_ms, positions: committed.positions })
     }
 
     /// Whether the topic was not deleted meanwhile.
-    pub(in crate::core) fn still_there(
+    pub(in crate::core) fn check_not_deleted(
         &self,
         topic: &TopicInfo,
         name: &str,
@@ -164,7 +164,7 @@ impl Core {
         let write_queues = u32::try_from(topic.config.write_queue_nums).unwrap_or(0);
         let queues = self.topic_queues(topic.id);
         let queue = match u32::try_from(send.queue_id) {
-            Err(_) => queues.take_turn(write_queues),
+            Err(_) => queues.next_round_robin(write_queues),
             Ok(queue) => queue,
         };
         check_queue(&topic, queue)?;
@@ -200,7 +200,7 @@ impl Core {
         queue: u32,
         message: &OutgoingMessage,
         store_time: i64,
-    ) -> Result<Encoded, BrokerError> {
+    ) -> Result<EncodedMessage, BrokerError> {
         let stored = StoredMessage {
             topic: send.topic.clone(),
             queue_id: queue.cast_signed(),
@@ -244,13 +244,13 @@ pub(in crate::core) fn check_queue(topic: &TopicInfo, queue: u32) -> Result<(), 
 }
 
 /// Encodes a message for the store.
-pub(in crate::core) fn encode(message: &StoredMessage) -> Result<Encoded, BrokerError> {
+pub(in crate::core) fn encode(message: &StoredMessage) -> Result<EncodedMessage, BrokerError> {
     let mut payload = BytesMut::with_capacity(
         message.body.len() + message.properties.len() + message.topic.len() + 128,
     );
     message.encode(&mut payload).map_err(|error| BrokerError::Illegal(error.to_string()))?;
     let tag = properties::get(&message.properties, properties::TAGS);
-    Ok(Encoded {
+    Ok(EncodedMessage {
         meta: EntryMeta { tag_hash: tag_hash(tag), store_time_ms: message.store_timestamp },
         payload,
     })

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use waybill_protocol::remoting::TopicConfig;
 
 use crate::core::Core;
-use crate::core::delivery::group_topic::{GroupTopic, Slot};
+use crate::core::delivery::group_topic::{GroupTopic, LedgerSlot};
 use crate::error::BrokerError;
 use crate::rows::topic::TopicInfo;
 use crate::store::QueueKey;
@@ -35,8 +35,8 @@ impl ReadQueues {
 
 /// A group that reads the topic, and what its ledger says. The caller holds the ledger's lock.
 pub(in crate::core) struct Reader<'a> {
-    pub(in crate::core) consumer: &'a GroupTopic,
-    pub(in crate::core) slot: &'a Slot,
+    pub(in crate::core) group_topic: &'a GroupTopic,
+    pub(in crate::core) slot: &'a LedgerSlot,
 }
 
 impl Core {
@@ -57,7 +57,8 @@ impl Core {
                 topic.config.topic_name
             )));
         }
-        let readers: Vec<Open<'_>> = readers.iter().map(Open::of).collect();
+        let readers: Vec<UnfinishedMessages<'_>> =
+            readers.iter().map(UnfinishedMessages::of).collect();
         for (queue, end) in (0..).zip(ends).skip(change.wanted as usize) {
             let (oldest, _) = self.store.bounds(QueueKey { topic: topic.id, queue });
             let holds = |messages: u64, whose: &str| {
@@ -90,25 +91,25 @@ impl Core {
 }
 
 /// What a group has not finished.
-struct Open<'a> {
+struct UnfinishedMessages<'a> {
     group: u32,
-    slot: &'a Slot,
+    slot: &'a LedgerSlot,
     /// Messages given out and not acknowledged, by queue.
-    given_out: HashMap<u32, u64>,
+    delivered: HashMap<u32, u64>,
 }
 
-impl<'a> Open<'a> {
+impl<'a> UnfinishedMessages<'a> {
     fn of(reader: &Reader<'a>) -> Self {
-        let mut given_out = HashMap::new();
+        let mut delivered = HashMap::new();
         for (queue, _, _) in reader.slot.ledger.iter() {
-            *given_out.entry(queue).or_default() += 1;
+            *delivered.entry(queue).or_default() += 1;
         }
-        Self { group: reader.consumer.group, slot: reader.slot, given_out }
+        Self { group: reader.group_topic.group, slot: reader.slot, delivered }
     }
 
     /// Messages of a queue given out, and those never considered.
     fn unfinished(&self, queue: u32, oldest: u64, end: u64) -> (u64, u64) {
         let next = self.slot.ledger.next(queue).unwrap_or(oldest).max(oldest);
-        (self.given_out.get(&queue).copied().unwrap_or(0), end.saturating_sub(next))
+        (self.delivered.get(&queue).copied().unwrap_or(0), end.saturating_sub(next))
     }
 }

@@ -11,19 +11,19 @@ use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 
 use super::topics::catalog::Writer;
 use super::topics::create::topic_config;
-use super::topics::queues::{link, queue_now};
-use super::topics::send::{Encoded, Target, forget_delivery};
-use super::{Core, Send, Sent};
+use super::topics::queues::{current_queue, link};
+use super::topics::send::{EncodedMessage, Target, forget_delivery};
+use super::{Core, Send, SendOutcome};
 use crate::config::BrokerConfig;
 use crate::error::BrokerError;
 use crate::limits;
-use crate::rows::decision::{self, Decision, Row};
+use crate::rows::decision::{self, Decision, DecisionRow};
 use crate::store::{Admit, Batch, Committed, Keyspace, ParkedMessage, QueueKey};
-use state::{Change, Due, Ended, Rules, Transactions};
+use state::{CheckPolicy, DueAction, EndOutcome, TransactionChange, Transactions};
 
 /// What a producer decided about a half.
 #[derive(Debug, Clone)]
-pub struct End {
+pub struct EndTransaction {
     /// The half, by its position in the log.
     pub position: u64,
     /// The producer's group, which must be the half's.
@@ -36,7 +36,7 @@ pub struct End {
 
 /// A half whose producer is to be asked.
 #[derive(Debug, Clone)]
-pub struct Question {
+pub struct TransactionCheck {
     /// Its position in the log.
     pub position: u64,
     /// Whom to ask.
@@ -57,7 +57,7 @@ impl Core {
         &self,
         mut send: Send,
         producer_group: &str,
-    ) -> Result<Sent, BrokerError> {
+    ) -> Result<SendOutcome, BrokerError> {
         forget_delivery(&mut send.messages);
         let [message] = send.messages.as_mut_slice() else {
             let count = send.messages.len();
@@ -72,7 +72,7 @@ impl Core {
         let now = self.date();
         let first_check_ms = {
             let transactions = self.transactions.lock();
-            if !transactions.has_room() {
+            if !transactions.has_capacity() {
                 let most = transactions.rules().open_max;
                 return Err(BrokerError::Busy(format!(
                     "{most} transactions are open, no more are taken"
@@ -81,14 +81,15 @@ impl Core {
             let immunity = |raw: &str| {
                 properties::get(raw, properties::CHECK_IMMUNITY_TIME_IN_SECONDS)?.parse().ok()
             };
-            let said = send.messages.first().and_then(|message| immunity(&message.properties));
-            transactions.rules().first_check_ms(now, said)
+            let immunity_s =
+                send.messages.first().and_then(|message| immunity(&message.properties));
+            transactions.rules().first_check_ms(now, immunity_s)
         };
         send.sys_flag = send.sys_flag & !sys_flag::TRANSACTION | sys_flag::TRANSACTION_COMMIT;
         let Some(message) = send.messages.first() else {
             return Err(BrokerError::Illegal("no message".into()));
         };
-        let Encoded { meta, payload } = self.encode_message(&send, queue, message, now)?;
+        let EncodedMessage { meta, payload } = self.encode_message(&send, queue, message, now)?;
         let time_ms = u64::try_from(first_check_ms).unwrap_or_default();
         let queue = QueueKey { topic: topic.id, queue };
         let mut batch = Batch::new();
@@ -109,9 +110,9 @@ impl Core {
         let mut transactions = self.transactions.lock();
         transactions.accept(row);
         // Who deletes the topic if it is empty sees the half from here on.
-        self.still_there(&topic, &send.topic)?;
+        self.check_not_deleted(&topic, &send.topic)?;
         drop(transactions);
-        Ok(Sent { queue_id: queue.queue, first_offset: position, due_ms: None, positions })
+        Ok(SendOutcome { queue_id: queue.queue, first_offset: position, due_ms: None, positions })
     }
 
     /// Carries out what a producer decided; it is on disk when this returns. The first decision holds, and the same once more is done
@@ -120,15 +121,17 @@ impl Core {
     /// # Errors
     /// [`BrokerError::Decided`] if it was decided otherwise; [`BrokerError::NotFound`] if there is no such half, or it is another group's
     /// or another message; the topic is gone; a store that takes no writes.
-    pub async fn end_transaction(&self, end: &End) -> Result<(), BrokerError> {
+    pub async fn end_transaction(&self, end: &EndTransaction) -> Result<(), BrokerError> {
         self.store.admit(Admit::State)?;
-        let Some(row) = self.open_half(end.position) else { return self.decided_before(end).await };
+        let Some(row) = self.open_half(end.position) else {
+            return self.repeat_decision(end).await;
+        };
         let message = decode(self.store.read(row.position)?)?;
         check_owner(&message, end)?;
         if end.decision != Decision::Commit {
-            return match self.let_go(row, end.decision).await? {
-                Ended::Now(_) => Ok(()),
-                _ => self.decided_before(end).await,
+            return match self.discard_half(row, end.decision).await? {
+                EndOutcome::Now(_) => Ok(()),
+                _ => self.repeat_decision(end).await,
             };
         }
         let gone = || BrokerError::TopicNotFound(message.topic.clone());
@@ -139,7 +142,7 @@ impl Core {
             .ok_or_else(gone)?;
         let queues = self.topic_queues(topic.id);
         // A delivery says the queue that the message is in.
-        let queue = queue_now(&topic, row.queue.queue);
+        let queue = current_queue(&topic, row.queue.queue);
         let counter = queues.next_offset(queue, &self.store);
         let commit = {
             let mut transactions = self.transactions.lock();
@@ -152,13 +155,13 @@ impl Core {
             super::topics::send::check_queue(&now, queue)?;
             let (mut changes, mut batch) = (Vec::new(), Batch::new());
             let ended = transactions.end(self.date(), row.position, Decision::Commit, &mut changes);
-            matches!(ended, Ended::Now(_)).then(|| {
+            matches!(ended, EndOutcome::Now(_)).then(|| {
                 record(&mut batch, &changes);
                 link(&mut batch, &row, QueueKey { topic: topic.id, queue }, &mut next, self.date());
                 self.store.submit(batch)
             })
         };
-        let Some(commit) = commit else { return self.decided_before(end).await };
+        let Some(commit) = commit else { return self.repeat_decision(end).await };
         commit.await?;
         self.metrics.messages_in(&message.topic, 1, u64::from(row.len));
         self.metrics.transaction_ended(Decision::Commit);
@@ -177,18 +180,18 @@ impl Core {
     }
 
     /// Gives up at most `max` halves whose producers did not say what became of them, and answers with those that are to be asked about
-    /// now. They are to be handed to [`Core::asked`] then.
+    /// now. They are to be handed to [`Core::checked`] then.
     ///
     /// # Errors
     /// A store that takes no writes.
-    pub async fn transactions_due(&self, max: usize) -> Result<Vec<Question>, BrokerError> {
+    pub async fn transactions_due(&self, max: usize) -> Result<Vec<TransactionCheck>, BrokerError> {
         let due = self.transactions.lock().due(self.date(), max);
         if !due.is_empty() {
             self.store.admit(Admit::State)?;
         }
-        let mut questions = Vec::new();
+        let mut due_checks = Vec::new();
         for due in due {
-            let (Due::Ask(row, checks) | Due::GiveUp(row, checks)) = due;
+            let (DueAction::Check(row, checks) | DueAction::GiveUp(row, checks)) = due;
             let message = match self
                 .store
                 .read(row.position)
@@ -199,21 +202,21 @@ impl Core {
                 Err(error @ (BrokerError::NotFound(_) | BrokerError::Internal(_))) => {
                     self.metrics.damaged_message();
                     warn!(position = row.position, %error, "a half cannot be read, its transaction is given up");
-                    self.let_go(row, Decision::GivenUp).await?;
+                    self.discard_half(row, Decision::GivenUp).await?;
                     continue;
                 }
                 Err(error) => return Err(error),
             };
             if self.catalog.topic(&message.topic).is_none_or(|topic| topic.id != row.queue.topic) {
                 info!(topic = message.topic, "a transaction is given up: its topic is gone");
-                self.let_go(row, Decision::GivenUp).await?;
-            } else if matches!(due, Due::GiveUp(..)) {
+                self.discard_half(row, Decision::GivenUp).await?;
+            } else if matches!(due, DueAction::GiveUp(..)) {
                 self.give_up(row, checks, &message).await?;
             } else {
                 let group = properties::get(&message.properties, properties::PGROUP)
                     .unwrap_or_default()
                     .to_owned();
-                questions.push(Question {
+                due_checks.push(TransactionCheck {
                     position: row.position,
                     producer_group: group,
                     checks,
@@ -221,14 +224,18 @@ impl Core {
                 });
             }
         }
-        Ok(questions)
+        Ok(due_checks)
     }
 
     /// Producers were asked about the halves at `asked`; nobody could be about those at `postponed`.
     ///
     /// # Errors
     /// A store that takes no writes.
-    pub async fn asked(&self, asked: &[u64], postponed: &[u64]) -> Result<(), BrokerError> {
+    pub async fn record_checks(
+        &self,
+        checked: &[u64],
+        postponed: &[u64],
+    ) -> Result<(), BrokerError> {
         let commit = {
             let (mut transactions, mut changes, mut batch) =
                 (self.transactions.lock(), Vec::new(), Batch::new());
@@ -236,8 +243,8 @@ impl Core {
             for position in postponed {
                 transactions.postpone(now, *position);
             }
-            for position in asked {
-                transactions.asked(now, *position, &mut changes);
+            for position in checked {
+                transactions.record_check(now, *position, &mut changes);
             }
             record(&mut batch, &changes);
             self.store.submit(batch)
@@ -247,7 +254,11 @@ impl Core {
     }
 
     /// Ends a transaction whose message goes nowhere.
-    async fn let_go(&self, row: ParkedMessage, decision: Decision) -> Result<Ended, BrokerError> {
+    async fn discard_half(
+        &self,
+        row: ParkedMessage,
+        decision: Decision,
+    ) -> Result<EndOutcome, BrokerError> {
         let (ended, commit) = {
             let (mut transactions, mut changes, mut batch) =
                 (self.transactions.lock(), Vec::new(), Batch::new());
@@ -256,7 +267,7 @@ impl Core {
             (ended, self.store.submit(batch))
         };
         commit.await?;
-        if let Ended::Now(_) = ended {
+        if let EndOutcome::Now(_) = ended {
             self.metrics.transaction_ended(decision);
         }
         Ok(ended)
@@ -279,14 +290,14 @@ impl Core {
             let mut next = counter.lock();
             let ended =
                 transactions.end(self.date(), row.position, Decision::GivenUp, &mut changes);
-            if let Ended::Now(_) = ended {
+            if let EndOutcome::Now(_) = ended {
                 record(&mut batch, &changes);
                 link(&mut batch, &row, QueueKey { topic, queue: 0 }, &mut next, self.date());
             }
             (ended, self.store.submit(batch), queues)
         };
         commit.await?;
-        let Ended::Now(_) = ended else { return Ok(()) };
+        let EndOutcome::Now(_) = ended else { return Ok(()) };
         self.metrics.transaction_ended(Decision::GivenUp);
         queues.arrived(0);
         let id = properties::get(&message.properties, properties::UNIQ_KEY).unwrap_or_default();
@@ -301,7 +312,7 @@ impl Core {
     }
 
     /// What a second decision is told, when the first is on disk. Only who may decide is told anything.
-    async fn decided_before(&self, end: &End) -> Result<(), BrokerError> {
+    async fn repeat_decision(&self, end: &EndTransaction) -> Result<(), BrokerError> {
         let decided = self.transactions.lock().decided(end.position).is_some();
         if decided {
             // The message is in the log still, whatever became of it, unless retention has taken it since.
@@ -312,12 +323,18 @@ impl Core {
             let first = transactions.decided(end.position);
             if let Some((decision, at_ms)) = first {
                 // The same row once more, behind the first in the log: on disk with it or after it.
-                record(&mut batch, &[Change::Put(end.position, Row::Decided { decision, at_ms })]);
+                record(
+                    &mut batch,
+                    &[TransactionChange::Put(
+                        end.position,
+                        DecisionRow::Decided { decision, at_ms },
+                    )],
+                );
             }
             (first, self.store.submit(batch))
         };
         commit.await?;
-        let word = match first {
+        let outcome = match first {
             Some((decision, _)) if decision == end.decision => return Ok(()),
             Some((Decision::Commit, _)) => "committed",
             Some((Decision::Rollback, _)) => "rolled back",
@@ -330,7 +347,7 @@ impl Core {
             }
         };
         Err(BrokerError::Decided(format!(
-            "the transaction was {word} before, and the first decision holds"
+            "the transaction was {outcome} before, and the first decision holds"
         )))
     }
 
@@ -354,9 +371,9 @@ impl Core {
 pub(super) const GIVEN_UP_TOPIC: &str = "TRANS_CHECK_MAX_TIME_TOPIC";
 
 /// The rules that a configuration asks for.
-pub(super) fn rules(config: &BrokerConfig) -> Rules {
+pub(super) fn rules(config: &BrokerConfig) -> CheckPolicy {
     let ms = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-    Rules {
+    CheckPolicy {
         timeout_ms: ms(config.transaction_time_out),
         interval_ms: ms(config.transaction_check_interval),
         checks_max: config.transaction_check_max,
@@ -399,7 +416,7 @@ fn decode(mut payload: Bytes) -> Result<StoredMessage, BrokerError> {
 }
 
 /// Whether somebody may decide about a half.
-fn check_owner(message: &StoredMessage, end: &End) -> Result<(), BrokerError> {
+fn check_owner(message: &StoredMessage, end: &EndTransaction) -> Result<(), BrokerError> {
     let owner = properties::get(&message.properties, properties::PGROUP).unwrap_or_default();
     let id = properties::get(&message.properties, properties::UNIQ_KEY).unwrap_or_default();
     if owner != end.producer_group {
@@ -418,16 +435,18 @@ fn check_owner(message: &StoredMessage, end: &End) -> Result<(), BrokerError> {
 }
 
 /// Writes changes into a batch.
-fn record(batch: &mut Batch, changes: &[Change]) {
+fn record(batch: &mut Batch, changes: &[TransactionChange]) {
     for change in changes {
         match change {
-            Change::Release(row) => {
+            TransactionChange::Release(row) => {
                 batch.delete(Keyspace::Half, &ParkedMessage::key(row.time_ms, row.position))
             }
-            Change::Put(position, row) => {
+            TransactionChange::Put(position, row) => {
                 batch.put(Keyspace::Decision, &decision::key(*position), &decision::value(*row))
             }
-            Change::Forget(position) => batch.delete(Keyspace::Decision, &decision::key(*position)),
+            TransactionChange::Forget(position) => {
+                batch.delete(Keyspace::Decision, &decision::key(*position))
+            }
         }
     }
 }

@@ -9,12 +9,12 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
-use crate::rows::decision::{Decision, Row};
+use crate::rows::decision::{Decision, DecisionRow};
 use crate::store::ParkedMessage;
 
 /// When producers are asked, and how much is remembered. Times are in milliseconds.
 #[derive(Debug, Clone, Copy)]
-pub struct Rules {
+pub struct CheckPolicy {
     /// How old a half is when its producer is first asked, unless the message says otherwise.
     pub timeout_ms: i64,
     /// From one question to the next.
@@ -31,7 +31,7 @@ pub struct Rules {
     pub remember_ms: i64,
 }
 
-impl Rules {
+impl CheckPolicy {
     /// When the producer of a half that is taken now is first asked. `immunity_s`: what the message says, in seconds.
     #[must_use]
     pub fn first_check_ms(&self, now_ms: i64, immunity_s: Option<i64>) -> i64 {
@@ -45,18 +45,18 @@ impl Rules {
 
 /// What is to be written, in one batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change {
+pub enum TransactionChange {
     /// The half is open no more.
     Release(ParkedMessage),
     /// The row of this position.
-    Put(u64, Row),
+    Put(u64, DecisionRow),
     /// It is remembered no more.
     Forget(u64),
 }
 
 /// What came of a decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
+pub enum EndOutcome {
     /// It is the first, and holds.
     Now(ParkedMessage),
     /// This one was first, at that time.
@@ -67,9 +67,9 @@ pub enum Ended {
 
 /// What is to be done about a half.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Due {
+pub enum DueAction {
     /// Its producer is to be asked. So often it was before.
-    Ask(ParkedMessage, u32),
+    Check(ParkedMessage, u32),
     /// It was asked as often as allowed, or it is too old.
     GiveUp(ParkedMessage, u32),
 }
@@ -84,7 +84,7 @@ struct Half {
 /// All transactions of a broker.
 #[derive(Debug)]
 pub struct Transactions {
-    rules: Rules,
+    rules: CheckPolicy,
     /// By position.
     open: BTreeMap<u64, Half>,
     /// Next check and position of each open half.
@@ -95,12 +95,12 @@ pub struct Transactions {
 }
 
 impl Transactions {
-    /// From what is written: the rows of open halves, and those of [`Row`].
+    /// From what is written: the rows of open halves, and those of [`DecisionRow`].
     #[must_use]
     pub fn restore(
-        rules: Rules,
+        rules: CheckPolicy,
         halves: impl IntoIterator<Item = ParkedMessage>,
-        rows: impl IntoIterator<Item = (u64, Row)>,
+        rows: impl IntoIterator<Item = (u64, DecisionRow)>,
     ) -> Self {
         let (open, due, decided) = (BTreeMap::new(), BTreeSet::new(), HashMap::new());
         let mut this = Self { rules, open, due, decided, in_order: VecDeque::new() };
@@ -110,8 +110,10 @@ impl Transactions {
         let mut in_order = Vec::new();
         for (position, row) in rows {
             match row {
-                Row::Asked { checks, next_check_ms } => this.set(position, checks, next_check_ms),
-                Row::Decided { decision, at_ms } => {
+                DecisionRow::Checked { checks, next_check_ms } => {
+                    this.set(position, checks, next_check_ms)
+                }
+                DecisionRow::Decided { decision, at_ms } => {
                     this.decided.insert(position, (decision, at_ms));
                     in_order.push((at_ms, position));
                 }
@@ -124,13 +126,13 @@ impl Transactions {
 
     /// The rules.
     #[must_use]
-    pub fn rules(&self) -> &Rules {
+    pub fn rules(&self) -> &CheckPolicy {
         &self.rules
     }
 
     /// Whether another half may be taken.
     #[must_use]
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.open.len() < self.rules.open_max
     }
 
@@ -164,46 +166,56 @@ impl Transactions {
         now_ms: i64,
         position: u64,
         decision: Decision,
-        changes: &mut Vec<Change>,
-    ) -> Ended {
+        changes: &mut Vec<TransactionChange>,
+    ) -> EndOutcome {
         let Some(half) = self.open.remove(&position) else {
             let before = self.decided(position);
-            return before
-                .map_or(Ended::Unknown, |(decision, at_ms)| Ended::Before(decision, at_ms));
+            return before.map_or(EndOutcome::Unknown, |(decision, at_ms)| {
+                EndOutcome::Before(decision, at_ms)
+            });
         };
         self.due.remove(&(half.next_check_ms, position));
         self.decided.insert(position, (decision, now_ms));
         self.in_order.push_back(position);
-        changes.push(Change::Release(half.row));
-        changes.push(Change::Put(position, Row::Decided { decision, at_ms: now_ms }));
+        changes.push(TransactionChange::Release(half.row));
+        changes.push(TransactionChange::Put(
+            position,
+            DecisionRow::Decided { decision, at_ms: now_ms },
+        ));
         self.forget(now_ms, changes);
-        Ended::Now(half.row)
+        EndOutcome::Now(half.row)
     }
 
     /// At most `max` halves about which something is to be done now, the longest due first.
     #[must_use]
-    pub fn due(&self, now_ms: i64, max: usize) -> Vec<Due> {
+    pub fn due(&self, now_ms: i64, max: usize) -> Vec<DueAction> {
         let due = self.due.range(..=(now_ms, u64::MAX)).take(max);
         let halves = due.filter_map(|(_, position)| self.open.get(position));
         halves
             .map(|half| {
                 let age_ms = now_ms.saturating_sub(half.row.store_time_ms);
                 if half.checks >= self.rules.checks_max || age_ms >= self.rules.give_up_ms {
-                    Due::GiveUp(half.row, half.checks)
+                    DueAction::GiveUp(half.row, half.checks)
                 } else {
-                    Due::Ask(half.row, half.checks)
+                    DueAction::Check(half.row, half.checks)
                 }
             })
             .collect()
     }
 
     /// The producer is about to be asked. False if there is no need any more.
-    pub fn asked(&mut self, now_ms: i64, position: u64, changes: &mut Vec<Change>) -> bool {
+    pub fn record_check(
+        &mut self,
+        now_ms: i64,
+        position: u64,
+        changes: &mut Vec<TransactionChange>,
+    ) -> bool {
         let Some(half) = self.open.get(&position) else { return false };
         let (checks, next_check_ms) =
             (half.checks.saturating_add(1), now_ms.saturating_add(self.rules.interval_ms));
         self.set(position, checks, next_check_ms);
-        changes.push(Change::Put(position, Row::Asked { checks, next_check_ms }));
+        changes
+            .push(TransactionChange::Put(position, DecisionRow::Checked { checks, next_check_ms }));
         true
     }
 
@@ -220,7 +232,7 @@ impl Transactions {
         self.due.insert((next_check_ms, position));
     }
 
-    fn forget(&mut self, now_ms: i64, changes: &mut Vec<Change>) {
+    fn forget(&mut self, now_ms: i64, changes: &mut Vec<TransactionChange>) {
         let oldest_ms = now_ms.saturating_sub(self.rules.remember_ms);
         while let Some(position) = self.in_order.front().copied() {
             let old = self.decided.get(&position).is_none_or(|(_, at_ms)| *at_ms < oldest_ms);
@@ -229,7 +241,7 @@ impl Transactions {
             }
             self.in_order.pop_front();
             self.decided.remove(&position);
-            changes.push(Change::Forget(position));
+            changes.push(TransactionChange::Forget(position));
         }
     }
 }

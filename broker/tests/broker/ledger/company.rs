@@ -2,7 +2,7 @@
 
 use crate::ledger::support::{Topic, World, attempts, offsets, refs};
 use proptest::prelude::*;
-use waybill_broker::core::delivery::ledger::LeaseRef;
+use waybill_broker::core::delivery::ledger::DeliveryRef;
 
 /// What became of the messages of one group.
 #[derive(Default)]
@@ -19,7 +19,7 @@ fn live(w: &mut World, cache: usize, threads: usize, killers: &[(u32, u64)]) -> 
     let mut outcome = Outcome::default();
     for client in 1.. {
         w.args.holder = client;
-        let mut held: Vec<LeaseRef> = Vec::new();
+        let mut held: Vec<DeliveryRef> = Vec::new();
         loop {
             loop {
                 let popped = w.pop_max(32.min(cache - held.len()));
@@ -44,7 +44,7 @@ fn live(w: &mut World, cache: usize, threads: usize, killers: &[(u32, u64)]) -> 
         outcome.killed += 1;
         let all = held.len() as u32;
         w.with(|w, changes| {
-            w.ledger.release_held_by(
+            w.ledger.release_of_lost_holders(
                 w.now,
                 |lease| (lease.holder == client).then_some(all),
                 0,
@@ -103,7 +103,9 @@ fn a_dead_letter_says_that_its_holders_died() {
         for attempt in 1..=3 {
             assert_eq!(attempts(&w.pop()), [(0, attempt)]);
             if died {
-                w.with(|w, changes| w.ledger.release_held_by(w.now, |_| Some(1), 0, changes));
+                w.with(|w, changes| {
+                    w.ledger.release_of_lost_holders(w.now, |_| Some(1), 0, changes)
+                });
             } else {
                 w.now += 100;
             }
@@ -133,7 +135,7 @@ fn a_suspect_does_not_wait_for_ever_for_a_client_with_free_hands() {
         }
         if w.now == start {
             w.with(|w, changes| {
-                w.ledger.release_held_by(
+                w.ledger.release_of_lost_holders(
                     w.now,
                     |lease| (lease.holder == 3).then_some(2),
                     0,

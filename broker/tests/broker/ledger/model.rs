@@ -4,7 +4,7 @@ use crate::ledger::oracle::Oracle;
 use crate::ledger::support::{Topic, World};
 use proptest::prelude::*;
 use waybill_broker::core::delivery::ledger::{
-    AckOutcome, Change, ChangeArgs, ChangedBy, Lease, LeaseRef, Verdict,
+    AckOutcome, ChangeArgs, ChangedBy, DeliveryRef, Lease, LedgerChange, Verdict,
 };
 
 #[derive(Clone, Debug)]
@@ -27,7 +27,7 @@ enum Op {
         attempt: u32,
     },
     Ack(Vec<Handle>),
-    Change(Vec<(Handle, i64, bool)>),
+    LedgerChange(Vec<(Handle, i64, bool)>),
     Release {
         holder: u32,
         invisible: i64,
@@ -91,7 +91,7 @@ fn op() -> impl Strategy<Value = Op> {
                 queue, max, invisible, attempts, in_flight, scan, dead_letter, holder, attempt
             }),
         6 => proptest::collection::vec(handle(), 1..6).prop_map(Op::Ack),
-        4 => proptest::collection::vec((handle(), invisible(), proptest::bool::weighted(0.8)), 1..6).prop_map(Op::Change),
+        4 => proptest::collection::vec((handle(), invisible(), proptest::bool::weighted(0.8)), 1..6).prop_map(Op::LedgerChange),
         1 => (0..3_u32, 1..4_u32, 0..40_i64).prop_map(|(holder, with, invisible)| Op::Release { holder, with, invisible }),
         1 => (0..4_usize, 0..60_usize, verdict()).prop_map(|(queue, offset, verdict)| Op::Judge { queue, offset, verdict }),
         1 => (0..4_usize, 0..3_u64).prop_map(|(queue, count)| Op::Retain { queue, count }),
@@ -116,19 +116,21 @@ impl Life {
         queue % self.world.topic.queues.len()
     }
 
-    fn lease(&self, handle: &Handle) -> LeaseRef {
+    fn lease(&self, handle: &Handle) -> DeliveryRef {
         let given = &self.oracle.given;
         match handle {
             Handle::Given(back) if !given.is_empty() => given[given.len() - 1 - back % given.len()],
-            Handle::Given(back) => LeaseRef { queue: 0, offset: *back as u64, pop_time_ms: 1000 },
+            Handle::Given(back) => {
+                DeliveryRef { queue: 0, offset: *back as u64, pop_time_ms: 1000 }
+            }
             Handle::Forged(queue, offset, pop_time_ms) => {
-                LeaseRef { queue: *queue, offset: *offset, pop_time_ms: *pop_time_ms }
+                DeliveryRef { queue: *queue, offset: *offset, pop_time_ms: *pop_time_ms }
             }
         }
     }
 
     /// What only the ledger knows: its next offset, and whether it keeps the message as deferred.
-    fn place(&self, lease: LeaseRef) -> (Option<u64>, bool) {
+    fn place(&self, lease: DeliveryRef) -> (Option<u64>, bool) {
         let ledger = &self.world.ledger;
         (
             ledger.next(lease.queue),
@@ -170,7 +172,7 @@ impl Life {
                 let leases: Vec<_> = handles.iter().map(|handle| self.lease(handle)).collect();
                 self.ack(&leases);
             }
-            Op::Change(entries) => {
+            Op::LedgerChange(entries) => {
                 let args: Vec<_> = entries
                     .iter()
                     .map(|(handle, invisible_ms, count)| ChangeArgs {
@@ -187,7 +189,7 @@ impl Life {
             Op::Release { holder, with, invisible } => {
                 let changed = self.world.with(|w, changes| {
                     let died_with = |lease: &Lease| (lease.holder == *holder).then_some(*with);
-                    w.ledger.release_held_by(w.now, died_with, *invisible, changes)
+                    w.ledger.release_of_lost_holders(w.now, died_with, *invisible, changes)
                 });
                 assert_eq!(
                     changed,
@@ -228,7 +230,7 @@ impl Life {
     }
 
     /// A batch answers and does the same as single calls on a copy, and both what the oracle says.
-    fn ack(&mut self, leases: &[LeaseRef]) {
+    fn ack(&mut self, leases: &[DeliveryRef]) {
         let mut copy = self.world.clone();
         let outcomes = self.world.with(|w, changes| w.ledger.ack_many(w.now, leases, changes));
         assert_eq!(outcomes.len(), leases.len());
@@ -253,7 +255,7 @@ impl Life {
         for (args, outcome) in args.iter().zip(&outcomes) {
             let (next, deferred) = self.place(args.lease);
             assert_eq!(self.oracle.change(self.world.now, *args, next, deferred), *outcome);
-            let mut one: Vec<Change> = Vec::new();
+            let mut one: Vec<LedgerChange> = Vec::new();
             assert_eq!(copy.ledger.change(copy.now, *args, &mut one), *outcome);
             copy.rows.apply(&one);
         }

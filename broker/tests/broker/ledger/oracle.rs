@@ -6,8 +6,8 @@
 use crate::ledger::support::{Topic, lease_ref};
 use std::collections::{BTreeMap, BTreeSet};
 use waybill_broker::core::delivery::ledger::{
-    AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, LeaseRef, Ledger, MAX_MS, PopArgs, Popped,
-    Verdict,
+    AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, DeliveryRef, LeasedBatch, Ledger, MAX_MS,
+    PopArgs, Verdict,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +44,7 @@ pub(crate) struct Oracle {
     pub(crate) states: BTreeMap<Id, State>,
     /// Latest pop time of each message, over all its lives.
     popped: BTreeMap<Id, i64>,
-    pub(crate) given: Vec<LeaseRef>,
+    pub(crate) given: Vec<DeliveryRef>,
 }
 
 impl Oracle {
@@ -67,7 +67,12 @@ impl Oracle {
     }
 
     /// What an ack must answer (but for `wake`); `next` as the ledger says, `deferred` whether the ledger has it as such.
-    pub(crate) fn ack(&mut self, lease: LeaseRef, next: Option<u64>, deferred: bool) -> AckOutcome {
+    pub(crate) fn ack(
+        &mut self,
+        lease: DeliveryRef,
+        next: Option<u64>,
+        deferred: bool,
+    ) -> AckOutcome {
         match self.held(lease.queue, lease.offset) {
             Some(held) if held.pop_time == lease.pop_time_ms => {
                 self.states.insert((lease.queue, lease.offset), State::Done);
@@ -148,7 +153,13 @@ impl Oracle {
     }
 
     /// Checks the answer to a pop, and takes note of it. `ledger` is as it was left by the pop.
-    pub(crate) fn pop(&mut self, args: &PopArgs, popped: &Popped, topic: &Topic, ledger: &Ledger) {
+    pub(crate) fn pop(
+        &mut self,
+        args: &PopArgs,
+        popped: &LeasedBatch,
+        topic: &Topic,
+        ledger: &Ledger,
+    ) {
         let now = args.now_ms;
         assert!(popped.messages.len() + popped.dead.len() <= args.max, "more than asked for");
         assert!(popped.pop_time_ms >= now);
@@ -265,7 +276,7 @@ impl Oracle {
     fn check_complete(
         &self,
         args: &PopArgs,
-        popped: &Popped,
+        popped: &LeasedBatch,
         topic: &Topic,
         ledger: &Ledger,
         busy: &BTreeSet<(u32, Option<u32>)>,

@@ -2,7 +2,7 @@
 
 use crate::ledger::support::{Topic, World, attempts, offsets, refs};
 use waybill_broker::core::delivery::ledger::{
-    AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, Counts, LeaseRef, Verdict,
+    AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, Counts, DeliveryRef, Verdict,
 };
 
 const A: u32 = 11;
@@ -138,7 +138,7 @@ fn a_deferred_message_was_never_given_out() {
     w.pop_max(1);
     w.pop();
     assert!(w.ledger.get(0, 1).unwrap().is_deferred());
-    let forged = LeaseRef { queue: 0, offset: 1, pop_time_ms: 0 };
+    let forged = DeliveryRef { queue: 0, offset: 1, pop_time_ms: 0 };
     assert_eq!(w.ack(forged), AckOutcome::Stale);
     assert_eq!(w.change(forged, 50), ChangeOutcome::Stale);
 }
@@ -202,7 +202,7 @@ fn a_group_that_becomes_ordered_keeps_order_among_open_messages() {
     let mut w = World::new(Topic::grouped(&[A, A, B, A]), false);
     w.pop_max(3);
     w.restart(true);
-    w.ledger.ack(w.now, LeaseRef { queue: 0, offset: 9, pop_time_ms: 9 }, &mut Vec::new());
+    w.ledger.ack(w.now, DeliveryRef { queue: 0, offset: 9, pop_time_ms: 9 }, &mut Vec::new());
     let popped = w.ledger.pop(&w.args, &mut w.topic, &mut Vec::new());
     assert!(popped.messages.is_empty(), "3 waits for 0 and 1");
 }

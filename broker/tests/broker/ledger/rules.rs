@@ -2,7 +2,7 @@
 
 use crate::ledger::support::{Topic, World, attempts, offsets, refs};
 use waybill_broker::core::delivery::ledger::{
-    AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, Counts, LeaseRef, Ledger, MAX_MS, Verdict,
+    AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, Counts, DeliveryRef, Ledger, MAX_MS, Verdict,
 };
 
 const ACKED: AckOutcome = AckOutcome::Acked { wake: false };
@@ -52,7 +52,7 @@ fn an_expired_lease_can_be_acked_until_somebody_else_has_it() {
 fn what_was_never_given_out_is_unknown() {
     let mut w = world(5);
     w.pop_max(2);
-    let strange = |queue, offset| LeaseRef { queue, offset, pop_time_ms: 1000 };
+    let strange = |queue, offset| DeliveryRef { queue, offset, pop_time_ms: 1000 };
     for lease in [strange(0, 2), strange(0, u64::MAX), strange(9, 0)] {
         assert_eq!(w.ack(lease), AckOutcome::Unknown);
         assert_eq!(w.change(lease, 50), ChangeOutcome::Unknown);
@@ -260,7 +260,10 @@ fn filtered_messages_are_passed_for_good() {
     assert_eq!(offsets(&w.pop()), [1, 3, 5]);
     w.topic.queues[0].all.iter_mut().for_each(|m| m.verdict = Verdict::Deliver);
     assert!(w.pop().messages.is_empty());
-    assert_eq!(w.ack(LeaseRef { queue: 0, offset: 2, pop_time_ms: 1000 }), AckOutcome::AlreadyDone);
+    assert_eq!(
+        w.ack(DeliveryRef { queue: 0, offset: 2, pop_time_ms: 1000 }),
+        AckOutcome::AlreadyDone
+    );
 }
 
 #[test]
@@ -398,7 +401,7 @@ fn the_next_deadline_misses_nothing_after_the_pop_that_found_nothing() {
     assert_eq!(w.ledger.next_deadline(w.now, 1..1), None);
     // Something else lets time go on past the deadline; the poll of 1000 must still be told of it.
     w.now = 1050;
-    w.ack(LeaseRef { queue: 0, offset: 0, pop_time_ms: 1 });
+    w.ack(DeliveryRef { queue: 0, offset: 0, pop_time_ms: 1 });
     assert_eq!(w.ledger.next_deadline(1000, 0..2), Some(1030));
     assert_eq!(w.ledger.next_deadline(1030, 0..2), Some(1100));
     assert_eq!(w.ledger.next_deadline(1100, 0..2), None);
@@ -411,7 +414,7 @@ fn batches_answer_each_entry_as_single_calls_would() {
     let old = refs(&w.pop_max(1));
     w.now += 100;
     let handles = refs(&w.pop_max(4));
-    let stranger = LeaseRef { queue: 3, offset: 0, pop_time_ms: 1100 };
+    let stranger = DeliveryRef { queue: 3, offset: 0, pop_time_ms: 1100 };
     let entries = [handles[1], old[0], handles[2], handles[1], stranger];
     let outcomes = w.with(|w, changes| w.ledger.ack_many(w.now, &entries, changes));
     assert_eq!(
@@ -461,7 +464,7 @@ fn a_client_that_is_gone_gives_everything_back_in_one_go() {
     w.args.holder = 5;
     w.pop_max(2);
     assert_eq!(
-        w.with(|w, changes| w.ledger.release_held_by(
+        w.with(|w, changes| w.ledger.release_of_lost_holders(
             w.now,
             |lease| (lease.holder == 4).then_some(2),
             10,
@@ -478,7 +481,7 @@ fn a_client_that_is_gone_gives_everything_back_in_one_go() {
         "those whose holder died come first, and were not tried"
     );
     assert_eq!(
-        w.with(|w, changes| w.ledger.release_held_by(
+        w.with(|w, changes| w.ledger.release_of_lost_holders(
             w.now,
             |lease| (lease.holder == 4).then_some(2),
             0,
@@ -501,7 +504,10 @@ fn what_a_client_gave_back_keeps_its_time_when_the_client_is_gone() {
         died_with: None,
     };
     w.with(|w, changes| w.ledger.change(w.now, args, changes));
-    assert_eq!(w.with(|w, changes| w.ledger.release_held_by(w.now, |_| Some(1), 0, changes)), 1);
+    assert_eq!(
+        w.with(|w, changes| w.ledger.release_of_lost_holders(w.now, |_| Some(1), 0, changes)),
+        1
+    );
     assert_eq!(offsets(&w.pop()), [1]);
     w.now += 500;
     w.args.holder = 2;

@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use waybill_broker::core::delivery::ledger::{
-    Change, ChangeArgs, ChangedBy, Company, LeaseRef, Ledger, PopArgs, Popped, Source, Taken,
-    Verdict,
+    ChangeArgs, ChangedBy, DeliveryRef, HolderLoad, LeasedBatch, LeasedMessage, Ledger,
+    LedgerChange, PopArgs, Source, Verdict,
 };
 use waybill_broker::rows::lease::{
     lease_key, progress_key, read_lease, read_progress, write_lease, write_progress,
@@ -92,18 +92,18 @@ pub(crate) struct Rows {
 }
 
 impl Rows {
-    pub(crate) fn apply(&mut self, changes: &[Change]) {
+    pub(crate) fn apply(&mut self, changes: &[LedgerChange]) {
         for change in changes {
             let mut value = Vec::new();
             match change {
-                Change::Put(queue, offset, lease) => {
+                LedgerChange::Put(queue, offset, lease) => {
                     write_lease(lease, &mut value);
                     self.leases.insert(lease_key(7, 8, *queue, *offset).to_vec(), value);
                 }
-                Change::Delete(queue, offset) => {
+                LedgerChange::Delete(queue, offset) => {
                     self.leases.remove(lease_key(7, 8, *queue, *offset).as_slice());
                 }
-                Change::Progress(queue, progress) => {
+                LedgerChange::Progress(queue, progress) => {
                     write_progress(progress, &mut value);
                     self.progress.insert(progress_key(7, 8, *queue).to_vec(), value);
                 }
@@ -150,13 +150,13 @@ impl World {
             scan_max: usize::MAX,
             dead_letter: true,
             named: false,
-            elsewhere: Company::ANY,
+            elsewhere: HolderLoad::ANY,
         };
         Self { now: 1000, ledger: Ledger::new(ordered), topic, rows: Rows::default(), args }
     }
 
     /// Calls the ledger, applies the changes to the rows and checks that both still say the same.
-    pub(crate) fn with<T>(&mut self, f: impl FnOnce(&mut Self, &mut Vec<Change>) -> T) -> T {
+    pub(crate) fn with<T>(&mut self, f: impl FnOnce(&mut Self, &mut Vec<LedgerChange>) -> T) -> T {
         let mut changes = Vec::new();
         let answer = f(self, &mut changes);
         self.rows.apply(&changes);
@@ -176,28 +176,28 @@ impl World {
         answer
     }
 
-    pub(crate) fn pop(&mut self) -> Popped {
+    pub(crate) fn pop(&mut self) -> LeasedBatch {
         self.with(|world, changes| {
             world.args.now_ms = world.now;
             world.ledger.pop(&world.args, &mut world.topic, changes)
         })
     }
 
-    pub(crate) fn pop_max(&mut self, max: usize) -> Popped {
+    pub(crate) fn pop_max(&mut self, max: usize) -> LeasedBatch {
         self.args.max = max;
         self.pop()
     }
 
     pub(crate) fn ack(
         &mut self,
-        lease: LeaseRef,
+        lease: DeliveryRef,
     ) -> waybill_broker::core::delivery::ledger::AckOutcome {
         self.with(|world, changes| world.ledger.ack(world.now, lease, changes))
     }
 
     pub(crate) fn change(
         &mut self,
-        lease: LeaseRef,
+        lease: DeliveryRef,
         invisible_ms: i64,
     ) -> waybill_broker::core::delivery::ledger::ChangeOutcome {
         let args = ChangeArgs {
@@ -213,7 +213,7 @@ impl World {
 
     pub(crate) fn suspend(
         &mut self,
-        lease: LeaseRef,
+        lease: DeliveryRef,
         invisible_ms: i64,
     ) -> waybill_broker::core::delivery::ledger::ChangeOutcome {
         let args = ChangeArgs {
@@ -234,20 +234,20 @@ impl World {
 }
 
 /// The handles of a pop.
-pub(crate) fn refs(popped: &Popped) -> Vec<LeaseRef> {
+pub(crate) fn refs(popped: &LeasedBatch) -> Vec<DeliveryRef> {
     popped.messages.iter().map(|m| lease_ref(m, popped.pop_time_ms)).collect()
 }
 
-pub(crate) fn lease_ref(taken: &Taken, pop_time_ms: i64) -> LeaseRef {
-    LeaseRef { queue: taken.queue, offset: taken.offset, pop_time_ms }
+pub(crate) fn lease_ref(taken: &LeasedMessage, pop_time_ms: i64) -> DeliveryRef {
+    DeliveryRef { queue: taken.queue, offset: taken.offset, pop_time_ms }
 }
 
 /// Offsets of a pop, in its order.
-pub(crate) fn offsets(popped: &Popped) -> Vec<u64> {
+pub(crate) fn offsets(popped: &LeasedBatch) -> Vec<u64> {
     popped.messages.iter().map(|m| m.offset).collect()
 }
 
 /// (offset, attempt) of a pop, in its order.
-pub(crate) fn attempts(popped: &Popped) -> Vec<(u64, u32)> {
+pub(crate) fn attempts(popped: &LeasedBatch) -> Vec<(u64, u32)> {
     popped.messages.iter().map(|m| (m.offset, m.attempts)).collect()
 }

@@ -1,6 +1,6 @@
 //! Leases: who holds which message of one topic for one consumer group, and until when.
 //!
-//! A pure ledger: it is given the time and an event and answers with an outcome and with the [`Change`]s to write, in one batch. It
+//! A pure ledger: it is given the time and an event and answers with an outcome and with the [`LedgerChange`]s to write, in one batch. It
 //! does no I/O and keeps no clock.
 //!
 //! - `types`: the words of this room
@@ -21,8 +21,8 @@
 //!   kinds the queue to start with goes round. So neither a flood of new messages nor one of redeliveries, nor one full queue, starves
 //!   the others. Within a queue the oldest deadline comes first.
 
-mod company;
-mod dead;
+mod exhausted;
+mod isolation;
 mod order;
 mod pop;
 mod queue;
@@ -33,7 +33,7 @@ use std::ops::Range;
 
 pub use types::*;
 
-use company::KeptFree;
+use isolation::ReservedHolder;
 use queue::Queue;
 
 /// The leases of one consumer group on one topic.
@@ -46,7 +46,7 @@ pub struct Ledger {
     cursors: [[u32; 3]; 2],
     /// Rows taken while consumption was not ordered, whose group is looked up by the next pop.
     groupless: Vec<(u32, u64)>,
-    kept_free: Option<KeptFree>,
+    reserved_holder: Option<ReservedHolder>,
     clock_ms: i64,
 }
 
@@ -61,7 +61,7 @@ impl Ledger {
             pops: 0,
             cursors: [[0; 3]; 2],
             groupless,
-            kept_free: None,
+            reserved_holder: None,
             clock_ms: 0,
         }
     }
@@ -98,19 +98,24 @@ impl Ledger {
     }
 
     /// Acknowledges a delivery that is live, or ran out but was not given out again.
-    pub fn ack(&mut self, now_ms: i64, lease: LeaseRef, changes: &mut Vec<Change>) -> AckOutcome {
+    pub fn ack(
+        &mut self,
+        now_ms: i64,
+        lease: DeliveryRef,
+        changes: &mut Vec<LedgerChange>,
+    ) -> AckOutcome {
         let now = self.tick(now_ms);
         let Some(queue) = self.queues.get_mut(&lease.queue) else { return AckOutcome::Unknown };
         queue.advance(now);
         match find(queue, lease) {
-            Found::Open(_) => {
+            Lookup::Open(_) => {
                 let freed = queue.remove(lease.offset).is_some_and(|(_, available)| available);
-                changes.push(Change::Delete(lease.queue, lease.offset));
+                changes.push(LedgerChange::Delete(lease.queue, lease.offset));
                 AckOutcome::Acked { wake: freed | std::mem::take(&mut queue.limited) }
             }
-            Found::Stale => AckOutcome::Stale,
-            Found::Done => AckOutcome::AlreadyDone,
-            Found::Unknown => AckOutcome::Unknown,
+            Lookup::Stale => AckOutcome::Stale,
+            Lookup::Done => AckOutcome::AlreadyDone,
+            Lookup::Unknown => AckOutcome::Unknown,
         }
     }
 
@@ -118,8 +123,8 @@ impl Ledger {
     pub fn ack_many(
         &mut self,
         now_ms: i64,
-        leases: &[LeaseRef],
-        changes: &mut Vec<Change>,
+        leases: &[DeliveryRef],
+        changes: &mut Vec<LedgerChange>,
     ) -> Vec<AckOutcome> {
         leases.iter().map(|lease| self.ack(now_ms, *lease, changes)).collect()
     }
@@ -129,23 +134,23 @@ impl Ledger {
         &mut self,
         now_ms: i64,
         args: ChangeArgs,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<LedgerChange>,
     ) -> ChangeOutcome {
         let now = self.tick(now_ms);
-        let LeaseRef { queue: id, offset, .. } = args.lease;
+        let DeliveryRef { queue: id, offset, .. } = args.lease;
         let Some(queue) = self.queues.get_mut(&id) else { return ChangeOutcome::Unknown };
         queue.advance(now);
         let mut lease = match find(queue, args.lease) {
-            Found::Open(lease) if lease.is_live(now) => lease,
-            Found::Open(_) => return ChangeOutcome::Expired,
-            Found::Stale => return ChangeOutcome::Stale,
-            Found::Done => return ChangeOutcome::AlreadyDone,
-            Found::Unknown => return ChangeOutcome::Unknown,
+            Lookup::Open(lease) if lease.is_live(now) => lease,
+            Lookup::Open(_) => return ChangeOutcome::Expired,
+            Lookup::Stale => return ChangeOutcome::Stale,
+            Lookup::Done => return ChangeOutcome::AlreadyDone,
+            Lookup::Unknown => return ChangeOutcome::Unknown,
         };
         lease.invisible_ms = now + args.invisible_ms.clamp(0, MAX_MS) - lease.pop_time_ms;
         lease.changes = (lease.changes + 1).min(MAX_COUNT);
         match args.died_with {
-            Some(held) if !lease.is_given_back() => lease.die(held),
+            Some(leased) if !lease.is_released() => lease.record_death(leased),
             // Said once more, because the first answer was lost.
             Some(_) => {}
             None => lease.uncounted = !args.count,
@@ -160,7 +165,7 @@ impl Ledger {
             lease.renewals = lease.renewals.saturating_add(1);
         }
         queue.put(offset, lease);
-        changes.push(Change::Put(id, offset, lease));
+        changes.push(LedgerChange::Put(id, offset, lease));
         ChangeOutcome::Changed { pop_time_ms: lease.pop_time_ms, invisible_ms: lease.invisible_ms }
     }
 
@@ -169,7 +174,7 @@ impl Ledger {
         &mut self,
         now_ms: i64,
         args: &[ChangeArgs],
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<LedgerChange>,
     ) -> Vec<ChangeOutcome> {
         args.iter().map(|args| self.change(now_ms, *args, changes)).collect()
     }
@@ -177,21 +182,21 @@ impl Ledger {
     /// Releases all live leases of clients that died: visible again `invisible_ms` from now, or earlier if they would be anyway. What a
     /// client had given back before keeps its time. `died_with` is asked about each holder: how many messages it held in all, if it
     /// died. Returns the number of leases released. Costs a look at every open row.
-    pub fn release_held_by(
+    pub fn release_of_lost_holders(
         &mut self,
         now_ms: i64,
         died_with: impl Fn(&Lease) -> Option<u32>,
         invisible_ms: i64,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<LedgerChange>,
     ) -> usize {
         let now = self.tick(now_ms);
         let until = now + invisible_ms.clamp(0, MAX_MS);
-        let held: Vec<ChangeArgs> = self
+        let leased: Vec<ChangeArgs> = self
             .iter()
-            .filter(|(_, _, lease)| lease.deadline_ms() > until && lease.is_held(now))
+            .filter(|(_, _, lease)| lease.deadline_ms() > until && lease.is_leased(now))
             .filter_map(|(queue, offset, lease)| {
                 Some(ChangeArgs {
-                    lease: LeaseRef { queue, offset, pop_time_ms: lease.pop_time_ms },
+                    lease: DeliveryRef { queue, offset, pop_time_ms: lease.pop_time_ms },
                     invisible_ms,
                     count: true,
                     by: ChangedBy::Broker,
@@ -200,31 +205,31 @@ impl Ledger {
                 })
             })
             .collect();
-        self.change_many(now, &held, changes);
-        held.len()
+        self.change_many(now, &leased, changes);
+        leased.len()
     }
 
     /// Lets the group go on at `offset` of the queue. Everything open there is forgotten, and handles from before name nothing.
     /// (This takes for granted that the clock does not go back over a restart, which takes longer than pop times can run ahead of it:
     /// a millisecond for each delivery of one message within one millisecond.)
-    pub fn reset(&mut self, now_ms: i64, queue: u32, offset: u64, changes: &mut Vec<Change>) {
+    pub fn reset(&mut self, now_ms: i64, queue: u32, offset: u64, changes: &mut Vec<LedgerChange>) {
         let now = self.tick(now_ms);
         let mut progress = Progress { next: offset, pop_floor_ms: 0 };
         if let Some(old) = self.queues.get(&queue) {
-            changes.extend(old.iter().map(|(offset, _)| Change::Delete(queue, offset)));
+            changes.extend(old.iter().map(|(offset, _)| LedgerChange::Delete(queue, offset)));
             progress.pop_floor_ms = now.max(old.last_pop_ms).max(old.progress.pop_floor_ms);
         }
-        changes.push(Change::Progress(queue, progress));
+        changes.push(LedgerChange::Progress(queue, progress));
         self.queues.insert(queue, Queue::new(progress, self.ordered));
     }
 
     /// Retention is about to take what lies below these offsets (queue, offset): of that nothing is given out that was not yet, and what
     /// nobody holds is done. What somebody holds stays, and stays takeable when it is given back. Answers whether there is nothing left.
-    pub fn leave_behind(
+    pub fn raise_floor(
         &mut self,
         now_ms: i64,
         mins: &[(u32, u64)],
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<LedgerChange>,
     ) -> bool {
         let now = self.tick(now_ms);
         let mut left = false;
@@ -240,12 +245,12 @@ impl Ledger {
                 left |= live;
                 if !live {
                     queue.remove(offset);
-                    changes.push(Change::Delete(*id, offset));
+                    changes.push(LedgerChange::Delete(*id, offset));
                 }
             }
             if queue.progress.next < *min {
                 queue.progress.next = *min;
-                changes.push(Change::Progress(*id, queue.progress));
+                changes.push(LedgerChange::Progress(*id, queue.progress));
             }
         }
         !left
@@ -333,10 +338,8 @@ impl Ledger {
         for (id, queue) in &mut self.queues {
             queue.advance(now);
             let blocked = queue.blocked_rows();
-            let waiting = queue
-                .iter()
-                .filter(|(_, lease)| lease.is_live(now) && lease.is_given_back())
-                .count();
+            let waiting =
+                queue.iter().filter(|(_, lease)| lease.is_live(now) && lease.is_released()).count();
             let (min, end) = bounds(*id);
             counts.blocked += blocked as u64;
             counts.ready += queue.expired().saturating_sub(blocked) as u64;
@@ -379,21 +382,21 @@ fn takeable(queue: &Queue, unread: u64, in_flight_max: usize) -> u64 {
         .min(in_flight_max.saturating_sub(queue.in_flight()) as u64)
 }
 
-enum Found {
+enum Lookup {
     Open(Lease),
     Stale,
     Done,
     Unknown,
 }
 
-fn find(queue: &Queue, lease: LeaseRef) -> Found {
+fn find(queue: &Queue, lease: DeliveryRef) -> Lookup {
     match queue.get(lease.offset) {
         // A deferred row was never given out, whatever pop time a handle claims.
         Some(open) if open.pop_time_ms == lease.pop_time_ms && !open.is_deferred() => {
-            Found::Open(*open)
+            Lookup::Open(*open)
         }
-        Some(_) => Found::Stale,
-        None if lease.offset < queue.progress.next => Found::Done,
-        None => Found::Unknown,
+        Some(_) => Lookup::Stale,
+        None if lease.offset < queue.progress.next => Lookup::Done,
+        None => Lookup::Unknown,
     }
 }

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use super::queue::Queue;
 use super::types::{
-    Change, ChangedBy, Company, Lease, MAX_COUNT, MAX_MS, NO_GROUP, PopArgs, Popped, Progress,
-    Source, Taken, Verdict,
+    ChangedBy, HolderLoad, Lease, LeasedBatch, LeasedMessage, LedgerChange, MAX_COUNT, MAX_MS,
+    NO_GROUP, PopArgs, Progress, Source, Verdict,
 };
 use super::{Ledger, takeable};
 
@@ -14,24 +14,24 @@ use super::{Ledger, takeable};
 const NEW_FIRST_EVERY: u64 = 4;
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum ScanKind {
     Expired = 0,
     New = 1,
 }
 
 /// One pop at work.
-struct Pop<'a> {
+struct PopScan<'a> {
     args: &'a PopArgs,
     source: &'a mut dyn Source,
-    changes: &'a mut Vec<Change>,
+    changes: &'a mut Vec<LedgerChange>,
     number: u64,
     now: i64,
     deadline: i64,
     /// Later than the clock if a message was given out in this very millisecond before.
     pop_time: i64,
     taken: Vec<(u32, u64, Lease)>,
-    dead: Vec<Taken>,
-    company: Company,
+    dead: Vec<LeasedMessage>,
+    load: HolderLoad,
     examined: usize,
     stopped: bool,
     more: bool,
@@ -44,13 +44,13 @@ impl Ledger {
         &mut self,
         args: &PopArgs,
         source: &mut dyn Source,
-        changes: &mut Vec<Change>,
-    ) -> Popped {
+        changes: &mut Vec<LedgerChange>,
+    ) -> LeasedBatch {
         let now = self.tick(args.now_ms);
         self.find_groups(source);
-        self.look(now, args.queues.clone(), source);
+        self.refresh_queues(now, args.queues.clone(), source);
         self.pops += 1;
-        let mut pop = Pop {
+        let mut pop = PopScan {
             args,
             source,
             changes,
@@ -60,7 +60,7 @@ impl Ledger {
             pop_time: now,
             taken: Vec::with_capacity(args.max.min(64)),
             dead: Vec::new(),
-            company: Company::ANY,
+            load: HolderLoad::ANY,
             examined: 0,
             stopped: false,
             more: false,
@@ -77,8 +77,8 @@ impl Ledger {
             return self.finish(pop);
         }
         if self.has_suspects() || args.elsewhere.max < usize::MAX {
-            pop.company = args.elsewhere.and(self.company_of(now, args.holder, args.max_attempts));
-            if self.is_kept_free(now, args, pop.company) {
+            pop.load = args.elsewhere.and(self.load_of(now, args.holder, args.max_attempts));
+            if self.is_reserved(now, args, pop.load) {
                 return self.finish(pop);
             }
             for id in args.queues.clone() {
@@ -88,13 +88,13 @@ impl Ledger {
             }
         }
         // New ones once more at the end: dead letters may have made room under the in-flight limit.
-        let passes: &[Kind] = if self.pops.is_multiple_of(NEW_FIRST_EVERY) {
-            &[Kind::New, Kind::Expired, Kind::New]
+        let passes: &[ScanKind] = if self.pops.is_multiple_of(NEW_FIRST_EVERY) {
+            &[ScanKind::New, ScanKind::Expired, ScanKind::New]
         } else {
-            &[Kind::Expired, Kind::New]
+            &[ScanKind::Expired, ScanKind::New]
         };
-        for (place, kind) in passes.iter().enumerate() {
-            self.pass(place, *kind, &mut pop);
+        for (pass_index, kind) in passes.iter().enumerate() {
+            self.pass(pass_index, *kind, &mut pop);
         }
         self.finish(pop)
     }
@@ -113,7 +113,7 @@ impl Ledger {
     }
 
     /// Makes the queues known and up to date: bounds and clock.
-    fn look(&mut self, now: i64, queues: Range<u32>, source: &mut dyn Source) {
+    fn refresh_queues(&mut self, now: i64, queues: Range<u32>, source: &mut dyn Source) {
         for id in queues {
             let (min, end) = source.bounds(id);
             let ordered = self.ordered;
@@ -132,13 +132,13 @@ impl Ledger {
         }
     }
 
-    fn pass(&mut self, place: usize, kind: Kind, pop: &mut Pop<'_>) {
+    fn pass(&mut self, pass_index: usize, kind: ScanKind, pop: &mut PopScan<'_>) {
         let Range { start: first, end } = pop.args.queues;
         let count = end.saturating_sub(first);
         let mut start = 0;
         if count > 1
             && let Some(cursor) =
-                self.cursors.get_mut(kind as usize).and_then(|places| places.get_mut(place))
+                self.cursors.get_mut(kind as usize).and_then(|cursors| cursors.get_mut(pass_index))
         {
             start = *cursor % count;
             *cursor = start + 1;
@@ -149,16 +149,16 @@ impl Ledger {
             }
             if let Some(queue) = self.queues.get_mut(&id) {
                 match kind {
-                    Kind::New => pop.take_new(id, queue),
-                    Kind::Expired if self.ordered => pop.take_groups(id, queue),
-                    Kind::Expired => pop.take_expired(id, queue),
+                    ScanKind::New => pop.take_new(id, queue),
+                    ScanKind::Expired if self.ordered => pop.take_groups(id, queue),
+                    ScanKind::Expired => pop.take_expired(id, queue),
                 }
             }
         }
     }
 
-    fn finish(&mut self, pop: Pop<'_>) -> Popped {
-        let mut popped = Popped {
+    fn finish(&mut self, pop: PopScan<'_>) -> LeasedBatch {
+        let mut popped = LeasedBatch {
             pop_time_ms: pop.pop_time,
             invisible_ms: pop.deadline - pop.pop_time,
             messages: Vec::with_capacity(pop.taken.len()),
@@ -166,7 +166,7 @@ impl Ledger {
             rest: 0,
             more: pop.more,
             limited: pop.limited,
-            held_max: Some(pop.company.max).filter(|max| *max < usize::MAX),
+            held_max: Some(pop.load.max).filter(|max| *max < usize::MAX),
         };
         for (id, offset, mut lease) in pop.taken {
             if pop.pop_time != lease.pop_time_ms {
@@ -177,13 +177,13 @@ impl Ledger {
                     queue.put(offset, lease);
                 }
             }
-            pop.changes.push(Change::Put(id, offset, lease));
-            popped.messages.push(Taken::new(id, offset, &lease));
+            pop.changes.push(LedgerChange::Put(id, offset, lease));
+            popped.messages.push(LeasedMessage::new(id, offset, &lease));
         }
         for id in pop.args.queues.clone() {
             if let Some(queue) = self.queues.get_mut(&id) {
                 if std::mem::take(&mut queue.dirty) {
-                    pop.changes.push(Change::Progress(id, queue.progress));
+                    pop.changes.push(LedgerChange::Progress(id, queue.progress));
                 }
                 popped.rest = popped.rest.saturating_add(takeable(
                     queue,
@@ -196,7 +196,7 @@ impl Ledger {
     }
 }
 
-impl Pop<'_> {
+impl PopScan<'_> {
     fn wants_more(&self) -> bool {
         !self.stopped && self.taken.len() + self.dead.len() < self.args.max && self.may_hold_more()
     }
@@ -206,14 +206,14 @@ impl Pop<'_> {
     fn is_repetition(&self, queues: &BTreeMap<u32, Queue>) -> bool {
         let PopArgs { attempt, holder, .. } = *self.args;
         let by_client = |by: ChangedBy| matches!(by, ChangedBy::Client | ChangedBy::Extension);
-        let heard = |queue: &Queue| {
+        let was_received = |queue: &Queue| {
             queue
                 .named(attempt)
                 .any(|(_, lease)| lease.holder == holder && by_client(lease.changed_by))
         };
         attempt != 0
             && holder != 0
-            && !self.args.queues.clone().filter_map(|id| queues.get(&id)).any(heard)
+            && !self.args.queues.clone().filter_map(|id| queues.get(&id)).any(was_received)
     }
 
     /// What an earlier receive of the same name by the same client took: the same once more, as the same delivery but with handles
@@ -247,7 +247,7 @@ impl Pop<'_> {
     /// Expired leases, the oldest deadline first.
     fn take_expired(&mut self, id: u32, queue: &mut Queue) {
         let mut cursor = None;
-        while self.has_room(queue) {
+        while self.has_capacity(queue) {
             let Some(row) = queue.next_expired(cursor) else { return };
             cursor = Some(row);
             self.redeliver(id, queue, row.1);
@@ -257,13 +257,13 @@ impl Pop<'_> {
     /// Open rows of message groups that nobody holds: each group from its first row on, as far as it goes.
     fn take_groups(&mut self, id: u32, queue: &mut Queue) {
         let mut cursor = None;
-        while self.has_room(queue) {
+        while self.has_capacity(queue) {
             let Some(group) = queue.order().and_then(|order| order.next_available(cursor)) else {
                 return;
             };
             cursor = Some(group);
             let mut row = None;
-            while self.has_room(queue) {
+            while self.has_capacity(queue) {
                 row = queue.order().and_then(|order| order.next_row(group.1, row));
                 let Some(offset) = row else { break };
                 if !self.redeliver(id, queue, offset) {
@@ -314,7 +314,7 @@ impl Pop<'_> {
             lease.order_group = Some(group);
             if order.blocks(group, self.number) {
                 queue.put(offset, lease);
-                self.changes.push(Change::Put(id, offset, lease));
+                self.changes.push(LedgerChange::Put(id, offset, lease));
                 return;
             }
         }
@@ -330,8 +330,9 @@ impl Pop<'_> {
             return false;
         }
         // After a failure nothing comes for the first time until what failed is done.
-        let stands = |group| queue.order().is_some_and(|order| order.retries(group, self.number));
-        if !lease.has_failed() && lease.order_group.is_some_and(stands) {
+        let is_retrying =
+            |group| queue.order().is_some_and(|order| order.retries(group, self.number));
+        if !lease.has_failed() && lease.order_group.is_some_and(is_retrying) {
             return false;
         }
         match self.examine(id, offset) {
@@ -341,12 +342,12 @@ impl Pop<'_> {
                 return true;
             }
             Verdict::Deliver => {
-                self.dead.push(Taken::dead(id, offset, &lease, self.args.max_attempts));
+                self.dead.push(LeasedMessage::dead(id, offset, &lease, self.args.max_attempts));
             }
             Verdict::Filtered | Verdict::Gone => {}
         }
         queue.remove(offset);
-        self.changes.push(Change::Delete(id, offset));
+        self.changes.push(LedgerChange::Delete(id, offset));
         true
     }
 
@@ -373,15 +374,15 @@ impl Pop<'_> {
         if let (Some(order), Some(group)) = (queue.order_mut(), lease.order_group) {
             order.mark_taken(group, self.number, before.has_failed());
         }
-        self.keep_company(&before);
+        self.limit_load(&before);
         self.taken.push((id, offset, lease));
     }
 
-    fn has_room(&mut self, queue: &mut Queue) -> bool {
-        let room = queue.in_flight() < self.args.in_flight_max;
-        queue.limited |= !room;
-        self.limited |= !room && queue.available_rows() > 0;
-        room && self.wants_more()
+    fn has_capacity(&mut self, queue: &mut Queue) -> bool {
+        let has_capacity = queue.in_flight() < self.args.in_flight_max;
+        queue.limited |= !has_capacity;
+        self.limited |= !has_capacity && queue.available_rows() > 0;
+        has_capacity && self.wants_more()
     }
 
     fn examine(&mut self, id: u32, offset: u64) -> Verdict {
@@ -399,7 +400,7 @@ impl Pop<'_> {
     /// Suspects first: a client that has just begun can still take what must be held alone.
     fn take_suspects(&mut self, id: u32, queue: &mut Queue) {
         let mut cursor = None;
-        while self.has_room(queue) {
+        while self.has_capacity(queue) {
             let Some(row) = queue.next_suspect(cursor) else { return };
             cursor = Some(row);
             self.redeliver(id, queue, row.1);
@@ -408,20 +409,20 @@ impl Pop<'_> {
 
     /// Whether the holder may have one more message …
     fn may_hold_more(&self) -> bool {
-        self.company.held + self.taken.len() < self.company.max
+        self.load.leased + self.taken.len() < self.load.max
     }
 
     /// … and whether it may have this one.
     fn may_hold(&self, lease: &Lease) -> bool {
-        self.company.held + self.taken.len()
-            < lease.company(lease.counted(), self.args.max_attempts)
+        self.load.leased + self.taken.len()
+            < lease.load_limit(lease.counted(), self.args.max_attempts)
     }
 
     /// Notes that the holder has a message that was in this state before.
-    fn keep_company(&mut self, before: &Lease) {
+    fn limit_load(&mut self, before: &Lease) {
         if before.is_suspect() {
-            let max = before.company(before.counted(), self.args.max_attempts);
-            self.company.max = self.company.max.min(max);
+            let max = before.load_limit(before.counted(), self.args.max_attempts);
+            self.load.max = self.load.max.min(max);
         }
     }
 }

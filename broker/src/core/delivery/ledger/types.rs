@@ -25,7 +25,7 @@ impl Lease {
 
     /// Whether the end of the lease was set by whoever gave the message back, so that nobody works on it until then.
     #[must_use]
-    pub fn is_given_back(&self) -> bool {
+    pub fn is_released(&self) -> bool {
         matches!(self.changed_by, ChangedBy::Client | ChangedBy::Return | ChangedBy::Broker)
     }
 
@@ -58,7 +58,7 @@ impl Lease {
 
 /// One row to write; all of one call belong into one batch, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum LedgerChange {
     /// Write the row of queue and offset.
     Put(u32, u64, Lease),
     /// Remove the row of queue and offset: done.
@@ -69,7 +69,7 @@ pub enum Change {
 
 /// Names one delivery of one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaseRef {
+pub struct DeliveryRef {
     /// Queue id.
     pub queue: u32,
     /// Offset in the queue.
@@ -118,7 +118,7 @@ pub enum ChangeOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeArgs {
     /// Which delivery.
-    pub lease: LeaseRef,
+    pub lease: DeliveryRef,
     /// New duration from now, 0..=[`MAX_MS`]; outside counts as the nearer end. 0 = visible at once.
     pub invisible_ms: i64,
     /// `false`: the next delivery is to have the same attempt number as this one (`suspend`).
@@ -160,9 +160,9 @@ pub trait Source {
 
 /// What a client holds, and may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Company {
+pub struct HolderLoad {
     /// Messages that it holds.
-    pub held: usize,
+    pub leased: usize,
     /// The most that it may hold in all as long as it holds these.
     pub max: usize,
 }
@@ -193,12 +193,12 @@ pub struct PopArgs {
     /// The client itself named `invisible_ms`.
     pub named: bool,
     /// What the holder has that this ledger does not know.
-    pub elsewhere: Company,
+    pub elsewhere: HolderLoad,
 }
 
-/// A message of a [`Popped`].
+/// A message of a [`LeasedBatch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Taken {
+pub struct LeasedMessage {
     /// Queue id.
     pub queue: u32,
     /// Offset in the queue.
@@ -211,7 +211,7 @@ pub struct Taken {
     pub deaths: u32,
 }
 
-impl Taken {
+impl LeasedMessage {
     pub(super) fn new(queue: u32, offset: u64, lease: &Lease) -> Self {
         let Lease { attempts, first_pop_ms, .. } = *lease;
         Self { queue, offset, attempts, first_pop_ms, deaths: 0 }
@@ -220,15 +220,15 @@ impl Taken {
 
 /// The answer to a pop.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Popped {
+pub struct LeasedBatch {
     /// Pop time of all messages.
     pub pop_time_ms: i64,
     /// Invisible duration of all messages, counted from the pop time.
     pub invisible_ms: i64,
     /// What is given out, messages of one group in order.
-    pub messages: Vec<Taken>,
+    pub messages: Vec<LeasedMessage>,
     /// Messages without attempts left; their rows are among the deletions, so they go to the dead-letter topic in the same batch.
-    pub dead: Vec<Taken>,
+    pub dead: Vec<LeasedMessage>,
     /// How much could still be taken now, at most.
     pub rest: u64,
     /// `scan_max` ended the search: pop again, even if nothing was found.
@@ -241,9 +241,9 @@ pub struct Popped {
 
 /// Messages that have no attempts left, and whose last delivery is over.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Exhausted {
+pub struct ExhaustedBatch {
     /// They go to the dead-letter topic in the batch that deletes their rows.
-    pub dead: Vec<Taken>,
+    pub dead: Vec<LeasedMessage>,
     /// When to look again.
     pub next_ms: Option<i64>,
 }

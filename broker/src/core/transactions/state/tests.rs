@@ -8,7 +8,7 @@ use super::*;
 use crate::rows::decision;
 use crate::store::QueueKey;
 
-const RULES: Rules = Rules {
+const RULES: CheckPolicy = CheckPolicy {
     timeout_ms: 6,
     interval_ms: 30,
     checks_max: 3,
@@ -38,16 +38,19 @@ fn the_first_decision_holds() {
     let (mut all, mut changes) = (empty(), Vec::new());
     let row = half(7, 6);
     all.accept(row);
-    assert_eq!(all.end(1, 7, Decision::Rollback, &mut changes), Ended::Now(row));
-    let decided = Row::Decided { decision: Decision::Rollback, at_ms: 1 };
-    assert_eq!(changes, [Change::Release(row), Change::Put(7, decided)]);
+    assert_eq!(all.end(1, 7, Decision::Rollback, &mut changes), EndOutcome::Now(row));
+    let decided = DecisionRow::Decided { decision: Decision::Rollback, at_ms: 1 };
+    assert_eq!(changes, [TransactionChange::Release(row), TransactionChange::Put(7, decided)]);
     changes.clear();
-    assert_eq!(all.end(2, 7, Decision::Commit, &mut changes), Ended::Before(Decision::Rollback, 1));
+    assert_eq!(
+        all.end(2, 7, Decision::Commit, &mut changes),
+        EndOutcome::Before(Decision::Rollback, 1)
+    );
     assert_eq!(
         all.end(2, 7, Decision::Rollback, &mut changes),
-        Ended::Before(Decision::Rollback, 1)
+        EndOutcome::Before(Decision::Rollback, 1)
     );
-    assert_eq!(all.end(2, 8, Decision::Commit, &mut changes), Ended::Unknown);
+    assert_eq!(all.end(2, 8, Decision::Commit, &mut changes), EndOutcome::Unknown);
     assert_eq!(
         (changes, all.due(i64::MAX, 9)),
         (vec![], vec![]),
@@ -63,13 +66,13 @@ fn a_producer_is_asked_so_often_and_no_more() {
     assert_eq!(all.due(5, 9), []);
     for (check, at) in [6, 36, 66].into_iter().enumerate() {
         assert_eq!(all.due(at - 1, 9), []);
-        assert_eq!(all.due(at, 9), [Due::Ask(row, check as u32)]);
-        assert!(all.asked(at, 7, &mut changes));
+        assert_eq!(all.due(at, 9), [DueAction::Check(row, check as u32)]);
+        assert!(all.record_check(at, 7, &mut changes));
     }
     assert_eq!(all.due(95, 9), []);
-    assert_eq!(all.due(96, 9), [Due::GiveUp(row, 3)]);
-    assert_eq!(all.end(96, 7, Decision::GivenUp, &mut changes), Ended::Now(row));
-    assert!(!all.asked(97, 7, &mut changes), "decided means no more checks");
+    assert_eq!(all.due(96, 9), [DueAction::GiveUp(row, 3)]);
+    assert_eq!(all.end(96, 7, Decision::GivenUp, &mut changes), EndOutcome::Now(row));
+    assert!(!all.record_check(97, 7, &mut changes), "decided means no more checks");
 }
 
 #[test]
@@ -77,20 +80,20 @@ fn what_nobody_can_be_asked_about_is_given_up_by_its_age() {
     let mut all = empty();
     let row = half(7, 6);
     all.accept(row);
-    let mut asked = 0;
+    let mut checked = 0;
     let end = (0..2_000).find(|now| match all.due(*now, 1).first() {
-        Some(Due::Ask(..)) => {
-            asked += 1;
+        Some(DueAction::Check(..)) => {
+            checked += 1;
             all.postpone(*now, 7);
             false
         }
-        Some(Due::GiveUp(_, checks)) => {
+        Some(DueAction::GiveUp(_, checks)) => {
             assert_eq!(*checks, 0);
             true
         }
         None => false,
     });
-    assert!(asked > RULES.checks_max, "{asked}");
+    assert!(checked > RULES.checks_max, "{checked}");
     assert_eq!(
         end,
         Some(6 + 34 * RULES.interval_ms),
@@ -100,7 +103,7 @@ fn what_nobody_can_be_asked_about_is_given_up_by_its_age() {
 
 #[test]
 fn immunity_is_what_the_message_says_within_bounds() {
-    let at = |said| RULES.first_check_ms(100, said);
+    let at = |immunity_s| RULES.first_check_ms(100, immunity_s);
     assert_eq!([at(None), at(Some(-1)), at(Some(0)), at(Some(i64::MAX))], [106, 106, 100, 1_100]);
 }
 
@@ -111,15 +114,18 @@ fn decisions_are_remembered_for_a_while_and_so_many() {
         all.accept(half(position, 6));
         all.end(i64::try_from(position).unwrap(), position, Decision::Commit, &mut changes);
     }
-    let forgotten = |changes: &[Change]| {
+    let forgotten = |changes: &[TransactionChange]| {
         changes
             .iter()
-            .filter_map(|c| if let Change::Forget(at) = c { Some(*at) } else { None })
+            .filter_map(|c| if let TransactionChange::Forget(at) = c { Some(*at) } else { None })
             .collect::<Vec<_>>()
     };
     assert_eq!(forgotten(&changes), [0, 1]);
-    assert_eq!(all.end(6, 1, Decision::Commit, &mut changes), Ended::Unknown);
-    assert_eq!(all.end(6, 2, Decision::Commit, &mut changes), Ended::Before(Decision::Commit, 2));
+    assert_eq!(all.end(6, 1, Decision::Commit, &mut changes), EndOutcome::Unknown);
+    assert_eq!(
+        all.end(6, 2, Decision::Commit, &mut changes),
+        EndOutcome::Before(Decision::Commit, 2)
+    );
     changes.clear();
     all.accept(half(9, 6));
     all.end(204, 9, Decision::Commit, &mut changes);
@@ -130,32 +136,32 @@ fn decisions_are_remembered_for_a_while_and_so_many() {
 fn there_is_room_for_so_many() {
     let mut all = empty();
     for position in 0..8 {
-        assert!(all.has_room());
+        assert!(all.has_capacity());
         all.accept(half(position, 6));
     }
-    assert!(!all.has_room());
+    assert!(!all.has_capacity());
     assert_eq!(all.iter().count(), 8);
     all.end(0, 3, Decision::Commit, &mut Vec::new());
-    assert!(all.has_room());
+    assert!(all.has_capacity());
 }
 
 #[derive(Debug, Clone)]
-enum Step {
+enum Event {
     Accept(i64),
-    End(usize, Decision),
-    Look { answered: bool },
+    EndTransaction(usize, Decision),
+    Check { answered: bool },
     Wait(i64),
     Restart,
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn steps() -> impl Strategy<Value = Vec<Event>> {
     let decision = prop_oneof![Just(Decision::Commit), Just(Decision::Rollback)];
     let step = prop_oneof![
-        3 => (0..50i64).prop_map(Step::Accept),
-        3 => (any::<usize>(), decision).prop_map(|(at, decision)| Step::End(at, decision)),
-        3 => any::<bool>().prop_map(|answered| Step::Look { answered }),
-        3 => (1..120i64).prop_map(Step::Wait),
-        1 => Just(Step::Restart),
+        3 => (0..50i64).prop_map(Event::Accept),
+        3 => (any::<usize>(), decision).prop_map(|(at, decision)| Event::EndTransaction(at, decision)),
+        3 => any::<bool>().prop_map(|answered| Event::Check { answered }),
+        3 => (1..120i64).prop_map(Event::Wait),
+        1 => Just(Event::Restart),
     ];
     proptest::collection::vec(step, 1..80)
 }
@@ -164,16 +170,20 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 #[derive(Default)]
 struct Written {
     halves: BTreeMap<u64, ParkedMessage>,
-    rows: BTreeMap<u64, Row>,
+    rows: BTreeMap<u64, DecisionRow>,
 }
 
 impl Written {
-    fn apply(&mut self, changes: Vec<Change>) {
+    fn apply(&mut self, changes: Vec<TransactionChange>) {
         for change in changes {
             match change {
-                Change::Release(row) => assert_eq!(self.halves.remove(&row.position), Some(row)),
-                Change::Put(position, row) => drop(self.rows.insert(position, row)),
-                Change::Forget(position) => assert!(self.rows.remove(&position).is_some()),
+                TransactionChange::Release(row) => {
+                    assert_eq!(self.halves.remove(&row.position), Some(row))
+                }
+                TransactionChange::Put(position, row) => drop(self.rows.insert(position, row)),
+                TransactionChange::Forget(position) => {
+                    assert!(self.rows.remove(&position).is_some())
+                }
             }
         }
     }
@@ -193,12 +203,12 @@ proptest! {
     #[test]
     fn every_half_is_decided_once(steps in steps()) {
         let (mut all, mut written, mut now) = (empty(), Written::default(), 0i64);
-        let (mut taken, mut first, mut questions) = (0u64, BTreeMap::new(), BTreeMap::<u64, Vec<i64>>::new());
+        let (mut taken, mut first, mut due_checks) = (0u64, BTreeMap::new(), BTreeMap::<u64, Vec<i64>>::new());
         for step in steps {
             let mut changes = Vec::new();
             match step {
-                Step::Accept(wait) => {
-                    if !all.has_room() {
+                Event::Accept(wait) => {
+                    if !all.has_capacity() {
                         continue;
                     }
                     let row = ParkedMessage { store_time_ms: now, ..half(taken, now + wait) };
@@ -206,47 +216,47 @@ proptest! {
                     all.accept(row);
                     taken += 1;
                 }
-                Step::End(at, decision) => {
+                Event::EndTransaction(at, decision) => {
                     let position = at as u64 % (taken + 1);
                     match all.end(now, position, decision, &mut changes) {
-                        Ended::Now(row) => {
+                        EndOutcome::Now(row) => {
                             prop_assert_eq!(row.position, position);
                             prop_assert_eq!(first.insert(position, decision), None);
                         }
-                        Ended::Before(before, _) => prop_assert_eq!(first.get(&position), Some(&before)),
-                        Ended::Unknown => prop_assert!(position == taken || first.contains_key(&position)),
+                        EndOutcome::Before(before, _) => prop_assert_eq!(first.get(&position), Some(&before)),
+                        EndOutcome::Unknown => prop_assert!(position == taken || first.contains_key(&position)),
                     }
                 }
-                Step::Look { answered } => for due in all.due(now, 3) {
+                Event::Check { answered } => for due in all.due(now, 3) {
                     match due {
-                        Due::Ask(row, checks) => {
-                            let asked = questions.entry(row.position).or_default();
-                            prop_assert_eq!(asked.len(), checks as usize);
-                            prop_assert!(asked.last().is_none_or(|last| now - last >= RULES.interval_ms));
+                        DueAction::Check(row, checks) => {
+                            let checked = due_checks.entry(row.position).or_default();
+                            prop_assert_eq!(checked.len(), checks as usize);
+                            prop_assert!(checked.last().is_none_or(|last| now - last >= RULES.interval_ms));
                             prop_assert!(row.time_ms.cast_signed() <= now && !first.contains_key(&row.position));
                             if answered {
-                                prop_assert!(all.asked(now, row.position, &mut changes));
-                                asked.push(now);
+                                prop_assert!(all.record_check(now, row.position, &mut changes));
+                                checked.push(now);
                             } else {
                                 all.postpone(now, row.position);
                             }
                         }
-                        Due::GiveUp(row, checks) => {
+                        DueAction::GiveUp(row, checks) => {
                             prop_assert!(checks == RULES.checks_max || now - row.store_time_ms >= RULES.give_up_ms);
                             let ended = all.end(now, row.position, Decision::GivenUp, &mut changes);
-                            prop_assert_eq!(ended, Ended::Now(row));
+                            prop_assert_eq!(ended, EndOutcome::Now(row));
                             prop_assert_eq!(first.insert(row.position, Decision::GivenUp), None);
                         }
                     }
                 },
-                Step::Wait(ms) => now += ms,
-                Step::Restart => all = written.restored(),
+                Event::Wait(ms) => now += ms,
+                Event::Restart => all = written.restored(),
             }
             written.apply(changes);
             let open = all.iter().map(|row| row.position).collect::<Vec<_>>();
             prop_assert_eq!(&open, &written.halves.keys().copied().collect::<Vec<_>>());
             prop_assert_eq!(open.len() + first.len(), taken as usize);
-            prop_assert!(questions.values().all(|asked| asked.len() <= RULES.checks_max as usize));
+            prop_assert!(due_checks.values().all(|checked| checked.len() <= RULES.checks_max as usize));
             prop_assert!(all.in_order.len() <= RULES.decisions_max && all.in_order.len() == all.decided.len());
             prop_assert_eq!(all.due.len(), open.len());
         }

@@ -1,12 +1,12 @@
 //! Messages without attempts left, whether anybody asks for messages or not.
 
 use super::Ledger;
-use super::types::{Change, Exhausted, Lease, Source, Taken, Verdict};
+use super::types::{ExhaustedBatch, Lease, LeasedMessage, LedgerChange, Source, Verdict};
 
 /// How long to wait if the store cannot tell now.
-const AGAIN_MS: i64 = 1_000;
+const RETRY_MS: i64 = 1_000;
 
-impl Taken {
+impl LeasedMessage {
     /// A dead letter. What its holders died of says so, and what only was in their company does not.
     pub(super) fn dead(queue: u32, offset: u64, lease: &Lease, max_attempts: u32) -> Self {
         let by_deaths = lease.lethal || lease.counted() < max_attempts.max(1);
@@ -23,11 +23,11 @@ impl Ledger {
         max_attempts: u32,
         max: usize,
         source: &mut dyn Source,
-        changes: &mut Vec<Change>,
-    ) -> Exhausted {
+        changes: &mut Vec<LedgerChange>,
+    ) -> ExhaustedBatch {
         let now = self.tick(now_ms);
         self.find_groups(source);
-        let mut ended = Exhausted::default();
+        let mut ended = ExhaustedBatch::default();
         for (id, queue) in &mut self.queues {
             queue.advance(now);
             let exhausted =
@@ -39,7 +39,7 @@ impl Ledger {
                     ended.next_ms = Some(ended.next_ms.map_or(next, |earlier| earlier.min(next)));
                     break;
                 }
-                due.push(Taken::dead(*id, offset, lease, max_attempts));
+                due.push(LeasedMessage::dead(*id, offset, lease, max_attempts));
             }
             // In the order in which they were sent.
             due.sort_unstable_by_key(|taken| taken.offset);
@@ -47,7 +47,7 @@ impl Ledger {
                 match source.examine(*id, taken.offset) {
                     Verdict::Stop => {
                         // The batch is full, or nothing can be read now.
-                        let next = if ended.dead.is_empty() { now + AGAIN_MS } else { now };
+                        let next = if ended.dead.is_empty() { now + RETRY_MS } else { now };
                         ended.next_ms =
                             Some(ended.next_ms.map_or(next, |earlier| earlier.min(next)));
                         return ended;
@@ -56,7 +56,7 @@ impl Ledger {
                     Verdict::Filtered | Verdict::Gone => {}
                 }
                 queue.remove(taken.offset);
-                changes.push(Change::Delete(*id, taken.offset));
+                changes.push(LedgerChange::Delete(*id, taken.offset));
             }
         }
         ended

@@ -6,7 +6,7 @@
 
 use super::Ledger;
 use super::queue::Queue;
-use super::types::{Company, Lease, MAX_COUNT, PopArgs};
+use super::types::{HolderLoad, Lease, MAX_COUNT, PopArgs};
 
 /// How long a suspect waits for a holder that has few enough messages. Then one holder gets nothing new until it has.
 const WAIT_MS: i64 = 60_000;
@@ -19,12 +19,12 @@ impl Lease {
     }
 
     /// Whether a client has the message, and did not give it back.
-    pub(super) fn is_held(&self, now_ms: i64) -> bool {
-        self.is_live(now_ms) && !self.is_given_back() && !self.is_deferred()
+    pub(super) fn is_leased(&self, now_ms: i64) -> bool {
+        self.is_live(now_ms) && !self.is_released() && !self.is_deferred()
     }
 
     /// The most messages that a client may hold together with this one, of which `failed` deliveries count; this one included.
-    pub(super) fn company(&self, failed: u32, max_attempts: u32) -> usize {
+    pub(super) fn load_limit(&self, failed: u32, max_attempts: u32) -> usize {
         if !self.is_suspect() {
             return usize::MAX;
         }
@@ -45,8 +45,8 @@ impl Lease {
     }
 
     /// This delivery ends because its holder died, which held so many messages in all.
-    pub(super) fn die(&mut self, held: u32) {
-        if held <= 1 && !self.lethal {
+    pub(super) fn record_death(&mut self, leased: u32) {
+        if leased <= 1 && !self.lethal {
             self.lethal = true;
             self.attempts = self.attempts.saturating_add(self.deaths).min(MAX_COUNT);
         }
@@ -55,22 +55,22 @@ impl Lease {
     }
 }
 
-impl Company {
+impl HolderLoad {
     /// Nothing, and as many as it likes.
-    pub const ANY: Self = Self { held: 0, max: usize::MAX };
+    pub const ANY: Self = Self { leased: 0, max: usize::MAX };
 
     /// All that both say.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
-        Self { held: self.held.saturating_add(other.held), max: self.max.min(other.max) }
+        Self { leased: self.leased.saturating_add(other.leased), max: self.max.min(other.max) }
     }
 }
 
 /// A holder that gets nothing new, so that it can take a suspect.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct KeptFree {
+pub(super) struct ReservedHolder {
     holder: u32,
-    held: usize,
+    leased: usize,
     seen_ms: i64,
 }
 
@@ -82,47 +82,48 @@ impl Ledger {
     }
 
     /// The lease of each message that is held.
-    pub fn held(&self, now_ms: i64) -> impl Iterator<Item = &Lease> {
-        self.iter().filter(move |(_, _, lease)| lease.is_held(now_ms)).map(|(_, _, lease)| lease)
+    pub fn leased(&self, now_ms: i64) -> impl Iterator<Item = &Lease> {
+        self.iter().filter(move |(_, _, lease)| lease.is_leased(now_ms)).map(|(_, _, lease)| lease)
     }
 
     /// What a client holds here. Costs a look at every open row.
     #[must_use]
-    pub fn company_of(&self, now_ms: i64, holder: u32, max_attempts: u32) -> Company {
+    pub fn load_of(&self, now_ms: i64, holder: u32, max_attempts: u32) -> HolderLoad {
         // Unknown clients are not one client.
-        let held = self
-            .iter()
-            .filter(|(_, _, lease)| holder != 0 && lease.holder == holder && lease.is_held(now_ms));
-        held.fold(Company::ANY, |company, (_, _, lease)| {
-            company.and(Company {
-                held: 1,
-                max: lease.company(lease.attempts.saturating_sub(1), max_attempts),
+        let leased = self.iter().filter(|(_, _, lease)| {
+            holder != 0 && lease.holder == holder && lease.is_leased(now_ms)
+        });
+        leased.fold(HolderLoad::ANY, |load, (_, _, lease)| {
+            load.and(HolderLoad {
+                leased: 1,
+                max: lease.load_limit(lease.attempts.saturating_sub(1), max_attempts),
             })
         })
     }
 
     /// Whether the holder gets nothing new, because a suspect has waited for too long and it is the one with the fewest messages.
-    pub(super) fn is_kept_free(&mut self, now: i64, args: &PopArgs, company: Company) -> bool {
+    pub(super) fn is_reserved(&mut self, now: i64, args: &PopArgs, load: HolderLoad) -> bool {
         let queues = args.queues.clone().filter_map(|id| self.queues.get(&id));
         let oldest = queues
             .filter_map(|queue| Some((queue.next_suspect(None)?, queue)))
             .min_by_key(|(row, _)| *row);
         let Some(((deadline, offset), queue)) = oldest else { return false };
         let fits = queue.get(offset).is_none_or(|lease| {
-            company.held < company.max.min(lease.company(lease.counted(), args.max_attempts))
+            load.leased < load.max.min(lease.load_limit(lease.counted(), args.max_attempts))
         });
         if fits || args.holder == 0 || deadline > now - WAIT_MS {
             return false;
         }
-        let better = |other: &KeptFree| {
+        let better = |other: &ReservedHolder| {
             other.holder != args.holder
-                && other.held <= company.held
+                && other.leased <= load.leased
                 && other.seen_ms > now - WAIT_MS
         };
-        if self.kept_free.as_ref().is_some_and(better) {
+        if self.reserved_holder.as_ref().is_some_and(better) {
             return false;
         }
-        self.kept_free = Some(KeptFree { holder: args.holder, held: company.held, seen_ms: now });
+        self.reserved_holder =
+            Some(ReservedHolder { holder: args.holder, leased: load.leased, seen_ms: now });
         true
     }
 }
