@@ -1,4 +1,5 @@
-//! Turns `proto/` into Rust with protox (no `protoc` on the machine needed) and keeps the descriptor set for reflection and tests.
+//! Compiles `proto/` with protox, so that no `protoc` is needed, and saves the descriptor set for
+//! reflection and tests.
 
 use std::path::PathBuf;
 use std::{env, error::Error, fs};
@@ -18,7 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
     let descriptors = protox::compile(FILES, ["proto"])?;
 
-    // Comments are wanted in the generated Rust but are dead weight in the set that servers carry.
+    // Comments are useful in the generated Rust, but would only bloat the embedded descriptors.
     let mut bare = descriptors.clone();
     for file in &mut bare.file {
         file.source_code_info = None;

@@ -6,26 +6,28 @@ use prost::Message;
 use tonic::codec::BufferSettings;
 use tonic_prost::ProstCodec;
 
-/// Messages, enums, and the client and server code of `MessagingService` and `Admin`. `bytes` fields are [`bytes::Bytes`].
+/// Messages, enums, and the client and server code of `MessagingService` and `Admin`. `bytes`
+/// fields are [`bytes::Bytes`].
 #[allow(missing_docs, unreachable_pub, clippy::all, rustdoc::all)]
 pub mod v2 {
     tonic::include_proto!("apache.rocketmq.v2");
 }
 
-/// The serialized `google.protobuf.FileDescriptorSet` of the interface with its imports, as gRPC reflection serves it.
+/// The serialized `google.protobuf.FileDescriptorSet` of the interface with its imports, as gRPC
+/// reflection serves it.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// How messages are written and read: as tonic would, but a call begins with a small buffer each way.
+/// tonic's prost codec with smaller initial buffers.
 ///
-/// Most calls are acks and the like, of a few hundred bytes. Buffers of a kibibyte and more come from the slow side of the
-/// system's allocator, and tonic's are eight times as large. What is larger makes its buffer grow.
+/// Most calls, such as acks, take a few hundred bytes. The system allocator uses its slow path from
+/// 1 KiB up, and tonic's buffers are 8 KiB. A buffer still grows for a larger message.
 #[derive(Debug)]
 pub struct Codec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Codec<T, U> {
-    /// The first buffer of a call, in bytes.
+    /// The initial buffer size of a call, in bytes.
     const BUFFER: usize = 512;
-    /// Messages of a stream are handed on together until there is so much of them, in bytes: as in tonic.
+    /// Stream messages are coalesced up to this many bytes, as in tonic.
     const YIELD_THRESHOLD: usize = 32 * 1024;
 
     fn settings() -> BufferSettings {

@@ -7,10 +7,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::names::{RETRY_PREFIX, RETRY_V2_SEPARATOR, retry_topic_v1, retry_topic_v2};
 
-/// From which of a consumer's topics a message came.
+/// The kind of topic that a message was delivered from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Hash)]
 pub enum TopicType {
-    /// The topic the consumer asked for. Marker 0.
+    /// The subscribed topic itself. Marker 0.
     #[default]
     Normal,
     /// `%RETRY%<group>_<topic>`. Marker 1.
@@ -20,7 +20,7 @@ pub enum TopicType {
 }
 
 impl TopicType {
-    /// What kind of topic a real topic is.
+    /// Classifies a topic by its name.
     pub fn of(real_topic: &str) -> Self {
         match real_topic.strip_prefix(RETRY_PREFIX) {
             None => Self::Normal,
@@ -29,7 +29,7 @@ impl TopicType {
         }
     }
 
-    /// The digit of the wire.
+    /// Returns the marker digit used on the wire.
     pub fn marker(self) -> &'static str {
         match self {
             Self::Normal => "0",
@@ -38,7 +38,7 @@ impl TopicType {
         }
     }
 
-    /// The other way.
+    /// Parses a marker digit.
     pub fn from_marker(marker: &str) -> Option<Self> {
         Some(match marker {
             "0" => Self::Normal,
@@ -48,7 +48,7 @@ impl TopicType {
         })
     }
 
-    /// The topic the message really lies in.
+    /// Returns the name of the topic that actually stores the message.
     pub fn real_topic(self, group: &str, topic: &str) -> String {
         match self {
             Self::Normal => topic.to_owned(),
@@ -68,22 +68,22 @@ impl<'de> Deserialize<'de> for TopicType {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let marker = std::borrow::Cow::<str>::deserialize(from)?;
         Self::from_marker(&marker)
-            .ok_or_else(|| serde::de::Error::custom("a topic type is 0, 1 or 2"))
+            .ok_or_else(|| serde::de::Error::custom("a topic type must be 0, 1 or 2"))
     }
 }
 
-/// One delivery of one message. Its text form has eight words, or nine where the commit log offset is known.
+/// One delivery of one message. Its text form has eight fields, or nine with the commit log offset.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ReceiptHandle {
-    /// Where the pop began in the queue.
+    /// The queue offset at which the pop started.
     pub start_offset: i64,
-    /// When the lease began: milliseconds since the epoch by the broker's clock.
+    /// The start of the lease, in Unix milliseconds by the broker's clock.
     pub pop_time: i64,
-    /// Its length in milliseconds.
+    /// The invisible duration in milliseconds.
     pub invisible_time: i64,
-    /// Where Apache's broker keeps the lease; 999 for FIFO groups.
+    /// The queue in which Apache's broker tracks the lease; 999 for FIFO groups.
     pub revive_queue_id: i32,
-    /// From which topic the message came.
+    /// The kind of topic that the message came from.
     pub topic_type: TopicType,
     /// The broker that has the message.
     pub broker_name: String,
@@ -95,34 +95,34 @@ pub struct ReceiptHandle {
     pub commit_log_offset: Option<i64>,
 }
 
-/// A text that is no receipt handle.
+/// The reason why a receipt handle is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum HandleError {
-    /// Fewer than eight words.
-    #[error("a receipt handle has at least 8 words, this one has {0}")]
+    /// The handle has fewer than eight fields.
+    #[error("a receipt handle needs at least 8 fields, this one has {0}")]
     TooShort(usize),
-    /// A word is not what it must be.
-    #[error("the word {0} of a receipt handle is malformed")]
+    /// The named field is malformed.
+    #[error("the {0} field of a receipt handle is malformed")]
     Malformed(&'static str),
 }
 
 impl ReceiptHandle {
-    /// The end of the lease, milliseconds since the epoch.
+    /// Returns the deadline of the lease, in Unix milliseconds.
     pub fn next_visible_time(&self) -> i64 {
         self.pop_time.saturating_add(self.invisible_time)
     }
 
-    /// The topic the message really lies in.
+    /// Returns the name of the topic that actually stores the message.
     pub fn real_topic(&self, group: &str, topic: &str) -> String {
         self.topic_type.real_topic(group, topic)
     }
 }
 
 impl fmt::Display for ReceiptHandle {
-    /// Written as one piece: every message goes out and comes back with its handle, and words that are formatted one by
-    /// one cost several times as much.
+    /// Writes the handle in one piece. Every delivery needs one, and formatting the fields
+    /// separately costs several times as much.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        /// Digits, signs and spaces of eight numbers.
+        /// Capacity for eight numbers with their signs and separators.
         const NUMBERS: usize = 128;
         let mut text = String::with_capacity(NUMBERS + self.broker_name.len());
         let mut number = itoa::Buffer::new();
@@ -148,8 +148,10 @@ impl fmt::Display for ReceiptHandle {
 impl FromStr for ReceiptHandle {
     type Err = HandleError;
 
-    /// Reads eight or more words, separated by single spaces. A ninth that is no number, or below 0, means that the commit log
-    /// offset is unknown; what follows is ignored.
+    /// Parses eight or more fields separated by single spaces.
+    ///
+    /// If the ninth is negative or not a number, the commit log offset is unknown. Further fields
+    /// are ignored.
     fn from_str(text: &str) -> Result<Self, HandleError> {
         let mut words = [""; 9];
         let mut count = 0;

@@ -1,4 +1,4 @@
-//! What goes over the wire between RocketMQ clients, the sidecar and brokers, and nothing else: no sockets, no tasks, no clock.
+//! The wire formats of RocketMQ clients, the sidecar and brokers, without I/O, tasks or clocks.
 #![forbid(unsafe_code)]
 
 pub mod filter;

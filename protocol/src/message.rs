@@ -13,45 +13,45 @@ pub use stored::{Delivery, StoredMessage, patch_delivery, peek_properties, peek_
 /// The longest property string, in bytes: its length field is a signed 16-bit number.
 pub const MAX_PROPERTIES: usize = i16::MAX as usize;
 
-/// Why bytes are no message, or a message cannot be written.
+/// An error in decoding or encoding a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
-    /// The bytes end, or a length leads outside of them.
+    /// The input ends early, or a length points past its end.
     #[error("a message ends within its {0}")]
     Truncated(&'static str),
-    /// A number that cannot be, such as a negative length or a port beyond 65535.
-    #[error("{value} is no {field} of a message")]
+    /// A number is out of range, such as a negative length or a port above 65535.
+    #[error("{value} is not a valid {field} of a message")]
     BadNumber {
-        /// What it was read as.
+        /// The name of the field.
         field: &'static str,
-        /// What it was.
+        /// The invalid value.
         value: i32,
     },
-    /// Neither of the two forms of messages.
+    /// The magic number matches neither message format.
     #[error("unknown message magic {0:#010x}")]
     BadMagic(i32),
     /// The stated size and the sum of the parts differ.
     #[error("a message of {stated} bytes has parts of {found} bytes")]
     SizeMismatch {
-        /// By the size field.
+        /// The value of the size field.
         stated: usize,
-        /// By the lengths of the parts.
+        /// The total length of the parts.
         found: usize,
     },
-    /// The body is not what its checksum was made of.
+    /// The body does not match its checksum.
     #[error("the body of a message does not match its checksum")]
     BodyChecksum,
     /// Text that is not UTF-8.
     #[error("the {0} of a message is not UTF-8")]
     NotUtf8(&'static str),
     /// A part too long for its length field.
-    #[error("the {field} of a message has {len} bytes, at most {max} fit")]
+    #[error("the {field} of a message has {len} bytes, the limit is {max}")]
     TooLong {
-        /// Which part.
+        /// The name of the part.
         field: &'static str,
         /// Its length in bytes.
         len: usize,
-        /// What fits.
+        /// The maximum length.
         max: usize,
     },
 }

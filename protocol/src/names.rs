@@ -1,37 +1,39 @@
-//! Names of topics and consumer groups: which are allowed, and which are derived from others.
+//! Validation and derivation of topic and consumer group names.
 
-/// Prefix of the topics with messages to be tried again.
+/// The prefix of retry topics.
 pub const RETRY_PREFIX: &str = "%RETRY%";
-/// Prefix of the topics with dead letters.
+/// The prefix of dead-letter topics.
 pub const DLQ_PREFIX: &str = "%DLQ%";
-/// Stands between group and topic in a retry topic of the second version. Not allowed in names, hence unambiguous.
+/// Separates group and topic in a version 2 retry topic. Names cannot contain it.
 pub const RETRY_V2_SEPARATOR: char = '+';
 
-/// `%RETRY%<group>_<topic>`. Cannot be taken apart again for certain: both names may contain `_`.
+/// Returns `%RETRY%<group>_<topic>`, which is ambiguous because both names may contain `_`.
 pub fn retry_topic_v1(group: &str, topic: &str) -> String {
     format!("{RETRY_PREFIX}{group}_{topic}")
 }
 
-/// `%RETRY%<group>+<topic>`.
+/// Returns `%RETRY%<group>+<topic>`.
 pub fn retry_topic_v2(group: &str, topic: &str) -> String {
     format!("{RETRY_PREFIX}{group}{RETRY_V2_SEPARATOR}{topic}")
 }
 
-/// `%RETRY%<group>`: where 4.x consumers find what they gave back.
+/// Returns `%RETRY%<group>`, the retry topic of 4.x consumers.
 pub fn retry_topic_of_group(group: &str) -> String {
     format!("{RETRY_PREFIX}{group}")
 }
 
-/// `%DLQ%<group>`.
+/// Returns `%DLQ%<group>`.
 pub fn dlq_topic(group: &str) -> String {
     format!("{DLQ_PREFIX}{group}")
 }
 
-/// Stands between a namespace and a name. Not allowed in namespaces, hence the first one is where the namespace ends.
+/// Separates a namespace from a name. Namespaces cannot contain it, so the first one is decisive.
 pub const NAMESPACE_SEPARATOR: char = '%';
 
-/// The name under which brokers know a topic or group of a namespace: `namespace%name`, with the prefix of a topic that derives from
-/// a group in front (`%RETRY%namespace%group`). A name that is in the namespace already stays as it is; the empty namespace is none.
+/// Returns the name that brokers use for a topic or group in a namespace: `namespace%name`.
+///
+/// A retry or dead-letter prefix stays in front: `%RETRY%namespace%group`. The name is unchanged if
+/// it is already in the namespace, or if the namespace is empty.
 pub fn in_namespace(namespace: &str, name: &str) -> String {
     let (prefix, bare) = prefix_of(name);
     let is_in =
@@ -42,7 +44,7 @@ pub fn in_namespace(namespace: &str, name: &str) -> String {
     format!("{prefix}{namespace}{NAMESPACE_SEPARATOR}{bare}")
 }
 
-/// The reverse of [`in_namespace`]; a name that is not in the namespace stays as it is.
+/// Reverses [`in_namespace`]. A name outside the namespace is unchanged.
 pub fn without_namespace(namespace: &str, name: &str) -> String {
     let (prefix, rest) = prefix_of(name);
     let bare = rest.strip_prefix(namespace).and_then(|rest| rest.strip_prefix(NAMESPACE_SEPARATOR));
@@ -57,10 +59,10 @@ fn prefix_of(name: &str) -> (&str, &str) {
     name.split_at(prefix.map_or(0, str::len))
 }
 
-/// Whether clients may name a namespace so: ASCII letters, digits, `_` and `-`. The empty one is none.
+/// Checks a namespace: ASCII letters, digits, `_` and `-`. An empty string means no namespace.
 ///
 /// # Errors
-/// The reason why not.
+/// The rule that the name breaks.
 pub fn validate_namespace(namespace: &str) -> Result<(), NameError> {
     let allowed = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
     match namespace.chars().find(|c| !allowed(c)) {
@@ -72,12 +74,12 @@ pub fn validate_namespace(namespace: &str) -> Result<(), NameError> {
     }
 }
 
-/// The longest topic that users may name.
+/// The maximum length of a user's topic name.
 pub const MAX_TOPIC: usize = 127;
-/// The longest consumer group that users may name.
+/// The maximum length of a user's consumer group name.
 pub const MAX_GROUP: usize = 120;
 
-/// Topics that belong to RocketMQ itself, beside those with [`SYSTEM_TOPIC_PREFIX`].
+/// RocketMQ's system topics, in addition to those with [`SYSTEM_TOPIC_PREFIX`].
 const SYSTEM_TOPICS: [&str; 10] = [
     "TBW102",
     "SCHEDULE_TOPIC_XXXX",
@@ -95,21 +97,21 @@ pub const SYSTEM_TOPIC_PREFIX: &str = "rmq_sys_";
 /// Prefix of consumer groups that belong to RocketMQ itself.
 pub const SYSTEM_GROUP_PREFIX: &str = "CID_RMQ_SYS_";
 
-/// Why a name is not allowed.
+/// The reason why a name is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// Nothing, or only white space.
+    /// The name is empty or all whitespace.
     #[error("the name is blank")]
     Blank,
-    /// Something other than an ASCII letter, a digit, `_`, `-`, `%` or `|`.
+    /// A character is not an ASCII letter, a digit, `_`, `-`, `%` or `|`.
     #[error("the character {0:?} is not allowed")]
     IllegalCharacter(char),
     /// Too long.
     #[error("the name has {len} characters, at most {max} are allowed")]
     TooLong {
-        /// In characters.
+        /// The length in characters.
         len: usize,
-        /// What is allowed.
+        /// The maximum length.
         max: usize,
     },
     /// A name that belongs to RocketMQ itself.
@@ -117,19 +119,19 @@ pub enum NameError {
     System,
 }
 
-/// Whether users may name a topic so.
+/// Checks that users may give a topic this name.
 ///
 /// # Errors
-/// The reason why not.
+/// The rule that the name breaks.
 pub fn validate_topic(name: &str) -> Result<(), NameError> {
     validate(name, MAX_TOPIC)?;
     if is_system_topic(name) { Err(NameError::System) } else { Ok(()) }
 }
 
-/// Whether users may name a consumer group so.
+/// Checks that users may give a consumer group this name.
 ///
 /// # Errors
-/// The reason why not.
+/// The rule that the name breaks.
 pub fn validate_group(name: &str) -> Result<(), NameError> {
     validate(name, MAX_GROUP)?;
     if is_system_group(name) { Err(NameError::System) } else { Ok(()) }

@@ -1,4 +1,4 @@
-//! Recall handles: the text that names one delayed message, to take it back with.
+//! Recall handles, which identify a delayed message so that it can be recalled.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,47 +7,48 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE;
 
 const VERSION: &str = "v1";
-/// What a signature begins with, behind the other words.
+/// Introduces the signature, which follows the other fields.
 const SIGNATURE: &str = " ~";
-/// The longest handle that is looked into, in bytes: names, an id and numbers, with room to spare.
+/// The maximum length of a handle, well above what its fields need.
 const BYTES_MAX: usize = 4 * 1024;
 
 /// Names one delayed message of one broker.
 ///
-/// On the wire it is the URL-safe base64, with padding, of `v1 <topic> <broker> <time> <message id>`. Waybill's brokers add the
-/// position of the message in their log as one more word, by which they find it at once among any number of messages that are due at
-/// the same time, and a signature, by which they know their own handles; who reads five words is not disturbed by that.
+/// The wire form is the padded URL-safe base64 of `v1 <topic> <broker> <time> <message id>`.
+/// Waybill's brokers append two fields: the log position, which finds the message at once among any
+/// number with the same due time, and a signature, which proves that they issued the handle. A
+/// parser that reads only five fields is unaffected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecallHandle {
     /// The topic it was sent to.
     pub topic: String,
     /// The broker that keeps it.
     pub broker_name: String,
-    /// When it is due, milliseconds since the epoch.
+    /// The due time, in Unix milliseconds.
     pub time_ms: i64,
-    /// The id the producer gave it.
+    /// The message id assigned by the producer.
     pub message_id: String,
-    /// Its position in the broker's log; `None` in a handle of another kind of broker.
+    /// The position in the broker's log, or `None` if the broker is not Waybill's.
     pub position: Option<u64>,
 }
 
-/// Why text is no recall handle.
+/// The reason why a recall handle is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecallHandleError {
-    /// Longer than any handle.
-    #[error("a recall handle has at most {BYTES_MAX} bytes, this has {0}")]
+    /// The handle is too long.
+    #[error("a recall handle has at most {BYTES_MAX} bytes, this one has {0}")]
     TooLong(usize),
-    /// Not URL-safe base64 of text.
-    #[error("it is not base64 of text")]
+    /// The handle is not text encoded as URL-safe base64.
+    #[error("the value is not base64-encoded text")]
     NotText,
-    /// Of another version, or not even that.
-    #[error("its version is not {VERSION}")]
+    /// The version is unknown or missing.
+    #[error("version is not {VERSION}")]
     Version,
-    /// A word is missing.
-    #[error("it has no {0}")]
+    /// The named field is missing.
+    #[error("{0} is missing")]
     Missing(&'static str),
-    /// The time is no number.
-    #[error("its time is no number of milliseconds")]
+    /// The time is not a number.
+    #[error("time is not a number of milliseconds")]
     Time,
 }
 
@@ -70,7 +71,7 @@ impl FromStr for RecallHandle {
         let (topic, broker_name) = (word("topic")?.to_owned(), word("broker")?.to_owned());
         let time_ms = word("time")?.parse().map_err(|_| RecallHandleError::Time)?;
         let rest = word("message id")?;
-        // An id may hold spaces, a position does not.
+        // An id may contain spaces, but a position cannot.
         let (message_id, position) =
             match rest.rsplit_once(' ').map(|(id, last)| (id, last.parse())) {
                 Some((id, Ok(position))) if !id.is_empty() => (id, Some(position)),
@@ -80,7 +81,7 @@ impl FromStr for RecallHandle {
     }
 }
 
-/// The words, and the signature behind them if there is one.
+/// Splits a decoded handle into its fields and its optional signature.
 fn split(plain: &str) -> (&str, Option<&str>) {
     match plain.rsplit_once(SIGNATURE) {
         Some((words, signature)) if !signature.contains(' ') => (words, Some(signature)),
@@ -89,7 +90,7 @@ fn split(plain: &str) -> (&str, Option<&str>) {
 }
 
 impl RecallHandle {
-    /// The text of this handle with a signature, which `sign` makes of the other words.
+    /// Encodes the handle with a signature, which `sign` computes from the other fields.
     #[must_use]
     pub fn signed<S: AsRef<[u8]>>(&self, sign: impl FnOnce(&[u8]) -> S) -> String {
         let Self { topic, broker_name, time_ms, message_id, position } = self;
@@ -100,7 +101,7 @@ impl RecallHandle {
         URL_SAFE.encode(plain)
     }
 
-    /// What is signed in the text of a handle, and the signature; `None` if it has none.
+    /// Returns the signed part of an encoded handle and its signature, or `None` if it is unsigned.
     #[must_use]
     pub fn signature(text: &str) -> Option<(String, Vec<u8>)> {
         let plain = String::from_utf8(URL_SAFE.decode(text).ok()?).ok()?;
@@ -108,7 +109,7 @@ impl RecallHandle {
         Some((words.to_owned(), URL_SAFE.decode(signature?).ok()?))
     }
 
-    /// The text of a handle of these words.
+    /// Encodes an unsigned handle from its fields.
     #[must_use]
     pub fn text(
         topic: &str,

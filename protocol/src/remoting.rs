@@ -1,7 +1,8 @@
-//! RocketMQ's remoting protocol: frames over a byte stream, a header of named fields, and an opaque body.
+//! RocketMQ's remoting protocol: frames over a byte stream, a header of named fields, and an opaque
+//! body.
 //!
-//! [`decode`] and [`encode`] turn bytes into a [`Command`] and back; [`Header`]s are typed views of its fields, [`body`] has the
-//! JSON bodies, [`codes`] the numbers.
+//! [`decode`] and [`encode`] turn bytes into a [`Command`] and back; [`Header`]s are typed views of
+//! its fields, [`body`] has the JSON bodies, [`codes`] the numbers.
 
 pub mod admin;
 mod binary;

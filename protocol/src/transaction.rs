@@ -1,4 +1,4 @@
-//! Transaction ids as a sidecar gives them to clients: all that any sidecar must know to end the transaction.
+//! The transaction ids given to clients, which contain all that any sidecar needs to end one.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,41 +7,41 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 const VERSION: &str = "t1";
-/// The longest id that is looked into, in bytes: two names and two numbers, with room to spare.
+/// The maximum length of an id, well above what its fields need.
 const BYTES_MAX: usize = 1024;
 
 /// Names one transaction of one broker.
 ///
-/// On the wire it is the URL-safe base64, without padding, of `t1 <position> <place> <broker> <topic>`.
+/// The wire form is the unpadded URL-safe base64 of `t1 <position> <offset> <broker> <topic>`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransactionId {
-    /// The position of the first half in the broker's log.
+    /// The position of the half message in the broker's log.
     pub commit_log_offset: i64,
-    /// Its place among all first halves; Apache's brokers want both.
+    /// Its offset among all half messages. Apache's brokers need both numbers.
     pub tran_state_table_offset: i64,
     /// The broker that keeps it.
     pub broker_name: String,
-    /// The topic of the message, which also is the producer group of producers of the gRPC protocol.
+    /// The message's topic, which doubles as the producer group for gRPC producers.
     pub topic: String,
 }
 
-/// Why text is no transaction id.
+/// The reason why a transaction id is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransactionIdError {
-    /// Longer than any id.
-    #[error("a transaction id has at most {BYTES_MAX} bytes, this has {0}")]
+    /// The id is too long.
+    #[error("a transaction id has at most {BYTES_MAX} bytes, this one has {0}")]
     TooLong(usize),
-    /// Not URL-safe base64 of text.
-    #[error("it is not base64 of text")]
+    /// The id is not text encoded as URL-safe base64.
+    #[error("the value is not base64-encoded text")]
     NotText,
-    /// Of another version, or not even that.
-    #[error("its version is not {VERSION}")]
+    /// The version is unknown or missing.
+    #[error("version is not {VERSION}")]
     Version,
-    /// A word is missing, or one too many.
-    #[error("it does not have five words")]
+    /// The id does not have exactly five fields.
+    #[error("the id does not have five fields")]
     Words,
-    /// A position is no number of 0 or more.
-    #[error("its positions are no numbers")]
+    /// A position is negative or not a number.
+    #[error("a position is negative or not a number")]
     Number,
 }
 

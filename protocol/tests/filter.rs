@@ -5,7 +5,7 @@ use waybill_protocol::filter::{
     Condition, DEPTH_MAX, EXPRESSION_BYTES_MAX, FilterError, OPERANDS_MAX,
 };
 
-/// Whether a message with these properties, written `name=value`, is wanted.
+/// Returns true if a message with these `name=value` properties matches.
 fn wants(expression: &str, properties: &[&str]) -> bool {
     let condition = Condition::parse(expression);
     assert!(condition.is_ok(), "{expression}: {condition:?}");
@@ -82,7 +82,7 @@ fn a_missing_property_is_neither_true_nor_false() {
     ] {
         assert!(!wants(expression, &[]), "{expression}");
     }
-    // But it does not decide what the rest decides.
+    // NULL does not matter if the other operand decides the result.
     assert!(wants("a = 1 OR b = 2", &["b=2"]));
     assert!(!wants("a = 1 AND b = 2", &["b=2"]));
     assert!(wants("NOT (a = 1 AND b = 2)", &["b=3"]));
@@ -103,25 +103,25 @@ fn what_cannot_be_compared_is_false_and_not_null() {
 fn a_mistake_is_told_with_its_place() {
     for (expression, place, expected) in [
         ("a >>> 5", 4, "a property or a number"),
-        ("", 1, "a property, a text"),
-        ("a = ", 5, "a property, a text"),
+        ("", 1, "a property, a string"),
+        ("a = ", 5, "a property, a string"),
         ("a = 'x", 7, "closing quote"),
         ("a = 1 b = 2", 7, "AND, OR or the end"),
         ("(a = 1", 7, ")"),
         ("a = 1)", 6, "the end"),
-        ("a IN (1)", 7, "texts in parentheses"),
-        ("a IN ()", 7, "texts in parentheses"),
+        ("a IN (1)", 7, "strings in parentheses"),
+        ("a IN ()", 7, "strings in parentheses"),
         ("a BETWEEN 1 OR 2", 13, "AND"),
         ("a BETWEEN 'x' AND 'y'", 11, "a property or a number"),
         ("a > 'x'", 5, "a property or a number"),
         ("'x' < a", 7, "= or <>"),
         ("a IS 5", 6, "NULL"),
         ("a NOT 5", 7, "BETWEEN or IN"),
-        ("AND", 1, "a property, a text"),
-        ("a = 1 AND", 10, "a property, a text"),
-        ("ü = 1", 1, "a property, a text"),
+        ("AND", 1, "a property, a string"),
+        ("a = 1 AND", 10, "a property, a string"),
+        ("ü = 1", 1, "a property, a string"),
         ("a = 'ü' ü", 9, "the end"),
-        ("a = 5x", 5, "a property, a text"),
+        ("a = 5x", 5, "a property, a string"),
     ] {
         match Condition::parse(expression) {
             Err(FilterError::Syntax { at, expected: told }) => {
@@ -146,7 +146,7 @@ fn size_and_depth_are_bounded() {
     assert!(Condition::parse(&format!("{}a = 1", "(".repeat(EXPRESSION_BYTES_MAX - 5))).is_err());
 }
 
-/// A scan judges hundreds of messages in one go, each with up to 32 KiB of properties.
+/// A scan evaluates hundreds of messages at a time, each with up to 32 KiB of properties.
 #[test]
 fn what_a_message_costs_is_bounded() {
     let terms = |count: usize| vec!["a > 1"; count].join(" OR ");
@@ -160,19 +160,19 @@ fn what_a_message_costs_is_bounded() {
         Condition::parse(&format!("a IN ({texts})")),
         Err(FilterError::TooMany(OPERANDS_MAX + 1))
     );
-    // Properties are read once, whatever asks for them.
+    // Properties are read once, however many operands refer to them.
     let condition = Condition::parse(&terms(OPERANDS_MAX / 2)).expect("a condition");
     let reads = std::cell::Cell::new(0);
     let properties = (0..100).map(|_| ("b", "5")).inspect(|_| reads.set(reads.get() + 1));
     assert!(!condition.matches(properties));
     assert_eq!(reads.get(), 100);
-    // A long text is no number, and nobody looks for one in it.
+    // A long string is never parsed as a number.
     assert!(!wants("a > 1", &[&format!("a={}", "9".repeat(65))]));
     assert!(wants("a > 1", &[&format!("a={}", "9".repeat(64))]));
     assert!(wants("a = 2", &["a=1", "a=2"]), "the last counts");
 }
 
-/// A condition as text, and what it is for a message that has a = `a` and lacks b.
+/// Generates an expression, a value of property a, and the expected result when b is missing.
 fn conditions() -> impl Strategy<Value = (String, i64, Option<bool>)> {
     let leaf = (any::<bool>(), -3..3_i64, -3..3_i64).prop_map(|(known, a, than)| {
         if known {

@@ -1,4 +1,5 @@
-//! A length that lies must not cost memory. Alone in its binary: the address space of the whole process is measured.
+//! A forged length must not cost memory. This is a separate program because it measures the address
+//! space of the whole process.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
@@ -21,13 +22,14 @@ fn with(bytes: &[u8], at: usize, number: u32) -> Vec<u8> {
 
 #[test]
 fn lies_cost_no_memory() {
-    // A binary frame: lengths of the header, the remark and the fields; a message: its size and its body's.
+    // A binary frame: lengths of the header, the remark and the fields; a message: its size and its
+    // body's.
     let frame = [&[0, 0, 0, 25, 1, 0, 0, 21][..], &[0; 21]].concat();
     let message = [&[0, 0, 0, 100, 0xDA, 0xA3, 0x20, 0xA7][..], &[0; 92]].concat();
     let before = peak();
     for lie in [0x7FFF_FFFF, 0x8000_0000, 0xFFFF_FFFF, 0x0100_0000, 0x3000_0000] {
         for at in [0, 4, 21, 25] {
-            // No limit at all: the lie alone decides.
+            // Without a frame limit, only the forged length matters.
             let read = decode(&mut BytesMut::from(&with(&frame, at, lie)[..]), usize::MAX);
             assert!(!matches!(read, Ok(Some(_))), "{at} {lie:#x}");
         }

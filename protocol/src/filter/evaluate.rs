@@ -1,17 +1,17 @@
-//! What a condition is for one message: true, false or, as `None`, neither.
+//! Evaluates a condition for one message: true, false, or NULL (`None`).
 
 use std::cmp::Ordering;
 
 use super::{Comparison, Node, Operand};
 
-/// A property that is longer is no number.
+/// A longer property is never treated as a number.
 const NUMBER_BYTES_MAX: usize = 64;
 
-/// What an operand is for one message.
+/// The value of an operand for one message.
 #[derive(Debug, Clone, Copy)]
 enum Value<'a> {
     Null,
-    /// Of a property: it may stand for a number or a boolean.
+    /// A property value, which may also be read as a number or a boolean.
     Loose(&'a str),
     Text(&'a str),
     Integer(i64),
@@ -48,7 +48,7 @@ pub(super) fn node<'a>(
     }
 }
 
-/// `end` if one of the parts is, else NULL if one of them is, else the opposite.
+/// Returns `end` if any part evaluates to it, else NULL if any part is NULL, else `!end`.
 fn unless<'a>(
     end: bool,
     parts: &'a [Node],
@@ -114,7 +114,7 @@ fn equal(left: Value<'_>, right: Value<'_>) -> bool {
     }
 }
 
-/// How two numbers are ordered; `None` if one is none.
+/// Compares two numbers. Returns `None` if either value is not a number.
 fn order(left: Value<'_>, right: Value<'_>) -> Option<Ordering> {
     match (number(left)?, number(right)?) {
         (Number::Integer(left), Number::Integer(right)) => Some(left.cmp(&right)),
@@ -145,7 +145,7 @@ fn number(value: Value<'_>) -> Option<Number> {
     match value {
         Value::Integer(number) => Some(Number::Integer(number)),
         Value::Real(number) => Some(Number::Real(number)),
-        // No number is so long, and a long text is not to be read for each comparison.
+        // Avoid parsing a long string for every comparison.
         Value::Loose(text) if text.len() > NUMBER_BYTES_MAX => None,
         Value::Loose(text) => {
             let text = text.trim();

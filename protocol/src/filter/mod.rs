@@ -1,27 +1,29 @@
 //! Filters on the properties of messages, in the SQL92 subset that RocketMQ documents.
 //!
-//! `=`, `<>`, `<`, `<=`, `>`, `>=`, `BETWEEN`, `IN`, `IS NULL`, `AND`, `OR`, `NOT`, strings, numbers and booleans; names are properties
-//! of the message, and a property that a message lacks is NULL. Conditions are three-valued as in SQL: what is neither true nor false
-//! is not delivered. Values that cannot be compared, text with a number say, are not equal and not ordered: false, not NULL, as upstream.
+//! The subset has `=`, `<>`, `<`, `<=`, `>`, `>=`, `BETWEEN`, `IN`, `IS NULL`, `AND`, `OR`, `NOT`,
+//! strings, numbers and booleans. Names refer to message properties, and a missing property is
+//! NULL. The logic is three-valued as in SQL, and a message is delivered only if the result is
+//! true. As in Apache RocketMQ, incompatible values such as a string and a number are neither equal
+//! nor ordered: comparing them gives false, not NULL.
 
 mod evaluate;
 mod parse;
 
 pub use parse::FilterError;
 
-/// Bytes of one expression.
+/// The maximum length of an expression.
 pub const EXPRESSION_BYTES_MAX: usize = 16 * 1024;
-/// Parentheses and `NOT`s within each other.
+/// The maximum nesting depth of parentheses and `NOT`.
 pub const DEPTH_MAX: usize = 64;
 
-/// Names of properties, texts, numbers and booleans in one expression. Judging a message costs so much at most.
+/// The maximum number of property names and literals, which bounds the cost of an evaluation.
 pub const OPERANDS_MAX: usize = 1_024;
 
 /// A parsed condition.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Condition {
     node: Node,
-    /// The properties it asks for, sorted.
+    /// The names of the referenced properties, sorted.
     names: Vec<String>,
 }
 
@@ -29,8 +31,8 @@ impl Condition {
     /// Parses an expression.
     ///
     /// # Errors
-    /// What is wrong with it and where; also when it is longer than [`EXPRESSION_BYTES_MAX`], deeper than [`DEPTH_MAX`] or has more
-    /// operands than [`OPERANDS_MAX`].
+    /// The expression has a syntax error, which is reported with its position, or exceeds
+    /// [`EXPRESSION_BYTES_MAX`], [`DEPTH_MAX`] or [`OPERANDS_MAX`].
     pub fn parse(expression: &str) -> Result<Self, FilterError> {
         let node = parse::condition(expression)?;
         let mut names = Vec::new();
@@ -43,9 +45,9 @@ impl Condition {
         Ok(Self { node, names })
     }
 
-    /// Whether the condition is true for a message with these properties. Of a name that occurs twice, the last counts.
+    /// Returns true if a message with these properties matches. A repeated name's last value wins.
     pub fn matches<'a>(&'a self, properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> bool {
-        // Each property is looked up once, however often it is named: messages may have many, and long ones.
+        // Read the properties only once, because a message may have many long ones.
         let at = |name: &str| self.names.binary_search_by(|known| known.as_str().cmp(name)).ok();
         let mut values = vec![None; self.names.len()];
         for (name, value) in properties {
@@ -77,12 +79,12 @@ enum Node {
         values: Vec<String>,
     },
     IsNull(String),
-    /// A property or a constant as a condition of its own.
+    /// A bare property or literal used as a condition.
     Itself(Operand),
 }
 
 impl Node {
-    /// Adds the properties it names, once for each time; answers how many operands it has.
+    /// Adds every property reference to `names`. Returns the number of operands.
     fn collect(&self, names: &mut Vec<String>) -> usize {
         let mut operands = |all: &[&Operand]| {
             names.extend(all.iter().filter_map(|operand| match operand {

@@ -1,4 +1,4 @@
-//! Reads an expression. Words are read in any case, as SQL does; names of properties and texts are not.
+//! The expression parser. Keywords ignore case, as in SQL; property names and strings do not.
 
 use winnow::ascii::multispace0;
 use winnow::combinator::{
@@ -13,24 +13,24 @@ use super::{Comparison, DEPTH_MAX, EXPRESSION_BYTES_MAX, Node, OPERANDS_MAX, Ope
 
 type Input<'a> = LocatingSlice<&'a str>;
 
-/// Words that are no names of properties.
+/// Keywords, which cannot be property names.
 const WORDS: [&str; 9] = ["AND", "OR", "NOT", "BETWEEN", "IN", "IS", "NULL", "TRUE", "FALSE"];
 
-/// Why an expression cannot be used.
+/// The reason why an expression is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FilterError {
     /// More than [`EXPRESSION_BYTES_MAX`].
-    #[error("the expression has {0} bytes, allowed are {EXPRESSION_BYTES_MAX}")]
+    #[error("the expression has {0} bytes, the limit is {EXPRESSION_BYTES_MAX}")]
     TooLong(usize),
     /// More than [`OPERANDS_MAX`].
-    #[error("the expression has {0} operands, allowed are {OPERANDS_MAX}")]
+    #[error("the expression has {0} operands, the limit is {OPERANDS_MAX}")]
     TooMany(usize),
-    /// Something else was expected.
-    #[error("the expression cannot be read from character {at} on: expected {expected}")]
+    /// A syntax error.
+    #[error("syntax error in the expression at character {at}: expected {expected}")]
     Syntax {
-        /// Characters before it, plus one.
+        /// The position in characters, starting at 1.
         at: usize,
-        /// What would have been right there.
+        /// A description of the expected input.
         expected: String,
     },
 }
@@ -57,7 +57,7 @@ pub(super) fn condition(expression: &str) -> Result<Node, FilterError> {
         })
 }
 
-/// Says what was expected where `parser` finds something else.
+/// Labels a failure of `parser` with the expected input.
 fn expecting<'a, O>(
     parser: impl Parser<Input<'a>, O, ErrMode<ContextError>>,
     what: &'static str,
@@ -73,7 +73,7 @@ fn all_of(input: &mut Input<'_>, depth: usize) -> ModalResult<Node> {
     joined(input, "AND", |input| negated(input, depth), Node::All)
 }
 
-/// One part, or several with a word between them. After the word there must be another.
+/// Parses one or more parts separated by a keyword. A trailing keyword is an error.
 fn joined<'a>(
     input: &mut Input<'a>,
     by: &'static str,
@@ -100,12 +100,10 @@ fn negated(input: &mut Input<'_>, depth: usize) -> ModalResult<Node> {
         .parse_next(input)
 }
 
-/// The depth within; an error when there is none left.
+/// Returns the depth for a nested condition, or an error at the nesting limit.
 fn below(input: &mut Input<'_>, depth: usize) -> ModalResult<usize> {
     depth.checked_sub(1).ok_or_else(|| {
-        let context = StrContext::Expected(StrContextValue::Description(
-            "fewer conditions within each other",
-        ));
+        let context = StrContext::Expected(StrContextValue::Description("fewer nested conditions"));
         ErrMode::Cut(ContextError::new().add_context(input, &input.checkpoint(), context))
     })
 }
@@ -117,17 +115,17 @@ fn simple(input: &mut Input<'_>, depth: usize) -> ModalResult<Node> {
         return cut_err(terminated(within, expecting(symbol(")"), "an operator, AND, OR or )")))
             .parse_next(input);
     }
-    let left = expecting(operand, "a property, a text, a number, TRUE, FALSE, NOT or (")
+    let left = expecting(operand, "a property, a string, a number, TRUE, FALSE, NOT or (")
         .parse_next(input)?;
     if let Some(by) = opt(comparison).parse_next(input)? {
         let right = if matches!(by, Comparison::Equal | Comparison::NotEqual) {
-            cut_err(expecting(operand, "a property, a text, a number, TRUE or FALSE"))
+            cut_err(expecting(operand, "a property, a string, a number, TRUE or FALSE"))
                 .parse_next(input)?
         } else if is_ordered(&left) {
             cut_err(expecting(operand.verify(is_ordered), "a property or a number"))
                 .parse_next(input)?
         } else {
-            return cut_err(expecting(not_there, "= or <> after a text or a boolean"))
+            return cut_err(expecting(not_there, "= or <> after a string or a boolean"))
                 .parse_next(input);
         };
         return Ok(Node::Compare { left, by, right });
@@ -139,7 +137,7 @@ fn simple(input: &mut Input<'_>, depth: usize) -> ModalResult<Node> {
         && opt(word("IN")).parse_next(input)?.is_some()
     {
         let values = delimited(symbol("("), separated(1.., text, symbol(",")), symbol(")"));
-        let values = cut_err(expecting(values, "texts in parentheses")).parse_next(input)?;
+        let values = cut_err(expecting(values, "strings in parentheses")).parse_next(input)?;
         Node::In { property: name.clone(), values }
     } else if negated {
         return cut_err(expecting(not_there, "BETWEEN or IN")).parse_next(input);
@@ -198,14 +196,14 @@ fn operand(input: &mut Input<'_>) -> ModalResult<Operand> {
     .parse_next(input)
 }
 
-/// A text in quotes; a quote in it is written twice.
+/// Parses a quoted string, in which a quote is escaped by doubling it.
 fn text(input: &mut Input<'_>) -> ModalResult<String> {
     let piece = alt((take_while(1.., |c| c != '\''), literal("''").value("'")));
     let pieces = repeat(0.., piece).fold(String::new, |mut whole, piece: &str| {
         whole.push_str(piece);
         whole
     });
-    let end = cut_err(expecting(symbol("'"), "the closing quote of a text"));
+    let end = cut_err(expecting(symbol("'"), "the closing quote of a string"));
     delimited("'", pieces, end).parse_next(input)
 }
 
@@ -217,7 +215,7 @@ fn number(input: &mut Input<'_>) -> ModalResult<Operand> {
         (opt(one_of(['+', '-'])), digits(), opt(fraction), opt(exponent)).take(),
         (opt(one_of(['+', '-'])), ".", digits()).take(),
     ));
-    // 5L is how Java writes a long.
+    // Accept Java's suffix for long literals, as in 5L.
     let (written, _) =
         terminated((written, opt(one_of(['l', 'L']))), (not(one_of(is_in_name)), multispace0))
             .parse_next(input)?;
@@ -246,7 +244,7 @@ fn is_in_name(c: char) -> bool {
     begins_name(c) || c.is_ascii_digit()
 }
 
-/// A word of the language, and the space after it.
+/// Parses a keyword and the whitespace after it.
 fn word<'a>(word: &'static str) -> impl Parser<Input<'a>, &'a str, ErrMode<ContextError>> {
     let whole =
         take_while(1.., is_in_name).verify(move |found: &str| found.eq_ignore_ascii_case(word));

@@ -5,21 +5,21 @@ use super::{MAX_PROPERTIES, MessageError};
 /// One message in the body of a batch; topic and queue are in the header of the request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BatchItem {
-    /// The user's own number.
+    /// An application-defined number.
     pub flag: i32,
     /// The body.
     pub body: Bytes,
-    /// In the form of [`properties`](super::properties).
+    /// The encoded [`properties`](super::properties).
     pub properties: String,
 }
 
 /// Size, magic, checksum, flag, length of the body, length of the properties.
 const FIXED: usize = 4 + 4 + 4 + 4 + 4 + 2;
 
-/// Reads the body of a batch; the bodies share memory with it.
+/// Decodes the body of a batch. The message bodies share its memory.
 ///
 /// # Errors
-/// The bytes are no batch.
+/// The batch is malformed.
 pub fn decode_batch(mut body: Bytes) -> Result<Vec<BatchItem>, MessageError> {
     let mut items = Vec::new();
     while !body.is_empty() {
@@ -28,7 +28,7 @@ pub fn decode_batch(mut body: Bytes) -> Result<Vec<BatchItem>, MessageError> {
     Ok(items)
 }
 
-/// Magic and checksum of an item are 0 and mean nothing.
+/// Decodes one item. Its magic and checksum fields are always 0 and are ignored.
 fn decode_item(batch: &mut Bytes) -> Result<BatchItem, MessageError> {
     let value = batch.try_get_i32().map_err(|_| MessageError::Truncated("size"))?;
     let stated =

@@ -1,14 +1,15 @@
 use std::fmt::Write;
 use std::net::{IpAddr, SocketAddr};
 
-/// `String.hashCode` of Java, which consume queues keep of a tag.
+/// Computes Java's `String.hashCode`, which consume queues store for each tag.
 pub fn java_hash(text: &str) -> i32 {
     text.encode_utf16()
         .fold(0, |hash: i32, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)))
 }
 
-/// The id that tells where a message lies: address, port and physical offset in upper-case hexadecimal digits, 32 for IPv4
-/// and 56 for IPv6.
+/// Builds the id that locates a message: the broker's address and port, and the physical offset.
+///
+/// The id has 32 upper-case hexadecimal digits for IPv4 and 56 for IPv6.
 pub fn offset_msg_id(host: SocketAddr, physical_offset: i64) -> String {
     let mut id = String::with_capacity(56);
     let mut hex = |bytes: &[u8]| {
@@ -26,15 +27,14 @@ pub fn offset_msg_id(host: SocketAddr, physical_offset: i64) -> String {
     id
 }
 
-/// The physical offset in an id that [`offset_msg_id`] made; `None` if it is none.
+/// Extracts the physical offset from an [`offset_msg_id`]. Returns `None` if the id is malformed.
 pub fn offset_of_msg_id(id: &str) -> Option<i64> {
     let digits = matches!(id.len(), 32 | 56) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     let offset = digits.then(|| id.get(id.len() - 16..)).flatten()?;
     Some(u64::from_str_radix(offset, 16).ok()?.cast_signed())
 }
 
-/// An address as text, `host:port`, as its `Display` writes it; that of IPv4, which goes out with every message, at a
-/// fraction of the cost.
+/// Formats `host:port` like `Display`, but much faster for IPv4, because every delivery needs it.
 pub fn host_text(host: SocketAddr) -> String {
     let IpAddr::V4(ip) = host.ip() else { return host.to_string() };
     let mut text = String::with_capacity("255.255.255.255:65535".len());

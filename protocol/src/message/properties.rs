@@ -1,18 +1,18 @@
-//! The properties of a message in the form in which they travel and are stored: `name` 0x01 `value` 0x02, repeated.
+//! Message properties as they are sent and stored: `name` 0x01 `value` 0x02, repeated.
 
 /// Ends a name.
 pub const NAME_VALUE_SEPARATOR: char = '\u{1}';
-/// Ends a value. May be missing behind the last.
+/// Ends a value. It is optional after the last one.
 pub const PROPERTY_SEPARATOR: char = '\u{2}';
 
-/// Declares the names as constants and says which are reserved.
+/// Declares the property names as constants and marks the reserved ones.
 macro_rules! names {
     (@reserved reserved) => { true };
     (@reserved internal) => { false };
     ($( $(#[$doc:meta])* $name:ident = $text:literal $class:ident, )*) => {
         $( $(#[$doc])* pub const $name: &str = $text; )*
 
-        /// Whether users may not set a property of this name, and are not shown it.
+        /// Returns true for a system property, which users can neither set nor see.
         pub fn is_reserved(name: &str) -> bool {
             match name {
                 $( $text => names!(@reserved $class), )*
@@ -23,31 +23,31 @@ macro_rules! names {
 }
 
 names! {
-    /// Words the message can be found by, separated by spaces.
+    /// Lookup keys, separated by spaces.
     KEYS = "KEYS" reserved,
     /// The tag.
     TAGS = "TAGS" reserved,
     /// Whether the producer waits for the store.
     WAIT = "WAIT" reserved,
-    /// Level of delay of 4.x producers.
+    /// The delay level set by a 4.x producer.
     DELAY = "DELAY" reserved,
     /// The topic a retried message came from.
     RETRY_TOPIC = "RETRY_TOPIC" reserved,
-    /// The topic a delayed or half message is bound for.
+    /// The destination topic of a delayed or half message.
     REAL_TOPIC = "REAL_TOPIC" reserved,
-    /// The queue it is bound for.
+    /// The destination queue of a delayed or half message.
     REAL_QID = "REAL_QID" reserved,
-    /// `true` for the first half of a transaction.
+    /// `true` for a half message.
     TRAN_MSG = "TRAN_MSG" reserved,
     /// Producer group of a transaction.
     PGROUP = "PGROUP" reserved,
-    /// Of the queue, at delivery.
+    /// This bound of the queue at the time of delivery.
     MIN_OFFSET = "MIN_OFFSET" reserved,
-    /// Of the queue, at delivery.
+    /// This bound of the queue at the time of delivery.
     MAX_OFFSET = "MAX_OFFSET" reserved,
     /// Unused.
     BUYER_ID = "BUYER_ID" reserved,
-    /// Id of the message that a retried one is a copy of.
+    /// The id of the original of a retried message.
     ORIGIN_MESSAGE_ID = "ORIGIN_MESSAGE_ID" reserved,
     /// Unused.
     TRANSFER_FLAG = "TRANSFER_FLAG" reserved,
@@ -55,19 +55,19 @@ names! {
     CORRECTION_FLAG = "CORRECTION_FLAG" reserved,
     /// Unused.
     MQ2_FLAG = "MQ2_FLAG" reserved,
-    /// How often a 4.x consumer tried it.
+    /// The number of attempts by a 4.x consumer.
     RECONSUME_TIME = "RECONSUME_TIME" reserved,
-    /// Where the broker is.
+    /// The broker's region.
     MSG_REGION = "MSG_REGION" reserved,
-    /// Whether clients shall trace.
+    /// Whether clients should record traces.
     TRACE_ON = "TRACE_ON" reserved,
-    /// The id the producer gave the message.
+    /// The message id assigned by the producer.
     UNIQ_KEY = "UNIQ_KEY" reserved,
     /// Unused.
     EXTEND_UNIQ_INFO = "EXTEND_UNIQ_INFO" reserved,
-    /// After how many attempts it is a dead letter.
+    /// The number of retries before the message is dead-lettered.
     MAX_RECONSUME_TIMES = "MAX_RECONSUME_TIMES" reserved,
-    /// When a 4.x consumer began with it.
+    /// The time at which a 4.x consumer started processing.
     CONSUME_START_TIME = "CONSUME_START_TIME" reserved,
     /// Messages in an inner batch.
     INNER_NUM = "INNER_NUM" internal,
@@ -75,25 +75,25 @@ names! {
     INNER_BASE = "INNER_BASE" internal,
     /// Marks duplicates.
     DUP_INFO = "DUP_INFO" reserved,
-    /// How long an open transaction is not asked about.
+    /// The delay before the first transaction check.
     CHECK_IMMUNITY_TIME_IN_SECONDS = "CHECK_IMMUNITY_TIME_IN_SECONDS" internal,
-    /// Where the first half lies.
+    /// The queue offset of the half message.
     TRAN_PREPARED_QUEUE_OFFSET = "TRAN_PREPARED_QUEUE_OFFSET" reserved,
     /// Id of the transaction.
     TRANSACTION_ID = "__transactionId__" internal,
-    /// How often it was asked about.
+    /// The number of transaction checks so far.
     TRANSACTION_CHECK_TIMES = "TRANSACTION_CHECK_TIMES" internal,
     /// Unused.
     INSTANCE_ID = "INSTANCE_ID" reserved,
     /// Ties a reply to its request.
     CORRELATION_ID = "CORRELATION_ID" reserved,
-    /// Who waits for a reply.
+    /// The client that awaits a reply.
     REPLY_TO_CLIENT = "REPLY_TO_CLIENT" reserved,
-    /// How long a reply is waited for.
+    /// The timeout for a reply.
     TTL = "TTL" reserved,
-    /// When a reply came to the broker.
+    /// The time at which a reply reached the broker.
     ARRIVE_TIME = "ARRIVE_TIME" reserved,
-    /// When it was pushed.
+    /// The time at which a reply was pushed.
     PUSH_REPLY_TIME = "PUSH_REPLY_TIME" reserved,
     /// The cluster a reply is for.
     CLUSTER = "CLUSTER" reserved,
@@ -101,9 +101,9 @@ names! {
     MSG_TYPE = "MSG_TYPE" reserved,
     /// The receipt handle.
     POP_CK = "POP_CK" reserved,
-    /// Where the handle was stored.
+    /// The offset at which the handle was stored.
     POP_CK_OFFSET = "POP_CK_OFFSET" reserved,
-    /// When the message was first delivered, milliseconds since the epoch.
+    /// The time of the first delivery, in Unix milliseconds.
     FIRST_POP_TIME = "1ST_POP_TIME" reserved,
     /// The message group of FIFO messages.
     SHARDING_KEY = "__SHARDINGKEY" internal,
@@ -111,85 +111,85 @@ names! {
     FORWARD_QUEUE_ID = "PROPERTY_FORWARD_QUEUE_ID" internal,
     /// Unused.
     REDIRECT = "REDIRECT" internal,
-    /// Further queues.
+    /// Additional queues that receive the message.
     INNER_MULTI_DISPATCH = "INNER_MULTI_DISPATCH" internal,
-    /// Offsets in them.
+    /// The offsets in those additional queues.
     INNER_MULTI_QUEUE_OFFSET = "INNER_MULTI_QUEUE_OFFSET" reserved,
     /// Context of a distributed trace.
     TRACE_CONTEXT = "TRACE_CONTEXT" internal,
     /// Delay in seconds.
     TIMER_DELAY_SEC = "TIMER_DELAY_SEC" reserved,
-    /// Moment of delivery, milliseconds since the epoch.
+    /// The due time, in Unix milliseconds.
     TIMER_DELIVER_MS = "TIMER_DELIVER_MS" reserved,
     /// Delay in milliseconds.
     TIMER_DELAY_MS = "TIMER_DELAY_MS" reserved,
-    /// Address of the producer, if a proxy stands between.
+    /// The producer's address, if it sent through a proxy.
     BORN_HOST = "__BORNHOST" reserved,
-    /// When the producer made it, if a proxy stands between.
+    /// The creation time, if the producer sent through a proxy.
     BORN_TIMESTAMP = "BORN_TIMESTAMP" reserved,
-    /// When the timer took it.
+    /// The time at which the message entered the timer.
     TIMER_ENQUEUE_MS = "TIMER_ENQUEUE_MS" reserved,
-    /// When the timer gave it back.
+    /// The time at which the message left the timer.
     TIMER_DEQUEUE_MS = "TIMER_DEQUEUE_MS" reserved,
-    /// How often the timer rolled it over.
+    /// The number of timer rollovers.
     TIMER_ROLL_TIMES = "TIMER_ROLL_TIMES" reserved,
-    /// When it is due in the timer.
+    /// The due time within the timer.
     TIMER_OUT_MS = "TIMER_OUT_MS" reserved,
-    /// The message that a recall takes back.
+    /// The message that a recall cancels.
     TIMER_DEL_UNIQKEY = "TIMER_DEL_UNIQKEY" reserved,
-    /// Level of delay.
+    /// The delay level.
     TIMER_DELAY_LEVEL = "TIMER_DELAY_LEVEL" reserved,
     /// Checksum of all properties.
     CRC32 = "__CRC32#" reserved,
     /// The topic a dead letter came from.
     DLQ_ORIGIN_TOPIC = "DLQ_ORIGIN_TOPIC" reserved,
-    /// The id it had there.
+    /// The original id of a dead letter.
     DLQ_ORIGIN_MESSAGE_ID = "DLQ_ORIGIN_MESSAGE_ID" reserved,
-    /// Of a dead letter: the number of its holders that died while they held it. Ours.
+    /// The number of holders that died with this dead letter. A Waybill extension.
     HOLDER_DEATHS = "HOLDER_DEATHS" internal,
     /// The lite topic.
     LITE_TOPIC = "__LITE_TOPIC" reserved,
     /// The priority.
     PRIORITY = "_SYS_MSG_PRIORITY_" reserved,
-    /// The group a message was first sent by.
+    /// The group that a message originates from.
     ORIGIN_GROUP = "ORIGIN_GROUP" reserved,
 }
 
 /// Prefix of properties that are not stored.
 pub const TRANSIENT_PREFIX: &str = "__RMQ.TRANSIENT.";
 
-/// Why properties cannot be written.
+/// The reason why properties cannot be encoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PropertyError {
     /// A property without a name.
     #[error("a property has no name")]
     EmptyName,
-    /// One of the two separators in a name or value. Holds the name.
+    /// The named property has a separator in its name or value.
     #[error("the property {0:?} contains a separator (0x01 or 0x02)")]
     Separator(String),
-    /// More than [`MAX_PROPERTIES`](super::MAX_PROPERTIES) bytes in all.
-    #[error("the properties have {0} bytes, at most {max} fit", max = super::MAX_PROPERTIES)]
+    /// The total size exceeds [`MAX_PROPERTIES`](super::MAX_PROPERTIES).
+    #[error("the properties have {0} bytes, the limit is {max}", max = super::MAX_PROPERTIES)]
     TooLong(usize),
 }
 
-/// The value of a property; if the name occurs more than once, the last.
+/// Returns the value of a property, or the last value if the name is repeated.
 pub fn get<'a>(raw: &'a str, name: &str) -> Option<&'a str> {
     raw.rsplit(PROPERTY_SEPARATOR)
         .filter_map(|property| property.split_once(NAME_VALUE_SEPARATOR))
         .find_map(|(n, value)| (n == name).then_some(value))
 }
 
-/// All properties in their order. What has no name or no separator is skipped.
+/// Iterates over the properties in order, skipping entries without a name or separator.
 pub fn iter(raw: &str) -> impl Iterator<Item = (&str, &str)> {
     raw.split(PROPERTY_SEPARATOR)
         .filter_map(|property| property.split_once(NAME_VALUE_SEPARATOR))
         .filter(|(name, _)| !name.is_empty())
 }
 
-/// Writes properties.
+/// Encodes properties.
 ///
 /// # Errors
-/// A name is empty, a separator occurs in a name or value, or all together is too long for its length field.
+/// A name is empty, a name or value contains a separator, or the total size is too large.
 pub fn encode<N, V>(pairs: impl IntoIterator<Item = (N, V)>) -> Result<String, PropertyError>
 where
     N: AsRef<str>,
@@ -209,13 +209,13 @@ where
     if raw.len() > super::MAX_PROPERTIES { Err(PropertyError::TooLong(raw.len())) } else { Ok(raw) }
 }
 
-/// Sets a property, replacing what had its name. For names and values the caller made: separators in them are left out.
+/// Sets or replaces a property. Meant for trusted input: separators are silently removed.
 pub fn set(raw: &mut String, name: &str, value: &str) {
     remove(raw, name);
     add(raw, name, value);
 }
 
-/// Sets a property whose name is not there yet. For names and values the caller made: separators in them are left out.
+/// Adds a property that is not set yet. Meant for trusted input: separators are silently removed.
 pub fn add(raw: &mut String, name: &str, value: &str) {
     if !raw.is_empty() && !raw.ends_with(PROPERTY_SEPARATOR) {
         raw.push(PROPERTY_SEPARATOR);
@@ -227,7 +227,7 @@ pub fn add(raw: &mut String, name: &str, value: &str) {
     }
 }
 
-/// Removes a property, wherever and however often it occurs.
+/// Removes every occurrence of a property.
 pub fn remove(raw: &mut String, name: &str) {
     if get(raw, name).is_none() {
         return;
@@ -248,7 +248,7 @@ fn push(raw: &mut String, name: &str, value: &str) {
 }
 
 fn has_separator(text: &str) -> bool {
-    // They are one byte each, and bytes are looked at more quickly than characters.
+    // Separators are single bytes, and scanning bytes is faster than scanning characters.
     text.bytes().any(|byte| is_separator(byte.into()))
 }
 

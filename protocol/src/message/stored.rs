@@ -4,12 +4,12 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::{MAX_PROPERTIES, MessageError, sys_flag};
 
-/// The form with a topic of at most 127 bytes.
+/// The format for topic names of up to 127 bytes.
 const MAGIC_V1: i32 = -626_843_481;
-/// The form with a topic of at most 32767 bytes.
+/// The format for topic names of up to 32767 bytes.
 const MAGIC_V2: i32 = -626_843_477;
 
-// Positions of fields up to the first of varying length.
+// The offsets of the fields before the first variable-length one.
 const AT_MAGIC: usize = 4;
 const AT_QUEUE_ID: usize = 12;
 const AT_QUEUE_OFFSET: usize = 20;
@@ -20,41 +20,41 @@ const AT_BORN_HOST: usize = 48;
 /// A message as brokers store and deliver it. Times are milliseconds since the epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredMessage {
-    /// The topic it lies in.
+    /// The topic that stores the message.
     pub topic: String,
-    /// The queue it lies in.
+    /// The queue that stores the message.
     pub queue_id: i32,
-    /// The user's own number.
+    /// An application-defined number.
     pub flag: i32,
-    /// Its place in the queue.
+    /// The offset in the queue.
     pub queue_offset: i64,
-    /// Its place in the log.
+    /// The position in the log.
     pub physical_offset: i64,
-    /// Bits of [`sys_flag`]. Those of the hosts' families are set by [`encode`](Self::encode) from the hosts.
+    /// Bits of [`sys_flag`]. [`encode`](Self::encode) derives the IPv6 bits from the hosts.
     pub sys_flag: i32,
-    /// When the producer made it.
+    /// The time at which the producer created the message.
     pub born_timestamp: i64,
     /// The producer.
     pub born_host: SocketAddr,
-    /// When the broker stored it.
+    /// The time at which the broker stored it.
     pub store_timestamp: i64,
     /// The broker.
     pub store_host: SocketAddr,
     /// Deliveries before this one.
     pub reconsume_times: i32,
-    /// For the second half of a transaction: where the first lies.
+    /// For a decided transaction, the log position of its half message.
     pub prepared_transaction_offset: i64,
-    /// As it was sent, compressed if the flag says so.
+    /// The body as sent, which is compressed if `sys_flag` says so.
     pub body: Bytes,
-    /// In the form of [`properties`](super::properties).
+    /// The encoded [`properties`](super::properties).
     pub properties: String,
 }
 
 impl StoredMessage {
-    /// Appends the message.
+    /// Appends the encoded message to `out`.
     ///
     /// # Errors
-    /// The topic, the properties or the body are too long for their length fields; `out` is then as it was.
+    /// The topic, properties or body are too long for their length fields. `out` is left unchanged.
     pub fn encode(&self, out: &mut BytesMut) -> Result<(), MessageError> {
         let v2 = self.topic.len() > i8::MAX as usize;
         check_len("topic", self.topic.len(), i16::MAX as usize)?;
@@ -100,11 +100,13 @@ impl StoredMessage {
         Ok(())
     }
 
-    /// Takes one message off the front of `buf`; its body shares memory with `buf`. Property text that is not UTF-8 is read
-    /// with replacement characters, as everyone else does, so that one such message does not block its queue.
+    /// Decodes one message from the front of `buf`. The body shares memory with `buf`.
+    ///
+    /// As in other implementations, invalid UTF-8 in properties becomes replacement characters, so
+    /// that one bad message does not block its queue.
     ///
     /// # Errors
-    /// The bytes are no message; `buf` is then as it was.
+    /// The message is malformed. `buf` is left unchanged.
     pub fn decode(buf: &mut Bytes) -> Result<Self, MessageError> {
         let layout = Layout::of(buf)?;
         let mut at = buf.slice(..layout.total);
@@ -120,7 +122,7 @@ impl StoredMessage {
         let (reconsume_times, prepared_transaction_offset) = (at.get_i32(), at.get_i64());
 
         let body = buf.slice(layout.body.0..layout.body.1);
-        // 0 is what tools write that do not care.
+        // Some tools write 0 instead of computing the checksum.
         if crc != 0 && crc != body_crc(&body) {
             return Err(MessageError::BodyChecksum);
         }
@@ -148,10 +150,10 @@ impl StoredMessage {
         })
     }
 
-    /// Reads messages that lie one behind the other, as the answer to a pop has them.
+    /// Decodes consecutive messages, as found in a pop response.
     ///
     /// # Errors
-    /// One of them is no message.
+    /// A message is malformed.
     pub fn decode_all(mut buf: Bytes) -> Result<Vec<Self>, MessageError> {
         let mut messages = Vec::new();
         while !buf.is_empty() {
@@ -161,25 +163,25 @@ impl StoredMessage {
     }
 }
 
-/// What differs between deliveries of a message, or is not known when it is stored.
+/// The fields that vary between deliveries or are unknown when the message is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Delivery {
-    /// The queue it is in.
+    /// The message's queue.
     pub queue_id: i32,
-    /// Its place there.
+    /// Its offset in the queue.
     pub queue_offset: i64,
     /// Its position in the log.
     pub physical_offset: i64,
-    /// When it came into its queue, milliseconds since the epoch.
+    /// The time at which it joined the queue, in Unix milliseconds.
     pub store_timestamp: i64,
     /// Earlier attempts to consume it.
     pub reconsume_times: i32,
 }
 
-/// Changes in an encoded message what differs from delivery to delivery, without decoding it.
+/// Updates the per-delivery fields of an encoded message in place, without decoding it.
 ///
 /// # Errors
-/// The bytes are no message; they are then as they were.
+/// The message is malformed. The bytes are left unchanged.
 pub fn patch_delivery(encoded: &mut [u8], delivery: &Delivery) -> Result<(), MessageError> {
     let layout = Layout::of(encoded)?;
     let mut put = |at: usize, bytes: &[u8]| {
@@ -195,23 +197,22 @@ pub fn patch_delivery(encoded: &mut [u8], delivery: &Delivery) -> Result<(), Mes
     Ok(())
 }
 
-/// The properties of an encoded message, without decoding the rest.
+/// Returns the properties of an encoded message without decoding the rest.
 ///
 /// # Errors
-/// The bytes are no message, or its properties are not UTF-8.
+/// The message is malformed, or its properties are not UTF-8.
 pub fn peek_properties(encoded: &[u8]) -> Result<&str, MessageError> {
     let (start, end) = Layout::of(encoded)?.properties;
     let raw = encoded.get(start..end).unwrap_or_default();
     std::str::from_utf8(raw).map_err(|_| MessageError::NotUtf8("properties"))
 }
 
-/// The bits of [`sys_flag`] of an encoded message, without decoding the rest; none if it is too short to be one.
+/// Returns the [`sys_flag`] bits of an encoded message, or 0 if the input is too short.
 pub fn peek_sys_flag(encoded: &[u8]) -> i32 {
     read_i32(encoded, AT_SYS_FLAG, "flags").unwrap_or(0)
 }
 
-/// Where the parts of the message at the front of some bytes lie. All positions are within `total`, and `total` is within the
-/// bytes.
+/// The positions of an encoded message's parts. All are within `total`, which is within the input.
 struct Layout {
     total: usize,
     store_timestamp: usize,
@@ -246,7 +247,7 @@ impl Layout {
     }
 }
 
-/// Start and end of a part that has its length, a signed number of `width` bytes, in front of it.
+/// Returns the start and end of a part with a signed length prefix of `width` bytes.
 fn sized(
     bytes: &[u8],
     at: usize,
@@ -277,7 +278,7 @@ fn check_len(field: &'static str, len: usize, max: usize) -> Result<(), MessageE
     if len > max { Err(MessageError::TooLong { field, len, max }) } else { Ok(()) }
 }
 
-/// The checksum has 31 bits, because Java's numbers have a sign.
+/// The checksum has 31 bits, because Java's integers are signed.
 fn body_crc(body: &[u8]) -> u32 {
     crc32fast::hash(body) & 0x7FFF_FFFF
 }
@@ -290,7 +291,7 @@ fn put_host(host: SocketAddr, out: &mut BytesMut) {
     out.put_u32(u32::from(host.port()));
 }
 
-/// The layout has made sure that the bytes are there.
+/// Reads an address. [`Layout`] has already checked that enough bytes remain.
 fn get_host(at: &mut Bytes, v6: bool) -> Result<SocketAddr, MessageError> {
     let ip: IpAddr = if v6 {
         Ipv6Addr::from_bits(at.get_u128()).into()

@@ -1,12 +1,12 @@
 //! Bits of a message's system flag.
 
-/// The body is compressed; how, say the bits of [`COMPRESSION`].
+/// The body is compressed, with the algorithm given by [`COMPRESSION`].
 pub const COMPRESSED: i32 = 0x1;
 /// More than one tag.
 pub const MULTI_TAGS: i32 = 0x2;
-/// Both bits of the transaction state; none set: no transaction.
+/// The mask of the transaction state. Zero means no transaction.
 pub const TRANSACTION: i32 = 0xC;
-/// First half of a transaction.
+/// A half message.
 pub const TRANSACTION_PREPARED: i32 = 0x4;
 /// Committed.
 pub const TRANSACTION_COMMIT: i32 = 0x8;
@@ -16,11 +16,11 @@ pub const TRANSACTION_ROLLBACK: i32 = 0xC;
 pub const BORN_V6: i32 = 0x10;
 /// The broker's address is IPv6.
 pub const STORE_V6: i32 = 0x20;
-/// The body is a batch that is to be taken apart.
+/// The body is a batch that must be unpacked.
 pub const NEED_UNWRAP: i32 = 0x40;
-/// The body is a batch inside the queue.
+/// The body is a batch that is stored in the queue as a whole.
 pub const INNER_BATCH: i32 = 0x80;
-/// The bits of the compression; none set: zlib, as old producers leave it.
+/// The mask of the compression algorithm. Zero, as sent by old producers, means zlib.
 pub const COMPRESSION: i32 = 0x700;
 /// LZ4.
 pub const COMPRESSION_LZ4: i32 = 0x100;
@@ -28,5 +28,6 @@ pub const COMPRESSION_LZ4: i32 = 0x100;
 pub const COMPRESSION_ZSTD: i32 = 0x200;
 /// zlib.
 pub const COMPRESSION_ZLIB: i32 = 0x300;
-/// Ours: only the consumer group that the property [`ORIGIN_GROUP`](super::properties::ORIGIN_GROUP) names gets the message.
+/// Only the consumer group named in [`ORIGIN_GROUP`](super::properties::ORIGIN_GROUP) receives the
+/// message. A Waybill extension.
 pub const FOR_ONE_GROUP: i32 = 0x0100_0000;

@@ -1,4 +1,4 @@
-//! The binary header: fixed numbers, then the remark, then the fields, each with its length in front.
+//! The binary header: fixed-size numbers, then the length-prefixed remark and fields.
 
 use bytes::{BufMut, BytesMut};
 
@@ -9,7 +9,7 @@ pub(super) fn fits(command: &Command) -> bool {
     command.ext.iter().all(|(name, _)| i16::try_from(name.len()).is_ok())
 }
 
-/// Appends the header. The code and the version are cut to 16 bits, as every peer does.
+/// Appends the header. Like all peers, it truncates the code and the version to 16 bits.
 pub(super) fn encode(command: &Command, out: &mut BytesMut) {
     out.put_i16(command.code as i16);
     out.put_u8(command.language.number());
@@ -78,7 +78,7 @@ fn utf8<'a>(bytes: &'a [u8], what: &'static str) -> Result<&'a str, FrameError> 
     std::str::from_utf8(bytes).map_err(|_| FrameError::Binary(what))
 }
 
-/// What is left to read.
+/// The unread part of a header.
 struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
@@ -92,7 +92,7 @@ impl<'a> Cursor<'a> {
         self.take(N, what)?.try_into().map_err(|_| FrameError::Binary(what))
     }
 
-    /// Bytes with a 32-bit length in front.
+    /// Reads bytes with a 32-bit length prefix.
     fn sized(&mut self, what: &'static str) -> Result<&'a [u8], FrameError> {
         let len = i32::from_be_bytes(self.array(what)?);
         self.take(usize::try_from(len).map_err(|_| FrameError::Binary(what))?, what)

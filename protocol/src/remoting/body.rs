@@ -1,5 +1,8 @@
-//! JSON bodies. What is read may lack keys (their default is taken), have more keys (ignored) or `null` values (default); map
-//! keys that are numbers may come without quotes, as Java's fastjson writes them. What is written is standard JSON without nulls.
+//! JSON bodies.
+//!
+//! Decoding is lenient: missing keys and `null` values take their defaults, unknown keys are
+//! ignored, and numeric map keys may be unquoted, as Java's fastjson writes them. Encoding produces
+//! standard JSON without nulls.
 
 mod batch;
 mod bits;
@@ -28,21 +31,21 @@ pub use retry::RetrySchedule;
 pub use route::*;
 pub use topic::*;
 
-/// A body that is not the JSON that was expected.
+/// A body does not match the expected JSON.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed body: {0}")]
 pub struct BodyError(#[from] serde_json::Error);
 
 /// A body that travels as JSON.
 pub trait JsonBody: Serialize + DeserializeOwned {
-    /// Reads a body. No more memory is taken than the text justifies.
+    /// Decodes a body, using memory proportional to the input.
     ///
     /// # Errors
-    /// The text is not JSON, or a value is of another type than expected.
+    /// The text is not JSON, or a value has the wrong type.
     fn from_json(text: &[u8]) -> Result<Self, BodyError> {
-        // Left alone, serde would read an array as the values of the fields in their order.
+        // Without this check, serde would accept an array as a list of field values.
         if text.trim_ascii_start().first() != Some(&b'{') {
-            return Err(BodyError(serde::de::Error::custom("a body is an object")));
+            return Err(BodyError(serde::de::Error::custom("a body must be a JSON object")));
         }
         let error = match serde_json::from_slice(text) {
             Ok(body) => return Ok(body),
@@ -54,7 +57,7 @@ pub trait JsonBody: Serialize + DeserializeOwned {
         }
     }
 
-    /// Writes a body. (Writing JSON to memory fails only for map keys that are neither text nor numbers; no body has such.)
+    /// Encodes a body. This cannot fail, because all map keys in bodies are strings or numbers.
     fn to_json(&self) -> Bytes {
         serde_json::to_vec(self).unwrap_or_default().into()
     }
@@ -69,7 +72,7 @@ where
     Ok(Option::deserialize(from)?.unwrap_or_default())
 }
 
-/// Puts quotes around map keys that are bare numbers, `{0:"a"}`. Borrowed if there are none.
+/// Quotes numeric map keys, as in `{0:"a"}`. Borrows the input if there are none.
 fn quote_numeric_keys(text: &[u8]) -> Cow<'_, [u8]> {
     let mut out = Vec::new();
     let mut copied = 0;
@@ -107,7 +110,7 @@ fn quote_numeric_keys(text: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(out)
 }
 
-/// The position behind the closing quote of a string whose text starts at `at`.
+/// Returns the position after the closing quote of a string whose content starts at `at`.
 fn string_end(text: &[u8], mut at: usize) -> usize {
     while let Some(&byte) = text.get(at) {
         at += match byte {

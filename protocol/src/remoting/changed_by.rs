@@ -1,30 +1,31 @@
-//! Why the end of a lease was moved: ours, beside what upstream's requests say. Others ignore it.
+//! The reason why a lease's deadline moved. A Waybill extension that other brokers ignore.
 
-/// The ext field of CHANGE_MESSAGE_INVISIBLETIME, and the key of an entry of BATCH_CHANGE_MESSAGE_INVISIBLETIME.
+/// The ext field of CHANGE_MESSAGE_INVISIBLETIME, and the key of an entry of
+/// BATCH_CHANGE_MESSAGE_INVISIBLETIME.
 pub const CHANGED_BY: &str = "changedBy";
 
-/// On whose behalf the end of a lease was moved last.
+/// The party that last moved a lease's deadline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum ChangedBy {
-    /// Not moved, or whoever moved it did not say.
+    /// The deadline has not moved, or the request gave no reason.
     #[default]
     Unknown,
-    /// A sidecar, because the client still holds the message.
+    /// A sidecar renewed the lease for its holder.
     Renewal,
-    /// The client, which gave the message back. (Of a client whose sidecar cannot tell, also an extension.)
+    /// The client released the message, or extended it where the sidecar cannot tell which.
     Client,
-    /// A sidecar, because the client is gone, did not get the message, or does not want it.
+    /// A sidecar released the message: the client is lost, never received it, or does not want it.
     Return,
-    /// Somebody with `waybill lease`.
+    /// An administrator used `waybill lease`.
     Operator,
-    /// The broker, because nobody vouched for the client.
+    /// The broker released the message because no sidecar vouched for the client.
     Broker,
-    /// The client, which holds the message until then: a simple consumer says itself for how long that is.
+    /// The client extended the lease, as a simple consumer does with a duration of its choice.
     Extension,
 }
 
 impl ChangedBy {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Self; 7] = [
         Self::Unknown,
         Self::Renewal,
@@ -35,7 +36,7 @@ impl ChangedBy {
         Self::Extension,
     ];
 
-    /// As requests and answers have it; nothing for [`Self::Unknown`].
+    /// Returns the wire name, or `None` for [`Self::Unknown`].
     #[must_use]
     pub fn word(self) -> Option<&'static str> {
         match self {
@@ -49,7 +50,9 @@ impl ChangedBy {
         }
     }
 
-    /// What a request says; any other word is [`Self::Unknown`], and so is `broker`, which no request may claim.
+    /// Parses the wire name in a request.
+    ///
+    /// An unknown name gives [`Self::Unknown`], and so does `broker`, which no request may claim.
     #[must_use]
     pub fn of_request(word: Option<&str>) -> Self {
         let is = |by: &Self| *by != Self::Broker && by.word() == word;

@@ -1,14 +1,14 @@
-//! The numbers of requests and responses, with RocketMQ's names.
+//! Request and response codes, with RocketMQ's names.
 
-/// Declares constants and the way back from number to name.
+/// Declares the code constants and a lookup from code to name.
 macro_rules! codes {
     ($($(#[$about:meta])* $name:ident = $code:literal,)*) => {
         $( $(#[$about])* pub const $name: i32 = $code; )*
 
-        /// All of them, by name.
+        /// All codes with their names.
         pub const ALL: &[(&str, i32)] = &[$( (stringify!($name), $code), )*];
 
-        /// The name of a number, for logs and metrics.
+        /// Returns the name of a code, for logs and metrics.
         pub fn name(code: i32) -> Option<&'static str> {
             match code {
                 $( $name => Some(stringify!($name)), )*
@@ -18,10 +18,11 @@ macro_rules! codes {
     };
 }
 
-/// The number that a request code had before a binary header cut it to 16 bits; any other number as it is. No real code
-/// is taken for another: none of the cut numbers is a code of its own (a test holds that up).
+/// Restores a request code that a binary header truncated to 16 bits. Other codes are unchanged.
+///
+/// No truncated code collides with a real one; a test checks this.
 pub fn canonical(code: i32) -> i32 {
-    // Every code that does not fit lies in this range, so that the test is two comparisons for all others.
+    // All oversized codes lie in this range, so other codes cost only two comparisons.
     const BEYOND_16_BITS: i32 = 200_000;
     const FIRST: i32 = BEYOND_16_BITS as i16 as i32;
     let whole = code.wrapping_sub(FIRST).wrapping_add(BEYOND_16_BITS);
@@ -30,7 +31,7 @@ pub fn canonical(code: i32) -> i32 {
     if known { whole } else { code }
 }
 
-/// What is asked.
+/// Request codes.
 #[allow(missing_docs)] // the names are the documentation
 pub mod request {
     codes! {
@@ -207,30 +208,41 @@ pub mod request {
     }
 }
 
-/// What only Waybill's brokers are asked; other servers answer REQUEST_CODE_NOT_SUPPORTED. Upstream's codes end far below.
+/// Waybill's own request codes, well above Apache's.
+///
+/// Other servers respond with REQUEST_CODE_NOT_SUPPORTED.
 pub mod own {
     codes! {
-        /// Who holds what. Header, all optional: consumerGroup, topic, clientId, queueId, offset; afterGroup, afterTopic,
-        /// afterQueueId, afterOffset of the last one of the answer before. What is left out does not matter, what is empty is refused.
-        /// Answer: JSON `{"leases":[…],"truncated":bool,…}`.
+        /// Lists leases and their holders.
+        ///
+        /// Optional header fields: the filters consumerGroup, topic, clientId, queueId and offset;
+        /// and, for paging, afterGroup, afterTopic, afterQueueId and afterOffset from the last
+        /// lease of the previous response. An absent filter matches everything; an empty one is
+        /// rejected. Response: JSON `{"leases":[…],"truncated":bool,…}`.
         LIST_LEASES = 200901,
-        /// A sidecar tells which of its clients are alive. Bodies: `VouchBody`, `VouchAnswer`.
+        /// Reports a sidecar's live clients. Bodies: `VouchBody`, `VouchAnswer`.
         VOUCH_FOR_CLIENTS = 200902,
-        /// What groups have before them. Header, optional: consumerGroup, topic; what is empty is refused. Answer: JSON
+        /// Counts the backlog of groups.
+        ///
+        /// Optional header fields: consumerGroup, topic. Empty values are rejected. Response: JSON
         /// `{"groups":[…]}`.
         COUNT_MESSAGES = 200903,
-        /// Dead letters go back to where they came from, so many as one request may move. Header: consumerGroup; optional: queueId,
-        /// offset (where to go on), storedUntil, max, dryRun. Body, optional: JSON `{"ids":[…]}`. Answer: JSON `{"moved":[…],…}`.
+        /// Redrives dead letters to their original topics, up to a limit per request.
+        ///
+        /// Header: consumerGroup; optionally queueId and offset (to resume), storedUntil, max,
+        /// dryRun. Optional body: JSON `{"ids":[…]}`. Response: JSON `{"moved":[…],…}`.
         REDRIVE_DEAD_LETTERS = 200904,
-        /// Where a message is and what each group has done with it. Header: topic, and messageId or key; optional: beginTimestamp,
-        /// endTimestamp, maxNum. Answer: JSON `{"messages":[…],…}`.
+        /// Reports a message's location and its state in each group.
+        ///
+        /// Header: topic, and messageId or key; optionally beginTimestamp, endTimestamp, maxNum.
+        /// Response: JSON `{"messages":[…],…}`.
         DESCRIBE_MESSAGE = 200905,
-        /// What would be lost to somebody if the broker were taken away. Answer: `LeftBody`.
+        /// Counts the messages that removing the broker would lose. Response: `LeftBody`.
         COUNT_LEFT = 200906,
     }
 }
 
-/// What is answered. Negative numbers arise inside a client and are never sent.
+/// Response codes. Negative codes are internal to clients and are never sent.
 #[allow(missing_docs)] // the names are the documentation
 pub mod response {
     codes! {
@@ -305,15 +317,15 @@ pub mod response {
     }
 }
 
-/// What only Waybill's brokers answer, and only to requests that ask for what only they know.
+/// Waybill's own response codes, sent only to requests that use a Waybill extension.
 pub mod own_response {
     codes! {
-        /// A topic that was to be deleted only if it is empty (`onlyIfEmpty`) is not.
+        /// A deletion with `onlyIfEmpty` found messages in the topic.
         TOPIC_NOT_EMPTY = 200901,
     }
 }
 
-/// What Java clients report for errors of their own; never sent.
+/// The codes of Java clients' own errors, which are never sent.
 #[allow(missing_docs)] // the names are the documentation
 pub mod client_error {
     codes! {

@@ -4,41 +4,44 @@ use super::{BodyError, ExtFields, Header, HeaderError, JsonBody, Language};
 
 /// Flag bit of a response.
 pub const FLAG_RESPONSE: i32 = 1;
-/// Flag bit of a request that wants no response.
+/// Flag bit of a one-way request, which gets no response.
 pub const FLAG_ONEWAY: i32 = 2;
-/// The protocol version we state: V5_3_1. From 401 on, peers send standard JSON; beyond 475 they may answer GO_AWAY.
+/// The protocol version we state: V5_3_1. From 401 on, peers send standard JSON; beyond 475 they
+/// may answer GO_AWAY.
 pub const VERSION: i32 = 475;
 
-/// How the header of a frame is written. Each side chooses for what it sends.
+/// The encoding of a frame's header, chosen by the sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash)]
 pub enum SerializeType {
-    /// Type byte 0: a JSON object. What all Apache processes use unless told otherwise.
+    /// Type byte 0: a JSON object. This is the default of all Apache processes.
     #[default]
     Json,
-    /// Type byte 1: binary. Cuts the code to 16 bits; see [`codes::canonical`](super::codes::canonical).
+    /// Type byte 1: binary. Truncates the code to 16 bits; see
+    /// [`codes::canonical`](super::codes::canonical).
     RocketMq,
 }
 
 /// One request or response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command {
-    /// A number of [`codes::request`](super::codes::request) or [`codes::response`](super::codes::response).
+    /// A code from [`codes::request`](super::codes::request) or
+    /// [`codes::response`](super::codes::response).
     pub code: i32,
-    /// What the sender is written in.
+    /// The sender's programming language.
     pub language: Language,
-    /// The sender's protocol version; 0 if it does not say.
+    /// The sender's protocol version, or 0 if absent.
     pub version: i32,
-    /// Chosen by the requester, repeated in the response. Unique among the requests under way on a connection.
+    /// The request id, echoed in the response. Unique among a connection's pending requests.
     pub opaque: i32,
     /// [`FLAG_RESPONSE`], [`FLAG_ONEWAY`].
     pub flag: i32,
-    /// Free text, mostly the reason of an error.
+    /// Free text, usually the reason for an error.
     pub remark: Option<String>,
     /// The fields of the header.
     pub ext: ExtFields,
-    /// How the header was, or shall be, written.
+    /// The encoding of the header.
     pub serialize: SerializeType,
-    /// What it means depends on the code.
+    /// The body, whose meaning depends on the code.
     pub body: Bytes,
 }
 
@@ -57,17 +60,17 @@ impl Command {
         }
     }
 
-    /// A request without fields and body. Whoever sends it sets `opaque`.
+    /// Creates a request without fields or body. The sender sets `opaque`.
     pub fn request(code: i32) -> Self {
         Self::new(code, 0, None)
     }
 
-    /// A response; an empty remark is no remark. [`reply_to`](Self::reply_to) sets `opaque`.
+    /// Creates a response, omitting an empty remark. [`reply_to`](Self::reply_to) sets `opaque`.
     pub fn response(code: i32, remark: impl Into<String>) -> Self {
         Self::new(code, FLAG_RESPONSE, Some(remark.into()).filter(|r| !r.is_empty()))
     }
 
-    /// Makes this the response to `request`: same `opaque`, same way of writing the header.
+    /// Makes this the response to `request`, with the same `opaque` and header encoding.
     #[must_use]
     pub fn reply_to(mut self, request: &Command) -> Self {
         self.opaque = request.opaque;
@@ -96,14 +99,14 @@ impl Command {
         self.with_body(body.to_json())
     }
 
-    /// Marks a request as one that wants no response.
+    /// Marks a request as one-way.
     #[must_use]
     pub fn oneway(mut self) -> Self {
         self.flag |= FLAG_ONEWAY;
         self
     }
 
-    /// The fields as a typed header.
+    /// Decodes the fields as a typed header.
     ///
     /// # Errors
     /// A required field is missing or a value cannot be read.
@@ -111,20 +114,20 @@ impl Command {
         H::decode(&self.ext)
     }
 
-    /// The body as JSON of a type.
+    /// Decodes the body as JSON.
     ///
     /// # Errors
-    /// The body is not such JSON.
+    /// The body is not valid JSON for `B`.
     pub fn json<B: JsonBody>(&self) -> Result<B, BodyError> {
         B::from_json(&self.body)
     }
 
-    /// Whether this answers a request.
+    /// Returns true for a response.
     pub fn is_response(&self) -> bool {
         self.flag & FLAG_RESPONSE != 0
     }
 
-    /// Whether the sender wants no response.
+    /// Returns true for a one-way request.
     pub fn is_oneway(&self) -> bool {
         self.flag & FLAG_ONEWAY != 0
     }

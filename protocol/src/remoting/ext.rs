@@ -1,25 +1,30 @@
 use std::fmt;
 
-/// The most extension fields a frame may carry. Real headers have at most some thirty; the bound keeps a hostile header from
-/// costing quadratic time.
+/// The maximum number of extension fields in a frame.
+///
+/// Real headers have about thirty at most. The limit keeps a hostile header from costing quadratic
+/// time.
 pub const MAX_EXT_FIELDS: usize = 256;
 
-/// Room for the names and values of most headers, in bytes.
+/// A capacity in bytes that fits the names and values of most headers.
 const USUAL_TEXT: usize = 256;
-/// The number of fields of most headers, at most.
+/// A number of fields that fits most headers.
 const USUAL_FIELDS: usize = 16;
 
-/// The named string fields of a command (`extFields`). A name occurs once; the last [`set`](Self::set) wins; the order of
-/// first insertion is kept, so that what was read is written back in the same order.
+/// The named string fields of a command (`extFields`).
 ///
-/// All names and values share one buffer: reading a header costs two allocations, however many fields it has.
+/// Names are unique, and the last [`set`](Self::set) wins. Insertion order is kept, so that decoded
+/// fields are encoded in the same order.
+///
+/// All names and values share one buffer: reading a header costs two allocations, however many
+/// fields it has.
 #[derive(Clone, Default)]
 pub struct ExtFields {
     text: String,
     spans: Vec<Span>,
 }
 
-/// Where a name and, right behind it, its value lie in the buffer.
+/// The location in the buffer of a name and the value that follows it.
 #[derive(Clone, Copy)]
 struct Span {
     start: usize,
@@ -28,17 +33,17 @@ struct Span {
 }
 
 impl ExtFields {
-    /// No fields.
+    /// Creates an empty set of fields.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Room for names and values of `bytes` in total, to avoid growing.
+    /// Creates an empty set with capacity for `bytes` of names and values.
     pub fn with_capacity(bytes: usize) -> Self {
         Self { text: String::with_capacity(bytes), spans: Vec::with_capacity(USUAL_FIELDS) }
     }
 
-    /// The value of a field. Names are compared exactly.
+    /// Returns the value of a field. Names are case-sensitive.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.position(name).and_then(|at| self.pair(at)).map(|(_, value)| value)
     }
@@ -54,12 +59,12 @@ impl ExtFields {
         self.commit(start, name.len());
     }
 
-    /// Sets a field to the decimal form of a number, without a detour over a string.
+    /// Sets a field to a decimal number without allocating a string.
     pub fn set_number(&mut self, name: &str, value: impl itoa::Integer) {
         self.set(name, itoa::Buffer::new().format(value));
     }
 
-    /// The fields in order of first insertion.
+    /// Iterates over the fields in insertion order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         (0..self.spans.len()).filter_map(|at| self.pair(at))
     }
@@ -74,18 +79,19 @@ impl ExtFields {
         self.spans.is_empty()
     }
 
-    /// Gives the caller the buffer to append a name and its value to; [`commit`](Self::commit) then makes them a field.
+    /// Returns the buffer, for appending a name and value before [`commit`](Self::commit).
     pub(super) fn buffer(&mut self) -> &mut String {
         &mut self.text
     }
 
-    /// Drops what was appended to the buffer since it had `start` bytes.
+    /// Truncates the buffer to `start` bytes.
     pub(super) fn discard(&mut self, start: usize) {
         self.text.truncate(start);
     }
 
-    /// Makes a field of what was appended to the buffer since it had `start` bytes: a name of `name_len` bytes and its value.
-    /// Both must lie on character boundaries, which is so if they were appended as strings.
+    /// Turns the buffer from `start` on into a field: a name of `name_len` bytes, then its value.
+    ///
+    /// Both must lie on character boundaries, as they do when appended as strings.
     pub(super) fn commit(&mut self, start: usize, name_len: usize) {
         let value_len = self.text.len().saturating_sub(start + name_len);
         let span = Span { start, name_len, value_len };
@@ -99,7 +105,7 @@ impl ExtFields {
     fn position(&self, name: &str) -> Option<usize> {
         let (text, name) = (self.text.as_bytes(), name.as_bytes());
         self.spans.iter().position(|s| {
-            // Length and first byte tell nearly all apart without a call to compare memory.
+            // The length and first byte rule out most names without a full comparison.
             s.name_len == name.len()
                 && (name.is_empty()
                     || text.get(s.start) == name.first()
@@ -118,7 +124,7 @@ impl ExtFields {
     }
 }
 
-/// Equal if they have the same fields, in whatever order.
+/// Equality ignores the order of fields.
 impl PartialEq for ExtFields {
     fn eq(&self, other: &Self) -> bool {
         self.len() == other.len() && self.iter().all(|(name, value)| other.get(name) == Some(value))

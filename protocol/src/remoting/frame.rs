@@ -2,7 +2,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Command, MAX_EXT_FIELDS, SerializeType, binary, json};
 
-/// The longest frame that is accepted unless configured otherwise, the length field included: 16 MiB, as in Apache's processes.
+/// The default frame size limit, including the length field: 16 MiB, as in Apache RocketMQ.
 pub const DEFAULT_MAX_FRAME: usize = 16 * 1024 * 1024;
 
 /// The header length is a 24-bit field.
@@ -10,7 +10,7 @@ const MAX_HEADER: usize = 0x00FF_FFFF;
 const LENGTH_FIELD: usize = 4;
 const TYPE_FIELD: usize = 4;
 
-/// Why bytes are no frame. The stream cannot be trusted any more: close the connection.
+/// A malformed frame. The stream can no longer be trusted, so close the connection.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum FrameError {
     /// The length field is negative or too small for a frame.
@@ -19,17 +19,17 @@ pub enum FrameError {
     /// The length field exceeds the limit.
     #[error("a frame of {length} bytes is over the limit of {limit}")]
     TooLarge {
-        /// What the frame states, the length field included.
+        /// The stated frame size, including the length field.
         length: usize,
-        /// What is allowed.
+        /// The maximum frame size.
         limit: usize,
     },
     /// The header does not fit into the frame.
-    #[error("a header of {header} bytes in a frame with room for {room}")]
+    #[error("a header of {header} bytes exceeds the {room} bytes left in its frame")]
     BadHeaderLength {
-        /// What the frame states.
+        /// The stated header length.
         header: usize,
-        /// What is left of the frame.
+        /// The bytes remaining in the frame.
         room: usize,
     },
     /// The type byte is neither 0 (JSON) nor 1 (binary).
@@ -42,17 +42,19 @@ pub enum FrameError {
     #[error("malformed binary header at {0}")]
     Binary(&'static str),
     /// More than [`MAX_EXT_FIELDS`] fields.
-    #[error("a header of more than {MAX_EXT_FIELDS} fields")]
+    #[error("a header has more than {MAX_EXT_FIELDS} fields")]
     TooManyFields,
 }
 
-/// Takes one frame off the front of `buf`. `Ok(None)`: more bytes are needed, `buf` is as it was. The body shares memory with
-/// `buf`, nothing is copied. `max_frame` is in bytes and counts the length field.
+/// Decodes one frame from the front of `buf`. The body shares memory with `buf`.
 ///
-/// Lengths are checked as soon as they have arrived, so a frame that lies is refused before memory is spent on it.
+/// Returns `Ok(None)` and leaves `buf` unchanged if more bytes are needed. `max_frame` is in bytes
+/// and includes the length field.
+///
+/// Lengths are checked as soon as they arrive, so a bad one is rejected before it costs memory.
 ///
 /// # Errors
-/// The bytes are no frame; see [`FrameError`].
+/// The frame is malformed; see [`FrameError`].
 pub fn decode(buf: &mut BytesMut, max_frame: usize) -> Result<Option<Command>, FrameError> {
     let Some(length) = read_i32(buf, 0) else { return Ok(None) };
     let content = usize::try_from(length).map_err(|_| FrameError::BadLength(length))?;
@@ -93,10 +95,11 @@ pub fn encode(command: &Command, out: &mut BytesMut) {
     out.put_slice(&command.body);
 }
 
-/// Appends a frame without its body; the length field counts the body, which is to be written right after.
+/// Appends a frame without its body. The length includes the body, which the caller writes next.
 ///
-/// A header of 16 MiB or more does not fit into its length field. It is written without its fields and its remark, so that
-/// the stream stays readable and the receiver sees which request or response went wrong.
+/// A header of 16 MiB or more does not fit into its length field. It is written without its fields
+/// and its remark, so that the stream stays readable and the receiver sees which request or
+/// response went wrong.
 pub fn encode_head(command: &Command, out: &mut BytesMut) {
     let start = out.len();
     out.put_slice(&[0; LENGTH_FIELD + TYPE_FIELD]);
@@ -122,7 +125,7 @@ pub fn encode_head(command: &Command, out: &mut BytesMut) {
     }
 }
 
-/// Writes the header and returns its type byte. A field name too long for the binary form makes it JSON.
+/// Writes the header and returns its type byte. Falls back to JSON if a field name is too long.
 fn write_header(command: &Command, out: &mut BytesMut) -> u8 {
     match command.serialize {
         SerializeType::RocketMq if binary::fits(command) => {

@@ -1,17 +1,17 @@
 use super::ExtFields;
 
-/// Why fields do not make the header that was expected.
+/// The reason why fields cannot be decoded as a typed header.
 #[derive(Debug, Clone, thiserror::Error, PartialEq, Eq)]
 pub enum HeaderError {
     /// A required field is absent.
     #[error("the field {0} is missing")]
     Missing(&'static str),
-    /// A field holds something that is not of its type.
+    /// A field's value is invalid for its type.
     #[error("the field {name} cannot be {value:?}")]
     Invalid {
         /// Name on the wire.
         name: &'static str,
-        /// What was there, cut to its first 64 characters.
+        /// The first 64 characters of the value.
         value: String,
     },
 }
@@ -24,7 +24,7 @@ impl HeaderError {
 
 /// A typed view of the fields of a command.
 pub trait Header: Sized {
-    /// Reads the fields this header knows; others are left alone.
+    /// Decodes this header's fields and ignores all others.
     ///
     /// # Errors
     /// A required field is missing or a value cannot be read.
@@ -34,9 +34,9 @@ pub trait Header: Sized {
     fn encode(&self, ext: &mut ExtFields);
 }
 
-/// A value of a field. Everything travels as the text that Java's `toString` gives.
+/// A field value, encoded as the text that Java's `toString` produces.
 pub(super) trait Field: Sized {
-    /// What the value is if the field is absent.
+    /// Returns the value to use if the field is absent.
     fn absent(name: &'static str) -> Result<Self, HeaderError> {
         Err(HeaderError::Missing(name))
     }
@@ -107,8 +107,9 @@ impl<T: Field> Field for Option<T> {
     }
 }
 
-/// Declares headers: each field once, with its type and its name on the wire. An absent field is an error unless it is an
-/// `Option` or has a default behind `or`.
+/// Declares headers, with the type and wire name of each field.
+///
+/// An absent field is an error unless it is an `Option` or has a default after `or`.
 macro_rules! headers {
     (@read $ext:ident $wire:literal) => { $crate::remoting::header::Field::read($wire, $ext)? };
     (@read $ext:ident $wire:literal $default:expr) => {

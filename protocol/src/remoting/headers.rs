@@ -1,5 +1,6 @@
-//! The headers of requests and responses, as `remoting.md` of the project's facts lists them. Times are milliseconds: moments
-//! since the epoch by the broker's clock, durations otherwise.
+//! Typed request and response headers.
+//!
+//! Durations are in milliseconds. Timestamps are Unix milliseconds by the broker's clock.
 
 mod admin;
 mod consume;

@@ -1,19 +1,24 @@
-//! What sidecar and broker tell each other of a client that holds messages: ours, beside what upstream's requests say. Others ignore it.
+//! Fields that describe a lease holder. They are Waybill extensions that other brokers ignore.
 //!
 //! In BATCH_CHANGE_MESSAGE_INVISIBLETIME the fields are keys of an entry, with the same names.
 
-/// The ext field of POP_MESSAGE and CHANGE_MESSAGE_INVISIBLETIME: `true` if the client itself named the invisible duration, `false` if
-/// its sidecar chose it and extends it. Silence of the client does not end early what it named itself.
+/// Ext field of POP_MESSAGE and CHANGE_MESSAGE_INVISIBLETIME: the origin of the invisible duration.
+///
+/// It is `true` if the client chose the duration, and `false` if the sidecar chose it and renews
+/// the lease. A duration that the client chose is not cut short just because the client is silent.
 pub const NAMED_BY_CLIENT: &str = "namedByClient";
 
-/// The ext field of CHANGE_MESSAGE_INVISIBLETIME that releases a message because its holder died: the number of messages that the holder
-/// held in all at that time, this one included, of every topic and broker. An ordinary end of a client is no death.
+/// Ext field of a CHANGE_MESSAGE_INVISIBLETIME that releases a message because its holder died.
+///
+/// The value is the holder's total number of leases at the time, across all topics and brokers and
+/// including this one. A clean shutdown does not count as a death.
 pub const HOLDER_DIED_WITH: &str = "holderDiedWith";
 
-/// The ext field of POP_MESSAGE: the number of messages that the client holds already which are not of this group and topic on this
-/// broker.
+/// Ext field of POP_MESSAGE: the number of the client's leases in other groups, topics or brokers.
 pub const HELD_ELSEWHERE: &str = "heldElsewhere";
 
-/// The ext field of the answer to POP_MESSAGE: the most messages that the client may hold in all, of every topic and broker, as long as it
-/// holds those of this answer. Not there: any number.
+/// Ext field of the POP_MESSAGE response: a limit on the client's total number of leases.
+///
+/// The limit spans all topics and brokers, and applies while the client holds the messages of this
+/// response. Without the field there is no limit.
 pub const HELD_MAX: &str = "heldMax";

@@ -1,5 +1,7 @@
-//! The JSON header. It is read straight into a command and its fields into their one buffer; it is written by hand in the order
-//! of keys that Apache's processes use.
+//! The JSON header.
+//!
+//! Decoding fills a command and its field buffer directly. Encoding is handwritten, and uses the
+//! same key order as Apache RocketMQ.
 
 use std::fmt;
 
@@ -43,7 +45,7 @@ fn number(value: i32, out: &mut BytesMut) {
     out.put_slice(itoa::Buffer::new().format(value).as_bytes());
 }
 
-/// Appends a JSON string. Stretches without special characters are copied whole.
+/// Appends a JSON string, copying runs without special characters in one piece.
 fn string(text: &str, out: &mut BytesMut) {
     out.reserve(text.len() + 2);
     out.put_u8(b'"');
@@ -79,7 +81,7 @@ fn escape(byte: u8, out: &mut BytesMut) {
 
 /// Reads the header; the body is left empty. Unknown keys are skipped, missing numbers are 0.
 pub(super) fn decode(head: &[u8]) -> Result<Command, FrameError> {
-    // Once for all: the reader then need not check each string.
+    // Validating once spares the parser a check for each string.
     let text = std::str::from_utf8(head).map_err(|_| FrameError::Json("not UTF-8".to_owned()))?;
     let mut too_many = false;
     let mut reader = serde_json::Deserializer::from_str(text);
@@ -135,9 +137,9 @@ impl Visitor<'_> for KeySeed {
 }
 
 struct HeadSeed<'a> {
-    /// Bytes of the header: enough for all its fields.
+    /// The header length, which is enough capacity for all its fields.
     capacity: usize,
-    /// Tells the one error of our own from those of the parser.
+    /// Distinguishes our field limit from the parser's own errors.
     too_many: &'a mut bool,
 }
 
@@ -260,7 +262,8 @@ impl<'de> Visitor<'de> for ExtSeed<'_> {
     }
 }
 
-/// Appends a string, or the text of a number or boolean (some clients do not quote them), to a buffer. False for `null`.
+/// Appends a string, number or boolean to a buffer as text; some clients do not quote values.
+/// Yields false for `null`.
 struct AppendSeed<'a>(&'a mut String);
 
 impl<'de> DeserializeSeed<'de> for AppendSeed<'_> {

@@ -1,4 +1,4 @@
-/// The language a peer says it is written in. Only statistics depend on it.
+/// The programming language that a peer reports. It is used only for statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash)]
 #[repr(u8)]
 #[allow(missing_docs)] // the names say it all
@@ -15,13 +15,13 @@ pub enum Language {
     Go = 9,
     Php = 10,
     Oms = 11,
-    /// What we say of ourselves.
+    /// The language that Waybill reports.
     #[default]
     Rust = 12,
     NodeJs = 13,
 }
 
-/// All languages with the names of the JSON header; the position is the number of the binary header.
+/// The names used in JSON headers, indexed by the numbers used in binary headers.
 const NAMES: [(&str, Language); 14] = [
     ("JAVA", Language::Java),
     ("CPP", Language::Cpp),
@@ -40,17 +40,17 @@ const NAMES: [(&str, Language); 14] = [
 ];
 
 impl Language {
-    /// The number of the binary header.
+    /// Returns the number used in binary headers.
     pub fn number(self) -> u8 {
         self as u8
     }
 
-    /// The name of the JSON header, such as `NODE_JS`.
+    /// Returns the name used in JSON headers, such as `NODE_JS`.
     pub fn name(self) -> &'static str {
         NAMES.get(usize::from(self.number())).map_or("OTHER", |(name, _)| name)
     }
 
-    /// An unknown number is [`Language::Other`]: a language invented tomorrow must not break a connection.
+    /// Maps an unknown number to [`Language::Other`], so that a new language breaks no connection.
     pub fn from_number(number: u8) -> Self {
         NAMES.get(usize::from(number)).map_or(Language::Other, |(_, language)| *language)
     }

@@ -1,18 +1,18 @@
-//! The three lists in the answer to a pop: entries of three words, separated by `;`.
+//! The three lists in a pop response. Entries have three fields and are separated by `;`.
 
 use std::fmt::Write;
 
 use crate::handle::TopicType;
 
-/// A list that does not have the form it must have. Holds the entry, cut to its first 64 characters.
+/// A malformed list, with the first 64 characters of the offending entry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("malformed entry in the answer to a pop: {0:?}")]
+#[error("malformed entry in a pop response: {0:?}")]
 pub struct PopInfoError(pub String);
 
-/// An entry of `startOffsetInfo`: where the pop began in a queue.
+/// An entry of `startOffsetInfo`: the offset at which the pop started in a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StartOffset {
-    /// Which topic the queue is of.
+    /// The kind of topic that the queue belongs to.
     pub kind: TopicType,
     /// The queue.
     pub queue_id: i32,
@@ -23,7 +23,7 @@ pub struct StartOffset {
 /// An entry of `msgOffsetInfo`: the messages of a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MsgOffsets {
-    /// Which topic the queue is of.
+    /// The kind of topic that the queue belongs to.
     pub kind: TopicType,
     /// The queue.
     pub queue_id: i32,
@@ -31,14 +31,14 @@ pub struct MsgOffsets {
     pub offsets: Vec<i64>,
 }
 
-/// An entry of `orderCountInfo`: how often messages were delivered before.
+/// An entry of `orderCountInfo`: the number of earlier deliveries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OrderCount {
-    /// Which topic the queue is of.
+    /// The kind of topic that the queue belongs to.
     pub kind: TopicType,
     /// The queue.
     pub queue_id: i32,
-    /// The message, or `None`: all messages of the queue that have no entry of their own.
+    /// The message's offset, or `None` for all messages of the queue without their own entry.
     pub offset: Option<i64>,
     /// Deliveries before this one.
     pub count: i32,
@@ -52,7 +52,7 @@ pub fn encode_start_offsets(entries: &[StartOffset]) -> String {
 /// Reads `startOffsetInfo`.
 ///
 /// # Errors
-/// An entry does not have three words or a word is no number.
+/// An entry does not have three fields, or a field is not a number.
 pub fn decode_start_offsets(text: &str) -> Result<Vec<StartOffset>, PopInfoError> {
     entries(text, |[kind, queue, offset]| {
         Some(StartOffset {
@@ -78,7 +78,7 @@ pub fn encode_msg_offsets(entries: &[MsgOffsets]) -> String {
 /// Reads `msgOffsetInfo`.
 ///
 /// # Errors
-/// An entry does not have three words or a word is no number.
+/// An entry does not have three fields, or a field is not a number.
 pub fn decode_msg_offsets(text: &str) -> Result<Vec<MsgOffsets>, PopInfoError> {
     entries(text, |[kind, queue, offsets]| {
         Some(MsgOffsets {
@@ -100,7 +100,7 @@ pub fn encode_order_counts(entries: &[OrderCount]) -> String {
 /// Reads `orderCountInfo`.
 ///
 /// # Errors
-/// An entry does not have three words or a word is no number.
+/// An entry does not have three fields, or a field is not a number.
 pub fn decode_order_counts(text: &str) -> Result<Vec<OrderCount>, PopInfoError> {
     entries(text, |[kind, place, count]| {
         let (queue, offset) = match place.strip_prefix("qo") {

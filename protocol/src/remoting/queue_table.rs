@@ -1,5 +1,7 @@
-//! Tables by queue. Upstream writes them as objects whose keys are objects, `{"offsetTable":{{"brokerName":"b",…}:7}}`, which is no
-//! JSON and all that its tools read.
+//! Tables keyed by queue.
+//!
+//! Apache RocketMQ writes them with objects as keys: `{"offsetTable":{{"brokerName":"b",…}:7}}`.
+//! This is not valid JSON, but its tools read nothing else.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -21,7 +23,8 @@ pub struct MessageQueue {
     pub topic: String,
 }
 
-/// Writes a body whose field `name` is a table by queue; `more` are further fields with their values as JSON.
+/// Writes a body whose field `name` is a table by queue; `more` are further fields with their
+/// values as JSON.
 ///
 /// # Errors
 /// A value that cannot be written as JSON.
@@ -47,10 +50,11 @@ pub fn write<V: Serialize>(
     Ok(out)
 }
 
-/// Reads the table by queue in the field `name` of a body, in the order of its queues; empty if there is none.
+/// Reads the table by queue in the field `name` of a body, in the order of its queues; empty if
+/// there is none.
 ///
 /// # Errors
-/// The body is neither JSON nor what upstream writes in its place, or a value is of another type.
+/// The body is neither JSON nor Apache's variant of it, or a value has the wrong type.
 pub fn read<V: DeserializeOwned>(
     name: &str,
     body: &[u8],
@@ -65,7 +69,7 @@ pub fn read<V: DeserializeOwned>(
     Ok(rows)
 }
 
-/// Makes text of keys that are objects. Borrowed if there are none.
+/// Turns keys that are objects into strings. Borrows the input if there are none.
 fn quote_object_keys(text: &[u8]) -> Cow<'_, [u8]> {
     let mut out = Vec::new();
     let (mut copied, mut at) = (0, 0);
@@ -94,7 +98,7 @@ fn quote_object_keys(text: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(out)
 }
 
-/// The end of an object that starts at `at` and has no other in it.
+/// Returns the end of the object at `at`, provided that it has no nested objects.
 fn flat_object_end(text: &[u8], mut at: usize) -> Option<usize> {
     if text.get(at) != Some(&b'{') {
         return None;
@@ -112,7 +116,7 @@ fn flat_object_end(text: &[u8], mut at: usize) -> Option<usize> {
     }
 }
 
-/// The position behind the closing quote of a string whose text starts at `at`.
+/// Returns the position after the closing quote of a string whose content starts at `at`.
 fn string_end(text: &[u8], mut at: usize) -> usize {
     while let Some(&byte) = text.get(at) {
         at += match byte {

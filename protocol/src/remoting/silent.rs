@@ -1,4 +1,6 @@
-//! What a sidecar says of clients that went away, beside the body of VOUCH_FOR_CLIENTS. Ours; others ignore it.
+//! The way in which a sidecar lost its clients. A Waybill extension that other brokers ignore.
 
-/// The ext field of VOUCH_FOR_CLIENTS that is there if the clients in `gone` are only silent. Without it their connections were closed or broken.
+/// Ext field of VOUCH_FOR_CLIENTS, present if the clients in `gone` merely stopped responding.
+///
+/// If it is absent, their connections were closed or broken.
 pub const SILENT: &str = "silent";

@@ -1,4 +1,4 @@
-//! What a consumer subscribes to in all: ours, beside what upstream's requests say. Others ignore it.
+//! A consumer's full list of topics. A Waybill extension that other brokers ignore.
 
-/// The ext field of POP_MESSAGE: all topics that the client subscribes to, sorted and joined by commas. Not there: not known.
+/// Ext field of POP_MESSAGE: the client's topics, sorted and joined by commas. Absent if unknown.
 pub const SUBSCRIBED_TOPICS: &str = "subscribedTopics";

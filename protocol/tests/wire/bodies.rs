@@ -1,4 +1,4 @@
-//! JSON bodies as others write them, and as we do.
+//! JSON bodies from other implementations, and our own.
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -28,7 +28,7 @@ fn a_route_with_and_without_quotes() {
         (route.queue_datas[0].read_queue_nums, route.queue_datas[0].write_queue_nums),
         (8, 4)
     );
-    // Written with quotes and without nulls, the table old clients want included.
+    // The output has quoted keys, no nulls, and the table that old clients require.
     assert_eq!(text(&route), serde_json::from_slice::<serde_json::Value>(with).unwrap());
 }
 
@@ -73,7 +73,7 @@ fn what_is_not_the_json_expected() {
     assert!(HeartbeatData::from_json(b"{\"clientID\":\"\xFF\"}").is_err());
 }
 
-/// What a broker has left decides whether it may go: half an answer is none.
+/// This body decides whether a broker may be removed, so a partial one is rejected.
 #[test]
 fn what_is_left_is_said_in_full() {
     let all = json!({"permission": 4, "unread": 1, "inFlight": 0, "delayed": 0, "half": 0, "deadLetters": 0, "topics": ["t"]});

@@ -1,4 +1,4 @@
-//! The numbers against their table.
+//! Checks the codes against the reference table.
 
 use serde_json::Value;
 use waybill_protocol::remoting::codes::{canonical, client_error, own, request, response};

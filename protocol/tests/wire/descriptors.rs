@@ -1,4 +1,5 @@
-//! Our interface against the table of `apache.rocketmq.v2`: every message, field, enum value and method, in both directions.
+//! Compares every message, field, enum value and method with the reference table of
+//! `apache.rocketmq.v2`, in both directions.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use waybill_protocol::grpc::FILE_DESCRIPTOR_SET;
 const TABLE: &str = include_str!("../data/grpc-descriptors.json");
 const PACKAGE: &str = "apache.rocketmq.v2";
 
-/// One line per fact, so that a difference reads as the line that is missing or too many.
+/// One line per fact, so that a difference shows as a missing or extra line.
 type Facts = BTreeSet<String>;
 
 fn text<'a>(value: &'a Value, key: &str) -> &'a str {

@@ -1,4 +1,4 @@
-//! Frames in both forms of header.
+//! Frames with JSON and binary headers.
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
@@ -110,7 +110,7 @@ fn lengths_that_lie_are_refused_at_once() {
     // The limit counts the length field.
     assert_eq!(lie(&[0, 0xFF, 0xFF, 0xFC, 0]), Ok(None));
     assert!(lie(&[0, 0xFF, 0xFF, 0xFD, 0]).is_err());
-    // Type and length of the header are judged before the frame is whole.
+    // The header's type and length are checked before the frame is complete.
     assert_eq!(
         lie(&[0, 0, 0, 9, 0, 0, 0, 6]),
         Err(FrameError::BadHeaderLength { header: 6, room: 5 })

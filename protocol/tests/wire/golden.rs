@@ -1,5 +1,6 @@
-//! Bytes taken from Apache RocketMQ 5.5.0 (`tests/golden/README.md` says how). `index.json` has what an independent decoder
-//! read in them.
+//! Bytes captured from Apache RocketMQ 5.5.0; see `tests/golden/README.md`.
+//!
+//! `index.json` has the output of an independent decoder for them.
 
 use std::fs;
 use std::path::PathBuf;
@@ -49,7 +50,7 @@ fn every_frame_reads_as_the_index_says() {
             if binary { SerializeType::RocketMq } else { SerializeType::Json },
             "{name}"
         );
-        // The independent decoder does not restore cut codes.
+        // The independent decoder does not restore truncated codes.
         let code = if binary { i64::from(command.code as i16) } else { i64::from(command.code) };
         assert_eq!(code, number(&expected["code"]), "{name}");
         let language = &expected["language"];
@@ -64,7 +65,7 @@ fn every_frame_reads_as_the_index_says() {
             assert_eq!(i64::from(ours), number(&expected[key]), "{name} {key}");
         }
         assert_eq!(command.remark.as_deref(), expected["remark"].as_str(), "{name}");
-        // The independent decoder reads an empty text of the binary form as none.
+        // The independent decoder treats an empty string in a binary header as absent.
         let fields: serde_json::Map<_, _> = command
             .ext
             .iter()
@@ -89,8 +90,8 @@ fn every_frame_reads_as_the_index_says() {
     assert!(frames > 100, "only {frames} frames");
 }
 
-/// Binary headers are written as Apache writes them, and so are the JSON headers of Java processes: same keys in the same order,
-/// same escapes. Only an empty `extFields` is left out by us.
+/// Our headers match Apache's binary headers and the JSON headers of its Java processes, including
+/// key order and escapes. The only difference is that we omit an empty `extFields`.
 #[test]
 fn frames_are_written_to_the_same_bytes() {
     let (mut binary, mut json) = (0, 0);
@@ -174,7 +175,7 @@ fn a_pop_and_its_answer() {
         (ask.queue_id, ask.max_msg_nums, ask.invisible_time, ask.order),
         (-1, 3, 60_000, Some(false))
     );
-    // Apache's proxy leaves the time of birth to the broker.
+    // Apache's proxy leaves `bornTime` to the broker.
     let proxy: PopMessageRequestHeader = frame("proxy-pop-message.request.bin").header().unwrap();
     assert_eq!((proxy.born_time, proxy.init_mode, proxy.max_msg_nums), (0, 1, 32));
 
@@ -287,7 +288,7 @@ fn sends() {
 
 #[test]
 fn routes_and_settings() {
-    // Each captured with a port of its own.
+    // Each of these was captured with a different port.
     for name in [
         "json-get-route.response.bin",
         "json-get-route-old-client.response.bin",
@@ -339,7 +340,7 @@ fn routes_and_settings() {
     assert_eq!(beat.consumer_data_set[0].subscription_data_set[0].sub_string, "*");
 }
 
-/// What we write for a topic or a group is what Apache writes, whatever the order of the keys.
+/// Topic and group settings match Apache's JSON, apart from key order.
 #[test]
 fn settings_are_written_as_apache_writes_them() {
     let same = |ours: Bytes, theirs: Bytes| {

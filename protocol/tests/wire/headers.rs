@@ -1,4 +1,4 @@
-//! Headers against the names of the wire.
+//! Checks headers against their wire names.
 
 use proptest::prelude::*;
 use waybill_protocol::remoting::*;
@@ -16,7 +16,7 @@ fn fields(text: &str) -> ExtFields {
     text.split_whitespace().filter_map(|field| field.split_once('=')).collect()
 }
 
-/// Reads fields, writes them again, and expects the same text; then misses each required field.
+/// Checks that the fields round-trip, and that omitting any required field is an error.
 fn exact<H: Header + std::fmt::Debug>(all: &str, required: &[&str]) {
     let header = H::decode(&fields(all)).unwrap();
     assert_eq!(written(&header).join(" "), all);

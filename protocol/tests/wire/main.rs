@@ -1,4 +1,4 @@
-//! What the crate promises about bytes. One binary, because each links all of gRPC.
+//! Tests of the wire formats. They share one program because each program links all of gRPC.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, unreachable_pub)]
 
 mod bodies;

@@ -127,7 +127,7 @@ fn lengths_that_lie() {
     assert_eq!(lied(52, &[0, 1, 0, 0]), MessageError::BadNumber { field: "port", value: 65_536 });
     assert_eq!(lied(88, b"j"), MessageError::BodyChecksum);
     assert_eq!(lied(94, &[0xFF]), MessageError::NotUtf8("topic"));
-    // Hosts that are longer than the message has room for.
+    // The host fields extend past the end of the message.
     assert!(matches!(
         lied(39, &[0x30]),
         MessageError::Truncated(_)

@@ -1,4 +1,4 @@
-//! The fuzz targets on a bounded, repeatable stream of damaged valid inputs, so that each run of the tests has a little of it.
+//! Runs the fuzz targets on a bounded, repeatable set of mutated inputs in every test run.
 
 use crate::support::{seeds, targets};
 
@@ -15,7 +15,7 @@ impl Dice {
         (self.0 % below.max(1) as u64) as usize
     }
 
-    /// Damages an input in one to four places, mostly where and how parsers go wrong.
+    /// Applies one to four mutations, favouring those that tend to break parsers.
     fn damage(&mut self, input: &mut Vec<u8>, other: &[u8]) {
         const EVIL: [&[u8]; 8] = [
             &[0xFF; 4],
@@ -71,7 +71,7 @@ fn damaged_inputs_break_no_promise() {
     }
 }
 
-/// Bytes by chance, each target's share of them: what no valid input is near to.
+/// Random bytes cover inputs that are far from any valid one.
 #[test]
 fn bytes_by_chance_break_no_promise() {
     for (_name, target) in targets::ALL {
@@ -80,13 +80,13 @@ fn bytes_by_chance_break_no_promise() {
             let length = dice.roll(256);
             let input: Vec<u8> = (0..length).map(|_| dice.roll(256) as u8).collect();
             target(&input);
-            // The same as text, which some targets ask for before anything else.
+            // Some targets only get past their first check with valid UTF-8.
             target(String::from_utf8_lossy(&input).as_bytes());
         }
     }
 }
 
-/// Every prefix of every valid input: the place where reading goes one too far is always at an end.
+/// Tries every prefix of every valid input, because over-reads happen at the end of the input.
 #[test]
 fn prefixes_break_no_promise() {
     for (name, target) in targets::ALL {

@@ -4,7 +4,8 @@ use super::bodies::bodies;
 use super::{BitSet, JsonBody};
 use crate::handle::TopicType;
 
-/// The body of BATCH_CHANGE_MESSAGE_INVISIBLETIME. A `null` entry is read as an empty one, whose handle does not parse.
+/// The body of BATCH_CHANGE_MESSAGE_INVISIBLETIME. A `null` entry is read as an empty one, whose
+/// handle does not parse.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BatchChangeInvisibleBody {
@@ -25,18 +26,20 @@ fn null_is_empty<'de, D: Deserializer<'de>>(
 bodies! {
     /// The body of BATCH_ACK_MESSAGE.
     BatchAckBody {
-        /// The broker meant.
+        /// The target broker.
         broker_name: String,
-        /// Worked on in order; not all or nothing.
+        /// The acks, which are processed in order and not atomically.
         acks: Vec<BatchAck>,
     }
 
-    /// Acknowledges messages that one pop took from one queue. Written with short keys, read with short and long ones.
+    /// Acknowledges messages that one pop received from one queue.
+    ///
+    /// Encoding uses short keys; decoding accepts short and long ones.
     BatchAck {
         /// The consumer group.
         #[serde(rename = "c", alias = "consumerGroup")]
         consumer_group: String,
-        /// The topic as the consumer knows it; with `retry` and the group it gives the real one.
+        /// The subscribed topic. With `retry` and the group, it determines the real topic.
         #[serde(rename = "t", alias = "topic")]
         topic: String,
         /// The kind of the real topic.
@@ -51,10 +54,10 @@ bodies! {
         /// Fourth field of the receipt handles.
         #[serde(rename = "rq", alias = "reviveQueueId")]
         revive_queue_id: i32,
-        /// When the leases began, milliseconds since the epoch.
+        /// The start of the leases, in Unix milliseconds.
         #[serde(rename = "pt", alias = "popTime")]
         pop_time: i64,
-        /// Their length, milliseconds.
+        /// The invisible duration in milliseconds.
         #[serde(rename = "it", alias = "invisibleTime")]
         invisible_time: i64,
         /// Bit i stands for the offset `start_offset` + i.
@@ -62,7 +65,8 @@ bodies! {
         bit_set: BitSet,
     }
 
-    /// Optional answer to BATCH_ACK_MESSAGE: a result per message, in the order of acks and bits. Ours; others ignore it.
+    /// The optional response body of BATCH_ACK_MESSAGE: one result per message, in the order of
+    /// acks and bits. A Waybill extension, which other implementations ignore.
     EntryCodes {
         /// One per message.
         entries: Vec<EntryCode>,
@@ -70,15 +74,15 @@ bodies! {
 
     /// The result for one message.
     EntryCode {
-        /// A number of [`crate::remoting::codes::response`].
+        /// A code from [`crate::remoting::codes::response`].
         code: i32,
     }
 
-    /// Moves the end of one lease.
+    /// Moves the deadline of one lease.
     BatchChangeInvisibleEntry {
-        /// Empty: that of the request's header.
+        /// The consumer group. If empty, the request header's value applies.
         consumer_group: String,
-        /// The real topic. Empty: that of the request's header.
+        /// The real topic. If empty, the request header's value applies.
         topic: String,
         /// The queue of the message.
         queue_id: i32,
@@ -86,25 +90,25 @@ bodies! {
         extra_info: String,
         /// The queue offset of the message.
         offset: i64,
-        /// From now on, milliseconds.
+        /// The new invisible duration, in milliseconds from now.
         invisible_time: i64,
-        /// The lite topic, if it is one.
+        /// The lite topic, if any.
         #[serde(skip_serializing_if = "Option::is_none")]
         lite_topic: Option<String>,
         /// The next delivery is not counted as another attempt.
         suspend: bool,
-        /// A word of [`crate::remoting::ChangedBy`]. Ours; others ignore it.
+        /// The wire name of a [`crate::remoting::ChangedBy`]. A Waybill extension.
         #[serde(skip_serializing_if = "Option::is_none")]
         changed_by: Option<String>,
-        /// See [`crate::remoting::NAMED_BY_CLIENT`]. Ours; others ignore it.
+        /// See [`crate::remoting::NAMED_BY_CLIENT`]. A Waybill extension.
         #[serde(skip_serializing_if = "Option::is_none")]
         named_by_client: Option<bool>,
-        /// See [`crate::remoting::HOLDER_DIED_WITH`]. Ours; others ignore it.
+        /// See [`crate::remoting::HOLDER_DIED_WITH`]. A Waybill extension.
         #[serde(skip_serializing_if = "Option::is_none")]
         holder_died_with: Option<u32>,
     }
 
-    /// The answer to BATCH_CHANGE_MESSAGE_INVISIBLETIME.
+    /// The response to BATCH_CHANGE_MESSAGE_INVISIBLETIME.
     BatchChangeInvisibleResult {
         /// One per entry of the request, in its order.
         entries: Vec<BatchChangeInvisibleResultEntry>,
@@ -112,11 +116,11 @@ bodies! {
 
     /// The result for one lease.
     BatchChangeInvisibleResultEntry {
-        /// A number of [`crate::remoting::codes::response`].
+        /// A code from [`crate::remoting::codes::response`].
         code: i32,
-        /// When the lease began, milliseconds since the epoch; 0 on failure.
+        /// The start of the lease in Unix milliseconds; 0 on failure.
         pop_time: i64,
-        /// Its length from then on, milliseconds; 0 on failure.
+        /// The invisible duration in milliseconds from `pop_time`; 0 on failure.
         invisible_time: i64,
         /// The fourth field of the receipt handle.
         revive_qid: i32,
@@ -124,7 +128,7 @@ bodies! {
 }
 
 impl BatchAck {
-    /// The offsets that are acknowledged, ascending. Those beyond the range of an offset are left out.
+    /// Returns the acknowledged offsets in ascending order, skipping any that overflow.
     pub fn offsets(&self) -> impl Iterator<Item = i64> {
         self.bit_set.iter().filter_map(|bit| self.start_offset.checked_add(bit as i64))
     }

@@ -3,24 +3,25 @@ use base64::engine::general_purpose::STANDARD;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Why a bit cannot be set, or a text is no set of bits.
+/// An error in setting a bit or decoding a bit set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BitSetError {
     /// A bit at or beyond [`BitSet::MAX_BITS`].
     #[error("bit {0} is beyond the limit of {max}", max = BitSet::MAX_BITS)]
     TooLarge(usize),
     /// Not base64.
-    #[error("a set of bits is not base64")]
+    #[error("a bit set is not valid base64")]
     NotBase64,
 }
 
-/// A set of small numbers in the form of Java's `BitSet.toByteArray`: bit i is in byte i / 8 with mask 1 << (i % 8). In JSON it
-/// is base64.
+/// A set of small numbers in the form of Java's `BitSet.toByteArray`: bit i is in byte i / 8 with
+/// mask 1 << (i % 8). In JSON it is base64.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Hash)]
 pub struct BitSet(Vec<u8>);
 
 impl BitSet {
-    /// Bits a set may have. Memory and time grow with the highest bit, so a hostile or odd one is refused: split instead.
+    /// The maximum size of a set, because memory and time grow with the highest bit. Split larger
+    /// ranges into several sets.
     pub const MAX_BITS: usize = 65_536;
 
     /// The empty set.
@@ -50,7 +51,7 @@ impl BitSet {
         self.0.get(bit / 8).is_some_and(|byte| byte & (1 << (bit % 8)) != 0)
     }
 
-    /// The bits, ascending.
+    /// Iterates over the set bits in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = usize> {
         self.0.iter().enumerate().filter(|(_, byte)| **byte != 0).flat_map(|(at, byte)| {
             let byte = *byte;
@@ -71,7 +72,7 @@ impl BitSet {
     /// Reads the base64 form.
     ///
     /// # Errors
-    /// It is not base64, or has bits beyond [`Self::MAX_BITS`].
+    /// The text is not base64, or has bits beyond [`Self::MAX_BITS`].
     pub fn from_base64(text: &str) -> Result<Self, BitSetError> {
         if text.len() > Self::MAX_BITS / 8 * 4 / 3 + 4 {
             return Err(BitSetError::TooLarge(text.len() / 4 * 3 * 8));

@@ -1,5 +1,5 @@
-/// Declares JSON bodies: each field once, `name: Type` or `name: Type = default`. Keys are the field names in camel case unless
-/// a `#[serde(rename = …)]` says otherwise.
+/// Declares JSON bodies: each field once, `name: Type` or `name: Type = default`. Keys are the
+/// field names in camel case unless a `#[serde(rename = …)]` says otherwise.
 macro_rules! bodies {
     (@default) => { Default::default() };
     (@default $default:expr) => { $default };

@@ -6,13 +6,13 @@ bodies! {
         /// The client.
         #[serde(rename = "clientID")]
         client_id: String,
-        /// Hash of the subscriptions; 0: the client does not use it.
+        /// A hash of the subscriptions, or 0 if the client does not compute one.
         heartbeat_fingerprint: i32,
         /// Whether the subscriptions are left out because the broker knows them.
         without_sub: bool,
-        /// Groups it produces in.
+        /// The client's producer groups.
         producer_data_set: Vec<ProducerData>,
-        /// Groups it consumes in.
+        /// The client's consumer groups.
         consumer_data_set: Vec<ConsumerData>,
     }
 
@@ -22,7 +22,7 @@ bodies! {
         group_name: String,
     }
 
-    /// A consumer group and what it reads.
+    /// A consumer group and its subscriptions.
     ConsumerData {
         /// The group.
         group_name: String,
@@ -32,54 +32,55 @@ bodies! {
         message_model: String = "CLUSTERING".to_owned(),
         /// Such as `CONSUME_FROM_LAST_OFFSET`.
         consume_from_where: String = "CONSUME_FROM_LAST_OFFSET".to_owned(),
-        /// By topic.
+        /// One subscription per topic.
         subscription_data_set: Vec<SubscriptionData>,
-        /// Unused remnant of units of deployment.
+        /// An unused legacy flag for deployment units.
         unit_mode: bool,
     }
 
-    /// What a group wants of a topic.
+    /// A group's subscription to a topic.
     SubscriptionData {
         /// Unused: false.
         class_filter_mode: bool,
         /// The topic.
         topic: String,
-        /// The filter as the user wrote it; `*` is all.
+        /// The filter as the user wrote it; `*` matches everything.
         sub_string: String,
-        /// The tags of the filter; none for all.
+        /// The tags of the filter; empty if it matches everything.
         tags_set: Vec<String>,
         /// [`crate::message::java_hash`] of each tag.
         code_set: Vec<i32>,
-        /// Newer is higher: milliseconds since the epoch.
+        /// The version of the subscription, as a time in Unix milliseconds.
         sub_version: i64,
         /// `TAG` or `SQL92`.
         expression_type: String = "TAG".to_owned(),
     }
 
-    /// The body of VOUCH_FOR_CLIENTS: a sidecar tells a broker which of its clients are alive. Ours.
+    /// The body of VOUCH_FOR_CLIENTS, which lists a sidecar's live clients. A Waybill extension.
     ///
-    /// A client that nobody has vouched for during the broker's `clientGoneAfter` is taken for dead, and what it holds is given
-    /// back. So a sidecar repeats this for all its clients several times in that span, and at once for a client that is new.
+    /// A client is lost, and its leases are released, if no sidecar vouches for it within the
+    /// broker's `clientGoneAfter`. A sidecar therefore vouches for all its clients several times
+    /// per period, and for a new client at once.
     VouchBody {
-        /// The sidecar: another text in each process.
+        /// An id that is unique to the sidecar process.
         sidecar_id: String,
         /// Clients that it knows to be alive.
         alive: Vec<String>,
-        /// Clients that it takes for gone and will vouch for no more.
+        /// Clients that it considers lost and no longer vouches for.
         gone: Vec<String>,
-        /// Clients that said goodbye: what they hold is left to its leases.
+        /// Clients that shut down cleanly. Their leases run until their deadlines.
         left: Vec<String>,
     }
 
-    /// The answer to VOUCH_FOR_CLIENTS.
+    /// The response to VOUCH_FOR_CLIENTS.
     VouchAnswer {
-        /// Those of `gone` for which another sidecar vouches: what they hold must not be given back.
+        /// The clients in `gone` that another sidecar vouches for. Do not release their leases.
         elsewhere: Vec<String>,
-        /// The broker's `clientGoneAfter`, milliseconds; 0: it gives nothing back by itself.
+        /// The broker's `clientGoneAfter` in milliseconds; 0 if it never releases leases itself.
         client_gone_after: i64,
     }
 
-    /// The consumers of a group: the answer to GET_CONSUMER_LIST_BY_GROUP.
+    /// The consumers of a group: the response to GET_CONSUMER_LIST_BY_GROUP.
     ConsumerList {
         /// Client ids.
         consumer_id_list: Vec<String>,

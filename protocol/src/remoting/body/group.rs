@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::DataVersion;
 use super::bodies::bodies;
 
-/// How the delays between attempts are found.
+/// The source of the delays between attempts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum GroupRetryPolicyType {
@@ -25,7 +25,7 @@ bodies! {
         consume_enable: bool = true,
         /// Whether it may start from the oldest message.
         consume_from_min_enable: bool = true,
-        /// Whether all its consumers may get all messages.
+        /// Whether broadcast consumption is allowed.
         consume_broadcast_enable: bool = true,
         /// Whether it is a FIFO group.
         consume_message_orderly: bool,
@@ -39,13 +39,13 @@ bodies! {
         broker_id: i64,
         /// The broker id to read from when the first is slow.
         which_broker_when_consume_slowly: i64 = 1,
-        /// Whether its consumers are told when one comes or goes.
+        /// Whether its consumers are notified when one joins or leaves.
         notify_consumer_ids_changed_enable: bool = true,
-        /// Bits of units of deployment; 0.
+        /// Legacy flags for deployment units; always 0.
         group_sys_flag: i32,
         /// Longest time a consumer works on a message, in minutes.
         consume_timeout_minute: i32 = 15,
-        /// The subscriptions it is bound to, if it is.
+        /// The subscriptions that the group is bound to, if any.
         #[serde(skip_serializing_if = "Option::is_none")]
         subscription_data_set: Option<Vec<SimpleSubscriptionData>>,
         /// Further settings by name.
@@ -54,7 +54,7 @@ bodies! {
 
     /// Delays between the attempts to consume a message.
     GroupRetryPolicy {
-        /// Which of the two counts.
+        /// Selects one of the two policies below.
         #[serde(rename = "type")]
         kind: GroupRetryPolicyType,
         /// If absent, the documented delays: see [`RetrySchedule`](super::RetrySchedule).
@@ -67,7 +67,7 @@ bodies! {
 
     /// Delays from a list.
     CustomizedRetryPolicy {
-        /// Milliseconds; the last counts for all further attempts. Default: 1 s to 2 h in 18 steps.
+        /// Delays in milliseconds; the last one repeats. Default: 1 s to 2 h in 18 steps.
         next: Vec<i64> = DEFAULT_DELAYS.to_vec(),
     }
 
@@ -77,7 +77,7 @@ bodies! {
         initial: i64 = 5_000,
         /// Milliseconds.
         max: i64 = 7_200_000,
-        /// No unit.
+        /// The growth factor per attempt.
         multiplier: i64 = 2,
     }
 
@@ -89,17 +89,17 @@ bodies! {
         expression_type: String = "TAG".to_owned(),
         /// The filter.
         expression: String = "*".to_owned(),
-        /// Newer is higher.
+        /// The version of the subscription; higher is newer.
         version: i64,
     }
 
-    /// The settings of many groups: the answer to GET_ALL_SUBSCRIPTIONGROUP_CONFIG.
+    /// The settings of many groups: the response to GET_ALL_SUBSCRIPTIONGROUP_CONFIG.
     SubscriptionGroupTable {
         /// By group.
         subscription_group_table: BTreeMap<String, SubscriptionGroupConfig>,
-        /// Bits of what a group may not do, by group and topic.
+        /// Flags for forbidden operations, by group and topic.
         forbidden_table: BTreeMap<String, BTreeMap<String, i32>>,
-        /// Rises with every change.
+        /// Increases with every change.
         data_version: DataVersion,
     }
 

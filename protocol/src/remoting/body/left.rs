@@ -2,38 +2,39 @@ use serde::{Deserialize, Serialize};
 
 use super::JsonBody;
 
-/// What would be lost to somebody if a broker were taken away: the answer to COUNT_LEFT. Ours.
+/// The response to COUNT_LEFT: the messages that removing a broker would lose. A Waybill extension.
 ///
-/// Unlike with other bodies, a key that is missing is an error: nobody may take it for "nothing is left".
+/// Unlike in other bodies, a missing key is an error, so that it is never mistaken for zero.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LeftBody {
-    /// What the broker allows now: with bit 2 it takes new messages, and what is left may become more.
+    /// The broker's current permission. While the write bit (2) is set, the counts may grow.
     pub permission: i32,
-    /// Messages that groups are not done with, those that consumers hold apart; of a topic that no group has ever read, all messages.
+    /// Messages that groups have not finished, excluding leased ones. If no group has ever read a
+    /// topic, all its messages count.
     pub unread: u64,
-    /// Messages that consumers hold.
+    /// Messages leased to consumers.
     pub in_flight: u64,
     /// Messages that are not due yet.
     pub delayed: u64,
-    /// Halves of transactions that are not decided.
+    /// Half messages awaiting a decision.
     pub half: u64,
-    /// Dead letters that were not sent back, and that no group reads.
+    /// Dead letters that were not redriven and that no group reads.
     pub dead_letters: u64,
-    /// The topics that all of this is in, in the order of their names; not always all of them.
+    /// The topics of these messages, sorted by name. The list may be incomplete.
     pub topics: Vec<String>,
 }
 
 impl JsonBody for LeftBody {}
 
 impl LeftBody {
-    /// Whether the broker still takes new messages.
+    /// Returns true if the broker still accepts new messages.
     #[must_use]
     pub fn takes_more(&self) -> bool {
         self.permission & 2 != 0
     }
 
-    /// Whether nothing is left.
+    /// Returns true if no messages are left.
     #[must_use]
     pub fn is_nothing(&self) -> bool {
         let Self { permission: _, unread, in_flight, delayed, half, dead_letters, topics: _ } =

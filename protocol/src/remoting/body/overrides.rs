@@ -1,4 +1,4 @@
-//! What a consumer group decides for itself about its leases, before any sidecar's configuration: attributes of the group.
+//! Consumer group attributes that override a sidecar's lease settings.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -12,54 +12,54 @@ pub const RENEW_MAX_TIME: &str = "waybill.renew.max.time";
 /// Overrides `batchChangeInvisibleTimeMaxNum`: entries, in [`BATCH_ENTRIES`].
 pub const BATCH_MAX: &str = "waybill.batch.max";
 
-/// What [`INVISIBLE_TIME`] may be, milliseconds: one second to one day.
+/// The range of [`INVISIBLE_TIME`] in milliseconds: one second to one day.
 pub const INVISIBLE_MS: RangeInclusive<i64> = 1_000..=86_400_000;
-/// What [`RENEW_MAX_TIME`] may be, milliseconds: one second to a year.
+/// The range of [`RENEW_MAX_TIME`] in milliseconds: one second to one year.
 pub const RENEW_MAX_MS: RangeInclusive<i64> = 1_000..=31_536_000_000;
-/// What [`BATCH_MAX`] may be.
+/// The range of [`BATCH_MAX`].
 pub const BATCH_ENTRIES: RangeInclusive<i64> = 1..=10_000;
 
-/// What the names of all attributes begin with that only Waybill knows.
+/// The prefix of all Waybill-specific attributes.
 const PREFIX: &str = "waybill.";
 
-/// A group's own values. None: the sidecar's value counts.
+/// A group's overrides. Where a field is `None`, the sidecar's setting takes effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GroupOverrides {
     /// Whether leases of gRPC clients are renewed.
     pub renew: Option<bool>,
-    /// The invisible duration at the receive of messages that are renewed, milliseconds.
+    /// The initial invisible duration of renewed leases, in milliseconds.
     pub invisible_ms: Option<i64>,
-    /// How long a client may work on a message whose lease is renewed, milliseconds.
+    /// The longest time for which a lease is renewed, in milliseconds.
     pub renew_max_ms: Option<i64>,
-    /// The most leases of the group that one request to a broker is about.
+    /// The maximum number of the group's leases in one request to a broker.
     pub batch_max: Option<usize>,
 }
 
-/// An attribute that no group can have.
+/// An invalid group attribute.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OverrideError {
     /// There is no such attribute.
     #[error(
-        "attribute {0:?} is not known; there are {RENEW}, {INVISIBLE_TIME}, {RENEW_MAX_TIME} and {BATCH_MAX}"
+        "attribute {0:?} is unknown; use {RENEW}, {INVISIBLE_TIME}, {RENEW_MAX_TIME} or {BATCH_MAX}"
     )]
     Unknown(String),
-    /// The value is none of those that are allowed.
-    #[error("{key} is {value:?}, allowed are {allowed}")]
+    /// The value is not allowed.
+    #[error("{key} is {value:?}, expected {allowed}")]
     Value {
         /// The attribute.
         key: &'static str,
-        /// What it was given.
+        /// The rejected value.
         value: String,
-        /// What it may be.
+        /// A description of the allowed values.
         allowed: String,
     },
 }
 
 impl GroupOverrides {
-    /// Reads the attributes of a group; those that are not Waybill's are passed over.
+    /// Reads the Waybill attributes of a group and ignores all others.
     ///
     /// # Errors
-    /// An attribute of Waybill's that does not exist, or has a value that it cannot have.
+    /// A Waybill attribute is unknown or has an invalid value.
     pub fn read(attributes: &BTreeMap<String, String>) -> Result<Self, OverrideError> {
         let mut overrides = Self::default();
         for (key, value) in attributes.iter().filter(|(key, _)| key.starts_with(PREFIX)) {
@@ -68,7 +68,7 @@ impl GroupOverrides {
         Ok(overrides)
     }
 
-    /// As [`Self::read`], without what cannot be: a newer broker may know more, and what is not understood overrides nothing.
+    /// Like [`Self::read`], but skips invalid attributes, which may come from a newer broker.
     #[must_use]
     pub fn understood(attributes: &BTreeMap<String, String>) -> Self {
         let mut overrides = Self::default();
@@ -81,7 +81,7 @@ impl GroupOverrides {
     fn set(&mut self, key: &str, value: &str) -> Result<(), OverrideError> {
         match key {
             RENEW => {
-                let wrong = |_| wrong(RENEW, value, "true and false".to_owned());
+                let wrong = |_| wrong(RENEW, value, "true or false".to_owned());
                 self.renew = Some(value.parse().map_err(wrong)?);
             }
             INVISIBLE_TIME => {

@@ -1,28 +1,32 @@
-//! How long a message that failed waits before it comes again: one rule for what clients are told and for what is done without them.
+//! The delay before a failed message is redelivered.
+//!
+//! The same schedule is sent to clients and applied on the server side.
 
 use super::{ExponentialRetryPolicy, GroupRetryPolicyType, SubscriptionGroupConfig};
 
-/// Delays of an unordered group without a policy of its own, milliseconds, as RocketMQ's documentation has them: 10 s, 30 s, 1 to
-/// 10 min, 20 min, 30 min, 1 h, 2 h.
+/// The default delays of an unordered group in milliseconds, as documented by RocketMQ: 10 s, 30 s,
+/// 1 to 10 min, 20 min, 30 min, 1 h, 2 h.
 const UNORDERED: [i64; 16] = [
     10_000, 30_000, 60_000, 120_000, 180_000, 240_000, 300_000, 360_000, 420_000, 480_000, 540_000,
     600_000, 1_200_000, 1_800_000, 3_600_000, 7_200_000,
 ];
-/// The delay of an ordered group without a policy of its own, milliseconds.
+/// The default delay of an ordered group, in milliseconds.
 const ORDERED: i64 = 1_000;
 
 /// The delays between the attempts of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RetrySchedule {
-    /// Milliseconds before the first retry, the second, and so on; the last counts for all further ones. Never empty.
+    /// The delay before each retry, in milliseconds. The last one repeats. Never empty.
     List(Vec<i64>),
     /// min(max, initial · multiplier^(n − 1)) before retry n.
     Formula(ExponentialRetryPolicy),
 }
 
 impl RetrySchedule {
-    /// The schedule of a group. Without a policy of its own an unordered group has the documented ladder of 16 steps. An ordered one
-    /// has a fixed delay, as a formula that does not grow: one published client knows formulas only.
+    /// Returns the schedule of a group.
+    ///
+    /// By default, an unordered group gets the 16 documented steps. An ordered group gets a fixed
+    /// delay, expressed as a formula because one published client supports only formulas.
     #[must_use]
     pub fn of(group: &SubscriptionGroupConfig) -> Self {
         let policy = &group.group_retry_policy;
@@ -44,7 +48,7 @@ impl RetrySchedule {
         }
     }
 
-    /// How long a message rests that was delivered `failures` times without success (at least once), milliseconds.
+    /// Returns the delay in milliseconds after `failures` failed deliveries (at least one).
     #[must_use]
     pub fn delay_ms(&self, failures: u32) -> i64 {
         let before = failures.saturating_sub(1);

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use super::bodies::bodies;
 
 bodies! {
-    /// Where a topic lives: the answer to GET_ROUTEINFO_BY_TOPIC.
+    /// The route of a topic: the response to GET_ROUTEINFO_BY_TOPIC.
     TopicRouteData {
         /// Present for topics whose order of queues is configured.
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -12,7 +12,7 @@ bodies! {
         queue_datas: Vec<QueueData>,
         /// The addresses, by broker.
         broker_datas: Vec<BrokerData>,
-        /// Unused; old clients want to see it.
+        /// Unused, but old clients require the key.
         filter_server_table: BTreeMap<String, Vec<String>>,
     }
 
@@ -26,7 +26,7 @@ bodies! {
         write_queue_nums: i32,
         /// Bits: 4 read, 2 write, 1 inherit.
         perm: i32,
-        /// Bits of units of deployment; 0.
+        /// Legacy flags for deployment units; always 0.
         topic_sys_flag: i32,
     }
 
@@ -36,16 +36,16 @@ bodies! {
         cluster: String,
         /// Its name.
         broker_name: String,
-        /// `host:port` by broker id; 0 is the one to write to.
+        /// `host:port` by broker id; id 0 is the master.
         broker_addrs: BTreeMap<i64, String>,
-        /// Whether a replica may stand in for the one to write to.
+        /// Whether a replica may stand in for the master.
         enable_acting_master: bool,
-        /// Where it is.
+        /// The broker's zone.
         #[serde(skip_serializing_if = "Option::is_none")]
         zone_name: Option<String>,
     }
 
-    /// The brokers of all clusters: the answer to GET_BROKER_CLUSTER_INFO.
+    /// The brokers of all clusters: the response to GET_BROKER_CLUSTER_INFO.
     ClusterInfo {
         /// By broker name.
         broker_addr_table: BTreeMap<String, BrokerData>,
@@ -57,7 +57,7 @@ bodies! {
     TopicList {
         /// The topics.
         topic_list: Vec<String>,
-        /// The broker that was asked, if it was one.
+        /// The responding broker's address, if a broker responded.
         #[serde(skip_serializing_if = "Option::is_none")]
         broker_addr: Option<String>,
     }

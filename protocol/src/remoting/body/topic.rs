@@ -15,7 +15,7 @@ bodies! {
         perm: i32 = 6,
         /// `SINGLE_TAG`.
         topic_filter_type: String = "SINGLE_TAG".to_owned(),
-        /// Bits of units of deployment; 0.
+        /// Legacy flags for deployment units; always 0.
         topic_sys_flag: i32,
         /// Whether the order of queues is configured.
         order: bool,
@@ -23,11 +23,11 @@ bodies! {
         attributes: BTreeMap<String, String>,
     }
 
-    /// The settings of many topics: the answer to GET_ALL_TOPIC_CONFIG.
+    /// The settings of many topics: the response to GET_ALL_TOPIC_CONFIG.
     TopicConfigTable {
         /// By topic.
         topic_config_table: BTreeMap<String, TopicConfig>,
-        /// Rises with every change.
+        /// Increases with every change.
         data_version: DataVersion,
     }
 
@@ -37,11 +37,11 @@ bodies! {
         topic_config_list: Vec<TopicConfig>,
     }
 
-    /// Says which of two tables is newer.
+    /// The version of a table.
     DataVersion {
-        /// Rises with a change of the broker's role.
+        /// Increases when the broker's role changes.
         state_version: i64,
-        /// When the table changed.
+        /// The time of the last change.
         timestamp: i64,
         /// Number of changes.
         counter: i64,

@@ -2,7 +2,7 @@ use crate::remoting::header::headers;
 use crate::remoting::{ExtFields, TopicConfig};
 
 headers! {
-    /// GET_ROUTEINFO_BY_TOPIC: the answer's body is a [`crate::remoting::TopicRouteData`].
+    /// GET_ROUTEINFO_BY_TOPIC: the response body is a [`crate::remoting::TopicRouteData`].
     GetRouteInfoRequestHeader {
         /// The topic.
         topic: String = "topic",
@@ -24,13 +24,13 @@ headers! {
         perm: i32 = "perm",
         /// `SINGLE_TAG`.
         topic_filter_type: String = "topicFilterType",
-        /// Bits of units of deployment; 0.
+        /// Legacy flags for deployment units; always 0.
         topic_sys_flag: Option<i32> = "topicSysFlag",
         /// Whether the order of queues is configured.
         order: bool = "order",
         /// `+name=value` sets, `-name` removes; joined by commas.
         attributes: Option<String> = "attributes",
-        /// Also if the broker would refuse it.
+        /// Applies the change even if the broker would normally reject it.
         force: Option<bool> = "force",
     }
 
@@ -38,19 +38,21 @@ headers! {
     DeleteTopicRequestHeader {
         /// The topic.
         topic: String = "topic",
-        /// Ours: not if it has messages, delayed ones and open transactions included; then the answer is TOPIC_NOT_EMPTY.
+        /// Fails with TOPIC_NOT_EMPTY if the topic has messages, including delayed and half
+        /// messages. A Waybill extension.
         only_if_empty: Option<bool> = "onlyIfEmpty",
     }
 
-    /// GET_TOPIC_CONFIG: the answer's body is a [`crate::remoting::TopicConfig`].
+    /// GET_TOPIC_CONFIG: the response body is a [`crate::remoting::TopicConfig`].
     GetTopicConfigRequestHeader {
         /// The topic.
         topic: String = "topic",
-        /// Whether a logical topic is meant.
+        /// Whether the name refers to a logical topic.
         lo: Option<bool> = "lo",
     }
 
-    /// GET_SUBSCRIPTIONGROUP_CONFIG: the answer's body is a [`crate::remoting::SubscriptionGroupConfig`].
+    /// GET_SUBSCRIPTIONGROUP_CONFIG: the response body is a
+    /// [`crate::remoting::SubscriptionGroupConfig`].
     GetSubscriptionGroupConfigRequestHeader {
         /// The consumer group.
         group: String = "group",
@@ -60,13 +62,13 @@ headers! {
     DeleteSubscriptionGroupRequestHeader {
         /// The consumer group.
         group_name: String = "groupName",
-        /// Whether its progress is forgotten too.
+        /// Whether to delete the group's progress as well.
         clean_offset: Option<bool> = "cleanOffset",
     }
 }
 
 impl CreateTopicRequestHeader {
-    /// A topic that can be read and written, with so many queues for both; all else as the broker has it by default.
+    /// Describes a readable and writable topic with `queues` queues and default settings.
     #[must_use]
     pub fn new(topic: impl Into<String>, queues: i32) -> Self {
         let like = TopicConfig::default();
@@ -82,10 +84,10 @@ impl CreateTopicRequestHeader {
     }
 }
 
-/// Ours, in the answer to GET_TOPIC_CONFIG: how many messages of the topic wait for their time.
+/// The field of the GET_TOPIC_CONFIG response that counts delayed messages. A Waybill extension.
 pub const DELAYED_MESSAGES: &str = "delayedMessages";
 
-/// How many messages of the topic wait for their time, if the answer to GET_TOPIC_CONFIG says so: only that of Waybill's brokers does.
+/// Reads the delayed message count from a GET_TOPIC_CONFIG response. Only Waybill sends it.
 #[must_use]
 pub fn delayed_messages(answer: &ExtFields) -> Option<u64> {
     answer.get(DELAYED_MESSAGES)?.parse().ok()

@@ -5,52 +5,53 @@ headers! {
     PopMessageRequestHeader {
         /// The consumer group.
         consumer_group: String = "consumerGroup",
-        /// The topic as the consumer knows it, never a retry topic.
+        /// The subscribed topic, never a retry topic.
         topic: String = "topic",
-        /// -1: all queues.
+        /// The queue, or -1 for all queues.
         queue_id: i32 = "queueId",
-        /// 1 to 32.
+        /// The maximum number of messages, from 1 to 32.
         max_msg_nums: i32 = "maxMsgNums",
-        /// Length of the lease.
+        /// The invisible duration.
         invisible_time: i64 = "invisibleTime",
-        /// Longest wait.
+        /// The longest time to wait.
         poll_time: i64 = "pollTime",
-        /// When the request was made; 0 if the requester does not say.
+        /// The time at which the request was created, or 0 if absent.
         born_time: i64 = "bornTime" or 0,
-        /// Where a group without progress starts: 0 at the oldest message, 1 at the newest.
+        /// The start of a group without progress: 0 for the oldest message, 1 for the newest.
         init_mode: i32 = "initMode",
         /// `TAG` or `SQL92`.
         exp_type: Option<String> = "expType",
-        /// The filter; nothing or `*` is all.
+        /// The filter. An absent filter or `*` matches everything.
         exp: Option<String> = "exp",
-        /// Whether messages are wanted one after the other (FIFO groups).
+        /// Whether to deliver in order (FIFO groups).
         order: Option<bool> = "order",
-        /// Repeated with a repeated request, so that a FIFO group gets the same messages again.
+        /// Stays the same on a retry, so that a FIFO group receives the same messages again.
         attempt_id: Option<String> = "attemptId",
-        /// Ours: the client on whose behalf the leases are taken, their holder. Brokers of Apache ignore it.
+        /// The holder of the new leases. A Waybill extension, which Apache's brokers ignore.
         client_id: Option<String> = "clientId",
     }
 
-    /// The answer to POP_MESSAGE. The three lists are read and written by [`crate::remoting::pop_info`]; the body is messages
-    /// one after the other.
+    /// The response to POP_MESSAGE, whose body is a sequence of messages.
+    ///
+    /// [`crate::remoting::pop_info`] encodes and decodes the three lists.
     PopMessageResponseHeader {
-        /// When the leases began.
+        /// The start of the leases.
         pop_time: i64 = "popTime",
-        /// Their length.
+        /// The invisible duration.
         invisible_time: i64 = "invisibleTime",
         /// The fourth field of the receipt handles.
         revive_qid: i32 = "reviveQid",
-        /// About how many messages are left.
+        /// The approximate number of remaining messages.
         rest_num: i64 = "restNum",
         /// The first offset of this pop, by queue.
         start_offset_info: Option<String> = "startOffsetInfo",
         /// The offsets of the messages, by queue.
         msg_offset_info: Option<String> = "msgOffsetInfo",
-        /// How often each was delivered before (FIFO groups).
+        /// The number of earlier deliveries of each message (FIFO groups).
         order_count_info: Option<String> = "orderCountInfo",
     }
 
-    /// ACK_MESSAGE: end a lease with success.
+    /// ACK_MESSAGE: acknowledge a delivery, which ends its lease.
     AckMessageRequestHeader {
         /// The consumer group.
         consumer_group: String = "consumerGroup",
@@ -64,7 +65,7 @@ headers! {
         offset: i64 = "offset",
     }
 
-    /// CHANGE_MESSAGE_INVISIBLETIME: move the end of a lease.
+    /// CHANGE_MESSAGE_INVISIBLETIME: move the deadline of a lease.
     ChangeInvisibleTimeRequestHeader {
         /// The consumer group.
         consumer_group: String = "consumerGroup",
@@ -76,25 +77,26 @@ headers! {
         extra_info: String = "extraInfo",
         /// The queue offset of the message.
         offset: i64 = "offset",
-        /// From now on.
+        /// The new invisible duration, counted from now.
         invisible_time: i64 = "invisibleTime",
-        /// The lite topic, if it is one.
+        /// The lite topic, if any.
         lite_topic: Option<String> = "liteTopic",
         /// The next delivery is not counted as another attempt.
         suspend: Option<bool> = "suspend",
     }
 
-    /// The answer to CHANGE_MESSAGE_INVISIBLETIME: the fields of the new receipt handle.
+    /// The response to CHANGE_MESSAGE_INVISIBLETIME: the fields of the new receipt handle.
     ChangeInvisibleTimeResponseHeader {
-        /// When the lease began.
+        /// The start of the lease.
         pop_time: i64 = "popTime",
-        /// Its length from then on.
+        /// The invisible duration, counted from `pop_time`.
         invisible_time: i64 = "invisibleTime",
         /// The fourth field of the receipt handle.
         revive_qid: i32 = "reviveQid",
     }
 
-    /// BATCH_CHANGE_MESSAGE_INVISIBLETIME: the body is a [`crate::remoting::BatchChangeInvisibleBody`].
+    /// BATCH_CHANGE_MESSAGE_INVISIBLETIME: the body is a
+    /// [`crate::remoting::BatchChangeInvisibleBody`].
     BatchChangeInvisibleTimeRequestHeader {
         /// The consumer group of all entries.
         consumer_group: String = "consumerGroup",
@@ -102,33 +104,33 @@ headers! {
         topic: String = "topic",
     }
 
-    /// NOTIFICATION: wait for a message without taking it.
+    /// NOTIFICATION: wait for a message without receiving it.
     NotificationRequestHeader {
         /// The consumer group.
         consumer_group: String = "consumerGroup",
         /// The topic.
         topic: String = "topic",
-        /// -1: all queues.
+        /// The queue, or -1 for all queues.
         queue_id: i32 = "queueId",
-        /// Longest wait.
+        /// The longest time to wait.
         poll_time: i64 = "pollTime",
-        /// When the request was made; 0 if the requester does not say.
+        /// The time at which the request was created, or 0 if absent.
         born_time: i64 = "bornTime" or 0,
-        /// Whether messages are wanted one after the other (FIFO groups).
+        /// Whether to deliver in order (FIFO groups).
         order: Option<bool> = "order",
         /// As in a pop.
         attempt_id: Option<String> = "attemptId",
     }
 
-    /// The answer to NOTIFICATION.
+    /// The response to NOTIFICATION.
     NotificationResponseHeader {
         /// Whether a pop would find something.
         has_msg: bool = "hasMsg",
-        /// Too many are waiting already.
+        /// Whether the limit on waiting polls was reached.
         polling_full: Option<bool> = "pollingFull",
     }
 
-    /// QUERY_CONSUMER_OFFSET: how far a group has read a queue.
+    /// QUERY_CONSUMER_OFFSET: read a group's committed offset in a queue.
     QueryConsumerOffsetRequestHeader {
         /// The consumer group.
         consumer_group: String = "consumerGroup",
@@ -136,11 +138,11 @@ headers! {
         topic: String = "topic",
         /// The queue.
         queue_id: i32 = "queueId",
-        /// False: a queue without progress is an error even if it is young.
+        /// If false, a missing offset is an error even for a new queue.
         set_zero_if_not_found: Option<bool> = "setZeroIfNotFound",
     }
 
-    /// UPDATE_CONSUMER_OFFSET: a group says how far it has read a queue.
+    /// UPDATE_CONSUMER_OFFSET: commit a group's offset in a queue.
     UpdateConsumerOffsetRequestHeader {
         /// The consumer group.
         consumer_group: String = "consumerGroup",
@@ -152,7 +154,7 @@ headers! {
         commit_offset: i64 = "commitOffset",
     }
 
-    /// The answer to every question for an offset.
+    /// The response to all offset queries.
     OffsetResponseHeader {
         /// The offset.
         offset: i64 = "offset",
@@ -188,7 +190,7 @@ headers! {
         consumer_group: Option<String> = "consumerGroup",
     }
 
-    /// GET_CONSUMER_LIST_BY_GROUP: the answer's body is a [`crate::remoting::ConsumerList`].
+    /// GET_CONSUMER_LIST_BY_GROUP: the response body is a [`crate::remoting::ConsumerList`].
     GetConsumerListByGroupRequestHeader {
         /// The consumer group.
         consumer_group: String = "consumerGroup",

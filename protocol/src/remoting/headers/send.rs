@@ -2,93 +2,96 @@ use crate::remoting::header::{Field, headers};
 use crate::remoting::{ExtFields, Header, HeaderError};
 
 headers! {
-    /// SEND_MESSAGE_V2, SEND_BATCH_MESSAGE, and with long names SEND_MESSAGE. The body is the message's body, or for a batch
-    /// what [`crate::message::encode_batch`] writes.
+    /// SEND_MESSAGE_V2 and SEND_BATCH_MESSAGE, or SEND_MESSAGE with long field names.
     ///
-    /// [`Header::decode`] and [`Header::encode`] use the single letters of V2; [`Self::decode_v1`] and [`Self::encode_v1`] the
-    /// long names.
+    /// The body is the message body, or the output of [`crate::message::encode_batch`].
+    ///
+    /// [`Header::decode`] and [`Header::encode`] use the single letters of V2; [`Self::decode_v1`]
+    /// and [`Self::encode_v1`] the long names.
     SendMessageRequestHeader {
-        /// Who sends.
+        /// The producer group.
         producer_group: String = "a",
-        /// Where to.
+        /// The destination topic.
         topic: String = "b",
-        /// The template of a topic that is created by being sent to, `TBW102`.
+        /// The template for an automatically created topic, `TBW102`.
         default_topic: String = "c",
-        /// Queues of a topic that is created by being sent to.
+        /// The number of queues of an automatically created topic.
         default_topic_queue_nums: i32 = "d",
-        /// Below 0: the broker picks a writable queue.
+        /// The queue. If negative, the broker picks a writable one.
         queue_id: i32 = "e",
         /// Bits of [`crate::message::sys_flag`].
         sys_flag: i32 = "f",
-        /// When the producer made the message.
+        /// The time at which the producer created the message.
         born_timestamp: i64 = "g",
-        /// The user's own number.
+        /// An application-defined number.
         flag: i32 = "h",
-        /// In the form of [`crate::message::properties`].
+        /// The encoded [`crate::message::properties`].
         properties: Option<String> = "i",
-        /// How often the message was consumed without success.
+        /// The number of failed attempts so far.
         reconsume_times: Option<i32> = "j",
-        /// Unused remnant of units of deployment.
+        /// An unused legacy flag for deployment units.
         unit_mode: Option<bool> = "k",
-        /// After how many attempts a retried message is a dead letter.
+        /// The number of retries before the message is dead-lettered.
         max_reconsume_times: Option<i32> = "l",
-        /// Whether the body holds many messages.
+        /// Whether the body is a batch.
         batch: Option<bool> = "m",
-        /// The broker meant, for proxies.
+        /// The target broker, for proxies.
         broker_name: Option<String> = "n",
     }
 
-    /// The answer to all kinds of sending, also with FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT and SLAVE_NOT_AVAILABLE.
+    /// The response to every kind of send. It also accompanies FLUSH_DISK_TIMEOUT,
+    /// FLUSH_SLAVE_TIMEOUT and SLAVE_NOT_AVAILABLE.
     SendMessageResponseHeader {
         /// [`crate::message::offset_msg_id`]; for a batch, one per message, joined by commas.
         msg_id: String = "msgId",
         /// The queue the message went to.
         queue_id: i32 = "queueId",
-        /// Its place in the queue; for a batch, that of the first message.
+        /// The queue offset of the message, or of a batch's first message.
         queue_offset: i64 = "queueOffset",
-        /// The id the producer gave the message.
+        /// The message id assigned by the producer.
         transaction_id: Option<String> = "transactionId",
-        /// For a batch, the ids the producer gave, joined by commas.
+        /// For a batch, the producer's message ids, joined by commas.
         batch_uniq_id: Option<String> = "batchUniqId",
-        /// For a delayed message: what to take it back with.
+        /// The recall handle of a delayed message.
         recall_handle: Option<String> = "recallHandle",
     }
 
-    /// CONSUMER_SEND_MSG_BACK: a consumer gives a message back, to be retried or to become a dead letter.
+    /// CONSUMER_SEND_MSG_BACK: a consumer returns a message to be retried or dead-lettered.
     ConsumerSendMsgBackRequestHeader {
         /// Physical offset of the message.
         offset: i64 = "offset",
         /// The consumer group.
         group: String = "group",
-        /// Below 0: dead letter; 0: by the number of attempts; else the level of delay.
+        /// The delay level. 0 derives it from the attempts; a negative value dead-letters.
         delay_level: i32 = "delayLevel",
-        /// The id the producer gave the message.
+        /// The message id assigned by the producer.
         origin_msg_id: Option<String> = "originMsgId",
         /// The topic the consumer reads.
         origin_topic: Option<String> = "originTopic",
-        /// Unused remnant of units of deployment.
+        /// An unused legacy flag for deployment units.
         unit_mode: Option<bool> = "unitMode",
-        /// After how many attempts it is a dead letter.
+        /// The number of retries before the message is dead-lettered.
         max_reconsume_times: Option<i32> = "maxReconsumeTimes",
-        /// Ours: the receipt handle of the delivery, to be acknowledged together with the copy. Brokers of Apache ignore it.
+        /// The receipt handle to acknowledge together with the copy. A Waybill extension, which
+        /// Apache's brokers ignore.
         extra_info: Option<String> = "extraInfo",
     }
 
-    /// RECALL_MESSAGE: takes a delayed message back before it is due.
+    /// RECALL_MESSAGE: cancel a delayed message before it is due.
     RecallMessageRequestHeader {
-        /// Who sends; the topic, for producers without a group.
+        /// The producer group, or the topic for a producer without a group.
         producer_group: Option<String> = "producerGroup",
         /// The topic it was sent to.
         topic: String = "topic",
         /// See [`crate::recall::RecallHandle`].
         recall_handle: String = "recallHandle",
-        /// The broker meant, for proxies.
+        /// The target broker, for proxies.
         broker_name: Option<String> = "bname",
     }
 
-    /// The answer to RECALL_MESSAGE.
+    /// The response to RECALL_MESSAGE.
     RecallMessageResponseHeader {
-        /// The id the producer gave the message.
+        /// The message id assigned by the producer.
         msg_id: String = "msgId",
     }
 }

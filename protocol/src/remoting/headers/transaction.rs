@@ -1,43 +1,46 @@
 use crate::remoting::header::headers;
 
 headers! {
-    /// END_TRANSACTION: what has been decided about the first half of a transaction.
+    /// END_TRANSACTION: commit or roll back a half message.
     EndTransactionRequestHeader {
         /// The topic of the message.
         topic: Option<String> = "topic",
-        /// Who sent the first half.
+        /// The producer group of the half message.
         producer_group: String = "producerGroup",
-        /// The place of the first half among all first halves, as the answer to its sending told it (`queueOffset`).
+        /// The offset among all half messages: the `queueOffset` of the send response.
         tran_state_table_offset: i64 = "tranStateTableOffset",
-        /// Its place in the log, as its id tells it ([`crate::message::offset_of_msg_id`]).
+        /// The log position, taken from the message id ([`crate::message::offset_of_msg_id`]).
         commit_log_offset: i64 = "commitLogOffset",
-        /// [`crate::message::sys_flag::TRANSACTION_COMMIT`], [`crate::message::sys_flag::TRANSACTION_ROLLBACK`], or 0: not known yet.
+        /// [`crate::message::sys_flag::TRANSACTION_COMMIT`],
+        /// [`crate::message::sys_flag::TRANSACTION_ROLLBACK`], or 0 if undecided.
         commit_or_rollback: i32 = "commitOrRollback",
-        /// Whether the broker had asked.
+        /// Whether this responds to a transaction check.
         from_transaction_check: Option<bool> = "fromTransactionCheck",
-        /// The id the producer gave the message.
+        /// The message id assigned by the producer.
         msg_id: String = "msgId",
-        /// The same.
+        /// The same value as `msg_id`.
         transaction_id: Option<String> = "transactionId",
-        /// The broker meant, for proxies.
+        /// The target broker, for proxies.
         broker_name: Option<String> = "bname",
     }
 
-    /// CHECK_TRANSACTION_STATE: a broker asks a producer, one way, what became of a transaction. The body is the first half.
+    /// CHECK_TRANSACTION_STATE: a one-way transaction check from a broker to a producer.
+    ///
+    /// The body is the half message.
     CheckTransactionStateRequestHeader {
-        /// A name of the broker's own.
+        /// A broker-internal topic name.
         topic: Option<String> = "topic",
-        /// To be said in [`EndTransactionRequestHeader`].
+        /// The producer echoes this in [`EndTransactionRequestHeader`].
         tran_state_table_offset: i64 = "tranStateTableOffset",
-        /// To be said in [`EndTransactionRequestHeader`].
+        /// The producer echoes this in [`EndTransactionRequestHeader`].
         commit_log_offset: i64 = "commitLogOffset",
-        /// The id the producer gave the message.
+        /// The message id assigned by the producer.
         msg_id: Option<String> = "msgId",
-        /// The same.
+        /// The same value as `msg_id`.
         transaction_id: Option<String> = "transactionId",
-        /// [`crate::message::offset_msg_id`] of the first half.
+        /// The [`crate::message::offset_msg_id`] of the half message.
         offset_msg_id: Option<String> = "offsetMsgId",
-        /// The broker that asks.
+        /// The broker that sends the check.
         broker_name: Option<String> = "bname",
     }
 }

@@ -1,4 +1,4 @@
-//! What several tests share, and the fuzzer too.
+//! Code shared by the tests and the fuzzer.
 
 pub mod seeds;
 pub mod targets;

@@ -1,4 +1,4 @@
-//! Valid inputs for each target: what mutations and the corpus of the fuzzer start from.
+//! Valid inputs for each target, which seed the mutations and the fuzzer's corpus.
 
 use std::net::SocketAddr;
 

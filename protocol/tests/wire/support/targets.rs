@@ -1,5 +1,7 @@
-//! What the fuzz targets run, one function each. `fuzz/` feeds them what libFuzzer invents, `tests/mutations.rs` a bounded,
-//! repeatable stream of damaged valid inputs. Each panics if a promise of the crate is broken: nothing else may panic.
+//! The fuzz targets, one function each.
+//!
+//! `fuzz/` feeds them from libFuzzer, and `mutations.rs` from a repeatable set of mutated inputs. A
+//! target panics only if the crate breaks a guarantee.
 
 use bytes::{Bytes, BytesMut};
 use waybill_protocol::filter::{Condition, FilterError};
@@ -29,7 +31,7 @@ pub const ALL: &[Target] = &[
 
 const MAX_FRAME: usize = 1 << 20;
 
-/// A stream of frames: what is read can be written in both forms and reads the same again.
+/// Decoded frames round-trip in both header encodings.
 pub fn frame(data: &[u8]) {
     let mut buf = BytesMut::from(data);
     loop {
@@ -65,7 +67,7 @@ fn rewrite(command: &Command) {
     assert_eq!(again, expected);
 }
 
-/// A stored message: what is read can be written and reads the same again; it can be patched in place.
+/// A decoded message round-trips and can be patched in place.
 pub fn stored_message(data: &[u8]) {
     let mut buf = Bytes::copy_from_slice(data);
     let peeked = message::peek_properties(data).map(str::to_owned);
@@ -149,7 +151,7 @@ pub fn property_text(data: &[u8]) {
     }
 }
 
-/// The three lists in the answer to a pop.
+/// The three lists in a pop response.
 pub fn pop_lists(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(list) = pop_info::decode_start_offsets(text) {
@@ -176,7 +178,7 @@ pub fn batch_ack(data: &[u8]) {
     }
 }
 
-/// The body of a batch change and of its answer.
+/// The body of a batch change and of its response.
 pub fn batch_change(data: &[u8]) {
     body::<remoting::BatchChangeInvisibleBody>(data);
     body::<remoting::BatchChangeInvisibleResult>(data);
@@ -236,7 +238,7 @@ fn typed<H: Header + PartialEq + std::fmt::Debug>(ext: &ExtFields) {
     }
 }
 
-/// A filter: read or refused with a place in it; what was read judges any message.
+/// A filter is either rejected with a position, or can be evaluated for any message.
 pub fn filter(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     match Condition::parse(&text) {
