@@ -4,6 +4,7 @@
 mod bodies;
 mod codes;
 mod descriptors;
+mod filter;
 mod frames;
 mod golden;
 mod handles;
