@@ -1,5 +1,6 @@
 //! Recall handles.
 
+use base64::Engine;
 use proptest::prelude::*;
 use waybill_protocol::recall::{RecallHandle, RecallHandleError};
 
@@ -23,7 +24,7 @@ fn five_words_and_six() {
     let five = "djEgZGVsYXktdG9waWMgYnJva2VyLWEgMTgwMDAwMDAwMzAwMCAwMUFC";
     assert_eq!(five.parse(), Ok(RecallHandle { position: None, ..handle() }));
     assert_eq!(RecallHandle { position: None, ..handle() }.to_string(), five);
-    assert_eq!(RecallHandle::signature(&five), None);
+    assert_eq!(RecallHandle::signature(five), None);
     let signed = handle().signed(|words| words.iter().rev().copied().collect::<Vec<u8>>());
     assert_eq!(signed.parse(), Ok(handle()), "whoever does not know of signatures reads the same");
     let (words, signature) = RecallHandle::signature(&signed).unwrap();
@@ -33,7 +34,6 @@ fn five_words_and_six() {
 
 #[test]
 fn what_is_no_handle() {
-    use base64::Engine;
     let read = |plain: &str| {
         base64::engine::general_purpose::URL_SAFE.encode(plain).parse::<RecallHandle>()
     };
