@@ -1,12 +1,13 @@
-//! A whole sidecar with a million handles in its hands: what it costs to renew 10,000 of them a second.
+//! Measures a whole sidecar that tracks a million handles and renews 10,000 a second.
 //!
-//! This program is the broker and the clients; the sidecar is another process, whose CPU and memory are read from /proc. `bench/run
-//! --only receipts` starts both:
-//! `held_bench <port for the broker> <sidecar's gRPC address> <its admin address> <its process id> <handles> <seconds to measure>`.
+//! This program plays the broker and the clients. The sidecar is another process, whose CPU and
+//! memory are read from /proc. `bench/run --only receipts` starts both. The arguments are the
+//! broker's port, the sidecar's gRPC address, admin address and process id, the number of handles
+//! and the seconds to measure.
 //!
-//! Messages are received at a steady rate first. How soon one is due is said by the broker, in its answer to the pop. Half of the handles are due one after the other, as many
-//! a second as are wanted, for [`CYCLE_S`] seconds; by then the first, whose lease is one minute then, are due again. The others are
-//! held and not due meanwhile.
+//! Messages are first received at a steady rate, and each pop response sets their due time. Half of
+//! the handles fall due at the target rate over [`CYCLE_S`] seconds, after which the first ones,
+//! now on one-minute leases, are due again. The other half is tracked but never due.
 #![allow(clippy::print_stdout)]
 
 use std::{
@@ -49,18 +50,18 @@ const GROUP: &str = "orders-consumer-group";
 const BROKER: &str = "broker-0";
 /// Messages of one receive.
 const BATCH: usize = 32;
-/// So many messages a second are received until all are held.
+/// Messages received per second until all handles are tracked.
 const RECEIVED_PER_S: usize = 20_000;
 /// Clients, and the connections that they share.
 const CLIENTS: usize = 200;
 const CONNECTIONS: usize = 8;
 const QUEUES: i32 = 16;
-/// From one renewal of a handle to its second: a lease of one minute, renewed `renewAheadTimeMillis` before its end.
+/// The time between a handle's first two renewals: one minute minus `renewAheadTimeMillis`.
 const CYCLE_S: usize = 50;
 const AHEAD_MS: i64 = 10_000;
-/// Due when nobody looks any more.
+/// A lease that outlasts the measurement.
 const LONG_MS: i64 = 3_600_000;
-/// From when all handles are there until renewals begin, and until they are measured.
+/// The pause between loading and the first renewals, and again before measuring.
 const REST: Duration = Duration::from_secs(5);
 const START_LIMIT: Duration = Duration::from_secs(30);
 const LOAD_LIMIT: Duration = Duration::from_secs(400);
@@ -72,7 +73,7 @@ type Rpc = MessagingServiceClient<Channel>;
 struct Broker {
     address: String,
     handles: usize,
-    /// When the first handle is due; set when it is known how long it takes to hand them all out.
+    /// The first handle's due time, set once the loading time is known.
     first_due_ms: i64,
     given: AtomicUsize,
     requests: AtomicU64,
@@ -128,7 +129,7 @@ impl Broker {
         }
     }
 
-    /// How long the messages from this number on are hidden, so that they are due in their turn.
+    /// Returns the invisible duration that makes the messages from `first` on fall due in sequence.
     fn lease(&self, first: usize, now: i64) -> i64 {
         let in_turn = self.handles / 2;
         if first >= in_turn {
@@ -232,7 +233,8 @@ impl Broker {
     }
 }
 
-/// A push consumer: says who it is, receives until nothing is left, and stays.
+/// Runs a push consumer that sends its settings, receives until the topic is empty and stays
+/// connected.
 async fn consume(mut rpc: Rpc, number: usize, broker: Arc<Broker>) -> Result<(), Failure> {
     let id = format!("app-7c9d8b6f5-x{number:03}@1@0@a1b2c3d4e5");
     let asked = |message| -> Result<Request<_>, Failure> { with_id(message, &id) };
@@ -286,7 +288,7 @@ fn with_id<Q>(message: Q, id: &str) -> Result<Request<Q>, Failure> {
     Ok(request)
 }
 
-/// What the sidecar says and what /proc says of it.
+/// A sample of the sidecar's metrics and /proc figures.
 #[derive(Clone, Copy, Debug, Default)]
 struct Look {
     at: Option<Instant>,
@@ -355,7 +357,7 @@ async fn measure(arguments: &[String]) -> Result<(), Failure> {
     let (handles, seconds): (usize, u64) = (handles.parse()?, seconds.parse()?);
     let address = format!("127.0.0.1:{port}");
     let listener = TcpListener::bind(&address).await?;
-    // Nothing is due before all are there, even if that takes longer than it should.
+    // Leave a margin, so that no handle is due before loading ends.
     let load = Duration::from_secs((handles / RECEIVED_PER_S) as u64) * 5 / 4 + REST;
     let broker = Arc::new(Broker {
         address,

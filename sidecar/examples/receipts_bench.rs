@@ -1,6 +1,7 @@
-//! What held handles cost: memory for each, and time for a renewal tick with many and with few held.
+//! Measures memory per tracked handle, and the time of a renewal tick with many and few handles.
 //!
-//! `cargo run --release -p waybill-sidecar --example receipts_bench`. Only the core is measured: no network, no tasks.
+//! Run `cargo run --release -p waybill-sidecar --example receipts_bench`. Only the core is
+//! measured, without network or tasks.
 #![allow(clippy::print_stdout)]
 
 use std::time::{Duration, Instant};
@@ -17,11 +18,11 @@ const DUE: usize = 100;
 const TICKS: usize = 2_000;
 const CLIENTS: usize = 200;
 const AHEAD_MS: i64 = 2_000;
-/// A limit of all handles that is far away; [`MANY`] is one that is reached.
+/// A total limit that is never approached, unlike [`MANY`].
 const FAR: usize = 1_200_000;
 
 fn main() {
-    // Both at once: what is freed stays with the process and would be taken for nothing.
+    // Keep both alive: freed memory stays resident, and its reuse would look free.
     drop((memory(FAR), memory(MANY)));
     for order in [Order::AsReceived, Order::Scattered] {
         let few = ticks(FEW, FAR, order);
@@ -37,18 +38,18 @@ fn main() {
     acks();
 }
 
-/// Memory of this process that is in RAM, in bytes.
+/// Returns this process's resident memory in bytes.
 fn resident() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     statm.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).unwrap_or(0) * 4_096
 }
 
-/// Which handles are due together.
+/// The choice of handles that fall due together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Order {
-    /// Those that were received together, as it is in life.
+    /// Handles that were received together, as in production.
     AsReceived,
-    /// Any, so that nothing is where the processor would expect it.
+    /// Arbitrary handles, which defeats the processor's caches.
     Scattered,
 }
 
@@ -94,7 +95,7 @@ impl Bench {
         bench
     }
 
-    /// Everything that is due is sent, and answered as our broker does. Answers how many.
+    /// Renews all due handles against a simulated Waybill broker and returns their number.
     fn tick(&mut self) -> usize {
         self.now += self.tick_ms;
         let mut renewed = 0;
@@ -168,7 +169,7 @@ fn ticks(held: usize, limit: usize, order: Order) -> Duration {
     median
 }
 
-/// What messages cost that come when a limit is reached, most of them in the place of another.
+/// Measures registrations at the limit, most of which shed another handle.
 fn shedding() {
     const EACH: usize = 10_000;
     for (what, most, most_of_client) in [("all", MANY, MANY), ("one client", FAR, MANY / CLIENTS)] {

@@ -1,4 +1,4 @@
-//! The whole sidecar, put together.
+//! Assembles and runs the whole sidecar.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -29,47 +29,49 @@ use crate::{
     session::Sessions,
 };
 
-/// What is popped for a client so long after the longest poll is no answer to a poll that began before the client left.
+/// Added to the longest poll. After that time, a pop cannot belong to a poll that began before its
+/// client left.
 const POLL_MARGIN_MS: i64 = 40_000;
-/// How long the server may take to end when its connections are gone.
+/// Time allowed for the server to exit after its connections are closed.
 const CUT_TIME: Duration = Duration::from_secs(1);
 
-/// Where the sidecar listens. Port 0 takes a free one; [`App::grpc_address`] says which.
+/// The sidecar's sockets. Port 0 picks a free port, which [`App::grpc_address`] returns.
 pub struct Listeners {
-    /// For clients.
+    /// Serves clients.
     pub grpc: TcpListener,
-    /// For probes, metrics and the effective configuration. None: not served.
+    /// Serves probes, metrics and the effective configuration; `None` disables them.
     pub admin: Option<TcpListener>,
 }
 
-/// Why a sidecar cannot be put together.
+/// An error from [`App::build`].
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {
     /// The certificate cannot be used.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// The file with the users cannot be used.
+    /// The users file cannot be used.
     #[error(transparent)]
     Users(#[from] ConfigError),
     /// A listener is broken.
     #[error("cannot listen: {0}")]
     Listen(#[from] io::Error),
-    /// The gRPC services cannot be made.
+    /// The gRPC services cannot be built.
     #[error("cannot describe the services: {0}")]
     Services(#[from] tonic_reflection::server::Error),
 }
 
-/// How a sidecar ended.
+/// The result of a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShutdownOutcome {
-    /// Every call was finished and every held message was given back or left to its lease.
+    /// All calls finished, and every lease was released or left to expire.
     Clean,
-    /// The grace time was over before all calls were finished.
+    /// The grace period ended before all calls had finished.
     CutShort,
 }
 
-/// A sidecar that is ready to run. Generic over how it reaches its brokers, so that tests and `waybill standalone` run
-/// the real thing.
+/// A sidecar that is ready to run.
+///
+/// It takes any transport to brokers, so tests and `waybill standalone` run the production code.
 pub struct App {
     config: Arc<Live<Config>>,
     started_with: Arc<Config>,
@@ -86,19 +88,19 @@ pub struct App {
     serve_metrics: ServeMetrics,
     tls: Tls,
     readiness: Readiness,
-    /// From then on clients get nothing new.
+    /// Stops new deliveries.
     draining: CancellationToken,
-    /// Ends long polls, telemetry streams and the acceptance of connections. From then on brokers hear nothing of clients.
+    /// Stops long polls, telemetry streams, the accept loop and liveness reports to brokers.
     calls_stop: CancellationToken,
-    /// Ends everything else, when the calls are finished.
+    /// Stops all other tasks once the calls have finished.
     rest_stop: CancellationToken,
 }
 
 impl App {
-    /// Puts a sidecar together. Must be called within a tokio runtime.
+    /// Builds a sidecar. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// The certificate or the file with the users cannot be used, or a listener is broken.
+    /// The certificate or the users file cannot be used, or a listener is broken.
     pub async fn build(
         config: Arc<Live<Config>>,
         transport: Arc<dyn Transport>,
@@ -168,19 +170,19 @@ impl App {
         })
     }
 
-    /// Where clients connect to.
+    /// Returns the address that clients connect to.
     #[must_use]
     pub fn grpc_address(&self) -> SocketAddr {
         self.grpc_address
     }
 
-    /// Where the admin port is, if there is one.
+    /// Returns the address of the admin port, if any.
     #[must_use]
     pub fn admin_address(&self) -> Option<SocketAddr> {
         self.admin_address
     }
 
-    /// What the admin port shows, for a process that serves it together with others.
+    /// Returns the admin endpoints, for a process that shares one admin port among its parts.
     #[must_use]
     pub fn admin(&self) -> Admin {
         let (started_with, live) = (Arc::clone(&self.started_with), Arc::clone(&self.config));
@@ -196,8 +198,12 @@ impl App {
         Admin::new(Arc::clone(&self.registry), move || readiness.check(), config)
     }
 
-    /// Serves until `stop` and for `shutdownNoticeSeconds` more, not ready any more; then drains within `grpcShutdownTimeSeconds`: gives nothing out any more but takes acks until clients
-    /// hold nothing, finishes calls, and does as `shutdownPolicy` says with what clients hold all the same.
+    /// Serves until `stop`, then shuts down.
+    ///
+    /// The sidecar first reports not ready but keeps serving for `shutdownNoticeSeconds`. It then
+    /// drains within `grpcShutdownTimeSeconds`: it stops delivering, accepts acks until clients
+    /// have no leases left, finishes the open calls and applies `shutdownPolicy` to the remaining
+    /// leases.
     pub async fn run(self, stop: CancellationToken) -> ShutdownOutcome {
         let admin = self.admin();
         let Self { config, started_with, listeners, receipts, served, readiness, .. } = self;
@@ -222,7 +228,8 @@ impl App {
         background.spawn(
             self.tls.watch(millis(started_with.tls_cert_watch_interval_ms), rest_stop.clone()),
         );
-        // When their streams are cut, clients look gone from here, but are on their way to another sidecar.
+        // Stops with the calls: clients whose streams are closed look lost, but are only moving to
+        // another sidecar.
         background.spawn(self.sessions.run(calls_stop.clone()));
         background.spawn(self.transaction_checks.run(calls_stop.clone()));
         background.spawn(self.access.watch(rest_stop.clone()));
@@ -249,7 +256,7 @@ impl App {
         let finished = timeout_at(deadline, &mut server).await.is_ok();
         if !finished {
             cut.cancel();
-            // Without their connections the calls end at once; nothing here depends on how.
+            // Calls end at once without their connections, and their results do not matter.
             let _ = timeout(CUT_TIME, server).await;
         }
         let left = deadline.saturating_duration_since(Instant::now());
@@ -305,7 +312,7 @@ fn limits(config: &Config) -> Limits {
     }
 }
 
-/// What the receipt manager takes from the configuration.
+/// Derives the receipt manager's policy from the configuration.
 fn policy(config: &Config) -> Policy {
     Policy {
         renew_ahead_ms: config.renew_ahead_time_ms,
@@ -317,14 +324,14 @@ fn policy(config: &Config) -> Policy {
         max_handles_per_client: u32::try_from(config.receipt_handle_max_num_per_client)
             .unwrap_or(1),
         max_batch: usize::try_from(config.batch_change_invisible_time_max_num).unwrap_or(1),
-        // A guard only: a request of the backend ends by itself before, and says what became of each handle.
+        // Only a safety net: the backend times out earlier and reports a result for each handle.
         request_timeout_ms: config.backend_connect_timeout_ms
             + 2 * config.backend_request_timeout_ms,
         ..Policy::default()
     }
 }
 
-/// Passes changes of the configuration on to the receipt manager.
+/// Forwards configuration changes to the receipt manager.
 async fn follow_policy(config: Arc<Live<Config>>, receipts: Receipts, stop: CancellationToken) {
     let mut generations = config.subscribe();
     loop {

@@ -1,4 +1,4 @@
-//! What can be said on the command line, and what follows from it.
+//! Parses the command line and starts the sidecar.
 
 use std::{
     env,
@@ -36,31 +36,33 @@ Exit codes:
   2   wrong usage
   64  the configuration cannot be used";
 
-/// The same variable as Apache's proxy and clients read.
+/// The environment variable that Apache's proxy and clients also read.
 const NAMESRV_ADDR: &str = "NAMESRV_ADDR";
 
-/// The gRPC endpoint of RocketMQ 5 clients, in front of Waybill or Apache RocketMQ brokers.
+/// The gRPC endpoint for RocketMQ 5 clients, in front of Waybill or Apache RocketMQ brokers.
 ///
-/// TLS and plaintext are served on the same port. The configuration file is read again when it changes. SIGTERM or
-/// Ctrl-C: finishes the calls in progress and exits.
+/// TLS and plaintext are served on the same port. The configuration file is reloaded when it
+/// changes. On SIGTERM or Ctrl-C the sidecar finishes the calls in progress and exits.
 #[derive(Debug, Parser)]
 #[command(name = "waybill-sidecar", version, after_help = EXIT_CODES)]
 pub(crate) struct CommandLine {
-    /// YAML file with the configuration; docs/configuration-sidecar.md lists the keys.
+    /// YAML configuration file; docs/configuration-sidecar.md lists the keys.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Name servers, or Waybill brokers: host:port or [IPv6]:port, several separated by `;` or `,`. Instead of namesrvAddr in the
-    /// file; the environment variable NAMESRV_ADDR is used when neither is given.
+    /// Name servers or Waybill brokers as host:port or [IPv6]:port, separated by `;` or `,`.
+    /// Overrides namesrvAddr in the file; the environment variable NAMESRV_ADDR is used when
+    /// neither is given.
     #[arg(long, value_name = "ADDRESSES", value_parser = addresses)]
     namesrv_addr: Option<String>,
-    /// Where clients connect to, such as [::]:8081. Instead of grpcServerHost and grpcServerPort in the file.
+    /// Address for clients, such as [::]:8081. Overrides grpcServerHost and grpcServerPort in the
+    /// file.
     #[arg(long, value_name = "IP:PORT", value_parser = to_listen_on)]
     listen: Option<SocketAddr>,
-    /// Where health, metrics and the effective configuration are, such as [::]:8082. Instead of adminServerHost and
-    /// adminServerPort in the file.
+    /// Address for health checks, metrics and the effective configuration, such as [::]:8082.
+    /// Overrides adminServerHost and adminServerPort in the file.
     #[arg(long, value_name = "IP:PORT", value_parser = to_listen_on)]
     admin_listen: Option<SocketAddr>,
-    /// How log lines look: text or json.
+    /// Log format: text or json.
     #[arg(long, value_name = "FORMAT", default_value_t = LogFormat::Text)]
     pub(crate) log_format: LogFormat,
     /// Prints docs/configuration-sidecar.md and exits.
@@ -68,7 +70,7 @@ pub(crate) struct CommandLine {
     pub(crate) print_config_docs: bool,
 }
 
-/// Checks `--namesrv-addr` as namesrvAddr in the file is checked.
+/// Validates `--namesrv-addr` by the same rule as namesrvAddr in the file.
 fn addresses(text: &str) -> Result<String, String> {
     let allowed =
         Config::keys().into_iter().find(|key| key.name == "namesrvAddr").map(|key| key.allowed);
@@ -78,11 +80,11 @@ fn addresses(text: &str) -> Result<String, String> {
     }
 }
 
-/// Why it did not start.
+/// A startup failure.
 pub(crate) enum Failure {
-    /// The configuration is wrong: the reader has to change it.
+    /// The configuration is invalid and must be corrected.
     Config(String),
-    /// Something else is wrong.
+    /// Any other failure.
     Other(String),
 }
 
@@ -105,7 +107,7 @@ pub(crate) async fn start(command_line: &CommandLine) -> Result<(), Failure> {
             BuildError::Users(error) => Failure::Config(format!("{error}; see usersFilePath")),
             error => Failure::Other(error.to_string()),
         })?;
-    // Before it serves: who sees that asks it to stop, perhaps at once.
+    // Install the signal handler first: a signal may arrive as soon as the sidecar serves.
     let asked_to_stop = shutdown_requested();
     let running = tokio::spawn(app.run(stop.clone()));
     asked_to_stop.await;
@@ -113,7 +115,7 @@ pub(crate) async fn start(command_line: &CommandLine) -> Result<(), Failure> {
     running.await.map(|_ended| ()).map_err(|error| Failure::Other(error.to_string()))
 }
 
-/// The way to the brokers.
+/// Builds the transport to the brokers.
 fn transport(
     live: &Arc<Live<Config>>,
     stop: &CancellationToken,
@@ -140,7 +142,7 @@ fn transport(
 }
 
 impl CommandLine {
-    /// The file with the command line over it, or the command line alone.
+    /// Loads the configuration file, if any, and applies the command line on top.
     fn read_config(&self) -> Result<Live<Config>, Failure> {
         let overrides = self.overrides();
         let Some(path) = &self.config else {
@@ -183,7 +185,7 @@ impl CommandLine {
     }
 }
 
-/// What to do about a key, beyond what is wrong with it.
+/// Returns advice to append to the error for an invalid key.
 fn hint(key: &str) -> &'static str {
     if key == "namesrvAddr" {
         "; say where the name servers or brokers are, for example: waybill-sidecar --namesrv-addr 127.0.0.1:9876"
@@ -192,7 +194,7 @@ fn hint(key: &str) -> &'static str {
     }
 }
 
-/// Both were validated with the configuration.
+/// Binds a listener. The host and port were validated with the configuration.
 fn bind(host: &str, port: i64, setting: &str) -> Result<TcpListener, Failure> {
     let ip: IpAddr = host.parse().map_err(|error| Failure::Config(format!("{host}: {error}")))?;
     let port = u16::try_from(port).map_err(|error| Failure::Config(format!("{port}: {error}")))?;
@@ -200,7 +202,7 @@ fn bind(host: &str, port: i64, setting: &str) -> Result<TcpListener, Failure> {
         .map_err(|error| Failure::Other(format!("{error}; choose another with {setting}")))
 }
 
-/// Writes to standard output; a reader that goes away early is no failure.
+/// Writes to standard output, ignoring a broken pipe.
 pub(crate) fn print(text: &str) -> ExitCode {
     match std::io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => ExitCode::FAILURE,

@@ -1,4 +1,4 @@
-//! What the configuration comes to for each consumer group: for `/config`.
+//! Computes each consumer group's effective settings for `/config`.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +11,19 @@ use crate::config::Config;
 use crate::limits;
 use crate::receipts::{ChannelKind, Mode, LeaseSettings, group_lease_ms, initial_lease};
 
-/// What holds for one group.
+/// The effective settings of one group.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct EffectiveGroupConfig {
     /// Whether the leases of gRPC clients that ask for it are renewed.
     renew: bool,
-    /// The invisible duration at their receive, milliseconds.
+    /// The initial invisible duration for those clients.
     invisible_time_millis: i64,
-    /// How long a client may work on a message whose lease is renewed, milliseconds.
+    /// The processing time limit for a message whose lease is renewed.
     renew_max_time_millis: i64,
-    /// The most leases of one request to a broker.
+    /// The maximum number of leases per broker request.
     batch_max_num: i64,
-    /// The attributes of the group that say so.
+    /// The group attributes that override the sidecar's settings.
     overrides: Vec<&'static str>,
 }
 
@@ -58,7 +58,7 @@ impl EffectiveGroupConfig {
     }
 }
 
-/// Adds the groups that this sidecar has dealt with, those with values of their own first if there are too many.
+/// Adds the cached groups to `shown`, preferring those with overrides if there are too many.
 pub(crate) fn with_groups(mut shown: Json, config: &Config, messages: &MessageService) -> Json {
     let mut groups: Vec<(String, EffectiveGroupConfig)> = messages
         .known_groups()

@@ -1,4 +1,4 @@
-//! The Waybill sidecar: speaks with clients, keeps receipt handles alive, batches what it sends.
+//! The Waybill sidecar: serves gRPC clients, renews their leases and batches requests to brokers.
 
 #![forbid(unsafe_code)]
 

@@ -1,124 +1,121 @@
-//! The limits of the client side that are not configuration keys, in one place. Those that are keys are in
-//! [`crate::config`].
+//! The sidecar's fixed limits. Adjustable limits are configuration keys.
 //!
 //! Lengths are in bytes and times in milliseconds, unless the name says otherwise.
 
 use std::time::Duration;
 
-/// Most messages of one SendMessage.
+/// Maximum messages per SendMessage.
 pub const SEND_MESSAGES: usize = 1_024;
 /// Longest filter expression.
 pub const FILTER_BYTES: usize = 16_384;
 /// Longest attempt id of a receive.
 pub const ATTEMPT_ID_BYTES: usize = 512;
-/// Most deliveries of one AckMessage.
+/// Maximum entries per AckMessage.
 pub const ACK_ENTRIES: usize = 4_096;
-/// Largest body that is made of a compressed one, where `maxMessageSize` says nothing.
+/// Maximum size of a decompressed body if `maxMessageSize` is unlimited.
 pub const BODY_BYTES_MAX: usize = 64 << 20;
 /// Longest receipt handle: eight numbers and the name of a broker.
 pub const HANDLE_BYTES: usize = 512;
 
 /// Longest client id.
 pub const CLIENT_ID_BYTES: usize = 255;
-/// Most addresses in the endpoints of a request: they are repeated for every queue of the answer.
+/// Maximum endpoint addresses per request. The response repeats them for every queue.
 pub const ENDPOINT_ADDRESSES: usize = 32;
 /// Longest host in the endpoints of a request.
 pub const ENDPOINT_HOST_BYTES: usize = 255;
-/// Most queues in one answer, and most queues of one topic that take messages.
+/// Maximum queues per response, and maximum writable queues per topic.
 pub const ROUTE_QUEUES: usize = 16_384;
-/// Most queues of one topic on one broker that take messages.
+/// Maximum writable queues per topic on one broker.
 pub const BROKER_QUEUES: usize = 4_096;
-/// Most pairs of brokers of one name that are told apart in the log.
+/// Maximum distinct broker name conflicts that are logged.
 pub const DUPLICATE_NAMES_LOGGED: usize = 1_024;
 
-/// Most clients known at a time.
+/// Maximum registered clients.
 pub const CLIENTS: usize = 20_000;
-/// Consumer groups that `/config` shows.
+/// Maximum consumer groups shown by `/config`.
 pub const GROUPS_SHOWN: usize = 1_000;
-/// Largest settings of a client; they are kept as long as the client is known.
+/// Maximum size of a client's settings, which stay in memory while it is registered.
 pub const SETTINGS_BYTES: usize = 128 * 1024;
-/// A telemetry stream that is silent for so long gets the client's settings once more: what stands between may cut a stream that is
-/// silent for a minute.
+/// Idle time after which settings are resent, since proxies may close a stream idle for a minute.
 pub const TELEMETRY_KEEPALIVE: Duration = Duration::from_secs(40);
-/// Commands that may wait for one client's telemetry stream.
+/// Maximum commands queued per telemetry stream.
 pub const TELEMETRY_QUEUE: usize = 16;
-/// A client whose telemetry stream closed and that is silent for so long is gone. Clients reopen the stream after a
-/// second.
+/// Inactivity after which a client whose telemetry stream closed is lost. Clients reopen the stream
+/// after a second.
 pub const STREAM_CLOSED_GRACE_MS: i64 = 5_000;
-/// A client that goes on calling without a telemetry stream and is silent for so long is gone. Clients send heartbeats
-/// every ten seconds.
+/// Inactivity after which a client that works without a telemetry stream is lost. Clients send
+/// heartbeats every ten seconds.
 pub const STREAMLESS_GRACE_MS: i64 = 15_000;
-/// A call so long after its telemetry stream closed shows that a client goes on without one.
+/// A call this long after the telemetry stream closed shows that the client works without one.
 pub const STREAMLESS_AFTER_MS: i64 = 1_000;
-/// A consumer that asks for messages for so long without having sent settings will not send any soon.
+/// Time a consumer must poll without settings before they are inferred.
 pub const IMPLICIT_SETTINGS_AFTER_MS: i64 = 5_000;
-/// How long after a goodbye a call without settings is taken for one that was under way, milliseconds.
+/// Time after a client's termination during which its calls count as stragglers.
 pub const TERMINATION_GRACE_MS: i64 = 5_000;
-/// How long the first receive of a consumer waits for its settings, which it may have overtaken.
+/// Time a consumer's first receive waits for settings that it may have overtaken.
 pub const SETTINGS_WAIT: Duration = Duration::from_secs(1);
-/// When the last look for departures is so long ago, that says nothing of clients.
+/// A gap this long between departure scans means that the sidecar stalled, not its clients.
 pub const STALL_THRESHOLD_MS: i64 = 30_000;
-/// How often departures are looked for.
+/// Interval between scans for departed clients.
 pub const DEPARTURE_SCAN_MS: u64 = 1_000;
-/// How often brokers are told which clients are here, at least and at most; a third of the broker's `clientGoneAfter`.
+/// Lower bound of the liveness report interval, which is a third of the broker's `clientGoneAfter`.
 pub const VOUCH_PERIOD_MIN: Duration = Duration::from_secs(1);
-/// See [`VOUCH_PERIOD_MIN`].
+/// Upper bound of the liveness report interval.
 pub const VOUCH_PERIOD_MAX: Duration = Duration::from_secs(10);
-/// How long it is looked for brokers that are not known yet before those that are known are told.
+/// Timeout for discovering new brokers before a liveness report goes to the known ones.
 pub const VOUCH_LOOKUP: Duration = Duration::from_millis(500);
-/// How long a broker may take to answer that.
+/// Timeout of a liveness report.
 pub const VOUCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// Clients that one such request names; brokers take 10,000.
+/// Maximum clients per liveness request; brokers accept 10,000.
 pub const CLIENTS_PER_VOUCH: usize = 10_000;
 
-/// Questions of brokers about transactions that may wait; brokers ask again.
+/// Maximum queued transaction checks. Brokers repeat dropped checks.
 pub const CHECKS_QUEUED: usize = 1_024;
-/// Bytes of the messages of questions that wait because all producers of their topic have much to read. (And of each topic at most as many
-/// questions as may wait to be read at all.)
+/// Maximum message bytes of checks waiting for busy producers. [`CHECKS_QUEUED`] also applies per
+/// topic.
 pub const CHECK_BYTES_QUEUED: usize = 64 << 20;
-/// How often such questions are tried again, and for how long.
+/// Interval between retries of a waiting check.
 pub const CHECK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// See [`CHECK_RETRY_INTERVAL`].
+/// Time after which a waiting check is dropped.
 pub const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Producers of a topic that are tried for one question, until one can be told.
+/// Maximum producers tried per transaction check.
 pub const PRODUCERS_TRIED: usize = 16;
-/// How often brokers are told which producers are here, at least.
+/// Maximum interval between producer announcements.
 pub const ANNOUNCE_PERIOD: Duration = Duration::from_secs(10);
-/// How long news of producers gathers before brokers are told.
+/// Time to collect producer changes before announcing them.
 pub const ANNOUNCE_DEBOUNCE: Duration = Duration::from_millis(200);
-/// Topics in one such message; Apache's proxy takes 100.
+/// Maximum topics per announcement, as in Apache's proxy.
 pub const TOPICS_PER_ANNOUNCEMENT: usize = 100;
 
-/// Calls of one kind that may be under way at a time; more are answered TOO_MANY_REQUESTS.
+/// Maximum concurrent calls of one kind. Further calls get TOO_MANY_REQUESTS.
 pub const CALLS_IN_FLIGHT: usize = 10_000;
-/// Receives that may be under way at a time. They mostly wait.
+/// Maximum concurrent receives, most of which are idle long polls.
 pub const RECEIVES_IN_FLIGHT: usize = 20_000;
-/// How long a receive that cannot be let in waits before it is told so: clients ask again after some milliseconds.
+/// Delay before rejecting a receive for overload, since clients retry within milliseconds.
 pub const REJECTION_DELAY: Duration = Duration::from_secs(1);
-/// Receives that may wait so; more are told at once.
+/// Maximum receives delayed like that. Further ones are rejected at once.
 pub const REJECTIONS_DELAYED: usize = 20_000;
-/// Bytes of messages that may be on their way to brokers at a time.
+/// Maximum message bytes in flight to brokers.
 pub const SEND_BYTES_IN_FLIGHT: usize = 256 * 1024 * 1024;
-/// What a client may send on one stream before it is read.
+/// Bytes a client may send on one stream before the sidecar reads them.
 pub const HTTP2_STREAM_WINDOW: u32 = 1024 * 1024;
-/// What a client may send on one connection before it is read.
+/// Bytes a client may send on one connection before the sidecar reads them.
 pub const HTTP2_CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
-/// Most bytes of the headers of a call.
+/// Maximum size of a call's headers.
 pub const HTTP2_HEADER_BYTES: u32 = 64 * 1024;
 
-/// How long a client gets messages singly after it has reset an answer, in milliseconds.
+/// Time for which a client gets one message per receive after resetting a stream.
 pub const SINGLE_DELIVERY_MS: i64 = 60_000;
 
-/// Requests with many leases of one consumer group and topic that may be under way to one broker at a time. What comes
-/// meanwhile gathers and goes with the next.
+/// Maximum batches in flight per broker, group and topic. Further leases queue for the next batch.
 pub const BATCHES_IN_FLIGHT_PER_TARGET: usize = 4;
-/// The same, of all consumer groups and topics together.
+/// Maximum batches in flight per broker.
 pub const BATCHES_IN_FLIGHT: usize = 64;
-/// Most bytes of the body of such a request; brokers take 4 MiB.
+/// Maximum body size of a batch; brokers accept 4 MiB.
 pub const BATCH_BODY_BYTES: usize = 2 * 1024 * 1024;
-/// Largest distance between the offset of a message and the start of its pop that is told by a bit of a batch of acks.
+/// Limit on a message's distance from the start of its pop in a batch ack's bit set.
 pub const BATCH_ACK_SPAN: i64 = 8_192;
-/// Leases that may wait to be changed or ended at one broker; more are answered TOO_MANY_REQUESTS.
+/// Maximum queued acks and changes per broker. Further ones get TOO_MANY_REQUESTS.
 pub const LEASES_WAITING_PER_BROKER: usize = 65_536;
-/// The same, at all brokers together.
+/// Maximum queued acks and changes over all brokers.
 pub const LEASES_WAITING: usize = 262_144;

@@ -10,9 +10,9 @@ mod command_line;
 
 use self::command_line::{CommandLine, start};
 
-/// The configuration cannot be used. A command line that cannot be used ends it with 2, which is clap's.
+/// The configuration is invalid. For an invalid command line, clap exits with 2.
 const EXIT_CONFIG: u8 = 64;
-/// Something outside failed: a port is taken, a file cannot be read.
+/// An external failure, such as a port in use or an unreadable file.
 const EXIT_FAILED: u8 = 1;
 
 fn main() -> ExitCode {

@@ -1,23 +1,24 @@
-//! Namespaces: the same name in two of them is two topics, or two groups.
+//! Namespaces, which keep topics and groups of the same name apart.
 //!
-//! Clients say the namespace beside the name (`resource_namespace`); brokers know one name, `namespace%name`. Requests are rewritten
-//! when they come in, so that nothing behind it knows of namespaces, and names are given back to clients as they say them. A name
-//! that derives from a group keeps its prefix in front: `%DLQ%namespace%group`. Without a namespace nothing is changed.
+//! Clients send `resource_namespace` beside the name, while brokers use the single name
+//! `namespace%name`. Requests are rewritten on arrival and responses on the way out, so other code
+//! ignores namespaces. Names derived from a group keep their prefix first: `%DLQ%namespace%group`.
+//! Names without a namespace are unchanged.
 
 use waybill_protocol::{
     grpc::v2::{Message, Resource, Settings, settings::PubSub},
     names::{in_namespace, without_namespace},
 };
 
-/// A resource of a request under the name that brokers know; its namespace stays, to be given back.
+/// Rewrites a resource to its broker-side name, keeping the namespace for the response.
 pub(crate) fn resolve(resource: &mut Resource) {
-    // A blank name is refused as such.
+    // A blank name stays blank, so that validation rejects it.
     if !resource.resource_namespace.is_empty() && !resource.name.trim().is_empty() {
         resource.name = in_namespace(&resource.resource_namespace, &resource.name);
     }
 }
 
-/// The resource of a request that was resolved, as the client calls it.
+/// Returns a resolved resource under its client-side name.
 pub(crate) fn shown(resolved: &Resource) -> Resource {
     let Resource { resource_namespace, name } = resolved;
     Resource {
@@ -26,7 +27,7 @@ pub(crate) fn shown(resolved: &Resource) -> Resource {
     }
 }
 
-/// Names in a message as a client of that namespace calls them. `topic` is what it asked for, as it calls it.
+/// Rewrites a message to client-side names. `topic` is the topic as the client requested it.
 pub(crate) fn show_message(message: &mut Message, topic: &Resource) {
     if let Some(dead) =
         message.system_properties.as_mut().and_then(|system| system.dead_letter_queue.as_mut())
@@ -36,14 +37,14 @@ pub(crate) fn show_message(message: &mut Message, topic: &Resource) {
     message.topic = Some(topic.clone());
 }
 
-/// Settings that were resolved, as the client calls the names in them.
+/// Rewrites resolved settings to client-side names.
 pub(crate) fn show_settings(settings: &mut Settings) {
     for resource in names_of(settings) {
         *resource = shown(resource);
     }
 }
 
-/// The topics in settings, and the consumer's group.
+/// Returns the topics and the consumer group in `settings`.
 pub(crate) fn names_of(settings: &mut Settings) -> Vec<&mut Resource> {
     match &mut settings.pub_sub {
         Some(PubSub::Publishing(publishing)) => publishing.topics.iter_mut().collect(),

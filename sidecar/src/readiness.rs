@@ -1,4 +1,4 @@
-//! Whether the sidecar can serve.
+//! The state behind the readiness probe.
 
 use std::{
     sync::{
@@ -13,24 +13,24 @@ use tokio_util::sync::CancellationToken;
 
 use crate::backend::MessageService;
 
-/// How often brokers are looked for until there is one.
+/// The interval between attempts to reach the first broker.
 const TRY_EVERY: Duration = Duration::from_secs(1);
 
 const STARTING: u8 = 0;
 const READY: u8 = 1;
 const DRAINING: u8 = 2;
 
-/// Ready from the first answer of a name server or broker until the sidecar is told to stop. Cheap to clone.
+/// Ready from the first response of a name server or broker until shutdown. Cheap to clone.
 ///
-/// A broker that is lost later does not make it unready: all sidecars would be unready at once, and clients get better
-/// answers from a sidecar that knows what is missing than from nobody.
+/// Losing a broker later does not affect readiness. All sidecars would become unready together, and
+/// a clear error helps clients more than a failed connection.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Readiness {
     state: Arc<AtomicU8>,
 }
 
 impl Readiness {
-    /// For the readiness probe.
+    /// Returns the reason if the sidecar is not ready.
     pub(crate) fn check(&self) -> Result<(), String> {
         match self.state.load(Ordering::Relaxed) {
             READY => Ok(()),
@@ -39,12 +39,12 @@ impl Readiness {
         }
     }
 
-    /// From now on it is stopping.
+    /// Marks the sidecar as stopping.
     pub(crate) fn draining(&self) {
         self.state.store(DRAINING, Ordering::Relaxed);
     }
 
-    /// Asks until somebody answers, whatever the answer.
+    /// Probes until any response arrives, then marks the sidecar as ready.
     pub(crate) async fn find_brokers(self, messages: MessageService, stop: CancellationToken) {
         while let Err(error) = messages.reach().await {
             tracing::debug!(%error, "nobody of namesrvAddr answers yet");

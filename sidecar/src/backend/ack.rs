@@ -1,4 +1,4 @@
-//! Requests that finish leases: one, and many.
+//! Single and batch ack requests.
 
 use waybill_protocol::remoting::{
     AckMessageRequestHeader, BatchAck, BatchAckBody, BitSet, Command, EntryCodes, JsonBody,
@@ -31,13 +31,14 @@ impl MessageService {
         let request = Command::request(request::ACK_MESSAGE).with_header(&header);
         let answer = self.call_for_lease(lease, request).await?;
         match answer.code {
-            // The first word from this broker: now it is known whether its OK means something.
+            // Check again: this may be the first response, which shows whether the broker's OK can
+            // be trusted.
             response::SUCCESS => self.reject_expired(lease),
             _ => Err(from_response(&answer, Subject::handle(lease))),
         }
     }
 
-    /// Finishes many leases of one broker, group and real topic. To send them again is harmless.
+    /// Acks leases that share a broker, group and real topic. The request is idempotent.
     pub(super) async fn ack_batch(&self, leases: &[&LeaseRef]) -> BatchAnswer {
         let Some(first) = leases.first() else { return BatchAnswer::Each(Vec::new()) };
         let Some(acks) = leases.iter().map(|lease| ack_entry(lease)).collect() else {
@@ -60,7 +61,7 @@ impl MessageService {
                     with_codes.map(|(lease, entry)| ended(entry.code, lease)).collect(),
                 )
             }
-            // A success that does not say what became of each is worth nothing.
+            // A success without per-entry results is useless.
             (response::SUCCESS | response::REQUEST_CODE_NOT_SUPPORTED, _) => {
                 BatchAnswer::NotSupported
             }
@@ -69,7 +70,7 @@ impl MessageService {
         }
     }
 
-    /// Asks the broker that holds the lease. A broker that no route names makes the handle a bad one.
+    /// Calls the broker that owns the lease. An unknown broker makes the handle invalid.
     pub(super) async fn call_for_lease(
         &self,
         lease: &LeaseRef,
@@ -90,13 +91,13 @@ impl MessageService {
     }
 }
 
-/// How far the message is from the start of its pop, if a bit of a batch of acks can tell it.
+/// Returns the message's distance from the start of its pop, if it fits a batch ack's bit set.
 pub(super) fn bit_of(lease: &LeaseRef) -> Option<usize> {
     let distance = lease.handle.offset.checked_sub(lease.handle.start_offset)?;
     usize::try_from(distance).ok().filter(|_| distance < limits::BATCH_ACK_SPAN)
 }
 
-/// One ack per message, so that the results are in the order of the entries.
+/// Builds one ack per message, so that results come back in entry order.
 fn ack_entry(lease: &LeaseRef) -> Option<BatchAck> {
     let handle = &lease.handle;
     let mut bit_set = BitSet::new();

@@ -1,7 +1,8 @@
-//! What is known of the brokers of a topic while receives of a consumer group wait for messages on any of them.
+//! Tracks a topic's brokers while a group's receives wait for messages on any of them.
 //!
-//! A broker that had nothing is listened to, with one request for all receives that wait; a receive asks only those that are not.
-//! Whoever leaves a broker that may have more wakes another receive, so nothing lies there while somebody waits.
+//! An empty broker is watched with one request shared by all waiting receives, which pop only from
+//! unwatched brokers. A receive that may leave messages behind wakes another one, so no message
+//! sits on a broker while a receive waits.
 
 use std::{
     collections::HashMap,
@@ -19,19 +20,19 @@ use super::error::BackendError;
 
 /// The pause after the second false alarm in a row; each further one doubles it.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
-/// Short enough for what comes meanwhile to be delivered within a second.
+/// Short enough to deliver a message that arrives during the pause within a second.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Consumer group and topic.
 type Key = (String, String);
 
-/// One [`Arrivals`] for each consumer group and topic that somebody waits for.
+/// One [`Arrivals`] for each consumer group and topic with a waiting receive.
 #[derive(Clone, Default)]
 pub(super) struct AllArrivals(Arc<Mutex<HashMap<Key, Arc<Arrivals>>>>);
 
 #[derive(Default)]
 struct Arrivals {
-    /// Receives and listeners; changed under the lock of [`AllArrivals`].
+    /// The number of receives and listeners; changed under the lock of [`AllArrivals`].
     users: AtomicUsize,
     receives: AtomicUsize,
     wakeup: Notify,
@@ -40,15 +41,15 @@ struct Arrivals {
 
 #[derive(Default)]
 struct BrokerState {
-    /// It had nothing, and is listened to.
+    /// The broker was empty and has a listener.
     watched: bool,
-    /// So often in a row it said that there is something, and nothing was found.
+    /// Consecutive notifications after which a pop found nothing.
     false_alarms: u32,
-    /// Why it could not be asked.
+    /// The error of the last request, if it failed.
     failure: Option<BackendError>,
 }
 
-/// A share in the arrivals of one consumer group and topic. The last one takes them along.
+/// A counted reference to an [`Arrivals`]. Dropping the last one removes the entry.
 struct ArrivalsRef {
     all: AllArrivals,
     key: Key,
@@ -76,16 +77,16 @@ impl Drop for ArrivalsRef {
 /// A receive that may wait.
 pub(super) struct Receiver(ArrivalsRef);
 
-/// The right to listen to one broker, and the duty to say so when that ends.
+/// The exclusive right to watch one broker. Dropping it wakes a receive.
 pub(super) struct Listener {
     share: ArrivalsRef,
     broker: String,
-    /// How long to wait before the broker is asked.
+    /// The delay before the first request.
     pub(super) pause: Duration,
 }
 
 impl AllArrivals {
-    /// One more receive.
+    /// Registers a receive.
     pub(super) fn receive(&self, group: &str, topic: &str) -> Receiver {
         let share = ArrivalsRef::of(self, (group.to_owned(), topic.to_owned()));
         share.arrivals.receives.fetch_add(1, Ordering::SeqCst);
@@ -94,12 +95,12 @@ impl AllArrivals {
 }
 
 impl Receiver {
-    /// Rings when a broker may have something; for one receive at a time, the one that has waited longest.
+    /// Wakes the longest-waiting receive when a broker may have messages.
     pub(super) fn wakeup(&self) -> &Notify {
         &self.0.arrivals.wakeup
     }
 
-    /// The first of `brokers`, from `first` on, that is worth asking.
+    /// Returns the first unwatched broker, starting at index `first`.
     pub(super) fn next<'a>(&self, brokers: &'a [String], first: usize) -> Option<&'a String> {
         let known = self.0.arrivals.brokers.lock();
         let (before, from) =
@@ -107,7 +108,7 @@ impl Receiver {
         from.iter().chain(before).find(|name| !known.get(*name).is_some_and(|state| state.watched))
     }
 
-    /// Why none of `brokers` can be asked, if so.
+    /// Returns an error if all of `brokers` have failed.
     pub(super) fn failure(&self, brokers: &[String]) -> Option<BackendError> {
         let known = self.0.arrivals.brokers.lock();
         let mut failure = None;
@@ -117,7 +118,10 @@ impl Receiver {
         failure
     }
 
-    /// `broker` gave messages, and has about `rest` more, which others may fetch, `each` so many. Answers who has to listen to it.
+    /// Records that `broker` delivered messages and has about `rest` more.
+    ///
+    /// Wakes enough receives to fetch them, `each` at a time. Returns a listener if the caller must
+    /// start watching the broker.
     pub(super) fn found(&self, broker: &str, rest: u64, each: u64) -> Option<Listener> {
         let others = self.0.arrivals.receives.load(Ordering::SeqCst).saturating_sub(1);
         if let Some(state) = self.0.arrivals.brokers.lock().get_mut(broker) {
@@ -134,7 +138,7 @@ impl Receiver {
         None
     }
 
-    /// `broker` had nothing. Answers who has to listen to it, unless somebody does.
+    /// Records that `broker` was empty. Returns a listener unless it already has one.
     pub(super) fn nothing(&self, broker: &str) -> Option<Listener> {
         let pause = {
             let mut known = self.0.arrivals.brokers.lock();
@@ -145,7 +149,7 @@ impl Receiver {
         self.listen(broker, pause)
     }
 
-    /// `broker` could not be asked. Answers who has to try it again, after `pause`.
+    /// Records that a request to `broker` failed. Returns a listener that retries after `pause`.
     pub(super) fn failed(
         &self,
         broker: &str,
@@ -174,7 +178,7 @@ impl Drop for Receiver {
     fn drop(&mut self) {
         let arrivals = &self.0.arrivals;
         let others = arrivals.receives.fetch_sub(1, Ordering::SeqCst) > 1;
-        // The bell may have rung for this one.
+        // This receive may have consumed a wakeup, so pass it on.
         if others && arrivals.brokers.lock().values().any(|state| !state.watched) {
             arrivals.wakeup.notify_one();
         }
@@ -182,24 +186,24 @@ impl Drop for Receiver {
 }
 
 impl Listener {
-    /// Whose arrivals these are: consumer group, topic and broker.
+    /// Returns the consumer group, topic and broker.
     pub(super) fn about(&self) -> (&str, &str, &str) {
         (&self.share.key.0, &self.share.key.1, &self.broker)
     }
 
-    /// Whether anybody waits.
+    /// Returns whether any receive is waiting.
     pub(super) fn is_wanted(&self) -> bool {
         self.share.arrivals.receives.load(Ordering::SeqCst) > 0
     }
 
-    /// The broker answered, or did not and why.
+    /// Records the result of a request to the broker.
     pub(super) fn record_response(&self, failure: Option<BackendError>) {
         if let Some(state) = self.share.arrivals.brokers.lock().get_mut(&self.broker) {
             state.failure = failure;
         }
     }
 
-    /// There is something; `at_once`: there was already when the broker was asked.
+    /// Records that the broker has messages. `at_once` means it had them when the request arrived.
     pub(super) fn record_notification(&self, at_once: bool) {
         if let Some(state) = self.share.arrivals.brokers.lock().get_mut(&self.broker) {
             state.false_alarms = if at_once { state.false_alarms.saturating_add(1) } else { 0 };
@@ -213,7 +217,7 @@ impl Drop for Listener {
         if let Some(state) = arrivals.brokers.lock().get_mut(&self.broker) {
             state.watched = false;
         }
-        // Whoever found that the broker is listened to counts already, and waits or is about to.
+        // A receive that saw this broker as watched is already counted, and is waiting or about to.
         if self.is_wanted() {
             arrivals.wakeup.notify_one();
         }

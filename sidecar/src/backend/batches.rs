@@ -1,4 +1,4 @@
-//! How what has gathered goes to a broker: as one request, or as many where it must.
+//! Sends queued leases to a broker: as one batch if possible, otherwise in several requests.
 
 use std::sync::Arc;
 
@@ -18,19 +18,19 @@ use crate::{
     limits,
 };
 
-/// A broker that refuses more entries than this is believed to take fewer. Below, it is rather one entry that it
-/// refuses them for.
+/// A rejected batch larger than this reveals the broker's size limit. A smaller one was more likely
+/// rejected for one bad entry.
 const LEARN_ABOVE: usize = 32;
 
-/// What a broker said to a request with many leases.
+/// A broker's response to a batch.
 pub(super) enum BatchAnswer {
-    /// One result for each.
+    /// One result per lease.
     Each(Vec<LeaseResult>),
-    /// The same for all.
+    /// One error for all leases.
     All(BackendError),
-    /// It does not know such requests. Nothing was done (or an ack, which may be repeated).
+    /// The broker does not support this batch. Resending is safe: at most, acks were applied.
     NotSupported,
-    /// It does not take the request as a whole, fewer perhaps. Nothing was done (or an ack, which may be repeated).
+    /// The broker rejected the batch but may accept a smaller one. Resending is safe here too.
     TooLarge,
 }
 
@@ -102,7 +102,7 @@ impl BatchSender for MessageService {
 }
 
 impl MessageService {
-    /// How leases go to a broker at this moment: as the configuration wants, and the broker can.
+    /// Returns the send mode that the configuration and the broker currently allow.
     pub(super) fn send_mode(&self, broker: &str, kind: LeaseAction) -> SendMode {
         let config = self.inner.config.get();
         let enabled = match kind {
@@ -125,13 +125,14 @@ impl MessageService {
         }
     }
 
-    /// Requests at the same time where leases go one by one.
+    /// Returns the number of concurrent requests allowed when leases are sent one by one.
     pub(super) fn fallback_concurrency(&self) -> usize {
         usize::try_from(self.inner.config.get().backend_fallback_concurrency).unwrap_or(1)
     }
 
-    /// Those that are still worth sending, with their newest handles: they may have waited for the answer to a change
-    /// of the same lease.
+    /// Updates each item to its newest handle and fails those that are no longer valid.
+    ///
+    /// Another change of the same lease may have completed while the item was queued.
     fn sendable(&self, items: Vec<QueuedLease<PendingLease>>) -> Vec<QueuedLease<PendingLease>> {
         let mut sendable = Vec::with_capacity(items.len());
         for mut item in items {
@@ -235,7 +236,7 @@ impl MessageService {
         }
     }
 
-    /// Keeps what the result says, and tells the caller.
+    /// Records the result and passes it to the caller.
     fn complete(&self, entry: PendingLease, result: LeaseResult) {
         let outcome = if result.is_ok() { LeaseOutcome::Ok } else { LeaseOutcome::Failed };
         self.inner.metrics.lease(entry.kind(), entry.caller, outcome);

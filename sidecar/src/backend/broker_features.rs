@@ -1,4 +1,4 @@
-//! What this process has learnt about each broker it spoke with.
+//! Tracks the implementation, clock and supported features of each broker.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -6,7 +6,7 @@ use parking_lot::RwLock;
 use tokio::time::Instant;
 use waybill_protocol::remoting::Language;
 
-/// A request that not every broker knows.
+/// A request that only some brokers support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Feature {
     /// BATCH_CHANGE_MESSAGE_INVISIBLETIME.
@@ -17,7 +17,7 @@ pub(super) enum Feature {
     HolderLiveness,
 }
 
-/// A broker takes at most so many entries of a feature; 0: it does not have it. Until when to believe that.
+/// A broker's entry limit for one feature (0 if unsupported), and when to probe again.
 struct FeatureSupport {
     feature: Feature,
     max_entries: usize,
@@ -26,13 +26,13 @@ struct FeatureSupport {
 
 #[derive(Default)]
 struct BrokerInfo {
-    /// Empty: it was never heard.
+    /// Empty until the broker has responded.
     address: String,
     language: Option<Language>,
-    /// Its time minus our steady time, or a little less.
+    /// The broker's time minus the local steady time; a slight underestimate.
     ahead_ms: Option<i64>,
     support: Vec<FeatureSupport>,
-    /// The connection over which it was learnt.
+    /// The connection on which `support` was observed.
     connection: u64,
 }
 
@@ -42,14 +42,14 @@ impl BrokerInfo {
     }
 }
 
-/// Brokers by name. What was learnt over one connection does not count for the next: it may be another program.
+/// Brokers by name. Observations last for one connection, as the next may reach another program.
 #[derive(Default)]
 pub(super) struct BrokerFeatures {
     known: RwLock<HashMap<String, BrokerInfo>>,
 }
 
 impl BrokerFeatures {
-    /// A broker answered.
+    /// Records a response from a broker.
     pub(super) fn record_response(&self, broker: &str, address: &str, language: Language) {
         let same = |peer: &BrokerInfo| peer.language == Some(language) && peer.address == address;
         if self.known.read().get(broker).is_some_and(same) {
@@ -63,20 +63,22 @@ impl BrokerFeatures {
         self.known.write().insert(broker.to_owned(), peer);
     }
 
-    /// The connection to a broker failed. It may be another program when it is back.
+    /// Forgets a broker after a connection failure, as it may come back as another program.
     pub(super) fn disconnected(&self, broker: &str) {
         self.known.write().remove(broker);
     }
 
-    /// Whether this broker is known to be one of Apache's: all of them are Java, and say so in each answer.
+    /// Returns whether the broker is known to be Apache's, whose responses name Java as their
+    /// language.
     pub(super) fn is_apache(&self, broker: &str) -> bool {
         self.known.read().get(broker).is_some_and(BrokerInfo::is_apache)
     }
 
-    /// The time at a broker that answers OK to the ack of a lease that is over, and delivers the message all the same. Apache's does.
-    /// `None` for others, and if it has given no message out yet, by which its time is known.
+    /// Estimates an Apache broker's time. Returns `None` for other brokers and before the first
+    /// delivery.
     ///
-    /// All brokers of Apache are Java, and say so in each answer; Waybill refuses such an ack itself, by its own clock.
+    /// Apache answers OK to an ack of an expired lease and redelivers anyway, so the sidecar must
+    /// check expiry. A Waybill broker rejects such an ack itself.
     pub(super) fn apache_time_ms(
         &self,
         broker: &str,
@@ -87,7 +89,7 @@ impl BrokerFeatures {
         Some(peer.ahead_ms?.saturating_add(steady_ms()))
     }
 
-    /// A broker has just given messages out, and this was its time.
+    /// Records the broker's time from a pop that has just returned.
     pub(super) fn record_time(&self, broker: &str, time_ms: i64, steady_ms: impl FnOnce() -> i64) {
         if !self.known.read().get(broker).is_some_and(BrokerInfo::is_apache) {
             return;
@@ -98,8 +100,10 @@ impl BrokerFeatures {
         }
     }
 
-    /// The most entries to send with one request of a feature; 0 if the broker does not have it, `usize::MAX` if it may
-    /// have it. `connection` tells the number of the connection to an address.
+    /// Returns the entry limit per request: 0 if the feature is unsupported, `usize::MAX` if
+    /// unknown.
+    ///
+    /// `connection` maps an address to its current connection number.
     pub(super) fn max_entries(
         &self,
         broker: &str,
@@ -116,8 +120,7 @@ impl BrokerFeatures {
         known.get(broker).and_then(support).unwrap_or(usize::MAX)
     }
 
-    /// A broker takes at most so many entries of a feature, 0 if it does not have it; ask again after `probe`. Returns
-    /// whether that is news.
+    /// Records an entry limit (0 if unsupported), valid for `probe`. Returns whether it changed.
     pub(super) fn learn(
         &self,
         broker: &str,

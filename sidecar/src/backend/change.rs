@@ -1,4 +1,4 @@
-//! Requests that change how long messages stay hidden: of one lease, and of many.
+//! Single and batch requests that change invisible durations.
 
 use waybill_protocol::{
     handle::ReceiptHandle,
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::batching::Initiator;
 
-/// A lease, its new duration in milliseconds, whether the delivery shall not count, and on whose behalf.
+/// A lease, its new duration in milliseconds, the `suspend` flag and the initiator.
 pub(super) type ChangeRequest<'a> = (&'a LeaseRef, i64, bool, Initiator);
 
 impl MessageService {
@@ -83,7 +83,7 @@ impl MessageService {
         match answer.code {
             response::SUCCESS => {}
             response::REQUEST_CODE_NOT_SUPPORTED => return BatchAnswer::NotSupported,
-            // It does not say whether there are too many, or something about the whole offends it.
+            // These codes do not distinguish an oversized batch from an otherwise invalid one.
             response::MESSAGE_ILLEGAL | response::INVALID_PARAMETER => {
                 return BatchAnswer::TooLarge;
             }
@@ -91,7 +91,7 @@ impl MessageService {
         }
         let results = match BatchChangeInvisibleResult::from_json(&answer.body) {
             Ok(results) if !results.entries.is_empty() => results.entries,
-            // A success that says of none what became of it is worth nothing, as for acks.
+            // As with acks, a success without per-entry results is useless.
             Ok(_) => return BatchAnswer::NotSupported,
             Err(_) if answer.body.is_empty() => return BatchAnswer::NotSupported,
             Err(error) => return BatchAnswer::All(unreadable(error)),
@@ -107,7 +107,7 @@ impl MessageService {
     }
 }
 
-/// What our broker is told, for those who ask it later how a lease came to its end.
+/// Returns the cause that a Waybill broker records, so that it can later explain how a lease ended.
 fn changed_by(caller: Initiator) -> ChangedBy {
     match caller {
         Initiator::Client => ChangedBy::Client,

@@ -1,5 +1,4 @@
-//! Which queue the messages of one group go to: the same choice as Apache's proxy, so that both may serve the same
-//! producers.
+//! Maps a message group to a queue as Apache's proxy does, so both can serve the same producers.
 
 /// Jump consistent hash over a linear congruential generator: when a bucket is added, as few keys as possible move.
 ///
@@ -27,7 +26,8 @@ mod tests {
 
     use super::*;
 
-    /// What Guava 31.1, which Apache's proxy calls, answered (`Hashing.consistentHash(group.hashCode(), queues)`).
+    /// The expected values come from Guava 31.1, which Apache's proxy uses:
+    /// `Hashing.consistentHash(group.hashCode(), queues)`.
     #[test]
     fn the_queue_is_the_one_that_apaches_proxy_chooses() {
         const QUEUES: [usize; 7] = [1, 2, 3, 8, 16, 97, 1_000];

@@ -1,13 +1,13 @@
-//! What can go wrong between this process and a broker, and the one place that reads remoting response codes.
+//! Errors of broker requests, and their mapping from remoting response codes.
 
 use waybill_net::remoting::TransportError;
 use waybill_protocol::remoting::{Command, codes::response};
 
 use super::types::LeaseRef;
 
-/// Why a broker did not do what was asked.
+/// A failed broker request.
 ///
-/// The gRPC room maps these to its own codes; nobody above this module sees a remoting response code.
+/// The `grpc` module maps these to its own codes, so higher layers never see a remoting code.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackendError {
     /// No name server and no broker knows the topic.
@@ -16,28 +16,29 @@ pub enum BackendError {
     /// The broker does not know the consumer group and may not create it.
     #[error("consumer group {0} does not exist")]
     GroupNotFound(String),
-    /// The handle names no delivery that is alive: expired, of a past delivery, of another broker, or no handle at all.
+    /// The handle names no live delivery: it is expired, outdated, from another broker or
+    /// malformed.
     #[error("receipt handle is not valid: {0}")]
     InvalidReceiptHandle(String),
     /// The topic, the group or the broker does not permit the operation.
     #[error("not permitted: {0}")]
     NoPermission(String),
-    /// The broker has too much to do; the same request may succeed a little later.
+    /// The broker is overloaded; a later retry may succeed.
     #[error("broker is busy: {0}")]
     Busy(String),
-    /// No answer within the time-out. Whether the broker did it is not known.
+    /// The request timed out. The broker may or may not have applied it.
     #[error("no answer from the broker in time")]
     Timeout,
-    /// The broker does not know this kind of request.
+    /// The broker does not support this request.
     #[error("the broker does not support this request")]
     NotSupported,
-    /// The broker refused the content of the request.
+    /// The broker rejected the content of the request.
     #[error("refused by the broker: {0}")]
     Illegal(String),
-    /// The message is to be delivered later than the broker keeps messages.
+    /// The due time exceeds the broker's maximum delay.
     #[error("refused by the broker: {0}")]
     DeliveryTooFar(String),
-    /// What is asked for cannot be done to this message any more.
+    /// The operation is no longer possible for this message.
     #[error("refused by the broker: {0}")]
     TooLate(String),
     /// There is no such message.
@@ -63,7 +64,7 @@ pub enum BackendError {
 }
 
 impl BackendError {
-    /// A broker's answer that leaves an entry of a batch out.
+    /// Returns the error for an entry that is missing from a batch response.
     pub(super) fn unanswered_entry() -> Self {
         Self::Other {
             code: response::SYSTEM_ERROR,
@@ -71,7 +72,7 @@ impl BackendError {
         }
     }
 
-    /// Whether the same request may succeed if it is sent again, here or elsewhere.
+    /// Returns whether a retry, on this broker or another, may succeed.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         matches!(
@@ -84,12 +85,12 @@ impl BackendError {
     }
 }
 
-/// What a request was about; the same response code means different things to different requests.
+/// The subject of a request, needed because a response code's meaning depends on it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Subject<'a> {
-    /// The topic asked about, for `TopicNotFound`.
+    /// The topic to report in `TopicNotFound`.
     pub(crate) topic: &'a str,
-    /// The consumer group asked about, for `GroupNotFound`.
+    /// The consumer group to report in `GroupNotFound`.
     pub(crate) group: &'a str,
     /// The request carried a receipt handle, so "no such message" means the handle is bad.
     pub(crate) by_handle: bool,
@@ -107,12 +108,12 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// Reads a response code other than success.
+/// Converts a failed response to an error.
 pub(crate) fn from_response(answer: &Command, subject: Subject<'_>) -> BackendError {
     from_code(answer.code, answer.remark.as_deref().unwrap_or_default(), subject)
 }
 
-/// Reads the code of one entry of a request, other than success. Entries have no words of their own.
+/// Converts the code of a failed batch entry to an error. Entries carry no remark.
 pub(crate) fn from_entry(code: i32, subject: Subject<'_>) -> BackendError {
     let remark = match code {
         response::NO_MESSAGE => "it names no living delivery",
@@ -121,7 +122,7 @@ pub(crate) fn from_entry(code: i32, subject: Subject<'_>) -> BackendError {
     from_code(code, remark, subject)
 }
 
-/// How a broker, ours or Apache's, begins to say that a message is to be delivered too late for it.
+/// The prefix of the remark with which Waybill and Apache brokers reject an excessive delay.
 const TIMER_REFUSES: &str = "timer message illegal";
 
 /// The table of remoting response codes: the only one in this crate.
@@ -162,7 +163,7 @@ impl From<TransportError> for BackendError {
     }
 }
 
-/// A broker's answer that is not what the protocol says.
+/// Returns the error for a response that violates the protocol.
 pub(super) fn unreadable(error: impl std::fmt::Display) -> BackendError {
     BackendError::Other {
         code: response::SYSTEM_ERROR,

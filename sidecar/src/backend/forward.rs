@@ -1,4 +1,4 @@
-//! Dead letters.
+//! Forwards messages to the dead-letter topic.
 
 use waybill_protocol::remoting::{
     Command, ConsumerSendMsgBackRequestHeader,
@@ -12,12 +12,12 @@ use super::{
     types::ForwardRequest,
 };
 
-/// The level of delay that stands for "never again".
+/// The delay level that means "do not redeliver".
 const TO_DEAD_LETTERS: i32 = -1;
 
-/// Whether a broker says that there is nothing to forward: somebody else has the message, it is done, or it does not exist any more.
+/// Returns whether there is nothing to forward: the message was redelivered, acked or deleted.
 fn is_over(answer: &Command) -> bool {
-    /// How Apache's broker says that a message is gone.
+    /// Apache's remark for a deleted message.
     const GONE: &str = "look message by offset failed";
     match answer.code {
         response::NO_MESSAGE
@@ -30,16 +30,16 @@ fn is_over(answer: &Command) -> bool {
 }
 
 impl MessageService {
-    /// Moves a message to the dead-letter topic of its group and finishes its lease.
+    /// Moves a message to its group's dead-letter topic and ends its lease.
     ///
-    /// A Waybill broker does both at once; elsewhere the lease is finished afterwards, and if that fails the message
-    /// may come again.
+    /// A Waybill broker does both atomically. Other brokers need a separate ack, and may redeliver
+    /// the message if that fails.
     ///
-    /// If the delivery is not the client's any more, or the message is gone, there is nothing to do, and that is no error: clients repeat
-    /// a forward until it succeeds.
+    /// An outdated delivery or a deleted message counts as success, because clients retry a forward
+    /// until it succeeds.
     ///
     /// # Errors
-    /// `InvalidReceiptHandle` if the handle does not say where the message is, and the temporary ones.
+    /// `InvalidReceiptHandle` if the handle has no commit log offset, or a retryable error.
     pub async fn forward_to_dlq(&self, request: ForwardRequest) -> Result<(), BackendError> {
         let ForwardRequest { mut lease, message_id, timeout } = request;
         self.inner.replaced_handles.refresh(&mut lease);

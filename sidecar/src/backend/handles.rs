@@ -1,10 +1,10 @@
-//! What is done to receipt handles on their way.
+//! Checks and updates receipt handles.
 
 use waybill_protocol::{handle::ReceiptHandle, remoting::ChangeInvisibleTimeResponseHeader};
 
 use super::{error::BackendError, service::MessageService, types::LeaseRef};
 
-/// The handle after a change: `answer` has the new parts.
+/// Builds the new handle from the old one and the response to a change.
 pub(super) fn changed(
     old: &ReceiptHandle,
     answer: &ChangeInvisibleTimeResponseHeader,
@@ -22,12 +22,12 @@ pub(super) fn changed(
     })
 }
 
-/// The topic that the broker keeps the message in: the topic, or its retry topic of this group.
+/// Returns the topic that stores the message: the original or the group's retry topic.
 pub(super) fn real_topic(lease: &LeaseRef) -> String {
     lease.handle.real_topic(&lease.group, &lease.topic)
 }
 
-/// The length of a text as JSON writes it, without the quotes.
+/// Returns the length of `text` once escaped for JSON, without the quotes.
 pub(super) fn json_len(text: &str) -> usize {
     let written = |byte: u8| match byte {
         b'"' | b'\\' => 2,
@@ -38,7 +38,7 @@ pub(super) fn json_len(text: &str) -> usize {
 }
 
 impl MessageService {
-    /// Refuses a lease that no broker can know, or that is over: where the answer is certain, nobody need be asked.
+    /// Rejects an impossible or expired lease locally, which saves a request.
     pub(super) fn reject_invalid(&self, lease: &LeaseRef) -> Result<(), BackendError> {
         let handle = &lease.handle;
         if handle.queue_id < 0
@@ -51,9 +51,10 @@ impl MessageService {
         self.reject_expired(lease)
     }
 
-    /// Refuses a lease that is over where the broker would not: an OK without effect helps nobody.
+    /// Rejects an expired lease for which the broker would return a misleading OK.
     ///
-    /// By the clock of the broker, as far as it is known: that of this machine may be set to anything. Where there is doubt, the broker is asked.
+    /// Uses an estimate of the broker's clock, because the local clock may be wrong. Borderline
+    /// cases go to the broker.
     pub(super) fn reject_expired(&self, lease: &LeaseRef) -> Result<(), BackendError> {
         const CLOCK_MARGIN_MS: i64 = 500;
         let ends_ms = lease.handle.next_visible_time().saturating_add(CLOCK_MARGIN_MS);

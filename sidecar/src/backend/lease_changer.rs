@@ -1,4 +1,4 @@
-//! The backend as the receipt manager sees it.
+//! Implements the receipt manager's [`Changer`] on top of the backend.
 
 use std::sync::Arc;
 
@@ -53,7 +53,8 @@ impl Changer for MessageService {
     fn batch_limit(&self, broker: &str) -> usize {
         match self.send_mode(broker, LeaseAction::Change) {
             SendMode::Batches { entries, .. } => entries,
-            // All its calls together fill what may be under way, and so none waits for another.
+            // The manager's concurrent calls together just fill the limit, so none waits for
+            // another.
             SendMode::Singly => (self.fallback_concurrency() / MAX_REQUESTS_PER_BROKER).max(1),
         }
     }
@@ -79,7 +80,7 @@ impl Changer for MessageService {
 }
 
 impl MessageService {
-    /// The id of the message that a handle names, from the broker.
+    /// Fetches the id of the message that a handle names.
     async fn message_id_at(&self, topic: &str, handle: &ReceiptHandle) -> Option<String> {
         let header = ViewMessageRequestHeader { offset: handle.commit_log_offset?, topic: None };
         let request = Command::request(request::VIEW_MESSAGE_BY_ID).with_header(&header);

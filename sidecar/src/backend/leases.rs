@@ -1,4 +1,4 @@
-//! Leases that are ended or changed: handed over to gather with others, and awaited.
+//! Queues acks and lease changes for batching and awaits their results.
 
 use std::sync::Arc;
 
@@ -16,28 +16,28 @@ use super::{
 };
 use crate::batching::{Batcher, Initiator, LeaseAction, LeaseRun, Target, core::QueuedLease};
 
-/// What a request answered for one lease: the newest handle (that of an ack is the one it had).
+/// The result for one lease: its newest handle. An ack leaves the handle unchanged.
 pub(super) type LeaseResult = Result<ReceiptHandle, BackendError>;
 
-/// What is wanted of a lease.
+/// The operation requested on a lease.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LeaseRequest {
     Ack,
     Change { invisible_ms: i64, suspend: bool },
 }
 
-/// A lease that was handed over, and who is to be told what became of it.
+/// A queued lease operation and the destination of its result.
 pub(crate) struct PendingLease {
     pub(super) lease: LeaseRef,
     pub(super) request: LeaseRequest,
     pub(super) caller: Initiator,
     pub(super) since: Instant,
-    /// Where among its caller's entries it is.
+    /// The position among the caller's entries.
     index: usize,
     answers: Arc<LeaseResults>,
 }
 
-/// The answers to one caller, in the order of its entries. It hears of them when the last entry has gone, told or not.
+/// One caller's results in entry order, sent when the last entry is answered or dropped.
 struct LeaseResults {
     results: Mutex<Vec<Option<LeaseResult>>>,
     caller: Option<oneshot::Sender<Vec<Option<LeaseResult>>>>,
@@ -55,7 +55,7 @@ impl LeaseResults {
 impl Drop for LeaseResults {
     fn drop(&mut self) {
         if let Some(caller) = self.caller.take() {
-            // It may have stopped waiting, which does not matter.
+            // The caller may have stopped waiting.
             let _gone = caller.send(std::mem::take(self.results.get_mut()));
         }
     }
@@ -69,7 +69,7 @@ impl PendingLease {
         }
     }
 
-    /// Tells the caller.
+    /// Stores the result for the caller.
     pub(super) fn respond(self, result: LeaseResult) {
         if let Some(slot) = self.answers.results.lock().get_mut(self.index) {
             *slot = Some(result);
@@ -93,19 +93,20 @@ impl PendingLease {
             && a.topic == b.topic
     }
 
-    /// About the bytes that it adds to the body of a request.
+    /// Estimates the bytes that this entry adds to a request body.
     fn bytes(&self) -> usize {
         /// Keys, punctuation, numbers.
         const FRAME: usize = 320;
         let handle = &self.lease.handle;
-        // The name of a retry topic has the group in it.
+        // The group counts twice because a retry topic's name contains it.
         FRAME
             + 2 * json_len(&self.lease.group)
             + json_len(&self.lease.topic)
             + json_len(&handle.broker_name)
     }
 
-    /// A message that is far from the start of its pop cannot be among others.
+    /// Returns the largest batch this entry can join. An ack far from the start of its pop goes
+    /// alone.
     fn max_entries(&self) -> usize {
         match self.request {
             LeaseRequest::Ack if bit_of(&self.lease).is_none() => 1,
@@ -115,9 +116,9 @@ impl PendingLease {
 }
 
 impl MessageService {
-    /// Finishes leases: one result per entry, in order. An ack repeated is harmless.
+    /// Acks leases and returns one result per entry, in order. Acks are idempotent.
     ///
-    /// What was handed over is sent even if this is dropped.
+    /// Queued entries are sent even if the future is dropped.
     ///
     /// # Errors
     /// Per entry: `InvalidReceiptHandle` is final; see [`BackendError::is_retryable`].
@@ -125,9 +126,9 @@ impl MessageService {
         self.ack_for(Initiator::Client, leases).await
     }
 
-    /// Changes leases: one result per entry, in order, each with the new handle.
+    /// Changes invisible durations and returns the new handle of each entry, in order.
     ///
-    /// What was handed over is sent even if this is dropped.
+    /// Queued entries are sent even if the future is dropped.
     ///
     /// # Errors
     /// Per entry: `InvalidReceiptHandle` is final; see [`BackendError::is_retryable`].
@@ -148,7 +149,7 @@ impl MessageService {
         self.wait_for(requests).await.into_iter().map(|result| result.map(drop)).collect()
     }
 
-    /// [`Self::change_invisible`], each on behalf of somebody.
+    /// Like [`Self::change_invisible`], with an initiator for each entry.
     pub(crate) async fn change_for(
         &self,
         entries: Vec<(Initiator, ChangeEntry)>,
@@ -164,14 +165,14 @@ impl MessageService {
         requests: Vec<(LeaseRef, LeaseRequest, Initiator)>,
     ) -> Vec<LeaseResult> {
         let answers = self.enqueue(requests).await.unwrap_or_default();
-        // What a defect has lost is answered all the same.
+        // An entry lost to a bug still gets a result.
         answers
             .into_iter()
             .map(|result| result.unwrap_or_else(|| Err(BackendError::unanswered_entry())))
             .collect()
     }
 
-    /// Takes leases over. There is an answer for each, except for those that a defect has lost.
+    /// Queues lease operations. A result is `None` only if a bug dropped its entry.
     fn enqueue(
         &self,
         requests: Vec<(LeaseRef, LeaseRequest, Initiator)>,

@@ -1,4 +1,4 @@
-//! A broker in this very process.
+//! The transport to a broker in the same process.
 
 use std::{
     sync::{
@@ -26,7 +26,7 @@ pub struct LocalTransport {
 }
 
 impl LocalTransport {
-    /// Commands go to `handler`, which answers each.
+    /// Creates a transport that passes every command to `handler`.
     pub fn new(
         handler: impl Fn(Command) -> BoxFuture<'static, Command> + Send + Sync + 'static,
     ) -> Self {
@@ -37,7 +37,7 @@ impl LocalTransport {
         }
     }
 
-    /// What the broker asks by itself is given to `from_broker` by whoever made the handler.
+    /// Sets the source of broker-initiated requests. The handler's creator must feed it.
     #[must_use]
     pub fn with_requests(self, from_broker: IncomingRequests) -> Self {
         Self { from_broker, ..self }

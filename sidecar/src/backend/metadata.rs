@@ -1,4 +1,4 @@
-//! Settings of topics and consumer groups.
+//! Looks up and caches the settings of topics and consumer groups.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,16 +14,16 @@ use super::{
 };
 use crate::backend::routes::{CacheAges, seconds};
 
-/// How long a broker may take to look up settings.
+/// The timeout of a settings lookup.
 const LOOKUP: Duration = Duration::from_secs(3);
-/// A group that so many brokers do not know does not exist.
+/// A group counts as missing once this many brokers do not know it.
 const BROKERS_ASKED: usize = 4;
 
 impl MessageService {
-    /// A topic's settings (message type and so on). Remembered; see `topicConfigCacheRefreshSeconds`.
+    /// Returns a topic's settings, cached for `topicConfigCacheRefreshSeconds`.
     ///
     /// # Errors
-    /// `TopicNotFound`, and the temporary ones.
+    /// `TopicNotFound` or a retryable error.
     pub async fn topic_config(&self, topic: &str) -> Result<Arc<TopicConfig>, BackendError> {
         let config = self.inner.config.get();
         let ages = CacheAges {
@@ -37,11 +37,13 @@ impl MessageService {
         self.inner.topics.get(topic, ages, load).await
     }
 
-    /// A consumer group's settings. `topic`, one that the group reads, says which brokers to ask; without it those of
-    /// the cluster are. Remembered; see `subscriptionGroupConfigCacheRefreshSeconds`.
+    /// Returns a group's settings, cached for `subscriptionGroupConfigCacheRefreshSeconds`.
+    ///
+    /// The lookup goes to the brokers of `topic`, which should be a topic the group reads, or else
+    /// to the cluster's brokers.
     ///
     /// # Errors
-    /// `GroupNotFound`, and the temporary ones.
+    /// `GroupNotFound` or a retryable error.
     pub async fn group_config(
         &self,
         group: &str,
@@ -60,7 +62,7 @@ impl MessageService {
         self.inner.groups.get(group, ages, load).await
     }
 
-    /// The most leases of a group that one request may be about, if the group says so, as far as this sidecar knows.
+    /// Returns the group's own batch size limit, if its cached settings have one.
     pub(super) fn batch_max_of_group(&self, group: &str) -> usize {
         let known = self.inner.groups.peek(group);
         let overrides =
@@ -68,24 +70,24 @@ impl MessageService {
         overrides.batch_max.unwrap_or(usize::MAX)
     }
 
-    /// How long clients of a group may work on a message, milliseconds; 0 if it leaves that to this sidecar, nothing if its settings are not
-    /// known here.
+    /// Returns the group's processing time limit in milliseconds: 0 if the sidecar's default
+    /// applies, `None` if its settings are not cached.
     pub(super) fn work_limit_of_group(&self, group: &str) -> Option<i64> {
         let known = self.inner.groups.peek(group)?;
         Some(GroupOverrides::understood(&known.attributes).renew_max_ms.unwrap_or(0))
     }
 
-    /// The consumer groups whose settings are known here, by name.
+    /// Returns the cached consumer groups, sorted by name.
     pub(crate) fn known_groups(&self) -> Vec<(String, Arc<SubscriptionGroupConfig>)> {
         let mut groups = self.inner.groups.known();
         groups.sort_by(|(a, _), (b, _)| a.cmp(b));
         groups
     }
 
-    /// Whether any name server or broker of `namesrvAddr` answers.
+    /// Checks that a name server or broker in `namesrvAddr` responds.
     ///
     /// # Errors
-    /// Why the last one does not.
+    /// The error of the last address, if none responds.
     pub(crate) async fn reach(&self) -> Result<(), BackendError> {
         match self.inner.routes.cluster().await {
             Err(
@@ -126,8 +128,9 @@ impl MessageService {
             .await
     }
 
-    /// Asks one broker after the other until one knows. If none does, a broker that could not be asked counts for more
-    /// than one that does not know.
+    /// Tries the brokers in order until one succeeds.
+    ///
+    /// If none does, a missing response takes precedence over "not found".
     async fn first_answer<'a, B: JsonBody>(
         &self,
         brokers: impl Iterator<Item = &'a str>,

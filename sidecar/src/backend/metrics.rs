@@ -1,4 +1,4 @@
-//! What is counted about brokers.
+//! Metrics for broker requests.
 
 use std::time::Duration;
 
@@ -16,16 +16,16 @@ use waybill_protocol::remoting::codes::{request, response};
 
 use crate::batching::{Initiator, LeaseAction};
 
-/// How a request ended.
+/// The outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub(crate) enum Outcome {
     /// Answered with success.
     Ok,
-    /// Answered with "there is nothing", which is how most long polls end.
+    /// Answered with "no messages", as most long polls are.
     Nothing,
     /// Answered with another code.
     Refused,
-    /// Sent, and the answer did not come.
+    /// Sent, but not answered.
     NoAnswer,
     /// Not sent: the broker's address is not known.
     NotSent,
@@ -47,27 +47,27 @@ struct Labels {
     outcome: Outcome,
 }
 
-/// What became of a lease that was to be changed or ended.
+/// The outcome of one ack or lease change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub(crate) enum LeaseOutcome {
-    /// The broker did it.
+    /// The broker applied it.
     Ok,
-    /// The broker refused it, or did not answer.
+    /// The broker rejected it or did not respond.
     Failed,
-    /// Not sent: no broker can know the handle, or it is over.
+    /// Not sent: the handle is invalid or expired.
     RefusedHere,
-    /// Not sent: too much waited.
+    /// Not sent: the queue was full.
     Full,
-    /// Not sent: it has waited too long.
+    /// Not sent: it timed out in the queue.
     Late,
 }
 
-/// Why what could have been one request had to be several.
+/// The reason for splitting a batch into several requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub(crate) enum Fallback {
-    /// The broker does not know such requests.
+    /// The broker does not support batches.
     NotSupported,
-    /// The broker did not take it as a whole.
+    /// The broker rejected the batch as a whole.
     TooLarge,
 }
 
@@ -196,7 +196,7 @@ impl BackendMetrics {
         self.waiting.set(i64::try_from(entries).unwrap_or(i64::MAX));
     }
 
-    /// A request with `entries` leases of these callers is sent; the oldest has waited for `waited`.
+    /// Records a request with `entries` leases, the oldest of which was queued for `waited`.
     pub(crate) fn lease_request(
         &self,
         kind: LeaseAction,

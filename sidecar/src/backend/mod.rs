@@ -1,7 +1,11 @@
-//! What the sidecar asks of brokers.
+//! The sidecar's client for brokers.
 //!
-//! [`MessageService`] is the only thing the gRPC room knows of brokers. It speaks the remoting protocol over a
-//! [`Transport`]: over TCP ([`RemoteTransport`]), or by calls into a broker of this very process ([`LocalTransport`]).
+//! [`MessageService`] is the only part that the `grpc` module uses. It speaks the remoting protocol
+//! over a [`Transport`]: TCP ([`RemoteTransport`]) or direct calls to a broker in the same process
+//! ([`LocalTransport`]).
+//!
+//! [`routes`] finds brokers, `broker_features` records how they differ, and `error` maps their
+//! response codes. Acks and lease changes are queued in `leases` and sent from `batches`.
 
 mod ack;
 mod arrivals;

@@ -1,4 +1,4 @@
-//! Taking messages.
+//! Pops messages from brokers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,20 +16,20 @@ use super::{
 use crate::backend::routes::TopicRoute;
 use crate::batching::Initiator;
 
-/// The broker takes any of its queues.
+/// Lets the broker choose among all its queues.
 pub(super) const ALL_QUEUES: i32 = -1;
 /// A group without progress starts at the newest message, as in Apache's proxy.
 const FROM_NEWEST: i32 = 1;
 /// The broker fills in its own time, so that no clock but its own decides whether the request came too late.
 pub(super) const BORN_NOW: i64 = 0;
 
-/// How long an answer that comes too late for the client is still waited for: a broker that stood still for a while gives
-/// messages out afterwards, and they must not stay hidden for their whole lease.
+/// Extra time to wait for a response after the client has timed out. A stalled broker may still
+/// lease messages, which would otherwise stay invisible until their leases expire.
 const LATE_ANSWER: Duration = Duration::from_secs(120);
 
 pub(super) type PopAnswer = Result<PopResult, BackendError>;
 
-/// Waits for what a spawned pop brings. If nobody waits any longer, what it brings is given back.
+/// Awaits a spawned pop, and releases its messages if dropped first.
 struct PopGuard {
     answer: oneshot::Receiver<PopAnswer>,
     service: MessageService,
@@ -37,14 +37,14 @@ struct PopGuard {
 }
 
 impl MessageService {
-    /// Takes messages, waiting for them up to the request's `poll_ms`.
+    /// Pops messages, waiting up to the request's `poll_ms`.
     ///
-    /// May be dropped at any time: messages that the broker gives out afterwards are given back at once and do not
-    /// count as delivered. So are those of an answer that comes too late.
+    /// Cancellation safe: messages that arrive after a drop or timeout are released at once and do
+    /// not count as an attempt.
     ///
     /// # Errors
-    /// `TopicNotFound`, `GroupNotFound`, `NoPermission` (nothing to read from, or the group may not), `IllegalFilter`,
-    /// and the temporary ones.
+    /// `TopicNotFound`, `GroupNotFound`, `NoPermission` (no readable queue, or the group may not
+    /// consume), `IllegalFilter` or a retryable error.
     pub async fn pop(&self, request: PopRequest) -> Result<PopResult, BackendError> {
         let request = Arc::new(request);
         let time_limit = self.poll_timeout(request.poll_ms);
@@ -61,7 +61,7 @@ impl MessageService {
         tokio::time::timeout(time_limit, popping).await.unwrap_or(Err(BackendError::Timeout))
     }
 
-    /// Pops in a task of its own. What that brings is given back if nobody waits for it any more.
+    /// Runs a pop in its own task, which releases the messages if the caller stops waiting.
     pub(super) fn detached(
         &self,
         request: &Arc<PopRequest>,
@@ -78,7 +78,8 @@ impl MessageService {
         waiting.receive()
     }
 
-    /// Once more, for the rest of the time, if the broker refuses and there is a newer route.
+    /// Pops, and retries once for the remaining time if the broker rejects and the route has
+    /// changed.
     async fn pop_from_some_broker(&self, request: &PopRequest) -> PopAnswer {
         let begin = Instant::now();
         let route = self.route(&request.topic).await?;
@@ -96,7 +97,7 @@ impl MessageService {
         }
     }
 
-    /// The broker that was asked for, or the next one; another one if it cannot be reached.
+    /// Pops from the requested broker, or else from the next reachable one in round-robin order.
     async fn pop_along(&self, route: &TopicRoute, request: &PopRequest) -> PopAnswer {
         let brokers = route.readable_brokers();
         let asked_for = request
@@ -161,12 +162,12 @@ impl MessageService {
         Ok(answer)
     }
 
-    /// The broker ends the poll; this only notices that it does not.
+    /// Returns the timeout that catches a broker that fails to end the poll itself.
     pub(super) fn poll_timeout(&self, poll_ms: i64) -> Duration {
         millis(poll_ms).saturating_add(self.request_timeout())
     }
 
-    /// Nobody wants these messages any more. They become visible at once, and the delivery does not count.
+    /// Makes unwanted messages visible at once, without counting an attempt.
     async fn release_undelivered(&self, request: &PopRequest, unwanted: PopAnswer) {
         let Ok(PopResult { messages, .. }) = unwanted else { return };
         if messages.is_empty() {
@@ -211,7 +212,7 @@ impl PopGuard {
 
 impl Drop for PopGuard {
     fn drop(&mut self) {
-        // The answer may have been sent in the moment between the last poll and now.
+        // The response may have arrived since the last poll.
         self.answer.close();
         if let Ok(unwanted) = self.answer.try_recv() {
             let (service, request) = (self.service.clone(), Arc::clone(&self.request));

@@ -1,7 +1,8 @@
-//! Taking messages of a topic that lies on several brokers, from whichever has some.
+//! Pops from whichever of a topic's brokers has messages.
 //!
-//! Brokers that may have messages are asked in turn, without waiting. One that has none is listened to with NOTIFICATION, which takes
-//! nothing: once for all receives of the group on the topic, however many wait. When it tells of something, one of them fetches it.
+//! Brokers that may have messages are polled in order without waiting. An empty broker is watched
+//! with NOTIFICATION, which leases nothing and is shared by all of the group's receives on the
+//! topic. When it reports messages, one receive fetches them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,17 +21,17 @@ use super::{
 };
 use crate::backend::routes::TopicRoute;
 
-/// How long a broker is listened to with one request.
+/// The duration of one NOTIFICATION request.
 const LISTEN: Duration = Duration::from_secs(20);
-/// The same at brokers of Apache, which do not tell of every message that comes back: one that is asked anew looks for them.
+/// Shorter for Apache brokers, which notice some redeliveries only when a new request arrives.
 const LISTEN_APACHE: Duration = Duration::from_secs(5);
-/// The pause after a broker could not be asked, or had no room for somebody who waits.
+/// The pause after a request failed or the broker had too many waiting polls.
 const RETRY: Duration = Duration::from_secs(1);
-/// What is there so soon was there already.
+/// A response within this time means that the broker did not wait.
 const SOON: Duration = Duration::from_secs(1);
 
 impl MessageService {
-    /// Takes messages from one of the brokers of `route`, waiting for them up to the request's `poll_ms`. May be dropped at any time.
+    /// Pops from one of the brokers of `route`, waiting up to `poll_ms`. Cancellation safe.
     pub(super) async fn pop_anywhere(
         &self,
         mut route: Arc<TopicRoute>,
@@ -44,13 +45,14 @@ impl MessageService {
         let at_once = Arc::new(PopRequest { poll_ms: 0, ..(*request).clone() });
         let (mut asked, mut moved) = (0, false);
         loop {
-            // Before the look: what rings between the look and the wait counts, too.
+            // Register first, so that a wakeup between the check and the wait is not lost.
             let woken = receiver.wakeup().notified();
             tokio::pin!(woken);
             woken.as_mut().enable();
             let brokers = route.readable_brokers();
             let next = match brokers.get(first.wrapping_add(asked) % brokers.len().max(1)) {
-                // What an earlier attempt of this receive was given, no broker tells of.
+                // Try every broker: none announces messages leased to an earlier attempt of this
+                // receive.
                 Some(broker) if request.attempt_id.is_some() && asked < brokers.len() => {
                     Some(broker)
                 }
@@ -104,7 +106,9 @@ impl MessageService {
         }
     }
 
-    /// Ends when the broker has something, or refuses, which whoever asks next is told; or when nobody waits any more.
+    /// Watches until the broker has messages, rejects the request or no receive is left.
+    ///
+    /// The next receive gets the rejection.
     async fn listen_to(self, listener: Listener, fifo: bool) {
         sleep(listener.pause).await;
         loop {
@@ -132,7 +136,7 @@ impl MessageService {
         }
     }
 
-    /// Whether the broker has messages, now or soon.
+    /// Long-polls the broker and returns whether it has messages.
     async fn has_messages(&self, listener: &Listener, fifo: bool) -> Result<bool, BackendError> {
         let (group, topic, broker) = listener.about();
         let wait = if self.inner.features.is_apache(broker) { LISTEN_APACHE } else { LISTEN };

@@ -1,4 +1,4 @@
-//! Reading the answer to a pop: messages, and the handle of each.
+//! Decodes a pop response into messages and their receipt handles.
 
 use std::collections::HashMap;
 
@@ -21,22 +21,23 @@ use super::{
 /// A queue of the topic or of one of its retry topics.
 type Queue = (TopicType, i32);
 
-/// What the header of an answer says of its messages.
+/// The delivery details from the response header.
 struct Deliveries {
     pop_time: i64,
     invisible_time: i64,
     revive_qid: i32,
-    /// Where each queue's pop began. Empty: at the first message of the queue in the answer.
+    /// The start offset per queue. If empty, each queue starts at its first message in the
+    /// response.
     starts: HashMap<Queue, i64>,
     /// The offset to put into the handle, for each message of a queue in ascending order.
     offsets: HashMap<Queue, Vec<i64>>,
-    /// Earlier deliveries, of single messages …
+    /// Earlier deliveries of individual messages.
     counts: HashMap<(Queue, i64), i32>,
-    /// … and of all others of a queue.
+    /// Earlier deliveries of a queue's remaining messages.
     queue_counts: HashMap<Queue, i32>,
 }
 
-/// Reads an answer with one of the codes that are no error. `None`: it is an error.
+/// Decodes a response. Returns `None` if it has an error code.
 pub(super) fn read_answer(
     answer: Command,
     broker: &str,
@@ -92,7 +93,7 @@ fn queue_of(message: &StoredMessage) -> Queue {
     (TopicType::of(&message.topic), message.queue_id)
 }
 
-/// The offsets of each queue's messages, ascending. Fills in the starts if the answer had none.
+/// Returns each queue's message offsets in ascending order, and fills in missing start offsets.
 fn queue_offsets(
     stored: &[StoredMessage],
     starts: &mut HashMap<Queue, i64>,
@@ -141,7 +142,7 @@ impl Deliveries {
         })
     }
 
-    /// The message as clients see it. `None` if nothing says what its handle is.
+    /// Returns the message as clients see it, or `None` if its handle cannot be determined.
     fn deliver(
         &self,
         mut message: StoredMessage,
@@ -150,7 +151,7 @@ impl Deliveries {
         topic: &str,
     ) -> Option<PoppedMessage> {
         let mut handle = match properties::get(&message.properties, properties::POP_CK) {
-            // The broker says it itself, as Apache does for retried messages, whose topic it has put right already.
+            // Apache supplies the handle of a retried message, whose topic it has already restored.
             Some(handle) => handle.parse().ok()?,
             None => self.handle(&message, queue_offsets, broker)?,
         };
@@ -166,8 +167,8 @@ impl Deliveries {
         Some(PoppedMessage { message, handle, message_id })
     }
 
-    /// The handle by the place of the message among those of its queue: for a queue that was moved between brokers the
-    /// message's own offset is not the one that counts.
+    /// Builds the handle from the message's index in its queue, because the message's own offset is
+    /// wrong if the queue has moved between brokers.
     fn handle(
         &self,
         message: &StoredMessage,

@@ -1,4 +1,4 @@
-//! Taking delayed messages back.
+//! Recalls delayed messages.
 
 use std::time::Duration;
 
@@ -16,11 +16,11 @@ use super::{
 };
 
 impl MessageService {
-    /// Takes a delayed message back and answers its id. `text` is `handle` as the broker gave it.
+    /// Recalls a delayed message and returns its id. `text` is `handle` as the broker issued it.
     ///
     /// # Errors
-    /// `TooLate`, `MessageNotFound` (nothing waits under this handle), `UnknownBroker`, `NoPermission` (a broker of Apache that was not
-    /// told to recall), and the temporary ones.
+    /// `TooLate`, `MessageNotFound` (no pending message has this handle), `UnknownBroker`,
+    /// `NoPermission` (an Apache broker with recall disabled) or a retryable error.
     pub async fn recall(
         &self,
         handle: &RecallHandle,

@@ -1,8 +1,8 @@
-//! Handles that a change has replaced, at brokers where the old one no longer counts.
+//! Maps replaced receipt handles to their newest version.
 //!
-//! Apache's broker gives a lease a new identity with each change, and answers OK to an ack of the old one, which does
-//! nothing. So for its brokers the newest handle of each changed lease is remembered, and every earlier one is taken
-//! for it.
+//! Apache's broker issues a new handle on each change, and answers OK to an ack of the old one
+//! without applying it. The sidecar therefore remembers each changed lease's newest handle and
+//! substitutes it for earlier ones.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -11,17 +11,17 @@ use waybill_protocol::handle::{ReceiptHandle, TopicType};
 
 use super::types::LeaseRef;
 
-/// The most leases remembered, about 300 bytes each. More are not remembered; their newest handle still works.
+/// The maximum number of leases, about 300 bytes each. Beyond it, only the newest handle works.
 const LEASES_MAX: usize = 100_000;
-/// The most earlier handles of one lease; of more, the first and the last are known.
+/// The maximum number of earlier handles per lease. The first and the most recent ones are kept.
 const EARLIER_MAX: usize = 16;
-/// How long after its end a lease is remembered, in milliseconds.
+/// The time for which an expired lease is remembered.
 const SLACK_MS: i64 = 5_000;
 
-/// A full table is looked through at most so often, in milliseconds.
+/// The minimum interval between sweeps of a full table.
 const SWEEP_PAUSE_MS: i64 = 1_000;
 
-/// A message in a group's hands, whatever the delivery.
+/// Identifies a message within a group, across deliveries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct MessageKey {
     group: Arc<str>,
@@ -35,18 +35,18 @@ struct MessageKey {
 #[derive(Debug)]
 struct HandleHistory {
     newest: ReceiptHandle,
-    /// The pop times of the earlier handles: they tell one delivery from another.
+    /// The pop times of the earlier handles, which distinguish deliveries.
     earlier: Vec<i64>,
-    /// When the lease ends, by this process's steady clock: that of the broker may say anything.
+    /// The lease's deadline on the local steady clock, since the broker's clock may be wrong.
     ends_ms: i64,
 }
 
 #[derive(Debug, Default)]
 struct Leases {
     changed: HashMap<MessageKey, HandleHistory>,
-    /// At this size, what has ended is looked for …
+    /// The table size that triggers the next sweep.
     sweep_at: usize,
-    /// … but not again within [`SWEEP_PAUSE_MS`] of this.
+    /// The time of the last sweep; see [`SWEEP_PAUSE_MS`].
     swept_ms: i64,
 }
 
@@ -57,7 +57,7 @@ pub(super) struct ReplacedHandles {
 }
 
 impl ReplacedHandles {
-    /// Puts the newest handle into a lease that is named by an earlier one.
+    /// Replaces an outdated handle in `lease` with the newest one.
     pub(super) fn refresh(&self, lease: &mut LeaseRef) {
         let leases = self.leases.lock();
         if leases.changed.is_empty() {
@@ -70,7 +70,7 @@ impl ReplacedHandles {
         }
     }
 
-    /// A change has replaced the handle of `lease` by `newest`, just now. `now_ms`: steady time.
+    /// Records that `newest` replaced the handle of `lease` at the steady time `now_ms`.
     pub(super) fn replaced(&self, lease: &LeaseRef, newest: &ReceiptHandle, now_ms: i64) {
         if newest.pop_time == lease.handle.pop_time {
             return;
@@ -81,7 +81,7 @@ impl ReplacedHandles {
         let old = lease.handle.pop_time;
         if let Some(changed) = leases.changed.get_mut(&message_key) {
             if changed.newest.pop_time != old {
-                // Another delivery: what was known of the last one is of no use.
+                // This is a new delivery, so the previous one's handles no longer apply.
                 changed.earlier.clear();
             }
             if changed.earlier.len() >= EARLIER_MAX {
@@ -101,7 +101,7 @@ impl ReplacedHandles {
         }
     }
 
-    /// A lease is finished.
+    /// Forgets a finished lease.
     pub(super) fn finished(&self, lease: &LeaseRef) {
         let mut leases = self.leases.lock();
         if !leases.changed.is_empty() {
@@ -111,7 +111,7 @@ impl ReplacedHandles {
 }
 
 impl Leases {
-    /// Forgets what has ended, when twice as much has gathered as was left the last time, or the table is full.
+    /// Evicts expired leases if the table is full or has doubled since the last sweep.
     fn evict(&mut self, now_ms: i64) {
         const SMALL: usize = 1_024;
         let full = self.changed.len() >= LEASES_MAX;
@@ -141,7 +141,7 @@ fn message_key(lease: &LeaseRef) -> MessageKey {
 mod tests {
     use super::*;
 
-    /// A delivery of the message at `offset`, told by its pop time, for a minute.
+    /// Returns a one-minute lease on the message at `offset`, identified by its pop time.
     fn lease(offset: i64, pop_time: i64) -> LeaseRef {
         let handle = format!("{offset} {pop_time} 60000 0 0 a 0 {offset} 1").parse().unwrap();
         LeaseRef { group: "G".into(), topic: "T".into(), handle }
@@ -205,7 +205,7 @@ mod tests {
     fn what_has_ended_is_forgotten_and_there_is_a_limit() {
         let leases = ReplacedHandles::default();
         for n in 0..100_000_i64 {
-            // A change each 100 ms, leases of a minute: 650 live at a time.
+            // With a change every 100 ms and one-minute leases, 650 are remembered at a time.
             change(&leases, n, n * 100, n * 100 + 1);
             assert!(leases.leases.lock().changed.len() <= 2_048);
         }

@@ -1,4 +1,4 @@
-//! Storing messages.
+//! Sends messages to brokers.
 
 use std::collections::HashSet;
 
@@ -19,18 +19,22 @@ use super::{
 };
 use crate::backend::routes::{TopicRoute, WriteQueue};
 
-/// The template of topics that are created by being sent to, and how many queues such a topic asks for: more than any
-/// broker gives. Brokers take the lesser of this and their own `defaultTopicQueueNums`, so a topic has the same number of
-/// queues whether it came into being by its first send or by its first route. (Apache's proxy asks for 4.)
+/// The template and requested queue count for topics created by a send.
+///
+/// Brokers cap the count at their `defaultTopicQueueNums`. Requesting more than that gives a topic
+/// the same queues whether a send or a route query creates it. Apache's proxy requests 4.
 const TEMPLATE: (&str, i32) = ("TBW102", 1_024);
 
 impl MessageService {
-    /// Stores messages in one queue: of their message group, or else the queues take turns. A broker that cannot be
-    /// reached, or takes no messages, is passed over. A refusal that may be due to an old route leads to one more try, if there is a newer one.
+    /// Stores messages in their message group's queue, or else in the next queue in round-robin
+    /// order.
+    ///
+    /// Round robin skips unreachable and read-only brokers. A rejection that suggests an outdated
+    /// route is retried once if the route has changed.
     ///
     /// # Errors
-    /// `TopicNotFound`, `NoPermission` (nothing to write to), `Illegal` (the broker refuses the content), and the
-    /// temporary ones. After `Timeout` and `Unavailable` the messages may have been stored.
+    /// `TopicNotFound`, `NoPermission` (no writable queue), `Illegal` (content rejected) or a
+    /// retryable error. After `Timeout` or `Unavailable` the messages may have been stored.
     pub async fn send(&self, request: SendRequest) -> Result<SendResult, BackendError> {
         let command = command(&request)?;
         let route = self.route(&request.topic).await?;
@@ -70,12 +74,12 @@ impl MessageService {
                 continue;
             }
             match self.send_to(queue, request, command.clone()).await {
-                // Another queue would break the order of the group.
+                // A message group cannot fail over: another queue would break its order.
                 Err(no_response) if no_response.not_sent && group.is_none() => {
                     passed_over.insert(&queue.broker_name);
                     failure = no_response.error;
                 }
-                // It takes no more messages since a moment ago, which the route does not say yet.
+                // The broker has just become read-only, and the route does not show it yet.
                 Ok(Err(refusal @ BackendError::NoPermission(_))) if group.is_none() => {
                     passed_over.insert(&queue.broker_name);
                     failure = refusal;
@@ -102,7 +106,7 @@ impl MessageService {
 /// SEND_MESSAGE_V2's name for the queue.
 const QUEUE_ID: &str = "e";
 
-/// The request, but for the queue.
+/// Builds the request, except for the queue id.
 fn command(request: &SendRequest) -> Result<Command, BackendError> {
     let (code, properties, body) = match request.messages.as_slice() {
         [] => return Err(BackendError::Illegal("no message".to_owned())),
@@ -110,7 +114,7 @@ fn command(request: &SendRequest) -> Result<Command, BackendError> {
         messages => (request::SEND_BATCH_MESSAGE, String::new(), batch_body(messages)?),
     };
     let header = SendMessageRequestHeader {
-        // As in Apache's proxy: producers of the new protocol have no group, so the topic stands for it.
+        // gRPC producers have no group, so the topic stands in for it, as in Apache's proxy.
         producer_group: request.topic.clone(),
         topic: request.topic.clone(),
         default_topic: TEMPLATE.0.to_owned(),

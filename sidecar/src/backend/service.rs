@@ -1,4 +1,4 @@
-//! The service itself: what it is made of, and one question to one broker.
+//! The state of [`MessageService`] and the basic call to one broker.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::{
     limits,
 };
 
-/// All that may be asked of brokers. Cheap to clone. Must be used within a tokio runtime.
+/// The sidecar's interface to brokers. Cheap to clone. Must be used within a tokio runtime.
 #[derive(Clone)]
 pub struct MessageService {
     pub(super) inner: Arc<Inner>,
@@ -39,14 +39,14 @@ pub(super) struct Inner {
     pub(super) replaced_handles: ReplacedHandles,
     /// Receives that wait for messages on any of several brokers.
     pub(super) arrivals: AllArrivals,
-    /// Leases that wait to be changed or ended.
+    /// Queued acks and lease changes.
     pub(super) batcher: Batcher<PendingLease>,
 }
 
-/// Why a broker gave no answer.
+/// A request that got no response.
 pub(super) struct NoResponse {
     pub(super) error: BackendError,
-    /// Nothing was sent, so another broker may be asked.
+    /// The request was never sent, so trying another broker is safe.
     pub(super) not_sent: bool,
 }
 
@@ -57,7 +57,7 @@ impl From<NoResponse> for BackendError {
 }
 
 impl MessageService {
-    /// A service that asks the route sources of `config` where topics are, and their brokers for everything else.
+    /// Creates a service that finds its brokers through the route sources in `config`.
     #[must_use]
     pub fn new(
         transport: Arc<dyn Transport>,
@@ -86,26 +86,27 @@ impl MessageService {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Where a topic lives. Remembered; see `topicRouteServiceCacheRefreshSeconds`.
+    /// Returns a topic's route, cached for `topicRouteServiceCacheRefreshSeconds`.
     ///
     /// # Errors
-    /// `TopicNotFound` if nobody knows it; `Unavailable`, `Timeout` if nobody can be asked.
+    /// `TopicNotFound` if no source knows it; `Unavailable` or `Timeout` if none responds.
     pub async fn route(&self, topic: &str) -> Result<Arc<TopicRoute>, BackendError> {
         self.inner.routes.topic(topic).await
     }
 
-    /// A better route after a broker refused to take or give messages of `topic`, if the refusal may be due to `used` being
-    /// out of date. What the refused request should have done has not been done.
+    /// Returns a newer route if the rejection of a send or pop suggests that `used` is outdated.
+    ///
+    /// Such a request had no effect, so it can be retried.
     ///
     /// # Errors
-    /// `TopicNotFound` if the topic is gone.
+    /// `TopicNotFound` if the topic was deleted.
     pub(super) async fn newer_route(
         &self,
         topic: &str,
         used: &TopicRoute,
         refusal: &BackendError,
     ) -> Result<Option<Arc<TopicRoute>>, BackendError> {
-        // An illegal queue number is an illegal parameter.
+        // Brokers report an invalid queue id as an illegal parameter.
         let moved = matches!(
             refusal,
             BackendError::TopicNotFound(_)
@@ -119,7 +120,9 @@ impl MessageService {
         self.inner.routes.newer_topic(topic, used).await
     }
 
-    /// Asks one broker one thing; any response code is an answer. `topic` is what the broker's name was found by.
+    /// Sends one request and returns the response, whatever its code.
+    ///
+    /// `topic` is the topic whose route named the broker.
     pub(super) async fn call(
         &self,
         broker: &str,
@@ -154,15 +157,16 @@ impl MessageService {
         }
     }
 
-    /// The most entries to send to a broker with one request of a feature; 0 if it does not have it, `usize::MAX` if it may.
+    /// Returns the entry limit per request: 0 if the feature is unsupported, `usize::MAX` if
+    /// unknown.
     pub(super) fn max_entries(&self, broker: &str, feature: Feature) -> usize {
         self.inner
             .features
             .max_entries(broker, feature, |address| self.inner.transport.connection(address))
     }
 
-    /// A broker takes at most so many entries of a feature, 0 if it does not have it; it is asked again after
-    /// `batchProbeIntervalMillis`. Returns whether that is news.
+    /// Records an entry limit (0 if unsupported) for `batchProbeIntervalMillis`. Returns whether it
+    /// changed.
     pub(super) fn record_max_entries(
         &self,
         broker: &str,
@@ -175,13 +179,13 @@ impl MessageService {
         })
     }
 
-    /// How long a broker may take to answer what it does not wait for.
+    /// Returns the timeout of requests other than long polls.
     pub(super) fn request_timeout(&self) -> Duration {
         millis(self.inner.config.get().backend_request_timeout_ms)
     }
 }
 
-/// A duration from a number of milliseconds; below zero is zero.
+/// Converts milliseconds to a duration, treating negative values as zero.
 pub(super) fn millis(value: i64) -> Duration {
     Duration::from_millis(u64::try_from(value).unwrap_or_default())
 }

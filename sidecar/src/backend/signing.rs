@@ -1,7 +1,7 @@
-//! Requests to brokers that ask who calls: Apache's with access control switched on.
+//! Signs requests for Apache brokers that have access control enabled.
 //!
-//! A request has the fields `AccessKey` and `Signature`: HMAC-SHA1, in base64, over the values of all other fields in the order of their
-//! names, and the body behind them.
+//! A signed request has the fields `AccessKey` and `Signature`. The signature is the base64
+//! HMAC-SHA1 of all other field values, sorted by field name, followed by the body.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use waybill_protocol::remoting::Command;
 const ACCESS_KEY: &str = "AccessKey";
 const SIGNATURE: &str = "Signature";
 
-/// The file with what brokers know this sidecar by.
+/// The contents of the file at `brokerCredentialsPath`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct BrokerCredentials {
@@ -27,7 +27,7 @@ struct BrokerCredentials {
 }
 
 impl BrokerCredentials {
-    /// Signs a request as it will be sent.
+    /// Signs a request, which must not change afterwards.
     fn sign(&self, request: &mut Command) {
         request.ext.set(ACCESS_KEY, &self.access_key);
         let mut fields: Vec<(&str, &str)> =
@@ -64,8 +64,9 @@ pub struct SigningTransport {
 }
 
 impl SigningTransport {
-    /// Signs what goes over `inner` with what is in the file, which is read again when it changes until `stop`. Must be called within a
-    /// tokio runtime.
+    /// Wraps `inner`, signing with the credentials in `file` and reloading them until `stop`.
+    ///
+    /// Must be called within a tokio runtime.
     ///
     /// # Errors
     /// The file cannot be used.

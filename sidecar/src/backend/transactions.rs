@@ -1,4 +1,4 @@
-//! Ending transactions, and telling brokers whose producers are here, so that they can ask.
+//! Ends transactions, and announces producers so that brokers can send transaction checks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,27 +23,27 @@ use super::{
 };
 use crate::limits;
 
-/// What a producer says about a transaction.
+/// A producer's decision on a transaction.
 #[derive(Clone, Debug)]
 pub struct EndTransaction {
     /// The transaction.
     pub id: TransactionId,
     /// The id the producer gave the message.
     pub message_id: String,
-    /// Whether the message is to be delivered; otherwise it never is.
+    /// True to commit, false to roll back.
     pub commit: bool,
-    /// Whether the broker had asked.
+    /// Whether the decision answers a transaction check.
     pub from_check: bool,
-    /// How long to wait for the broker.
+    /// The timeout of the broker request.
     pub timeout: Duration,
 }
 
 impl MessageService {
-    /// Ends a transaction. The same end once more does no harm.
+    /// Ends a transaction. Repeating the same decision is harmless.
     ///
     /// # Errors
-    /// `TooLate` if it was ended otherwise before, `MessageNotFound` if there is no such transaction, `UnknownBroker`, and the temporary
-    /// ones.
+    /// `TooLate` if it was already decided differently, `MessageNotFound` if there is no such
+    /// transaction, `UnknownBroker` or a retryable error.
     pub async fn end_transaction(&self, end: EndTransaction) -> Result<(), BackendError> {
         let EndTransaction { id, message_id, commit, from_check, timeout } = end;
         let header = EndTransactionRequestHeader {
@@ -75,17 +75,17 @@ impl MessageService {
         }
     }
 
-    /// From now on requests that brokers send by themselves are given to `take`.
+    /// Sets the handler for broker-initiated requests.
     pub fn on_request(&self, take: OnRequest) {
         self.inner.transport.on_request(take);
     }
 
-    /// The name of the broker at this address, if a route has named it.
+    /// Returns the name of the broker at this address, if a route has named it.
     pub fn broker_at(&self, address: &str) -> Option<String> {
         self.inner.routes.broker_at(address)
     }
 
-    /// Whether messages of transactions may be sent to a topic, as far as that can be said.
+    /// Returns whether the topic is known to accept transactional messages.
     async fn takes_transactions(&self, topic: &str) -> bool {
         let kind = |config: &TopicConfig| {
             let kind = config.attributes.get("message.type").map(String::as_str);
@@ -96,16 +96,17 @@ impl MessageService {
     }
 }
 
-/// What one broker was told last.
+/// The last announcement sent to one broker.
 struct Announcement {
     topics: BTreeSet<String>,
-    /// The number of the connection: over another one it is told again.
+    /// The connection number. A new connection needs a new announcement.
     connection: u64,
     at: Instant,
 }
 
-/// Tells brokers to whose topics producers of this sidecar send, by heartbeats as Apache's proxy sends them: the topic is the producer
-/// group. Brokers then ask here what became of transactions.
+/// Announces the topics of this sidecar's producers, so that brokers send transaction checks here.
+///
+/// Like Apache's proxy, it sends heartbeats that use the topic as the producer group.
 pub struct Announcer {
     messages: MessageService,
     client_id: String,
@@ -113,7 +114,7 @@ pub struct Announcer {
 }
 
 impl Announcer {
-    /// One for this process, that has told nobody anything.
+    /// Creates an announcer with a client id unique to this process.
     #[must_use]
     pub fn new(messages: MessageService) -> Self {
         let host = std::env::var("HOSTNAME").unwrap_or_else(|_| "sidecar".to_owned());
@@ -122,7 +123,7 @@ impl Announcer {
         Self { messages, client_id, announced: BTreeMap::new() }
     }
 
-    /// There are producers of these topics, and of no others. Brokers to which that is news are told, the others now and then.
+    /// Announces the complete set of published topics: changes at once, the rest periodically.
     pub async fn announce(&mut self, topics: BTreeSet<String>) {
         let mut wanted: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for topic in topics {
@@ -150,7 +151,7 @@ impl Announcer {
             if topics.is_empty() {
                 self.announced.remove(&broker);
             } else {
-                // The connection may have been made for it.
+                // The heartbeat may have opened the connection.
                 let connection = self.connection(&broker).await;
                 self.announced
                     .insert(broker, Announcement { topics, connection, at: Instant::now() });
@@ -163,7 +164,8 @@ impl Announcer {
         inner.routes.broker(broker).await.map_or(0, |address| inner.transport.connection(&address))
     }
 
-    /// As many heartbeats as needed, each under a name of its own, for a heartbeat replaces the one before.
+    /// Splits the topics over heartbeats with distinct client ids, because a heartbeat replaces the
+    /// previous one with the same id.
     async fn send_heartbeats(&self, broker: &str, topics: &BTreeSet<String>) -> bool {
         let before = self.announced.get(broker).map_or(0, |announced| announced.topics.len());
         let topics: Vec<&String> = topics.iter().collect();

@@ -1,4 +1,4 @@
-//! What is asked of a [`MessageService`](super::MessageService) and what it answers.
+//! Request and result types of [`MessageService`](super::MessageService).
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,18 +23,18 @@ pub struct SendRequest {
     pub messages: Vec<OutgoingMessage>,
     /// Flags of all these messages (`waybill_protocol::message::sys_flag`).
     pub sys_flag: i32,
-    /// When the messages were made, in milliseconds since the epoch.
+    /// The creation time in milliseconds since the epoch.
     pub born_timestamp: i64,
-    /// The message group of all these messages, which go to its queue; `None`: they have none.
+    /// The shared message group, if any, which selects the queue.
     pub message_group: Option<String>,
-    /// How long to wait for the broker.
+    /// The timeout of the broker request.
     pub timeout: Duration,
 }
 
-/// How safe a stored message is. In each of these the message is stored.
+/// The durability of a sent message. Every variant means that it was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendStatus {
-    /// As safe as the broker is configured to make it.
+    /// As durable as the broker is configured to make it.
     Ok,
     /// Stored, but not known to be on disk.
     FlushDiskTimeout,
@@ -44,10 +44,10 @@ pub enum SendStatus {
     SlaveNotAvailable,
 }
 
-/// Where the messages of one [`SendRequest`] are.
+/// The location of the messages of one [`SendRequest`].
 #[derive(Clone, Debug)]
 pub struct SendResult {
-    /// How safe they are.
+    /// Their durability.
     pub status: SendStatus,
     /// The broker that has them.
     pub broker_name: String,
@@ -57,18 +57,18 @@ pub struct SendResult {
     pub queue_offset: i64,
     /// The broker's own message ids, one per message.
     pub offset_msg_ids: Vec<String>,
-    /// The transaction id (only for prepared messages it matters).
+    /// The transaction id, meaningful only for half messages.
     pub transaction_id: Option<String>,
-    /// What recalls a delayed message, if the broker gave one.
+    /// The handle that recalls a delayed message, if the broker issued one.
     pub recall_handle: Option<String>,
 }
 
-/// Which messages of a topic are wanted.
+/// Selects messages of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filter {
     /// The kind of the expression.
     pub kind: FilterKind,
-    /// The expression; `*` takes all.
+    /// The expression; `*` matches everything.
     pub expression: String,
 }
 
@@ -92,7 +92,7 @@ impl FilterKind {
     }
 }
 
-/// Take messages and hide them from the rest of the group for a while.
+/// A request to lease messages, making them invisible to the rest of the group.
 #[derive(Clone, Debug)]
 pub struct PopRequest {
     /// The gRPC client id: the holder of the leases.
@@ -101,38 +101,39 @@ pub struct PopRequest {
     pub group: String,
     /// The topic; its retry topics are included by the broker.
     pub topic: String,
-    /// The broker to ask. Empty or unknown: the readable brokers of the topic take turns.
+    /// The broker to pop from. If absent or unknown, readable brokers are used round-robin.
     pub broker_name: Option<String>,
-    /// Messages of the other brokers will do, too: whoever asks for one broker only waits there though another may have some.
+    /// Allows other brokers too. Otherwise the pop waits on one broker even if others have
+    /// messages.
     pub anywhere: bool,
     /// At most this many messages, 1 to 32.
     pub max_messages: i32,
-    /// How long the messages are hidden, in milliseconds.
+    /// The invisible duration.
     pub invisible_ms: i64,
-    /// How long the broker may wait for a message, in milliseconds; 0 answers at once.
+    /// The longest time the broker may wait for a message; 0 returns at once.
     pub poll_ms: i64,
-    /// Which messages.
+    /// The subscription's filter.
     pub filter: Filter,
     /// The group consumes in order.
     pub fifo: bool,
-    /// The same id again means: the answer to the last attempt was not seen (FIFO only).
+    /// A repeated id means that the response to the previous attempt was lost (FIFO only).
     pub attempt_id: Option<String>,
     /// All topics that the client subscribes to, sorted and joined by commas, if that is known.
     pub subscribed_topics: Option<Arc<str>>,
 }
 
-/// How a pop ended.
+/// The outcome of a pop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PopStatus {
     /// There are messages.
     Found,
-    /// Nothing came until the poll ended.
+    /// No message arrived before the poll ended.
     NoNewMessage,
     /// The broker has too many waiting polls.
     PollingFull,
 }
 
-/// A message that was given out.
+/// A leased message.
 #[derive(Clone, Debug)]
 pub struct PoppedMessage {
     /// The message. Its topic is the requested one, its `reconsume_times` the number of earlier deliveries.
@@ -146,43 +147,43 @@ pub struct PoppedMessage {
 /// The answer to a [`PopRequest`].
 #[derive(Clone, Debug)]
 pub struct PopResult {
-    /// How it ended.
+    /// The outcome.
     pub status: PopStatus,
     /// The messages, in the broker's order. Empty unless `Found`.
     pub messages: Vec<PoppedMessage>,
-    /// How many more there were on that broker, as far as it knows.
+    /// The broker's estimate of its remaining messages.
     pub rest: u64,
 }
 
-/// A lease, and what it is about.
+/// Identifies a lease.
 #[derive(Clone, Debug)]
 pub struct LeaseRef {
     /// The consumer group.
     pub group: Arc<str>,
-    /// The topic the client asked for (never the retry topic: the handle knows).
+    /// The topic the client requested. Only the handle indicates a retry topic.
     pub topic: Arc<str>,
     /// The newest handle known.
     pub handle: ReceiptHandle,
 }
 
-/// Change how long a message stays hidden, from now.
+/// A request to change a message's invisible duration.
 #[derive(Clone, Debug)]
 pub struct ChangeEntry {
-    /// Which lease.
+    /// The lease to change.
     pub lease: LeaseRef,
-    /// From now, in milliseconds; 0 makes the message visible at once.
+    /// The new duration, counted from now; 0 makes the message visible at once.
     pub invisible_ms: i64,
-    /// Give the message back without counting this delivery as an attempt.
+    /// Releases the message without counting this delivery as an attempt.
     pub suspend: bool,
 }
 
-/// Move a message to the dead-letter topic of its group and finish its lease.
+/// A request to dead-letter a message and end its lease.
 #[derive(Clone, Debug)]
 pub struct ForwardRequest {
-    /// Which lease.
+    /// The lease to end.
     pub lease: LeaseRef,
     /// The message's id (UNIQ_KEY), kept in the dead letter.
     pub message_id: String,
-    /// How long to wait for the broker.
+    /// The timeout of the broker request.
     pub timeout: Duration,
 }

@@ -1,4 +1,4 @@
-//! Speaking for the clients of this sidecar at every broker.
+//! Reports the liveness of this sidecar's clients to every broker.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -21,7 +21,7 @@ pub struct Voucher {
 }
 
 impl Voucher {
-    /// One for this process; its name is another one after a restart.
+    /// Creates a voucher with an id that changes on every restart.
     #[must_use]
     pub fn new(messages: MessageService) -> Self {
         let host = std::env::var("HOSTNAME").unwrap_or_else(|_| "sidecar".to_owned());
@@ -29,10 +29,10 @@ impl Voucher {
         Self { messages, sidecar_id: format!("{host}@{}@{random:016x}", std::process::id()) }
     }
 
-    /// What the broker answered; nothing if it knows nothing.
+    /// Sends one report. Returns `None` if the response has no usable answer.
     ///
     /// # Errors
-    /// It did not answer.
+    /// The broker did not respond.
     async fn send_report(
         &self,
         broker: &str,
@@ -69,8 +69,11 @@ impl Voucher {
 }
 
 impl MessageService {
-    /// Brokers that may watch clients. One that no route has named so far may hold leases from before this sidecar started,
-    /// so all brokers are asked for; but not for so long that those who are known take their clients for gone.
+    /// Returns the brokers that may track client liveness.
+    ///
+    /// A broker that no route has named may have leases from before this sidecar started, so the
+    /// full list is fetched. The timeout is short, or known brokers would consider the clients
+    /// lost.
     async fn watching_brokers(&self) -> Vec<String> {
         let mut brokers = match timeout(limits::VOUCH_LOOKUP, self.inner.routes.cluster()).await {
             Ok(Ok(cluster)) => {
@@ -122,7 +125,8 @@ impl Vouch for Voucher {
     }
 }
 
-/// As many requests as needed, none of which names too many; and whether the clients that each names as gone are only silent.
+/// Splits a report into bodies within the size limit, each flagged if its `gone` clients are merely
+/// silent.
 fn bodies(sidecar_id: &str, report: LivenessReport) -> Vec<(VouchBody, bool)> {
     let mut bodies = Vec::new();
     type ListField = fn(&mut VouchBody) -> &mut Vec<String>;

@@ -1,7 +1,7 @@
-//! Which request to send next: no clock, no I/O, no tasks.
+//! Decides which request to send next, without clocks, I/O or tasks.
 //!
-//! Each broker has a lane of its own, so that one that does not answer delays no other. Within a lane targets take
-//! turns. Entries of a target go in the order in which they were handed over.
+//! Each broker has its own lane, so an unresponsive broker delays no other. A lane serves its
+//! targets round-robin, and each target's entries in the order they were queued.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -10,7 +10,7 @@ use std::{
 
 use super::types::{Plan, SendMode, Target};
 
-/// How much may wait, in entries. More is not taken.
+/// Limits on the number of queued entries. Further entries are rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// For one broker.
@@ -19,46 +19,47 @@ pub struct Limits {
     pub total: usize,
 }
 
-/// One lease that waits.
+/// A queued lease operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueuedLease<T> {
-    /// What the caller wants to be sent.
+    /// The caller's payload.
     pub value: T,
-    /// What it adds to the body of a request, in bytes; may be a little more than it does.
+    /// An upper estimate of the bytes it adds to a request body.
     pub bytes: usize,
-    /// At most so many entries may be in a request with it; 1 sends it alone.
+    /// The size of the largest request it may join; 1 sends it alone.
     pub max_entries: usize,
-    /// Not sent after this time, in milliseconds: nobody would wait for the answer.
+    /// The last time, in milliseconds, at which it may be sent. The caller stops waiting after
+    /// that.
     pub start_by: i64,
-    /// The core counts the entries that it takes over. 0 for one that it has not seen.
+    /// The sequence number assigned by the core, or 0 before it is queued.
     pub number: u64,
 }
 
-/// A request that is under way. When it has ended, in whatever way, [`Core::end_request`] must be told, once.
+/// A request in flight. However it ends, call [`Core::end_request`] exactly once.
 #[derive(Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Slot {
     /// The broker.
     pub broker: Arc<str>,
-    /// What it is about.
+    /// The target of its entries.
     pub target: Target,
     batch: bool,
 }
 
-/// What is to be done.
+/// An action for the driver to perform.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Effect<T> {
     /// Send these with one request.
     Send(Slot, Vec<QueuedLease<T>>),
-    /// These have waited too long: answer that they were not sent.
+    /// These timed out in the queue: report them as not sent.
     Late(Vec<T>),
 }
 
 struct Queue<T> {
     items: VecDeque<QueuedLease<T>>,
-    /// Requests of this target under way, those of single entries that are counted by the lane aside.
+    /// This target's batches in flight. The lane counts single requests.
     batches: usize,
-    /// It is among the targets that take turns.
+    /// The target is in the lane's rotation.
     in_rotation: bool,
 }
 
@@ -70,7 +71,7 @@ impl<T> Queue<T> {
 
 struct Lane<T> {
     queues: HashMap<Target, Queue<T>>,
-    /// Targets with something that waits and that may be sent as far as they are concerned.
+    /// Targets that have queued entries and are below their own in-flight limit.
     rotation: VecDeque<Target>,
     waiting: usize,
     singles: usize,
@@ -82,7 +83,7 @@ impl<T> Lane<T> {
         Self { queues: HashMap::new(), rotation: VecDeque::new(), waiting: 0, singles: 0, batches: 0 }
     }
 
-    /// Puts entries to those of a target that wait; there is one at least.
+    /// Adds at least one entry to a target's queue.
     fn put(&mut self, target: &Target, put: impl FnOnce(&mut VecDeque<QueuedLease<T>>)) {
         let queue = self.queues.entry(target.clone()).or_insert_with(Queue::new);
         put(&mut queue.items);
@@ -92,7 +93,7 @@ impl<T> Lane<T> {
         }
     }
 
-    /// A request with a batch of this target has ended.
+    /// Records the end of a batch for this target.
     fn batch_ended(&mut self, target: &Target) {
         self.batches = self.batches.saturating_sub(1);
         let Some(queue) = self.queues.get_mut(target) else { return };
@@ -108,7 +109,7 @@ impl<T> Lane<T> {
         }
     }
 
-    /// Nothing more may be sent in this way, whatever the target.
+    /// Returns whether the lane has reached its in-flight limit for this send mode.
     fn is_full(&self, plan: &Plan, sending: SendMode) -> bool {
         match sending {
             SendMode::Singly => self.singles >= plan.singly.max(1),
@@ -121,25 +122,25 @@ impl<T> Lane<T> {
     }
 }
 
-/// Everything that waits.
+/// The queues of all brokers.
 pub struct Core<T> {
     lanes: HashMap<Arc<str>, Lane<T>>,
     waiting: usize,
     limits: Limits,
-    /// [`QueuedLease::number`] of the entry that was taken over last.
+    /// The last [`QueuedLease::number`] assigned.
     last: u64,
 }
 
 impl<T> Core<T> {
-    /// Nothing waits.
+    /// Creates an empty core.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
         Self { lanes: HashMap::new(), waiting: 0, limits, last: 0 }
     }
 
-    /// Takes over entries of one target. Call [`Self::take`] afterwards.
+    /// Queues entries of one target and returns those that do not fit.
     ///
-    /// Answers those for which there is no room; the others are taken.
+    /// Call [`Self::take`] afterwards.
     #[must_use = "what is not taken must be answered"]
     pub fn push(
         &mut self,
@@ -169,8 +170,10 @@ impl<T> Core<T> {
         left
     }
 
-    /// Entries of a request that was refused as a whole, to be sent before all that were handed over after them: of two such
-    /// requests either may be heard of first. They are taken whatever waits: they were let in before.
+    /// Requeues the entries of a batch that was rejected as a whole.
+    ///
+    /// They regain their original order, since rejections may arrive out of order. They bypass the
+    /// limits, having been admitted before.
     pub fn requeue(&mut self, broker: &Arc<str>, target: &Target, items: Vec<QueuedLease<T>>) {
         if items.is_empty() {
             return;
@@ -186,7 +189,7 @@ impl<T> Core<T> {
         });
     }
 
-    /// A request has ended. Call [`Self::take`] afterwards.
+    /// Records the end of a request. Call [`Self::take`] afterwards.
     pub fn end_request(&mut self, slot: &Slot) {
         let Some(lane) = self.lanes.get_mut(&slot.broker) else { return };
         if slot.batch {
@@ -199,12 +202,12 @@ impl<T> Core<T> {
         }
     }
 
-    /// All that may be sent to a broker now, and what has waited too long.
+    /// Returns the requests that may be sent to a broker now and the entries that timed out.
     #[must_use = "effects must be carried out"]
     pub fn take(&mut self, broker: &Arc<str>, now: i64, plan: &Plan) -> Vec<Effect<T>> {
         let mut effects = Vec::new();
         let Some(lane) = self.lanes.get_mut(broker) else { return effects };
-        // Targets that must wait for others of the lane, in their order.
+        // Targets blocked by the lane's limit, in rotation order.
         let mut blocked = VecDeque::new();
         while !(lane.is_full(plan, plan.acks) && lane.is_full(plan, plan.changes)) {
             let Some(target) = lane.rotation.pop_front() else { break };
@@ -222,7 +225,7 @@ impl<T> Core<T> {
                 }
                 continue;
             };
-            // One that has to go alone at a broker that takes batches waits for its turn like a batch.
+            // In batch mode, an entry that must go alone still counts as a batch.
             let (batch, max_entries, bytes) = match plan.sending(target.kind) {
                 SendMode::Singly => (false, 1, 0),
                 SendMode::Batches { entries, bytes } => {
@@ -230,7 +233,7 @@ impl<T> Core<T> {
                 }
             };
             if batch && queue.batches >= plan.batches_per_target.max(1) {
-                // It takes turns again when one of its requests ends.
+                // The target rejoins the rotation when one of its requests ends.
                 queue.in_rotation = false;
                 continue;
             }
@@ -266,33 +269,33 @@ impl<T> Core<T> {
         effects
     }
 
-    /// Entries that wait, of all brokers.
+    /// Returns the total number of queued entries.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.waiting
     }
 
-    /// Requests under way, to all brokers.
+    /// Returns the total number of requests in flight.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.lanes.values().map(|lane| lane.singles + lane.batches).sum()
     }
 
-    /// Brokers that are remembered: those with something that waits or is under way. Handles name brokers, and clients
-    /// could make names up.
+    /// Returns the number of lanes. Idle lanes are dropped, since handles can carry made-up broker
+    /// names.
     #[must_use]
     pub fn brokers(&self) -> usize {
         self.lanes.len()
     }
 }
 
-/// Takes out what has waited too long. The oldest are in front.
+/// Removes the timed-out entries, which are at the front.
 fn take_late<T>(items: &mut VecDeque<QueuedLease<T>>, now: i64) -> Vec<T> {
     let count = items.iter().take_while(|item| item.start_by < now).count();
     items.drain(..count).map(|item| item.value).collect()
 }
 
-/// Takes out what fits into one request: at least one entry.
+/// Removes as many entries as fit one request, and at least one.
 fn take_batch<T>(items: &mut VecDeque<QueuedLease<T>>, mut max_entries: usize, bytes: usize) -> Vec<QueuedLease<T>> {
     let (mut count, mut size) = (0_usize, 0_usize);
     for item in items.iter() {

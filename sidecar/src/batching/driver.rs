@@ -1,4 +1,4 @@
-//! The core under its lock, and a task for each request that is under way.
+//! Runs the core under a lock, with one task per request in flight.
 
 use std::{future::Future, sync::Arc};
 
@@ -10,28 +10,29 @@ use super::{
     types::{Plan, Target},
 };
 
-/// Why an entry was not sent.
+/// The reason an entry was not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotSent {
-    /// Too much waits already.
+    /// The queue is full.
     Full,
-    /// It has waited too long.
+    /// The entry timed out in the queue.
     Late,
 }
 
-/// What it takes to send what was gathered.
+/// Sends the requests that a [`Batcher`] forms.
 pub(crate) trait BatchSender: Clone + Send + Sync + 'static {
-    /// One lease, and who is to be told what became of it.
+    /// One lease operation and the destination of its result.
     type Entry: Send + 'static;
 
-    /// Where entries gather.
+    /// Returns the batcher that queues the entries.
     fn batcher(&self) -> &Batcher<Self::Entry>;
 
-    /// What holds for a broker at this moment. Called often: it must only look something up.
+    /// Returns the current plan for a broker. Called at every step, so it must be a cheap lookup.
     fn plan(&self, broker: &str) -> Plan;
 
-    /// Sends entries with one request and tells each what became of it. Answers those that are to be sent again,
-    /// because the request was refused as a whole and nothing happened.
+    /// Sends entries in one request and completes each of them.
+    ///
+    /// Returns the entries to requeue if the request was rejected as a whole without effect.
     fn send(
         &self,
         broker: &Arc<str>,
@@ -39,10 +40,10 @@ pub(crate) trait BatchSender: Clone + Send + Sync + 'static {
         items: Vec<QueuedLease<Self::Entry>>,
     ) -> impl Future<Output = Vec<QueuedLease<Self::Entry>>> + Send;
 
-    /// Tells an entry that it was not sent.
+    /// Fails an entry that was not sent.
     fn not_sent(&self, entry: Self::Entry, why: NotSent);
 
-    /// So many entries wait at this moment.
+    /// Reports the current number of queued entries.
     fn waiting(&self, entries: usize);
 }
 
@@ -53,7 +54,7 @@ pub(crate) struct LeaseRun<E> {
     pub(crate) items: Vec<QueuedLease<E>>,
 }
 
-/// Where entries gather.
+/// Queues entries and forms batches from them.
 pub(crate) struct Batcher<E> {
     core: Mutex<Core<E>>,
     started: Instant,
@@ -64,12 +65,12 @@ impl<E: Send + 'static> Batcher<E> {
         Self { core: Mutex::new(Core::new(limits)), started: Instant::now() }
     }
 
-    /// Milliseconds since the start: the time of [`QueuedLease::start_by`].
+    /// Returns the milliseconds since creation, the clock of [`QueuedLease::start_by`].
     pub(crate) fn now(&self) -> i64 {
         i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX)
     }
 
-    /// Takes entries over, and sends what may be sent now. Must be called within a tokio runtime.
+    /// Queues entries and sends as many as allowed. Must be called within a tokio runtime.
     pub(crate) fn enqueue<C: BatchSender<Entry = E>>(sender: &C, runs: Vec<LeaseRun<E>>) {
         let mut brokers: Vec<(Arc<str>, Plan)> = Vec::new();
         for run in &runs {
@@ -118,7 +119,7 @@ fn apply_effects<C: BatchSender>(sender: &C, runtime: &Handle, effects: Vec<Effe
     }
 }
 
-/// A request has ended, or something was handed over: what may be sent to the broker now is sent.
+/// Applies an event to the core and sends the requests that it unblocks.
 fn proceed<C: BatchSender>(
     sender: &C,
     runtime: &Handle,
@@ -137,7 +138,7 @@ fn proceed<C: BatchSender>(
     apply_effects(sender, runtime, effects);
 }
 
-/// A request. Its end is told exactly once, even if its task panics or is dropped.
+/// Reports the end of a request exactly once, even if its task panics or is dropped.
 struct RequestGuard<C: BatchSender> {
     sender: C,
     runtime: Handle,
@@ -163,7 +164,8 @@ impl<C: BatchSender> Drop for RequestGuard<C> {
             return;
         }
         self.sender.batcher().core.lock().end_request(&self.slot);
-        // Not from here: a runtime that shuts down drops new tasks at once, which would end here again and again.
+        // Continue in a new task. A runtime that is shutting down drops tasks at once, so a direct
+        // call would recurse into this destructor.
         let (sender, runtime, broker) =
             (self.sender.clone(), self.runtime.clone(), Arc::clone(&self.slot.broker));
         self.runtime.spawn(async move { proceed(&sender, &runtime, &broker, |_| {}) });

@@ -1,13 +1,13 @@
-//! Leases to be changed or ended, on their way to brokers.
+//! Batches all acks and lease changes on their way to brokers.
 //!
-//! A request to a broker gives the next ones time to gather: what is handed over for a consumer group while requests
-//! about it are under way goes out together when one of them ends. So nothing waits while nothing is under way, no
-//! timer lingers, and requests grow with the load by themselves.
+//! Entries queue only while their target's requests are in flight, and leave together when one of
+//! those ends. An idle sidecar therefore adds no delay, needs no timer, and batches grow with the
+//! load.
 //!
-//! - [`core`] is the pure part: given the time and events it says which request to send next.
-//! - `Batcher` puts it under a lock and sends; what it takes to send is a `BatchSender`, which is the backend.
+//! - [`core`] is the pure part: it takes time and events and decides which request to send.
+//! - `Batcher` runs it under a lock and sends through a `BatchSender`, which is the backend.
 //!
-//! What was handed over is sent whether or not somebody still waits for the result.
+//! Queued entries are sent even if their caller has stopped waiting.
 
 pub mod core;
 mod driver;

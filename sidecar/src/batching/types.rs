@@ -1,38 +1,38 @@
-//! The words that the room and those who use it share.
+//! Types shared by the batcher and its users.
 
 use std::sync::Arc;
 
 use prometheus_client::encoding::EncodeLabelValue;
 use waybill_protocol::handle::TopicType;
 
-/// What is to be done with a lease.
+/// The operation to perform on a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum LeaseAction {
-    /// End it: the message is done.
+    /// End the lease because the message is processed.
     Ack,
-    /// Let it end at another time.
+    /// Move the lease's deadline.
     Change,
 }
 
-/// On whose behalf a lease is changed or ended.
+/// The origin of an ack or lease change. Variant names appear as metric labels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum Initiator {
-    /// The client asked for it: it is done with the message, or gives it back.
+    /// The client acked or nacked the message.
     Client,
-    /// A lease that this sidecar keeps is due.
+    /// The sidecar renews a lease that is due.
     Renewal,
-    /// The client is gone: what it held goes back. So it does when this sidecar stops.
+    /// The lease is released because the client is lost or the sidecar is stopping.
     Disconnect,
-    /// The answer to a receive could not be written: the messages go back.
+    /// The lease is released because the response to a receive could not be written.
     Undelivered,
-    /// Messages of a pop that are not for the client: they match no filter, or nobody waits for them any more.
+    /// The popped message does not match the filter, or its receive was cancelled.
     Filter,
-    /// A simple consumer asked for it, and holds the message until the new end.
+    /// A simple consumer extends its lease.
     Extension,
 }
 
 impl Initiator {
-    /// All of them, in the order of their values.
+    /// All variants in discriminant order.
     pub const ALL: [Self; 6] = [
         Self::Client,
         Self::Renewal,
@@ -43,45 +43,45 @@ impl Initiator {
     ];
 }
 
-/// What one request can be about: leases of one consumer group on one topic, as the broker keeps it.
+/// The scope of one request: one action on one group's leases in one real topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Target {
-    /// What is to be done.
+    /// The operation.
     pub kind: LeaseAction,
     /// The consumer group.
     pub group: Arc<str>,
     /// The topic that the client asked for.
     pub topic: Arc<str>,
-    /// Whether the messages lie in that topic or in a retry topic of it.
+    /// Whether the messages are stored in that topic or in one of its retry topics.
     pub topic_type: TopicType,
 }
 
-/// How leases go to a broker.
+/// The form in which leases are sent to a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendMode {
-    /// Each with a request of its own.
+    /// One request per lease.
     Singly,
-    /// Many with one request.
+    /// Many leases per request.
     Batches {
-        /// At most so many; at least 1.
+        /// The maximum number of entries; at least 1.
         entries: usize,
-        /// At most so many bytes of a request's body, except for a single entry.
+        /// The maximum body size, which a single entry may exceed.
         bytes: usize,
     },
 }
 
-/// What holds for a broker at this moment. It may change from one moment to the next.
+/// The send modes and limits for a broker. Fetched at every step, so changes take effect at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// How acks are sent.
+    /// The send mode of acks.
     pub acks: SendMode,
-    /// How changes are sent.
+    /// The send mode of changes.
     pub changes: SendMode,
-    /// Requests under way at a time of what is sent singly; at least 1.
+    /// The maximum number of single requests in flight; at least 1.
     pub singly: usize,
-    /// Requests under way at a time of what is sent in batches, about one target; at least 1.
+    /// The maximum number of batches in flight per target; at least 1.
     pub batches_per_target: usize,
-    /// The same, about all targets together.
+    /// The maximum number of batches in flight over all targets.
     pub batches: usize,
 }
 

@@ -1,5 +1,7 @@
-//! How much may be under way at a time. What is over it is refused with TOO_MANY_REQUESTS: clients come again. Receives come again within
-//! milliseconds, so they hear it a little later.
+//! Limits concurrent calls.
+//!
+//! Excess calls get TOO_MANY_REQUESTS, and clients retry. Receives are retried within milliseconds,
+//! so their rejection is delayed.
 
 use std::sync::Arc;
 
@@ -9,10 +11,10 @@ use tokio_util::sync::CancellationToken;
 use super::errors::Problem;
 use crate::limits;
 
-/// The right to go on; given back when dropped.
+/// Admits one call until dropped.
 pub(super) type Permit = OwnedSemaphorePermit;
 
-/// Kinds of calls that do not crowd each other out.
+/// Groups of calls with separate limits, so that one cannot starve another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Family {
     /// QueryRoute, QueryAssignment.
@@ -25,7 +27,7 @@ pub(super) enum Family {
     Client,
 }
 
-/// One counter for each kind.
+/// One semaphore per kind of call.
 #[derive(Debug)]
 pub(super) struct CallLimits {
     route: Arc<Semaphore>,
@@ -68,7 +70,7 @@ impl CallLimits {
         self.receives.clone().try_acquire_owned().map_err(|_| Problem::FlowLimit)
     }
 
-    /// Waits a moment before a receive hears that there is no room for it, until `stop` at most.
+    /// Delays the rejection of a receive briefly, or until `stop`.
     pub(super) async fn delay_rejection(&self, stop: &CancellationToken) {
         if let Ok(_waits) = self.refusals.try_acquire() {
             let _stopped = tokio::time::timeout(limits::REJECTION_DELAY, stop.cancelled()).await;

@@ -1,4 +1,4 @@
-//! Messages between the form of the gRPC interface and the form that brokers store.
+//! Converts messages between their gRPC and stored forms.
 
 use bytes::Bytes;
 use md5::{Digest as _, Md5};
@@ -15,7 +15,7 @@ use super::errors::Problem;
 use super::{decompress, validate};
 use crate::backend::{OutgoingMessage, PoppedMessage};
 
-/// The stored form of a message. `peer` is the client's host, for messages that do not name theirs.
+/// Converts a message to its stored form. `peer` is the default born host.
 pub(super) fn outgoing(message: Message, peer: &str) -> Result<OutgoingMessage, Problem> {
     let system = message.system_properties.unwrap_or_default();
     let born_host = if system.born_host.is_empty() { peer } else { &system.born_host };
@@ -34,7 +34,7 @@ pub(super) fn outgoing(message: Message, peer: &str) -> Result<OutgoingMessage, 
         .unwrap_or_default();
 
     let transaction = system.message_type() == MessageType::Transaction;
-    // As in Apache's proxy: producers of the new protocol have no group, so the topic stands for it.
+    // gRPC producers have no group, so the topic stands in for it, as in Apache's proxy.
     let group = message.topic.as_ref().filter(|_| transaction).map_or("", |topic| &topic.name);
     let recovery = system.orphaned_transaction_recovery_duration.as_ref().filter(|_| transaction);
     let recovery = recovery
@@ -55,7 +55,7 @@ pub(super) fn outgoing(message: Message, peer: &str) -> Result<OutgoingMessage, 
         (properties::BORN_HOST, born_host),
     ];
     let user = message.user_properties.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-    // An empty value of our own means "not set".
+    // An empty system property means "not set".
     let all = user.chain(own.into_iter().filter(|(_, value)| !value.is_empty()));
     let properties = properties::encode(all).map_err(|error| match error {
         PropertyError::TooLong(_) => Problem::PropertiesTooLarge,
@@ -66,7 +66,7 @@ pub(super) fn outgoing(message: Message, peer: &str) -> Result<OutgoingMessage, 
     Ok(OutgoingMessage { body: message.body, properties })
 }
 
-/// The flags of a message to be stored.
+/// Returns the system flags to store with a message.
 #[must_use]
 pub(super) fn sys_flag_of(system: &SystemProperties) -> i32 {
     let compressed =
@@ -79,7 +79,7 @@ pub(super) fn sys_flag_of(system: &SystemProperties) -> i32 {
     compressed | half
 }
 
-/// When a message was made, in milliseconds since the epoch; now, if the client does not say.
+/// Returns the creation time in milliseconds since the epoch, defaulting to `now_ms`.
 #[must_use]
 pub(super) fn born_ms(system: &SystemProperties, now_ms: i64) -> i64 {
     let Some(born) = &system.born_timestamp else { return now_ms };
@@ -87,7 +87,7 @@ pub(super) fn born_ms(system: &SystemProperties, now_ms: i64) -> i64 {
     if ms > 0 { ms } else { now_ms }
 }
 
-/// The form in which a client gets a message. `body_max`: see [`message`].
+/// Converts a leased message to its gRPC form. See [`message`] for `body_max`.
 #[must_use]
 pub(super) fn incoming(popped: PoppedMessage, body_max: usize) -> Message {
     let PoppedMessage { message: stored, handle, message_id } = popped;
@@ -98,8 +98,10 @@ pub(super) fn incoming(popped: PoppedMessage, body_max: usize) -> Message {
     message
 }
 
-/// The same of a message that is not delivered. The body stays as it is stored and is labelled with its encoding; but what clients cannot
-/// read is decompressed, if that makes at most `body_max` bytes.
+/// Converts a stored message to its gRPC form, without a receipt handle.
+///
+/// The body is passed through and labelled with its encoding. Formats that clients cannot read are
+/// decompressed, up to `body_max` bytes.
 #[must_use]
 pub(super) fn message(stored: StoredMessage, message_id: String, body_max: usize) -> Message {
     let (body, encoding) = readable(&stored, &message_id, body_max);
@@ -149,7 +151,7 @@ fn read_properties(stored: &StoredMessage, message: &mut Message, system: &mut S
                 system.delivery_timestamp =
                     value.parse().ok().map(timestamp).or(system.delivery_timestamp);
             }
-            // When the broker took it to be due; the producer's own word goes before it.
+            // The due time computed by the broker. The producer's own value takes precedence.
             properties::TIMER_OUT_MS => {
                 delayed = true;
                 system.delivery_timestamp =
@@ -178,18 +180,20 @@ fn read_properties(stored: &StoredMessage, message: &mut Message, system: &mut S
     }
 }
 
-/// MD5 over the body as it is transmitted, in upper-case digits: all clients check it, one insists that it is there.
+/// Returns the upper-case MD5 of the transmitted body. All clients check it, and one requires it.
 fn digest(body: &[u8]) -> Digest {
     let mut digits = [0; 2 * 16];
-    // Sixteen bytes have thirty-two digits, which are ASCII: nothing of this can fail.
+    // Neither step can fail: 16 bytes always encode to 32 ASCII digits.
     let _fits = hex::encode_to_slice(Md5::digest(body), &mut digits);
     digits.make_ascii_uppercase();
     let checksum = std::str::from_utf8(&digits).unwrap_or_default().to_owned();
     Digest { r#type: DigestType::Md5.into(), checksum }
 }
 
-/// The body as it goes to a client, and its encoding. What nobody can make readable goes as it is, under the only label there is for it:
-/// the client says that it is corrupt, and it ends as a dead letter instead of being lost.
+/// Returns the body and encoding to send to a client.
+///
+/// A body that cannot be decompressed is labelled gzip, the only label available. The client then
+/// reports it as corrupt, so it is dead-lettered rather than lost.
 fn readable(stored: &StoredMessage, message_id: &str, body_max: usize) -> (Bytes, Encoding) {
     if stored.sys_flag & sys_flag::COMPRESSED == 0 {
         return (stored.body.clone(), Encoding::Identity);
@@ -204,7 +208,7 @@ fn readable(stored: &StoredMessage, message_id: &str, body_max: usize) -> (Bytes
     }
 }
 
-/// A moment from milliseconds since the epoch.
+/// Converts milliseconds since the epoch to a timestamp.
 #[must_use]
 pub(super) fn timestamp(ms: i64) -> Timestamp {
     let nanos = i32::try_from(ms.rem_euclid(1_000)).unwrap_or_default() * 1_000_000;

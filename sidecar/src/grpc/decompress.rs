@@ -1,5 +1,7 @@
-//! Bodies that producers of the remoting protocol compressed. Clients of the gRPC interface know gzip and nothing else, and some fail on
-//! whatever else carries that label, so what is in another format goes to them as it was before it was compressed.
+//! Decompresses bodies from remoting producers.
+//!
+//! gRPC clients support only gzip, and some fail on other formats under that label, so those are
+//! delivered uncompressed.
 
 use std::io::{self, Read};
 
@@ -8,10 +10,10 @@ use flate2::read::ZlibDecoder;
 use lz4_flex::frame::FrameDecoder;
 use ruzstd::decoding::StreamingDecoder;
 
-/// The least window of a Zstandard body that is taken; what common levels of compression use, however short the body is.
+/// The Zstandard window size that is always accepted. Common levels use it even for short bodies.
 const WINDOW_MIN: u64 = 8 << 20;
 
-/// Why a body cannot be given to clients as it was before it was compressed.
+/// The reason a body cannot be decompressed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DecompressError {
     #[error("it is in no format that is known")]
@@ -22,11 +24,13 @@ pub(super) enum DecompressError {
     Damaged(String),
 }
 
-/// A compressed body as clients can read it: gzip as it is (`None`), anything else decompressed, if that makes at most `max_bytes` bytes. The
-/// format is told by the first bytes: flags of messages have no word for gzip, and old producers set none.
+/// Decompresses a body of up to `max_bytes`. Returns `None` for gzip, which clients can read.
+///
+/// The leading bytes identify the format, because message flags have no value for gzip and old
+/// producers set none.
 ///
 /// # Errors
-/// What is damaged, too large, or in another format.
+/// The body is corrupt, too large or in an unknown format.
 pub(super) fn decompressed(
     body: &[u8],
     max_bytes: usize,
@@ -43,7 +47,7 @@ pub(super) fn decompressed(
             )
             .map(Some)
         }
-        // A method of 8, and the two bytes as a number are a multiple of 31.
+        // A zlib header: method 8, and the first two bytes form a multiple of 31.
         [first, second, ..]
             if first & 0x0f == 8 && (u16::from(*first) << 8 | u16::from(*second)) % 31 == 0 =>
         {
@@ -53,7 +57,7 @@ pub(super) fn decompressed(
     }
 }
 
-/// All that comes, but no more than one byte above `max_bytes`, whatever a small body claims to hold.
+/// Reads at most `max_bytes` plus one, which defuses decompression bombs.
 fn bounded(from: impl Read, max_bytes: usize) -> Result<Bytes, DecompressError> {
     let mut body = Vec::new();
     let damaged = |error: io::Error| DecompressError::Damaged(error.to_string());
@@ -107,7 +111,7 @@ mod tests {
         }
     }
 
-    /// `hello` as zlib at level 5, `zstd -19` and `lz4` write it.
+    /// Decodes `hello` as written by zlib at level 5, `zstd -19` and `lz4`.
     #[test]
     fn formats_of_others() {
         for digits in [

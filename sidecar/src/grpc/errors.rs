@@ -1,7 +1,7 @@
-//! The one place that decides which code a client gets for what went wrong.
+//! Maps every failure of a call to the status that the client gets.
 //!
-//! Everything that can go wrong with a call is a [`Problem`]. Its text goes to the client as it is; [`Problem::code`]
-//! is the table.
+//! Each failure is a [`Problem`]. Its text reaches the client unchanged, and [`Problem::code`]
+//! alone chooses its code.
 
 use waybill_protocol::grpc::v2::{Code, Status};
 use waybill_protocol::{message::MAX_PROPERTIES, names::NameError};
@@ -10,10 +10,10 @@ use crate::access::AccessError;
 use crate::backend::BackendError;
 use crate::limits;
 
-/// Why a call, or one entry of it, did not succeed.
+/// The failure of a call or of one of its entries.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Problem {
-    // Who calls
+    // The caller
     #[error(transparent)]
     Access(#[from] AccessError),
     #[error("client id cannot be empty")]
@@ -153,7 +153,7 @@ pub(super) enum Problem {
     #[error("polling full")]
     PollingFull,
 
-    // Stored, but less safely than asked for
+    // Stored, but less durably than requested
     #[error("stored, but not known to be on disk")]
     FlushDiskTimeout,
     #[error("stored, but the replica did not answer in time")]
@@ -175,7 +175,7 @@ pub(super) enum Problem {
     Backend(#[from] BackendError),
 }
 
-/// What a name is of.
+/// The kind of resource that a name refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ResourceKind {
     Topic,
@@ -191,11 +191,11 @@ impl std::fmt::Display for ResourceKind {
     }
 }
 
-/// Longest part of a name that is said back to the client.
+/// The maximum length of a name quoted in an error.
 const NAME_CHARS_SHOWN: usize = 128;
 
 impl Problem {
-    /// What is wrong with the name of a topic.
+    /// Returns the problem for an invalid topic name.
     #[must_use]
     pub(super) fn of_topic(name: &str, error: NameError) -> Self {
         match error {
@@ -206,7 +206,7 @@ impl Problem {
         }
     }
 
-    /// What is wrong with the name of a consumer group.
+    /// Returns the problem for an invalid consumer group name.
     #[must_use]
     pub(super) fn of_group(name: &str, error: NameError) -> Self {
         match error {
@@ -217,7 +217,7 @@ impl Problem {
         }
     }
 
-    /// What is wrong with the namespace that a topic or group is said to be in.
+    /// Returns the problem for an invalid namespace of a topic or group.
     #[must_use]
     pub(super) fn of_namespace(name: &str, of: ResourceKind, error: NameError) -> Self {
         let why = match error {
@@ -230,7 +230,7 @@ impl Problem {
         Self::Namespace { name: shown(name), of, why }
     }
 
-    /// The code a client gets. This is the table.
+    /// Returns the code that the client gets.
     #[must_use]
     pub(super) fn code(&self) -> Code {
         match self {
@@ -304,16 +304,17 @@ impl Problem {
         }
     }
 
-    /// The status for the body of an answer.
+    /// Returns the status for a response body.
     #[must_use]
     pub(super) fn status(&self) -> Status {
         Status { code: self.code().into(), message: self.to_string() }
     }
 
-    /// The error that ends a telemetry stream, which has no body to carry a status before the settings are known.
+    /// Returns the error that ends a telemetry stream, which cannot carry a status before its
+    /// settings.
     ///
-    /// A client's own mistake is INVALID_ARGUMENT, as with upstream; what will pass is UNAVAILABLE, so that clients
-    /// come back.
+    /// Client mistakes are INVALID_ARGUMENT, as in Apache's proxy. Temporary failures are
+    /// UNAVAILABLE, so that clients retry.
     #[must_use]
     pub(super) fn stream_error(&self) -> tonic::Status {
         let text = match self {
@@ -352,7 +353,8 @@ fn backend_code(error: &BackendError) -> Code {
         BackendError::NotSupported => Code::NotImplemented,
         BackendError::Illegal(_) => Code::BadRequest,
         BackendError::DeliveryTooFar(_) => Code::IllegalDeliveryTime,
-        // Published clients know no PRECONDITION_FAILED, and take MESSAGE_NOT_FOUND for a receive that brought nothing.
+        // Published clients do not know PRECONDITION_FAILED and read MESSAGE_NOT_FOUND as an empty
+        // receive.
         BackendError::TooLate(_) => Code::BadRequest,
         BackendError::MessageNotFound(_) => Code::NotFound,
         BackendError::IllegalFilter(_) => Code::IllegalFilterExpression,
@@ -360,15 +362,14 @@ fn backend_code(error: &BackendError) -> Code {
     }
 }
 
-/// The status of an answer without fault.
+/// Returns the success status.
 #[must_use]
 pub(super) fn ok() -> Status {
     Status { code: Code::Ok.into(), message: "OK".to_owned() }
 }
 
-/// The status over several entries: the one code they share, or MULTIPLE_RESULTS.
-///
-/// `empty` is what an answer without entries gets.
+/// Returns the code that all entries share, MULTIPLE_RESULTS if they differ, or `empty` if there
+/// are none.
 #[must_use]
 pub(super) fn overall<'a>(
     entries: impl IntoIterator<Item = &'a Status>,
@@ -385,7 +386,7 @@ pub(super) fn overall<'a>(
     }
 }
 
-/// The name of a code, for texts and metrics; numbers that are no code share one name.
+/// Returns a code's name for messages and metrics. Unknown numbers share one name.
 #[must_use]
 pub(super) fn name(code: i32) -> &'static str {
     Code::try_from(code).unwrap_or(Code::Unspecified).as_str_name()
@@ -423,7 +424,7 @@ mod tests {
         }
     }
 
-    /// docs/errors.md has a row for every code that the code of this file can give, and for no other.
+    /// docs/errors.md lists exactly the codes that this file can return.
     #[test]
     fn every_code_is_explained_to_users() {
         let source = include_str!("errors.rs").split("#[cfg(test)]").next().unwrap_or_default();

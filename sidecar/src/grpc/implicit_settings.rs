@@ -1,8 +1,9 @@
-//! Receives of a consumer whose settings this sidecar does not know.
+//! Serves consumers that have not sent their settings to this sidecar.
 //!
-//! Published clients send their settings when they open their telemetry stream. Some do not notice that they have lost it with
-//! the sidecar that had it, and would be refused for five minutes and more. Whoever goes on asking is served on the strength of
-//! what its requests say: they name the group, the topic and the filter, and whether the lease is to be kept.
+//! Published clients send settings when they open their telemetry stream. Some do not notice that
+//! the stream died with its sidecar, and would be rejected for five minutes or more. If such a
+//! consumer keeps polling, its settings are inferred from the request: group, topic, filter and
+//! auto-renewal.
 
 use std::sync::Arc;
 
@@ -15,8 +16,10 @@ use super::{ServiceContext, errors::Problem, metadata::Caller};
 use crate::limits;
 use crate::session::{Profile, merge};
 
-/// What is known of the consumer that receives. One that has sent no settings, and sends none within a second, is refused, until it has asked for so long that
-/// it is not about to send them.
+/// Returns the profile of a receiving consumer.
+///
+/// Waits a second for missing settings, then rejects the call. Once the consumer has polled long
+/// enough that no settings can be expected, they are inferred.
 pub(super) async fn profile(
     context: &ServiceContext,
     caller: &Caller,
@@ -34,7 +37,7 @@ pub(super) async fn profile(
     let own = settings_of((group, topic), request);
     let known = context.messages.group_config(group, Some(topic)).await?;
     let merged = Arc::new(merge(&own, &known, &context.config.get()));
-    // Of all its topics, one receive shows one.
+    // A receive reveals only one of the subscribed topics.
     let profile = Profile {
         subscribed: "".into(),
         ..Profile::new(Some(group.into()), Arc::new(own), merged)
@@ -51,7 +54,7 @@ pub(super) async fn profile(
     Ok(profile)
 }
 
-/// The settings that the client would have sent, as far as a receive shows them.
+/// Infers a client's settings from a receive request.
 fn settings_of((group, topic): (&str, &str), request: &ReceiveMessageRequest) -> Settings {
     let client_type =
         if request.auto_renew { ClientType::PushConsumer } else { ClientType::SimpleConsumer };

@@ -1,4 +1,4 @@
-//! What a call says about its caller, beside its message.
+//! Reads the caller's details from call metadata.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::access::{Access, CallerIdentity};
 use crate::limits;
 use crate::serve::{ClientInfo, Link};
 
-/// Clients before this version know no ILLEGAL_POLLING_TIME.
+/// Clients before this version do not know ILLEGAL_POLLING_TIME.
 const POLLING_TIME_SINCE: &str = "5.0.3";
 
 /// The metadata of a call that the sidecar uses.
@@ -18,13 +18,13 @@ const POLLING_TIME_SINCE: &str = "5.0.3";
 pub(super) struct Caller {
     /// `x-mq-client-id`: the identity of the client everywhere.
     pub(super) client_id: String,
-    /// Who it is for access control.
+    /// The identity used for access control.
     pub(super) pass: CallerIdentity,
     /// `x-mq-client-version`, as it was sent.
     version: Option<String>,
-    /// `x-mq-language` says that it is the C++ client.
+    /// Whether `x-mq-language` names the C++ client.
     pub(super) cpp: bool,
-    /// `x-mq-namespace`: the namespace of whatever the call names without saying one; empty = none.
+    /// `x-mq-namespace`: the default namespace of the call's resources; may be empty.
     pub(super) namespace: String,
     /// `grpc-timeout`: how long the client waits.
     pub(super) deadline: Option<Duration>,
@@ -45,7 +45,7 @@ impl PartialEq for Connection {
 impl Eq for Connection {}
 
 impl Caller {
-    /// Lets the caller of a call in, if it may come in.
+    /// Authenticates a call and returns its caller.
     pub(super) fn admit<Q>(request: &Request<Q>, access: &Access) -> Result<Self, Problem> {
         let metadata = request.metadata();
         let text = |key: &str| metadata.get(key).and_then(|value| value.to_str().ok());
@@ -55,8 +55,7 @@ impl Caller {
         Ok(Self { pass, connection, ..Self::read(metadata)? })
     }
 
-    /// Reads the metadata of a call. Only the client id is required; what is unknown or malformed otherwise is as if it
-    /// were absent.
+    /// Reads call metadata. Only the client id is required; other malformed values are ignored.
     fn read(metadata: &MetadataMap) -> Result<Self, Problem> {
         let text = |key: &str| metadata.get(key).and_then(|value| value.to_str().ok());
         let client_id = text("x-mq-client-id").unwrap_or_default().trim();
@@ -77,14 +76,14 @@ impl Caller {
         })
     }
 
-    /// Whether the client is too old to know ILLEGAL_POLLING_TIME. Compared as text, as upstream does.
+    /// Returns whether the client predates ILLEGAL_POLLING_TIME. Compares as text, like Apache.
     #[must_use]
     pub(super) fn is_old(&self) -> bool {
         self.version.as_deref().is_none_or(|version| version < POLLING_TIME_SINCE)
     }
 }
 
-/// Reads a gRPC time-out: at most eight digits and a unit. Java's "sixty years" is a legal one.
+/// Parses a gRPC timeout: up to eight digits and a unit. The Java client's sixty years are valid.
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|b| b.is_ascii_digit()) {

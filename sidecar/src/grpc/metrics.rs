@@ -1,4 +1,4 @@
-//! What is counted about calls of clients.
+//! Metrics for client calls.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::errors;
 const LATENCY_MS: [f64; 12] =
     [0.5, 1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 500.0, 1_000.0, 5_000.0, 20_000.0];
 
-/// A call and how it ended. Both come from fixed sets, so the number of series is bounded.
+/// A method and its result. Both come from fixed sets, so the number of series is bounded.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RpcLabels {
     protocol_type: &'static str,
@@ -34,7 +34,7 @@ struct OutcomeLabels {
     outcome: &'static str,
 }
 
-/// Counters of the gRPC room. Cheap to clone.
+/// The metrics of the gRPC service. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Metrics {
     calls: Family<RpcLabels, Counter>,
@@ -67,7 +67,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Adds everything to `registry`, under upstream's names where upstream has the metric.
+    /// Adds the metrics to `registry`, using Apache's names where they exist.
     pub fn register(&self, registry: &mut Registry) {
         let Self {
             calls,
@@ -125,7 +125,7 @@ impl Metrics {
         );
     }
 
-    /// A call was answered with that code.
+    /// Records a finished call.
     pub(super) fn call(&self, method: &'static str, code: i32, took: Duration) {
         let (protocol_type, request_code) = ("grpc", method);
         let labels = RpcLabels { protocol_type, request_code, response_code: errors::name(code) };
@@ -134,35 +134,35 @@ impl Metrics {
         self.latency.get_or_create(&labels).observe(took.as_secs_f64() * 1_000.0);
     }
 
-    /// Messages were stored.
+    /// Counts stored messages.
     pub(super) fn stored(&self, messages: usize, bytes: usize) {
         self.messages_in.inc_by(messages as u64);
         self.bytes_in.inc_by(bytes as u64);
     }
 
-    /// Messages were handed to a client.
+    /// Counts delivered messages.
     pub(super) fn delivered(&self, messages: usize, bytes: usize) {
         self.messages_out.inc_by(messages as u64);
         self.bytes_out.inc_by(bytes as u64);
     }
 
-    /// Messages could not be handed to a client.
+    /// Counts messages that could not be written to a client.
     pub(super) fn undelivered(&self, messages: usize) {
         self.undelivered.inc_by(messages as u64);
     }
 
-    /// A client did not read a message that came alone.
+    /// Counts a message that a client did not read although it was sent alone.
     pub(super) fn refused(&self) {
         self.refused.inc();
     }
 
-    /// A broker asked about a transaction, and a producer was asked, or could not be.
+    /// Counts a transaction check and whether it reached a producer.
     pub(super) fn count_check(&self, told: bool) {
         let outcome = if told { "told" } else { "nobody" };
         self.checks.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
-    /// A receive waits until what this gives is dropped.
+    /// Counts a receive as waiting until the guard is dropped.
     #[must_use]
     pub(super) fn track_receive(&self) -> ReceiveGuard {
         self.waiting.inc();

@@ -1,8 +1,8 @@
-//! What clients call: the service `apache.rocketmq.v2.MessagingService`, one file per RPC.
+//! The service that clients call: `apache.rocketmq.v2.MessagingService`.
 //!
-//! A call is read (`metadata`), let in (`call_limits`), answered by its own file, and counted ([`Metrics`]). What goes wrong
-//! on the way is a `Problem`, and what that means to a client is said in `errors` and nowhere else. The gRPC status of
-//! an answer is OK even then: the code is in the body.
+//! A call is parsed (`metadata`), admitted (`call_limits`), handled by its file in `rpc` and
+//! counted ([`Metrics`]). Every failure is a `Problem`, which `errors` maps to a code. The code
+//! travels in the response body, and the gRPC status stays OK.
 
 mod call_limits;
 mod convert;
@@ -40,30 +40,30 @@ use crate::limits;
 use crate::receipts::{Holder, Receipts};
 use crate::session::Sessions;
 
-/// What the gRPC room works with.
+/// The dependencies of the gRPC service.
 #[derive(Clone)]
 pub struct ServiceParts {
-    /// What may be asked of brokers.
+    /// The interface to brokers.
     pub messages: MessageService,
-    /// The leases that are kept for clients.
+    /// The leases tracked for clients.
     pub receipts: Receipts,
     /// The clients.
     pub sessions: Sessions,
-    /// Who may do what.
+    /// Access control.
     pub access: Access,
     /// The configuration, which may change at any time.
     pub config: Arc<Live<Config>>,
-    /// Tells the time.
+    /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// What is counted.
+    /// The call metrics.
     pub metrics: Metrics,
-    /// From then on nothing is given out; everything else is still answered.
+    /// Stops deliveries. All other calls are still served.
     pub draining: CancellationToken,
-    /// Ends telemetry streams and receives that wait; answers to other calls are finished.
+    /// Ends telemetry streams and waiting receives. Other calls run to completion.
     pub stop: CancellationToken,
 }
 
-/// [`ServiceParts`], and what all calls share.
+/// The state shared by all calls: [`ServiceParts`] plus limits and reset tracking.
 struct ServiceContext {
     messages: MessageService,
     receipts: Receipts,
@@ -108,7 +108,7 @@ impl ServiceContext {
         }
     }
 
-    /// Whether the caller is the client that it names, as far as users go: that client consumes in a group that the user may consume in.
+    /// Checks that the user may use this client id, which requires access to that client's group.
     fn authorize_client_id(&self, caller: &Caller) -> Result<(), Problem> {
         if !self.access.is_enabled() {
             return Ok(());
@@ -117,29 +117,31 @@ impl ServiceContext {
         Ok(self.access.authorize(&caller.pass, group.as_deref().map(permissions::in_group))?)
     }
 
-    /// Takes a call as a sign of life of the client that it names, which only that client may give: a user that could keep another's
-    /// dead client alive would keep its messages from everybody.
+    /// Records the call as a sign of life of its client.
+    ///
+    /// This needs authorization: a user who could keep another's dead client alive would block its
+    /// messages.
     fn record_activity(&self, caller: &Caller) -> Result<(), Problem> {
         self.authorize_client_id(caller)?;
         self.sessions.record_activity_on(&caller.client_id, caller.connection.0.as_ref());
         Ok(())
     }
 
-    /// How long a message rests as its group's policy says, after so many deliveries before the last.
+    /// Returns the group's retry delay for a message with this many earlier deliveries.
     async fn backoff_ms(&self, holder: Holder<'_>, earlier_deliveries: i32) -> Option<i64> {
         let config = self.messages.group_config(holder.group, Some(holder.topic)).await.ok()?;
         let failures = u32::try_from(earlier_deliveries).unwrap_or_default().saturating_add(1);
         Some(RetrySchedule::of(&config).delay_ms(failures))
     }
 
-    /// How long a broker may take to answer what it does not wait for.
+    /// Returns the timeout of broker requests other than long polls.
     fn broker_timeout(&self) -> Duration {
         Duration::from_millis(
             u64::try_from(self.config.get().backend_request_timeout_ms).unwrap_or_default(),
         )
     }
 
-    /// How many bytes a body may have that is decompressed for a client.
+    /// Returns the maximum size of a decompressed body.
     fn body_max(&self) -> usize {
         let limit = usize::try_from(self.config.get().max_message_size).ok();
         limit.filter(|limit| *limit > 0).unwrap_or(limits::BODY_BYTES_MAX)

@@ -1,12 +1,12 @@
-//! What a request needs: with which topics and groups something is done, and what. Names are those that brokers know.
+//! The permissions that each request requires. Names include their namespace.
 
 use waybill_protocol::grpc::v2::{self, Resource, settings::PubSub};
 
 use crate::access::{Action, Need, Resource as AccessResource};
 
-/// A request that does something with topics or groups.
+/// A request that acts on topics or groups.
 pub(super) trait RequiredPermissions {
-    /// All that the caller must be allowed to. A name that is missing or blank needs nothing: it is refused as such.
+    /// Returns the permissions the caller needs. Blank names need none, as validation rejects them.
     fn required_permissions(&self) -> Vec<Need<'_>>;
 }
 
@@ -26,12 +26,12 @@ fn group(group: Option<&Resource>) -> Option<Need<'_>> {
     name(group).map(in_group)
 }
 
-/// To consume in a group.
+/// Returns the permission to consume in a group.
 pub(super) fn in_group(name: &str) -> Need<'_> {
     Need { resource: AccessResource::Group(name), any_of: SUB }
 }
 
-/// To consume a topic in a group.
+/// Returns the permissions to consume a topic in a group.
 pub(super) fn consuming<'a>(topic: &'a str, group: &'a str) -> [Need<'a>; 2] {
     [Need { resource: AccessResource::Topic(topic), any_of: SUB }, in_group(group)]
 }
@@ -62,7 +62,7 @@ needs! {
 impl RequiredPermissions for v2::SendMessageRequest {
     fn required_permissions(&self) -> Vec<Need<'_>> {
         let mut needs: Vec<Need<'_>> = Vec::new();
-        // The messages of a call have one topic, or the call is refused.
+        // Valid calls have a single topic, so skipping consecutive duplicates is enough.
         for need in self.messages.iter().filter_map(|message| topic(message.topic.as_ref(), PUB)) {
             if needs.last() != Some(&need) {
                 needs.push(need);

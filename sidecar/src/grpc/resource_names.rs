@@ -1,4 +1,4 @@
-//! Which topics and groups a request names: where its namespace is put into them.
+//! Finds the topics and groups in a request and prefixes them with their namespace.
 
 use waybill_protocol::{
     grpc::v2::{self, Resource},
@@ -17,8 +17,10 @@ pub(super) trait ResourceNames {
         Vec::new()
     }
 
-    /// Puts the namespace of each into its name. One that says none is in `namespace`, which the call says for all: the published
-    /// Node client says it of topics that it sends to, and of nothing else.
+    /// Prefixes each name with its namespace, defaulting to the call's `namespace`.
+    ///
+    /// The default matters because the published Node client sets a namespace only on topics it
+    /// sends to.
     fn resolve(&mut self, namespace: &str) -> Result<(), Problem> {
         for topic in self.topics() {
             fill_in(topic, namespace);

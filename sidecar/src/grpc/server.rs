@@ -12,23 +12,23 @@ use super::Messaging;
 use crate::config::Config;
 use crate::limits;
 
-/// How long a client may take to answer a ping of its connection.
+/// The time a client has to answer an HTTP/2 ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
-/// The name of the messaging service, as health checks ask for it.
+/// The name of the messaging service in health checks.
 pub const SERVICE: &str = "apache.rocketmq.v2.MessagingService";
 
-/// What [`router`] makes.
+/// The result of [`router`].
 pub struct GrpcServices {
-    /// Takes connections.
+    /// Serves connections.
     pub router: Router,
-    /// What the health service says; it begins with "serving".
+    /// Sets the health status, which starts as "serving".
     pub health: HealthReporter,
 }
 
-/// The messaging service, the health service, and reflection (v1 and v1alpha, which tools still ask for).
+/// Builds the messaging, health and reflection services. Tools still need reflection v1alpha too.
 ///
 /// # Errors
-/// The descriptors that are built into the program cannot be read.
+/// The built-in descriptors cannot be decoded.
 pub async fn router(
     messaging: Messaging,
     config: &Config,
@@ -37,14 +37,14 @@ pub async fn router(
     let inbound = number(config.grpc_max_inbound_message_size);
     let messaging = MessagingServiceServer::new(messaging)
         .max_decoding_message_size(inbound)
-        // What goes out is bounded by what a pop may bring; there is no client that could be hurt by a limit of ours.
+        // The size of a pop already bounds responses, so no further limit is needed.
         .max_encoding_message_size(usize::MAX);
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_service_status(SERVICE, tonic_health::ServingStatus::Serving).await;
     let calls = config.grpc_max_concurrent_calls_per_connection;
     let router = Server::builder()
         .max_concurrent_streams(u32::try_from(calls).ok())
-        // After a moment in which this process stood still, all calls that their clients have given up meanwhile come at once.
+        // After a stall of this process, all calls that clients cancelled meanwhile arrive at once.
         .http2_max_pending_accept_reset_streams(Some(number(calls)))
         .initial_stream_window_size(limits::HTTP2_STREAM_WINDOW)
         .initial_connection_window_size(limits::HTTP2_CONNECTION_WINDOW)

@@ -1,4 +1,4 @@
-//! The service as tonic sees it: each call is counted and handed to its own file.
+//! The tonic service: admits and counts each call and dispatches it to its file in `rpc`.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -27,13 +27,13 @@ pub struct Messaging {
 }
 
 impl Messaging {
-    /// The service over these parts.
+    /// Creates the service.
     #[must_use]
     pub fn new(parts: ServiceParts) -> Self {
         Self { context: Arc::new(ServiceContext::new(parts)) }
     }
 
-    /// Lets a call in, or says why not.
+    /// Authenticates and admits a call.
     fn enter<Q>(
         &self,
         request: &Request<Q>,
@@ -45,7 +45,7 @@ impl Messaging {
         Ok((caller, permit))
     }
 
-    /// Puts the namespace into the names of a request, and lets it pass if the caller may have it.
+    /// Resolves the namespaces in a request and authorizes it.
     fn check<Q: ResourceNames + RequiredPermissions>(
         &self,
         caller: &Caller,
@@ -55,7 +55,7 @@ impl Messaging {
         Ok(self.context.access.authorize(&caller.pass, request.required_permissions())?)
     }
 
-    /// ChangeInvisibleDuration. That there is no room for one more call is for it to answer.
+    /// Dispatches ChangeInvisibleDuration, whose handler deals with the call limit itself.
     async fn change(
         &self,
         request: Request<v2::ChangeInvisibleDurationRequest>,
@@ -68,7 +68,7 @@ impl Messaging {
         change_invisible_duration::answer(&self.context, &caller, request, permit).await
     }
 
-    /// Counts a call and makes an answer of whatever came of it.
+    /// Counts a call and converts its result to a response.
     fn finish<A: StatusResponse>(
         &self,
         method: &'static str,
@@ -89,11 +89,11 @@ impl Messaging {
 
 type Reply<A> = Result<Response<A>, tonic::Status>;
 
-/// An answer that carries a status.
+/// A response that carries a status.
 trait StatusResponse {
-    /// Nothing but the reason.
+    /// Builds a response with only an error status.
     fn refused(status: Status) -> Self;
-    /// The code in it.
+    /// Returns the status code.
     fn code(&self) -> i32;
 }
 
@@ -127,7 +127,7 @@ answers!(
     SyncLiteSubscriptionResponse,
 );
 
-/// `$answer(context, caller, request)`, let in and counted.
+/// Admits, runs and counts `$answer(context, caller, request)`.
 macro_rules! unary {
     ($self:ident, $request:ident, $method:literal, $family:ident, $answer:path) => {{
         let began = Instant::now();
@@ -245,7 +245,7 @@ impl MessagingService for Messaging {
             .unwrap_or(Err(Problem::Defect));
         let answer = result.unwrap_or_else(|problem| v2::ChangeInvisibleDurationResponse {
             status: Some(problem.status()),
-            // Clients take the handle of any answer for their newest: here that is the one they have.
+            // Clients adopt the handle from any response, even an error, so echo theirs.
             receipt_handle: handle,
         });
         self.finish("ChangeInvisibleDuration", began, Ok(answer))

@@ -1,5 +1,4 @@
-//! Transactions that are open for long: a broker asks, and one of the producers of the topic that are here is asked through its
-//! telemetry stream.
+//! Forwards brokers' transaction checks to a producer of the topic over its telemetry stream.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,7 +19,7 @@ use crate::limits;
 use crate::namespace;
 use crate::session::Sessions;
 
-/// Tells brokers which producers are here, and passes on what brokers ask them.
+/// Announces producers to brokers and forwards transaction checks to them.
 pub struct TransactionChecks {
     messages: MessageService,
     sessions: Sessions,
@@ -29,7 +28,7 @@ pub struct TransactionChecks {
 }
 
 impl TransactionChecks {
-    /// From now on it hears what brokers ask; [`TransactionChecks::run`] must run for producers to be asked.
+    /// Starts queueing checks from brokers. [`TransactionChecks::run`] forwards them.
     #[must_use]
     pub fn new(messages: MessageService, sessions: Sessions, metrics: Metrics) -> Self {
         let (sender, checks) = mpsc::channel(limits::CHECKS_QUEUED);
@@ -42,14 +41,14 @@ impl TransactionChecks {
                     "request from a broker is not for us"
                 );
             } else if sender.try_send((address.to_owned(), command)).is_err() {
-                // The broker asks again.
+                // The broker repeats dropped checks.
                 unheard.count_check(false);
             }
         }));
         Self { messages, sessions, metrics, checks }
     }
 
-    /// Works until `stop`.
+    /// Runs until `stop`.
     pub async fn run(mut self, stop: CancellationToken) {
         let announcing = announce(self.messages.clone(), self.sessions.clone());
         tokio::select! {
@@ -58,7 +57,8 @@ impl TransactionChecks {
         }
     }
 
-    /// Never waits for a producer: what finds all producers of its topic with much to read is tried again, and only its topic waits.
+    /// Forwards checks without blocking. If all of a topic's producers are busy, only that topic
+    /// waits.
     async fn forward_checks(&mut self) {
         let (mut waiting, mut rotation) = (CheckBacklog::default(), 0_usize);
         let mut again = interval(limits::CHECK_RETRY_INTERVAL);
@@ -91,7 +91,7 @@ impl TransactionChecks {
         }
     }
 
-    /// What a broker asks; nothing if that cannot be read.
+    /// Decodes a check, or returns `None` if it is unusable.
     fn read(&self, address: &str, command: &Command, rotation: usize) -> Option<TransactionCheck> {
         let read = |command: &Command| {
             let header: CheckTransactionStateRequestHeader =
@@ -119,7 +119,7 @@ impl TransactionChecks {
         Some(TransactionCheck { id, message, rotation, since: Instant::now() })
     }
 
-    /// Asks a producer of the message's topic, the one whose turn it is, or another one.
+    /// Sends a check to the topic's next available producer in round-robin order.
     fn dispatch(&self, check: &TransactionCheck) -> DispatchOutcome {
         let topic = &check.id.topic;
         let producers = self.sessions.producers_of(topic);
@@ -154,25 +154,25 @@ impl TransactionChecks {
     }
 }
 
-/// A question of a broker.
+/// A broker's request for the state of a transaction.
 struct TransactionCheck {
     id: TransactionId,
     message: Message,
-    /// Decides which producer is the first to be tried.
+    /// Selects the first producer to try.
     rotation: usize,
     since: Instant,
 }
 
-/// Whether a producer was asked.
+/// Whether a check was sent to a producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DispatchOutcome {
     Now,
-    /// There are some, and all of them have much to read.
+    /// The topic has producers, but all their queues are full.
     Later,
     Never,
 }
 
-/// Questions whose producers have much to read, by topic.
+/// Checks that wait for a busy producer, by topic.
 #[derive(Default)]
 struct CheckBacklog {
     by_topic: BTreeMap<String, VecDeque<TransactionCheck>>,
@@ -188,7 +188,7 @@ impl CheckBacklog {
         self.by_topic.contains_key(topic)
     }
 
-    /// False if there is no room.
+    /// Queues a check. Returns false if the backlog is full.
     fn take(&mut self, check: TransactionCheck) -> bool {
         let bytes = self.bytes + check.message.body.len();
         let waits = self.by_topic.get(&check.id.topic).map_or(0, VecDeque::len);
@@ -200,7 +200,8 @@ impl CheckBacklog {
         true
     }
 
-    /// Tries them again, each topic until one has to wait on. `lost` hears how many have waited for too long.
+    /// Retries each topic's checks until one must keep waiting. `lost` gets the number that timed
+    /// out.
     fn retry(
         &mut self,
         dispatch: impl Fn(&TransactionCheck) -> DispatchOutcome,
@@ -222,7 +223,7 @@ impl CheckBacklog {
     }
 }
 
-/// Tells brokers which producers are here: news soon, everything now and then.
+/// Announces producers to brokers, periodically and soon after each change.
 async fn announce(messages: MessageService, sessions: Sessions) {
     let mut announcer = Announcer::new(messages);
     loop {
@@ -231,7 +232,7 @@ async fn announce(messages: MessageService, sessions: Sessions) {
             () = sessions.producers_changed() => {}
             () = sleep(limits::ANNOUNCE_PERIOD) => {}
         }
-        // Producers come in crowds.
+        // Producers tend to connect in bursts.
         sleep(limits::ANNOUNCE_DEBOUNCE).await;
     }
 }

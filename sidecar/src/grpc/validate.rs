@@ -1,4 +1,4 @@
-//! What a request must look like before a broker is asked. Nothing here does I/O; every refusal is a [`Problem`].
+//! Validates requests before they reach a broker. Does no I/O; every rejection is a [`Problem`].
 
 use std::time::Duration;
 
@@ -18,21 +18,21 @@ use crate::backend::{Filter, FilterKind};
 use crate::config::Config;
 use crate::limits;
 
-/// The name of the topic of a request.
+/// Validates and returns a topic name.
 pub(super) fn topic(resource: Option<&Resource>) -> Result<&str, Problem> {
     let name = resource.map(|r| r.name.as_str()).unwrap_or_default();
     names::validate_topic(name).map_err(|error| Problem::of_topic(name, error))?;
     Ok(name)
 }
 
-/// The name of the consumer group of a request.
+/// Validates and returns a consumer group name.
 pub(super) fn group(resource: Option<&Resource>) -> Result<&str, Problem> {
     let name = resource.map(|r| r.name.as_str()).unwrap_or_default();
     names::validate_group(name).map_err(|error| Problem::of_group(name, error))?;
     Ok(name)
 }
 
-/// The endpoints of a request, which go back to the client with every queue.
+/// Validates endpoints, which the response repeats for every queue.
 pub(super) fn endpoints(endpoints: Option<Endpoints>) -> Result<Endpoints, Problem> {
     let endpoints = endpoints.unwrap_or_default();
     if endpoints.addresses.len() > limits::ENDPOINT_ADDRESSES {
@@ -44,7 +44,7 @@ pub(super) fn endpoints(endpoints: Option<Endpoints>) -> Result<Endpoints, Probl
     Ok(endpoints)
 }
 
-/// A receipt handle as a client sent it.
+/// Parses a client's receipt handle.
 pub(super) fn handle(text: &str) -> Result<ReceiptHandle, Problem> {
     if text.len() > limits::HANDLE_BYTES {
         return Err(Problem::HandleMalformed("too long".to_owned()));
@@ -52,7 +52,7 @@ pub(super) fn handle(text: &str) -> Result<ReceiptHandle, Problem> {
     text.parse().map_err(|error| Problem::HandleMalformed(format!("{error}")))
 }
 
-/// The attempt id of a receive; an empty one is none.
+/// Validates an attempt id, treating an empty one as absent.
 pub(super) fn attempt_id(id: Option<String>) -> Result<Option<String>, Problem> {
     if id.as_ref().is_some_and(|id| id.len() > limits::ATTEMPT_ID_BYTES) {
         return Err(Problem::AttemptIdTooLong);
@@ -60,7 +60,7 @@ pub(super) fn attempt_id(id: Option<String>) -> Result<Option<String>, Problem> 
     Ok(id.filter(|id| !id.is_empty()))
 }
 
-/// The messages of one SendMessage: their topic, if they may be sent at all as far as can be said without a broker.
+/// Validates the messages of one SendMessage and returns their topic.
 pub(super) fn messages<'a>(
     messages: &'a [Message],
     config: &Config,
@@ -92,7 +92,8 @@ fn one_message(message: &Message, config: &Config, now_ms: i64) -> Result<(), Pr
         return Err(Problem::BodyTooLarge(config.max_message_size));
     }
     let Some(system) = &message.system_properties else { return Err(Problem::NoSystemProperties) };
-    // How it is to be read would be lost. (A digest is not looked at, as upstream does not: the client gets one of what is stored.)
+    // An unknown encoding cannot be stored. The digest is ignored, as in Apache's proxy: consumers
+    // get one computed from the stored body.
     if Encoding::try_from(system.body_encoding).is_err() {
         return Err(Problem::BodyEncoding(system.body_encoding));
     }
@@ -179,8 +180,7 @@ fn message_properties(
     Ok(())
 }
 
-/// Properties that users may not set: those the broker reserves, and those the gRPC interface has fields of its own
-/// for.
+/// Returns whether a property is reserved by the broker or has its own gRPC field.
 #[must_use]
 pub(super) fn is_reserved(key: &str) -> bool {
     properties::is_reserved(key)
@@ -202,14 +202,14 @@ fn message_group(group: &str, config: &Config) -> Result<(), Problem> {
     Ok(())
 }
 
-/// When a message shall be delivered, in milliseconds since the epoch.
+/// Returns a message's due time in milliseconds since the epoch.
 #[must_use]
 pub(super) fn delivery_ms(system: &SystemProperties) -> Option<i64> {
     let at = system.delivery_timestamp.as_ref()?;
     Some(at.seconds.saturating_mul(1_000).saturating_add(i64::from(at.nanos / 1_000_000)))
 }
 
-/// The type of a message as its properties tell; what the client says it is does not count, except for transactions.
+/// Derives a message's type from its properties. The declared type matters only for transactions.
 #[must_use]
 pub(super) fn actual_type(system: &SystemProperties) -> MessageType {
     if system.message_type() == MessageType::Transaction {
@@ -227,7 +227,7 @@ pub(super) fn actual_type(system: &SystemProperties) -> MessageType {
     }
 }
 
-/// The lease that a receive asks for, in milliseconds.
+/// Validates and returns the invisible duration of a receive.
 pub(super) fn receive_invisible_ms(
     duration: Option<&prost_types::Duration>,
     config: &Config,
@@ -235,7 +235,7 @@ pub(super) fn receive_invisible_ms(
     invisible_ms(duration, config.min_invisible_time_ms_for_recv, config)
 }
 
-/// The lease that a change asks for, in milliseconds; 0 means visible at once.
+/// Validates and returns the invisible duration of a change; 0 means visible at once.
 pub(super) fn change_invisible_ms(
     duration: Option<&prost_types::Duration>,
     config: &Config,
@@ -243,7 +243,7 @@ pub(super) fn change_invisible_ms(
     invisible_ms(duration, 0, config)
 }
 
-/// How long a message rests that a push consumer gives back, in milliseconds: as long as it asks for, within the limits.
+/// Returns the delay of a push consumer's nack, clamped to the limits.
 pub(super) fn nack_ms(duration: Option<&prost_types::Duration>, config: &Config) -> i64 {
     duration.map_or(0, duration_ms).clamp(0, config.max_invisible_time_ms.max(0))
 }
@@ -263,10 +263,10 @@ fn invisible_ms(
     Ok(wanted_ms)
 }
 
-/// How long a receive waits for a message, in milliseconds.
+/// Returns how long a receive waits for a message.
 ///
-/// `asked` is the request's own wish, `deadline` what is left of the call, `request_timeout` the client's time for calls
-/// that do not wait.
+/// `asked` is the requested wait, `deadline` the call's remaining time, and `request_timeout` the
+/// client's timeout for ordinary calls.
 pub(super) fn polling_ms(
     asked: Option<&prost_types::Duration>,
     deadline: Option<Duration>,
@@ -284,9 +284,9 @@ pub(super) fn polling_ms(
         None => remaining.saturating_sub(request_timeout.map_or(0, duration_ms).max(0) / 2),
     };
     let polling = wanted.clamp(shortest, longest);
-    // A deadline that was long enough when the client set it has lost some milliseconds on the way.
+    // Allow for the milliseconds that an adequate deadline lost in transit.
     if polling > remaining && remaining.saturating_add(reserve) < shortest {
-        // Who asks for less than the shortest wait, and has no time for more, gets what it asks for.
+        // A wait below the minimum is honoured if the deadline allows no more.
         let short = wanted.max(0);
         let fits = asked.is_some() && short.saturating_add(reserve) <= remaining;
         return if fits { Ok(short) } else { Err(Problem::PollingTime { old_client }) };
@@ -294,7 +294,7 @@ pub(super) fn polling_ms(
     Ok(polling.min(remaining.saturating_sub(reserve)).max(0))
 }
 
-/// The filter of a receive; an empty expression takes all.
+/// Validates a receive's filter. An empty expression matches everything.
 pub(super) fn filter(expression: Option<&FilterExpression>) -> Result<Filter, Problem> {
     let Some(filter) = expression else { return Ok(take_all()) };
     let text = filter.expression.trim();
@@ -324,12 +324,12 @@ fn take_all() -> Filter {
     Filter { kind: FilterKind::Tag, expression: "*".to_owned() }
 }
 
-/// The tags of a tag expression.
+/// Splits a tag expression into tags.
 fn tags(expression: &str) -> impl Iterator<Item = &str> {
     expression.split("||").map(str::trim).filter(|tag| !tag.is_empty())
 }
 
-/// Whether a message with this tag is wanted. Brokers may compare hashes of tags only; this compares the tags.
+/// Returns whether the filter matches this exact tag. Brokers may compare only hashes.
 #[must_use]
 pub(super) fn wants_tag(filter: &Filter, tag: Option<&str>) -> bool {
     filter.kind != FilterKind::Tag
@@ -337,13 +337,13 @@ pub(super) fn wants_tag(filter: &Filter, tag: Option<&str>) -> bool {
         || tag.is_some_and(|tag| tags(&filter.expression).any(|wanted| wanted == tag))
 }
 
-/// Whole milliseconds of a duration; what is too large to count is the largest number.
+/// Converts a duration to whole milliseconds, saturating on overflow.
 #[must_use]
 pub(super) fn duration_ms(duration: &prost_types::Duration) -> i64 {
     duration.seconds.saturating_mul(1_000).saturating_add(i64::from(duration.nanos / 1_000_000))
 }
 
-/// Whether there is a limit (above zero) and `value` is over it.
+/// Returns whether `value` exceeds `limit`. A limit of zero or less means unlimited.
 fn exceeds(value: impl TryInto<i64>, limit: i64) -> bool {
     limit > 0 && value.try_into().unwrap_or(i64::MAX) > limit
 }
@@ -352,12 +352,12 @@ fn fits_below(value: usize, end: i64) -> bool {
     i64::try_from(value).unwrap_or(i64::MAX) < end
 }
 
-/// Something, but only whitespace. Nothing at all means "not set".
+/// Returns whether `text` is non-empty whitespace. Empty text means "not set".
 fn is_blank(text: &str) -> bool {
     !text.is_empty() && text.trim().is_empty()
 }
 
-/// Control characters separate properties in the stored form, so they can be in none.
+/// Detects control characters, which the stored form reserves as property separators.
 fn has_control(text: &str) -> bool {
     text.chars().any(char::is_control)
 }

@@ -1,4 +1,4 @@
-//! The task that sends what is due. It sleeps until something is.
+//! The task that sleeps until leases are due and sends their requests.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::batching::Initiator;
 
-/// Results taken over under one lock, so that acks never wait long.
+/// Results applied per lock acquisition, so that acks never wait long.
 const SETTLE_AT_ONCE: usize = 256;
 
 pub(super) async fn run(shared: Arc<Shared>, changer: Arc<dyn Changer>, stop: CancellationToken) {
@@ -58,7 +58,7 @@ async fn request(mut batch: InFlight, changer: Arc<dyn Changer>, limit: Duration
     batch.settle(results);
 }
 
-/// One result per item; those for which the broker was not asked have failed already.
+/// Sends a batch and returns one result per item. Items that cannot be sent fail.
 async fn call(
     batch: &mut InFlight,
     changer: &dyn Changer,
@@ -99,7 +99,7 @@ async fn call(
     }
     let result = |asked: &Option<i64>| match asked {
         Some(_) => answers.next().unwrap_or(Err(ChangeError::Other)),
-        // Nobody knows how long the message shall rest: its lease runs out.
+        // The backoff is unknown, so the lease is left to expire.
         None => Err(ChangeError::Refused),
     };
     batch.asked.iter().map(result).collect()
@@ -118,7 +118,7 @@ fn caller(item: &BatchItem) -> Initiator {
 struct InFlight {
     shared: Arc<Shared>,
     batch: Batch,
-    /// The invisible durations asked for, where known.
+    /// The requested invisible durations, where known.
     asked: Vec<Option<i64>>,
 }
 

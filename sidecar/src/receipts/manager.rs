@@ -1,4 +1,4 @@
-//! What the rest of the sidecar calls.
+//! The receipt manager's public interface: the core under a lock, driven by a background task.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,7 +22,7 @@ use super::{
 /// Slots released under one lock when the sidecar stops.
 const RELEASE_AT_ONCE: u32 = 1_024;
 
-/// The receipt handles that clients of this sidecar hold. Cheap to clone.
+/// Tracks the receipt handles of this sidecar's clients. Cheap to clone.
 #[derive(Clone)]
 pub struct Receipts {
     shared: Arc<Shared>,
@@ -30,9 +30,9 @@ pub struct Receipts {
 }
 
 impl Receipts {
-    /// A manager that renews and returns until `stop`. Must be called within a tokio runtime: it spawns three tasks.
+    /// Starts a manager that renews and releases leases until `stop`. Spawns three tokio tasks.
     ///
-    /// Requests that are under way when it stops are not aborted; each ends within `request_timeout_ms`.
+    /// Stopping does not abort requests in flight; each ends within `request_timeout_ms`.
     #[must_use]
     pub fn start(policy: Policy, changer: Arc<dyn Changer>, stop: CancellationToken) -> Self {
         let shared = Arc::new(Shared::new(policy));
@@ -42,7 +42,7 @@ impl Receipts {
         Self { shared, changer }
     }
 
-    /// New settings, for everything from now on.
+    /// Replaces the policy.
     pub fn set_policy(&self, policy: Policy) {
         self.shared.with(|core, _| core.set_policy(policy));
     }
@@ -53,7 +53,7 @@ impl Receipts {
         registry.register_collector(Box::new(Scrape(self.shared.clone())));
     }
 
-    /// Takes over messages that were popped for a client, before they are written to it.
+    /// Registers popped leases. Call this before writing the messages to the client.
     #[must_use = "what was returned must not be delivered"]
     pub fn register(
         &self,
@@ -72,9 +72,10 @@ impl Receipts {
         registered
     }
 
-    /// The newest handle of the delivery that `client_handle` names, or `client_handle` itself if it is not held here.
+    /// Returns a ticket with the delivery's newest handle, or with `client_handle` if it is
+    /// untracked.
     ///
-    /// Waits only while a renewal is under way at a broker whose handles change, at most `request_timeout_ms`.
+    /// Waits, at most `request_timeout_ms`, only for a renewal at a broker that replaces handles.
     pub async fn resolve_for_ack(
         &self,
         holder: Holder<'_>,
@@ -83,8 +84,8 @@ impl Receipts {
         AckTicket::new(self.resolve(holder, client_handle, Intent::Finish).await)
     }
 
-    /// Like [`Self::resolve_for_ack`]; waits while any renewal is under way, so that the change is the last word at the
-    /// broker.
+    /// Like [`Self::resolve_for_ack`], but waits for any renewal, so that the broker applies the
+    /// change last.
     pub async fn resolve_for_change(
         &self,
         holder: Holder<'_>,
@@ -95,8 +96,10 @@ impl Receipts {
         ChangeTicket::new(ticket, self.shared.now(), invisible_ms)
     }
 
-    /// [`Self::resolve_for_change`] of a client that gives the message back, to be visible again after `invisible_ms`. Whatever becomes of
-    /// the call, dropped tickets included: the message is not renewed any more, and the broker is told until it has heard of it.
+    /// Like [`Self::resolve_for_change`], for a nack with a delay of `invisible_ms`.
+    ///
+    /// Even if the call fails or the ticket is dropped, renewal stops and the manager retries the
+    /// nack.
     pub async fn resolve_for_nack(
         &self,
         holder: Holder<'_>,
@@ -108,7 +111,7 @@ impl Receipts {
         ChangeTicket::new(ticket, self.shared.now(), invisible_ms)
     }
 
-    /// A client gave a message back, to be visible again after `invisible_ms`, and its call goes no further.
+    /// Takes over a nack with a delay of `invisible_ms` from a call that was rejected.
     pub fn nack(&self, holder: Holder<'_>, client_handle: &ReceiptHandle, invisible_ms: i64) {
         let visible_at = |now: i64| now.saturating_add(invisible_ms);
         self.shared.with(|core, now| {
@@ -125,7 +128,7 @@ impl Receipts {
         self.resolve_for_ack(holder, client_handle).await
     }
 
-    /// The newest handle held of a message, found by its id.
+    /// Returns the newest tracked handle for a message id.
     #[must_use]
     pub fn find_by_message_id(
         &self,
@@ -135,18 +138,18 @@ impl Receipts {
         self.shared.read(|core, _| core.newest(holder, Lookup::MessageId(message_id)))
     }
 
-    /// How often the message of a delivery was delivered before; nothing if it is not held here.
+    /// Returns the number of earlier deliveries, or `None` if the lease is untracked.
     #[must_use]
     pub fn earlier_deliveries(&self, holder: Holder<'_>, handle: &ReceiptHandle) -> Option<i32> {
         self.shared.read(|core, _| core.earlier_deliveries(holder, Lookup::Handle(handle)))
     }
 
-    /// Messages that could not be written to the client: returned to the broker, whether they were registered or not.
+    /// Releases messages that could not be written to the client, whether registered or not.
     pub fn release_undelivered(&self, holder: Holder<'_>, kind: ChannelKind, handles: Vec<ReceiptHandle>) {
         self.shared.with(|core, now| core.release_undelivered(now, holder, kind, handles));
     }
 
-    /// Messages that a client does not take: returned to the broker as if it had given them back, to be visible after `delay_ms`.
+    /// Releases messages that a client cannot read, as if it had nacked them for `delay_ms`.
     pub fn release_with_backoff(
         &self,
         holder: Holder<'_>,
@@ -159,33 +162,36 @@ impl Receipts {
         });
     }
 
-    /// The client is gone (from one group, or altogether): renewal stops, all it holds is returned. So are later
-    /// `register`s for it, until
-    /// `client_returned`, for a minute.
+    /// Stops renewing a lost client's leases, in one group or all groups, and releases them.
+    ///
+    /// Leases registered for it later are released too, until [`Self::client_returned`] or for
+    /// [`Policy::remember_gone_ms`].
     pub fn client_lost(&self, client: &str, group: Option<&str>) {
         self.shared.with(|core, now| core.client_lost(now, client, group));
     }
 
-    /// The same, altogether, but for what it holds from these brokers, which have not said yet whether it is at another sidecar.
-    /// Answers how many messages that are.
+    /// Like [`Self::client_lost`] for all groups, but keeps the leases on `brokers` and returns
+    /// their number.
+    ///
+    /// Those brokers have not yet reported whether the client moved to another sidecar.
     pub fn client_lost_except(&self, client: &str, brokers: &[Arc<str>]) -> usize {
         self.shared.with(|core, now| core.client_lost_except(now, client, None, brokers))
     }
 
-    /// The client is here (again). Call it whenever a client registers; what was not returned yet is kept and renewed
-    /// again.
+    /// Marks a client as present and resumes renewing its unreleased leases. Call it on every
+    /// registration.
     pub fn client_returned(&self, client: &str) {
         self.shared.with(|core, now| core.client_returned(now, client));
     }
 
-    /// Waits until clients hold nothing any more, at most `limit`. Meanwhile all goes on as before.
+    /// Waits up to `limit` for clients to finish all their messages. Renewals and acks continue.
     pub async fn wait_for_clients(&self, limit: Duration) {
         self.wait_until(limit, |stats| stats.held == stats.let_go).await;
     }
 
-    /// Stops renewing; answers when all is returned (or nothing is under way any more and everything is left to its
-    /// lease), at the latest after
-    /// `limit`. Acks and changes are taken as before, also afterwards.
+    /// Stops renewing and waits up to `limit` until all leases are released or left to expire.
+    ///
+    /// Acks and changes keep working, during the drain and after it.
     pub async fn drain(&self, policy: DrainPolicy, limit: Duration) -> DrainReport {
         let until = Instant::now() + limit;
         let before = self.shared.with(|core, _| {
@@ -207,13 +213,13 @@ impl Receipts {
         })
     }
 
-    /// What is held at this moment.
+    /// Returns the current counts.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.shared.read(|core, _| core.stats())
     }
 
-    /// At most `limit`.
+    /// Waits up to `limit` for a condition on the counts.
     async fn wait_until(&self, limit: Duration, is_done: impl Fn(&Stats) -> bool) {
         let until = Instant::now() + limit;
         loop {
@@ -234,7 +240,7 @@ impl Receipts {
         self.resolve_as(holder, client_handle, intent, None).await
     }
 
-    /// `nack`: when the message shall be visible, if the client gives it back.
+    /// For a nack, `nack` is the time at which the message should become visible.
     async fn resolve_as(
         &self,
         holder: Holder<'_>,
@@ -246,7 +252,7 @@ impl Receipts {
             return Ticket::of_unknown(client_handle);
         };
         let id = begun.id;
-        // Made before waiting: if the call is cancelled, the ticket's end gives the handle free.
+        // Create the ticket before waiting, so that cancelling the call unblocks the handle.
         let mut ticket = Ticket::waiting(self.shared.clone(), begun.clone(), nack);
         while let Some(wakeup) = wait {
             ticket.handle = wakeup.await.unwrap_or(begun.handle);

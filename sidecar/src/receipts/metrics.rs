@@ -1,4 +1,4 @@
-//! What the manager tells of itself.
+//! Metrics of the receipt manager.
 
 use std::{fmt, sync::Arc};
 
@@ -21,7 +21,7 @@ use super::{
     types::Stats,
 };
 
-/// What is measured as it happens; everything else is read from the core at each scrape.
+/// Histograms recorded per event. All other metrics are read from the core at each scrape.
 pub(super) struct Metrics {
     batch_size: Histogram,
     lag: Histogram,

@@ -1,5 +1,5 @@
-//! The receipt handles that clients hold: kept, renewed by earliest deadline, found again for acks, returned when a
-//! client leaves.
+//! Tracks clients' receipt handles: renews them by earliest deadline, resolves them for acks and
+//! releases them when a client leaves.
 
 mod changer;
 pub mod core;

@@ -1,4 +1,4 @@
-//! Says in the log which leases were ended because their clients work for too long.
+//! Logs leases that were ended because they exceeded the processing time limit.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{changer::Changer, core::OutlivedLease, shared::Shared};
 
-/// What comes within such a time is told together.
+/// The minimum interval between rounds of logging.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(shared: Arc<Shared>, changer: Arc<dyn Changer>, stop: CancellationToken) {

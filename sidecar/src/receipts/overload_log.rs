@@ -1,4 +1,4 @@
-//! Says in the log what is not kept for lack of room: at once, and then not more often than every few seconds.
+//! Logs leases that are not tracked because of a limit: at once, then at most every few seconds.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,7 +9,7 @@ use super::{
     shared::Shared,
 };
 
-/// A line for each limit at most so often; what comes in between is counted.
+/// The minimum interval between log lines per limit. Events in between are summed up.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {

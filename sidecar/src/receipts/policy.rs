@@ -1,4 +1,4 @@
-//! The settings of the receipt manager, and what a client is promised at a pop.
+//! The receipt manager's settings, and the choice of the initial lease at a pop.
 
 pub use waybill_ops::config::sidecar::{
     DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, MAX_HANDLES,
@@ -12,33 +12,35 @@ use crate::config::Config;
 /// Settings; all may change at run time. Durations in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// `renewAheadTimeMillis`: renew so long before the lease ends, but never before half of the lease is over.
+    /// `renewAheadTimeMillis`: renew this long before the deadline, but not before half the lease
+    /// has passed.
     pub renew_ahead_ms: i64,
-    /// `renewMaxTimeMillis`: when a client can have worked for so long, let go with the group's retry back-off.
+    /// `renewMaxTimeMillis`: after this much processing time, end the lease with the group's
+    /// backoff.
     pub renew_max_time_ms: i64,
-    /// `maxRenewRetryTimes`: after so many failed retries in a row stop renewing.
+    /// `maxRenewRetryTimes`: stop renewing after this many consecutive failed retries.
     pub max_renew_retry_times: u32,
-    /// `invisibleTimeMillisWhenClear`: how soon a returned message becomes visible.
+    /// `invisibleTimeMillisWhenClear`: the delay before a released message becomes visible.
     pub clear_invisible_ms: i64,
-    /// How long it is remembered that a client is gone: longer than any long poll that began before.
+    /// The time for which a lost client is remembered. It must outlast any of its long polls.
     pub remember_gone_ms: i64,
-    /// How long the n-th renewal extends the lease; the last value counts for all further ones. An empty list means one
+    /// The extension of each successive renewal. The last value repeats; an empty list means one
     /// minute.
     pub renew_steps_ms: Vec<i64>,
-    /// `receiptHandleMaxNumPerClient`: most handles of one client.
+    /// `receiptHandleMaxNumPerClient`: the maximum number of handles per client.
     pub max_handles_per_client: u32,
-    /// `receiptHandleMaxNum`: most handles of all clients together. At most [`MAX_HANDLES`].
+    /// `receiptHandleMaxNum`: the maximum total number of handles, capped at [`MAX_HANDLES`].
     pub max_handles: u32,
-    /// Most entries of one request to a broker (`batchChangeInvisibleTimeMaxNum`), at least 1.
+    /// `batchChangeInvisibleTimeMaxNum`: the maximum number of entries per request; at least 1.
     pub max_batch: usize,
-    /// Most requests to one broker at the same time, at least 1.
+    /// The maximum number of concurrent requests per broker; at least 1.
     pub max_requests_per_broker: usize,
-    /// How long one request may take before its entries count as failed by time-out. A guard: it must be longer than
-    /// the time-outs of the backend itself, which knows what became of each entry.
+    /// A safety timeout per request. It must exceed the backend's timeouts, which yield per-entry
+    /// results.
     pub request_timeout_ms: i64,
 }
 
-/// Requests of the receipt manager to one broker at the same time, unless a policy says otherwise.
+/// The default of [`Policy::max_requests_per_broker`].
 pub const MAX_REQUESTS_PER_BROKER: usize = 8;
 
 const SECOND: i64 = 1_000;
@@ -62,12 +64,12 @@ impl Default for Policy {
     }
 }
 
-/// What decides the promise at a pop.
+/// The settings that determine the initial lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseSettings {
     /// `enableGrpcChannelReceiptHandleRenew`.
     pub grpc_renew: bool,
-    /// The group's own value of the switch, which counts before the sidecar's (D9).
+    /// The group's override of `grpc_renew`.
     pub group_renew: Option<bool>,
     /// `defaultInvisibleTimeMills`, or the group's own value.
     pub default_invisible_ms: i64,
@@ -78,7 +80,7 @@ pub struct LeaseSettings {
 }
 
 impl LeaseSettings {
-    /// What the sidecar's configuration and the group's own values come to. `consume_timeout_minutes` is the group's.
+    /// Combines the sidecar's configuration with the group's overrides and consume timeout.
     #[must_use]
     pub fn of(config: &Config, group: &GroupOverrides, consume_timeout_minutes: i64) -> Self {
         Self {
@@ -91,7 +93,8 @@ impl LeaseSettings {
     }
 }
 
-/// The invisible duration for a client that leaves it to the group, of messages that this sidecar does not keep.
+/// Returns the invisible duration of an untracked lease whose client leaves the choice to the
+/// group.
 #[must_use]
 pub fn group_lease_ms(config: &Config, consume_timeout_minutes: i64) -> i64 {
     let longest = config.max_invisible_time_ms.max(1);
@@ -99,9 +102,9 @@ pub fn group_lease_ms(config: &Config, consume_timeout_minutes: i64) -> i64 {
     consume_timeout_minutes.saturating_mul(MINUTE).clamp(shortest, longest)
 }
 
-/// What to ask the broker for when a client wants auto-renewal, and how the lease is kept afterwards.
+/// Returns the renewal mode and initial invisible duration for a client that wants auto-renewal.
 ///
-/// Precedence: the kind of channel (remoting is always renewed), then the group's own switch, then the sidecar's.
+/// Remoting clients are always renewed. Otherwise the group's setting overrides the sidecar's.
 #[must_use]
 pub fn initial_lease(kind: ChannelKind, settings: &LeaseSettings) -> (Mode, i64) {
     let renew =

@@ -1,4 +1,4 @@
-//! The core under its lock, the clock, and who is to be woken.
+//! The locked core, its clock and the wakeups of its tasks.
 
 use std::collections::HashMap;
 
@@ -21,11 +21,11 @@ struct State {
     core: Core,
     /// Acks and changes that wait for the end of a request.
     waiters: HashMap<Id, Vec<oneshot::Sender<ReceiptHandle>>>,
-    /// Until when the driver sleeps; it is woken only if there is something to do before.
+    /// The driver's planned wake time. Only earlier work needs to wake it.
     asleep_until: i64,
 }
 
-/// Brings the newest handle when it is worth trying again; nothing if there is no need to wait.
+/// Yields the newest handle when an operation may retry; `None` if it need not wait.
 pub(super) type Wait = Option<oneshot::Receiver<ReceiptHandle>>;
 
 impl State {
@@ -38,8 +38,9 @@ impl State {
         (begun, wait)
     }
 
-    /// Those that wait try again. The handle is for those who then find the message gone; without one the senders are
-    /// dropped, which ends the waiting as well.
+    /// Wakes a lease's waiters, which use `newest` if the lease is no longer tracked.
+    ///
+    /// Without a handle, dropping the senders wakes them.
     fn wake_waiters(&mut self, id: Id, newest: Option<&ReceiptHandle>) {
         for waiter in self.waiters.remove(&id).unwrap_or_default() {
             if let Some(newest) = newest {
@@ -54,11 +55,11 @@ pub(super) struct Shared {
     started: Instant,
     /// Wakes the driver.
     pub(super) wake: Notify,
-    /// Tells that something is not kept for lack of room.
+    /// Signals that handles were rejected or shed.
     pub(super) overload: Notify,
-    /// Tells that leases were ended because their clients work for too long.
+    /// Signals that leases exceeded the processing time limit.
     pub(super) outlived: Notify,
-    /// Tells that something ended.
+    /// Signals a change of state to a waiting drain.
     pub(super) progress: Notify,
     pub(super) metrics: Metrics,
 }
@@ -80,23 +81,23 @@ impl Shared {
         }
     }
 
-    /// Milliseconds since the start. Monotonic: a step of the wall clock ends no lease.
+    /// Returns monotonic milliseconds since startup, so a wall clock step expires no lease.
     pub(super) fn now(&self) -> i64 {
         i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX)
     }
 
-    /// The moment of a time of the core.
+    /// Converts the core's time to an instant.
     pub(super) fn instant(&self, at: i64) -> Instant {
         self.started + std::time::Duration::from_millis(u64::try_from(at).unwrap_or(0))
     }
 
-    /// Looks at the core.
+    /// Reads the core.
     pub(super) fn read<R>(&self, look: impl FnOnce(&Core, i64) -> R) -> R {
         let state = self.state.lock();
         look(&state.core, self.now())
     }
 
-    /// Tells the core of an event, and wakes the driver if that made something due before it would wake by itself.
+    /// Applies an event to the core and wakes the driver if work is now due earlier.
     pub(super) fn with<R>(&self, event: impl FnOnce(&mut Core, i64) -> R) -> R {
         let mut state = self.state.lock();
         let now = self.now();
@@ -105,7 +106,7 @@ impl Shared {
         result
     }
 
-    /// Tells whoever says so in the log that there is something to say.
+    /// Wakes the overload logger if there is a report.
     pub(super) fn notify_overload(&self) {
         if self.state.lock().core.has_overload_reports() {
             self.overload.notify_one();
@@ -122,15 +123,14 @@ impl Shared {
 
     fn wake_driver(&self, state: &mut State, now: i64) {
         if state.core.next_wake(now).is_some_and(|next| next < state.asleep_until) {
-            // Once is enough: until the driver looks again it counts as awake.
+            // The driver counts as awake until its next step, so one wakeup is enough.
             state.asleep_until = i64::MIN;
             self.wake.notify_one();
         }
         self.progress.notify_waiters();
     }
 
-    /// Begins an ack or a change. If it has to wait, the second part tells when to try again, and the newest handle
-    /// then.
+    /// Begins an ack or change, with a [`Wait`] if it cannot proceed yet.
     pub(super) fn begin(
         &self,
         holder: Holder<'_>,
@@ -142,14 +142,14 @@ impl Shared {
         Some(state.add_waiter(begun))
     }
 
-    /// Tries again. `None` if the message is not held any more.
+    /// Retries a waiting operation. Returns `None` if the lease is no longer tracked.
     pub(super) fn resume(&self, id: Id, intent: Intent) -> Option<(PendingOperation, Wait)> {
         let mut state = self.state.lock();
         let begun = state.core.resume(id, intent)?;
         Some(state.add_waiter(begun))
     }
 
-    /// Tells the core that an ack or a change has ended, and those who waited for it.
+    /// Applies the end of an ack or change and wakes its waiters.
     pub(super) fn end(&self, id: Id, event: impl FnOnce(&mut Core, i64)) {
         let mut state = self.state.lock();
         let now = self.now();
@@ -158,7 +158,7 @@ impl Shared {
         self.wake_driver(&mut state, now);
     }
 
-    /// The next request to be sent. The second part says when to look again if there is none.
+    /// Runs one step and returns it with the next wake time.
     pub(super) fn step(&self, limits: Limits<'_>) -> (Step, Option<i64>) {
         let mut state = self.state.lock();
         let now = self.now();
@@ -175,7 +175,7 @@ impl Shared {
         (step, next)
     }
 
-    /// Tells the core what became of some items of a request.
+    /// Applies the results of some items of a request.
     pub(super) fn settle(
         &self,
         sent_at: i64,

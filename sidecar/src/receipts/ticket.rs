@@ -1,4 +1,4 @@
-//! The right to do something with one message, and the duty to tell how it ended.
+//! Tickets, which permit one operation on a lease and report its outcome.
 
 use std::sync::Arc;
 
@@ -10,22 +10,22 @@ use super::{
     types::{AckOutcome, ChangeOutcome},
 };
 
-/// How far an ack or change is.
+/// The progress of an ack or change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// It waits for something else under way with the message.
+    /// Waiting for another operation on the lease.
     Waiting,
-    /// It is on its way to the broker.
+    /// In flight to the broker.
     Entered(Intent),
 }
 
-/// Keeps a handle from being renewed and returned until its end is told.
+/// Blocks a lease's renewal and release until the operation ends.
 pub(super) struct Ticket {
-    /// Nothing if the handle is not held here, or once the end was told.
+    /// `None` if the lease is untracked or the outcome has been reported.
     tracked: Option<(Arc<Shared>, Id)>,
     stage: Stage,
     pub(super) handle: ReceiptHandle,
-    /// The client gives the message back: when it shall be visible.
+    /// For a nack, the time at which the message should become visible.
     nack: Option<i64>,
 }
 
@@ -38,20 +38,20 @@ impl Ticket {
         Self { tracked: None, stage: Stage::Waiting, handle, nack: None }
     }
 
-    /// It may go now, with this handle.
+    /// Lets the operation proceed with this handle.
     pub(super) fn enter(&mut self, intent: Intent, handle: ReceiptHandle) {
         self.stage = Stage::Entered(intent);
         self.handle = handle;
     }
 
-    /// The message is not held any more.
+    /// Detaches the ticket from a lease that is no longer tracked.
     pub(super) fn release(&mut self) {
         self.tracked = None;
     }
 }
 
-/// A call that was cancelled, or panicked, in the middle: nobody knows how it ended, so the handle stays. What the client gives back it
-/// gives back all the same.
+/// The outcome of a cancelled or panicked call is unknown, so the handle stays. A nack still
+/// applies.
 impl Drop for Ticket {
     fn drop(&mut self) {
         let Some((shared, id)) = self.tracked.take() else { return };
@@ -81,19 +81,19 @@ impl AckTicket {
         Self(ticket)
     }
 
-    /// What to send to the broker.
+    /// Returns the handle to send to the broker.
     #[must_use]
     pub fn handle(&self) -> &ReceiptHandle {
         &self.0.handle
     }
 
-    /// Whether the handle is held here.
+    /// Returns whether this sidecar tracks the lease.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.0.tracked.is_some()
     }
 
-    /// Tells how it ended.
+    /// Reports the outcome.
     pub fn done(mut self, outcome: AckOutcome) {
         if let Some((shared, id)) = self.0.tracked.take() {
             shared.end(id, |core, now| core.end_ack(now, id, outcome));
@@ -101,8 +101,10 @@ impl AckTicket {
     }
 }
 
-/// The right to change the invisible duration of one message. Dropped without [`ChangeTicket::done`] it counts as
-/// [`ChangeOutcome::Failed`], or [`ChangeOutcome::NackPending`] if the client gives the message back.
+/// The right to change the invisible duration of one message.
+///
+/// Dropping it without [`ChangeTicket::done`] counts as [`ChangeOutcome::Failed`], or for a nack as
+/// [`ChangeOutcome::NackPending`].
 pub struct ChangeTicket {
     ticket: Ticket,
     sent_at: i64,
@@ -114,19 +116,19 @@ impl ChangeTicket {
         Self { ticket, sent_at, invisible_ms }
     }
 
-    /// What to send to the broker.
+    /// Returns the handle to send to the broker.
     #[must_use]
     pub fn handle(&self) -> &ReceiptHandle {
         &self.ticket.handle
     }
 
-    /// Whether the handle is held here.
+    /// Returns whether this sidecar tracks the lease.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.ticket.tracked.is_some()
     }
 
-    /// Tells how it ended.
+    /// Reports the outcome.
     pub fn done(mut self, outcome: ChangeOutcome) {
         if let Some((shared, id)) = self.ticket.tracked.take() {
             shared.end(id, |core, now| {

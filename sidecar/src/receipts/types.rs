@@ -1,26 +1,26 @@
-//! The words that the receipt manager and its callers share.
+//! Types shared by the receipt manager and its callers.
 
 use waybill_protocol::handle::ReceiptHandle;
 
-/// How a client is connected. Decides whether the switch `enableGrpcChannelReceiptHandleRenew` applies to it.
+/// A client's protocol, which decides whether `enableGrpcChannelReceiptHandleRenew` applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ChannelKind {
     /// A gRPC client.
     Grpc,
-    /// A client that speaks the remoting protocol. It is always renewed, whatever the switch says.
+    /// A remoting client, whose leases are always renewed.
     Remoting,
 }
 
-/// What a client was promised when its messages were popped. A later flip of the switch does not change it.
+/// A lease's renewal mode. It is fixed at the pop, even if the settings change later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mode {
-    /// A short lease that is extended as long as the client holds the message.
+    /// A short lease that is renewed while the client has the message.
     Renew,
-    /// One long lease: kept, returned when the client leaves, never extended.
+    /// One long lease that is never renewed, but is released if the client leaves.
     Keep,
 }
 
-/// Whose messages an operation is about. The topic is the one the client asked for, never a retry topic.
+/// The holder of a lease. The topic is the one the client requested, never a retry topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Holder<'a> {
     /// The client id.
@@ -31,96 +31,95 @@ pub struct Holder<'a> {
     pub topic: &'a str,
 }
 
-/// One message that was popped and is about to be given to a client.
+/// A popped message that is about to be delivered.
 #[derive(Clone, Debug)]
 pub struct ReceivedLease {
-    /// The lease as the broker gave it.
+    /// The handle that the broker issued.
     pub handle: ReceiptHandle,
     /// The message id the client sees.
     pub message_id: String,
-    /// How often the message was delivered before (`reconsumeTimes`); chooses the back-off when renewal ends.
+    /// The number of earlier deliveries, which selects the backoff when renewal ends.
     pub reconsume_times: i32,
-    /// What was promised at the pop, see [`initial_lease`](super::promise).
+    /// The mode chosen by [`initial_lease`](super::initial_lease).
     pub mode: Mode,
 }
 
-/// What became of the messages of one `register`.
+/// The result of one `register` call.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Registration {
-    /// So many are held now.
+    /// The number of its messages that are now tracked.
     pub held: usize,
-    /// Positions, in the order given, of those not held because a limit was reached (counted in the metrics). They may
-    /// still be delivered; their leases simply run out by themselves.
+    /// Indexes of the messages not tracked because of a limit, which the metrics count. They may
+    /// still be delivered, but their leases are not renewed.
     pub refused: Vec<usize>,
-    /// The client is gone, or the sidecar releases everything: the messages were taken over only to be returned to the
-    /// broker, and must not be delivered.
+    /// The client is lost or the sidecar is releasing everything, so the messages are being
+    /// released and must not be delivered.
     pub client_gone: bool,
 }
 
-/// How an ack, or a forward to the dead-letter topic, ended.
+/// The outcome of an ack or of a forward to the dead-letter topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AckOutcome {
-    /// The broker did it: the handle is forgotten.
+    /// The broker applied it, and the handle is dropped.
     Done,
-    /// The broker says that the handle is dead (INVALID_RECEIPT_HANDLE): the handle is forgotten.
+    /// The broker reported INVALID_RECEIPT_HANDLE, and the handle is dropped.
     Gone,
-    /// Anything else: the handle stays, so that the client's retry finds it, and is renewed further.
+    /// Any other failure. The handle stays and is renewed, so that the client can retry.
     Failed,
 }
 
-/// How a change of the invisible duration ended.
+/// The outcome of a change of the invisible duration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeOutcome {
-    /// The client goes on holding the message: the new handle is registered, renewal goes on from the new deadline.
+    /// The client extended the lease. Renewal continues from the new handle's deadline.
     Extended(ReceiptHandle),
-    /// The client wants the message back later (a negative ack): it is neither renewed nor returned early any more; old
-    /// handles still find the new one until the new deadline.
+    /// The client nacked the message, so it is no longer renewed or released. Old handles resolve
+    /// to the new one until its deadline.
     LetGo(ReceiptHandle),
-    /// The broker says that the handle is dead: it is forgotten.
+    /// The broker reported the handle as invalid, and it is dropped.
     Gone,
-    /// The client wants the message back later, and the broker has not done it, or nobody knows whether it has: it is told until it has,
-    /// or the lease is over. Nothing is renewed any more.
+    /// A nack failed or has an unknown result. Renewal stops, and the manager retries the nack
+    /// until it succeeds or the lease expires.
     NackPending,
-    /// Anything else: the handle stays as it was.
+    /// Any other failure. The handle is unchanged.
     Failed,
 }
 
-/// What happens to held messages when the sidecar stops.
+/// The treatment of open leases when the sidecar stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DrainPolicy {
-    /// They are returned to the brokers, so that other consumers get them at once.
+    /// Release them, so that other consumers get the messages at once.
     Release,
-    /// They are not renewed any more and become visible when their leases end; clients may ack through another sidecar
-    /// until then.
+    /// Let them expire. Until then, clients may ack through another sidecar.
     LeaveToLease,
 }
 
-/// How a drain ended.
+/// The result of a drain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DrainReport {
-    /// Returned to the brokers.
+    /// Leases released.
     pub returned: u64,
-    /// Still held at the end: acks that did not end, returns that did not succeed, or all that was left to its lease.
+    /// Leases still tracked: unfinished acks, failed releases and leases left to expire.
     pub left: u64,
 }
 
-/// How much the manager holds and does at this moment.
+/// The manager's current counts, named after their metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Handles held, of every kind.
+    /// All tracked handles.
     pub held: u64,
-    /// Of these, handles in [`Mode::Keep`].
+    /// Handles in [`Mode::Keep`].
     pub kept: u64,
-    /// Of these, handles whose renewal failed for good.
+    /// Handles whose renewal failed permanently.
     pub gave_up: u64,
-    /// Of these, handles whose client has let go; remembered only for late acks.
+    /// Handles in backoff, remembered only for late acks.
     pub let_go: u64,
-    /// Due and waiting for a free request to their broker.
+    /// Handles that are due and wait for request capacity.
     pub due: u64,
-    /// Part of a request that is under way.
+    /// Handles in requests in flight.
     pub in_flight: u64,
-    /// Being returned (waiting or under way).
+    /// Handles being released, whether queued or in flight.
     pub returning: u64,
-    /// Clients that hold something or left a moment ago.
+    /// Clients that have leases or were lost recently.
     pub clients: u64,
 }

@@ -1,5 +1,6 @@
-//! Telling brokers which clients are alive, so that they give back what dead ones hold, and learning which clients that left
-//! here are alive at another sidecar.
+//! Reports live clients to brokers, so that brokers can release the leases of lost ones.
+//!
+//! The responses show which departed clients are alive at another sidecar.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -13,45 +14,45 @@ use tokio_util::sync::CancellationToken;
 
 use crate::limits;
 
-/// What brokers are told of clients. Only consumers hold anything, so only they are named.
+/// A report on clients. It lists only consumers, since only they have leases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LivenessReport {
-    /// They are here.
+    /// Clients that are present.
     pub alive: Vec<String>,
-    /// They went away without a word, and their connections were closed or broken.
+    /// Clients whose connections closed or broke without a termination notice.
     pub gone: Vec<String>,
-    /// They say nothing any more.
+    /// Clients that have merely stopped calling.
     pub silent: Vec<String>,
-    /// They said goodbye.
+    /// Clients that sent a termination notice.
     pub left: Vec<String>,
 }
 
-/// What brokers answered. Brokers that do not watch clients say nothing.
+/// The combined responses of the brokers that track liveness.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LivenessAnswer {
-    /// Those of `gone` and `silent` for which another sidecar vouches.
+    /// Clients from `gone` and `silent` for which another sidecar vouches.
     pub elsewhere: HashSet<String>,
-    /// Brokers that may know more, and did not answer.
+    /// Brokers that did not respond and may know more.
     pub silent: Vec<Arc<str>>,
-    /// After which silence the most impatient broker takes a client for gone, milliseconds.
+    /// The shortest time after which any broker considers a client lost.
     pub gone_after_ms: Option<i64>,
 }
 
-/// The only thing that sessions ask of brokers.
+/// The sessions' interface to brokers.
 #[async_trait]
 pub trait Vouch: Send + Sync {
-    /// Tells every broker; answers when all have answered or had their time.
+    /// Sends a report to every broker and returns when all have responded or timed out.
     async fn vouch(&self, report: LivenessReport) -> LivenessAnswer;
 }
 
-/// What was not told yet.
+/// Changes that have not been reported yet.
 #[derive(Default)]
 struct LivenessChanges {
     arrived: HashSet<String>,
     left: HashSet<String>,
 }
 
-/// Speaks for the clients: what is new at once, everybody now and then.
+/// Reports changes at once and all present clients periodically.
 pub(super) struct LivenessReporter {
     vouch: Arc<dyn Vouch>,
     changes: Mutex<LivenessChanges>,
@@ -63,17 +64,17 @@ impl LivenessReporter {
         Self { vouch, changes: Mutex::default(), wakeup: Notify::new() }
     }
 
-    /// A consumer is here that was not, or not known to be.
+    /// Records a new or returning consumer.
     pub(super) fn arrived(&self, client_id: &str) {
         let mut changes = self.changes.lock();
         changes.left.remove(client_id);
-        // What does not fit is told with all the others.
+        // An arrival that does not fit is covered by the next full report.
         if changes.arrived.len() < limits::CLIENTS && changes.arrived.insert(client_id.to_owned()) {
             self.wakeup.notify_one();
         }
     }
 
-    /// A consumer said goodbye.
+    /// Records a consumer's termination.
     pub(super) fn left(&self, client_id: &str) {
         let mut changes = self.changes.lock();
         changes.arrived.remove(client_id);
@@ -82,12 +83,12 @@ impl LivenessReporter {
         }
     }
 
-    /// What brokers know of these clients, gone from here.
+    /// Asks the brokers about departed clients.
     pub(super) async fn query_brokers(&self, gone: Vec<String>, silent: Vec<String>) -> LivenessAnswer {
         self.vouch.vouch(LivenessReport { gone, silent, ..LivenessReport::default() }).await
     }
 
-    /// Vouches until `stop`. `present` names the consumers that are here.
+    /// Reports until `stop`. `present` lists the current consumers.
     pub(super) async fn run(&self, present: impl Fn() -> Vec<String>, stop: CancellationToken) {
         let mut period = limits::VOUCH_PERIOD_MAX;
         let mut full_at = Instant::now() + period;
@@ -97,7 +98,7 @@ impl LivenessReporter {
                 () = self.wakeup.notified() => {}
                 () = sleep_until(full_at) => {}
             }
-            // A round may take long, and the next one must not come later for it.
+            // Measure from the start, so that a slow round does not delay the next.
             let began = Instant::now();
             let full = began >= full_at;
             let changes = std::mem::take(&mut *self.changes.lock());
@@ -109,7 +110,7 @@ impl LivenessReporter {
                     answer = self.vouch.vouch(report) => answer,
                 };
                 if let Some(ms) = answer.gone_after_ms {
-                    // Two of three may be lost on the way.
+                    // This tolerates the loss of two reports in three.
                     let third = Duration::from_millis(u64::try_from(ms).unwrap_or_default() / 3);
                     period = third.clamp(limits::VOUCH_PERIOD_MIN, limits::VOUCH_PERIOD_MAX);
                 }

@@ -1,4 +1,4 @@
-//! The clients of this sidecar: their settings, their telemetry streams, and whether they are still there.
+//! Tracks this sidecar's clients: their settings, telemetry streams and liveness.
 
 mod liveness;
 mod registry;
@@ -30,10 +30,10 @@ use crate::limits;
 use crate::receipts::Receipts;
 use crate::serve::Link;
 
-/// What sends commands to a client's telemetry stream.
+/// Sends commands to a client's telemetry stream.
 pub type CommandSender = mpsc::Sender<Result<TelemetryCommand, tonic::Status>>;
 
-/// The clients that are known. Cheap to clone.
+/// The registered clients. Cheap to clone.
 #[derive(Clone)]
 pub struct Sessions {
     inner: Arc<Inner>,
@@ -42,31 +42,31 @@ pub struct Sessions {
 struct Inner {
     registry: Mutex<Registry<CommandSender>>,
     unconfigured: Mutex<UnconfiguredClients>,
-    /// Clients that are not here any more but hold something from brokers that have not said whether they are at another
-    /// sidecar. They are no more than the messages that are kept.
+    /// Departed clients with leases on brokers that have not reported whether the client moved to
+    /// another sidecar. Bounded by the number of tracked leases.
     undecided: Mutex<HashMap<String, PendingDeparture>>,
     receipts: Receipts,
     config: Arc<Live<Config>>,
     clock: Arc<dyn Clock>,
     streams: AtomicU64,
-    /// Rings when a client has sent settings.
+    /// Signals that a client has sent settings.
     registered: Notify,
-    /// Rings when producers may have come or gone.
+    /// Signals that the set of producers may have changed.
     producers: Notify,
     liveness: LivenessReporter,
 }
 
-/// What is open about a client that went away.
+/// A departure that some brokers have not confirmed.
 #[derive(Clone, Debug)]
 struct PendingDeparture {
-    /// They have not said whether it is at another sidecar.
+    /// The brokers that have not responded.
     brokers: Vec<Arc<str>>,
-    /// It is only silent.
+    /// The client went quiet but did not close its connection.
     silent: bool,
 }
 
 impl Sessions {
-    /// Knows nobody yet. [`Sessions::run`] must run for departures to be seen, and for brokers to be told who is alive.
+    /// Creates an empty registry. [`Sessions::run`] detects departures and reports liveness.
     #[must_use]
     pub fn new(
         receipts: Receipts,
@@ -94,13 +94,13 @@ impl Sessions {
         }
     }
 
-    /// A number for a new telemetry stream.
+    /// Returns a unique number for a new telemetry stream.
     #[must_use]
     pub fn next_stream(&self) -> u64 {
         self.inner.streams.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The client sent settings over that telemetry stream.
+    /// Registers a client that sent settings over this telemetry stream.
     ///
     /// # Errors
     /// There are too many clients.
@@ -125,12 +125,12 @@ impl Sessions {
         Ok(())
     }
 
-    /// What is known of the client as soon as it has sent settings; nothing if it has not after `limit`.
+    /// Waits up to `limit` for a client to send settings and returns its profile.
     pub async fn profile_within(&self, client_id: &str, limit: Duration) -> Option<Profile> {
         let known = async {
             loop {
                 let mut registered = pin!(self.inner.registered.notified());
-                // From here on no registration is missed.
+                // Subscribe before checking, so that no registration is missed.
                 registered.as_mut().enable();
                 if let Some(profile) = self.profile(client_id) {
                     return profile;
@@ -141,17 +141,18 @@ impl Sessions {
         tokio::time::timeout(limit, known).await.ok()
     }
 
-    /// The telemetry stream with that number closed.
+    /// Records that a telemetry stream closed.
     pub fn stream_closed(&self, client_id: &str, stream: u64) {
         self.inner.registry.lock().stream_closed(self.inner.clock.steady_ms(), client_id, stream);
     }
 
-    /// The client called; every call is a sign of life.
+    /// Records a call as a sign of life.
     pub fn record_activity(&self, client_id: &str) {
         self.record_activity_on(client_id, None);
     }
 
-    /// The same; how that connection ends says later whether the client is gone or only silent.
+    /// Records a call and its connection, whose fate later distinguishes a dead client from a quiet
+    /// one.
     pub fn record_activity_on(&self, client_id: &str, link: Option<&Arc<Link>>) {
         let back = self.inner.registry.lock().record_activity(self.inner.clock.steady_ms(), client_id, link);
         if back {
@@ -160,8 +161,9 @@ impl Sessions {
         }
     }
 
-    /// A consumer that sent no settings called. It may hold messages of another sidecar, so brokers are told that it is alive.
-    /// True when it has been calling for so long that it is not about to send settings.
+    /// Records a call from a consumer without settings. Returns true once they should be inferred.
+    ///
+    /// The consumer may have leases from another sidecar, so this one vouches for it at once.
     pub fn record_unconfigured(&self, client_id: &str) -> bool {
         let now_ms = self.inner.clock.steady_ms();
         match self.inner.unconfigured.lock().record_activity(now_ms, client_id) {
@@ -176,33 +178,34 @@ impl Sessions {
         }
     }
 
-    /// The client is known from now on by what its calls say, as if it had sent settings.
+    /// Registers a client with settings inferred from its calls.
     ///
     /// # Errors
     /// There are too many clients.
     pub fn adopt(&self, client_id: &str, profile: Profile) -> Result<(), RegistryFull> {
         self.inner.registry.lock().adopt(self.inner.clock.steady_ms(), client_id, profile)?;
         self.inner.unconfigured.lock().forget(client_id);
-        // It may have been thought gone a moment ago.
+        // The client may recently have been marked as lost.
         self.inner.receipts.client_returned(client_id);
         Ok(())
     }
 
-    /// A call of the client waits until the guard is dropped.
+    /// Keeps a client alive for a long poll, until the guard is dropped.
     #[must_use]
     pub fn waiting_call(&self, client_id: &str) -> WaitingCall {
         self.inner.registry.lock().call_began(client_id);
         WaitingCall { sessions: self.clone(), client_id: client_id.to_owned() }
     }
 
-    /// What is known of the client; nothing before it has sent settings.
+    /// Returns a client's profile, or `None` before it has sent settings.
     #[must_use]
     pub fn profile(&self, client_id: &str) -> Option<Profile> {
         self.inner.registry.lock().profile(client_id)
     }
 
-    /// The settings of the client have changed on the server's side; the client is told if it can be. It never waits: a
-    /// client that does not read its stream learns of it at its next own settings.
+    /// Stores new effective settings and pushes them without blocking.
+    ///
+    /// A client that misses the push gets them when it next sends its own settings.
     pub fn settings_changed(&self, client_id: &str, merged: Arc<Settings>) {
         let mut registry = self.inner.registry.lock();
         if let Some(sender) = registry.update_settings(client_id, merged.clone())
@@ -212,9 +215,9 @@ impl Sessions {
         }
     }
 
-    /// The client says goodbye: it is forgotten and what it holds is given back. False if nobody knew it.
+    /// Removes a terminating client and releases its leases. Returns false if it was unknown.
     pub fn terminate(&self, client_id: &str) -> bool {
-        // First, so that a call that finds no profile any more is known to be late.
+        // This comes first, so that a call that finds no profile is recognized as a straggler.
         let client_without_settings = self.inner.unconfigured.lock().terminate(self.inner.clock.steady_ms(), client_id);
         let known = self.inner.registry.lock().terminate(client_id);
         if known {
@@ -228,36 +231,36 @@ impl Sessions {
         known || client_without_settings
     }
 
-    /// The topics that producers here publish to.
+    /// Returns the topics that this sidecar's producers publish to.
     #[must_use]
     pub fn published(&self) -> BTreeSet<String> {
         self.inner.registry.lock().published()
     }
 
-    /// Some of the producers of a topic that can be told something, and how each calls the topic.
+    /// Returns some reachable producers of a topic, each with its own name for the topic.
     #[must_use]
     pub fn producers_of(&self, topic: &str) -> Vec<(Resource, CommandSender)> {
         self.inner.registry.lock().producers_of(topic)
     }
 
-    /// Until producers may have come or gone.
+    /// Waits until the set of producers may have changed.
     pub async fn producers_changed(&self) {
         self.inner.producers.notified().await;
     }
 
-    /// How many clients are known.
+    /// Returns the number of registered clients.
     #[must_use]
     pub fn len(&self) -> usize {
         self.inner.registry.lock().len()
     }
 
-    /// Whether nobody is known.
+    /// Returns whether no client is registered.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Looks for clients that have left, once. What they hold is given back, unless they are alive at another sidecar.
+    /// Finds departed clients and releases their leases, unless another sidecar vouches for them.
     pub async fn sweep(&self) {
         let timeouts = ClientTimeouts {
             stream_closed_ms: limits::STREAM_CLOSED_GRACE_MS,
@@ -283,7 +286,7 @@ impl Sessions {
         }
     }
 
-    /// What brokers know of these clients, which went away from here; whether each is only silent.
+    /// Asks the brokers about departed clients, each flagged if it merely went quiet.
     async fn query_brokers(&self, clients: impl Iterator<Item = (&str, bool)>) -> LivenessAnswer {
         let (silent, gone): (Vec<_>, Vec<_>) = clients.partition(|(_, silent)| *silent);
         if silent.is_empty() && gone.is_empty() {
@@ -295,8 +298,7 @@ impl Sessions {
         self.inner.liveness.query_brokers(names(gone), names(silent)).await
     }
 
-    /// [`Sessions::sweep`], but where the last look is much longer ago than it can be, the process or its machine stood still: in that time
-    /// nobody was silent.
+    /// Runs [`Sessions::sweep`], without counting a stall of this process as client inactivity.
     async fn scan(&self, scanned_ms: &AtomicI64) {
         let now_ms = self.inner.clock.steady_ms();
         let gap_ms = now_ms.saturating_sub(scanned_ms.load(Ordering::Relaxed));
@@ -305,17 +307,19 @@ impl Sessions {
             self.inner.registry.lock().discount_stall(now_ms, gap_ms);
         }
         self.sweep().await;
-        // Not before: brokers that do not answer make a sweep long.
+        // Read the clock afterwards, because unresponsive brokers slow a sweep down.
         scanned_ms.store(self.inner.clock.steady_ms(), Ordering::Relaxed);
     }
 
-    /// Decides what becomes of a client that went away; brokers that did not say whether it is at another sidecar are asked again if they
-    /// have messages of it. True if the client has left, as far as the others know.
+    /// Releases a departed client's leases unless it moved or returned. Returns true if it is lost.
+    ///
+    /// Leases on brokers that did not respond stay until those brokers are asked again.
     fn resolve_departure(&self, client_id: &str, answer: &LivenessAnswer, open: PendingDeparture) -> bool {
         let mut undecided = self.inner.undecided.lock();
         undecided.remove(client_id);
         if answer.elsewhere.contains(client_id) {
-            // It may still acknowledge what it got here; its leases are kept alive until the broker says otherwise.
+            // The client may still ack these messages, so renewal continues until the broker
+            // rejects it.
             tracing::info!(client_id, "the client is at another sidecar now");
             return false;
         }
@@ -329,14 +333,14 @@ impl Sessions {
         true
     }
 
-    /// A client that came back in the very moment in which it was taken for gone: its own word was perhaps heard first.
+    /// Undoes the lost mark if the client returned while it was being set.
     fn restore_if_present(&self, client_id: &str) {
         if self.inner.registry.lock().is_present(client_id) {
             self.inner.receipts.client_returned(client_id);
         }
     }
 
-    /// Asks once more about clients of which a broker has not said whether they are at another sidecar.
+    /// Asks again about departures that some broker has not confirmed.
     pub async fn recheck_undecided(&self) {
         let asked = self.inner.undecided.lock().clone();
         if asked.is_empty() {
@@ -350,14 +354,14 @@ impl Sessions {
         }
     }
 
-    /// Looks for clients that have left, and tells brokers who is here, until `stop`.
+    /// Detects departures and reports liveness to brokers until `stop`.
     pub async fn run(self, stop: CancellationToken) {
         let present = || {
             let mut present = self.inner.registry.lock().consumers();
             present.extend(self.inner.unconfigured.lock().names().cloned());
             present
         };
-        // Apart, so that a broker that does not answer holds up nobody who has just left.
+        // The loops are separate, so that an unresponsive broker does not delay new departures.
         let scanned_ms = AtomicI64::new(self.inner.clock.steady_ms());
         let departures = every_scan(&stop, || self.scan(&scanned_ms));
         let undecided = every_scan(&stop, || self.recheck_undecided());
@@ -365,7 +369,7 @@ impl Sessions {
     }
 }
 
-/// Does something again and again until `stop`.
+/// Runs an action at the departure scan interval until `stop`.
 async fn every_scan<F: Future<Output = ()>>(stop: &CancellationToken, what: impl Fn() -> F) {
     let mut ticks = tokio::time::interval(Duration::from_millis(limits::DEPARTURE_SCAN_MS));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -377,7 +381,7 @@ async fn every_scan<F: Future<Output = ()>>(stop: &CancellationToken, what: impl
     }
 }
 
-/// The client is there as long as this lives.
+/// Keeps a client alive until dropped.
 pub struct WaitingCall {
     sessions: Sessions,
     client_id: String,

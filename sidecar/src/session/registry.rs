@@ -1,8 +1,9 @@
-//! Which clients there are and which of them have left: a plain data structure that is given the time.
+//! A pure table of clients that detects departures. Time is passed in.
 //!
-//! A client is known from its first settings until it says goodbye or is silent for `channelExpiredTimeout`. Between
-//! the two it may be *away*: its telemetry stream is closed and nothing was heard of it for a short grace. An away client
-//! keeps its settings, because it may come back, but what it holds is given to others.
+//! A client is registered from its first settings until it terminates or is inactive for
+//! `channelExpiredTimeout`. In between it may be *away*: its telemetry stream is closed and a short
+//! grace period has passed without calls. An away client keeps its settings in case it returns, but
+//! its leases are released.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -12,21 +13,21 @@ use waybill_protocol::grpc::v2::{Resource, Settings, settings::PubSub};
 use crate::limits;
 use crate::serve::{Link, LinkState};
 
-/// What a client said of itself, and what it was answered.
+/// A client's own and effective settings.
 #[derive(Debug, Clone)]
 pub struct Profile {
     /// The consumer group; none for producers.
     pub group: Option<Arc<str>>,
     /// The settings as the client sent them.
     pub own: Arc<Settings>,
-    /// The settings that hold, as the client knows them.
+    /// The effective settings, as last sent to the client.
     pub merged: Arc<Settings>,
     /// All topics that a consumer subscribes to, sorted and joined by commas; empty if they are not known.
     pub subscribed: Arc<str>,
 }
 
 impl Profile {
-    /// What settings say.
+    /// Builds a profile from settings.
     #[must_use]
     pub fn new(group: Option<Arc<str>>, own: Arc<Settings>, merged: Arc<Settings>) -> Self {
         let mut topics: Vec<&str> = match &own.pub_sub {
@@ -43,14 +44,14 @@ impl Profile {
         Self { group, own, merged, subscribed }
     }
 
-    /// All topics that a consumer of `topic` subscribes to; `None` if they are not known, or not well: some clients subscribe without
-    /// saying so.
+    /// Returns all subscribed topics, or `None` if the list lacks `topic` and so is unreliable:
+    /// some clients subscribe without announcing it.
     #[must_use]
     pub fn subscribed_with(&self, topic: &str) -> Option<Arc<str>> {
         self.subscribed.split(',').any(|known| known == topic).then(|| self.subscribed.clone())
     }
 
-    /// The topics that a producer publishes to; a consumer publishes to none.
+    /// Returns a producer's topics, or none for a consumer.
     fn publishes(&self) -> &[Resource] {
         match &self.own.pub_sub {
             Some(PubSub::Publishing(publishing)) => &publishing.topics,
@@ -63,27 +64,27 @@ impl Profile {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RegistryFull;
 
-/// A client that left, and how.
+/// A client that has left.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct DepartedClient {
     /// The client.
     pub(super) client_id: String,
-    /// It is no longer known; otherwise it is only away.
+    /// The client was removed, rather than only marked as away.
     pub(super) forgotten: bool,
-    /// It is in a consumer group, so it may hold something.
+    /// The client is a consumer, so it may have leases.
     pub(super) consumes: bool,
-    /// Nobody closed or broke its connection: it may be busy, or its machine asleep.
+    /// The client did not close or lose its connection, so it may just be busy or suspended.
     pub(super) silent: bool,
 }
 
-/// Which silence makes a client away or forgotten, in milliseconds.
+/// Inactivity timeouts for clients.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClientTimeouts {
-    /// After its telemetry stream closed: away.
+    /// Marks a client as away after its telemetry stream closed.
     pub(super) stream_closed_ms: i64,
-    /// When it goes on calling without one: away.
+    /// Marks a client as away that was working without a telemetry stream.
     pub(super) streamless_ms: i64,
-    /// In any case: forgotten.
+    /// Removes any client.
     pub(super) expired_ms: i64,
 }
 
@@ -91,32 +92,32 @@ pub(super) struct ClientTimeouts {
 struct Client<S> {
     profile: Profile,
     active_ms: i64,
-    /// The open telemetry stream: its number, and what sends to it.
+    /// The number and sender of the open telemetry stream.
     stream: Option<(u64, S)>,
-    /// When the stream closed.
+    /// The time at which the stream closed.
     closed_ms: i64,
-    /// It went on calling afterwards: it has not noticed, or does not mind.
+    /// The client kept calling after its stream closed.
     streamless: bool,
-    /// Calls that wait for something: while there is one, the client is there.
+    /// The number of waiting calls, any of which keeps the client alive.
     calls: usize,
     away: bool,
-    /// What it called over last.
+    /// The connection of the last call.
     link: Option<Arc<Link>>,
 }
 
 impl<S> Client<S> {
-    /// Whether nothing says that the client is gone, but that it says nothing.
+    /// Returns whether inactivity is the only evidence that the client has left.
     fn is_only_silent(&self) -> bool {
         match self.link.as_ref().map(|link| link.state()) {
             Some(LinkState::ClosedLocally) => true,
-            // Something between may have ended the stream because the client is gone, and kept the connection for others.
+            // A proxy may close a dead client's stream but keep the connection for other clients.
             Some(LinkState::Open) => self.stream.is_some() || self.streamless,
             Some(LinkState::ClosedByPeer) | None => false,
         }
     }
 }
 
-/// The clients of this sidecar. `S` is what sends to a telemetry stream.
+/// The clients of this sidecar. `S` is the sender of a telemetry stream.
 #[derive(Debug)]
 pub(super) struct Registry<S> {
     clients: HashMap<String, Client<S>>,
@@ -129,8 +130,7 @@ impl<S> Default for Registry<S> {
 }
 
 impl<S> Registry<S> {
-    /// The client sent settings over the telemetry stream with that number; an older stream of the client no longer
-    /// counts.
+    /// Registers a client's settings and telemetry stream, replacing any older stream.
     pub(super) fn register(
         &mut self,
         now_ms: i64,
@@ -149,7 +149,7 @@ impl<S> Registry<S> {
         self.insert(now_ms, client_id, profile, Some(stream))
     }
 
-    /// The client goes on without settings and telemetry stream; this is what its calls say of it.
+    /// Registers a client with inferred settings and no telemetry stream.
     pub(super) fn adopt(
         &mut self,
         now_ms: i64,
@@ -187,7 +187,7 @@ impl<S> Registry<S> {
         Ok(())
     }
 
-    /// The telemetry stream with that number closed. It does nothing if the client has opened another one.
+    /// Records that a telemetry stream closed, unless a newer one has replaced it.
     pub(super) fn stream_closed(&mut self, now_ms: i64, client_id: &str, stream: u64) {
         let Some(client) = self.clients.get_mut(client_id) else { return };
         if client.stream.as_ref().is_some_and(|(open, _)| *open == stream) {
@@ -197,7 +197,7 @@ impl<S> Registry<S> {
         }
     }
 
-    /// The client called, over that connection if it is known. True if it had been away.
+    /// Records a call and its connection. Returns true if the client had been away.
     pub(super) fn record_activity(
         &mut self,
         now_ms: i64,
@@ -215,14 +215,14 @@ impl<S> Registry<S> {
         std::mem::take(&mut client.away)
     }
 
-    /// A call of the client begins to wait; [`Registry::call_ended`] must follow.
+    /// Records the start of a waiting call. [`Registry::call_ended`] must follow.
     pub(super) fn call_began(&mut self, client_id: &str) {
         if let Some(client) = self.clients.get_mut(client_id) {
             client.calls += 1;
         }
     }
 
-    /// A waiting call of the client ended, with an answer or by the loss of its connection.
+    /// Records that a waiting call was answered or lost its connection.
     pub(super) fn call_ended(&mut self, now_ms: i64, client_id: &str) {
         if let Some(client) = self.clients.get_mut(client_id) {
             client.calls = client.calls.saturating_sub(1);
@@ -230,25 +230,25 @@ impl<S> Registry<S> {
         }
     }
 
-    /// What is known of the client.
+    /// Returns a client's profile.
     #[must_use]
     pub(super) fn profile(&self, client_id: &str) -> Option<Profile> {
         self.clients.get(client_id).map(|client| client.profile.clone())
     }
 
-    /// The settings that hold have changed. Answers what tells the client so, if its stream is open.
+    /// Stores new effective settings and returns the stream's sender if it is open.
     pub(super) fn update_settings(&mut self, client_id: &str, merged: Arc<Settings>) -> Option<&S> {
         let client = self.clients.get_mut(client_id)?;
         client.profile.merged = merged;
         client.stream.as_ref().map(|(_, sender)| sender)
     }
 
-    /// The client says goodbye. False if nobody knew it.
+    /// Removes a client. Returns false if it was unknown.
     pub(super) fn terminate(&mut self, client_id: &str) -> bool {
         self.clients.remove(client_id).is_some()
     }
 
-    /// So many milliseconds up to now count for nobody as silence.
+    /// Excludes the last `gap_ms` from every client's inactivity.
     pub(super) fn discount_stall(&mut self, now_ms: i64, gap_ms: i64) {
         for client in self.clients.values_mut() {
             client.active_ms =
@@ -256,7 +256,7 @@ impl<S> Registry<S> {
         }
     }
 
-    /// Finds who has left. Each client is named once when it goes away and once when it is forgotten.
+    /// Returns new departures. A client appears once when it goes away and once when it is removed.
     pub(super) fn sweep(&mut self, now_ms: i64, timeouts: ClientTimeouts) -> Vec<DepartedClient> {
         let mut departures = Vec::new();
         self.clients.retain(|client_id, client| {
@@ -284,14 +284,15 @@ impl<S> Registry<S> {
         departures
     }
 
-    /// The topics that producers publish to who are here.
+    /// Returns the topics of all present producers.
     #[must_use]
     pub(super) fn published(&self) -> BTreeSet<String> {
         let here = self.clients.values().filter(|client| !client.away);
         here.flat_map(|client| client.profile.publishes()).map(|topic| topic.name.clone()).collect()
     }
 
-    /// Producers of a topic whose telemetry streams are open, and how each calls the topic; not more than can be tried.
+    /// Returns a bounded number of a topic's producers with open streams, each with its name for
+    /// the topic.
     #[must_use]
     pub(super) fn producers_of(&self, topic: &str) -> Vec<(Resource, S)>
     where
@@ -305,13 +306,13 @@ impl<S> Registry<S> {
         told.take(limits::PRODUCERS_TRIED).collect()
     }
 
-    /// Whether the client is known and not away.
+    /// Returns whether the client is registered and not away.
     #[must_use]
     pub(super) fn is_present(&self, client_id: &str) -> bool {
         self.clients.get(client_id).is_some_and(|client| !client.away)
     }
 
-    /// The consumers that are here.
+    /// Returns the ids of all present consumers.
     #[must_use]
     pub(super) fn consumers(&self) -> Vec<String> {
         let here = self
@@ -321,7 +322,7 @@ impl<S> Registry<S> {
         here.map(|(client_id, _)| client_id.clone()).collect()
     }
 
-    /// How many clients are known.
+    /// Returns the number of registered clients.
     #[must_use]
     pub(super) fn len(&self) -> usize {
         self.clients.len()

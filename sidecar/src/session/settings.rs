@@ -1,4 +1,4 @@
-//! What client and server agree on: the client's settings with the server's values over them.
+//! Computes effective settings by applying the server's values to the client's.
 
 use prost_types::Duration;
 use waybill_protocol::{
@@ -13,11 +13,11 @@ use waybill_protocol::{
 use crate::config::Config;
 use crate::namespace;
 
-/// Lite topics of one consumer, and bytes of a lite topic's name: upstream's defaults, which clients expect to see.
+/// Apache's defaults for lite topics per consumer and their name length, which clients expect.
 const LITE_SUBSCRIPTION_QUOTA: i32 = 2_000;
 const LITE_TOPIC_BYTES: i32 = 64;
 
-/// The settings that hold. `group` is what is known of a consumer's group.
+/// Returns the effective settings. `group` matters only for consumers.
 #[must_use]
 pub(crate) fn merge(own: &Settings, group: &SubscriptionGroupConfig, config: &Config) -> Settings {
     let mut merged = own.clone();
@@ -45,7 +45,7 @@ pub(crate) fn merge(own: &Settings, group: &SubscriptionGroupConfig, config: &Co
     merged
 }
 
-/// The command that tells a client its settings.
+/// Builds the command that sends a client its settings.
 #[must_use]
 pub(crate) fn command(merged: &Settings) -> TelemetryCommand {
     let status = Status { code: Code::Ok.into(), message: "OK".to_owned() };
@@ -65,11 +65,12 @@ fn producer_backoff(config: &Config) -> RetryPolicy {
     }
 }
 
-/// The delays between attempts, in the form that the client understands: the published Node client knows formulas only, and the published
-/// Python client lists only.
+/// Returns the retry policy in a form that the client supports. The published Node client supports
+/// only formulas, and the published Python client only lists.
 fn consumer_backoff(group: &SubscriptionGroupConfig, language: Language) -> RetryPolicy {
     let schedule = match (RetrySchedule::of(group), language) {
-        // In other groups this sidecar decides when it asks for no time. In these it tries again by itself, or not at all.
+        // In ordered groups the client retries locally, so it needs a formula. In others it nacks
+        // with zero delay and the sidecar applies the list.
         (RetrySchedule::List(next), Language::NodeJs) if group.consume_message_orderly => {
             RetrySchedule::Formula(formula_of(&next))
         }
@@ -97,7 +98,7 @@ fn consumer_backoff(group: &SubscriptionGroupConfig, language: Language) -> Retr
     RetryPolicy { max_attempts: max_attempts(group), strategy: Some(strategy) }
 }
 
-/// A formula near a list: from its first delay to its longest, growing as it begins to.
+/// Approximates a list by a formula with the same first delay, maximum and initial growth.
 fn formula_of(next: &[i64]) -> ExponentialRetryPolicy {
     let first = next.first().copied().unwrap_or_default();
     let second = next.get(1).copied().unwrap_or(first);
@@ -106,18 +107,18 @@ fn formula_of(next: &[i64]) -> ExponentialRetryPolicy {
     ExponentialRetryPolicy { initial: first, max, multiplier }
 }
 
-/// The delays of a formula until they grow no more.
+/// Lists a formula's delays until they stop growing.
 fn list_of(schedule: &RetrySchedule) -> Vec<i64> {
-    /// A delay that doubles is longer than any by then.
+    /// A doubling delay reaches any maximum within this many steps.
     const STEPS: u32 = 64;
     let mut delays: Vec<i64> = (1..=STEPS).map(|failures| schedule.delay_ms(failures)).collect();
     delays.dedup();
     delays
 }
 
-/// Deliveries of a message before it is dead: the first, and the group's retries.
+/// Returns the number of attempts before dead-lettering: the first plus the group's retries.
 ///
-/// An ordered group at Apache's broker may have -1: as often as it takes. (Waybill's refuses that.)
+/// Apache's broker allows -1, meaning unlimited, for ordered groups. Waybill's rejects it.
 #[must_use]
 pub(crate) fn max_attempts(group: &SubscriptionGroupConfig) -> i32 {
     if group.consume_message_orderly && group.retry_max_times < 0 {
@@ -126,7 +127,8 @@ pub(crate) fn max_attempts(group: &SubscriptionGroupConfig) -> i32 {
     group.retry_max_times.saturating_add(1).max(1)
 }
 
-/// The settings that hold when the group cannot be asked for now: what the client was told of it before.
+/// Returns effective settings that reuse the previous group values, for when brokers are
+/// unavailable.
 #[must_use]
 pub(crate) fn carry_over(own: &Settings, before: &Settings, config: &Config) -> Settings {
     let mut merged = merge(own, &SubscriptionGroupConfig::default(), config);
@@ -137,7 +139,7 @@ pub(crate) fn carry_over(own: &Settings, before: &Settings, config: &Config) -> 
     merged
 }
 
-/// Whether the consumer was told that its group is ordered.
+/// Returns whether the settings describe an ordered group.
 #[must_use]
 pub(crate) fn is_fifo(settings: &Settings) -> bool {
     matches!(&settings.pub_sub, Some(PubSub::Subscription(subscription)) if subscription.fifo())
@@ -148,7 +150,7 @@ fn millis(ms: i64) -> Duration {
     Duration { seconds: ms.div_euclid(1_000), nanos }
 }
 
-/// Numbers of the configuration are far below the limit; one that were not would be the largest.
+/// Narrows a configuration value, saturating. Valid values are far below the limit.
 fn int32(number: i64) -> i32 {
     i32::try_from(number).unwrap_or(i32::MAX)
 }
@@ -285,7 +287,7 @@ mod tests {
         assert_eq!(told(Language::NodeJs, &group), formula(1, 1, 1.0), "it knows no lists");
     }
 
-    /// Python takes a formula for one second and 17 attempts, Node a list for one attempt.
+    /// Python misreads a formula as 17 attempts one second apart, and Node a list as one attempt.
     #[test]
     fn each_client_is_told_delays_in_the_form_that_it_knows() {
         let growing =

@@ -1,4 +1,4 @@
-//! Sessions and the receipt manager agree on who is here.
+//! Tests that sessions and the receipt manager agree on which clients are present.
 
 use async_trait::async_trait;
 use waybill_ops::clock::ManualClock;
@@ -41,7 +41,7 @@ fn profile() -> Profile {
     Profile::new(Some("g".into()), Arc::default(), Arc::default())
 }
 
-/// Keeps what brokers are told.
+/// Records liveness reports.
 struct RecordingVoucher(mpsc::UnboundedSender<LivenessReport>);
 
 #[async_trait]
@@ -63,7 +63,7 @@ fn sessions_with(vouch: Arc<dyn Vouch>) -> (Sessions, Receipts) {
     (Sessions::new(receipts.clone(), vouch, config, clock), receipts)
 }
 
-/// Whether a message that comes now is kept for the client.
+/// Returns whether a new message would be tracked for the client rather than released.
 fn is_served(receipts: &Receipts, offset: i64) -> bool {
     let handle =
         format!("{offset} 1700000000000 60000 0 0 broker-a 0 {offset}").parse().expect("a handle");
@@ -94,7 +94,7 @@ async fn a_client_that_is_here_is_not_gone_whatever_was_thought() {
     let (sessions, receipts) = sessions();
     let (sender, _commands) = mpsc::channel(1);
     sessions.register("c", profile(), 1, sender).expect("room");
-    // As if it had come back between a look at the registry and what followed from it.
+    // Simulate a return between the registry check and the release.
     receipts.client_lost("c", None);
     assert!(!is_served(&receipts, 1));
     sessions.restore_if_present("c");
@@ -111,11 +111,11 @@ async fn a_call_that_was_under_way_at_a_goodbye_does_not_bring_the_client_back()
     sessions.register("c", profile(), 1, sender).expect("room");
     assert_eq!(told.recv().await.expect("words").alive, ["c"]);
     assert!(sessions.terminate("c"));
-    // Its heartbeat, say, which another task of the client had sent.
+    // For example a heartbeat that another task of the client had already sent.
     assert!(!sessions.record_unconfigured("c"));
     let report = told.recv().await.expect("words");
     assert_eq!((report.alive, report.left), (vec![], vec!["c".to_owned()]));
-    // The next round names everybody who is here.
+    // The next full report lists all present clients.
     sessions.record_unconfigured("stranger");
     assert_eq!(told.recv().await.expect("words").alive, ["stranger"]);
     assert!(sessions.terminate("stranger"), "brokers think that it is here");
@@ -133,7 +133,7 @@ async fn a_clock_that_is_set_forward_makes_nobody_leave() {
     sessions.register("c", profile(), 1, sender).expect("room");
     let stop = CancellationToken::new();
     let running = tokio::spawn(sessions.clone().run(stop.clone()));
-    // Half a second beside the looks, of which there is one each second.
+    // Stay half a second out of phase with the scans, which run every second.
     tokio::time::sleep(Duration::from_millis(500)).await;
     let second = async || {
         clock.advance(1_000);

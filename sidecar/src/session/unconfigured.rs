@@ -1,5 +1,7 @@
-//! Consumers that call without having sent settings here: those of a sidecar that restarted or died, which come to this one
-//! and have not opened their telemetry stream yet, or do not notice for minutes that they have lost it.
+//! Tracks consumers that call without having sent settings to this sidecar.
+//!
+//! They come from a sidecar that restarted or died, and either have not reopened their telemetry
+//! stream yet or take minutes to notice its loss.
 
 use std::collections::HashMap;
 
@@ -11,27 +13,27 @@ struct UnconfiguredClient {
     active_ms: i64,
 }
 
-/// What a call of a stranger says of it.
+/// The meaning of an unconfigured client's call.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Call {
-    /// It is here, and was not.
+    /// The client is new.
     First,
-    /// It has been calling since then.
+    /// The client has been calling since this time.
     Since(i64),
-    /// Nothing: the call was under way when the client said goodbye.
+    /// The call was already in flight when the client terminated.
     Late,
 }
 
-/// Strangers that called lately.
+/// Unconfigured clients that called recently.
 #[derive(Debug, Default)]
 pub(super) struct UnconfiguredClients {
     known: HashMap<String, UnconfiguredClient>,
-    /// Clients that said goodbye, and when.
+    /// The termination times of clients that left recently.
     left: HashMap<String, i64>,
 }
 
 impl UnconfiguredClients {
-    /// A stranger called.
+    /// Records a call.
     pub(super) fn record_activity(&mut self, now_ms: i64, client_id: &str) -> Call {
         if self
             .left
@@ -51,13 +53,13 @@ impl UnconfiguredClients {
         Call::First
     }
 
-    /// It is no stranger any more.
+    /// Removes a client that is now registered.
     pub(super) fn forget(&mut self, client_id: &str) {
         self.known.remove(client_id);
         self.left.remove(client_id);
     }
 
-    /// A client, stranger or not, said goodbye. Whether it was a stranger.
+    /// Records any client's termination. Returns whether it was unconfigured.
     pub(super) fn terminate(&mut self, now_ms: i64, client_id: &str) -> bool {
         if self.left.len() < limits::CLIENTS {
             self.left.insert(client_id.to_owned(), now_ms);
@@ -65,7 +67,7 @@ impl UnconfiguredClients {
         self.known.remove(client_id).is_some()
     }
 
-    /// Forgets those that have been silent.
+    /// Removes inactive clients.
     pub(super) fn sweep(&mut self, now_ms: i64) {
         self.known.retain(|_, client| {
             now_ms.saturating_sub(client.active_ms) < limits::STREAMLESS_GRACE_MS
@@ -73,7 +75,7 @@ impl UnconfiguredClients {
         self.left.retain(|_, left_ms| now_ms.saturating_sub(*left_ms) < limits::TERMINATION_GRACE_MS);
     }
 
-    /// All that called lately.
+    /// Returns the ids of the clients that called recently.
     pub(super) fn names(&self) -> impl Iterator<Item = &String> {
         self.known.keys()
     }

@@ -1,4 +1,4 @@
-//! The core of the batching room: which request goes next, told by events alone.
+//! Tests the pure batching core, driven only by events.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -41,7 +41,7 @@ fn singly() -> Plan {
     Plan { acks: SendMode::Singly, changes: SendMode::Singly, ..batches(1) }
 }
 
-/// The core, one broker, and the requests that are under way.
+/// The core, one broker and the requests in flight.
 struct World {
     core: Core<u32>,
     broker: Arc<str>,
@@ -67,7 +67,7 @@ impl World {
             .collect()
     }
 
-    /// The requests that are sent now.
+    /// Returns the requests sent now.
     fn take(&mut self, now: i64, plan: &Plan) -> Vec<Vec<u32>> {
         let mut sent = Vec::new();
         for effect in self.core.take(&self.broker, now, plan) {
@@ -82,7 +82,7 @@ impl World {
         sent
     }
 
-    /// The request that was sent first of those under way ends.
+    /// Ends the oldest request in flight.
     fn end(&mut self, plan: &Plan) -> Vec<Vec<u32>> {
         let slot = self.in_flight.pop_front().expect("a request is under way");
         self.core.end_request(&slot);
@@ -166,7 +166,7 @@ fn what_cannot_go_together_goes_one_by_one_with_a_limit() {
     assert_eq!(world.take(0, &singly()), [[0], [5], [1]]);
     assert_eq!(world.end(&singly()), [[6]]);
     assert_eq!(world.end(&singly()), [[2]]);
-    // From here on the broker takes batches, whatever is under way.
+    // From here on the broker accepts batches, regardless of the requests in flight.
     assert_eq!(world.end(&batches(100)), [[3, 4]]);
 }
 
@@ -302,7 +302,7 @@ fn events() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// What became of each entry that was handed over.
+/// The outcome of each queued entry.
 #[derive(Default)]
 struct Books {
     open: BTreeMap<u32, Target>,
@@ -447,7 +447,7 @@ proptest! {
                 Event::Pass(ms) => model.now += ms * 100,
             }
         }
-        // All requests end: everything that waits is sent, without any other event.
+        // Ending the requests must be enough to flush the queues.
         while let Some((slot, items, _)) = model.in_flight.pop() {
             for item in items {
                 assert!(model.books.open.remove(&item.value).is_some(), "told twice");

@@ -1,11 +1,11 @@
-//! docs/compatibility.md is held against the answers that may be other than Apache's (`grpc_apache_answers.rs`).
+//! Checks docs/compatibility.md against the accepted differences in `grpc/apache_answers.rs`.
 
 use std::collections::BTreeMap;
 
 const PAGE: &str = include_str!("../../../docs/compatibility.md");
 const LIST: &str = include_str!("grpc/apache_answers.rs");
 
-/// Question, code as clients call it, and reason of each row of `DIFFERENT`.
+/// Returns the case, code name and reason of each row of `DIFFERENT`.
 fn accepted() -> BTreeMap<String, (String, String)> {
     let (_, list) = LIST.split_once("const DIFFERENT").expect("the list");
     let (list, _) = list.split_once("];").expect("its end");
@@ -26,7 +26,7 @@ fn accepted() -> BTreeMap<String, (String, String)> {
     rows
 }
 
-/// Question → Waybill's answer, of the first table.
+/// Returns Waybill's answer for each case in the page's first table.
 fn shown() -> BTreeMap<String, String> {
     let (_, table) = PAGE.split_once("## Codes").expect("the first table");
     let (table, _) = table.split_once("\n## ").expect("its end");
@@ -43,7 +43,7 @@ fn the_page_lists_what_the_test_accepts() {
     let (accepted, shown) = (accepted(), shown());
     assert!(accepted.len() > 10 && shown.len() > 10, "{accepted:?} {shown:?}");
     for (question, (code, reason)) in &accepted {
-        // What is only not built yet is on no list of differences on purpose.
+        // Unimplemented features are not deliberate differences.
         if reason.contains("come later") || reason.contains("comes later") {
             continue;
         }

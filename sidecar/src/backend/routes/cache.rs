@@ -1,4 +1,4 @@
-//! What was looked up, for a while: one look-up at a time for each key, refreshed while it is used.
+//! An expiring cache that runs one lookup per key at a time and refreshes values in use.
 
 use std::{collections::HashMap, future::Future, sync::Arc, time::Duration};
 
@@ -8,19 +8,19 @@ use tokio::time::Instant;
 
 use crate::backend::BackendError;
 
-/// How long an answer "there is no such thing" is believed.
+/// The lifetime of a cached "not found".
 const NEGATIVE: Duration = Duration::from_secs(1);
-/// After a refresh that failed, the old value is used at least so long before the next try.
+/// The minimum time between a failed refresh and the next attempt.
 const RETRY: Duration = Duration::from_secs(1);
 
 type LookupResult<V> = Result<Arc<V>, BackendError>;
 
-/// How long values are good.
+/// The age limits of cached values.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CacheAges {
-    /// A value so old is looked up again when it is used; the old one is used meanwhile.
+    /// From this age, using a value starts a refresh in the background.
     pub(crate) refresh: Duration,
-    /// A value so old is not used any more.
+    /// From this age, a value is no longer used.
     pub(crate) expire: Duration,
 }
 
@@ -32,7 +32,7 @@ pub(crate) struct Cache<V> {
 
 struct Slots<V> {
     by_key: HashMap<String, Slot<V>>,
-    /// What was asked for until then may be outdated: there may be something better.
+    /// Lookups that began up to this time may be outdated.
     outdated_at: Option<Instant>,
 }
 
@@ -43,13 +43,13 @@ struct Slot<V> {
 
 struct CacheEntry<V> {
     found: LookupResult<V>,
-    /// When the look-up began.
+    /// The start of the lookup.
     asked_at: Instant,
-    /// When it ended.
+    /// The end of the lookup.
     at: Instant,
-    /// Do not try to refresh before.
+    /// The earliest time of the next refresh.
     retry_at: Instant,
-    /// Something suggests that it is out of date: wait for a look-up, and use this only if that fails.
+    /// The value may be wrong: wait for a lookup and use it only if that fails.
     suspect: bool,
 }
 
@@ -60,13 +60,13 @@ impl<V> Clone for Cache<V> {
 }
 
 impl<V: Send + Sync + 'static> Cache<V> {
-    /// An empty cache for at most `max` values.
+    /// Creates an empty cache for at most `max` values.
     pub(crate) fn new(max: usize) -> Self {
         let slots = Slots { by_key: HashMap::new(), outdated_at: None };
         Self { slots: Arc::new(Mutex::new(slots)), max: max.max(1) }
     }
 
-    /// The value of `key`; `load` looks it up if that is needed.
+    /// Returns the value of `key`, calling `load` if necessary.
     pub(crate) async fn get<F>(
         &self,
         key: &str,
@@ -110,7 +110,7 @@ impl<V: Send + Sync + 'static> Cache<V> {
         loading.await
     }
 
-    /// The next `get` of `key` waits for a look-up.
+    /// Makes the next `get` of `key` wait for a lookup.
     pub(crate) fn suspect(&self, key: &str) {
         if let Some(known) =
             self.slots.lock().by_key.get_mut(key).and_then(|slot| slot.known.as_mut())
@@ -119,17 +119,17 @@ impl<V: Send + Sync + 'static> Cache<V> {
         }
     }
 
-    /// Everything is looked up again when it is next used, and used meanwhile.
+    /// Marks all values for a background refresh on their next use.
     pub(crate) fn outdate_all(&self) {
         self.slots.lock().outdated_at = Some(Instant::now());
     }
 
-    /// The value of `key`, however old it is; nothing is looked up.
+    /// Returns the cached value of `key`, whatever its age, without a lookup.
     pub(crate) fn peek(&self, key: &str) -> Option<Arc<V>> {
         self.slots.lock().by_key.get(key)?.known.as_ref()?.found.as_ref().ok().cloned()
     }
 
-    /// All values that were found, however old, in no order.
+    /// Returns all cached values, whatever their age, in arbitrary order.
     pub(crate) fn known(&self) -> Vec<(String, Arc<V>)> {
         let slots = self.slots.lock();
         let found = |(key, slot): (&String, &Slot<V>)| {
@@ -138,7 +138,7 @@ impl<V: Send + Sync + 'static> Cache<V> {
         slots.by_key.iter().filter_map(found).collect()
     }
 
-    /// The look-up goes on if those who wait for it go away.
+    /// Spawns a lookup, which continues even if its waiters are dropped.
     fn start<F>(
         &self,
         key: &str,
@@ -160,7 +160,7 @@ impl<V: Send + Sync + 'static> Cache<V> {
         .shared()
     }
 
-    /// Keeps what was found and returns what is to be used.
+    /// Stores a lookup's result and returns the value to use.
     fn finish(
         &self,
         key: &str,
@@ -200,13 +200,13 @@ impl<V: Send + Sync + 'static> Cache<V> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// To be used as it is.
+    /// Usable.
     Fresh,
-    /// To be used, and looked up again.
+    /// Usable, but due for a refresh.
     Stale,
-    /// To be looked up before it is used.
+    /// Needs a lookup before use.
     Doubtful,
-    /// Not to be used.
+    /// Unusable.
     Expired,
 }
 
@@ -216,7 +216,7 @@ impl<V> CacheEntry<V> {
         match &self.found {
             Err(_) if age < NEGATIVE => State::Fresh,
             Ok(_) if age >= ages.expire => State::Expired,
-            // Looked up a moment ago: asking again so soon would say the same.
+            // A very recent lookup is not repeated, as it would return the same value.
             Ok(_) if self.suspect && age >= RETRY && now >= self.retry_at => State::Doubtful,
             Ok(_) if now < self.retry_at => State::Fresh,
             Ok(_)
@@ -236,7 +236,7 @@ impl<V> CacheEntry<V> {
     }
 }
 
-/// Forgets what has expired, and if that is not enough, a sixteenth of everything.
+/// Evicts expired entries and, if the cache is still full, a sixteenth of the rest.
 fn evict<V>(slots: &mut HashMap<String, Slot<V>>, now: Instant, ages: CacheAges, max: usize) {
     slots.retain(|_, slot| {
         slot.loading.is_some()

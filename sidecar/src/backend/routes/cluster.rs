@@ -1,4 +1,4 @@
-//! All brokers.
+//! The list of all brokers.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ pub(crate) struct Cluster {
     pub(crate) brokers: Vec<BrokerData>,
     /// Broker names by cluster.
     by_cluster: BTreeMap<String, Vec<String>>,
-    /// Why a source could not be asked; there may be more brokers then.
+    /// The error of a source that did not respond. If set, the list may be incomplete.
     pub(crate) silent: Option<BackendError>,
 }
 
 impl Cluster {
-    /// Merges what several sources said. Where two speak of the same broker, the earlier one is believed.
+    /// Merges the responses of several sources. The first one to name a broker wins.
     pub(crate) fn merge(
         answers: impl IntoIterator<Item = ClusterInfo>,
         silent: Option<BackendError>,
@@ -41,12 +41,12 @@ impl Cluster {
         Self { brokers: brokers.into_values().collect(), by_cluster, silent }
     }
 
-    /// Whether a broker has this name.
+    /// Returns whether a broker has this name.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.brokers.iter().any(|broker| broker.broker_name == name)
     }
 
-    /// The names of the brokers of `cluster`, or of all brokers if there is no such cluster.
+    /// Returns the broker names of `cluster`, or all broker names if there is no such cluster.
     pub(crate) fn names(&self, cluster: &str) -> Vec<String> {
         self.by_cluster.get(cluster).cloned().unwrap_or_else(|| {
             self.brokers.iter().map(|broker| broker.broker_name.clone()).collect()

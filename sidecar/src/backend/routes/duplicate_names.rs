@@ -1,4 +1,4 @@
-//! Brokers that have the same name and should not.
+//! Detects distinct brokers that share a name.
 
 use std::collections::{HashMap, HashSet};
 
@@ -8,14 +8,14 @@ use waybill_protocol::remoting::BrokerData;
 use super::MASTER;
 use crate::limits;
 
-/// The pairs that were reported.
+/// The conflicts that were already logged.
 #[derive(Default)]
 pub(super) struct DuplicateNames {
     reported: Mutex<HashSet<[String; 3]>>,
 }
 
 impl DuplicateNames {
-    /// Whether this pair was not reported before. After [`limits::DUPLICATE_NAMES_LOGGED`] pairs nothing is new any more.
+    /// Returns whether this conflict is new; always false after [`limits::DUPLICATE_NAMES_LOGGED`].
     pub(super) fn is_new(&self, name: &str, used: &str, other: &str) -> bool {
         let mut reported = self.reported.lock();
         reported.len() < limits::DUPLICATE_NAMES_LOGGED
@@ -23,7 +23,7 @@ impl DuplicateNames {
     }
 }
 
-/// Name, address used and address not used of each master that has the name of an earlier one, once for each name.
+/// Returns the name, used address and ignored address for each name shared by several masters.
 pub(super) fn find<'a>(
     reported: impl IntoIterator<Item = &'a BrokerData>,
 ) -> Vec<(&'a str, &'a str, &'a str)> {

@@ -1,4 +1,4 @@
-//! Where topics live: routes asked from name servers and brokers, merged and remembered.
+//! Fetches topic routes from name servers and brokers, then merges and caches them.
 
 mod cache;
 mod cluster;
@@ -27,10 +27,10 @@ use crate::{
     config::Config,
 };
 
-/// How long a route source may take.
+/// The timeout of a request to a route source.
 const LOOKUP: Duration = Duration::from_secs(3);
 
-/// How long the list of all brokers is believed.
+/// The lifetime of the cached broker list.
 const CLUSTER_AGE: Duration = Duration::from_secs(1);
 
 /// Finds topics and brokers. Cheap to clone.
@@ -52,7 +52,7 @@ struct Inner {
 
 struct BrokerAddress {
     address: String,
-    /// A connection there failed: ask the sources before it is used again.
+    /// A connection failed, so the address must be looked up before its next use.
     suspect: bool,
 }
 
@@ -82,7 +82,7 @@ impl Routes {
         Self { inner }
     }
 
-    /// The route of `topic`. `TopicNotFound` if every source says so.
+    /// Returns the route of `topic`, or `TopicNotFound` if the sources do not know it.
     pub(crate) async fn topic(&self, topic: &str) -> Result<Arc<TopicRoute>, BackendError> {
         let config = self.inner.config.get();
         let ages = CacheAges {
@@ -96,8 +96,10 @@ impl Routes {
         self.inner.topics.get(topic, ages, load).await
     }
 
-    /// The address of the broker named `name`. For a name never heard of, the sources are asked for all brokers, at most
-    /// once a second: names come from clients, and asking for a route could create a topic.
+    /// Returns the address of the broker called `name`.
+    ///
+    /// An unknown name fetches the broker list, at most once a second. A route query would be
+    /// unsafe: names come from clients, and the query could create a topic.
     pub(crate) async fn broker(&self, name: &str) -> Result<String, BackendError> {
         if let Some(address) = self.known(name, false) {
             return Ok(address);
@@ -107,7 +109,7 @@ impl Routes {
             Ok(cluster) => match &cluster.silent {
                 Some(error) => Some(error.clone()),
                 None => {
-                    // No longer a broker of this cluster.
+                    // The broker has left the cluster.
                     self.inner.brokers.write().remove(name);
                     None
                 }
@@ -118,7 +120,7 @@ impl Routes {
         self.known(name, true).ok_or_else(unknown)
     }
 
-    /// All brokers, as of this second.
+    /// Returns the broker list, at most a second old.
     pub(crate) async fn cluster(&self) -> Result<Arc<Cluster>, BackendError> {
         let ages = CacheAges { refresh: CLUSTER_AGE, expire: CLUSTER_AGE };
         let load = || {
@@ -128,18 +130,19 @@ impl Routes {
         self.inner.cluster.get("", ages, load).await
     }
 
-    /// The names of all brokers that any route has named, sorted.
+    /// Returns the sorted names of all brokers seen in any route.
     pub(crate) fn known_brokers(&self) -> Vec<String> {
         let mut names: Vec<String> = self.inner.brokers.read().keys().cloned().collect();
         names.sort_unstable();
         names
     }
 
-    /// The route of `topic`, looked up again unless that was done within the last second: a broker refused what `used` led
-    /// to, so it may be out of date. `None` if it is not, or if nothing newer can be had.
+    /// Refreshes the route of `topic` after a broker rejected a request that followed `used`.
+    ///
+    /// Refreshes at most once a second. Returns `None` if the route is unchanged or unavailable.
     ///
     /// # Errors
-    /// `TopicNotFound` if the topic is gone.
+    /// `TopicNotFound` if the topic was deleted.
     pub(crate) async fn newer_topic(
         &self,
         topic: &str,
@@ -153,13 +156,13 @@ impl Routes {
         }
     }
 
-    /// The name of the broker at this address, if any route has named it.
+    /// Returns the name of the broker at this address, if any route has named it.
     pub(crate) fn broker_at(&self, address: &str) -> Option<String> {
         let brokers = self.inner.brokers.read();
         brokers.iter().find(|(_, known)| known.address == address).map(|(name, _)| name.clone())
     }
 
-    /// A connection to this broker failed: its address may have changed.
+    /// Records a failed connection to a broker, whose address may have changed.
     pub(crate) fn suspect(&self, broker: &str, topic: &str) {
         if let Some(known) = self.inner.brokers.write().get_mut(broker) {
             known.suspect = true;
@@ -190,8 +193,8 @@ impl Routes {
                 Err(error) => failures.push((source, error)),
             }
         }
-        // A source that could not be asked may be the only one that knows the topic, but topics are on most brokers of a cluster. One
-        // that was there a while ago is not given up for that.
+        // An unreachable source could be the only one with the topic. Topics usually exist on most
+        // brokers, though, so a majority of "not found" decides, unless the topic was seen before.
         let is_known = || self.inner.topics.peek(topic).is_some();
         match failures.last() {
             Some((source, error))
@@ -249,7 +252,7 @@ impl Routes {
         }
     }
 
-    /// What every source says.
+    /// Sends a request to every source and returns all results.
     async fn call_all<B: JsonBody>(
         &self,
         request: &Command,
@@ -261,7 +264,7 @@ impl Routes {
         sources.into_iter().zip(answers).collect()
     }
 
-    /// One name must stand for one broker: what is sent to the others of that name would be lost to those who ask by name.
+    /// Warns of shared broker names: messages on the other brokers cannot be reached by name.
     fn log_duplicate_names<'a>(&self, reported: impl IntoIterator<Item = &'a BrokerData>) {
         for (name, used, other) in duplicate_names::find(reported) {
             self.inner.metrics.count_duplicate_name();

@@ -1,5 +1,7 @@
-//! Those who are asked for routes. What one of them knows is missing from the answers while it is silent, so one that falls
-//! silent is watched until it speaks again; then everything is looked up again when it is next used.
+//! The name servers and brokers that supply routes.
+//!
+//! Routes are incomplete while a source is down. Such a source is probed until it responds, and
+//! then all routes are refreshed on their next use.
 
 use std::{
     collections::HashSet,
@@ -14,17 +16,17 @@ use waybill_protocol::remoting::{Command, codes::request};
 use super::{Inner, LOOKUP};
 use crate::{backend::Outcome, config::addresses};
 
-/// The pause between two questions to one that is silent.
+/// The interval between probes of an unresponsive source.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Which sources are watched. All of them are in the configuration, which changes.
+/// The sources being probed. The full list is in the reloadable configuration.
 #[derive(Default)]
 pub(super) struct Sources {
     watched: Mutex<HashSet<String>>,
 }
 
 impl Sources {
-    /// `source` did not answer. One task watches it, which ends with the routes.
+    /// Starts probing an unresponsive source, with one task that ends when the routes are dropped.
     pub(super) fn silent(&self, routes: &Arc<Inner>, source: &str) {
         if self.watched.lock().insert(source.to_owned()) {
             tokio::spawn(watch(Arc::downgrade(routes), source.to_owned()));
@@ -33,13 +35,13 @@ impl Sources {
 }
 
 impl Inner {
-    /// Those who are asked now.
+    /// Returns the currently configured sources.
     pub(super) fn all_sources(&self) -> Vec<String> {
         addresses(&self.config.get().namesrv_addr)
     }
 }
 
-/// Looks everything up again, when it is next used, each time that others are to be asked.
+/// Marks all routes as outdated whenever the list of sources changes.
 pub(super) async fn follow(routes: Weak<Inner>, mut generations: watch::Receiver<u64>) {
     let Some(mut asked) = routes.upgrade().map(|routes| routes.all_sources()) else { return };
     while generations.changed().await.is_ok() {
@@ -53,7 +55,7 @@ pub(super) async fn follow(routes: Weak<Inner>, mut generations: watch::Receiver
     }
 }
 
-/// Asks until there is an answer, whatever it says, or the source is none any more.
+/// Probes a source until it sends any response or is removed from the configuration.
 async fn watch(routes: Weak<Inner>, source: String) {
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;

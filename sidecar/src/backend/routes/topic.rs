@@ -18,12 +18,12 @@ pub const MASTER: i64 = 0;
 const PERM_WRITE: i32 = 2;
 const PERM_READ: i32 = 4;
 
-/// A queue that may be written to.
+/// A writable queue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteQueue {
-    /// Its broker.
+    /// The broker's name.
     pub broker_name: String,
-    /// Its number.
+    /// The queue's id on that broker.
     pub queue_id: i32,
 }
 
@@ -40,7 +40,7 @@ pub struct TopicRoute {
     round_robin: Arc<RoundRobin>,
 }
 
-/// Whose turn it is in this topic. Each sidecar begins somewhere else, so that not all of them begin with the same queue.
+/// A topic's round-robin counters. They start at random, so sidecars begin with different queues.
 #[derive(Debug)]
 struct RoundRobin {
     send: AtomicUsize,
@@ -55,8 +55,8 @@ impl Default for RoundRobin {
 }
 
 impl TopicRoute {
-    /// Merges what several sources said. Where two speak of the same broker, the earlier one is believed, and the later
-    /// one may add addresses.
+    /// Merges the responses of several sources. The first one to name a broker wins, but later ones
+    /// may add addresses.
     #[must_use]
     pub fn merge(answers: impl IntoIterator<Item = TopicRouteData>) -> Self {
         let mut queues: BTreeMap<String, QueueData> = BTreeMap::new();
@@ -101,7 +101,7 @@ impl TopicRoute {
                 continue;
             };
             if queue.perm & PERM_WRITE != 0 && broker.broker_addrs.contains_key(&MASTER) {
-                // The number comes from outside and costs memory.
+                // The queue count is untrusted input and costs memory.
                 let capacity =
                     limits::BROKER_QUEUES.min(limits::ROUTE_QUEUES - route.write_queues.len());
                 route.write_queues.extend(
@@ -125,55 +125,53 @@ impl TopicRoute {
         route
     }
 
-    /// The queues that may be written to, sorted by broker name and number: every sidecar sees the same order.
+    /// Returns the writable queues by broker name and id, an order that all sidecars share.
     #[must_use]
     pub fn write_queues(&self) -> &[WriteQueue] {
         &self.write_queues
     }
 
-    /// How many queues that may be written to are not used because a broker claims more than
-    /// [`limits::BROKER_QUEUES`], or all of them more than [`limits::ROUTE_QUEUES`].
+    /// Returns the number of writable queues ignored because of [`limits::BROKER_QUEUES`] or
+    /// [`limits::ROUTE_QUEUES`].
     #[must_use]
     pub fn left_out(&self) -> u64 {
         self.left_out
     }
 
-    /// The place, among the queues or brokers that take turns, at which the next send without a message group begins;
-    /// wraps around.
+    /// Returns the wrapping round-robin index for the next send without a message group.
     pub(crate) fn next_send(&self) -> usize {
         self.round_robin.send.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// As [`TopicRoute::next_send`], for the next pop that asks for no particular broker.
+    /// Like [`TopicRoute::next_send`], for the next pop that names no broker.
     pub(crate) fn next_pop(&self) -> usize {
         self.round_robin.pop.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Goes on where the older route of the same topic was: otherwise a topic with few sends would begin with the same queue
-    /// after each refresh.
+    /// Inherits the older route's counters, so a quiet topic keeps rotating across refreshes.
     pub(super) fn continue_from(&mut self, older: &Self) {
         self.round_robin = Arc::clone(&older.round_robin);
     }
 
-    /// Whether both lead messages to the same queues, and polls to the same brokers.
+    /// Returns whether both routes have the same writable queues and readable brokers.
     pub(crate) fn has_same_queues(&self, other: &Self) -> bool {
         self.write_queues == other.write_queues && self.readable == other.readable
     }
 
-    /// The names of all brokers of the topic, sorted.
+    /// Returns the sorted names of the topic's brokers.
     #[must_use]
     pub fn broker_names(&self) -> Vec<String> {
         self.brokers.iter().map(|broker| broker.broker_name.clone()).collect()
     }
 
-    /// The names of the brokers that may be read from, sorted.
+    /// Returns the sorted names of the readable brokers.
     #[must_use]
     pub fn readable_brokers(&self) -> &[String] {
         &self.readable
     }
 }
 
-/// The address of a broker's master, or of the acting one with the least number.
+/// Returns the address of the master, or of the acting master with the lowest id.
 pub(super) fn address_of(broker: &BrokerData) -> Option<&str> {
     broker.broker_addrs.values().next().map(String::as_str)
 }

@@ -1,7 +1,7 @@
-//! AckMessage: deliveries ended with success. Each entry has its own result, in the order of the request.
+//! AckMessage: acknowledges deliveries, with one result per entry in request order.
 //!
-//! The handle alone is enough: no settings are needed, and whether a delivery is still alive is for the broker to say,
-//! because a handle stays valid when its lease is extended.
+//! The handle is enough, and no settings are needed. The broker decides whether a delivery is still
+//! live, because a handle stays valid when its lease is extended.
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ pub(in crate::grpc) async fn answer(
     Ok(AckMessageResponse { status: Some(status), entries })
 }
 
-/// One result per handle, in order. Those that can be sent go to their brokers together.
+/// Acks all well-formed handles together and returns one status per handle, in order.
 async fn ack(context: &ServiceContext, holder: Holder<'_>, handles: &[&str]) -> Vec<Status> {
     let (group, topic): (Arc<str>, Arc<str>) = (holder.group.into(), holder.topic.into());
     let tickets = handles.iter().map(|text| async move {
@@ -68,7 +68,7 @@ async fn ack(context: &ServiceContext, holder: Holder<'_>, handles: &[&str]) -> 
     tickets.into_iter().map(finish).collect()
 }
 
-/// What an ack's result means for the handle that is kept.
+/// Converts an ack's result for the receipt manager.
 pub(in crate::grpc) fn outcome(result: &Result<(), BackendError>) -> AckOutcome {
     match result {
         Ok(()) => AckOutcome::Done,

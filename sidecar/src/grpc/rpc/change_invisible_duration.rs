@@ -1,5 +1,5 @@
-//! ChangeInvisibleDuration: the lease ends at another time. Extending, and a push consumer's "give it to me again
-//! later", are both this.
+//! ChangeInvisibleDuration: moves a lease's deadline, either to extend it or as a push consumer's
+//! nack.
 
 use waybill_protocol::{
     grpc::v2::{ChangeInvisibleDurationRequest, ChangeInvisibleDurationResponse, ClientType},
@@ -13,7 +13,8 @@ use crate::grpc::{
 };
 use crate::receipts::{ChangeOutcome, Holder};
 
-/// `permit`: a message that a client gives back while too much is under way is not kept for it any longer all the same.
+/// Handles the call. It checks `permit` itself, because a nack must stop renewal even under
+/// overload.
 pub(in crate::grpc) async fn answer(
     context: &ServiceContext,
     caller: &Caller,
@@ -26,7 +27,8 @@ pub(in crate::grpc) async fn answer(
     let nack = kind.is_some_and(nacks_by_change);
     let config = context.config.get();
     let asked_ms = match nack {
-        // It asks for what the group's policy says, and would ask again for ever.
+        // Clamp instead of rejecting: the client follows the group's policy and would retry
+        // forever.
         true => validate::nack_ms(request.invisible_duration.as_ref(), &config),
         false => validate::change_invisible_ms(request.invisible_duration.as_ref(), &config)?,
     };
@@ -65,7 +67,7 @@ pub(in crate::grpc) async fn answer(
         .await
         .pop()
         .unwrap_or(Err(BackendError::Timeout));
-    // The client has said when the message shall be visible, so nobody else extends the lease from here on.
+    // The client has chosen when the message becomes visible, so renewal stops.
     ticket.done(match &result {
         Ok(handle) => ChangeOutcome::LetGo(handle.clone()),
         Err(BackendError::InvalidReceiptHandle(_)) => ChangeOutcome::Gone,
@@ -78,14 +80,16 @@ pub(in crate::grpc) async fn answer(
     })
 }
 
-/// Whether clients of this kind give a message back when they change its invisible duration. The others say how long they hold it.
+/// Returns whether this kind of client uses the call to nack rather than to extend.
 fn nacks_by_change(kind: ClientType) -> bool {
     matches!(kind, ClientType::PushConsumer | ClientType::LitePushConsumer)
 }
 
-/// How long a message rests that a push consumer gives back for no time at all: as long as its group's policy says. A client that does
-/// not know that kind of policy (the published Node client knows no lists) asks for nothing, and would use up all attempts in a moment.
-/// Nothing for messages that are not held here.
+/// Returns the group's retry delay for a nack with zero duration, or `None` if the lease is
+/// untracked.
+///
+/// A client that does not understand the policy requests zero and would use up all attempts at
+/// once. The published Node client does this for lists of delays.
 async fn backoff_ms(
     context: &ServiceContext,
     holder: Holder<'_>,

@@ -1,4 +1,4 @@
-//! EndTransaction: a producer says what became of a transaction.
+//! EndTransaction: a producer commits or rolls back a transaction.
 
 use waybill_protocol::{
     grpc::v2::{
@@ -29,7 +29,7 @@ pub(in crate::grpc) async fn answer(
     let commit = match request.resolution() {
         TransactionResolution::Commit => Some(true),
         TransactionResolution::Rollback => Some(false),
-        // Not known yet: the broker asks again.
+        // The producer has not decided yet, and the broker will check again.
         TransactionResolution::Unspecified => None,
     };
     if let Some(commit) = commit {

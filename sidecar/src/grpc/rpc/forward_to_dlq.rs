@@ -1,4 +1,4 @@
-//! ForwardMessageToDeadLetterQueue: the client gives a message up.
+//! ForwardMessageToDeadLetterQueue: the client dead-letters a message.
 
 use waybill_protocol::grpc::v2::{
     ForwardMessageToDeadLetterQueueRequest, ForwardMessageToDeadLetterQueueResponse,

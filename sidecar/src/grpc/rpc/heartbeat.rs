@@ -1,4 +1,4 @@
-//! Heartbeat: the client is there.
+//! Heartbeat: the client reports that it is alive.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub(in crate::grpc) async fn answer(
     Ok(HeartbeatResponse { status: Some(errors::ok()) })
 }
 
-/// What the client said it is; a client that does not say is known by what its settings hold.
+/// Returns the declared client type, or infers it from the settings.
 fn client_type(profile: &Profile) -> ClientType {
     match (profile.own.client_type(), &profile.own.pub_sub) {
         (ClientType::Unspecified, Some(PubSub::Publishing(_))) => ClientType::Producer,
@@ -46,17 +46,18 @@ fn client_type(profile: &Profile) -> ClientType {
     }
 }
 
-/// Tells the client when its group has changed, so that a new retry policy does not wait for the client's next settings
-/// (five minutes).
+/// Pushes changed group settings, so a new retry policy need not wait five minutes for the next
+/// sync.
 ///
-/// No broker is waited for: clients drop a connection whose heartbeats are late. What must be looked up is there at the next one.
+/// Never waits for a broker, because clients drop connections with late heartbeats. A lookup
+/// started here is ready by the next heartbeat.
 fn refresh(context: &ServiceContext, caller: &Caller, profile: &Profile) {
     let Some(group) = &profile.group else { return };
     let known = context
         .messages
         .group_config(group, super::telemetry::first_topic(&profile.own))
         .now_or_never();
-    // A group that cannot be asked for now has not changed as far as anybody knows.
+    // Treat the group as unchanged while its settings are unavailable.
     let Some(Ok(group)) = known else { return };
     let merged = merge(&profile.own, &group, &context.config.get());
     if merged != *profile.merged {

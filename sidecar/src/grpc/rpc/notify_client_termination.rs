@@ -1,4 +1,4 @@
-//! NotifyClientTermination: the client leaves, and what it holds goes to others at once.
+//! NotifyClientTermination: the client shuts down, and its leases are released at once.
 
 use waybill_protocol::grpc::v2::{NotifyClientTerminationRequest, NotifyClientTerminationResponse};
 

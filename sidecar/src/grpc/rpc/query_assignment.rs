@@ -1,5 +1,6 @@
-//! QueryAssignment: which queues a push consumer shall read. Every consumer gets all of them: the broker shares
-//! messages out, not queues.
+//! QueryAssignment: lists the queues that a push consumer should read.
+//!
+//! Every consumer gets all queues, because the broker distributes messages rather than queues.
 
 use waybill_protocol::grpc::v2::{
     Assignment, Broker, Endpoints, MessageQueue, Permission, QueryAssignmentRequest,

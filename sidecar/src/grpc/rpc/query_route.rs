@@ -1,5 +1,7 @@
-//! QueryRoute: where a topic lives. Every broker in the answer has the endpoints that the client used, so that it goes
-//! on speaking with this sidecar, or with the load balancer in front of it.
+//! QueryRoute: lists a topic's queues.
+//!
+//! Every broker in the response carries the endpoints that the client used, so the client stays
+//! with this sidecar or its load balancer.
 
 use waybill_protocol::{
     grpc::v2::{
@@ -33,7 +35,7 @@ pub(in crate::grpc) async fn answer(
     Ok(QueryRouteResponse { status: Some(errors::ok()), message_queues })
 }
 
-/// The client's endpoints as they shall be used from now on.
+/// Returns the endpoints that the client should use from now on.
 pub(in crate::grpc) fn reachable(mut endpoints: Endpoints, config: &Config) -> Endpoints {
     if !config.use_endpoint_port_from_request && config.grpc_server_port != 0 {
         let port = i32::try_from(config.grpc_server_port).unwrap_or_default();
@@ -44,8 +46,8 @@ pub(in crate::grpc) fn reachable(mut endpoints: Endpoints, config: &Config) -> E
     endpoints
 }
 
-/// The type of a topic. One that says nothing, or something this version does not know, takes normal messages: an
-/// unknown type must not stop clients from starting.
+/// Returns a topic's type. A missing or unknown type counts as NORMAL, so that clients can still
+/// start.
 pub(in crate::grpc) fn topic_type(config: &TopicConfig) -> &'static str {
     const TYPES: [&str; 7] =
         ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED", "LITE", "PRIORITY"];
@@ -62,8 +64,8 @@ fn accepted_types(config: &TopicConfig) -> Vec<i32> {
     types.into_iter().map(i32::from).collect()
 }
 
-/// One entry per queue of each broker: first those that can only be read, then only written, then both, then neither.
-/// Ids count from 0.
+/// Lists each broker's queues, numbered from 0: read-only, write-only, read-write, then
+/// inaccessible.
 fn queues(
     route: &TopicRoute,
     topic: &Resource,
@@ -103,7 +105,7 @@ fn queues(
     found
 }
 
-/// How many queues of a broker have which permission.
+/// Counts a broker's queues by permission.
 fn counts(data: &QueueData) -> [(Permission, i32); 4] {
     let (read, write) = (data.read_queue_nums.max(0), data.write_queue_nums.max(0));
     let (only_read, only_write, both, none) = match (data.perm & READ != 0, data.perm & WRITE != 0)
@@ -121,7 +123,7 @@ fn counts(data: &QueueData) -> [(Permission, i32); 4] {
     ]
 }
 
-/// What may be done with a broker's queues of a topic.
+/// Returns a topic's permission on one broker.
 pub(in crate::grpc) fn permission(data: &QueueData) -> Permission {
     match (data.perm & READ != 0, data.perm & WRITE != 0) {
         (true, true) => Permission::ReadWrite,

@@ -1,4 +1,4 @@
-//! RecallMessage: a producer takes a delayed message back before it is delivered.
+//! RecallMessage: a producer cancels a delayed message before it is delivered.
 
 use waybill_protocol::{
     grpc::v2::{MessageType, RecallMessageRequest, RecallMessageResponse},

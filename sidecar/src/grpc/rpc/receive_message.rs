@@ -1,9 +1,7 @@
-//! ReceiveMessage: messages are leased to a client. The answer is a stream: the status, the messages, the time of
-//! delivery.
+//! ReceiveMessage: leases messages and streams the status, the messages and the delivery time.
 //!
-//! A broker gives messages out before anybody knows whether the client is still there. What a poll brings is a
-//! [`Delivery`]: unless the stream is read to its end, it goes back to the broker at once. (A poll that is given up
-//! half-way gives its messages back by itself.)
+//! The client may disconnect after the broker has leased the messages. A [`Delivery`] therefore
+//! releases them unless the stream is read to its end. A cancelled poll releases its own messages.
 
 mod delivery;
 mod refused;
@@ -35,25 +33,25 @@ use crate::namespace;
 use crate::receipts::{self, ChannelKind, Holder, LeaseSettings, Mode, ReceivedLease};
 use crate::session::{Profile, is_fifo, max_attempts};
 
-/// A receive that was found to be in order.
+/// A validated receive.
 struct Receive {
     pop: PopRequest,
-    /// Who receives, for access control.
+    /// The caller's identity for access control.
     pass: CallerIdentity,
     lease: LeaseSource,
-    /// How the leases are kept, if this sidecar keeps them.
+    /// The renewal mode, if this sidecar tracks the leases.
     mode: Option<Mode>,
-    /// Messages delivered so often are dead.
+    /// Messages that have used this many attempts are dead-lettered.
     max_attempts: i32,
-    /// The client works on what it has read of an answer that breaks off.
+    /// The client processes the messages it has read even if the stream breaks off.
     keeps_written: bool,
     permit: Permit,
 }
 
-/// How often a poll that waits looks whether messages are to be given out in another way by now.
+/// The interval at which a waiting poll checks for changed lease settings.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The answer. It begins at once with an error, or when the poll has ended.
+/// Returns the response stream, which starts at once on an error and otherwise after the poll.
 pub(in crate::grpc) async fn answer(
     context: &Arc<ServiceContext>,
     caller: Result<Caller, Problem>,
@@ -97,7 +95,7 @@ async fn check(
     let permit = context.call_limits.receive()?;
     context.record_activity(caller)?;
     let queue = request.message_queue.clone().unwrap_or_default();
-    // Before the settings: a client whose names are illegal has none, and is to hear why.
+    // Validate names first: a client with invalid names has no settings and needs the real reason.
     let topic = validate::topic(queue.topic.as_ref())?;
     let group = validate::group(request.group.as_ref())?;
     let profile = implicit_settings::profile(context, caller, (group, topic), &request).await?;
@@ -118,7 +116,7 @@ async fn check(
         i32::try_from(config.grpc_client_consumer_long_polling_batch_size).unwrap_or(1).max(1);
     let singly = context.resets.is_limited_to_one(context.clock.now_ms(), &caller.client_id, group);
     let broker_name = queue.broker.map(|broker| broker.name).filter(|name| !name.trim().is_empty());
-    // A push consumer waits at each broker at the same time, any other at one that it has chosen blindly.
+    // A push consumer polls all brokers at once. Other consumers pick one blindly.
     let anywhere = match profile.own.client_type() {
         ClientType::PushConsumer => broker_name.is_none(),
         ClientType::Unspecified => broker_name.is_none() || !request.auto_renew,
@@ -135,7 +133,7 @@ async fn check(
         poll_ms,
         filter,
         fifo: settings.fifo,
-        // The same attempt would bring the same messages, all of them.
+        // Repeating the attempt id would return the whole batch again.
         attempt_id: attempt_id.filter(|_| !singly),
         subscribed_topics: profile.subscribed_with(topic),
     };
@@ -151,19 +149,20 @@ async fn check(
     })
 }
 
-/// Who decides how long the messages are hidden.
+/// The party that chooses the invisible duration.
 #[derive(Clone, Copy)]
 enum LeaseSource {
-    /// The client: so many milliseconds. It extends the lease itself.
+    /// The client, in milliseconds. It extends the lease itself.
     Client(i64),
-    /// This sidecar, which keeps the lease for the client.
+    /// This sidecar, which tracks the lease for the client.
     Sidecar,
-    /// The group: keeping leases is switched off, and the client counts on it and names no duration.
+    /// The group: auto-renewal is disabled, but the client expects it and gives no duration.
     Group,
 }
 
 impl LeaseSource {
-    /// How leases are kept, if this sidecar keeps them, and how long messages are hidden at first, milliseconds.
+    /// Returns the renewal mode, if leases are tracked, and the initial invisible duration in
+    /// milliseconds.
     fn resolve(self, config: &Config, settings: &GroupSettings) -> (Option<Mode>, i64) {
         match self {
             Self::Client(ms) => (None, ms),
@@ -197,7 +196,7 @@ fn wanted_lease(
     }
 }
 
-/// What a receive must know of the group.
+/// The group settings that a receive needs.
 struct GroupSettings {
     fifo: bool,
     max_attempts: i32,
@@ -206,7 +205,7 @@ struct GroupSettings {
 }
 
 impl GroupSettings {
-    /// The group's settings as they are now; if they cannot be had for the moment, as the client was told them.
+    /// Fetches the current settings. On a temporary failure, uses those last sent to the client.
     async fn read(
         context: &ServiceContext,
         profile: &Profile,
@@ -243,16 +242,17 @@ async fn poll(context: Arc<ServiceContext>, receive: Receive) -> ReceiveOutcome 
     let result = tokio::select! {
         biased;
         () = context.draining.cancelled() => {
-            // Nothing is given out any more. A client that heard so at once would ask again at once.
+            // Deliveries have stopped. Wait out the poll, or the client would retry in a tight
+            // loop.
             let poll = Duration::from_millis(u64::try_from(pop.poll_ms).unwrap_or_default());
             let _stopped = tokio::time::timeout_at(began + poll, context.stop.cancelled()).await;
             return ReceiveOutcome::refused(&Problem::NoNewMessage);
         }
-        // The poll that is given up gives back what it finds.
+        // The cancelled pop releases any messages it gets.
         refusal = context.access.revoked(&pass, permissions::consuming(&pop.topic, &pop.group)) => {
             return ReceiveOutcome::refused(&refusal.into());
         }
-        // The client asks again, and gets messages as they are to be given out now.
+        // The client polls again and gets leases with the new settings.
         () = outdated(&context, &pop, lease, mode) => return ReceiveOutcome::refused(&Problem::NoNewMessage),
         result = context.messages.pop(pop.clone()) => result,
     };
@@ -274,7 +274,7 @@ async fn poll(context: Arc<ServiceContext>, receive: Receive) -> ReceiveOutcome 
     outcome
 }
 
-/// Ends when messages are to be given out with other leases than this poll asks for: a switch was turned, here or for the group.
+/// Completes when a sidecar or group setting changes the lease that this poll should request.
 async fn outdated(
     context: &ServiceContext,
     pop: &PopRequest,
@@ -297,7 +297,7 @@ async fn outdated(
     }
 }
 
-/// Decides what becomes of popped messages.
+/// Sorts popped messages into those to deliver, discard and dead-letter.
 struct MessageSorter<'a> {
     context: &'a Arc<ServiceContext>,
     pop: &'a PopRequest,
@@ -337,14 +337,14 @@ impl MessageSorter<'_> {
         if self.keep(&messages) {
             (ReceiveOutcome::found(errors::ok(), messages, delivery), rejected)
         } else {
-            // The client has left meanwhile. The receipts have taken the messages over and return them.
+            // The client has left, and the receipt manager is already releasing the messages.
             delivery.disarm();
             (ReceiveOutcome::refused(&Problem::NoNewMessage), rejected)
         }
     }
 
-    /// Messages for the client; the others were given out by a broker that compares hashes of tags, or that leaves dead
-    /// letters to us.
+    /// Separates the deliverable messages. Some brokers compare only tag hashes, or leave
+    /// dead-lettering to the sidecar.
     fn split(&self, messages: Vec<PoppedMessage>) -> (Vec<PoppedMessage>, RejectedMessages) {
         let mut rejected = RejectedMessages::default();
         let mut wanted = Vec::with_capacity(messages.len());
@@ -361,7 +361,7 @@ impl MessageSorter<'_> {
         (wanted, rejected)
     }
 
-    /// Hands the leases to the receipts if this sidecar keeps them. False if the client is gone.
+    /// Registers the leases if this sidecar tracks them. Returns false if the client has left.
     fn keep(&self, messages: &[PoppedMessage]) -> bool {
         let Some(mode) = self.mode else { return true };
         let received = messages.iter().map(|message| ReceivedLease {
@@ -376,7 +376,7 @@ impl MessageSorter<'_> {
     }
 }
 
-/// Messages that are not for the client.
+/// Popped messages that must not be delivered.
 #[derive(Default)]
 struct RejectedMessages {
     unwanted: Vec<PoppedMessage>,
@@ -388,7 +388,7 @@ impl RejectedMessages {
         self.unwanted.is_empty() && self.dead.is_empty()
     }
 
-    /// Acknowledges what is not wanted and buries what is dead. What fails comes back by itself when its lease ends.
+    /// Acks filtered messages and dead-letters exhausted ones. Failures are redelivered on expiry.
     async fn finish(self, context: &ServiceContext, pop: &PopRequest) {
         let (group, topic): (Arc<str>, Arc<str>) =
             (pop.group.as_str().into(), pop.topic.as_str().into());

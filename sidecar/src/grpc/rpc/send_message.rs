@@ -1,4 +1,4 @@
-//! SendMessage: messages of one topic are stored. Each has its own entry in the answer, in the order of the request.
+//! SendMessage: stores messages of one topic, with one result per message in request order.
 
 use waybill_protocol::{
     grpc::v2::{
@@ -13,7 +13,7 @@ use super::query_route::topic_type;
 use crate::backend::{SendRequest, SendResult, SendStatus};
 use crate::grpc::{ServiceContext, convert, errors, errors::Problem, validate};
 
-/// Topics of retries and dead letters take messages of every type.
+/// Retry and dead-letter topics accept every message type.
 const UNTYPED_PREFIXES: [&str; 2] = ["%RETRY%", "%DLQ%"];
 
 pub(in crate::grpc) async fn answer(
@@ -65,7 +65,7 @@ pub(in crate::grpc) async fn answer(
         &Problem::NoMessage,
     );
     match failure {
-        // As nothing was stored there is nothing to tell about single messages.
+        // No message was stored, so per-message results would add nothing.
         Some(problem) if status.code != i32::from(Code::MultipleResults) => Err(problem),
         _ => {
             let ok = i32::from(Code::Ok);
@@ -81,8 +81,10 @@ pub(in crate::grpc) async fn answer(
     }
 }
 
-/// What goes to brokers: all messages as one batch; but one by one if there are messages with a message group, each of which
-/// goes to the queue of its group, or delayed ones, each of which has a recall handle of its own.
+/// Builds the broker requests, normally a single batch.
+///
+/// Messages go one by one if any is transactional, has a message group (which selects its queue) or
+/// is delayed (and needs its own recall handle).
 fn requests(
     context: &ServiceContext,
     messages: Vec<Message>,
@@ -103,7 +105,7 @@ fn requests(
             system(&message).message_group.clone().filter(|group| !group.is_empty());
         let outgoing = convert::outgoing(message, peer)?;
         match requests.last_mut() {
-            // The flags of a batch are those of all its messages.
+            // All messages of a batch share its flags.
             Some(batch) if !one_by_one && batch.sys_flag == sys_flag => {
                 batch.messages.push(outgoing)
             }
@@ -120,7 +122,7 @@ fn requests(
     Ok(requests)
 }
 
-/// The type of each message must be the topic's, where that is looked at.
+/// Checks that each message type matches the topic's, if type checking is enabled.
 pub(in crate::grpc) async fn check_types(
     context: &ServiceContext,
     topic: &str,
@@ -130,7 +132,7 @@ pub(in crate::grpc) async fn check_types(
     if !enabled || UNTYPED_PREFIXES.iter().any(|prefix| topic.starts_with(prefix)) {
         return Ok(());
     }
-    // Upstream takes a topic that does not exist for one whose type conflicts.
+    // A missing topic is reported as such. Apache reports a type conflict instead.
     let config = context.messages.topic_config(topic).await?;
     let expected = topic_type(&config);
     match types.into_iter().find(|actual| *actual != expected) {
@@ -139,7 +141,7 @@ pub(in crate::grpc) async fn check_types(
     }
 }
 
-/// What is valid but not built yet.
+/// Returns the problem for a valid message of an unimplemented type.
 fn not_implemented(message: &Message) -> Option<Problem> {
     match validate::actual_type(system(message)) {
         MessageType::Lite => Some(Problem::NotImplemented("sending of LITE messages")),
@@ -148,7 +150,7 @@ fn not_implemented(message: &Message) -> Option<Problem> {
     }
 }
 
-/// The entry of a message. `half_of`: it is one of a transaction of that topic.
+/// Builds a stored message's result. `half_of` is the topic if it is a half message.
 fn stored(
     result: &SendResult,
     at: usize,
@@ -175,7 +177,9 @@ fn stored(
     }
 }
 
-/// What names a transaction to every sidecar. None if the broker did not say where the message is; then it will ask.
+/// Builds a transaction id that any sidecar can resolve.
+///
+/// Returns `None` if the broker did not report the position; a transaction check then follows.
 fn transaction_id(result: &SendResult, topic: &str) -> Option<String> {
     let id = TransactionId {
         commit_log_offset: offset_of_msg_id(result.offset_msg_ids.first()?)?,
@@ -186,7 +190,7 @@ fn transaction_id(result: &SendResult, topic: &str) -> Option<String> {
     Some(id.to_string())
 }
 
-/// The system properties of a message that passed the validation.
+/// Returns the system properties of a validated message.
 fn system(message: &Message) -> &SystemProperties {
     static NONE: std::sync::LazyLock<SystemProperties> =
         std::sync::LazyLock::new(SystemProperties::default);

@@ -1,4 +1,4 @@
-//! Calls that are known but not built yet. What is wrong with them anyway is said first.
+//! SyncLiteSubscription: not implemented. Invalid names are still reported first.
 
 use waybill_protocol::grpc::v2::{SyncLiteSubscriptionRequest, SyncLiteSubscriptionResponse};
 

@@ -1,7 +1,7 @@
-//! Telemetry: the conversation that lasts as long as the client. The client opens with its settings; the server answers
-//! with those that hold, and may send commands later.
+//! Telemetry: the stream that stays open for a client's lifetime.
 //!
-//! Each stream has a task of its own and a bounded queue, so no client waits for another.
+//! The client sends its settings. The server replies with the effective settings and may send
+//! commands later. Each stream has its own task and bounded queue, so no client blocks another.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -23,10 +23,10 @@ use crate::grpc::{
 use crate::limits;
 use crate::session::{CommandSender, Profile, carry_over, merge, settings_command};
 
-/// What the client gets.
+/// The server's side of the stream.
 pub(in crate::grpc) type TelemetryStream = ReceiverStream<Result<TelemetryCommand, tonic::Status>>;
 
-/// Answers at once, before the client has said anything: some clients wait for the headers before they speak.
+/// Responds immediately, because some clients wait for the headers before sending anything.
 pub(in crate::grpc) fn answer(
     context: &Arc<ServiceContext>,
     caller: Caller,
@@ -47,8 +47,8 @@ struct TelemetrySession {
 }
 
 impl TelemetrySession {
-    /// Ends when the client does, when its settings are refused, when its user may no longer have what they name, or when the
-    /// process stops.
+    /// Runs until the client leaves, its settings are rejected, its access is revoked or the
+    /// sidecar stops.
     async fn run(self, mut inbound: Streaming<TelemetryCommand>) {
         let mut known: Option<Arc<Settings>> = None;
         loop {
@@ -56,7 +56,7 @@ impl TelemetrySession {
             let command = tokio::select! {
                 command = inbound.message() => command,
                 refusal = self.context.access.revoked(&self.caller.pass, needs) => {
-                    // A client that does not read learns it from its next call.
+                    // If the queue is full, the client's next call reports the error.
                     let _full = self.sender.try_send(Err(Problem::from(refusal).stream_error()));
                     break;
                 }
@@ -67,13 +67,13 @@ impl TelemetrySession {
                 () = self.sender.closed() => break,
                 () = self.context.stop.cancelled() => break,
             };
-            // An error here is the loss of the connection; both are the end of the client's side.
+            // An error means a lost connection, which is handled like a closed stream.
             let Ok(Some(command)) = command else { break };
             if let Err(problem) = self.context.record_activity(&self.caller) {
                 let _full = self.sender.try_send(Err(problem.stream_error()));
                 break;
             }
-            // Answers to commands of the server: it has sent none that has an answer.
+            // Ignore replies to commands: the server sends none that expects a reply.
             let Some(Command::Settings(settings)) = command.command else { continue };
             let began = Instant::now();
             let answer = self.settings(settings).await.map(|(own, told)| {
@@ -91,15 +91,15 @@ impl TelemetrySession {
         self.context.sessions.stream_closed(&self.caller.client_id, self.stream);
     }
 
-    /// Says once more what the client knows already.
+    /// Resends the current settings to keep the stream from idling.
     fn send_keepalive(&self) {
         if let Some(profile) = self.context.sessions.profile(&self.caller.client_id) {
-            // A client that does not read does not need it.
+            // A stream with a full queue needs no keepalive.
             let _full = self.sender.try_send(Ok(settings_command(&profile.merged)));
         }
     }
 
-    /// The client's settings as they are from now on, and what it is told.
+    /// Registers the client's settings and returns them with the reply.
     async fn settings(
         &self,
         mut own: Settings,
@@ -121,8 +121,10 @@ impl TelemetrySession {
         Ok((own, command))
     }
 
-    /// The client must hear the truth in the first answer (whether its group is ordered), so it is sent away if the
-    /// broker cannot be asked; but one that was told before keeps what it was told.
+    /// Computes the effective settings.
+    ///
+    /// The first reply must say correctly whether the group is ordered, so a new client is rejected
+    /// while brokers are unavailable. A known client keeps its previous settings.
     async fn merged(&self, own: &Settings, group: Option<&str>) -> Result<Settings, Problem> {
         let config = self.context.config.get();
         let Some(name) = group else {
@@ -130,8 +132,8 @@ impl TelemetrySession {
         };
         match self.context.messages.group_config(name, first_topic(own)).await {
             Ok(group) => Ok(merge(own, &group, &config)),
-            // The group may come into being later, and a client whose stream ends here may wait for ever. It is told
-            // when it receives, and at a heartbeat what the group is like.
+            // The group may be created later, and ending the stream could hang the client. A
+            // receive reports the missing group, and a later heartbeat pushes its settings.
             Err(BackendError::GroupNotFound(_)) => {
                 Ok(merge(own, &SubscriptionGroupConfig::default(), &config))
             }
@@ -145,7 +147,7 @@ impl TelemetrySession {
     }
 }
 
-/// What settings must look like. Answers the consumer's group.
+/// Validates settings and returns the consumer's group.
 fn check(own: &Settings) -> Result<Option<Arc<str>>, Problem> {
     if own.encoded_len() > limits::SETTINGS_BYTES {
         return Err(Problem::SettingsTooLarge);
@@ -168,7 +170,7 @@ fn check(own: &Settings) -> Result<Option<Arc<str>>, Problem> {
     }
 }
 
-/// A topic of a consumer, by which the brokers that know its group are found.
+/// Returns one subscribed topic, whose route leads to brokers that know the group.
 pub(in crate::grpc) fn first_topic(own: &Settings) -> Option<&str> {
     let Some(PubSub::Subscription(subscription)) = &own.pub_sub else { return None };
     subscription.subscriptions.first()?.topic.as_ref().map(|topic| topic.name.as_str())

@@ -45,17 +45,17 @@ fn how_long_a_receive_waits() {
         polling_ms(asked.as_ref(), deadline, request_timeout.as_ref(), false, &config)
     };
     let too_short = Err(Problem::PollingTime { old_client: false });
-    // What is asked for, within 5 s and 20 s.
+    // The requested wait is clamped to between 5 s and 20 s.
     assert_eq!(wait(Some(0), Some(60_000), None), Ok(5_000));
     assert_eq!(wait(Some(-5), Some(60_000), None), Ok(5_000));
     assert_eq!(wait(Some(8_000), Some(60_000), None), Ok(8_000));
     assert_eq!(wait(Some(25_000), Some(60_000), None), Ok(20_000));
     assert_eq!(wait(Some(i64::MAX / 4), Some(60_000), None), Ok(20_000));
-    // No wish: until half of the client's time for other calls is left.
+    // By default the poll ends half a request timeout before the deadline.
     assert_eq!(wait(None, Some(12_000), Some(3_000)), Ok(10_500));
     assert_eq!(wait(None, Some(60_000), Some(3_000)), Ok(20_000));
     assert_eq!(wait(None, None, None), Ok(20_000));
-    // The deadline is kept, with time for the answer to travel.
+    // The poll ends early enough for the response to meet the deadline.
     assert_eq!(wait(Some(20_000), Some(7_000), None), Ok(6_900));
     assert_eq!(wait(Some(5_000), Some(5_000), None), Ok(4_900));
     assert_eq!(
@@ -65,7 +65,7 @@ fn how_long_a_receive_waits() {
     );
     assert_eq!(wait(Some(5_000), Some(4_899), None), too_short);
     assert_eq!(wait(Some(20_000), Some(3_000), None), too_short);
-    // Less than the shortest wait, and a deadline that leaves no time for that.
+    // Both the requested wait and the deadline are below the minimum wait.
     assert_eq!(wait(Some(1_000), Some(4_000), None), Ok(1_000));
     assert_eq!(wait(Some(0), Some(3_000), None), Ok(0));
     assert_eq!(wait(Some(1_000), Some(1_050), None), too_short);

@@ -1,4 +1,4 @@
-//! Acks, changes and forwards by clients: they always win over what the manager itself does.
+//! Client acks, changes and forwards, which always take precedence over the manager's own requests.
 
 use waybill_protocol::handle::ReceiptHandle;
 
@@ -8,7 +8,7 @@ use crate::receipts::{
     types::{AckOutcome, ChangeOutcome, Holder},
 };
 
-/// What a client wants to do with a message.
+/// A client's operation on a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Intent {
     /// Finish it: ack, or forward to the dead-letter topic.
@@ -17,26 +17,25 @@ pub enum Intent {
     Change,
 }
 
-/// An ack or a change has begun: the handle is not renewed and not returned until its end is told.
+/// An ack or change in progress. The lease is neither renewed nor released until it ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingOperation {
-    /// Comes back in [`Core::end_ack`] or [`Core::end_change`], or in [`Core::resume`] or [`Core::cancel`] while it
-    /// waits.
+    /// Pass this to [`Core::end_ack`] or [`Core::end_change`], or while waiting to [`Core::resume`]
+    /// or [`Core::cancel`].
     pub id: Id,
     /// The newest handle.
     pub handle: ReceiptHandle,
-    /// Something else is under way with this message whose result matters. At the end of each such thing:
-    /// [`Core::resume`].
+    /// A conflicting operation is in flight. Call [`Core::resume`] whenever one ends.
     pub wait: bool,
 }
 
 impl Core {
-    /// A client wants to ack or change a message. `None` if it is not held here; the broker knows what the client's own
-    /// handle is worth.
+    /// Begins a client's ack or change. Returns `None` for an untracked lease, which the broker
+    /// judges.
     ///
-    /// Where handles stay valid an ack waits for nothing. Where they do not, whatever changes the handle goes alone: an
-    /// ack with the handle before would be answered OK without effect. A change always goes alone with other changes
-    /// and renewals, or not it but they could be the last word.
+    /// If the broker's handles are stable, an ack never waits. Otherwise a handle change runs
+    /// exclusively, because an ack with the previous handle would get OK and have no effect. A
+    /// change always waits for other changes and renewals, which could otherwise overwrite it.
     pub fn begin(&mut self, holder: Holder<'_>, find: Lookup<'_>, intent: Intent) -> Option<PendingOperation> {
         let slot = self.find(holder, find)?;
         let entry = self.entries.get_mut(slot)?;
@@ -45,8 +44,8 @@ impl Core {
         self.enter(slot, intent)
     }
 
-    /// Something that an ack or change waited for has ended. `None` if the message is not held any more: then its last
-    /// handle must do.
+    /// Retries a waiting operation. Returns `None` if the lease is no longer tracked, in which case
+    /// the caller uses its last handle.
     pub fn resume(&mut self, id: Id, intent: Intent) -> Option<PendingOperation> {
         let slot = self.slot_of(id)?;
         self.enter(slot, intent)
@@ -70,14 +69,14 @@ impl Core {
         Some(PendingOperation { id, handle, wait })
     }
 
-    /// An ack or change that still waits is given up.
+    /// Cancels an ack or change that is still waiting.
     pub fn cancel(&mut self, now: i64, id: Id) {
         if let Some(slot) = self.slot_of(id) {
             self.end_operation(now, slot);
         }
     }
 
-    /// An ack (or forward) has ended.
+    /// Records the end of an ack or forward.
     pub fn end_ack(&mut self, now: i64, id: Id, outcome: AckOutcome) {
         let Some(slot) = self.slot_of(id) else { return };
         self.record_completion(now, slot);
@@ -91,7 +90,7 @@ impl Core {
         }
     }
 
-    /// A change that asked for `invisible_ms` at `sent_at` has ended.
+    /// Records the end of a change that requested `invisible_ms` at `sent_at`.
     pub fn end_change(
         &mut self,
         now: i64,
@@ -118,13 +117,13 @@ impl Core {
         }
         match self.check(slot, handle) {
             Ok(handle) => {
-                // Whatever is still under way began before: its result must not overwrite this one.
+                // A request still in flight is older, so its result must not overwrite this one.
                 self.clear_in_flight(slot);
                 self.adopt(slot, &handle, sent_at.saturating_add(invisible_ms));
                 let returning =
                     self.entries.get(slot).is_some_and(|entry| entry.action == DueAction::Return);
                 match (let_go, returning) {
-                    // The client left meanwhile; what it gave back keeps its back-off.
+                    // The client has left meanwhile, but its nack keeps its backoff.
                     (true, true) => return self.drop_entry(slot, DropReason::LetGo),
                     (true, false) => self.set_action(slot, DueAction::LetGo),
                     (false, _) => self.revive(slot),
@@ -136,14 +135,15 @@ impl Core {
         }
     }
 
-    /// A client gave a message back, which is to be visible at a time, and no request of it is on its way: the broker is told instead.
+    /// Takes over a client's nack that did not reach the broker. The message reappears at
+    /// `visible_at`.
     pub fn nack(&mut self, now: i64, id: Id, visible_at: i64) {
         let Some(slot) = self.slot_of(id) else { return };
         self.queue_nack(now, slot, visible_at);
         self.schedule(now, slot);
     }
 
-    /// [`Self::nack`], of a delivery that the client names.
+    /// Like [`Self::nack`], but looks the delivery up first.
     pub fn nack_found(&mut self, now: i64, holder: Holder<'_>, find: Lookup<'_>, visible_at: i64) {
         if let Some(id) = self.find(holder, find).and_then(|slot| self.id_of(slot)) {
             self.nack(now, id, visible_at);
@@ -153,7 +153,7 @@ impl Core {
     fn queue_nack(&mut self, now: i64, slot: u32, visible_at: i64) {
         self.record_completion(now, slot);
         let Some(entry) = self.entries.get_mut(slot) else { return };
-        // The broker has heard of it, or is about to.
+        // The nack was already sent or scheduled.
         if matches!(entry.action, DueAction::LetGo | DueAction::Nack) {
             return;
         }
@@ -162,7 +162,7 @@ impl Core {
         self.nacks.insert(slot, visible_at);
     }
 
-    /// A client that extends what was given up, or let go, holds it again.
+    /// Resumes normal tracking after the client extends a lease that was abandoned or nacked.
     fn revive(&mut self, slot: u32) {
         let Some(entry) = self.entries.get(slot) else { return };
         if matches!(entry.action, DueAction::GaveUp | DueAction::LetGo | DueAction::Nack) {

@@ -1,36 +1,36 @@
-//! What the core counts. Plain numbers; the metrics read them.
+//! The core's plain counters, which the metrics read.
 
 use crate::receipts::changer::ChangeError;
 
-/// Why a handle is not held any more.
+/// The reason a handle is no longer tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropReason {
     /// Acked, or forwarded to the dead-letter topic.
     Done,
-    /// The broker said that the handle is dead.
+    /// The broker reported the handle as invalid.
     Gone,
-    /// Returned to the broker.
+    /// The lease was released.
     Returned,
-    /// Let go (negative ack, or held longer than `renewMaxTimeMillis`), and the time it was let go for is over.
+    /// The backoff after a nack, or after exceeding `renewMaxTimeMillis`, has passed.
     LetGo,
-    /// Not to be renewed, and the lease is over.
+    /// A lease without renewal expired.
     Expired,
-    /// To be renewed, but the lease was over first: the message is probably delivered to another.
+    /// The lease expired before its renewal, so another consumer probably has the message.
     Late,
-    /// Renewal failed too often or was refused, and the lease is over.
+    /// Renewal was rejected or failed too often, and the lease expired.
     GaveUp,
-    /// To be returned, but the lease was over first.
+    /// The lease expired before it could be released.
     ReturnExpired,
-    /// The broker refuses that the message is returned.
+    /// The broker rejected the release.
     ReturnRefused,
     /// A limit was reached.
     Shed,
-    /// The same message was delivered again.
+    /// The message was redelivered.
     Replaced,
 }
 
 impl DropReason {
-    /// All of them, in the order of their values.
+    /// All variants in discriminant order.
     pub const ALL: [Self; 11] = [
         Self::Done,
         Self::Gone,
@@ -45,7 +45,7 @@ impl DropReason {
         Self::Replaced,
     ];
 
-    /// The name in metrics.
+    /// Returns the metric label.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -64,31 +64,31 @@ impl DropReason {
     }
 }
 
-/// Counted since the start.
+/// Totals since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Handles taken over.
+    /// Handles registered.
     pub registered: u64,
-    /// Handles not taken over because a limit was reached.
+    /// Handles rejected because a limit was reached.
     pub refused: u64,
-    /// Leases extended.
+    /// Leases renewed.
     pub renewed: u64,
-    /// Leases let go because their clients worked for longer than `renewMaxTimeMillis`.
+    /// Leases ended because processing exceeded `renewMaxTimeMillis`.
     pub outlived: u64,
-    /// Results that came too late to matter.
+    /// Results that arrived too late to apply.
     pub stale: u64,
     pub(super) failed: [u64; ChangeError::ALL.len()],
     pub(super) dropped: [u64; DropReason::ALL.len()],
 }
 
 impl Counters {
-    /// Requests about one handle that failed with this error.
+    /// Returns the number of lease changes that failed with this error.
     #[must_use]
     pub fn failed(&self, error: ChangeError) -> u64 {
         self.failed.get(error as usize).copied().unwrap_or(0)
     }
 
-    /// Handles not held any more for this reason.
+    /// Returns the number of handles dropped for this reason.
     #[must_use]
     pub fn dropped(&self, why: DropReason) -> u64 {
         self.dropped.get(why as usize).copied().unwrap_or(0)

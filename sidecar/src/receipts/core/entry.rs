@@ -1,4 +1,4 @@
-//! One held handle, and the slab that holds all of them.
+//! A tracked handle, and the slab that stores all of them.
 
 use waybill_protocol::handle::ReceiptHandle;
 
@@ -14,27 +14,27 @@ const NO_COMMIT_LOG_OFFSET: i64 = i64::MIN;
 /// Ordered pops carry this instead of a revive queue; their pop time never changes, at any broker.
 const ORDERED_REVIVE_QUEUE: i32 = 999;
 
-/// What is to be done about a handle when its time comes.
+/// The action to take when a handle is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DueAction {
     /// Extend the lease.
     Renew,
-    /// Nothing; return it if the client leaves.
+    /// No action, but the lease is released if the client leaves.
     Keep,
-    /// Renewal failed for good: as `Keep`, but the message will be lost to the client at the deadline.
+    /// Renewal failed permanently. Like `Keep`, but the client loses the message at the deadline.
     GaveUp,
-    /// The client gave the message back, or held it too long: only late acks still need the handle.
+    /// The client nacked the message or took too long. Only late acks still need the handle.
     LetGo,
-    /// The client gave the message back, and the broker has not heard of it yet.
+    /// Send the client's nack, which has not reached the broker yet.
     Nack,
-    /// Give it back to the broker as soon as possible.
+    /// Release the lease as soon as possible.
     Return,
 }
 
 impl DueAction {
     pub(super) const ALL: usize = 6;
 
-    /// The duty that goes with a promise.
+    /// Returns the normal action for a renewal mode.
     pub(super) fn of(mode: Mode) -> Self {
         match mode {
             Mode::Renew => Self::Renew,
@@ -42,28 +42,28 @@ impl DueAction {
         }
     }
 
-    /// Whether the broker is to be told that the client does not have the message any more.
+    /// Returns whether the action takes the message away from the client.
     pub(super) fn is_release(self) -> bool {
         matches!(self, Self::Return | Self::Nack)
     }
 }
 
-/// In which queue of the timetable an entry is.
+/// The queue of the schedule that contains an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum QueueState {
     /// The slot is free.
     Vacant,
-    /// In none: part of a request, or an ack is under way.
+    /// In no queue, because a request or an ack is in flight.
     Unscheduled,
-    /// Waiting for its time.
+    /// Not due yet.
     Waiting,
-    /// Due, waiting for a free request to its broker.
+    /// Due, and waiting for request capacity to its broker.
     Ready,
 }
 
-/// One held handle. Numbers only: names are interned, so that a million of these stay small.
+/// A tracked handle. Names are interned, so that a million entries stay small.
 pub(super) struct Entry {
-    // The newest handle, and with `queue_id`, `revive_queue_id` and `target` all that it says.
+    // These fields, with `queue_id`, `revive_queue_id` and `target`, make up the newest handle.
     pub(super) offset: i64,
     start_offset: i64,
     pub(super) pop_time: i64,
@@ -73,31 +73,31 @@ pub(super) struct Entry {
     first_pop_time: i64,
     /// Hash of the message id.
     pub(super) message: u64,
-    /// When the handle was registered, among those of its client.
+    /// The time and order of registration.
     pub(super) order: DeliveryOrder,
-    /// When the lease ends, by this process's clock.
+    /// The end of the lease on the local clock.
     pub(super) deadline: i64,
-    /// The time under which the entry is in its `queue_state`.
+    /// The time by which the entry is keyed in its queue.
     pub(super) at: i64,
     pub(super) target: u32,
     pub(super) owner: u32,
     pub(super) queue_id: i32,
     revive_queue_id: i32,
     pub(super) reconsume_times: i16,
-    /// Tells this entry from earlier ones of the same slot.
+    /// Distinguishes this entry from earlier ones in the same slot.
     pub(super) generation: u32,
-    /// Tells the request under way from earlier ones.
+    /// Distinguishes the request in flight from earlier ones.
     pub(super) request_id: u32,
     /// Neighbours in the owner's list; `next` also chains free slots.
     pub(super) prev: u32,
     pub(super) next: u32,
-    /// Acks and changes that have begun, those that wait included.
+    /// Acks and changes in progress, including waiting ones.
     pub(super) operations: u16,
-    /// Acks on their way to the broker.
+    /// Acks in flight.
     pub(super) finishing: u16,
-    /// A change is on its way to the broker.
+    /// A client's change is in flight.
     pub(super) changing: bool,
-    /// Failures in a row, 255 for more.
+    /// Consecutive failures, saturating at 255.
     pub(super) retries: u8,
     /// Renewals so far.
     pub(super) renewals: u8,
@@ -107,12 +107,12 @@ pub(super) struct Entry {
     pub(super) in_flight: bool,
     /// The client never got the message.
     pub(super) undelivered: bool,
-    /// Among those that may be shed.
+    /// The entry is eligible for shedding.
     pub(super) may_be_shed: bool,
 }
 
 impl Entry {
-    /// An entry for a handle just received, in no list and no queue.
+    /// Creates an unlinked, unscheduled entry for a new handle.
     pub(super) fn new(
         order: DeliveryOrder,
         owner: u32,
@@ -156,7 +156,7 @@ impl Entry {
         entry
     }
 
-    /// Reads something of each of its cache lines, so that they come together and not one after the other.
+    /// Touches each of the entry's cache lines, so that they load in parallel.
     pub(super) fn prefetch(&self) {
         std::hint::black_box((
             self.offset,
@@ -167,7 +167,7 @@ impl Entry {
         ));
     }
 
-    /// Takes over the parts of a newer handle of the same delivery.
+    /// Stores a newer handle of the same delivery.
     pub(super) fn set_handle(&mut self, handle: &ReceiptHandle) {
         self.start_offset = handle.start_offset;
         self.pop_time = handle.pop_time;
@@ -176,7 +176,7 @@ impl Entry {
         self.commit_log_offset = handle.commit_log_offset.unwrap_or(NO_COMMIT_LOG_OFFSET);
     }
 
-    /// The newest handle.
+    /// Returns the newest handle.
     pub(super) fn handle(&self, target: &Target) -> ReceiptHandle {
         ReceiptHandle {
             start_offset: self.start_offset,
@@ -192,13 +192,12 @@ impl Entry {
         }
     }
 
-    /// Whether a handle with this pop time, of the same queue and offset, names this very delivery: the first handle,
-    /// the newest, or one between.
+    /// Returns whether a pop time belongs to this delivery, from its first handle to its newest.
     pub(super) fn is_delivery(&self, pop_time: i64) -> bool {
         pop_time == self.first_pop_time || (self.first_pop_time..=self.pop_time).contains(&pop_time)
     }
 
-    /// Whether `handle` can be a newer handle of this delivery.
+    /// Returns whether `handle` could be a newer handle of this delivery.
     pub(super) fn is_succeeded_by(&self, handle: &ReceiptHandle, target: &Target) -> bool {
         handle.queue_id == self.queue_id
             && handle.offset == self.offset
@@ -230,13 +229,13 @@ impl Slab {
         self.len
     }
 
-    /// Slots ever used; every live entry is below.
+    /// Returns the number of slots ever used, which bounds all live slots.
     pub(super) fn slots(&self) -> u32 {
         let full = self.chunks.len().saturating_sub(1) * CHUNK;
         u32::try_from(full + self.chunks.last().map_or(0, Vec::len)).unwrap_or(NONE)
     }
 
-    /// Whether one more entry can be addressed.
+    /// Returns whether one more entry can be addressed.
     pub(super) fn has_capacity(&self) -> bool {
         self.len < crate::receipts::MAX_HANDLES
     }
@@ -246,7 +245,7 @@ impl Slab {
         let slot = self.free;
         if let Some(vacant) = self.slot_mut(slot) {
             let next = vacant.next;
-            // The generation was moved on when the slot became free.
+            // The generation was advanced when the slot was freed.
             entry.generation = vacant.generation;
             *vacant = entry;
             self.free = next;

@@ -1,4 +1,4 @@
-//! Names are kept once and numbered; entries hold the numbers.
+//! Interns names, so that entries store only numbers.
 
 use std::{
     hash::{BuildHasher, Hash, RandomState},
@@ -10,15 +10,15 @@ use waybill_protocol::handle::TopicType;
 
 use super::{entry::NONE, work::CompletionLog};
 
-/// What one request to a broker can be about: one group on one real topic at one broker.
+/// The scope of one broker request: one group on one real topic at one broker.
 pub(super) struct Target {
     pub(super) group: Arc<str>,
     pub(super) topic: Arc<str>,
     pub(super) broker: Arc<str>,
     pub(super) topic_type: TopicType,
-    /// The broker's lane in the timetable.
+    /// The broker's lane in the schedule.
     pub(super) lane: u32,
-    /// Entries that name it.
+    /// The number of entries that refer to it.
     pub(super) entries: u32,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct Owner {
     /// First entry of its list.
     pub(super) head: u32,
     pub(super) entries: u32,
-    /// When it ended messages.
+    /// The times at which it finished messages.
     pub(super) ends: CompletionLog,
 }
 
@@ -43,13 +43,13 @@ impl Owner {
 pub(super) struct Client {
     pub(super) id: Arc<str>,
     pub(super) entries: u32,
-    /// Its owners: one for each group in which it holds something.
+    /// One owner for each group in which it has leases.
     pub(super) owners: Vec<u32>,
-    /// Gone altogether.
+    /// The client is lost for all groups.
     pub(super) gone: bool,
-    /// Gone from these groups.
+    /// The groups for which it is lost.
     pub(super) gone_from: Vec<Arc<str>>,
-    /// Until when that is remembered.
+    /// The time at which these marks expire.
     pub(super) gone_until: i64,
 }
 
@@ -74,7 +74,7 @@ impl Client {
     }
 }
 
-/// Things found by name, each with a small number that is reused after removal.
+/// Maps named values to small ids, which are reused after removal.
 pub(super) struct Interner<T> {
     table: HashTable<u32>,
     slots: Vec<Option<(u64, T)>>,
@@ -155,7 +155,7 @@ impl Names {
         self.clients.find(self.hashing.hash_one(id), |client| *client.id == *id)
     }
 
-    /// The client's number, a new one if it has none.
+    /// Returns a client's id, interning it if necessary.
     pub(super) fn client(&mut self, id: &str) -> u32 {
         match self.find_client(id) {
             Some(number) => number,
@@ -169,7 +169,7 @@ impl Names {
         })
     }
 
-    /// The number of a client in a group, a new one if it has none.
+    /// Returns the id of a client in a group, interning it if necessary.
     pub(super) fn owner(&mut self, client: u32, group: &str) -> u32 {
         if let Some(number) = self.find_owner(client, group) {
             return number;
@@ -182,7 +182,7 @@ impl Names {
         number
     }
 
-    /// Forgets an owner that holds nothing, and its client if nothing else is known of it.
+    /// Removes an owner without leases, and its client if that is now unused.
     pub(super) fn release_owner(&mut self, number: u32) {
         let Some(owner) = self.owners.get(number).filter(|owner| owner.entries == 0) else {
             return;
@@ -195,7 +195,7 @@ impl Names {
         self.release_client(client);
     }
 
-    /// Forgets a client that holds nothing and is not marked as gone.
+    /// Removes a client that has no leases and is not marked as lost.
     pub(super) fn release_client(&mut self, number: u32) {
         if self
             .clients

@@ -56,17 +56,17 @@ use super::{
     types::{DrainPolicy, Holder, Stats},
 };
 
-/// A return is as urgent as a lease that ends so soon.
+/// A release has the priority of a lease that expires within this time.
 const RETURN_WITHIN_MS: i64 = 5_000;
 
-/// Names one held handle, and no later one of the same slot.
+/// Identifies a tracked handle, even if its slot is later reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Id {
     slot: u32,
     generation: u32,
 }
 
-/// Names one request about one held handle.
+/// Identifies one request for one tracked handle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RequestId {
     /// The handle.
@@ -74,16 +74,16 @@ pub struct RequestId {
     number: u32,
 }
 
-/// How to find a held handle.
+/// A key for finding a tracked handle.
 #[derive(Clone, Copy, Debug)]
 pub enum Lookup<'a> {
     /// By any handle of the delivery: the one the client got first, the newest, or one between.
     Handle(&'a ReceiptHandle),
-    /// By message id; of several deliveries of that message the last.
+    /// By message id, choosing the latest of several deliveries.
     MessageId(&'a str),
 }
 
-/// All handles that clients of this sidecar hold.
+/// The receipt handles of all of this sidecar's clients.
 pub struct Core {
     policy: Policy,
     entries: Slab,
@@ -93,19 +93,19 @@ pub struct Core {
     by_message: HashTable<u32>,
     names: Names,
     schedule: RenewalSchedule,
-    /// What may be shed, where a limit is near.
+    /// Candidates for shedding, maintained near a limit.
     shed_order: ShedOrder,
     overload: Overload,
-    /// When to forget which clients were gone, in order of time.
+    /// The times at which lost clients are forgotten, in ascending order.
     gone: VecDeque<(i64, Arc<str>)>,
     draining: Option<DrainPolicy>,
-    /// Of the delivery registered last.
+    /// The order of the most recent delivery.
     order: DeliveryOrder,
-    /// Groups with a limit on their work that is not the policy's, milliseconds.
+    /// Processing time limits in milliseconds, for groups that override the policy.
     work_limits: HashMap<Arc<str>, i64>,
-    /// When what a client gave back shall be visible, by slot: as long as the broker has not heard of it.
+    /// The visibility time of each nack that has not reached the broker, by slot.
     nacks: HashMap<u32, i64>,
-    /// What outlived the limit and was not told yet.
+    /// Leases that exceeded the processing time limit and are not logged yet.
     outlived: Vec<OutlivedLease>,
     counters: Counters,
     by_action: [u64; DueAction::ALL],
@@ -113,7 +113,7 @@ pub struct Core {
 }
 
 impl Core {
-    /// A manager that holds nothing.
+    /// Creates an empty core.
     #[must_use]
     pub fn new(policy: Policy) -> Self {
         Self {
@@ -137,24 +137,24 @@ impl Core {
         }
     }
 
-    /// The settings in force.
+    /// Returns the effective policy.
     #[must_use]
     pub fn policy(&self) -> &Policy {
         &self.policy
     }
 
-    /// New settings, for everything from now on. What already waits for its time keeps it.
+    /// Replaces the policy. Entries that are already scheduled keep their due times.
     pub fn set_policy(&mut self, policy: Policy) {
         self.policy = policy;
     }
 
-    /// What was counted since the start.
+    /// Returns the totals since startup.
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// What is held at this moment.
+    /// Returns the current counts.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let of = |action: DueAction| self.by_action.get(action as usize).copied().unwrap_or(0);
@@ -170,13 +170,13 @@ impl Core {
         }
     }
 
-    /// The newest handle of a held message.
+    /// Returns the newest handle of a tracked message.
     #[must_use]
     pub fn newest(&self, holder: Holder<'_>, find: Lookup<'_>) -> Option<ReceiptHandle> {
         self.handle_of(self.find(holder, find)?)
     }
 
-    /// How often a held message was delivered before.
+    /// Returns the number of earlier deliveries of a tracked message.
     #[must_use]
     pub fn earlier_deliveries(&self, holder: Holder<'_>, find: Lookup<'_>) -> Option<i32> {
         Some(self.entries.get(self.find(holder, find)?)?.reconsume_times.into())
@@ -189,7 +189,7 @@ impl Core {
         }
     }
 
-    /// A handle names its delivery by itself: the client id does not matter.
+    /// Ignores the client id, because a handle alone identifies its delivery.
     fn find_delivery(&self, holder: Holder<'_>, handle: &ReceiptHandle) -> Option<u32> {
         let target = self.names.find_target(
             holder.group,
@@ -238,12 +238,12 @@ impl Core {
         self.entries.get(slot).map(|entry| Id { slot, generation: entry.generation })
     }
 
-    /// The slot of an id, if that very entry is still there.
+    /// Returns the slot of `id`, unless the entry has been removed.
     fn slot_of(&self, id: Id) -> Option<u32> {
         self.entries.get(id.slot).filter(|entry| entry.generation == id.generation).map(|_| id.slot)
     }
 
-    /// Takes the entry out of the timetable: it must be scheduled anew.
+    /// Changes an entry's action and unschedules it. The caller must reschedule it.
     fn set_action(&mut self, slot: u32, action: DueAction) {
         self.unschedule(slot);
         let Some(entry) = self.entries.get_mut(slot) else { return };
@@ -261,7 +261,7 @@ impl Core {
         }
     }
 
-    /// Takes an entry out of the timetable, and out of what may be shed.
+    /// Removes an entry from the schedule and from the shedding candidates.
     fn unschedule(&mut self, slot: u32) {
         self.keep_from_shedding(slot);
         let Some(entry) = self.entries.get_mut(slot) else { return };
@@ -287,7 +287,7 @@ impl Core {
         self.allow_shedding(slot);
     }
 
-    /// The time of an entry has come: it goes with one of the next requests.
+    /// Queues a due entry for one of the next requests.
     fn make_ready(&mut self, slot: u32) {
         self.unschedule(slot);
         let Some(entry) = self.entries.get_mut(slot) else { return };
@@ -298,8 +298,8 @@ impl Core {
     }
 }
 
-/// How urgent an entry whose time has come is. The same as long as it is in the timetable: neither its duty nor its
-/// deadline changes there.
+/// Returns a due entry's priority, which is constant while it is scheduled because its action and
+/// deadline are.
 fn due_by(entry: &Entry) -> i64 {
     match entry.action {
         DueAction::Return | DueAction::Nack => entry.deadline.min(entry.at.saturating_add(RETURN_WITHIN_MS)),

@@ -1,4 +1,4 @@
-//! When there is no room: what is shed, and who is to be told.
+//! Sheds handles when a limit is reached and counts them for the log.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,25 +9,25 @@ use super::{
 };
 use crate::receipts::types::Holder;
 
-/// Handles shed for one that comes: more than one, so that a limit that was lowered is reached in the end.
+/// Handles shed per new handle. More than one, so that a lowered limit is eventually met.
 const SHED_AT_ONCE: usize = 2;
-/// Consumers that are told apart between two reports.
+/// The maximum number of consumers counted individually between two reports.
 const NAMES_MAX: usize = 1_024;
 
-/// Which limit was reached.
+/// A limit on tracked handles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Limit {
-    /// Of the handles of one client: `receiptHandleMaxNumPerClient`.
+    /// `receiptHandleMaxNumPerClient`.
     PerClient,
-    /// Of the handles of all clients together: `receiptHandleMaxNum`.
+    /// `receiptHandleMaxNum`.
     Total,
 }
 
 impl Limit {
-    /// Both.
+    /// All variants.
     pub const ALL: [Self; 2] = [Self::PerClient, Self::Total];
 
-    /// The configuration key.
+    /// Returns the configuration key.
     #[must_use]
     pub fn key(self) -> &'static str {
         match self {
@@ -37,25 +37,25 @@ impl Limit {
     }
 }
 
-/// Handles that are not kept, or not kept any longer, because of one limit.
+/// The handles rejected or shed because of one limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OverloadReport {
-    /// Which limit.
+    /// The limit that was reached.
     pub limit: Limit,
-    /// All of them.
+    /// The total number of affected handles.
     pub handles: u64,
-    /// The client and the consumer group with the most of them.
+    /// The most affected client.
     pub client: Arc<str>,
-    /// See `client`.
+    /// That client's consumer group.
     pub group: Arc<str>,
-    /// So many of them are theirs.
+    /// That client's share of `handles`.
     pub of_client: u64,
 }
 
-/// Counts what is not kept until somebody asks.
+/// Counts rejected and shed handles until the next report.
 #[derive(Default)]
 pub(super) struct Overload {
-    /// Only those that were first, if they are many; all of them are in `handles`.
+    /// Covers only the first [`NAMES_MAX`] consumers. `handles` counts all.
     by_owner: HashMap<(Limit, Arc<str>, Arc<str>), u64>,
     handles: [u64; Limit::ALL.len()],
 }
@@ -91,20 +91,22 @@ impl Overload {
 }
 
 impl Core {
-    /// What was not kept since this was last asked: one for each limit that was reached.
+    /// Returns a report for each limit that was reached since the last call.
     pub fn take_overload_reports(&mut self) -> Vec<OverloadReport> {
         let overload = std::mem::take(&mut self.overload);
         Limit::ALL.into_iter().filter_map(|limit| overload.of(limit)).collect()
     }
 
-    /// Whether [`Self::take_overload_reports`] has something to tell.
+    /// Returns whether [`Self::take_overload_reports`] would return any.
     #[must_use]
     pub fn has_overload_reports(&self) -> bool {
         !self.overload.is_empty()
     }
 
-    /// Whether one more handle of this client, with a lease until `deadline`, may be held. What has the latest deadline
-    /// is shed to make room: it loses nothing but being kept, and whoever has the longest time left needs that least.
+    /// Returns whether one more handle, leased until `deadline`, can be tracked for this client.
+    ///
+    /// At a limit, sheds the handle with the latest deadline. Its lease stays valid, and it has the
+    /// least need for renewal.
     pub(super) fn reserve(&mut self, holder: Holder<'_>, deadline: i64) -> bool {
         self.grow_shed_order();
         [Limit::PerClient, Limit::Total].into_iter().all(|limit| {
@@ -116,7 +118,8 @@ impl Core {
         })
     }
 
-    /// What is only returned may exceed the limits that are configured: it is soon gone.
+    /// Handles that are only being released may exceed the configured limits, as they are
+    /// short-lived.
     pub(super) fn can_track_release(&mut self, holder: Holder<'_>) -> bool {
         let fits = self.entries.has_capacity();
         if !fits {
@@ -127,7 +130,7 @@ impl Core {
 
     fn reserve_within(&mut self, limit: Limit, client: &str, deadline: i64) -> bool {
         for shed in 0..=SHED_AT_ONCE {
-            // Shedding may take away the last that was known of the client.
+            // Look the client up again, since shedding may have removed it.
             let client = self.names.find_client(client);
             let of_client = client
                 .and_then(|client| self.names.clients.get(client))
@@ -145,7 +148,7 @@ impl Core {
             };
             match latest.filter(|&latest| at_of(latest) > deadline) {
                 Some(latest) if shed < SHED_AT_ONCE => self.shed(limit, slot_of(latest)),
-                // One has gone for the one that comes.
+                // One shed handle is enough to admit the new one.
                 _ => return shed > 0,
             }
         }

@@ -1,4 +1,4 @@
-//! Taking over what was popped, and forgetting it.
+//! Adds popped leases to the core and removes them again.
 
 use waybill_protocol::handle::ReceiptHandle;
 
@@ -10,11 +10,11 @@ use super::{
 use crate::receipts::types::{ChannelKind, DrainPolicy, Holder, Mode, ReceivedLease, Registration};
 
 impl Core {
-    /// Takes over messages that were popped for a client, in order.
+    /// Registers the leases popped for a client, in order.
     ///
-    /// A delivery that is held already stays as it is; a newer delivery of a held message replaces it, whoever held it:
-    /// that lease is over. If the client is gone, or the sidecar is about to release everything, the messages are taken
-    /// over only to be returned.
+    /// A delivery that is already tracked is unchanged. A newer delivery replaces an older one of
+    /// any client, since that lease has ended. If the client is lost or the sidecar is releasing
+    /// everything, the leases are registered only to be released.
     pub fn register(
         &mut self,
         now: i64,
@@ -53,8 +53,8 @@ impl Core {
         outcome
     }
 
-    /// Adds an entry; not yet to the timetable. Nothing may be dropped between its names being numbered and its being
-    /// added.
+    /// Adds an unscheduled entry. No entry may be dropped between interning its names and inserting
+    /// it.
     pub(super) fn track(
         &mut self,
         now: i64,
@@ -77,7 +77,7 @@ impl Core {
         self.insert(entry)
     }
 
-    /// The number of what a request about this handle would be about.
+    /// Returns the id of the handle's target, interning it if necessary.
     fn target(&mut self, holder: Holder<'_>, handle: &ReceiptHandle) -> u32 {
         let found = self.names.find_target(
             holder.group,
@@ -101,7 +101,8 @@ impl Core {
         target
     }
 
-    /// Makes way for a delivery, unless it, or a later one of the same message, is held already: then answers where.
+    /// Drops an older delivery of the message. Returns `Err(slot)` if this or a newer one is
+    /// tracked.
     pub(super) fn supersede(
         &mut self,
         holder: Holder<'_>,
@@ -119,8 +120,8 @@ impl Core {
         Ok(())
     }
 
-    /// A client gets the very delivery that could not be written to it before (an ordered receive that was repeated):
-    /// it is not to be returned any more.
+    /// Cancels the release of an undelivered message that a repeated ordered receive has fetched
+    /// again.
     fn receive_again(&mut self, now: i64, slot: u32, handle: &ReceiptHandle, mode: Mode) {
         let Some(entry) = self.entries.get_mut(slot) else { return };
         if entry.is_delivery(handle.pop_time) && entry.action == DueAction::Return {
@@ -132,7 +133,7 @@ impl Core {
         }
     }
 
-    /// Adds an entry to all lists and indexes, but not to the timetable.
+    /// Adds an entry to all lists and indexes, but not to the schedule.
     fn insert(&mut self, mut entry: Entry) -> u32 {
         let (target, owner, action) = (entry.target, entry.owner, entry.action);
         let delivery = self.names.hash((target, entry.queue_id, entry.offset));
@@ -168,7 +169,7 @@ impl Core {
         slot
     }
 
-    /// Forgets an entry: tickets and requests for it have no effect any more.
+    /// Removes an entry, which makes its tickets and requests stale.
     pub(super) fn drop_entry(&mut self, slot: u32, why: DropReason) {
         self.unschedule(slot);
         let Some(entry) = self.entries.get(slot) else { return };
@@ -217,7 +218,7 @@ impl Core {
     }
 }
 
-/// The switch is for gRPC clients only: others are renewed whatever it says.
+/// Applies the renewal setting to gRPC clients only. Other clients are always renewed.
 fn mode_of(kind: ChannelKind, item: &ReceivedLease) -> Mode {
     match kind {
         ChannelKind::Grpc => item.mode,

@@ -1,4 +1,4 @@
-//! Messages that go back: of clients that left, that could not be written, and of a sidecar that stops.
+//! Releases leases: of lost clients, of undelivered messages and at shutdown.
 
 use std::sync::Arc;
 
@@ -11,13 +11,14 @@ use super::{
 use crate::receipts::types::{ChannelKind, DrainPolicy, Holder, Mode, ReceivedLease};
 
 impl Core {
-    /// A client is gone, from one group or altogether. All it holds is returned; what it let go keeps its back-off.
+    /// Releases a lost client's leases in one group or all groups. Nacks keep their backoff.
     pub fn client_lost(&mut self, now: i64, client: &str, group: Option<&str>) {
         self.client_lost_except(now, client, group, &[]);
     }
 
-    /// The same, but for what it holds from these brokers, which have not said yet whether it is somewhere else. Answers how many
-    /// messages that are.
+    /// Like [`Self::client_lost`], but keeps the leases on `brokers` and returns their number.
+    ///
+    /// Those brokers have not yet reported whether the client moved to another sidecar.
     pub fn client_lost_except(
         &mut self,
         now: i64,
@@ -58,7 +59,7 @@ impl Core {
         !brokers.is_empty() && target().is_some_and(|target| brokers.contains(&target.broker))
     }
 
-    /// A client is here (again): later messages are its own, and what was not returned yet stays with it.
+    /// Marks a client as present and cancels the releases that are still pending.
     pub fn client_returned(&mut self, now: i64, client: &str) {
         self.forget_gone_clients(now);
         let Some(number) = self.names.find_client(client) else { return };
@@ -82,7 +83,7 @@ impl Core {
         }
     }
 
-    /// Messages that could not be written to the client. Those that are not held are taken over to be returned.
+    /// Releases messages that could not be written to the client, registering them if necessary.
     pub fn release_undelivered(
         &mut self,
         now: i64,
@@ -95,7 +96,7 @@ impl Core {
             {
                 self.start_release(now, id, true);
             } else if self.supersede(holder, &handle).is_err() {
-                // It, or a later delivery, is held already.
+                // This delivery or a newer one is already tracked.
             } else if !self.can_track_release(holder) {
                 self.counters.refused += 1;
             } else {
@@ -111,7 +112,7 @@ impl Core {
         }
     }
 
-    /// Messages that a client does not take. As [`Core::release_undelivered`], but they were tried, and are to be visible at a time.
+    /// Like [`Core::release_undelivered`], but counts the attempt and delays it until `visible_at`.
     pub fn release_with_backoff(
         &mut self,
         now: i64,
@@ -137,12 +138,13 @@ impl Core {
         }
     }
 
-    /// The sidecar stops. With [`DrainPolicy::Release`], call [`Core::release`] until it is done.
+    /// Begins a drain. With [`DrainPolicy::Release`], call [`Core::release`] until it returns
+    /// `None`.
     pub fn drain(&mut self, policy: DrainPolicy) {
         self.draining = Some(policy);
     }
 
-    /// Begins to return what is in the next `count` slots from `from`. Answers where to go on, nothing at the end.
+    /// Starts releasing `count` slots from `from`. Returns the next slot, or `None` at the end.
     pub fn release(&mut self, now: i64, from: u32, count: u32) -> Option<u32> {
         let end = self.entries.slots().min(from.saturating_add(count));
         for slot in from..end {
@@ -153,13 +155,13 @@ impl Core {
         (end < self.entries.slots()).then_some(end)
     }
 
-    /// One message goes back as soon as nothing else is under way with it.
+    /// Releases a lease as soon as it has no operation in flight.
     fn start_release(&mut self, now: i64, id: Id, undelivered: bool) {
         let Some(slot) = self.slot_of(id) else { return };
         let Some(entry) = self.entries.get_mut(slot) else { return };
         entry.undelivered |= undelivered;
         match entry.action {
-            // Already on its way, by itself or with the client's own back-off.
+            // The lease is already being released, possibly with the client's own backoff.
             DueAction::Return | DueAction::LetGo | DueAction::Nack => return,
             DueAction::Renew | DueAction::Keep | DueAction::GaveUp => entry.retries = 0,
         }

@@ -1,4 +1,4 @@
-//! What is due, what goes to the broker, and what its answers mean.
+//! Turns due entries into broker requests and applies the results.
 
 use std::sync::Arc;
 
@@ -11,50 +11,50 @@ use super::{
 };
 use crate::receipts::{changer::ChangeError, types::DrainPolicy};
 
-/// Times are rounded to this, so that what is due at almost the same moment shares a request. Renewals are rounded
-/// down, ends of leases up.
+/// The granularity of due times, so that nearly simultaneous entries share a request. Renewals are
+/// rounded down and expiries up.
 const TICK_MS: i64 = 100;
 const RETURN_RETRY_FIRST_MS: i64 = 500;
 const RETURN_RETRY_LAST_MS: i64 = 5_000;
-/// The last retry of a renewal leaves so much of the lease for the request itself.
+/// The lease time reserved for the request of the last retry.
 const LAST_CALL_MS: i64 = 1_000;
 const RETRY_FIRST_MS: i64 = 100;
 const DEFAULT_STEP_MS: i64 = 60_000;
-/// Leases ended because of the limit on work that are told one by one.
+/// The maximum number of outlived leases waiting to be logged individually.
 const OUTLIVED_LOGGED_MAX: usize = 256;
-/// Entries looked at in one go (or those of one request, if that may have more), so that acks never wait long.
+/// Entries examined per step (or one batch, if larger), so that acks never wait long for the lock.
 const ENTRIES_PER_STEP: usize = 1_024;
 
-/// What a request wants for one handle.
+/// The reason for changing a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangePurpose {
     /// Extend the lease.
     Renew,
-    /// The client works on it for longer than `renewMaxTimeMillis`: end it with the group's back-off.
+    /// Processing exceeded `renewMaxTimeMillis`: end the lease with the group's backoff.
     LetGo,
-    /// The client gave the message back: tell the broker, who has not heard of it yet.
+    /// Send a client's nack that has not reached the broker.
     Nack,
-    /// Give the message back.
+    /// Release the lease.
     Return,
 }
 
-/// How long the message is to stay invisible.
+/// The invisible duration to request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Invisibility {
-    /// So many milliseconds.
+    /// A fixed number of milliseconds.
     For(i64),
-    /// As the group's retry policy says after so many earlier deliveries.
+    /// The group's retry delay after this many earlier deliveries.
     Backoff(i32),
 }
 
 /// One handle's part of a request.
 #[derive(Clone, Debug)]
 pub struct BatchItem {
-    /// Comes back with the result.
+    /// Pass this to [`Core::settle`] with the result.
     pub request_id: RequestId,
     /// The newest handle.
     pub handle: ReceiptHandle,
-    /// What it is for.
+    /// The reason for the change.
     pub purpose: ChangePurpose,
     /// The new invisible duration.
     pub invisibility: Invisibility,
@@ -62,10 +62,10 @@ pub struct BatchItem {
     pub suspend: bool,
 }
 
-/// One request to one broker. When it has ended, in whatever way, each item must be settled and the lane freed.
+/// One request to one broker. However it ends, settle each item and free the lane.
 #[derive(Clone, Debug)]
 pub struct Batch {
-    /// Comes back in [`Core::end_request`].
+    /// Pass this to [`Core::end_request`].
     pub lane: u32,
     /// The consumer group.
     pub group: Arc<str>,
@@ -73,13 +73,13 @@ pub struct Batch {
     pub topic: Arc<str>,
     /// The broker.
     pub broker: Arc<str>,
-    /// When it was made; leases are counted from here.
+    /// The creation time, from which the new deadlines are counted.
     pub sent_at: i64,
     /// At least one, the most urgent first.
     pub items: Vec<BatchItem>,
 }
 
-/// A lease that was ended because its client worked on the message for too long.
+/// A lease that was ended because its message exceeded the processing time limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutlivedLease {
     /// The consumer group.
@@ -90,32 +90,32 @@ pub struct OutlivedLease {
     pub client: Arc<str>,
     /// The delivery.
     pub handle: ReceiptHandle,
-    /// The limit, milliseconds.
+    /// The limit that was exceeded.
     pub limit_ms: i64,
 }
 
-/// What [`Core::step`] must look up. Both are asked under the lock.
+/// Lookups that [`Core::step`] makes under the lock.
 #[derive(Clone, Copy)]
 pub struct Limits<'a> {
-    /// How many leases one request to a broker may be about, if that is less than the settings allow.
+    /// Returns a broker's batch size limit, which may be below the policy's.
     pub entries: &'a dyn Fn(&str) -> usize,
-    /// The limit on the work of a group, as [`Core::set_work_limit`] takes it; nothing if that is not known at this moment.
+    /// Returns a group's limit for [`Core::set_work_limit`], or `None` if it is unknown.
     pub work_ms: &'a dyn Fn(&str) -> Option<i64>,
 }
 
-/// What [`Core::step`] found.
+/// The result of [`Core::step`].
 #[derive(Debug)]
 pub enum Step {
-    /// A request to be sent. Ask again.
+    /// Send this request, then step again.
     Send(Batch),
-    /// There may be more to do. Ask again.
+    /// More work may remain; step again.
     Again,
-    /// Nothing, until something happens or [`Core::next_wake`].
+    /// No work remains until the next event or [`Core::next_wake`].
     Idle,
 }
 
 impl Core {
-    /// The next request that may be sent now, if any. Ask until there is none.
+    /// Returns the next request that may be sent now. Call it until it returns `None`.
     pub fn next_batch(&mut self, now: i64) -> Option<Batch> {
         loop {
             match self.step(now, Limits { entries: &|_| usize::MAX, work_ms: &|_| None }) {
@@ -126,10 +126,9 @@ impl Core {
         }
     }
 
-    /// [`Self::next_batch`] in short steps, so that the lock may be given up in between.
+    /// Like [`Self::next_batch`], but in short steps, so that the lock can be released in between.
     ///
-    /// A request that could hold more waits until all that is due was looked at: what a client held of several topics
-    /// lies mixed.
+    /// A partial batch waits until all due entries are examined, because topics are interleaved.
     pub fn step(&mut self, now: i64, limits: Limits<'_>) -> Step {
         self.forget_gone_clients(now);
         let mut again = false;
@@ -151,14 +150,14 @@ impl Core {
         if again { Step::Again } else { Step::Idle }
     }
 
-    /// The most entries that a request about a target may have.
+    /// Returns the batch size limit for a target.
     fn max_entries_of(&self, target: u32, limits: Limits<'_>) -> usize {
         let limit =
             self.names.targets.get(target).map_or(1, |target| (limits.entries)(&target.broker));
         self.policy.max_batch.min(limit).max(1)
     }
 
-    /// The limit on work may have changed since the messages were received.
+    /// Refreshes the processing time limit, which may have changed since the receive.
     fn look_up_work_limit(&mut self, target: u32, limits: Limits<'_>) {
         let Some(group) = self.names.targets.get(target).map(|target| target.group.clone()) else {
             return;
@@ -168,32 +167,33 @@ impl Core {
         }
     }
 
-    /// When [`Core::next_batch`] has something to do next, if nothing happens before. May be in the past.
+    /// Returns when [`Core::next_batch`] next has work, barring other events. May be in the past.
     #[must_use]
     pub fn next_wake(&self, now: i64) -> Option<i64> {
         self.schedule.next(now, self.policy.max_requests_per_broker)
     }
 
-    /// For how long the handle that is due for the longest has waited for a request, in milliseconds.
+    /// Returns the milliseconds for which the most overdue handle has waited.
     #[must_use]
     pub fn lag(&self, now: i64) -> i64 {
         self.schedule.oldest().map_or(0, |at| now.saturating_sub(at).max(0))
     }
 
-    /// Requests under way.
+    /// Returns the number of requests in flight.
     #[must_use]
     pub fn requests(&self) -> usize {
         self.schedule.requests()
     }
 
-    /// A request has ended: another may be sent to that broker.
+    /// Records the end of a request, which allows another to the same broker.
     pub fn end_request(&mut self, lane: u32) {
         self.schedule.request_ended(lane);
     }
 
-    /// The result for one item of a batch that was sent at `sent_at` asking for `invisible_ms`.
+    /// Applies the result of one item that requested `invisible_ms` at `sent_at`.
     ///
-    /// Answers the newest handle if acks or changes of this message are under way; those that wait may try again.
+    /// Returns the newest handle if the message has acks or changes in progress, which may now
+    /// retry.
     pub fn settle(
         &mut self,
         now: i64,
@@ -229,7 +229,7 @@ impl Core {
         }
     }
 
-    /// A new handle from the broker is worth something only if it is of the same message and alive.
+    /// Checks that a handle from the broker is live and names the same message.
     pub(super) fn check(
         &self,
         slot: u32,
@@ -244,7 +244,7 @@ impl Core {
         if entry.is_succeeded_by(&handle, target) { Ok(handle) } else { Err(ChangeError::Other) }
     }
 
-    /// Takes over a checked handle, and learns from it how this broker's handles behave.
+    /// Stores a checked handle and records whether this broker's handles are stable.
     pub(super) fn adopt(&mut self, slot: u32, handle: &ReceiptHandle, deadline: i64) {
         let Some(entry) = self.entries.get_mut(slot) else { return };
         let handles =
@@ -259,7 +259,7 @@ impl Core {
         }
     }
 
-    /// The request about an entry is over.
+    /// Marks an entry's request as finished, so that a later result is stale.
     pub(super) fn clear_in_flight(&mut self, slot: u32) {
         let Some(entry) = self.entries.get_mut(slot) else { return };
         if std::mem::replace(&mut entry.in_flight, false) {
@@ -271,7 +271,7 @@ impl Core {
     fn changed(&mut self, now: i64, slot: u32, purpose: ChangePurpose) {
         let returning = self.entries.get(slot).is_some_and(|entry| entry.action == DueAction::Return);
         match purpose {
-            // Whatever has happened to the client meanwhile: the message is not its own any more.
+            // The lease is released, even if the client has returned meanwhile.
             ChangePurpose::Return => return self.drop_entry(slot, DropReason::Returned),
             ChangePurpose::Nack => self.set_action(slot, DueAction::LetGo),
             ChangePurpose::LetGo => {
@@ -294,7 +294,7 @@ impl Core {
     fn failed(&mut self, now: i64, slot: u32, purpose: ChangePurpose, error: ChangeError) {
         let max = self.policy.max_renew_retry_times;
         let Some(entry) = self.entries.get_mut(slot) else { return };
-        // The client left, came back, or gave it back meanwhile: what failed is not what is to be done now.
+        // If the client left, returned or nacked meanwhile, the failed action is obsolete.
         let of = |purpose| matches!(purpose, ChangePurpose::Return | ChangePurpose::Nack);
         if error != ChangeError::Gone
             && (of(purpose) || entry.action.is_release())
@@ -334,7 +334,7 @@ impl Core {
         self.schedule(now, slot);
     }
 
-    /// Not after the lease, and rounded down, so that what failed together is tried again together.
+    /// Schedules a retry by the deadline, rounded down so that a failed batch is retried as one.
     fn retry_at(&mut self, now: i64, slot: u32, at: i64) {
         let Some(entry) = self.entries.get(slot) else { return };
         let at = round_down(at).max(now.saturating_add(1)).min(entry.deadline);
@@ -343,11 +343,11 @@ impl Core {
         }
     }
 
-    /// When an entry with this duty has to be looked at.
+    /// Returns the time at which an entry with this action is due.
     fn due_at(&self, now: i64, slot: u32, action: DueAction, deadline: i64) -> i64 {
         match action {
             DueAction::Return | DueAction::Nack => now,
-            // Half of what is left, for leases shorter than the lead.
+            // A short lease is renewed halfway through its remaining time.
             DueAction::Renew => {
                 let ahead = self.policy.renew_ahead_ms.min(deadline.saturating_sub(now) / 2).max(0);
                 let renew_at = round_down(deadline.saturating_sub(ahead));
@@ -358,7 +358,7 @@ impl Core {
         }
     }
 
-    /// Puts an entry into the timetable, unless a request or an ack is under way: the end of that will.
+    /// Schedules an entry, unless a request or ack is in flight, whose end will schedule it.
     pub(super) fn schedule(&mut self, now: i64, slot: u32) {
         let Some(entry) = self.entries.get(slot) else { return };
         if entry.in_flight || entry.operations > 0 {
@@ -368,10 +368,10 @@ impl Core {
         self.wait_until(slot, self.due_at(now, slot, action, deadline));
     }
 
-    /// What of a lane is due becomes ready, or ends: so much at most that it takes little time. Answers whether there may
-    /// be more.
+    /// Readies or expires a bounded number of a lane's due entries. Returns whether more may be
+    /// due.
     fn move_due(&mut self, now: i64, lane: u32) -> bool {
-        // First all reads that miss the cache, which the processor can do at the same time, then the work.
+        // Do all cache-missing reads first, so that the processor can overlap them.
         let max = ENTRIES_PER_STEP.max(self.policy.max_batch);
         let due = std::iter::from_fn(|| self.schedule.pop_due(lane, now)).take(max);
         let entries = &self.entries;
@@ -397,7 +397,8 @@ impl Core {
         more
     }
 
-    /// What is to be done about an entry whose time has come; nothing if its lease is over, then it is forgotten.
+    /// Returns a due entry's action, or drops the entry and returns `None` if its lease has
+    /// expired.
     fn due_action(&mut self, now: i64, slot: u32, deadline: i64, action: DueAction) -> Option<DueAction> {
         if deadline <= now {
             let why = match action {
@@ -461,9 +462,10 @@ impl Core {
         Some(BatchItem { request_id: RequestId { id, number: entry.request_id }, handle, purpose, invisibility, suspend })
     }
 
-    /// For how long a lease is extended, unless its client has worked for too long.
+    /// Returns the next extension, or the backoff if the processing time limit has passed.
     ///
-    /// The last extension reaches over the limit by the lead of a renewal, so that the lease can be ended at the limit.
+    /// The last extension overshoots the limit by the renewal lead, so that the lease is still live
+    /// when it must be ended.
     fn renewal(&self, now: i64, slot: u32) -> Option<(ChangePurpose, Invisibility)> {
         let (entry, work) = (self.entries.get(slot)?, self.work(slot)?);
         let left = work.ends().saturating_sub(now);
@@ -501,19 +503,20 @@ impl Core {
         self.outlived.extend(report);
     }
 
-    /// Whether [`Self::take_outlived`] has something to tell.
+    /// Returns whether [`Self::take_outlived`] would return any.
     #[must_use]
     pub fn has_outlived(&self) -> bool {
         !self.outlived.is_empty()
     }
 
-    /// Leases that were ended because of the limit on work since this was last asked; not more than can be told.
+    /// Returns a bounded number of the leases ended by the processing time limit since the last
+    /// call.
     pub fn take_outlived(&mut self) -> Vec<OutlivedLease> {
         std::mem::take(&mut self.outlived)
     }
 }
 
-/// What a request about an entry with this duty is for.
+/// Returns the purpose of a request for an entry with this action.
 fn purpose_of(action: DueAction) -> ChangePurpose {
     match action {
         DueAction::Return => ChangePurpose::Return,
@@ -522,10 +525,10 @@ fn purpose_of(action: DueAction) -> ChangePurpose {
     }
 }
 
-/// How long after a failure a renewal is tried again, with `left` of the lease left and `more` retries to follow.
+/// Returns the delay before retrying a renewal, with `left` lease time and `more` further retries.
 ///
-/// The pauses double, and the last retry is shortly before the lease ends: what hinders it may be over by then, and
-/// nothing is lost before.
+/// Delays double, and the last retry comes just before the deadline. That gives an outage the most
+/// time to end without losing the lease.
 fn retry_delay(left: i64, more: u32) -> i64 {
     let last = left.saturating_sub(LAST_CALL_MS.min(left / 4));
     let delay = if more == 0 { last } else { left >> (more + 1).min(62) };

@@ -1,5 +1,6 @@
-//! When each handle is due, and which due handle goes first. One lane per broker, so that a broker that does not answer
-//! delays no other.
+//! Orders handles by due time, and due handles by urgency.
+//!
+//! Each broker has its own lane, so an unresponsive broker delays no other.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +10,7 @@ use std::{
 const SLOT_BITS: u32 = 24;
 const SLOT_MASK: u64 = (1 << SLOT_BITS) - 1;
 
-/// A time and a slot in one number: ordered by time, half the memory of a pair.
+/// Packs a time and a slot into one number that sorts by time and takes half the memory of a pair.
 pub(super) fn pack(at: i64, slot: u32) -> u64 {
     let at = u64::try_from(at).unwrap_or(0).min(u64::MAX >> SLOT_BITS);
     (at << SLOT_BITS) | u64::from(slot)
@@ -23,21 +24,21 @@ pub(super) fn slot_of(key: u64) -> u32 {
     (key & SLOT_MASK) as u32
 }
 
-/// What the answers of a broker say about its handles.
+/// The behaviour of a broker's handles, as observed in its responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HandleStability {
     /// No renewal was answered yet.
     Unknown,
     /// A renewal keeps the pop time: every handle of a delivery stays valid.
     Stable,
-    /// A renewal makes a new handle and the old one is dead.
+    /// A renewal issues a new handle and invalidates the old one.
     Replaced,
 }
 
 struct Lane {
     broker: Arc<str>,
     waiting: BTreeSet<u64>,
-    /// Targets with something ready, each under its earliest time.
+    /// Targets with ready entries, keyed by their most urgent one.
     ready: BTreeSet<(i64, u32)>,
     requests: usize,
     handles: HandleStability,
@@ -55,7 +56,7 @@ pub(super) struct RenewalSchedule {
     /// Due entries, by target.
     ready: Vec<ReadySet>,
     ready_len: usize,
-    /// How many of them are due since when.
+    /// The number of ready entries per due time.
     due_since: BTreeMap<i64, usize>,
 }
 
@@ -64,7 +65,7 @@ impl RenewalSchedule {
         Self { lanes: Vec::new(), ready: Vec::new(), ready_len: 0, due_since: BTreeMap::new() }
     }
 
-    /// The lane of a broker. Lanes stay for ever; brokers are few.
+    /// Returns a broker's lane. Lanes are never removed, since brokers are few.
     pub(super) fn lane(&mut self, broker: &str) -> u32 {
         let position =
             self.lanes.iter().position(|lane| *lane.broker == *broker).unwrap_or_else(|| {
@@ -98,7 +99,7 @@ impl RenewalSchedule {
         }
     }
 
-    /// Makes room for a target.
+    /// Assigns a target to a lane.
     pub(super) fn open(&mut self, target: u32, lane: u32) {
         let target = target as usize;
         if self.ready.len() <= target {
@@ -121,7 +122,7 @@ impl RenewalSchedule {
         }
     }
 
-    /// An entry that is due since `since`, and urgent by `due_by`.
+    /// Adds a ready entry that became due at `since` and has the priority `due_by`.
     pub(super) fn make_ready(&mut self, target: u32, (since, due_by): (i64, i64), slot: u32) {
         if self.change_ready(target, |set| set.insert(pack(due_by, slot))) {
             *self.due_since.entry(since).or_default() += 1;
@@ -134,7 +135,7 @@ impl RenewalSchedule {
         }
     }
 
-    /// Takes the first entry whose time has come out of a lane.
+    /// Removes a lane's earliest due entry.
     pub(super) fn pop_due(&mut self, lane: u32, now: i64) -> Option<u32> {
         let waiting = &mut self.lanes.get_mut(lane as usize)?.waiting;
         let first = *waiting.first()?;
@@ -144,17 +145,17 @@ impl RenewalSchedule {
         })
     }
 
-    /// The target of a lane whose ready entry is the most urgent.
+    /// Returns the lane's target with the most urgent ready entry.
     pub(super) fn most_urgent(&self, lane: u32) -> Option<u32> {
         self.lanes.get(lane as usize)?.ready.first().map(|&(_, target)| target)
     }
 
-    /// Ready entries of a target.
+    /// Returns the number of ready entries of a target.
     pub(super) fn ready_of(&self, target: u32) -> usize {
         self.ready.get(target as usize).map_or(0, |ready| ready.set.len())
     }
 
-    /// Takes the most urgent ready entry of a target; [`Self::no_longer_due`] must follow.
+    /// Removes a target's most urgent ready entry. Call [`Self::no_longer_due`] afterwards.
     pub(super) fn pop_ready(&mut self, target: u32) -> Option<u32> {
         let mut first = None;
         self.change_ready(target, |set| {
@@ -164,7 +165,7 @@ impl RenewalSchedule {
         first.map(slot_of)
     }
 
-    /// One of those that are due since `since` was taken.
+    /// Records the removal of an entry that became due at `since`.
     pub(super) fn no_longer_due(&mut self, since: i64) {
         if let Some(count) = self.due_since.get_mut(&since) {
             *count -= 1;
@@ -174,14 +175,14 @@ impl RenewalSchedule {
         }
     }
 
-    /// The earliest time of all that is not taken yet, whether anything could be sent or not.
+    /// Returns the earliest due time of any entry, regardless of request capacity.
     pub(super) fn oldest(&self) -> Option<i64> {
         let waiting =
             self.lanes.iter().filter_map(|lane| lane.waiting.first()).map(|&first| at_of(first));
         waiting.chain(self.due_since.keys().next().copied()).min()
     }
 
-    /// Whether one more request may be sent to the broker of a lane.
+    /// Returns whether the lane's broker may be sent another request.
     pub(super) fn has_capacity(&self, lane: u32, max: usize) -> bool {
         self.lanes.get(lane as usize).is_some_and(|lane| lane.requests < max.max(1))
     }
@@ -202,7 +203,7 @@ impl RenewalSchedule {
         self.lanes.iter().map(|lane| lane.requests).sum()
     }
 
-    /// When there is something to do: the first time anyone waits for, or `now` if a ready entry could be sent.
+    /// Returns `now` if a ready entry can be sent, and otherwise the next due time.
     pub(super) fn next(&self, now: i64, max: usize) -> Option<i64> {
         let of_lane = |lane: &Lane| {
             if !lane.ready.is_empty() && lane.requests < max.max(1) {
@@ -213,8 +214,8 @@ impl RenewalSchedule {
         self.lanes.iter().filter_map(of_lane).min()
     }
 
-    /// Changes the ready set of a target and keeps the lane's order of targets true. `change` tells whether it did
-    /// anything.
+    /// Changes a target's ready set and updates the lane's order. `change` returns whether it
+    /// changed it.
     fn change_ready(
         &mut self,
         target: u32,

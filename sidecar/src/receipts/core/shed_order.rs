@@ -1,9 +1,9 @@
-//! Which of the handles that may be shed has the latest deadline: of each client, and of all.
+//! Finds the sheddable handle with the latest deadline, per client and overall.
 //!
-//! That order is there only where a limit is near, so that whoever is far from its limits pays nothing for them at each
-//! renewal. The order of one client is made when it reaches its limit, and goes when it holds a quarter less. That of all
-//! grows slot by slot, with each handle that comes once seven eighths of the limit are held, and shrinks in the same way
-//! with each that goes below three quarters: a million handles are never walked at once, unless the limit was lowered.
+//! The orders exist only near a limit, so ordinary renewals do not pay for them. A client's order
+//! is built when it reaches its limit and dropped below three quarters of it. The overall order
+//! grows by a few slots per new handle above seven eighths of the limit, and shrinks likewise below
+//! three quarters. A million handles are thus never scanned at once, unless the limit is lowered.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ use super::{
 };
 use crate::receipts::MAX_HANDLES;
 
-/// Slots that enter or leave the order of all with one handle. Eight would do to have all in it when the limit is reached,
-/// if no more slots were ever used than may be held.
+/// Slots added to or removed from the overall order per handle. Eight would complete it in time if
+/// the slab never had more slots than the limit.
 const SLOTS_AT_ONCE: u32 = 32;
 
 fn is_near(tracked: u32, max: u32) -> bool {
@@ -25,23 +25,23 @@ fn is_far(tracked: u32, max: u32) -> bool {
     tracked < max - max / 4
 }
 
-/// Handles of one client that may be shed, by the ends of their leases.
+/// One client's sheddable handles, ordered by deadline.
 #[derive(Default)]
 struct ClientOrder {
     handles: BTreeSet<u64>,
-    /// All of them are in it; or else only those in slots that the order of all has reached.
+    /// The set has all of them, rather than only those in slots below `reached`.
     complete: bool,
 }
 
-/// The orders.
+/// The per-client and overall orders.
 #[derive(Default)]
 pub(super) struct ShedOrder {
     of_client: Vec<ClientOrder>,
-    /// How many of them are complete.
+    /// The number of complete client orders.
     complete: usize,
-    /// Clients with something in their order, each under its latest end.
+    /// Clients with a non-empty order, keyed by their latest deadline.
     clients: BTreeSet<(u64, u32)>,
-    /// What is in a slot below is in the order of its client, and so in that of all.
+    /// Slots below this are in their client's order, and thereby in the overall one.
     reached: u32,
 }
 
@@ -99,8 +99,9 @@ impl ShedOrder {
 }
 
 impl Core {
-    /// An entry that nothing is under way about may be shed, unless it is to be returned: that makes room by itself. Its
-    /// deadline must not change from now on.
+    /// Makes an idle entry sheddable, after which its deadline must not change.
+    ///
+    /// Entries being released are exempt, as they free their slots anyway.
     pub(super) fn allow_shedding(&mut self, slot: u32) {
         let Some(entry) = self.entries.get_mut(slot) else { return };
         if entry.action.is_release() || entry.may_be_shed {
@@ -125,7 +126,7 @@ impl Core {
         }
     }
 
-    /// The client in whose order a slot belongs; nothing if it is in none, which is the rule.
+    /// Returns the client whose order covers a slot. Usually none does.
     fn ordered_of(&self, slot: u32, owner: u32) -> Option<u32> {
         let reached = slot < self.shed_order.reached;
         if !reached && self.shed_order.complete == 0 {
@@ -135,18 +136,18 @@ impl Core {
         (reached || self.shed_order.is_complete(client)).then_some(client)
     }
 
-    /// The client and the key of what is in a slot, if it may be shed.
+    /// Returns the client and sort key of a sheddable slot.
     fn sheddable(&self, slot: u32) -> Option<(u32, u64)> {
         let entry = self.entries.get(slot).filter(|entry| entry.may_be_shed)?;
         Some((self.names.owners.get(entry.owner)?.client, pack(entry.deadline, slot)))
     }
 
-    /// The most handles of all clients together.
+    /// Returns the limit on handles over all clients.
     pub(super) fn max_total(&self) -> u32 {
         self.policy.max_handles.min(MAX_HANDLES)
     }
 
-    /// Something comes: if the limit of all is near, its order grows.
+    /// Extends the overall order for a new handle if the total limit is near.
     pub(super) fn grow_shed_order(&mut self) {
         if is_near(self.entries.len(), self.max_total()) {
             self.reach(SLOTS_AT_ONCE);
@@ -164,13 +165,13 @@ impl Core {
         self.shed_order.reached = to.max(from);
     }
 
-    /// What has the latest deadline of all that may be shed.
+    /// Returns the key of the sheddable handle with the latest deadline.
     pub(super) fn latest_of_all(&mut self) -> Option<u64> {
         self.reach(u32::MAX);
         self.shed_order.of_all()
     }
 
-    /// What has the latest deadline of a client's handles that may be shed.
+    /// Returns the key of a client's sheddable handle with the latest deadline.
     pub(super) fn latest_of(&mut self, client: u32) -> Option<u64> {
         if !self.shed_order.is_complete(client) {
             let owners = self.names.clients.get(client)?.owners.clone();
@@ -183,7 +184,7 @@ impl Core {
         self.shed_order.of(client)
     }
 
-    /// A client holds less: orders that are far from their limits go.
+    /// Shrinks the orders that are far from their limits after a client's handle was removed.
     pub(super) fn shrink_shed_order(&mut self, client: u32) {
         let tracked = self.names.clients.get(client).map_or(0, |client| client.entries);
         if self.shed_order.is_complete(client) && is_far(tracked, self.policy.max_handles_per_client) {

@@ -1,58 +1,58 @@
-//! Since when a client can have worked on a message: what waits in its own buffer is not worked on.
+//! Estimates when a client began processing a message, excluding time in the client's own buffer.
 //!
-//! Clients begin messages in the order in which they got them. So a message that had to wait began when one that was
-//! delivered before it ended, and not later than the last of these did.
+//! Clients start messages in delivery order. A buffered message therefore starts when an earlier
+//! one finishes, at the latest when the last of them does.
 
 use std::collections::VecDeque;
 
 use super::{Core, entry::DueAction};
 
-/// Groups with a limit of their own that are known at a time.
+/// The maximum number of cached group limits.
 const GROUPS_MAX: usize = 10_000;
 
-/// When a delivery was registered: milliseconds, and a number within them, so that no two are equal.
+/// A unique registration time: milliseconds plus a sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct DeliveryOrder(u64);
 
 impl DeliveryOrder {
     const WITHIN_BITS: u32 = 20;
 
-    /// The order of a delivery that comes now, after `self`.
+    /// Returns the order of a delivery at `now` that follows `self`.
     pub(super) fn next(self, now: i64) -> Self {
         let now = u64::try_from(now).unwrap_or(0) << Self::WITHIN_BITS;
         Self(now.max(self.0.saturating_add(1)))
     }
 
-    /// When that was.
+    /// Returns the time in milliseconds.
     pub(super) fn at(self) -> i64 {
         i64::try_from(self.0 >> Self::WITHIN_BITS).unwrap_or(i64::MAX)
     }
 }
 
-/// When a client ended messages, as far as that matters for those that it still has.
+/// The times at which a client finished messages, as far as they affect its open ones.
 ///
-/// Both orders and times grow: a later end of an earlier delivery takes the place of those before it.
+/// Both orders and times ascend: finishing an earlier delivery replaces the records of later ones.
 #[derive(Debug, Default)]
 pub(super) struct CompletionLog(VecDeque<(DeliveryOrder, i64)>);
 
 impl CompletionLog {
-    /// A client is done with a delivery. `older` is the latest that it still has of those before, and `tracked` how many it
-    /// has in all.
+    /// Records a finished delivery. `older` is the nearest earlier one still open, and `tracked`
+    /// the client's number of leases.
     fn note(&mut self, delivery: DeliveryOrder, now: i64, older: Option<DeliveryOrder>, tracked: u32) {
-        // Between these and this one the client has nothing, so that they say the same of all that it has.
+        // A record is redundant if no open delivery lies between it and this one.
         let is_redundant =
             |&(end, _): &(DeliveryOrder, i64)| end >= delivery || older.is_none_or(|older| end > older);
         while self.0.back().is_some_and(is_redundant) {
             self.0.pop_back();
         }
         self.0.push_back((delivery, now));
-        // Only messages that ended in another way leave more behind.
+        // Surplus records come only from leases that ended without an ack or nack.
         if self.0.len() > tracked as usize + 1 {
             self.0.pop_front();
         }
     }
 
-    /// When the last delivery before this one ended.
+    /// Returns the last time at which an earlier delivery finished.
     fn before(&self, delivery: DeliveryOrder) -> Option<i64> {
         let earlier = self.0.partition_point(|&(end, _)| end < delivery);
         self.0.get(earlier.checked_sub(1)?).map(|&(_, at)| at)
@@ -60,7 +60,7 @@ impl CompletionLog {
 }
 
 impl Core {
-    /// A client has acknowledged a message, or given it back, whatever became of that.
+    /// Records that a client acked or nacked a message, whatever the result.
     pub(super) fn record_completion(&mut self, now: i64, slot: u32) {
         let Some(entry) = self.entries.get(slot) else { return };
         let (order, owner) = (entry.order, entry.owner);
@@ -70,7 +70,7 @@ impl Core {
         }
     }
 
-    /// How long clients of a group may work on a message, milliseconds; 0: as long as the policy says.
+    /// Sets a group's processing time limit; 0 selects the policy's.
     pub fn set_work_limit(&mut self, group: &str, limit_ms: i64) {
         if limit_ms <= 0 {
             if !self.work_limits.is_empty() {
@@ -80,14 +80,14 @@ impl Core {
             *known = limit_ms;
         } else {
             if self.work_limits.len() >= GROUPS_MAX {
-                // Each is told again with the next receive or renewal of its group.
+                // Each group's next receive or renewal restores its limit.
                 self.work_limits.clear();
             }
             self.work_limits.insert(group.into(), limit_ms);
         }
     }
 
-    /// How long the client of a message may work on it, and since when it can have done so.
+    /// Returns a message's processing time limit and latest possible start.
     pub(super) fn work(&self, slot: u32) -> Option<Work> {
         let entry = self.entries.get(slot)?;
         let owner = self.names.owners.get(entry.owner)?;
@@ -102,10 +102,11 @@ impl Core {
         own.unwrap_or(self.policy.renew_max_time_ms)
     }
 
-    /// When the work on a message has to be looked at, if that is before `renew_at`.
+    /// Returns the time at which a message reaches its processing limit, if that is before
+    /// `renew_at`.
     pub(super) fn work_ends_before(&self, slot: u32, renew_at: i64) -> Option<i64> {
         let entry = self.entries.get(slot).filter(|entry| entry.action == DueAction::Renew)?;
-        // Without a look at what the client has ended: that only makes it later.
+        // This fast check ignores completions, which can only postpone the limit.
         let shortest = if self.work_limits.is_empty() {
             self.policy.renew_max_time_ms
         } else {
@@ -114,7 +115,7 @@ impl Core {
         if entry.order.at().saturating_add(shortest) >= renew_at {
             return None;
         }
-        // Without any renewal the lease is what the message was received with.
+        // A limit of zero disables renewal and leaves the initial lease intact.
         self.work(slot)
             .filter(|work| work.limit_ms > 0)
             .map(Work::ends)
@@ -122,16 +123,16 @@ impl Core {
     }
 }
 
-/// The work of a client on one message.
+/// A client's processing of one message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Work {
-    /// The client has not begun later.
+    /// The latest time at which processing can have begun.
     pub(super) since: i64,
     pub(super) limit_ms: i64,
 }
 
 impl Work {
-    /// When the limit is reached.
+    /// Returns the time at which the limit is reached.
     pub(super) fn ends(self) -> i64 {
         self.since.saturating_add(self.limit_ms)
     }
@@ -152,7 +153,8 @@ mod tests {
         }
     }
 
-    /// What is remembered says the same as all ends together, of every message that the client still has, and is not more than these.
+    /// For every open message the compact log agrees with the full history, and its size stays
+    /// bounded.
     #[test]
     fn the_last_end_of_an_earlier_delivery_is_known_of_all_that_is_held() {
         for seed in 0..200 {

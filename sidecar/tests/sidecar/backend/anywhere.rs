@@ -1,4 +1,5 @@
-//! A topic on three brokers: whoever waits gets what any of them has, at once, and waiting costs the brokers next to nothing.
+//! With a topic on three brokers, a waiting receive gets messages from any of them promptly and
+//! cheaply.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,24 +23,24 @@ use crate::backend::pop::pop_request;
 use crate::backend::scripted::{Answer, Scripted, ok, popped, refuse, route, service, stored};
 
 const BROKERS: [&str; 3] = ["a", "b", "c"];
-/// Whoever waits gets a message within this.
+/// The time within which a waiting receive must get a message.
 const SOON: Duration = Duration::from_secs(1);
 
-/// What lies on brokers, by address. Everybody hears when that changes.
+/// The messages on each broker, by address. Changes wake all waiters.
 struct Messages {
     ready: Mutex<BTreeMap<String, BTreeSet<i64>>>,
     changed: watch::Sender<()>,
-    /// How a broker behaves instead.
+    /// Injected faults per broker.
     broken: Mutex<BTreeMap<String, Broken>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Broken {
-    /// It takes requests and answers none.
+    /// The broker accepts requests but never responds.
     Silent,
-    /// It tells of messages that nobody gets.
+    /// The broker announces messages that no pop finds.
     Boasts,
-    /// It does not know NOTIFICATION.
+    /// The broker does not support NOTIFICATION.
     Old,
 }
 
@@ -68,7 +69,7 @@ impl Messages {
         if command.code == request::GET_ROUTEINFO_BY_TOPIC {
             return route(&BROKERS, 1);
         }
-        // The way there and back.
+        // The network round trip.
         sleep(Duration::from_millis(1)).await;
         let broken = self.broken.lock().get(&address).copied();
         let number =
@@ -120,7 +121,7 @@ fn told(has_messages: bool) -> Command {
     answer
 }
 
-/// Which messages one receive got, and when.
+/// Returns the messages of one receive and the time they arrived.
 async fn receive(service: &MessageService, max_messages: i32) -> (Vec<i64>, Instant) {
     let request = PopRequest {
         broker_name: None,
@@ -159,7 +160,7 @@ async fn many_that_wait_cost_the_brokers_as_much_as_one() {
         let all = join_all((0..500).map(|_| receive(&setup.service, 32))).await;
         assert!(all.iter().all(|(got, _)| got.is_empty()));
     }
-    // In a minute. Those that come at the same time do not know of each other's first look.
+    // Counted over a minute. Simultaneous receives each make their own first pop.
     let (pops, listened) =
         (transport.count(request::POP_MESSAGE), transport.count(request::NOTIFICATION));
     assert!(pops <= 3 * 500 + 9, "{pops}");
@@ -175,7 +176,8 @@ async fn many_that_wait_cost_the_brokers_as_much_as_one() {
     assert!(pops <= 6, "who comes while another waits asks nobody: {pops}");
 }
 
-/// Messages come at any time on any broker, singly and many at once, while receives come and go.
+/// Messages arrive at arbitrary times and brokers, singly and in bursts, while receives come and
+/// go.
 #[tokio::test(start_paused = true)]
 async fn nothing_lies_anywhere_while_somebody_waits() {
     let (messages, transport) = Messages::new();
@@ -222,7 +224,7 @@ async fn a_receive_that_is_given_up_takes_nobodys_turn() {
     let waits = receive(&setup.service, 32);
     let others = async {
         for n in 0..50 {
-            // Some are given up while they wait, some when the message has just come.
+            // Some receives are cancelled while waiting, others just as a message arrives.
             let given_up = timeout(Duration::from_millis(100 + n % 3), receive(&setup.service, 32));
             assert!(given_up.await.is_err());
         }
@@ -248,7 +250,7 @@ async fn a_broker_that_answers_nothing_hides_no_message_of_the_others() {
         };
         let ((got, at), sent) = tokio::join!(receive(&setup.service, 32), sent);
         assert_eq!(got, [n as i64]);
-        // The first that comes when nobody waits any more finds out anew.
+        // The first receive after an idle period must rediscover the brokers' state.
         assert!(at - sent < if n == 0 { 3 * SOON } else { SOON }, "{n}: {:?}", at - sent);
     }
 }

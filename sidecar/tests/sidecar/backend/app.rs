@@ -1,4 +1,4 @@
-//! The whole sidecar on loopback with real gRPC clients, its brokers played by a function.
+//! Tests the whole sidecar on loopback with real gRPC clients and scripted brokers.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -71,7 +71,7 @@ impl Running {
     }
 }
 
-/// A broker named `a` that stores what it gets; a send waits for `go` if there is one.
+/// Returns a broker named `a` that stores messages. Sends wait for `go`, if given.
 fn broker(go: Option<Arc<Notify>>, arrived: Arc<Notify>) -> Arc<Scripted> {
     Scripted::waiting(move |_, command| {
         let (go, arrived) = (go.clone(), Arc::clone(&arrived));

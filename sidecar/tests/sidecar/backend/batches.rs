@@ -1,4 +1,4 @@
-//! Leases of many callers gather while requests are under way, and go to each broker as it can take them.
+//! Leases from many callers queue behind requests in flight and are batched as each broker allows.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -29,7 +29,7 @@ pub(crate) fn both(config: &mut Config) {
     config.enable_batch_change_invisible_time = true;
 }
 
-/// How a broker that takes everything answers.
+/// Responds like a broker that supports every request.
 pub(crate) fn willing(command: &Command) -> Answer {
     match command.code {
         request::GET_ROUTEINFO_BY_TOPIC => route(&["a", "b"], 4),
@@ -55,7 +55,7 @@ fn is_about_leases(code: i32) -> bool {
     .contains(&code)
 }
 
-/// Broker `a` answers what is about leases only when it is let; `b` answers at once.
+/// Broker `a` needs a permit to answer each lease request; `b` answers at once.
 fn gated() -> (Arc<Scripted>, Arc<Semaphore>) {
     let gate = Arc::new(Semaphore::new(0));
     let transport = {
@@ -74,7 +74,7 @@ fn gated() -> (Arc<Scripted>, Arc<Semaphore>) {
     (transport, gate)
 }
 
-/// Lets all tasks that can run do so.
+/// Lets all runnable tasks run.
 pub(crate) async fn settled() {
     for _ in 0..200 {
         tokio::task::yield_now().await;
@@ -104,7 +104,7 @@ async fn acks_and_changes_of_many_callers_gather_while_requests_are_under_way() 
         let (transport, gate) = gated();
         let service = service(transport.clone(), both).service;
         let callers = (0..100_i64).map(|n| {
-            // None ends in 7, which the broker would call stale.
+            // No offset ends in 7, which the broker would reject as stale.
             let (service, offset) = (service.clone(), n * 10);
             tokio::spawn(async move {
                 match single {
@@ -180,7 +180,7 @@ async fn one_slow_broker_holds_up_no_other_and_there_is_an_end_to_what_waits() {
     let clock = Arc::new(ManualClock::new(1_000_000));
     let service =
         MessageService::new(shared, Arc::new(Live::fixed(config)), clock, metrics.clone());
-    // Four batches are under way, 65,536 leases wait, and for 368 there is no room.
+    // Four batches are in flight, 65,536 leases are queued and 368 do not fit.
     let mut slow = Vec::new();
     for count in [4 * 1_024, 65_536 + 368] {
         let service = service.clone();
@@ -212,7 +212,7 @@ async fn nobody_waits_longer_for_a_request_to_begin_than_for_its_answer() {
     let began = tokio::time::Instant::now();
     let results = service.ack((0..6_000).map(|offset| lease("a", offset)).collect()).await;
     assert!(results[..4_096].iter().all(|result| *result == Err(BackendError::Timeout)));
-    // These were not yet late when the first request ended without an answer, at the very time-out.
+    // These had not yet timed out at the instant when the first request did.
     assert!(
         results[4_096..]
             .iter()

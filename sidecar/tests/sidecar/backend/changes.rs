@@ -1,4 +1,4 @@
-//! Topics and brokers that change while a route to them is remembered.
+//! Topics and brokers that change while their route is cached.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +35,7 @@ use crate::backend::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Lets tasks that wait for nothing but each other come to rest.
+/// Yields until the other tasks are idle.
 async fn settle() {
     for _ in 0..20 {
         tokio::task::yield_now().await;
@@ -188,7 +188,7 @@ async fn a_topic_that_left_a_broker_is_used_where_it_still_is() {
     assert_eq!(transport.count(request::GET_ROUTEINFO_BY_TOPIC), 4);
 }
 
-/// Two brokers, each the only one who knows its own part of each topic.
+/// Two brokers, each of which knows only its own part of a topic.
 fn pair(a_is_down: &Arc<AtomicBool>) -> Arc<Scripted> {
     let down = Arc::clone(a_is_down);
     Scripted::new(move |address, command| {
@@ -268,7 +268,7 @@ async fn topics_take_turns_each_on_its_own() {
             let request = SendRequest { topic: topic.into(), ..send_request(1) };
             setup.service.send(request).await.expect("stored");
         }
-        // Also a topic whose route is looked up anew between two sends uses all its queues.
+        // A topic uses all its queues even if its route is refreshed between sends.
         advance(25 * SECOND).await;
         settle().await;
     }
@@ -280,7 +280,7 @@ async fn topics_take_turns_each_on_its_own() {
     assert!(used.values().all(|queues| queues.len() == 8), "{used:?}");
 }
 
-/// What the service says of itself after it was asked for the route of T.
+/// Returns the service's metrics after a lookup of topic T.
 async fn metrics_after_a_route(transport: Arc<dyn Transport>, namesrv_addr: &str) -> String {
     let metrics = BackendMetrics::default();
     let mut registry = Registry::default();

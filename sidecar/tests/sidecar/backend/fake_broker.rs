@@ -1,4 +1,4 @@
-//! A broker over TCP that does what a test tells it to.
+//! A scriptable TCP broker.
 
 use std::{
     net::SocketAddr,
@@ -18,7 +18,7 @@ use tokio::{
 };
 use waybill_protocol::remoting::{Command, decode, encode};
 
-/// What is written to a connection.
+/// Output for a connection.
 #[derive(Debug)]
 pub(crate) enum Out {
     Frame(Command),
@@ -28,7 +28,7 @@ pub(crate) enum Out {
 
 pub(crate) type Reply = mpsc::UnboundedSender<Out>;
 
-/// So many sockets at one address at which nobody listens yet, and nobody else will: what is bound is given to no other test.
+/// Binds `COUNT` sockets to one address without listening, which reserves it for this test.
 pub(crate) fn places<const COUNT: usize>() -> (SocketAddr, [TcpSocket; COUNT]) {
     let mut address = SocketAddr::from(([127, 0, 0, 1], 0));
     let sockets = std::array::from_fn(|_| {
@@ -92,7 +92,7 @@ impl FakeBroker {
         Self { address, state, accepting }
     }
 
-    /// Ends it; then nobody listens at its address, and its connections are closed.
+    /// Stops listening and closes all connections.
     pub(crate) async fn stop(mut self) {
         self.accepting.abort();
         let _aborted = (&mut self.accepting).await;
@@ -103,12 +103,12 @@ impl FakeBroker {
         }
     }
 
-    /// How many connections were made to it.
+    /// Returns the number of connections accepted.
     pub(crate) fn connections(&self) -> usize {
         self.state.connections.load(Ordering::SeqCst)
     }
 
-    /// Every command that came, in order.
+    /// Returns all commands received, in order.
     pub(crate) fn seen(&self) -> Vec<Command> {
         self.state.seen.lock().clone()
     }

@@ -1,4 +1,4 @@
-//! Leases: finished, changed, given back, one by one and many at once.
+//! Acks, changes and releases of leases, singly and in batches.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub(crate) fn changed() -> Command {
     answer
 }
 
-/// The answer of a broker that takes batches of changes: an entry at an offset that ends in 7 is stale.
+/// Answers a batch of changes, rejecting offsets that end in 7 as stale.
 pub(crate) fn changed_batch(command: &Command) -> Answer {
     let body = BatchChangeInvisibleBody::from_json(&command.body).expect("a batch");
     let entry = |offset: i64| match offset % 10 {
@@ -106,7 +106,7 @@ async fn a_lease_that_is_over_is_refused_where_the_broker_would_say_ok() {
     let acks = async || setup.service.ack(vec![lease("a", 1)]).await;
     setup.clock.step(3_600_000);
     assert_eq!(acks().await, [Ok(())], "only the broker knows its time");
-    // It is 990,000 there, and the handle ends at 1,050,000.
+    // The broker's time is 990,000, and the lease expires at 1,050,000.
     setup.service.pop(pop_from("a")).await.expect("a message");
     setup.clock.step(-7_200_000);
     assert_eq!(acks().await, [Ok(())], "the clock of this machine does not matter");
@@ -127,7 +127,8 @@ async fn a_lease_that_is_over_is_refused_where_the_broker_would_say_ok() {
     let waybill = two_brokers(|_, _| Ok(ok()));
     let setup = service(waybill, |_| {});
     setup.clock.set(9_000_000);
-    // The lease may have been extended by another sidecar: the handle stays the same, and the broker knows.
+    // Another sidecar may have extended the lease under the same handle, which only the broker
+    // knows.
     for _ in 0..2 {
         assert_eq!(setup.service.ack(vec![lease("a", 1)]).await, [Ok(())]);
     }
@@ -219,7 +220,7 @@ async fn a_batch_of_changes_costs_as_few_requests_as_the_limit_allows() {
     assert_eq!(entry.extra_info, handle("a", 1).to_string());
 }
 
-/// `waybill lease list` tells why a lease ends when it does.
+/// `waybill lease list` needs the initiator to explain a lease's deadline.
 #[tokio::test]
 async fn changes_say_on_whose_behalf_they_are() {
     for batches in [false, true] {
@@ -374,7 +375,7 @@ async fn batch_acks_are_used_where_they_say_what_became_of_each() {
         _ => panic!("{command:?}"),
     });
     let setup = service(waybill.clone(), |config| config.enable_batch_ack = true);
-    // A copy, a stale one, and not in the order of offsets.
+    // The entries are unordered and include a duplicate and a stale lease.
     let leases = [9, 7, 3, 9].map(|offset| lease("a", offset)).to_vec();
     let results = setup.service.ack(leases).await;
     let stale = BackendError::InvalidReceiptHandle("it names no living delivery".into());

@@ -1,4 +1,4 @@
-//! The sidecar towards brokers: the connection, routes and the message service; and its own port, with real clients.
+//! Tests of broker connections, routes, the message service and the client port.
 
 mod anywhere;
 mod app;
@@ -18,7 +18,7 @@ mod switches;
 mod tls;
 mod upgrade;
 
-/// What must happen, happens within this, however busy the machine.
+/// A timeout that is long enough even on a busy machine.
 const LONG: std::time::Duration = std::time::Duration::from_secs(20);
 
 /// Fails instead of hanging.

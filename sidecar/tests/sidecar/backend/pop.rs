@@ -1,4 +1,4 @@
-//! Pops: what Apache really answered, and every rule of how handles come about.
+//! Tests pops against recorded Apache responses and every rule for building handles.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -288,7 +288,7 @@ async fn the_wait_for_an_answer_is_the_poll_and_a_margin() {
     assert_eq!(setup.service.pop(short).await.err(), Some(BackendError::Timeout));
 }
 
-/// A broker that answers a pop only when it is told to, with two messages.
+/// A broker that answers a pop with two messages, but only on command.
 struct SlowBroker {
     transport: Arc<Scripted>,
     asked: Arc<Notify>,
@@ -326,7 +326,8 @@ impl SlowBroker {
         Self { transport, asked, go, returned }
     }
 
-    /// Lets the pop be answered; both messages must come back, visible at once and not counted.
+    /// Answers the pop and checks that both messages are released at once without counting an
+    /// attempt.
     async fn answer_and_get_both_back(&self) {
         self.go.notify_one();
         let _both = soon(self.returned.acquire_many(2)).await.expect("open");
@@ -356,7 +357,8 @@ async fn messages_for_a_client_that_has_gone_are_given_back() {
     broker.answer_and_get_both_back().await;
 }
 
-/// A broker that stood still: the client was told that it is late, and its messages must not stay hidden for their whole lease.
+/// After a broker stall the client has timed out, and its messages must not stay invisible until
+/// expiry.
 #[tokio::test(start_paused = true)]
 async fn messages_of_an_answer_that_comes_too_late_are_given_back() {
     let broker = SlowBroker::new();

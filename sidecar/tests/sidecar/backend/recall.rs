@@ -1,4 +1,4 @@
-//! What is asked of a broker about delayed messages, and what is made of its answers.
+//! Broker requests and responses for delayed messages.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ async fn refusals_are_told_apart() {
     assert_eq!(result, Err(BackendError::UnknownBroker("broker-x".into())));
 }
 
-/// A broker that keeps messages for a shorter time than the sidecar allows.
+/// The broker's maximum delay is shorter than the sidecar's.
 #[tokio::test]
 async fn what_is_too_far_for_the_broker_is_an_illegal_time_and_no_other_refusal_is() {
     let remark =

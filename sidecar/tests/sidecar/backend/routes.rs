@@ -1,4 +1,4 @@
-//! Where topics are looked for, and what is remembered.
+//! Route lookup and caching.
 
 use std::{
     sync::{
@@ -249,7 +249,7 @@ async fn others_are_asked_as_soon_as_the_configuration_names_them() {
     let service = MessageService::new(transport.clone(), live, clock, BackendMetrics::default());
     let brokers = async || {
         let before = service.route("T").await.map(|route| route.broker_names());
-        // What is out of date is used while it is looked up again.
+        // An outdated route is used during its refresh.
         tokio::time::sleep(Duration::from_millis(1)).await;
         let after = service.route("T").await.map(|route| route.broker_names());
         (before, after)
@@ -258,14 +258,14 @@ async fn others_are_asked_as_soon_as_the_configuration_names_them() {
     let both = vec!["a-0".to_owned(), "a-1".to_owned()];
     assert_eq!(brokers().await, (Ok(first.clone()), Ok(first.clone())));
     write("a-0:10911;a-1:10911");
-    // Well before a route is looked up again by itself.
+    // This is well before the regular refresh.
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert_eq!(brokers().await, (Ok(first), Ok(both.clone())));
     write("a-1:10911");
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert_eq!(brokers().await, (Ok(both), Ok(second)));
 
-    // One that falls silent and is then none any more is not asked for ever.
+    // Probing of an unresponsive source stops once it is removed from the configuration.
     write("a-1:10911;gone:10911");
     tokio::time::sleep(Duration::from_secs(4)).await;
     let _looked_up = brokers().await;

@@ -1,4 +1,4 @@
-//! A transport that answers by a function, without sockets; and what the functions need.
+//! A socket-free transport that answers through a function, and helpers for such functions.
 
 use std::{
     collections::BTreeMap,
@@ -33,16 +33,16 @@ use waybill_sidecar::{
 pub(crate) type Answer = Result<Command, TransportError>;
 type Handler = dyn Fn(String, Command) -> BoxFuture<'static, Answer> + Send + Sync;
 
-/// Everything that was asked: address and request.
+/// Records the address and command of every request.
 pub(crate) struct Scripted {
     handler: Box<Handler>,
     seen: Mutex<Vec<(String, Command)>>,
-    /// The number of the connection to every address.
+    /// The connection number reported for every address.
     pub(crate) connection: AtomicU64,
 }
 
 impl Scripted {
-    /// Answers by a function that need not wait.
+    /// Creates a transport from a synchronous function.
     pub(crate) fn new(
         handler: impl Fn(&str, &Command) -> Answer + Send + Sync + 'static,
     ) -> Arc<Self> {
@@ -123,7 +123,7 @@ pub(crate) fn refuse(code: i32, remark: &str) -> Answer {
     Ok(Command::response(code, remark))
 }
 
-/// As a broker of Apache would say it.
+/// Marks a response as coming from an Apache broker.
 pub(crate) fn java(mut answer: Command) -> Command {
     answer.language = Language::Java;
     answer
@@ -160,7 +160,7 @@ pub(crate) fn route(brokers: &[&str], queues: i32) -> Answer {
     Ok(ok().with_body(all.to_json()))
 }
 
-/// A route over broker `a` at an address, or the list of all brokers with it alone.
+/// Returns a route or broker list with only broker `a` at `address`.
 pub(crate) fn route_to(code: i32, address: std::net::SocketAddr) -> Answer {
     let mut part = route_of("a", 4, 6);
     for data in &mut part.broker_datas {

@@ -1,4 +1,4 @@
-//! What is asked of brokers besides pops, and what is made of their answers.
+//! Broker requests other than pops, and the handling of their responses.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -33,7 +33,7 @@ pub(crate) fn send_request(messages: usize) -> SendRequest {
     }
 }
 
-/// The answer to a send of so many messages.
+/// Returns the response to a send of this many messages.
 pub(crate) fn sent(messages: usize) -> Command {
     let ids: Vec<String> = (0..messages).map(|n| format!("ID{n}")).collect();
     let mut answer = ok();
@@ -269,7 +269,8 @@ async fn every_broker_hears_who_is_alive_and_the_most_impatient_one_counts() {
     );
 }
 
-/// Found by the simulation: while one broker was silent, another did not hear of clients for 3 s, and returned what they held.
+/// An unresponsive broker must not delay liveness reports to another, which would then release
+/// leases.
 #[tokio::test(start_paused = true)]
 async fn a_silent_source_of_routes_does_not_keep_known_brokers_from_hearing_who_is_alive() {
     let transport = Scripted::waiting(|_, command| match command.code {

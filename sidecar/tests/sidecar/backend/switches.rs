@@ -1,4 +1,4 @@
-//! Switches that are flipped while acks are under way.
+//! Settings that change while acks are in flight.
 
 use std::{collections::BTreeMap, ops::Range, path::Path, sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::backend::{
     scripted::{Answer, Scripted, lease, ok, refuse, service, two_brokers},
 };
 
-/// An ack of an offset that ends in 7 is stale, however it comes.
+/// Offsets that end in 7 are stale, in single and batch acks alike.
 fn code_of(offset: i64) -> i32 {
     if offset % 10 == 7 { response::NO_MESSAGE } else { response::SUCCESS }
 }
@@ -42,7 +42,7 @@ fn answer(command: &Command) -> Answer {
     }
 }
 
-/// A broker that answers acks only when it is let.
+/// A broker that needs a permit to answer each ack.
 fn gated() -> (Arc<Scripted>, Arc<Semaphore>) {
     let gate = Arc::new(Semaphore::new(0));
     let held = Arc::clone(&gate);
@@ -69,7 +69,7 @@ fn write(path: &Path, batches: bool) {
 
 type Initiator = (i64, JoinHandle<Vec<Result<(), BackendError>>>);
 
-/// So many callers, each with one ack.
+/// Spawns one caller with one ack per offset.
 async fn acks(service: &MessageService, offsets: Range<i64>) -> Vec<Initiator> {
     let callers = offsets.map(|offset| {
         let service = service.clone();
@@ -97,7 +97,7 @@ async fn switches_take_effect_at_the_next_request_and_no_ack_is_lost_or_sent_twi
         || [request::ACK_MESSAGE, request::BATCH_ACK_MESSAGE].map(|code| transport.count(code));
     let mut next = 0;
     for batches in [true, false, true, false] {
-        // Some are at the broker and the others wait for their turn when the switch is flipped.
+        // Some acks are in flight and the rest queued when the setting changes.
         let mut callers = acks(&service, next..next + HALF).await;
         let before = sent();
         write(&path, batches);

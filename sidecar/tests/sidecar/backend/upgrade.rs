@@ -1,4 +1,4 @@
-//! A broker over TCP that comes back as another program.
+//! A TCP broker that restarts as a different program.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::backend::{
     scripted::{lease, refuse, route_to, service},
 };
 
-/// A broker that takes batches, or does not.
+/// Starts a broker with or without batch support.
 fn broker(place: TcpSocket, takes_batches: bool) -> FakeBroker {
     let listener = place.listen(BACKLOG).expect("listen");
     let address = listener.local_addr().expect("an address");
@@ -43,7 +43,7 @@ fn asked(broker: &FakeBroker) -> [usize; 2] {
         .map(|code| seen.iter().filter(|command| command.code == code).count())
 }
 
-/// Seven changes and seven acks. False if the connection broke.
+/// Sends seven changes and seven acks. Returns false if the connection broke.
 async fn ask(service: &MessageService) -> bool {
     let changes = service.change_invisible((10..17).map(change).collect()).await;
     let acks = service.ack((0..7).map(|offset| lease("a", offset)).collect()).await;
@@ -68,7 +68,8 @@ async fn a_broker_that_is_replaced_is_asked_for_batches_again() {
     assert_eq!(asked(&old), [1, 1], "once, and not again over this connection");
     old.stop().await;
     let new = broker(second, true);
-    // The first call may still meet the old connection, or the pause after it; what is learnt lasts ten minutes.
+    // The first call may hit the old connection or the reconnect pause. Feature support is cached
+    // for ten minutes.
     let again = async {
         while !ask(&service).await {
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -1,4 +1,4 @@
-//! Access control: who is let in, and to what, through the real server.
+//! Tests authentication and authorization through the real server.
 
 use std::path::{Path, PathBuf};
 
@@ -24,7 +24,7 @@ const SENDER: (&str, &str) = ("sender", "sender-secret");
 const WORKER: (&str, &str) = ("worker", "worker-secret");
 const OTHER: (&str, &str) = ("other", "other-secret");
 
-/// A sidecar that lets in who is in the file.
+/// A sidecar with a users file.
 struct Guarded {
     world: World,
     file: PathBuf,
@@ -53,13 +53,13 @@ impl Guarded {
         Peer { credentials, ..self.world.peer(id).await }
     }
 
-    /// The state of the file becomes another one; `so` tells from `/config`'s part about users when that is over.
+    /// Replaces the users file and waits until the users section of `/config` satisfies `so`.
     async fn rewrite(&self, users: &str, so: impl Fn(&serde_json::Value) -> bool) {
         replace(&self.file, users);
         self.world.until("the file is read again", || so(&self.world.access.status())).await;
     }
 
-    /// How often calls were refused for the reason.
+    /// Returns the number of calls rejected for this reason.
     fn refused(&self, reason: &str) -> u64 {
         let mut registry = prometheus_client::registry::Registry::default();
         self.world.access.register(&mut registry);
@@ -78,7 +78,8 @@ fn replace(file: &Path, text: &str) {
     std::fs::rename(new, file).expect("replaced");
 }
 
-/// Every call that names topic `t` or group `g`, and its code; telemetry by the code of the stream's end.
+/// Makes every call on topic `t` or group `g` and returns the codes; for telemetry, the stream's
+/// final code.
 async fn every_call(peer: &mut Peer) -> Vec<(&'static str, Code)> {
     let (topic, group) = (Some(resource("t")), Some(resource("g")));
     let mut codes = Vec::new();
@@ -295,7 +296,8 @@ async fn nobody_keeps_the_dead_client_of_another_group_alive() {
     let outgoing = other.request(tokio_stream::wrappers::ReceiverStream::new(outgoing));
     let mut answers = other.client.telemetry(outgoing).await.expect("a stream").into_inner();
 
-    // The worker is silent from here on, and whatever the other may do by itself it does under the worker's name.
+    // The worker stops calling, and the other user makes its own permitted calls under the worker's
+    // id.
     guarded.world.clock.advance(119_000);
     let (topic, group) = (Some(resource("other")), Some(resource("other")));
     let request = other.request(v2::HeartbeatRequest { group: group.clone(), client_type: 0 });
@@ -380,7 +382,7 @@ async fn permissions_and_secrets_change_while_clients_are_there() {
     let mut sender = guarded.peer("s", Some(SENDER)).await;
     assert_eq!(code(sender.send(messages(1)).await.status), Code::Ok);
 
-    // A file with a mistake changes nothing, and is told.
+    // An invalid file is reported and ignored.
     guarded
         .rewrite("users: [{ accessKey: sender, secretKey: '' }]", |shown| !shown["error"].is_null())
         .await;

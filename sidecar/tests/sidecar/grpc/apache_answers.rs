@@ -1,5 +1,6 @@
-//! The questions that real Apache RocketMQ 5.5 was asked (`data/apache-answers.tsv`), asked here. The codes must be the
-//! same, and for what a client did wrong the words too, but for [`DIFFERENT`].
+//! Replays the requests recorded against Apache RocketMQ 5.5 in `data/apache-answers.tsv`.
+//!
+//! Codes must match, and so must the texts of client errors, except for [`DIFFERENT`].
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use waybill_protocol::grpc::v2::{
 };
 use waybill_protocol::remoting::codes::{request, response};
 
-/// Where ours answers otherwise, and why.
+/// The cases in which Waybill answers differently, with reasons.
 const DIFFERENT: [(&str, Code, &str); 16] = [
     ("tx.end.garbage_id", Code::InvalidTransactionId, "the precise code"),
     ("recall.garbage", Code::BadRequest, "the precise code"),
@@ -35,7 +36,7 @@ const DIFFERENT: [(&str, Code, &str); 16] = [
     ("ack.wrong_group", Code::InvalidReceiptHandle, "no OK without effect"),
 ];
 
-/// Whose words are other than Apache's: a broker's text, or better ones.
+/// The cases whose text differs from Apache's, because it comes from the broker or is clearer.
 const OWN_WORDS: [&str; 10] = [
     "route.missing",
     "route.dlq_absent",
@@ -49,7 +50,7 @@ const OWN_WORDS: [&str; 10] = [
     "dlq.forward_twice",
 ];
 
-/// Code and words, by question.
+/// Code and text by case.
 type Answers = BTreeMap<String, (Code, String)>;
 
 fn apache() -> Answers {
@@ -357,7 +358,7 @@ async fn ask_types(asker: &mut Asker) {
 }
 
 async fn ask_receives(asker: &mut Asker) {
-    // A topic without messages: what is asked is how the poll ends.
+    // The topic is empty, because these cases test how a poll ends.
     let other = |request: &mut ReceiveMessageRequest| {
         request.message_queue =
             Some(v2::MessageQueue { topic: Some(resource("other")), ..Default::default() });

@@ -1,4 +1,4 @@
-//! Bodies, how they are encoded, and their digests, as the published clients expect them; and kinds of messages that are not built.
+//! Body encodings and digests as published clients expect them, and unimplemented message types.
 
 use crate::grpc::common::*;
 use waybill_protocol::grpc::v2::{
@@ -37,7 +37,7 @@ async fn a_body_comes_as_it_was_sent_with_its_encoding_and_digest() {
     }
 }
 
-/// Producers of the remoting protocol compress with zlib, under a flag that has no other name here than GZIP. Some clients fail on it.
+/// Remoting producers use zlib, which gRPC could label only as GZIP. Some clients fail on that.
 #[tokio::test]
 async fn what_clients_cannot_read_comes_as_it_was_before_it_was_compressed() {
     let world = World::new().await;
@@ -53,7 +53,7 @@ async fn what_clients_cannot_read_comes_as_it_was_before_it_was_compressed() {
     assert_eq!(system.body_digest, Some(Digest { r#type: DigestType::Md5.into(), checksum }));
 }
 
-/// A producer's digest is not looked at, whether it is right, wrong or of no known kind, as upstream does not.
+/// As in Apache's proxy, a producer's digest is ignored, whether right, wrong or of unknown type.
 #[tokio::test]
 async fn a_digest_of_a_producer_decides_nothing() {
     let world = World::new().await;
@@ -83,7 +83,8 @@ async fn an_encoding_that_nobody_knows_is_refused() {
     assert_eq!(peer.receive(receive()).await.code(), Code::MessageNotFound, "nothing was stored");
 }
 
-/// Lite topics and priorities: NOT_IMPLEMENTED where they would be right, the conflict of types where they would be wrong anyway.
+/// Lite and priority messages get NOT_IMPLEMENTED on a matching topic and a type conflict on
+/// others.
 #[tokio::test]
 async fn lite_topics_and_priorities_are_not_implemented() {
     let world = World::new().await;

@@ -1,4 +1,4 @@
-//! C29: bytes that mean nothing, sent to every method beside a good client. The server answers, and does not panic.
+//! Sends garbage to every method alongside a valid client. The server must respond and not panic.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -31,7 +31,7 @@ const METHODS: [&str; 15] = [
 ];
 const ROUNDS: usize = 60;
 
-/// Bytes as they are.
+/// A codec that passes bytes through.
 #[derive(Clone, Copy, Default)]
 struct Raw;
 
@@ -69,7 +69,7 @@ impl Decoder for Raw {
     }
 }
 
-/// Requests in order, to be spoilt.
+/// Returns valid requests to corrupt.
 fn good_requests() -> Vec<Bytes> {
     let handle = format!("0 {START} 60000 0 0 broker-a 0 0 0");
     vec![
@@ -151,7 +151,7 @@ fn frame(bytes: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) 
     bytes.extend_from_slice(payload);
 }
 
-/// A server that stood still for some seconds finds with one read all calls that its clients began and gave up meanwhile.
+/// After a stall, the server reads at once all calls that clients started and cancelled meanwhile.
 #[tokio::test]
 async fn calls_that_were_given_up_before_they_were_seen_do_not_end_the_connection() {
     const HEADERS: u8 = 1;
@@ -163,7 +163,7 @@ async fn calls_that_were_given_up_before_they_were_seen_do_not_end_the_connectio
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     frame(&mut bytes, SETTINGS, 0, 0, &[]);
     for call in 0..1_000 {
-        // POST, http, and a path as it is.
+        // POST, http and a literal path.
         frame(&mut bytes, HEADERS, 4, 2 * call + 1, b"\x83\x86\x04\x02/x");
         frame(&mut bytes, RESET, 0, 2 * call + 1, &[0, 0, 0, 8]);
     }

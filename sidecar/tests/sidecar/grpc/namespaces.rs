@@ -1,4 +1,4 @@
-//! Namespaces: the same names in two of them are two topics and two groups, in every call, and clients see the names they know.
+//! Namespaces separate topics and groups in every call, and clients see their own names.
 
 use crate::grpc::common::*;
 use waybill_protocol::grpc::v2::{
@@ -218,7 +218,8 @@ async fn a_namespace_that_cannot_be_one_is_refused_and_nothing_is_taken() {
     }
 }
 
-/// The published Node client says its namespace in the header of every call, but not of what it receives from.
+/// The published Node client sends its namespace in every call's header, but not in a receive's
+/// resources.
 #[tokio::test]
 async fn a_namespace_in_the_header_is_that_of_all_that_says_none() {
     fn within<Q>(peer: &Peer, namespace: &str, message: Q) -> tonic::Request<Q> {

@@ -1,5 +1,5 @@
-//! Receives over the real gRPC server: what comes, how it is leased, and that nothing is lost when the client is not
-//! there to take it.
+//! Tests receives over the real gRPC server: contents, leases and release when the client
+//! disappears.
 
 use crate::grpc::common::broker::Fault;
 use crate::grpc::common::*;
@@ -79,7 +79,7 @@ async fn with_renewal_switched_off_the_lease_is_the_groups() {
     assert_eq!(peer.receive(asked).await.code(), Code::IllegalInvisibleTime);
 }
 
-/// C05: nothing is taken when the request is not in order.
+/// An invalid request leases no message.
 #[tokio::test]
 async fn a_bad_duration_takes_no_message() {
     let world = World::new().await;
@@ -93,7 +93,7 @@ async fn a_bad_duration_takes_no_message() {
     assert_eq!(world.brokers.seen(request::POP_MESSAGE).len(), 0);
 }
 
-/// C10: a client without settings is told to send them, and no message is taken.
+/// A client without settings is rejected, and no message is leased.
 #[tokio::test]
 async fn a_client_without_settings_takes_no_message() {
     let world = World::new().await;
@@ -200,7 +200,8 @@ async fn an_ordered_group_is_popped_in_order() {
     assert_eq!((pop.order, pop.attempt_id.as_deref()), (Some(true), Some("attempt-1")));
 }
 
-/// So that the broker can tell members of a group that subscribe to different topics. What a client's settings do not say is not known.
+/// The broker needs the list to detect members with different subscriptions. Only settings can
+/// supply it.
 #[tokio::test]
 async fn all_topics_that_a_client_subscribes_to_are_told_to_the_broker() {
     let world = World::new().await;
@@ -242,8 +243,8 @@ async fn the_broker_that_is_asked_for_is_asked() {
     assert!(received.handles().iter().all(|handle| handle.contains("broker-b")));
 }
 
-/// C09: the connection breaks while the client waits; what the broker gives out afterwards is not hidden for a whole
-/// lease.
+/// The connection breaks during the poll. Messages leased afterwards must not stay invisible until
+/// expiry.
 #[tokio::test]
 async fn messages_popped_for_a_client_that_went_away_are_given_back() {
     for request in [receive(), auto_renew()] {
@@ -255,7 +256,7 @@ async fn messages_popped_for_a_client_that_went_away_are_given_back() {
         world.until("the poll waits", || world.brokers.seen(request::POP_MESSAGE).len() == 1).await;
         waiting.abort();
         assert!(waiting.await.is_err());
-        // Until the server has seen it, a message would rightly go to the first client.
+        // Until the server notices the disconnect, a message would rightly go to the first client.
         world.until("the server notices", || world.metric("waybill_receives_waiting") == 0.0).await;
         other.send(messages(1)).await;
         world
@@ -277,13 +278,13 @@ async fn messages_popped_for_a_client_that_went_away_are_given_back() {
     }
 }
 
-/// C09: the client resets the stream before it has read the answer to its end.
+/// The client resets the stream before reading it to the end.
 #[tokio::test]
 async fn messages_of_an_answer_that_is_not_read_are_given_back() {
     for request in [receive(), auto_renew()] {
         let world = World::new().await;
         let mut peer = world.client("c", simple()).await;
-        // More than the windows of the connection take, so that the answer cannot have been written whole.
+        // Exceed the HTTP/2 windows, so that the response cannot have been written completely.
         let large = |n: usize| v2::Message {
             body: vec![1; 1024 * 1024].into(),
             ..message(&format!("M{n}"))

@@ -1,4 +1,4 @@
-//! A whole sidecar whose mounted ConfigMap is swapped under it, as the kubelet does it.
+//! Swaps a running sidecar's mounted ConfigMap as the kubelet does.
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -36,7 +36,7 @@ impl ConfigMap {
         self.dir.path().join("sidecar.yaml")
     }
 
-    /// A new folder, then `..data` is turned to it at once, then the old folder goes.
+    /// Writes a new folder, atomically points `..data` at it and deletes the old one.
     fn swap(&mut self, text: &str) {
         let at = |name: &str| self.dir.path().join(name);
         let (old, new) = (format!("..state_{}", self.state), format!("..state_{}", self.state + 1));
@@ -51,7 +51,7 @@ impl ConfigMap {
     }
 }
 
-/// What the admin port answers to a GET.
+/// Returns the admin port's response to a GET.
 async fn get(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(address).await.expect("connect");
     let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
@@ -61,7 +61,7 @@ async fn get(address: SocketAddr, path: &str) -> String {
     answer.split_once("\r\n\r\n").expect("a body").1.to_owned()
 }
 
-/// `/config`, as soon as it is so.
+/// Waits until `/config` satisfies a condition and returns it.
 async fn config_that(address: SocketAddr, so: impl Fn(&Value) -> bool) -> Value {
     let found = tokio::time::timeout(crate::grpc::common::PATIENCE, async {
         loop {
@@ -82,7 +82,7 @@ async fn has_metrics(address: SocketAddr, wanted: &[&str]) {
     }
 }
 
-/// The lease with which a message that was just sent was popped.
+/// Sends and receives a message, and returns the invisible duration of the pop.
 async fn lease_ms(peer: &mut Peer, brokers: &FakeBrokers) -> i64 {
     peer.send(messages(1)).await;
     let request = ReceiveMessageRequest { auto_renew: true, invisible_duration: None, ..receive() };
@@ -171,6 +171,6 @@ async fn a_swapped_configmap_flips_renewal_and_a_bad_one_changes_nothing() {
     has_metrics(admin, &["waybill_sidecar_receipts_held 5", "waybill_sidecar_receipts_kept 3"])
         .await;
     stop.cancel();
-    // It would wait for the client, which holds something, until its grace time is over.
+    // A clean stop would wait out the grace period for the client's open leases.
     running.abort();
 }

@@ -1,4 +1,4 @@
-//! When a message comes again that a consumer gives back: who decides it, at the gRPC interface.
+//! Tests which party chooses the redelivery delay of a nacked message.
 
 use crate::grpc::common::*;
 use waybill_protocol::grpc::v2::{Code, ReceiveMessageRequest};
@@ -12,7 +12,7 @@ fn auto_renew() -> ReceiveMessageRequest {
     ReceiveMessageRequest { auto_renew: true, invisible_duration: None, ..receive() }
 }
 
-/// What the broker was asked for, milliseconds, in order.
+/// Returns the durations requested from the broker, in milliseconds and in order.
 fn asked_for(world: &World) -> Vec<i64> {
     let changes = world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME);
     let header = |command: &waybill_protocol::remoting::Command| {
@@ -21,7 +21,7 @@ fn asked_for(world: &World) -> Vec<i64> {
     changes.iter().map(header).collect()
 }
 
-/// On whose behalf, in order.
+/// Returns the initiators of those requests.
 fn on_behalf_of(world: &World) -> Vec<String> {
     let changes = world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME);
     changes
@@ -30,7 +30,7 @@ fn on_behalf_of(world: &World) -> Vec<String> {
         .collect()
 }
 
-/// Gives the message back after each delivery, asking for so many milliseconds.
+/// Nacks each delivery with the next delay from `asks`.
 async fn give_back(world: &World, peer: &mut Peer, how: &ReceiveMessageRequest, asks: &[i64]) {
     for (delivery, ms) in (1..).zip(asks) {
         let received = peer.receive(how.clone()).await;
@@ -45,7 +45,8 @@ async fn give_back(world: &World, peer: &mut Peer, how: &ReceiveMessageRequest, 
     }
 }
 
-/// The published Node client knows no lists of delays and asks for 0 s; the group's policy holds all the same.
+/// The published Node client cannot read delay lists and requests 0 s. The group's policy still
+/// applies.
 #[tokio::test]
 async fn a_push_consumer_that_asks_for_no_time_waits_as_its_group_says() {
     let world = World::new().await;
@@ -73,7 +74,7 @@ async fn a_policy_of_the_group_comes_before_the_ladder() {
     assert_eq!(asked_for(&world), [1_000, 2_000, 2_000]);
 }
 
-/// A simple consumer means what it says: visible at once. So does whoever has a handle that is not held here.
+/// For a simple consumer or an untracked handle, zero really means visible at once.
 #[tokio::test]
 async fn a_simple_consumer_gets_what_it_asks_for() {
     let world = World::new().await;

@@ -1,4 +1,4 @@
-//! Routes, sends, acks, changes and forwards over the real gRPC server.
+//! Routes, sends and general behaviour of the real gRPC server.
 
 use crate::grpc::common::broker::{BROKERS, Fault};
 use crate::grpc::common::*;
@@ -250,7 +250,7 @@ async fn with_the_type_check_off_any_type_may_go_anywhere() {
     assert_eq!(code(peer.send(vec![grouped]).await.status), Code::Ok);
 }
 
-/// C34: the words name both types.
+/// The error text names both types.
 #[tokio::test]
 async fn a_wrong_type_is_named() {
     let world = World::new().await;
@@ -268,7 +268,7 @@ async fn a_wrong_type_is_named() {
     assert_eq!(world.brokers.stored("t").len(), 0, "nothing of it is stored");
 }
 
-/// C08.
+/// A bad entry does not affect the others.
 #[tokio::test]
 async fn entries_of_an_ack_are_judged_one_by_one_and_in_order() {
     let world = World::new().await;
@@ -292,8 +292,8 @@ async fn entries_of_an_ack_are_judged_one_by_one_and_in_order() {
     assert_eq!(handles.len(), 8);
     assert!(BROKERS.iter().all(|broker| handles.iter().any(|handle| handle.contains(broker))));
 
-    // The seventh is leased to somebody else meanwhile, the eighth is nobody's: six good ones, garbage, stale, and a
-    // copy of a good one.
+    // The seventh message is now leased to another client and the eighth to none. The ack has six
+    // valid handles, garbage, a stale handle and a duplicate.
     let stale = handles[6].clone();
     let mut entries = handles[..6].to_vec();
     entries.insert(2, "garbage".into());
@@ -340,7 +340,7 @@ async fn entries_of_an_ack_are_judged_one_by_one_and_in_order() {
     assert_eq!(left, 2, "only what was not acknowledged comes back");
 }
 
-/// C10: a handle is enough.
+/// A handle is enough.
 #[tokio::test]
 async fn an_ack_needs_no_settings() {
     let world = World::new().await;
@@ -373,7 +373,7 @@ async fn a_broker_that_is_busy_makes_an_ack_retryable() {
     assert_eq!(code(peer.ack(&handles).await.status), Code::Ok, "again is harmless");
 }
 
-/// C01.
+/// Both handles name the same lease.
 #[tokio::test]
 async fn an_extended_message_is_acked_with_the_new_or_the_old_handle() {
     let world = World::new().await;
@@ -539,7 +539,7 @@ async fn health_and_reflection_are_served() {
     assert!(names.contains(&"grpc.health.v1.Health".to_owned()), "{names:?}");
 }
 
-/// C29: whatever a client leaves out or overdoes, it gets an answer.
+/// Missing and oversized fields still get a response.
 #[tokio::test]
 async fn bad_input_is_answered() {
     let world = World::new().await;

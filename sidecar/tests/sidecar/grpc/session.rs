@@ -30,7 +30,7 @@ async fn refused(world: &World, settings: Settings) -> tonic::Status {
     peer.open(settings).await.expect_err("refused")
 }
 
-/// C17: the first answer tells whether the group is ordered.
+/// The first reply says correctly whether the group is ordered.
 #[tokio::test]
 async fn the_first_answer_is_true() {
     let world = World::new().await;
@@ -107,7 +107,7 @@ async fn a_client_of_a_missing_group_is_told_when_it_receives_and_when_the_group
     assert_eq!(peer.receive(request).await.code(), Code::MessageNotFound);
 }
 
-/// What is known of groups is forgotten after a second.
+/// Returns a configuration that caches groups for one second.
 fn forgetful() -> Config {
     Config {
         subscription_group_config_cache_expired_seconds: 1,
@@ -121,7 +121,7 @@ async fn told_at_a_heartbeat(peer: &mut Peer) -> Settings {
     let told = tokio::time::timeout(PATIENCE, async {
         loop {
             assert_eq!(peer.heartbeat().await, Code::Ok);
-            // What is known of a group is remembered for a second.
+            // The group is cached for one second.
             let told = tokio::time::timeout(
                 std::time::Duration::from_millis(100),
                 telemetry.answers.message(),
@@ -157,7 +157,7 @@ async fn headers_come_before_the_client_has_said_anything() {
     let (_commands, silent) = tokio::sync::mpsc::channel::<v2::TelemetryCommand>(1);
     let silent = tokio_stream::wrappers::ReceiverStream::new(silent);
     let mut request = request_of("c", silent);
-    // As Java does it: sixty years.
+    // The Java client sets a timeout of sixty years.
     request.metadata_mut().insert("grpc-timeout", "525600H".parse().expect("a header value"));
     let opened = tokio::time::timeout(PATIENCE, client.telemetry(request)).await;
     assert!(opened.expect("headers in time").is_ok());
@@ -282,7 +282,7 @@ async fn a_heartbeat_waits_for_no_broker() {
     );
 }
 
-/// What stands between may cut a stream that is silent for a minute.
+/// Proxies may close a stream that is idle for a minute.
 #[tokio::test]
 async fn a_telemetry_stream_is_not_silent_for_long() {
     let world = World::new().await;
@@ -305,7 +305,7 @@ async fn hold(world: &World, peer: &mut Peer, count: usize) {
     assert_eq!(world.brokers.leased("g"), count);
 }
 
-/// C09, first way out.
+/// The client leaves with a termination notice.
 #[tokio::test]
 async fn a_client_that_says_goodbye_gives_back_what_it_holds() {
     let world = World::new().await;
@@ -334,7 +334,7 @@ async fn others_get_it(world: &World, count: usize) {
     assert_eq!(b.receive(request).await.messages.len(), count);
 }
 
-/// C09, second: the process dies, and with it its connection.
+/// The client's process dies, and its connection with it.
 #[tokio::test]
 async fn a_client_whose_connection_broke_is_gone_after_a_grace() {
     let world = World::new().await;
@@ -355,7 +355,7 @@ async fn a_client_whose_connection_broke_is_gone_after_a_grace() {
     others_get_it(&world, 10).await;
 }
 
-/// The client's load balancer gave it another sidecar: nothing of it is returned, and the leases it has from here live on.
+/// A load balancer moved the client to another sidecar. Its leases here are kept, not released.
 #[tokio::test]
 async fn a_client_that_moved_to_another_sidecar_is_not_gone() {
     let world = World::new().await;
@@ -386,8 +386,8 @@ async fn a_client_that_moved_to_another_sidecar_is_not_gone() {
     assert!(gone.contains(&"a".to_owned()) && gone.contains(&"b".to_owned()));
 }
 
-/// The network to the broker is cut, and the client went to a sidecar that reaches it. This one must not give back, when the
-/// network is there again, what a living client holds.
+/// This sidecar loses the broker, and the client moves to one that still reaches it. When the
+/// network recovers, the live client's leases must not be released.
 #[tokio::test]
 async fn a_client_of_which_the_broker_did_not_say_where_it_is_is_asked_about_again() {
     for moved in [true, false] {
@@ -438,7 +438,7 @@ async fn a_receive_that_overtook_the_settings_waits_for_them() {
         .send_message(request_of("p", v2::SendMessageRequest { messages: messages(1) }))
         .await
         .expect("sent");
-    // It waits for a second, by the clock of the machine, which may stand still meanwhile; but not each time.
+    // The wait is one real second, which a stalled machine may miss, but not on every try.
     for n in 0..TRIES {
         let id = format!("early-{n}");
         let mut early = world.peer(&id).await;
@@ -458,7 +458,8 @@ async fn a_receive_that_overtook_the_settings_waits_for_them() {
     panic!("none was waited for");
 }
 
-/// C11: its sidecar is another one now, and it sends this one no settings. It may hold messages of the other.
+/// The consumer moved here without resending its settings, and may have leases from its old
+/// sidecar.
 #[tokio::test]
 async fn a_consumer_that_goes_on_without_settings_counts_as_alive_and_is_served_in_the_end() {
     let world = World::new().await;

@@ -1,4 +1,4 @@
-//! Transactions as producers see them: what is sent to brokers, and what their answers become.
+//! Transactions as producers see them: broker requests and the mapping of their responses.
 
 use crate::grpc::common::broker::Fault;
 use crate::grpc::common::*;

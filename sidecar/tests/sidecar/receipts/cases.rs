@@ -1,4 +1,4 @@
-//! The cases C01, C02, C03, C05 and C09 against the core, in the shapes of both brokers.
+//! Common lease scenarios against the core, with both Waybill's and Apache's handles.
 
 use crate::receipts::common::*;
 use waybill_sidecar::receipts::{
@@ -6,7 +6,7 @@ use waybill_sidecar::receipts::{
     core::{Invisibility, DropReason, Intent, ChangePurpose},
 };
 
-/// C01: after a change, the old handle and the new one both act on the same lease.
+/// After a change, the old and the new handle act on the same lease.
 #[test]
 fn a_changed_message_is_acked_by_its_old_and_by_its_new_handle() {
     for shape in SHAPES {
@@ -25,7 +25,8 @@ fn a_changed_message_is_acked_by_its_old_and_by_its_new_handle() {
     }
 }
 
-/// C03: the first try of an ack fails on the way; the client retries with the same handle until it gets a final answer.
+/// An ack fails in transit, and the client retries with the same handle until it gets a final
+/// answer.
 #[test]
 fn an_ack_that_failed_can_be_repeated_with_the_same_handle() {
     for shape in SHAPES {
@@ -48,7 +49,8 @@ fn an_ack_that_failed_can_be_repeated_with_the_same_handle() {
     }
 }
 
-/// C02: what the client holds is valid at our broker without this sidecar: the handles sent are all of one pop time.
+/// On a Waybill broker the client's handle stays valid without this sidecar, as the pop time never
+/// changes.
 #[test]
 fn renewals_send_the_handle_the_client_has_where_handles_are_stable() {
     let mut world = World::new();
@@ -58,13 +60,13 @@ fn renewals_send_the_handle_the_client_has_where_handles_are_stable() {
         let newest = world.renew(extended);
         assert_eq!(newest.pop_time, first.pop_time);
     }
-    // Kept handles go out and back without any change.
+    // Handles without renewal pass through unchanged.
     let kept = handle(2, 77);
     world.hold(&kept, Mode::Keep);
     assert_eq!(world.begin_ack(&kept).handle, kept);
 }
 
-/// C05: a lease of the server's choice outlives the handler, however long it takes.
+/// A lease chosen by the server outlasts a slow handler.
 #[test]
 fn a_handler_that_takes_longer_than_the_lease_acks_in_time() {
     for shape in SHAPES {
@@ -86,7 +88,7 @@ fn a_handler_that_takes_longer_than_the_lease_acks_in_time() {
     }
 }
 
-/// C09 and the clean-up that forgot before it knew: an unreachable broker for ten seconds, then everything goes back.
+/// A failed release is not forgotten: after a ten-second outage, all leases are released.
 #[test]
 fn a_clean_up_that_failed_is_repeated_until_done() {
     let mut world = World::with(Policy { max_batch: 16, ..Policy::default() });
@@ -117,8 +119,7 @@ fn a_clean_up_that_failed_is_repeated_until_done() {
     assert!(world.now - left < 16_000, "{}", world.now - left);
 }
 
-/// The network between sidecar and broker is cut for ten seconds just when a renewal is due, the lease outlives it by a
-/// second.
+/// A ten-second outage begins just as a renewal is due and ends a second before the deadline.
 #[test]
 fn a_cut_that_the_lease_outlives_costs_nothing() {
     let mut world = World::new();

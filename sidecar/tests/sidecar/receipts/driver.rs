@@ -1,4 +1,4 @@
-//! The receipt manager as a whole, with a made-up broker and a clock that is moved by hand (tokio's, paused).
+//! Tests the whole receipt manager with fake brokers and tokio's paused clock.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -18,17 +18,17 @@ use waybill_sidecar::receipts::{
     Mode, Policy, Receipts,
 };
 
-/// How the made-up brokers behave.
+/// The behaviour of the fake brokers.
 #[derive(Clone)]
 struct Behaviour {
     shape: fn(&ReceiptHandle, i64) -> ReceiptHandle,
-    /// Before the answer.
+    /// The response delay.
     takes: Duration,
     /// These brokers never answer.
     hung: HashSet<String>,
-    /// Everything fails so.
+    /// Fails every entry with this error.
     error: Option<ChangeError>,
-    /// Answers only so many entries.
+    /// The maximum number of entries answered.
     at_most: usize,
     panics: bool,
     back_off: Option<i64>,
@@ -61,7 +61,7 @@ struct Brokers {
     behaviour: Mutex<Behaviour>,
     calls: Mutex<Vec<Call>>,
     asked_back_off: Mutex<usize>,
-    /// By broker: now, and the most ever.
+    /// Current and peak requests in flight, by broker.
     under_way: Mutex<HashMap<String, (usize, usize)>>,
 }
 
@@ -151,13 +151,13 @@ impl World {
     }
 }
 
-/// Moves the clock; everything that is due on the way happens at its time.
+/// Advances the clock, running each timer at its due time.
 async fn pass(ms: u64) {
     sleep(Duration::from_millis(ms)).await;
     settled().await;
 }
 
-/// Lets all tasks that can run do so, without moving the clock.
+/// Lets all runnable tasks run without advancing the clock.
 async fn settled() {
     for _ in 0..50 {
         tokio::task::yield_now().await;
@@ -315,7 +315,7 @@ async fn a_dropped_ticket_counts_as_failed() {
     assert_eq!(world.brokers.changes(), 1);
 }
 
-/// Whether its call was on its way to the broker or still waited for a renewal.
+/// This applies both to a call in flight and to one waiting for a renewal.
 #[tokio::test(start_paused = true)]
 async fn what_a_client_gives_back_goes_back_though_its_call_was_cancelled() {
     for waits in [false, true] {
@@ -346,7 +346,7 @@ async fn a_call_cancelled_while_it_waits_leaves_nothing_behind() {
     pass(50_500).await;
     let waiting = world.receipts.resolve_for_change(HOLDER, first.clone(), 90_000);
     assert!(timeout(Duration::from_millis(100), waiting).await.is_err());
-    // Renewal goes on after the one that was waited for.
+    // Renewals continue after the awaited one.
     pass(60_000).await;
     assert_eq!(world.brokers.changes(), 2);
 }
@@ -406,7 +406,7 @@ async fn requests_per_broker_are_bounded_and_brokers_do_not_wait_for_each_other(
     assert_eq!(world.brokers.under_way.lock()["broker-b"], (0, 3));
     let stats = world.receipts.stats();
     assert_eq!((stats.in_flight, stats.due), (6, 44));
-    // Acks of what waits behind the hanging broker wait for nothing.
+    // Acks of leases queued behind the hung broker do not wait.
     let began = Instant::now();
     let waiting = (0..100).step_by(2).map(|offset| handle(offset, 77));
     let mut at_once = 0;
@@ -493,7 +493,7 @@ async fn outliving_the_longest_time_asks_for_the_groups_back_off() {
     assert!(world.brokers.calls()[0].changes.iter().all(|change| change.invisible_ms == 10_000));
     pass(10_100).await;
     assert_eq!(world.receipts.stats().held, 0);
-    // Unknown back-off: nothing is sent, the lease runs out.
+    // With an unknown backoff, no request is sent and the lease expires.
     let world = World::new(policy);
     world.brokers.behave(|b| b.back_off = None);
     world.hold(&handle(1, 77), Mode::Renew);

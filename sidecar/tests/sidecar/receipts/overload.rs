@@ -1,4 +1,4 @@
-//! The receipt manager when there is no room: what has the latest deadline is shed, counted, and told.
+//! At a limit, the receipt manager sheds, counts and logs the handles with the latest deadlines.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,7 +25,7 @@ fn world(max_handles: u32, max_handles_per_client: u32) -> World {
     World::with(Policy { max_handles, max_handles_per_client, ..Policy::default() })
 }
 
-/// (limit, of all, client, group, of that client)
+/// Returns each report as (limit, total, client, group, that client's share).
 fn told(core: &mut Core) -> Vec<(Limit, u64, String, String, u64)> {
     let told = core.take_overload_reports().into_iter();
     told.map(|it| (it.limit, it.handles, it.client.to_string(), it.group.to_string(), it.of_client))
@@ -66,7 +66,7 @@ fn the_limit_of_all_sheds_the_latest_deadline_whoever_has_it() {
     world.hold(&lease(1, 60_000), Mode::Renew);
     world.hold_for(C, &lease(2, 61_000), Mode::Renew);
     world.hold_for(B, &lease(3, 55_000), Mode::Keep);
-    // The end of the lease counts, not when there is something to do about it.
+    // The deadline decides, not the time of the next action.
     world.hold_for(B, &lease(4, 60_500), Mode::Keep);
     assert_eq!(world.core.stats().clients, 2, "the last of client-c was shed");
     assert_eq!(
@@ -79,13 +79,13 @@ fn the_limit_of_all_sheds_the_latest_deadline_whoever_has_it() {
         2,
         "nothing is remembered of a client that holds nothing"
     );
-    // Room again.
+    // An ack frees a slot.
     let begun = world.begin_ack(&lease(1, 60_000));
     world.end_ack(&begun, AckOutcome::Done);
     assert_eq!(world.hold_for(C, &lease(5, 60_500), Mode::Renew).held, 1);
 }
 
-/// A renewal moves the deadline, and what has the latest one is another then.
+/// A renewal moves a deadline, which changes the handle to shed.
 #[test]
 fn deadlines_move() {
     for shape in SHAPES {
@@ -110,7 +110,7 @@ fn deadlines_move() {
     }
 }
 
-/// What is under way about a message, and what goes back, is not cut short.
+/// Handles with an operation in flight or a pending release are not shed.
 #[test]
 fn nothing_is_shed_in_the_middle_of_something() {
     let mut world = world(100, 3);
@@ -130,7 +130,7 @@ fn nothing_is_shed_in_the_middle_of_something() {
     world.core.set_policy(Policy { max_handles: 3, ..Policy::default() });
     assert_eq!(world.hold(&lease(4, 1_000), Mode::Keep).refused, [0], "all are busy or go back");
     assert_eq!(world.only_item().1.purpose, ChangePurpose::Return);
-    // An ack that failed: it can be shed again. One that is due and waits for a request as well.
+    // A handle is sheddable after a failed ack, and also while it is due and queued.
     world.end_ack(&ack, AckOutcome::Failed);
     assert_eq!(world.hold(&lease(4, 1_000), Mode::Keep).held, 1);
     assert_eq!(world.newest(&acked), None);
@@ -160,7 +160,7 @@ fn what_is_due_but_waits_for_a_request_can_be_shed() {
     assert_eq!(world.only_item().1.handle.offset, 2);
 }
 
-/// What is shed is not renewed any more, but the broker still has the lease and takes the client's handle.
+/// A shed lease is no longer renewed, but the broker still accepts the client's handle.
 #[test]
 fn what_is_shed_is_left_to_its_lease() {
     let mut world = world(1, 1);
@@ -192,7 +192,7 @@ fn a_limit_that_was_lowered_is_reached_as_messages_come() {
     assert_eq!(world.hold(&lease(2_000, 50_000), Mode::Keep).refused, [0]);
 }
 
-/// Memory is bounded: over the limits everything is refused or shed, counted, and told.
+/// Memory is bounded: every excess handle is rejected or shed, counted and reported.
 #[test]
 fn a_flood_is_bounded_and_counted() {
     let mut world = world(500, 75);
@@ -230,7 +230,8 @@ fn of_a_flood_what_ends_first_is_kept() {
     assert_eq!(held, all[..300]);
 }
 
-/// Limits that are neared, left half-way, reached, lowered and raised, while leases move: against the rule said plainly.
+/// Compares with a naive model while deadlines move and limits are approached, left, reached and
+/// changed.
 #[test]
 fn what_ends_last_goes_however_limits_are_neared_and_left() {
     const CLIENTS: [&str; 5] = ["c0", "c1", "c2", "c3", "c4"];
@@ -242,7 +243,7 @@ fn what_ends_last_goes_however_limits_are_neared_and_left() {
         rng ^= rng << 17;
         (rng % sides as u64) as usize
     };
-    // (client, handle, end of the lease), the ends all different.
+    // (client, handle, deadline), with distinct deadlines.
     let mut held: Vec<(usize, ReceiptHandle, i64)> = Vec::new();
     let (mut limits, mut grows, mut sheds) = ((400, 120), 90, [0; 2]);
     for step in 0..60_000_i64 {
@@ -311,7 +312,7 @@ fn what_ends_last_goes_however_limits_are_neared_and_left() {
     assert!(sheds.iter().all(|sheds| *sheds > 500), "{sheds:?}");
 }
 
-/// Many consumers at their limits: what is told stays small, and counts all.
+/// With many consumers at their limits, the report stays small and counts all handles.
 #[test]
 fn what_is_told_is_bounded() {
     let mut world = world(1, 1);
@@ -325,7 +326,7 @@ fn what_is_told_is_bounded() {
     assert_eq!(told, [(Limit::Total, 5_001, "client-1".to_owned(), "group".to_owned(), 3)]);
 }
 
-/// How late the manager is must be seen exactly when nothing can be sent.
+/// The lag must be visible precisely when no request can be sent.
 #[test]
 fn the_lag_grows_while_every_request_is_taken() {
     let policy = Policy { max_requests_per_broker: 1, max_batch: 1, ..Policy::default() };
@@ -346,7 +347,7 @@ fn the_lag_grows_while_every_request_is_taken() {
     world.answer(&batch, &item, 60_000, Ok(extended(&item.handle, 60_000)));
     let (batch, item) = world.only_item();
     assert_eq!((item.handle.offset, world.core.lag(world.now)), (3, 3_000), "that of the second");
-    // An ack takes it out of what waits.
+    // An ack removes the handle from the queue.
     let ack = world.begin_ack(&lease(2, 62_000));
     assert_eq!(world.core.lag(world.now), 0);
     world.end_ack(&ack, AckOutcome::Failed);

@@ -1,4 +1,4 @@
-//! The races and defects seen in the field, each against the core, in the shapes of both brokers.
+//! Tests the core against races and bugs seen in the field, with Waybill's and Apache's handles.
 
 use crate::receipts::common::*;
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
@@ -7,8 +7,8 @@ use waybill_sidecar::receipts::{
     core::{Invisibility, DropReason, Intent, ChangePurpose},
 };
 
-/// An ack meets the first renewal in flight: nobody knows yet whether old handles stay valid, so it waits for the new
-/// one.
+/// An ack races the first renewal. Handle stability is still unknown, so it waits for the new
+/// handle.
 #[test]
 fn renew_concurrent_with_ack_uses_no_superseded_handle() {
     for shape in SHAPES {
@@ -49,7 +49,7 @@ fn an_ack_waits_for_no_renewal_where_handles_stay_valid() {
     }
 }
 
-/// A change must be the last word at the broker, so it waits for a renewal even where handles stay valid.
+/// The broker must apply a change last, so it waits for a renewal even with stable handles.
 #[test]
 fn renew_concurrent_with_change_cannot_overtake_it() {
     for shape in SHAPES {
@@ -101,7 +101,7 @@ fn a_late_renewal_overwrites_nothing_newer() {
     );
 }
 
-/// The same answer twice, or the answer to a request about an earlier entry of the same slot.
+/// Covers a duplicate result and a result for an earlier entry in the same slot.
 #[test]
 fn an_answer_counts_once_and_only_for_its_own_entry() {
     let mut world = World::new();
@@ -122,7 +122,7 @@ fn an_answer_counts_once_and_only_for_its_own_entry() {
     assert_eq!(world.newest(&second), Some(second));
 }
 
-/// Forwarded to the dead-letter topic: not renewed afterwards; not forgotten when the forward failed.
+/// A successful forward to the dead-letter topic ends renewal. A failed one keeps the handle.
 #[test]
 fn forward_removes_only_when_it_happened() {
     let mut world = World::new();
@@ -136,7 +136,7 @@ fn forward_removes_only_when_it_happened() {
     assert_eq!((world.held(), world.core.next_wake(world.now)), (0, None));
 }
 
-/// Endless entries: whatever happens, an entry that nobody acks is gone once its last lease is over.
+/// An entry that is never acked is always dropped when its last lease expires.
 #[test]
 fn nothing_is_held_for_ever() {
     for error in ChangeError::ALL {
@@ -157,7 +157,7 @@ fn nothing_is_held_for_ever() {
         }
         assert_eq!((world.held(), world.core.next_wake(world.now)), (0, None), "{error:?}");
     }
-    // Answered always OK: until renewMaxTimeMillis plus the longest step, then let go.
+    // Successful renewals last at most renewMaxTimeMillis plus the longest step.
     let mut world = World::new();
     let since = world.now;
     world.hold(&handle(1, 77), Mode::Renew);
@@ -175,8 +175,7 @@ fn nothing_is_held_for_ever() {
     assert!(world.now - since <= (180 + 61) * MINUTE, "{}", world.now - since);
 }
 
-/// An answer that never comes holds nothing up: the entry can be acked, and is renewed again when the request is given
-/// up.
+/// A missing response blocks no ack, and renewal resumes when the request times out.
 #[test]
 fn a_request_that_never_ends_blocks_no_ack() {
     let mut world = World::new();
@@ -206,8 +205,7 @@ fn a_flow_limited_change_loses_no_handle() {
     }
 }
 
-/// A renewal in flight when the client leaves: its answer brings the newest handle, and that one is returned; nothing
-/// is renewed any more.
+/// The client leaves during a renewal. The resulting handle is released, and renewal stops.
 #[test]
 fn a_client_that_leaves_during_a_renewal_gives_back_the_newest_handle() {
     for shape in SHAPES {
@@ -224,8 +222,7 @@ fn a_client_that_leaves_during_a_renewal_gives_back_the_newest_handle() {
     }
 }
 
-/// An ack that comes while its message is being returned wins if it can; while the return is in flight it uses what
-/// that brings.
+/// An ack beats a queued release. If the release is in flight, the ack uses its resulting handle.
 #[test]
 fn an_ack_meets_a_return() {
     for shape in SHAPES {
@@ -233,11 +230,11 @@ fn an_ack_meets_a_return() {
         let first = handle(1, 77);
         world.hold(&first, Mode::Renew);
         world.core.client_lost(world.now, HOLDER.client, None);
-        // Not sent yet: the ack comes first, and done is done.
+        // The release is still queued, so the ack wins.
         let begun = world.begin_ack(&first);
         world.nothing_sent();
         world.end_ack(&begun, AckOutcome::Failed);
-        // Sent: the ack waits for the handle it brings.
+        // The release is in flight, so the ack waits for its handle.
         let (batch, item) = world.only_item();
         let begun = world.begin_ack(&first);
         assert!(begun.wait);
@@ -248,7 +245,7 @@ fn an_ack_meets_a_return() {
     }
 }
 
-/// A negative ack whose client leaves before the answer: the back-off stays as the client wanted it.
+/// A nack keeps its backoff even if the client leaves before the response.
 #[test]
 fn a_client_that_leaves_during_its_negative_ack_keeps_its_back_off() {
     let mut world = World::new();
@@ -261,7 +258,7 @@ fn a_client_that_leaves_during_its_negative_ack_keeps_its_back_off() {
     assert_eq!(world.held(), 0);
 }
 
-/// The pop of a normal topic and of a retry topic with equal queue, offset and message id are two messages.
+/// Equal queue, offset and message id in a topic and its retry topic are two distinct messages.
 #[test]
 fn normal_and_retry_topic_do_not_collide() {
     let mut world = World::new();
@@ -297,7 +294,7 @@ fn one_request_per_handle() {
     assert_eq!((world.held(), world.dropped(DropReason::Late)), (0, 1));
 }
 
-/// Busy is not gone: the lease is not given up for it.
+/// A busy broker is no reason to abandon a lease.
 #[test]
 fn a_busy_broker_costs_no_redelivery() {
     let mut world = World::new();
@@ -310,7 +307,7 @@ fn a_busy_broker_costs_no_redelivery() {
     assert_eq!((world.held(), world.dropped(DropReason::Late)), (1, 0));
 }
 
-/// What could not be written goes back through the manager, so no renewal with a stale handle follows.
+/// The manager releases undelivered messages itself, so no renewal with a stale handle follows.
 #[test]
 fn a_failed_write_is_returned_once_and_not_renewed() {
     for shape in SHAPES {
@@ -338,7 +335,7 @@ fn an_answer_of_zeros_means_gone() {
     assert_eq!((world.held(), world.dropped(DropReason::Gone)), (0, 1));
 }
 
-/// An answer about another message is worth nothing.
+/// A handle for a different message is ignored.
 #[test]
 fn an_answer_about_another_message_is_not_taken_over() {
     let mut world = World::new();
@@ -365,8 +362,8 @@ fn an_answer_about_another_message_is_not_taken_over() {
     assert_eq!(world.newest(&first), Some(first));
 }
 
-/// Where handles change, two changes, or a change and an ack, of one message go one after the other: the second with
-/// the handle of the first.
+/// If handles are replaced, a change is serialized with other changes and acks, which use its new
+/// handle.
 #[test]
 fn a_change_goes_alone_where_handles_change() {
     for (shape, alone) in [(extended as Shape, false), (moved, true)] {
@@ -385,7 +382,7 @@ fn a_change_goes_alone_where_handles_change() {
         let ack = if alone { world.core.resume(ack.id, Intent::Finish).unwrap() } else { ack };
         assert!(!ack.wait);
         assert_eq!(ack.handle, if alone { changed.clone() } else { newest });
-        // The second change: beside the ack where handles stay valid, after it where they do not.
+        // The second change runs alongside the ack with stable handles, and otherwise after it.
         let second = world.core.resume(second.id, Intent::Change).unwrap();
         assert_eq!((second.wait, &second.handle), (alone, &changed));
         world.end_ack(&ack, AckOutcome::Failed);
@@ -397,7 +394,7 @@ fn a_change_goes_alone_where_handles_change() {
     }
 }
 
-/// One that still waits is given up: the others do not notice.
+/// Cancelling a waiting operation does not affect the others.
 #[test]
 fn a_cancelled_waiter_leaves_nothing_behind() {
     let mut world = World::new();
@@ -413,8 +410,8 @@ fn a_cancelled_waiter_leaves_nothing_behind() {
     world.renew(moved);
 }
 
-/// Ordered messages: the pop time stays while the duration grows beyond any limit, at both brokers; so their acks never
-/// wait.
+/// On both brokers, ordered leases keep their pop time while the duration grows, so their acks
+/// never wait.
 #[test]
 fn ordered_handles_grow_and_never_wait() {
     let mut world = World::new();
@@ -430,7 +427,7 @@ fn ordered_handles_grow_and_never_wait() {
     let grown = ReceiptHandle { invisible_time: 100 * 3_600_000, ..ordered.clone() };
     world.answer(&batch, &item, MINUTE, Ok(grown.clone()));
     assert_eq!(world.newest(&ordered), Some(grown));
-    // And what they show says nothing about the others: those still wait.
+    // Ordered handles prove nothing about other handles, whose acks still wait.
     let mut again = moving.clone();
     again.offset = 10;
     world.hold(&again, Mode::Renew);

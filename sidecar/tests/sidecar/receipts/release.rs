@@ -1,4 +1,4 @@
-//! Messages that go back, limits and drains: the rules of the receipt manager's core about clients that leave.
+//! Tests the core's releases, limits and drains when clients leave.
 
 use crate::receipts::common::*;
 use waybill_sidecar::receipts::{
@@ -32,7 +32,7 @@ fn what_a_client_held_is_returned_at_once_when_it_leaves() {
 fn what_was_held_of_many_topics_goes_back_in_full_requests() {
     let mut world =
         World::with(Policy { max_batch: 256, max_requests_per_broker: 2, ..Policy::default() });
-    // Eight targets, 500 of each, in turn; and somebody who holds one of each, due later.
+    // Eight interleaved targets have 500 leases each. Another client has one of each, due later.
     let targets: Vec<_> =
         (0..8).map(|n| (format!("group-{}", n / 4), format!("topic-{}", n % 4))).collect();
     for offset in 0..500 {
@@ -115,7 +115,7 @@ fn a_client_that_is_back_keeps_what_was_not_returned_yet() {
     world.core.client_lost(world.now, HOLDER.client, None);
     let batch = world.batches().remove(0);
     world.core.client_returned(world.now, HOLDER.client);
-    // One was returned, one return failed, one is dead.
+    // One release succeeds, one fails and one handle is invalid.
     world.settle(&batch, &batch.items[0], 1_000, Ok(extended(&batch.items[0].handle, 1_000)));
     world.settle(&batch, &batch.items[1], 1_000, Err(ChangeError::Timeout));
     world.answer(&batch, &batch.items[2].clone(), 1_000, Err(ChangeError::Gone));
@@ -125,7 +125,7 @@ fn a_client_that_is_back_keeps_what_was_not_returned_yet() {
     );
     let (_, item) = world.next_item();
     assert_eq!((item.purpose, &item.handle), (ChangePurpose::Renew, &batch.items[1].handle));
-    // And what it receives from now on is its own.
+    // The client keeps the messages it receives from now on.
     assert!(!world.hold(&handle(9, 77), Mode::Renew).client_gone);
 }
 
@@ -137,12 +137,12 @@ fn messages_that_arrive_for_a_client_that_left_go_back_uncounted() {
     assert!(registered.client_gone);
     let (_, item) = world.only_item();
     assert_eq!((item.purpose, item.suspend), (ChangePurpose::Return, true));
-    // That is not remembered for ever.
+    // The lost mark expires.
     world.pass(60_000);
     assert!(!world.hold(&handle(2, 77), Mode::Renew).client_gone);
 }
 
-/// A poll that began before the client left may bring messages as long as it can last.
+/// A poll that began before the client left may return messages until it ends.
 #[test]
 fn that_a_client_left_is_remembered_for_as_long_as_a_poll_may_last() {
     let mut world = World::with(Policy { remember_gone_ms: 640_000, ..Policy::default() });
@@ -191,10 +191,10 @@ fn a_drain_releases_everything() {
     assert_eq!(world.core.release(world.now, 0, 3), Some(3));
     assert_eq!(world.core.release(world.now, 3, 100), None);
     assert_eq!(world.batches()[0].items.len(), 4);
-    // An ack that is under way comes first; one that fails does not keep the message.
+    // An ack in flight takes precedence. If it fails, the release goes ahead.
     world.end_ack(&acking, AckOutcome::Failed);
     assert_eq!(world.only_item().1.purpose, ChangePurpose::Return);
-    // What is popped in the last moment goes back too, and a client that comes back gets nothing.
+    // Last-moment pops are released too, even for a client that returns.
     world.core.client_returned(world.now, HOLDER.client);
     assert!(world.hold(&handle(9, 77), Mode::Renew).client_gone);
     assert_eq!(world.only_item().1.purpose, ChangePurpose::Return);

@@ -33,8 +33,7 @@ fn renews_ahead_of_the_deadline_along_the_policy() {
         }
     }
     assert_eq!(world.core.counters().renewed, 6);
-    // The last step counts for all further renewals; the lease is counted from when the request was made, not from the
-    // answer.
+    // The last step repeats. A lease counts from the request, not from the response.
     world.now = lease_began + lease - 10_000;
     assert_eq!(world.only_item().1.invisibility, Invisibility::For(60 * MINUTE));
 }
@@ -72,7 +71,8 @@ fn lets_go_with_the_groups_back_off_after_the_longest_time() {
     assert_eq!((world.held(), world.dropped(DropReason::LetGo)), (0, 1));
 }
 
-/// One thread works two minutes on each of five messages that came together; the limit is three minutes.
+/// One thread spends two minutes on each of five messages received together. The limit is three
+/// minutes.
 #[test]
 fn time_in_the_clients_own_buffer_is_no_work() {
     let mut world = World::with(Policy { renew_max_time_ms: 3 * MINUTE, ..Policy::default() });
@@ -108,7 +108,7 @@ fn a_group_may_have_a_limit_of_its_own() {
     let held_since = world.now;
     let (batch, item) = world.next_item();
     assert_eq!((world.now - held_since, item.purpose), (20_000, ChangePurpose::LetGo));
-    // A longer one counts for what is held already.
+    // A raised limit applies to existing leases.
     world.answer(&batch, &item, 0, Err(ChangeError::Busy));
     world.core.set_work_limit("group", 0);
     assert_eq!(world.next_item().1.purpose, ChangePurpose::Renew);
@@ -153,18 +153,18 @@ fn found_by_first_handle_by_any_later_one_and_by_message_id() {
         assert_eq!(world.newest(known), Some(third.clone()));
     }
     assert_eq!(world.core.newest(HOLDER, Lookup::MessageId("id-1")), Some(third.clone()));
-    // Of another client the id is not enough, the handle is.
+    // Another client finds the lease by handle, but not by message id.
     let other = Holder { client: "client-b", ..HOLDER };
     assert_eq!(world.core.newest(other, Lookup::MessageId("id-1")), None);
     assert_eq!(world.core.newest(other, Lookup::Handle(&first)), Some(third));
-    // Neither another group's nor another topic's.
+    // Another group or topic does not find it.
     assert_eq!(world.core.newest(Holder { group: "other", ..HOLDER }, Lookup::Handle(&first)), None);
     assert_eq!(world.core.newest(Holder { topic: "other", ..HOLDER }, Lookup::Handle(&first)), None);
     assert_eq!(
         world.core.newest(Holder { topic: "other", ..HOLDER }, Lookup::MessageId("id-1")),
         None
     );
-    // A handle of a past or a future delivery of the same message is not this one's.
+    // Handles of earlier or later deliveries do not match.
     assert_eq!(world.newest(&handle(1, 999)), None);
     assert_eq!(world.newest(&handle(1, 1_000_000)), None);
     assert_eq!(world.newest(&handle(2, 1_000)), None);
@@ -200,7 +200,7 @@ fn a_newer_delivery_replaces_the_older_whoever_held_it() {
     // The ack of the old delivery ends; the new one is untouched.
     world.end_ack(&stale, AckOutcome::Done);
     assert_eq!(world.newest(&new), Some(new.clone()));
-    // The old one's registration comes late: no effect.
+    // A late registration of the old delivery has no effect.
     assert_eq!(world.hold(&old, Mode::Renew).held, 1);
     assert_eq!((world.held(), world.newest(&new)), (1, Some(new)));
 }
@@ -237,10 +237,10 @@ fn a_transient_failure_is_retried_within_the_lease_so_often_and_the_last_time_ne
             tried.push(deadline - world.now);
             world.answer(&batch, &item, MINUTE, Err(error));
         }
-        // Pauses grow, and the last try leaves one second for itself.
+        // Delays grow, and the last retry comes one second before the deadline.
         assert_eq!(tried, [10_000, 8_800, 6_600, 1_000], "{error:?}");
         assert_eq!(world.core.counters().failed(error), 4);
-        // Given up: not renewed any more, but found until the lease is over.
+        // An abandoned lease is not renewed, but can be found until it expires.
         assert_eq!(world.core.stats().gave_up, 1);
         assert_eq!(world.newest(&first), Some(first.clone()));
         world.now = deadline;
@@ -378,7 +378,8 @@ fn a_broker_that_does_not_answer_delays_no_other_and_the_most_urgent_go_first() 
     assert_eq!(world.core.next_wake(world.now), None, "woken by the end of a request, not by time");
     world.answer(&batches[1], &batches[1].items[0].clone(), MINUTE, Ok(handle(4, 77)));
     assert_eq!(world.only_item().1.handle.offset, 3);
-    // Nothing answers any more: what is not sent before its lease is over is late, counted, and never sent.
+    // The broker stops responding. Leases that expire in the queue count as late and are never
+    // sent.
     world.pass(20_000);
     world.core.end_request(batches[0].lane);
     world.nothing_sent();
@@ -398,7 +399,7 @@ fn an_ack_forgets_the_handle_only_when_it_is_done_or_gone() {
         world.end_ack(&begun, outcome);
         assert_eq!(world.newest(&first).is_some(), stays, "{outcome:?}");
     }
-    // The one that stayed is renewed as if nothing had been.
+    // The remaining lease is renewed as usual.
     world.renew(extended);
 }
 
@@ -442,7 +443,7 @@ fn a_negative_ack_lets_go() {
     let begun = world.begin(&first, Intent::Change).unwrap();
     let changed = moved(&first, 90_000);
     world.end_change(&begun, 90_000, ChangeOutcome::LetGo(changed.clone()));
-    // Never renewed, and not returned early when the client leaves: the back-off is the client's own wish.
+    // The client chose the backoff, so the lease is neither renewed nor released when it leaves.
     world.pass(85_000);
     world.core.client_lost(world.now, HOLDER.client, None);
     world.nothing_sent();
@@ -453,7 +454,7 @@ fn a_negative_ack_lets_go() {
     assert_eq!(world.held(), 0);
 }
 
-/// The broker stood still, and the message comes again after the delay all the same.
+/// Despite a broker stall, the message is redelivered after the requested delay.
 #[test]
 fn a_negative_ack_that_failed_is_repeated_and_nothing_renewed() {
     let mut world = World::new();
@@ -467,7 +468,7 @@ fn a_negative_ack_that_failed_is_repeated_and_nothing_renewed() {
         let left = given_back + 30_000 - world.now;
         assert_eq!((item.purpose, item.invisibility, item.suspend), (ChangePurpose::Nack, Invisibility::For(left), false));
         world.answer(&batch, &item, left, Err(ChangeError::Timeout));
-        // Whatever becomes of the client meanwhile.
+        // The client's departure changes nothing.
         world.core.client_lost(world.now, HOLDER.client, None);
         world.core.client_returned(world.now, HOLDER.client);
     }
@@ -533,7 +534,7 @@ fn promises() {
     assert_eq!(initial_lease(ChannelKind::Grpc, &base), (Mode::Renew, MINUTE));
     assert_eq!(initial_lease(ChannelKind::Grpc, &off), (Mode::Keep, 15 * MINUTE));
     assert_eq!(initial_lease(ChannelKind::Remoting, &off), (Mode::Renew, MINUTE));
-    // The group's word counts before the sidecar's.
+    // The group's setting overrides the sidecar's.
     assert_eq!(
         initial_lease(ChannelKind::Grpc, &LeaseSettings { group_renew: Some(false), ..base }).0,
         Mode::Keep
@@ -542,7 +543,7 @@ fn promises() {
         initial_lease(ChannelKind::Grpc, &LeaseSettings { group_renew: Some(true), ..off }).0,
         Mode::Renew
     );
-    // No longer than may be asked for, and something in any case.
+    // The duration is always positive and within the maximum.
     let odd = |minutes| LeaseSettings { consume_timeout_minutes: minutes, ..off };
     assert_eq!(initial_lease(ChannelKind::Grpc, &odd(i64::MAX)).1, 720 * MINUTE);
     assert_eq!(initial_lease(ChannelKind::Grpc, &odd(-1)).1, 1);

@@ -17,8 +17,7 @@ use crate::namespace;
 use crate::receipts::{ChannelKind, Holder};
 use crate::session::WaitingCall;
 
-/// The right of a client to messages that were leased for it. Dropped before [`Delivery::done`], it gives them back to
-/// the broker.
+/// Messages leased for a client. Dropping this before [`Delivery::done`] releases them.
 pub(super) struct Delivery {
     context: Arc<ServiceContext>,
     client: String,
@@ -27,15 +26,15 @@ pub(super) struct Delivery {
     handles: Vec<ReceiptHandle>,
     bytes: usize,
     largest: usize,
-    /// How many messages were handed over to be written.
+    /// The number of messages passed to the transport.
     written: usize,
-    /// The client works on what it has read even if the answer breaks off.
+    /// The client processes the messages it has read even if the stream breaks off.
     keeps_written: bool,
     /// The message, if it is the only one.
     alone: Option<SingleMessage>,
 }
 
-/// What is to be known of a message that a client does not read.
+/// The details needed if the client fails to read a message sent alone.
 struct SingleMessage {
     message_id: String,
     earlier_deliveries: i32,
@@ -70,7 +69,7 @@ impl Delivery {
         }
     }
 
-    /// The client has the messages.
+    /// Marks the messages as delivered.
     fn done(mut self) {
         self.context.metrics.delivered(self.handles.len(), self.bytes);
         self.context.resets.read(
@@ -82,7 +81,7 @@ impl Delivery {
         self.handles.clear();
     }
 
-    /// Somebody else has taken the messages over.
+    /// Drops the guard without releasing, because the receipt manager does that.
     pub(super) fn disarm(mut self) {
         self.handles.clear();
     }
@@ -97,7 +96,7 @@ impl Delivery {
             return;
         }
         self.context.metrics.undelivered(handles.len());
-        // Nothing was reset that was not begun.
+        // A stream that carried no message does not count as reset.
         let read_bytes = match self.written {
             0 => None,
             _ => self.context.resets.reset(self.context.clock.now_ms(), &self.client, &self.group),
@@ -112,7 +111,8 @@ impl Delivery {
         }
     }
 
-    /// The client gets messages singly and has not read this one: it was tried, and comes again as if the client had given it back.
+    /// Handles an unread message from a client already limited to one: counts the attempt and backs
+    /// off.
     fn refused(&self, alone: SingleMessage, read_bytes: usize, handles: Vec<ReceiptHandle>) {
         let SingleMessage { message_id, earlier_deliveries } = alone;
         self.context.metrics.refused();
@@ -149,7 +149,7 @@ impl Drop for Delivery {
     }
 }
 
-/// How a receive ended.
+/// The result of a receive.
 pub(super) struct ReceiveOutcome {
     status: Status,
     messages: Vec<PoppedMessage>,
@@ -166,16 +166,16 @@ impl ReceiveOutcome {
     }
 }
 
-/// The answer to a receive: status, messages, time of delivery.
+/// The response to a receive: status, messages, delivery time.
 ///
-/// A client that resets the call, or whose connection breaks, before the end of the stream has not received anything:
-/// clients hand messages to the application only when the call has ended well. (The C++ client hands over what it has.)
+/// A reset or broken stream counts as undelivered, because clients pass messages to the application
+/// only after a successful call. The C++ client is the exception and passes on all it has read.
 pub struct ReceiveStream {
     context: Arc<ServiceContext>,
     began: Instant,
-    /// While the stream is open the client is there.
+    /// Keeps the client alive while the stream is open.
     _waiting: Option<WaitingCall>,
-    /// The topic as the client calls it.
+    /// The topic under the client's name for it.
     topic: Resource,
     state: State,
 }
@@ -189,7 +189,7 @@ enum State {
 }
 
 impl ReceiveStream {
-    /// The poll is under way.
+    /// Creates a stream that waits for `poll`.
     pub(super) fn polling(
         context: Arc<ServiceContext>,
         began: Instant,
@@ -206,7 +206,7 @@ impl ReceiveStream {
         }
     }
 
-    /// There will be no poll.
+    /// Creates a stream that only reports `problem`.
     pub(super) fn refused(context: Arc<ServiceContext>, began: Instant, problem: &Problem) -> Self {
         let state = State::Status(ReceiveOutcome::refused(problem));
         Self { context, began, _waiting: None, topic: Resource::default(), state }

@@ -1,7 +1,8 @@
-//! Answers that clients do not read to their end.
+//! Tracks clients that reset receive streams.
 //!
-//! A message that is larger than a client's gRPC library takes makes the client reset the whole answer, and say nothing of it. So after such
-//! an answer the client gets messages singly for a while: what can be read arrives, and what is reset alone is known.
+//! A message above the size limit of a client's gRPC library makes it reset the whole stream
+//! without explanation. The client then gets one message per receive for a while, so readable
+//! messages arrive and the oversized one is identified.
 
 use std::collections::HashMap;
 
@@ -9,10 +10,10 @@ use parking_lot::Mutex;
 
 use crate::limits;
 
-/// How often those are looked for that are to be forgotten, in milliseconds.
+/// The interval between sweeps for expired entries.
 const SWEEP_INTERVAL_MS: i64 = 1_000;
 
-/// Clients whose answers were reset, in one consumer group each.
+/// The clients that recently reset a stream, per consumer group.
 #[derive(Debug, Default)]
 pub(in crate::grpc) struct StreamResets {
     known: Mutex<ResetTable>,
@@ -21,7 +22,7 @@ pub(in crate::grpc) struct StreamResets {
 #[derive(Debug, Default)]
 struct ResetTable {
     clients: HashMap<(String, String), ResetClient>,
-    /// When to look for those that are to be forgotten.
+    /// The time of the next sweep.
     next_sweep_ms: i64,
 }
 
@@ -34,7 +35,7 @@ impl ResetTable {
     }
 
     fn get(&mut self, now_ms: i64, client: &str, group: &str) -> Option<&mut ResetClient> {
-        // Copying the names is for those few moments in which there is somebody.
+        // The table is nearly always empty, so avoid allocating a key.
         if self.clients.is_empty() {
             return None;
         }
@@ -46,25 +47,26 @@ impl ResetTable {
 #[derive(Debug)]
 struct ResetClient {
     singly_until_ms: i64,
-    /// The largest message that it read since, bytes.
+    /// The size of the largest message read since the first reset.
     read_bytes: usize,
 }
 
 impl StreamResets {
-    /// Whether a client is to get messages singly.
+    /// Returns whether a client is limited to one message per receive.
     pub(super) fn is_limited_to_one(&self, now_ms: i64, client: &str, group: &str) -> bool {
         self.known.lock().get(now_ms, client, group).is_some()
     }
 
-    /// A client has read an answer whose largest message has so many bytes.
+    /// Records a fully read response whose largest message had `bytes` bytes.
     pub(super) fn read(&self, now_ms: i64, client: &str, group: &str, bytes: usize) {
         if let Some(state) = self.known.lock().get(now_ms, client, group) {
             state.read_bytes = state.read_bytes.max(bytes);
         }
     }
 
-    /// A client has reset an answer. It gets messages singly from now on for a while; if it did already, what it can read is told: the
-    /// largest message since, in bytes.
+    /// Records a reset and limits the client to one message per receive for a while.
+    ///
+    /// If it was already limited, returns the size of the largest message it has read since.
     pub(super) fn reset(&self, now_ms: i64, client: &str, group: &str) -> Option<usize> {
         let singly_until_ms = now_ms.saturating_add(limits::SINGLE_DELIVERY_MS);
         let mut known = self.known.lock();

@@ -1,5 +1,6 @@
-//! Two brokers in memory, behind a [`Transport`]: as much of them as the gRPC room needs, with stable handles (D5) and
-//! a clock that is moved by hand. They compare hashes of tags only and bury nothing by themselves, as Apache's do.
+//! Two minimal in-memory brokers behind a [`Transport`], with stable handles and a manual clock.
+//!
+//! Like Apache's, they compare only tag hashes and never dead-letter on their own.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -30,16 +31,16 @@ use waybill_sidecar::backend::{Transport, TransportError};
 pub(crate) const BROKERS: [&str; 2] = ["broker-a", "broker-b"];
 const QUEUES: i32 = 4;
 
-/// What the next request of a kind gets instead of an answer of its own.
+/// A fault that replaces the response to the next request of a kind.
 #[derive(Clone)]
 pub(crate) enum Fault {
     Code(i32),
     Timeout,
-    /// There is never an answer.
+    /// The broker never responds.
     Silence,
 }
 
-/// A message of one queue of one topic on one broker, and what became of it for each group.
+/// A stored message and its state in each group.
 struct Kept {
     broker: usize,
     message: StoredMessage,
@@ -78,7 +79,7 @@ impl FakeBrokers {
         Arc::new(Self { state: Mutex::default(), clock, changed: Notify::new() })
     }
 
-    /// A topic of that type on so many brokers.
+    /// Creates a topic of this type on the given number of brokers.
     pub(crate) fn topic(&self, name: &str, kind: &str, brokers: usize) {
         let mut config =
             TopicConfig { topic_name: name.into(), read_queue_nums: QUEUES, ..Default::default() };
@@ -103,7 +104,7 @@ impl FakeBrokers {
         self.state.lock().elsewhere.insert(client.into());
     }
 
-    /// Polls without a message wait, until a message comes or they are held no longer.
+    /// Makes empty polls wait until a message arrives or this is turned off.
     pub(crate) fn hold_polls(&self, hold: bool) {
         self.state.lock().hold_polls = hold;
         self.changed.notify_waiters();
@@ -114,7 +115,7 @@ impl FakeBrokers {
         self.state.lock().seen.iter().filter(|command| command.code == code).cloned().collect()
     }
 
-    /// The leases of a group that are alive, as the broker sees it.
+    /// Returns the number of a group's live leases.
     pub(crate) fn leased(&self, group: &str) -> usize {
         let now = self.clock.now_ms();
         let state = self.state.lock();
@@ -238,7 +239,7 @@ impl State {
 
     fn route(&self, command: &Command) -> Command {
         let header: GetRouteInfoRequestHeader = command.header().expect("a route header");
-        // As every broker has a topic of its own name, and every cluster too.
+        // Every broker and every cluster has a topic of its own name.
         let brokers = match self.topics.get(&header.topic) {
             Some((_, brokers)) => *brokers,
             None if BROKERS.contains(&header.topic.as_str())

@@ -28,9 +28,9 @@ use waybill_sidecar::session::Sessions;
 
 use broker::FakeBrokers;
 
-/// When every test begins, in milliseconds.
+/// The start time of every test, in milliseconds.
 pub(crate) const START: i64 = 1_800_000_000_000;
-/// No test waits longer for something that must happen.
+/// The longest wait for an expected event.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 pub(crate) type Client = MessagingServiceClient<Channel>;
@@ -47,7 +47,7 @@ pub(crate) struct World {
     _ends: DropGuard,
 }
 
-/// Settings for tests: routes from the first broker, nothing remembered for long.
+/// Returns test settings: routes from the first broker and short cache lifetimes.
 pub(crate) fn config() -> Config {
     Config { namesrv_addr: "broker-a:10911".into(), ..Config::default() }
 }
@@ -108,7 +108,7 @@ impl World {
         world
     }
 
-    /// A connection of its own.
+    /// Opens a new connection.
     pub(crate) async fn channel(&self) -> Channel {
         let address =
             tonic::transport::Endpoint::from_shared(self.address.clone()).expect("an address");
@@ -130,7 +130,7 @@ impl World {
         peer
     }
 
-    /// A client that has not said anything yet.
+    /// Returns a client that has made no calls yet.
     pub(crate) async fn peer(&self, id: &str) -> Peer {
         Peer { client: self.connect().await, id: id.into(), credentials: None, telemetry: None }
     }
@@ -145,7 +145,7 @@ impl World {
         value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in {text}"))
     }
 
-    /// Waits until something is so.
+    /// Waits for a condition.
     pub(crate) async fn until(&self, what: &str, mut so: impl FnMut() -> bool) {
         let waited = tokio::time::timeout(PATIENCE, async {
             while !so() {
@@ -179,7 +179,7 @@ impl Peer {
         request
     }
 
-    /// Opens the telemetry stream with these settings; the first answer.
+    /// Opens the telemetry stream with these settings and returns the first reply.
     pub(crate) async fn open(
         &mut self,
         settings: Settings,
@@ -226,7 +226,7 @@ impl Peer {
     }
 }
 
-/// What came out of a receive, element by element.
+/// The elements of a receive's response.
 pub(crate) struct ReceivedLease {
     pub(crate) status: Status,
     pub(crate) messages: Vec<Message>,
@@ -279,7 +279,7 @@ pub(crate) fn request_of<Q>(id: &str, message: Q) -> Request<Q> {
     request
 }
 
-/// As the published clients do it.
+/// Signs a request as the published clients do.
 pub(crate) fn sign<Q>(request: &mut Request<Q>, access_key: &str, secret_key: &str) {
     let date_time = "20270115T080000Z";
     let key =
@@ -375,7 +375,7 @@ pub(crate) fn messages(count: usize) -> Vec<Message> {
     (0..count).map(|n| message(&format!("M{n}"))).collect()
 }
 
-/// A receive of group `g` from topic `t` that keeps its leases itself.
+/// Returns a receive for group `g` and topic `t` without auto-renewal.
 pub(crate) fn receive() -> ReceiveMessageRequest {
     let queue = v2::MessageQueue { topic: Some(resource("t")), ..Default::default() };
     ReceiveMessageRequest {

@@ -1,4 +1,4 @@
-//! What the tests of the receipt manager share: shorthand for the core, and handles in the shapes of both brokers.
+//! Shared helpers: shorthand for the core, and handles as Waybill and Apache brokers issue them.
 #![allow(dead_code, unreachable_pub)] // Each test file uses its own part.
 
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
@@ -12,7 +12,7 @@ pub const HOLDER: Holder<'static> = Holder { client: "client-a", group: "group",
 pub const LEASE: i64 = 60_000;
 pub const MINUTE: i64 = 60_000;
 
-/// A handle as a broker gives it out at a pop. The broker's clock has nothing to do with ours.
+/// Returns a handle as a pop would. The broker's clock is unrelated to the sidecar's.
 pub fn handle(offset: i64, pop_time: i64) -> ReceiptHandle {
     ReceiptHandle {
         start_offset: offset,
@@ -27,12 +27,12 @@ pub fn handle(offset: i64, pop_time: i64) -> ReceiptHandle {
     }
 }
 
-/// How our broker answers a change: the pop time stays, the duration counts from there.
+/// Answers a change like Waybill: the pop time stays, and the duration counts from it.
 pub fn extended(old: &ReceiptHandle, invisible_ms: i64) -> ReceiptHandle {
     ReceiptHandle { invisible_time: old.invisible_time + invisible_ms, ..old.clone() }
 }
 
-/// How Apache's broker answers a change: a new checkpoint, the old handle is dead.
+/// Answers a change like Apache: a new checkpoint invalidates the old handle.
 pub fn moved(old: &ReceiptHandle, invisible_ms: i64) -> ReceiptHandle {
     ReceiptHandle {
         start_offset: old.offset,
@@ -45,14 +45,14 @@ pub fn moved(old: &ReceiptHandle, invisible_ms: i64) -> ReceiptHandle {
 
 pub type Shape = fn(&ReceiptHandle, i64) -> ReceiptHandle;
 
-/// How our broker answers, and how Apache's does.
+/// Waybill's and Apache's ways of answering a change.
 pub const SHAPES: [Shape; 2] = [extended, moved];
 
 pub fn received(handle: ReceiptHandle, mode: Mode) -> ReceivedLease {
     ReceivedLease { message_id: format!("id-{}", handle.offset), handle, reconsume_times: 0, mode }
 }
 
-/// The core, a clock, and short names for what the tests do all the time.
+/// The core and a clock, with shorthand for common steps.
 pub struct World {
     pub core: Core,
     pub now: i64,
@@ -80,7 +80,7 @@ impl World {
         self.core.register(self.now, holder, ChannelKind::Grpc, &[received(handle.clone(), mode)])
     }
 
-    /// Lets time pass until `now + ms`; whatever becomes due on the way stays due.
+    /// Advances the clock by `ms` without processing due entries.
     pub fn pass(&mut self, ms: i64) {
         self.now += ms;
     }
@@ -128,7 +128,7 @@ impl World {
         self.core.end_request(batch.lane);
     }
 
-    /// Waits for the first thing that is sent, and takes it.
+    /// Advances to the next item sent and returns it.
     #[track_caller]
     pub fn next_item(&mut self) -> (Batch, BatchItem) {
         for _ in 0..10 {
@@ -172,7 +172,7 @@ impl World {
         self.core.counters().dropped(why)
     }
 
-    /// Renews once, as a broker of the given shape would answer; answers the newest handle.
+    /// Renews once against the given kind of broker and returns the newest handle.
     #[track_caller]
     pub fn renew(&mut self, shape: fn(&ReceiptHandle, i64) -> ReceiptHandle) -> ReceiptHandle {
         let (batch, item) = self.next_item();

@@ -1,13 +1,13 @@
-//! A broker in as few words as possible: leases of messages of one group, in the shape of ours or of Apache's.
+//! A minimal broker: one group's leases, with Waybill's or Apache's handle behaviour.
 
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_sidecar::receipts::ChangeError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
-    /// Ours: a change keeps the pop time, every handle of the delivery stays valid.
+    /// Waybill: a change keeps the pop time, so every handle of the delivery stays valid.
     Stable,
-    /// Apache's: a change makes a new handle, the old one is dead; a redelivery lies elsewhere.
+    /// Apache: a change replaces the handle, and a redelivery has a new position.
     Moving,
 }
 
@@ -58,7 +58,7 @@ impl Broker {
         self.next_offset
     }
 
-    /// Gives message `index` out if it is visible. An acked one is followed by a fresh one.
+    /// Delivers message `index` if it is visible. A fresh message replaces an acked one.
     pub fn pop(&mut self, index: usize, now: i64, invisible_ms: i64) -> Option<ReceiptHandle> {
         let offset = self.next_offset();
         let (shape, skew) = (self.shape, self.skew);
@@ -83,7 +83,7 @@ impl Broker {
         Some(message.handle.clone())
     }
 
-    /// The live lease that a handle is about, if any, and whether the handle is good for it.
+    /// Returns the live lease that a handle refers to, and whether the handle is valid for it.
     fn lease(&mut self, handle: &ReceiptHandle, now: i64) -> Option<(&mut Message, bool)> {
         let shape = self.shape;
         let message = self.messages.iter_mut().find(|message| {
@@ -91,7 +91,7 @@ impl Broker {
         })?;
         let live = matches!(message.state, State::Leased { deadline } if deadline > now);
         let good = handle.pop_time == message.handle.pop_time;
-        // An older handle of the same delivery; at our broker there is none.
+        // Only Apache's broker has outdated handles of the same delivery.
         let known = good || shape == Shape::Moving;
         (live && known).then_some((message, good))
     }
@@ -129,7 +129,7 @@ impl Broker {
         Ok(good)
     }
 
-    /// When the lease of the delivery with this handle ends at the latest; nothing if it is not leased.
+    /// Returns the latest deadline of this handle's delivery, or `None` if it is not leased.
     pub fn deadline(&mut self, handle: &ReceiptHandle, now: i64) -> Option<i64> {
         let (message, _) = self.lease(handle, now)?;
         match message.state {

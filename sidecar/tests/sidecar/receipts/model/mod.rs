@@ -1,7 +1,7 @@
-//! Random sequences of everything that can happen to the receipt manager, checked against a simple oracle.
+//! Checks random event sequences on the receipt manager against a simple oracle.
 //!
-//! `RECEIPTS_MODEL_STEPS` says how many steps to take (default: ten million, some twenty seconds), `RECEIPTS_MODEL_SEED` repeats one
-//! seed; few steps need not go everywhere.
+//! `RECEIPTS_MODEL_STEPS` sets the number of steps (default: ten million, about twenty seconds),
+//! and `RECEIPTS_MODEL_SEED` repeats one seed. Short runs need not reach full coverage.
 
 #![allow(unreachable_pub)]
 
@@ -39,7 +39,7 @@ fn random_sequences_keep_the_invariants() {
     if steps < 1_000_000 || number("RECEIPTS_MODEL_SEED").is_some() {
         return;
     }
-    // The model must have been where it is said to go.
+    // The run must have covered the cases it claims to.
     assert!(seen.renewals > 100 && seen.returns > 100 && seen.lets_go > 10, "{seen:?}");
     assert!(seen.acks_done > 100 && seen.acks_waited > 10 && seen.changes_waited > 10, "{seen:?}");
     assert!(seen.shed_of_client > 100 && seen.shed_of_all > 100, "{seen:?}");

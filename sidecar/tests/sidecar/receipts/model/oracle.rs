@@ -1,4 +1,4 @@
-//! What must be true of each delivery, kept in the plainest way.
+//! The expected state of each delivery, modelled as simply as possible.
 
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_sidecar::receipts::{Mode, core::ChangePurpose};
@@ -8,31 +8,31 @@ pub struct Delivery {
     pub client: usize,
     pub place: usize,
     pub mode: Mode,
-    /// Which way the switch was.
+    /// Whether renewal was enabled at the pop.
     pub popped_in_renewal: bool,
-    /// What the client got, and what it got from changes.
+    /// The handles the client got from the pop and from changes.
     pub known: Vec<ReceiptHandle>,
-    /// What the manager must hold as the newest handle; nothing if it must not hold the delivery.
+    /// The expected newest handle, or `None` if the delivery must be untracked.
     pub newest: Option<ReceiptHandle>,
-    /// Why it must not be held any more; for the message of a failed check.
+    /// The reason it must be untracked, for failure messages.
     pub forgotten: &'static str,
     pub held_since: i64,
-    /// When the manager must think that the lease ends.
+    /// The deadline that the manager must assume.
     pub deadline: i64,
     pub operations: u32,
-    /// What the request under way is for.
+    /// The purpose of the request in flight.
     pub request_id: Option<ChangePurpose>,
     pub returning: bool,
     pub undelivered: bool,
     pub let_go: bool,
-    /// The client gave it back and the broker has not heard of it: when it shall be visible.
+    /// The visibility time of a nack that has not reached the broker.
     pub nack: Option<i64>,
     /// Renewal failed for good.
     pub gave_up: bool,
     pub renewals: usize,
     /// Failed renewals in a row.
     pub failures: u32,
-    /// The broker did something and the manager was never told: its handle and its deadline may be wrong.
+    /// A response was lost, so the manager's handle and deadline may be wrong.
     pub answer_lost: bool,
 }
 
@@ -41,19 +41,19 @@ impl Delivery {
         &self.known[0]
     }
 
-    /// Whether the manager may have forgotten it by itself.
+    /// Returns whether the manager may have dropped it as expired.
     pub fn is_over(&self, now: i64) -> bool {
         self.deadline <= now
     }
 
-    /// Whether the broker may think otherwise of the lease than the manager: it was over, or the answer that tells it
-    /// was lost or is on its way.
+    /// Returns whether broker and manager may disagree: the lease expired, or a response is lost or
+    /// in flight.
     pub fn is_doubtful(&self, now: i64) -> bool {
         let ending = matches!(self.request_id, Some(ChangePurpose::Return | ChangePurpose::LetGo | ChangePurpose::Nack));
         self.newest.is_none() || self.is_over(now) || self.answer_lost || ending
     }
 
-    /// Whether it must have forgotten it, after it was given the chance at `now`: timers are rounded.
+    /// Returns whether the manager must have dropped it by `now`, allowing for rounded timers.
     pub fn must_be_forgotten(&self, now: i64) -> bool {
         self.deadline + 100 <= now && self.operations == 0 && self.request_id.is_none()
     }
@@ -63,7 +63,7 @@ impl Delivery {
         self.forgotten = why;
     }
 
-    /// Its client gave it back, and the broker did not hear of it.
+    /// Records a nack that did not reach the broker.
     pub fn owe_nack(&mut self, visible_at: i64) {
         if self.newest.is_some() && !self.let_go && self.nack.is_none() {
             self.nack = Some(visible_at);
@@ -73,12 +73,12 @@ impl Delivery {
         }
     }
 
-    /// What a request about it is for, if it is not to be renewed.
+    /// Returns the expected purpose of its next request, unless that is a renewal.
     pub fn ending(&self) -> Option<ChangePurpose> {
         self.nack.map(|_| ChangePurpose::Nack).or(self.returning.then_some(ChangePurpose::Return))
     }
 
-    /// Its client is gone, or never got it.
+    /// Marks it for release, because its client is lost or never got it.
     pub fn go_back(&mut self) {
         if !self.let_go && !self.returning && self.nack.is_none() {
             self.returning = true;

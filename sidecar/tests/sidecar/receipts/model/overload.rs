@@ -1,38 +1,38 @@
-//! What the limits must do, said in the plainest way: whoever comes when there is no room takes the place of what has the latest
-//! deadline, of the same client or of all, unless that is its own.
+//! The oracle for limits: a new handle displaces the one with the latest deadline, of its client or
+//! overall, unless its own deadline is the latest.
 
 use waybill_sidecar::receipts::{ReceivedLease, Registration, core::Lookup};
 
 use super::world::{World, holder};
 
-/// At most so much goes for one that comes, for each limit.
+/// The maximum number of handles shed per new handle and limit.
 const SHED_AT_ONCE: usize = 2;
 
-/// Something that the manager holds.
+/// A tracked handle.
 #[derive(Clone)]
 struct Held {
-    /// Nothing for what has just come.
+    /// `None` for a handle that has just arrived.
     delivery: Option<usize>,
     client: usize,
     deadline: i64,
     may_be_shed: bool,
 }
 
-/// What is held before messages are registered; only if a limit may be reached by them.
+/// The tracked handles before a registration that may reach a limit.
 pub struct Before {
     held: Vec<Held>,
 }
 
-/// A way in which things may have gone.
+/// One permitted outcome.
 #[derive(Clone)]
 struct Way {
     held: Vec<Held>,
-    /// Positions of what was not taken.
+    /// Indexes of the rejected handles.
     refused: Vec<usize>,
     gone: Vec<(usize, Scope)>,
 }
 
-/// Whom a limit is for.
+/// The handles that a limit applies to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
     PerClient(usize),
@@ -49,7 +49,7 @@ impl Scope {
 }
 
 impl World {
-    /// To be asked before so many messages are registered for a client.
+    /// Takes a snapshot before `coming` messages are registered for a client.
     pub fn before_register(&self, client: usize, coming: usize) -> Option<Before> {
         let policy = self.core.policy();
         let known = |live: &&usize| self.deliveries[**live].newest.is_some();
@@ -88,7 +88,7 @@ impl World {
             .is_some()
     }
 
-    /// After messages were registered: the right ones were shed, and the right ones not taken.
+    /// Checks that a registration shed and rejected the right handles.
     pub fn check_overload(
         &mut self,
         before: Option<Before>,
@@ -143,7 +143,7 @@ impl World {
         }
     }
 
-    /// Whether a held delivery makes way for a later one of the same message.
+    /// Returns whether a newer delivery of the same message replaces a tracked one.
     fn is_replaced(&self, old: usize, place: usize, item: &ReceivedLease) -> bool {
         let old = &self.deliveries[old];
         old.place == place
@@ -151,7 +151,8 @@ impl World {
                 == (item.handle.offset, item.handle.topic_type)
     }
 
-    /// All that may have happened within these limits, and whether there is room then. Of several that end together any may go.
+    /// Returns all permitted outcomes and whether each admits the handle. Ties may be broken either
+    /// way.
     fn make_room(&self, way: Way, scopes: &[Scope], deadline: i64) -> Vec<(Way, bool)> {
         let Some((&scope, more)) = scopes.split_first() else { return vec![(way, true)] };
         let mut ended = Vec::new();
@@ -180,7 +181,7 @@ impl World {
         ended
     }
 
-    /// One that ends at `latest` is gone, of each client that has one that is gone.
+    /// Returns one outcome for each client that lost a handle with the deadline `latest`.
     fn without_one(&self, way: &Way, scope: Scope, latest: i64) -> Vec<Way> {
         let mut of_clients = Vec::new();
         let mut ways = Vec::new();

@@ -1,4 +1,4 @@
-//! What goes between clients, manager and brokers, with every kind of accident on the way.
+//! Traffic between clients, manager and brokers, with injected failures.
 
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_sidecar::receipts::{
@@ -11,15 +11,15 @@ use super::{
     world::{BACK_OFF, Operation, PLACES, Request, World, holder},
 };
 
-/// No setting of the model asks for more.
+/// The largest renewal lead that the model configures.
 const MOST_AHEAD: i64 = 10_000;
 const MOST_RETRIES: u32 = 3;
 
-/// What happens to something on its way to the broker.
+/// The fate of a request to the broker.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Answered,
-    /// The broker did it, the answer was lost.
+    /// The broker applied it, but the response was lost.
     AnswerLost,
     Failed(ChangeError),
 }
@@ -59,7 +59,7 @@ impl World {
             let delivery = &self.deliveries[**delivery];
             delivery.place == place && delivery.newest.as_ref() == Some(&item.handle)
         };
-        // Only ever the newest handle of something that is to be held.
+        // Requests may carry only the newest handle of a tracked delivery.
         let found = *self
             .live
             .iter()
@@ -88,7 +88,7 @@ impl World {
         let steps = &self.core.policy().renew_steps_ms;
         match item.purpose {
             ChangePurpose::Renew => {
-                // The last one is shorter, by what the client ended meanwhile.
+                // The last step is shorter, depending on the messages the client has finished.
                 let step = steps[delivery.renewals.min(steps.len() - 1)];
                 let left = delivery.held_since + self.core.policy().renew_max_time_ms - now;
                 let least = step.min(left + self.core.policy().renew_ahead_ms);
@@ -159,7 +159,7 @@ impl World {
             }
         };
         if let (Some(Err(_)), true) = (&done, delivery.newest.is_some()) {
-            // Only if the lease was over, or somebody's ack was first.
+            // This is allowed only if the lease expired or an ack came first.
             let excused =
                 delivery.is_over(self.now) || delivery.answer_lost || delivery.operations > 0;
             assert!(excused, "a live lease was asked for with a dead handle");
@@ -242,7 +242,7 @@ impl World {
                     }
                 }
                 Err(ChangeError::Gone) => delivery.forget("request: gone"),
-                // The client left, came back, or gave it back, meanwhile.
+                // The client left, returned or nacked meanwhile.
                 Err(_)
                     if Some(item.purpose).filter(|purpose| is_ending(*purpose))
                         != delivery.ending() => {}
@@ -261,7 +261,7 @@ impl World {
         self.wake(index, newest);
     }
 
-    /// Whoever waits for something about this delivery tries again.
+    /// Retries the operations that wait on this delivery.
     fn wake(&mut self, delivery: usize, newest: Option<ReceiptHandle>) {
         for operation in &mut self.operations {
             let Some(begun) =
@@ -286,7 +286,7 @@ impl World {
         }
     }
 
-    /// A client acks, forwards, extends or gives back something, with any handle it ever had.
+    /// Starts a client's ack, forward, extension or nack with any handle it ever had.
     pub fn begin_operation(&mut self) {
         if self.deliveries.is_empty() || self.operations.len() >= 20 {
             return;
@@ -355,7 +355,7 @@ impl World {
             if self.rng.percent(5) {
                 let operation = self.operations.swap_remove(index);
                 if let (Some(begun), Some(delivery)) = (operation.begun, operation.delivery) {
-                    // A client that gives a message back does so even if nobody hears the end of its call.
+                    // A nack applies even if its call is cancelled.
                     if let (Intent::Change, (ms, true)) = (operation.intent, operation.change) {
                         self.core.nack(self.now, begun.id, self.now + ms);
                         self.deliveries[delivery].owe_nack(self.now + ms);
@@ -431,7 +431,7 @@ impl World {
         let delivery = &mut self.deliveries[delivery];
         if let Some(Err(_)) = done {
             let excused = delivery.is_doubtful(self.now);
-            // An ack may go beside a change where handles stay valid.
+            // With stable handles, an ack may run concurrently with a change.
             assert!(excused || delivery.operations > 1, "refused although the lease is live");
         }
         let lost = fate == Fate::AnswerLost && matches!(done, Some(Ok(_)));
@@ -465,8 +465,7 @@ impl World {
         self.core.end_change(self.now, begun.id, (operation.sent_at, invisible_ms), outcome);
     }
 
-    /// A client did something with a handle that the manager did not know (any more); what it may think of that
-    /// delivery is not its fault.
+    /// Records an operation on an untracked handle, after which the manager's view may be wrong.
     fn note_unknown(&mut self, operation: &Operation, done: bool) {
         if done {
             for &live in &self.live {
@@ -480,7 +479,7 @@ impl World {
         }
     }
 
-    /// Old results arrive again, and say whatever they like.
+    /// Replays an old result with arbitrary contents.
     pub fn repeat_old_result(&mut self) {
         let Some(&(request_id, purpose)) = self.settled.get(self.rng.below(self.settled.len())) else {
             return;

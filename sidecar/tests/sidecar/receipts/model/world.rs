@@ -16,7 +16,7 @@ use super::{
 };
 
 const CLIENTS: [&str; 4] = ["client-0", "client-1", "client-2", "client-3"];
-/// Where messages lie: group, topic, broker.
+/// Message locations: group, topic and broker.
 pub const PLACES: [(&str, &str, &str, Shape, i64); 4] = [
     ("group-0", "topic-0", "ours", Shape::Stable, 3_600_000),
     ("group-0", "topic-0", "apache", Shape::Moving, 5_000),
@@ -26,13 +26,13 @@ pub const PLACES: [(&str, &str, &str, Shape, i64); 4] = [
 const MESSAGES: usize = 24;
 pub const BACK_OFF: i64 = 10_000;
 
-/// What was done and seen, to prove that the model went everywhere.
+/// Coverage counters.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
     pub renewals: u64,
     pub returns: u64,
     pub lets_go: u64,
-    /// What clients gave back, told to the broker by the manager.
+    /// Nacks that the manager sent for clients.
     pub nacks: u64,
     pub acks_done: u64,
     pub acks_waited: u64,
@@ -43,16 +43,16 @@ pub struct Seen {
     pub answers_lost: u64,
     pub shed_of_client: u64,
     pub shed_of_all: u64,
-    /// The switch was turned, off and on.
+    /// Times that renewal was disabled and enabled.
     pub flips: [u64; 2],
-    /// Renewed after the switch was turned off.
+    /// Renewals after renewal was disabled.
     pub renewed_over_flip: u64,
-    /// Kept messages that were returned, and those of them for which that was after the switch was turned on.
+    /// Releases of unrenewed leases: in total, and after renewal was enabled.
     pub kept_returned: u64,
     pub kept_returned_over_flip: u64,
-    /// Renewed although the switch was off when they were popped: clients of remoting.
+    /// Renewals for remoting clients whose messages were popped with renewal disabled.
     pub remoting_renewed: u64,
-    /// Returned and received while the sidecar released everything, and what ended while it left all to the leases.
+    /// Releases and receives during a releasing drain, and expiries during the other kind.
     pub released: u64,
     pub received_in_release: u64,
     pub left_to_lease: u64,
@@ -88,14 +88,14 @@ impl Seen {
     }
 }
 
-/// A request on its way, with what the broker has answered to each item so far.
+/// A request in flight, with the broker's results so far.
 pub struct Request {
     pub batch: Batch,
     pub deliveries: Vec<usize>,
     pub answers: Vec<Option<Result<ReceiptHandle, ChangeError>>>,
 }
 
-/// An ack, forward or change on its way.
+/// An ack, forward or change in flight.
 pub struct Operation {
     pub place: usize,
     /// The delivery, if the manager knew it.
@@ -103,7 +103,7 @@ pub struct Operation {
     pub begun: Option<PendingOperation>,
     pub intent: Intent,
     pub handle: ReceiptHandle,
-    /// Of a change: the invisible duration, and whether it is a negative ack.
+    /// For a change, the invisible duration and whether it is a nack.
     pub change: (i64, bool),
     pub sent_at: i64,
 }
@@ -115,7 +115,7 @@ pub struct World {
     /// No failures, no delays.
     pub calm: bool,
     pub renew: bool,
-    /// How the sidecar stops, if it does.
+    /// The drain policy, once the sidecar is stopping.
     pub draining: Option<DrainPolicy>,
     drains: Option<DrainPolicy>,
     pub brokers: Vec<Broker>,
@@ -235,7 +235,7 @@ impl World {
         self.now = until;
     }
 
-    /// Whatever is due on the way happens at its time, and is answered at once.
+    /// Runs each due action on time and answers it at once.
     fn run_quietly(&mut self, until: i64) {
         loop {
             self.pump();
@@ -273,7 +273,7 @@ impl World {
             if let Some(handle) = self.brokers[place].pop(message, self.now, lease) {
                 self.check_redelivery(place, message);
                 let message_id = format!("{place}-{message}");
-                // What the switch says: the manager must know that it is not for everybody.
+                // Pass the raw setting: the manager must exempt remoting clients itself.
                 let mode = if self.renew { Mode::Renew } else { Mode::Keep };
                 received.push(ReceivedLease { handle, message_id, reconsume_times: 0, mode });
                 messages.push(message);
@@ -315,10 +315,10 @@ impl World {
                 gave_up: false,
                 renewals: 0,
                 failures: 0,
-                // Without a place here, nobody looks after it.
+                // An untracked lease is not renewed.
                 answer_lost: !held,
             };
-            // At our broker a redelivery has the place of the old one, unless that was acked and this is another
+            // On a Waybill broker a redelivery keeps its position, unless an ack made way for a new
             // message.
             if let Some(old) = self.last[place][message].replace(self.deliveries.len()) {
                 let of =
@@ -341,7 +341,7 @@ impl World {
         }
     }
 
-    /// A message comes again: nobody who was promised it may still be thought to have it.
+    /// Checks that a redelivered message is not still guaranteed to an earlier holder.
     fn check_redelivery(&mut self, place: usize, message: usize) {
         let Some(old) = self.last[place][message] else { return };
         let old = &self.deliveries[old];
@@ -387,7 +387,7 @@ impl World {
         self.client_lost(client, group);
     }
 
-    /// What decides at a pop, as it is now.
+    /// Returns the current settings for the initial lease.
     fn promises(&mut self) -> LeaseSettings {
         LeaseSettings {
             grpc_renew: self.renew,
@@ -398,7 +398,7 @@ impl World {
         }
     }
 
-    /// The sidecar is told to stop, if this run is one in which it is.
+    /// Starts a drain, if this run includes one.
     fn drain(&mut self) {
         let Some(policy) = self.drains else { return };
         self.draining = Some(policy);
@@ -461,7 +461,7 @@ impl World {
         );
     }
 
-    /// The manager's opinion of one delivery is the oracle's.
+    /// Checks that the manager agrees with the oracle on one delivery.
     fn check(&self, delivery: &Delivery) {
         let holder = holder(delivery.client, delivery.place);
         for handle in delivery.known.iter().chain(&delivery.newest) {
@@ -491,7 +491,7 @@ impl World {
         for &live in &self.live {
             let delivery = &deliveries[live];
             self.check(delivery);
-            // What is due but has no free request is looked at later.
+            // Due entries without request capacity are examined later.
             if stats.due == 0 && delivery.must_be_forgotten(now) {
                 let find = Lookup::Handle(delivery.first());
                 assert_eq!(
@@ -510,7 +510,7 @@ impl World {
         assert!(stats.in_flight <= in_flight, "{stats:?}");
     }
 
-    /// The brokers are well again, all clients leave: everything goes back within seconds and nothing stays.
+    /// Heals the brokers and drops all clients. Every lease must be released within seconds.
     fn end(&mut self) {
         self.calm = true;
         self.run_quietly(self.now);
@@ -528,7 +528,7 @@ impl World {
         for &live in &self.live {
             let delivery = &self.deliveries[live];
             let lease = self.brokers[delivery.place].deadline(delivery.first(), self.now);
-            // A change that took long ends later than the manager can be sure of.
+            // After a slow change, the real deadline is later than the manager can know.
             let known = delivery.let_go || delivery.answer_lost || delivery.is_over(self.now);
             assert!(
                 lease.is_none() || known,
