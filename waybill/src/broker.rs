@@ -75,7 +75,7 @@ impl Broker {
             .hint("it may be starting or overloaded: see its log"),
             TransportError::Connection(_) if !self.speaks_tls => {
                 Failure::unavailable(format!("no broker at {}: {error}", self.address))
-                    .hint("does it take TLS only? --tls speaks it")
+                    .hint("--tls, if the broker requires TLS")
             }
             error => Failure::unavailable(format!("no broker at {}: {error}", self.address)).hint(
                 "is it running there? `waybill standalone` starts one; --broker names another",
@@ -102,7 +102,7 @@ impl Broker {
             response::TOPIC_NOT_EXIST => failure.hint("waybill topic list"),
             response::SUBSCRIPTION_GROUP_NOT_EXIST => failure.hint("waybill group list"),
             response::REQUEST_CODE_NOT_SUPPORTED => {
-                failure.hint("this broker does not know the request")
+                failure.hint("a newer broker: this one does not support the request")
             }
             _other => failure,
         }

@@ -74,7 +74,7 @@ mod tests {
     /// Renders docs/cli.md from the help of every command.
     fn page() -> String {
         let mut page = String::from(
-            "# The command line\n\nMade from the program's own help by `make docs`; a test fails while the two differ.\n",
+            "# The command line\n\nGenerated from the program's help by `make docs`; a test fails if the two differ.\n",
         );
         let mut command = Cli::command().disable_help_subcommand(true);
         command.build();
@@ -103,9 +103,6 @@ mod tests {
             std::fs::write(path, &page).expect("docs/cli.md");
         }
         let written = std::fs::read_to_string(path).unwrap_or_default();
-        assert!(
-            written == page,
-            "docs/cli.md is not what the program says of itself: run `make docs`"
-        );
+        assert!(written == page, "docs/cli.md is out of date: run `make docs`");
     }
 }

@@ -7,10 +7,10 @@ use serde_json::json;
 /// Shown in the program's `--help`.
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
-  0   done
-  1   refused by the server, or failed
-  2   wrong usage
-  64  the configuration file is wrong
+  0   success
+  1   the server rejected the request, or the command failed
+  2   invalid arguments
+  64  invalid configuration file
   69  no server of the right kind can be reached, or it does not answer in time";
 
 /// How a command prints its result.

@@ -24,7 +24,9 @@ pub(crate) fn group(text: &str) -> Result<String, String> {
 fn checked(text: &str, said: Result<(), NameError>, what: &str) -> Result<String, String> {
     match said {
         Ok(()) | Err(NameError::System) => Ok(text.to_owned()),
-        Err(error) => Err(format!("{error}; a {what} has letters, digits, -, _, % and |")),
+        Err(error) => {
+            Err(format!("{error}; a {what} name may contain letters, digits, -, _, % and |"))
+        }
     }
 }
 

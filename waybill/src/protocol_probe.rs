@@ -37,11 +37,11 @@ impl Protocol {
         match self {
             Self::Remoting => (
                 "a broker's remoting port",
-                "--broker with the broker's address, 127.0.0.1:10911 unless it was told otherwise",
+                "--broker with the broker's address, 127.0.0.1:10911 by default",
             ),
             Self::Grpc | Self::Http => (
                 "a gRPC endpoint",
-                "--endpoint with the address of a sidecar, 127.0.0.1:8081 unless it was told otherwise",
+                "--endpoint with the address of a sidecar, 127.0.0.1:8081 by default",
             ),
         }
     }

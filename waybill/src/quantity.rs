@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Parses `500ms`, `30s`, `5m`, `2h`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("\"{text}\" is no duration: write 500ms, 30s, 5m or 2h");
+    let wrong = || format!("\"{text}\" is not a duration: use 500ms, 30s, 5m or 2h");
     let split = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
     let (digits, unit) = text.split_at(split);
     let unit_ms = match unit {
@@ -22,7 +22,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _other => Err(format!("\"{text}\" is no property: write KEY=VALUE")),
+        _other => Err(format!("\"{text}\" is not a property: use KEY=VALUE")),
     }
 }
 

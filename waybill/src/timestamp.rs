@@ -17,7 +17,7 @@ pub(crate) fn parse(text: &str) -> Result<i64, String> {
 fn parse_at(text: &str, now_ms: i64) -> Result<i64, String> {
     let wrong = || {
         format!(
-            "\"{text}\" is no time: write 2026-11-30T16:00:00Z, milliseconds since 1970, or 500ms, 30s, 5m, 2h for so long ago"
+            "\"{text}\" is not a time: use 2026-11-30T16:00:00Z, milliseconds since 1970, or 500ms, 30s, 5m, 2h for that long ago"
         )
     };
     if let Ok(ms) = text.parse::<u64>() {

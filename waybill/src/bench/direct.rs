@@ -83,7 +83,10 @@ impl Direct {
         );
         let route = service.route(&load.topic).await.map_err(refused)?;
         let [broker] = route.brokers.as_slice() else {
-            return Err(Failure::failed(format!("the topic {} is not at one broker", load.topic)));
+            return Err(Failure::failed(format!(
+                "the topic {} must be on exactly one broker",
+                load.topic
+            )));
         };
         let Some(address) = broker.broker_addrs.get(&MASTER).cloned() else {
             return Err(Failure::failed(format!(

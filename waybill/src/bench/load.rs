@@ -34,7 +34,7 @@ async fn wake_at(due: Instant) {
 /// Sleeps on the system timer, accurate to about 0.1 ms.
 #[expect(
     clippy::disallowed_methods,
-    reason = "it runs on a thread that may block, and the moment itself is waited for"
+    reason = "runs on a blocking thread, to wake at an exact time"
 )]
 fn sleep_precisely(rest: Duration) {
     std::thread::sleep(rest);

@@ -52,11 +52,11 @@ impl Load {
     /// Checks the constraints that the argument parser cannot.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         if self.duration.is_zero() {
-            return Err(Failure::usage("--duration must be longer than nothing"));
+            return Err(Failure::usage("--duration must be greater than zero"));
         }
         if self.in_flight < self.connections {
             return Err(Failure::usage(
-                "--in-flight must be at least --connections: each connection has a call",
+                "--in-flight must be at least --connections: each connection needs a call",
             ));
         }
         for pid in &self.pids {

@@ -69,9 +69,8 @@ impl From<CallError> for Failure {
             CallError::Transport { code, message } => {
                 let text = format!("{label}: {message}");
                 match code {
-                    tonic::Code::Unimplemented => {
-                        Self::failed(text).hint("this server does not know the call")
-                    }
+                    tonic::Code::Unimplemented => Self::failed(text)
+                        .hint("a newer server: this one does not support the call"),
                     tonic::Code::Unavailable
                     | tonic::Code::DeadlineExceeded
                     | tonic::Code::Cancelled => Self::unavailable(text)
@@ -90,14 +89,14 @@ fn remedy(code: v2::Code) -> Option<&'static str> {
         v2::Code::ConsumerGroupNotFound => "waybill group create <GROUP>",
         v2::Code::IllegalInvisibleTime => "--invisible between 10s and 12h",
         v2::Code::InvalidReceiptHandle => {
-            "receive the message again: the handle's time is over, or the message was delivered anew"
+            "receive the message again: its lease has expired, or it was redelivered"
         }
         v2::Code::MessagePropertyConflictWithType => {
             "send to a topic of this type, or create one of type mixed"
         }
-        v2::Code::TooManyRequests => "again a little later: the server has too much to do",
+        v2::Code::TooManyRequests => "again a little later: the server is overloaded",
         v2::Code::ProxyTimeout | v2::Code::MasterPersistenceTimeout => {
-            "again: the broker did not answer in time, and may have done it all the same"
+            "again: the broker did not answer in time, but the request may have succeeded"
         }
         _other => return None,
     })

@@ -57,7 +57,7 @@ impl Client {
     /// Connects to `host:port`, in plain text.
     pub(crate) async fn connect(endpoint: &str, identity: Identity) -> Result<Self, Failure> {
         let wrong = |error: tonic::transport::Error| {
-            Failure::usage(format!("\"{endpoint}\" is no endpoint: {error}"))
+            Failure::usage(format!("\"{endpoint}\" is not an endpoint: {error}"))
         };
         let channel = Endpoint::from_shared(format!("http://{endpoint}"))
             .map_err(wrong)?
@@ -68,7 +68,7 @@ impl Client {
             .connect()
             .await
             .map_err(|error| {
-                Failure::unavailable(format!("nobody answers at {endpoint}: {}", error::root(&error)))
+                Failure::unavailable(format!("cannot connect to {endpoint}: {}", error::root(&error)))
                     .hint("is the server running there? `waybill standalone` starts one; --endpoint names another")
                     .looking_for(endpoint, Protocol::Grpc)
             })?;

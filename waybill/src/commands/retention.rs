@@ -29,9 +29,9 @@ pub(super) fn parse(text: &str) -> Result<Retention, String> {
         .filter(|hours| (1..=HOURS_MAX).contains(hours))
     {
         Some(hours) => Ok(Retention(Some(hours))),
-        None => {
-            Err(format!("\"{text}\" is no such time: write hours or days, 12h or 3d, or default"))
-        }
+        None => Err(format!(
+            "\"{text}\" is not a retention time: use hours or days, 12h or 3d, or default"
+        )),
     }
 }
 

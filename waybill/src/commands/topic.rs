@@ -41,7 +41,8 @@ Examples:
   waybill topic create orders --queues 32 --update
   waybill topic create orders --retention 12h --update
 
-Fewer queues, without hiding what is still in them: lower the number to write to, let the consumers finish, lower the other:
+To remove queues without hiding their messages, lower the write queues, let the consumers finish,
+then lower the read queues:
   waybill topic create orders --write-queues 4 --update
   waybill topic create orders --read-queues 4 --update")]
     Create(CreateArgs),
@@ -326,8 +327,7 @@ async fn describe(args: NameArgs, format: Format) -> Result<(), Failure> {
         let topic = &described.topic;
         let kept = described.kept_by_broker();
         let delayed = described.delayed.map(|count| {
-            let waiting =
-                ["delayed message waits for its time", "delayed messages wait for their time"];
+            let waiting = ["delayed message is not due yet", "delayed messages are not due yet"];
             format!("\n{}", output::counted(count, waiting[0], waiting[1]))
         });
         format!(
@@ -453,9 +453,7 @@ impl Described {
         let all = self.broker_retention_hours?;
         let kept = retention::text(all);
         match self.topic.retention_hours {
-            None => {
-                Some(format!("\nmessages are kept for {kept}, as of all topics of this broker"))
-            }
+            None => Some(format!("\nmessages are kept for {kept}, the broker's default")),
             Some(hours) if hours > all => {
                 Some(format!("\nbut this broker keeps messages for {kept} only"))
             }

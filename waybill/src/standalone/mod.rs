@@ -38,21 +38,21 @@ const SLOW_START: Duration = Duration::from_secs(2);
 /// Broker keys that the file must not set, with the reason. Together with
 /// [`Args::auto_create_keys`], these are all the keys that `Args::broker_config` sets.
 const BROKER_DECIDED: [(&str, &str); 7] = [
-    ("storePathRootDir", "standalone keeps messages where --data-dir says"),
-    ("bindAddress", "standalone listens where --broker-listen says"),
-    ("listenPort", "standalone listens where --broker-listen says"),
-    ("brokerIP1", "standalone's broker is reached where --broker-listen says"),
-    ("adminListen", "standalone listens where --admin-listen says"),
-    ("flushDiskType", "standalone does what --flush says"),
+    ("storePathRootDir", "standalone sets this with --data-dir"),
+    ("bindAddress", "standalone sets this with --broker-listen"),
+    ("listenPort", "standalone sets this with --broker-listen"),
+    ("brokerIP1", "standalone sets this with --broker-listen"),
+    ("adminListen", "standalone sets this with --admin-listen"),
+    ("flushDiskType", "standalone sets this with --flush"),
     ("autoCreateTopicMessageType", "standalone creates topics of type MIXED"),
 ];
 
 /// Sidecar keys that the file must not set because `Args::sidecar_config` does, with the reason.
 const SIDECAR_DECIDED: [(&str, &str); 5] = [
-    ("grpcServerHost", "standalone listens where --listen says"),
-    ("grpcServerPort", "standalone listens where --listen says"),
-    ("adminServerHost", "standalone listens where --admin-listen says"),
-    ("adminServerPort", "standalone listens where --admin-listen says"),
+    ("grpcServerHost", "standalone sets this with --listen"),
+    ("grpcServerPort", "standalone sets this with --listen"),
+    ("adminServerHost", "standalone sets this with --admin-listen"),
+    ("adminServerPort", "standalone sets this with --admin-listen"),
     ("namesrvAddr", "standalone's sidecar uses the broker of the same process"),
 ];
 
@@ -63,7 +63,7 @@ Examples:
   waybill standalone --data-dir /var/lib/waybill --listen '[::]:8081'
   waybill standalone --listen 127.0.0.1:0 --broker-listen 127.0.0.1:0 --admin-listen 127.0.0.1:0 --output json
 
-It runs until Ctrl-C or SIGTERM. RUST_LOG sets what is logged: RUST_LOG=info tells of everything it does.")]
+The server runs until Ctrl-C or SIGTERM. RUST_LOG sets the log level, for example RUST_LOG=info.")]
 pub(crate) struct Args {
     /// Directory for messages; created if missing
     #[arg(long, value_name = "DIRECTORY", default_value = "waybill-data")]
@@ -168,7 +168,7 @@ impl Args {
             }
             () = &mut asked_to_stop => {}
         }
-        output::progress(format, "stopping: finishing what is in hand …");
+        output::progress(format, "stopping: finishing current requests …");
         let drained = async {
             sidecar_stop.cancel();
             let ended = sidecar_runs.await;
@@ -186,7 +186,7 @@ impl Args {
         tokio::select! {
             ended = drained => match ended? {
                 ShutdownOutcome::Clean => Ok(()),
-                ShutdownOutcome::CutShort => Err(Failure::failed("some calls were cut off: the grace time was over")),
+                ShutdownOutcome::CutShort => Err(Failure::failed("some calls were cut off: the grace period ended")),
             },
             () = shutdown_requested() => Err(Failure::failed("asked to stop twice: stopped at once")),
         }
@@ -245,9 +245,9 @@ impl Args {
             let given = if self.no_auto_create { "--no-auto-create" } else { option };
             let reason = match creates {
                 true => format!("standalone creates {what}; {option} switches that off"),
-                false => format!(
-                    "standalone creates no {what}, as {given} says; without that option it does"
-                ),
+                false => {
+                    format!("standalone creates no {what} because of {given}; remove that option")
+                }
             };
             Invalid::new(key, reason)
         };
@@ -310,7 +310,7 @@ impl Ports {
 fn bind(address: SocketAddr, option: &str) -> Result<TcpListener, Failure> {
     listen(address).map_err(|error| {
         Failure::failed(error.to_string())
-            .hint(format!("{option} with another address; port 0 takes a free one"))
+            .hint(format!("{option} with another address; port 0 picks a free one"))
     })
 }
 

@@ -33,7 +33,7 @@ const EMPTY_RECEIVES_MAX: usize = 5;
 fn rate(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(rate) if rate.is_finite() && (0.001..=1_000_000.0).contains(&rate) => Ok(rate),
-        _other => Err(format!("\"{text}\" is no rate: write messages a second, such as 300")),
+        _other => Err(format!("\"{text}\" is not a rate: use messages per second, such as 300")),
     }
 }
 
@@ -97,6 +97,6 @@ async fn settle(consumers: &Clients, what: &Receive) -> Result<(), Failure> {
         }
         client.ack(&what.topic, &what.group, deliveries).await?;
     }
-    Err(Failure::failed(format!("the topic {} holds too many messages of others", what.topic))
+    Err(Failure::failed(format!("the topic {} contains too many other messages", what.topic))
         .hint("--topic with a name that nobody else uses"))
 }

@@ -42,23 +42,23 @@ impl Counts {
         });
         let heading = ["TOPIC", "LAG", "READY", "IN FLIGHT", "WAITING RETRY", "BLOCKED", "DELAYED"];
         let topics = match self.topics.is_empty() {
-            true => "it reads no topic yet\n".to_owned(),
+            true => "the group reads no topic yet\n".to_owned(),
             false => output::table(heading, rows),
         };
         let differing = self.topics.iter().filter(|counts| !counts.differing_filters.is_empty()).map(|counts| {
             let filters = counts.differing_filters.join(", ");
-            format!("\nmembers ask for {} with different filters, so that each misses what another passes over: {filters}\n", counts.topic)
+            format!("\nmembers use different filters on {}, so each misses the messages that another skips: {filters}\n", counts.topic)
         });
         let lists = match self.differing_topics.as_slice() {
             [] => String::new(),
             lists => format!(
-                "\nmembers subscribe to different topics, so that not all work on each: {}\n",
+                "\nmembers subscribe to different topics, so some topics get fewer consumers: {}\n",
                 lists.join(" / ")
             ),
         };
         let limited = self.topics.iter().filter(|counts| counts.limited > 0).map(|counts| {
             let TopicCounts { topic, limited, .. } = counts;
-            format!("\n{limited} messages of {topic} wait because consumers hold as many of a queue as popInflightMessageThreshold allows\n")
+            format!("\n{limited} messages of {topic} are waiting because their queue has reached popInflightMessageThreshold\n")
         });
         let notes = differing.chain(limited).collect::<String>();
         format!("dead letters: {}\n\n{topics}{notes}{lists}", self.dead_letters)

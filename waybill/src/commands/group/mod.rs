@@ -49,16 +49,19 @@ Examples:
     List(ListArgs),
     /// Show a consumer group's settings and its message counts by state
     #[command(after_help = "\
-LAG counts what is not done: READY could be delivered now, IN FLIGHT is with consumers, WAITING RETRY was given back to come again
-later, BLOCKED waits for a message before it in its message group. DELAYED messages of the topic are not due yet, and not in the lag.
+LAG counts unfinished messages: READY could be delivered now, IN FLIGHT are leased to consumers,
+WAITING RETRY will be redelivered later, and BLOCKED wait for an earlier message of their message
+group. DELAYED messages are not due yet and are not part of the lag.
 
 Example:
   waybill group describe billing")]
     Describe(NameArgs),
     /// Move a consumer group's position in a topic forward or back
     #[command(after_help = "\
-What consumers hold at the time is taken from them: a message at or behind the new place is delivered again, one before it is done,
-and a late acknowledgement of either has no effect. Attempts start anew.
+Current leases end. Messages at or after the new position are delivered again with a fresh
+attempt count, earlier ones count as consumed, and late acknowledgements have no effect. A
+redriven dead letter is a copy in the same topic, so a group that moves back before both the
+original and the copy receives both.
 
 A dead letter that was redriven is a message of the topic like the one that it is a copy of: a group that goes back to before both gets both.
 

@@ -43,16 +43,16 @@ fn renew(text: &str) -> Result<Wish, String> {
         "on" => Ok(Wish(Some("true".to_owned()))),
         "off" => Ok(Wish(Some("false".to_owned()))),
         DEFAULT => Ok(Wish(None)),
-        _other => Err("it is on, off or default".to_owned()),
+        _other => Err("expected on, off or default".to_owned()),
     }
 }
 
 fn invisible(text: &str) -> Result<Wish, String> {
-    duration(text, &INVISIBLE_MS, "it is from 1s to 24h, or default")
+    duration(text, &INVISIBLE_MS, "expected a value from 1s to 24h, or default")
 }
 
 fn renew_max(text: &str) -> Result<Wish, String> {
-    duration(text, &RENEW_MAX_MS, "it is from 1s to 8760h, or default")
+    duration(text, &RENEW_MAX_MS, "expected a value from 1s to 8760h, or default")
 }
 
 fn duration(text: &str, allowed: &RangeInclusive<i64>, otherwise: &str) -> Result<Wish, String> {
@@ -71,7 +71,7 @@ fn batch_max(text: &str) -> Result<Wish, String> {
     match text.parse().ok().filter(|number| BATCH_ENTRIES.contains(number)) {
         Some(number) => Ok(Wish(Some(number.to_string()))),
         None => Err(format!(
-            "it is from {} to {}, or default",
+            "expected a value from {} to {}, or default",
             BATCH_ENTRIES.start(),
             BATCH_ENTRIES.end()
         )),
@@ -154,7 +154,7 @@ impl Overrides {
 
     /// Formats every setting on its own line.
     pub(super) fn in_lines(&self) -> String {
-        let sidecars = |key: &str| format!("as each sidecar has it ({key})");
+        let sidecars = |key: &str| format!("set by each sidecar ({key})");
         let renew = match self.renew {
             Some(true) => "on".to_owned(),
             Some(false) => "off".to_owned(),
@@ -169,7 +169,7 @@ impl Overrides {
         let most = self.batch_max_num.map(|most| most.to_string());
         let most = most.unwrap_or_else(|| sidecars("batchChangeInvisibleTimeMaxNum"));
         format!(
-            "renewal: {renew}\ninvisible at the receive, if renewed: {invisible}\nrenewed at most for: {longest}\nin one batch at \
+            "renewal: {renew}\ninitial invisible duration, if renewed: {invisible}\nrenewed at most for: {longest}\nin one batch at \
              most: {most}\n"
         )
     }

@@ -50,7 +50,7 @@ fn whereto(text: &str) -> Result<Where, String> {
         "latest" => Ok(Where::Latest),
         time => timestamp::parse(time)
             .map(Where::Time)
-            .map_err(|said| format!("it is earliest, latest or a time; {said}")),
+            .map_err(|said| format!("expected earliest, latest or a time; {said}")),
     }
 }
 
@@ -91,7 +91,7 @@ pub(super) async fn run(args: ResetArgs, format: Format) -> Result<(), Failure> 
                 queue.from.map_or_else(|| "-".to_owned(), |from| format!("{:+}", queue.to - from));
             [queue.id.to_string(), from, queue.to.to_string(), by]
         });
-        let done = if args.dry_run { "would go on" } else { "goes on" };
+        let done = if args.dry_run { "would continue" } else { "continues" };
         format!(
             "group {} {done} in topic {} at:\n{}",
             args.group,

@@ -75,7 +75,7 @@ pub(super) fn users(acl: PlainAcl) -> (Vec<(User, Vec<String>)>, Vec<LeftOut>) {
     let (mut users, mut left_out) = (Vec::new(), Vec::new());
     let everybody = acl.global_white_remote_addresses.unwrap_or_default();
     if !everybody.is_empty() {
-        let reason = format!("clients at {} need a user here, too", everybody.join(", "));
+        let reason = format!("clients at {} now need a user too", everybody.join(", "));
         left_out.push(("globalWhiteRemoteAddresses".to_owned(), reason));
     }
     for account in acl.accounts.unwrap_or_default() {
@@ -94,7 +94,7 @@ fn user(account: Account) -> Result<(User, Vec<String>), String> {
         account.white_remote_address.as_deref().map(str::trim).filter(|address| !address.is_empty())
     {
         remarks.push(format!(
-            "has to sign at {address}, too, and may do there what it may do elsewhere"
+            "must also sign requests from {address}, and has no extra permissions there"
         ));
     }
     let (topics, groups) =
@@ -103,7 +103,7 @@ fn user(account: Account) -> Result<(User, Vec<String>), String> {
     // Explicit rules restrict administrators too.
     let super_user = is_admin && topics.is_empty() && groups.is_empty();
     if is_admin && !super_user {
-        remarks.push("is no super user: it has permissions of its own".to_owned());
+        remarks.push("not a super user, because it has explicit permissions".to_owned());
     }
     let permissions = if super_user {
         Vec::new()
@@ -146,7 +146,7 @@ fn rules(
             rule.split_once('=').ok_or_else(|| format!("{rule:?} is not NAME=PERMISSION"))?;
         let (name, actions) = (name.trim(), actions(permission, remarks));
         if name.contains('*') {
-            remarks.push(format!("without {rule}, which fits no name there"));
+            remarks.push(format!("skipped {rule}, which matches no name in RocketMQ"));
         } else {
             known.insert(name.to_owned(), actions);
         }
@@ -216,7 +216,7 @@ pub(super) fn file(users: &[(User, Vec<String>)]) -> Result<String, Failure> {
     let users: Vec<&User> = users.iter().map(|(user, _remarks)| user).collect();
     let file = serde_json::json!({ "users": users });
     if let Some(mistake) = access::find_error(&file.to_string()) {
-        return Err(Failure::failed(format!("these accounts cannot be users together: {mistake}")));
+        return Err(Failure::failed(format!("the accounts conflict: {mistake}")));
     }
     Ok(format!(
         "# Made by `waybill import` from plain_acl.yml. It holds secret keys.\n{}",

@@ -28,7 +28,8 @@ use plan::Plan;
 const PROGRESS_EVERY: usize = 100;
 
 /// Explains why consumer offsets are skipped: the messages they refer to are not imported.
-const POSITIONS: &str = "they count messages that stay with the old brokers; here a group begins with the oldest message";
+const POSITIONS: &str =
+    "offsets refer to messages on the old brokers; in Waybill a group starts at the oldest message";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -38,8 +39,8 @@ Examples:
   waybill import conf/plain_acl.yml --users users.yaml
   waybill import topics.json subscriptionGroup.json --resources waybill.yaml --broker-ref main
 
-It can be run again: what is there already stays as it is. Topics and groups that a broker makes for itself are left out.
-docs/coming-from-rocketmq.md tells the whole way.")]
+The import is safe to repeat: existing entries stay unchanged. System topics and groups are
+skipped. docs/coming-from-rocketmq.md describes the whole migration.")]
 pub(crate) struct Args {
     #[command(flatten)]
     address: Address,
@@ -215,7 +216,7 @@ impl Step<'_> {
                 outcome(Done::Failed, Some(refused.message().to_owned()))
             }
             Err(gone) => {
-                Err(gone.hint("what was brought so far stays; run the same command again to go on"))
+                Err(gone.hint("the same command again to continue; imported entries are kept"))
             }
         }
     }
@@ -268,7 +269,7 @@ fn users(args: &Args, plan: &Plan) -> Result<Vec<Outcome>, Failure> {
     let users =
         plan.users.iter().map(|(user, remarks)| (user.access_key.as_str(), remarks.clone()));
     let Some(file) = &args.users else {
-        let nowhere = "brokers know no users: --users FILE writes them for the sidecars";
+        let nowhere = "brokers do not store users: --users FILE writes them for the sidecars";
         return Ok(users
             .map(|(name, _remarks)| {
                 Outcome::new(Kind::User, name, Done::LeftOut, vec![nowhere.to_owned()])
@@ -339,7 +340,7 @@ fn report(args: &Args, outcomes: &[Outcome], format: Format) -> Result<(), Failu
     }
     match failed {
         0 => Ok(()),
-        _some => Err(Failure::failed(format!("{failed} could not be brought: see the remarks"))),
+        _some => Err(Failure::failed(format!("{failed} could not be imported: see the remarks"))),
     }
 }
 

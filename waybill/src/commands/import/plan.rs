@@ -74,7 +74,7 @@ fn topic_here(
 ) -> Result<(TopicConfig, Vec<String>), String> {
     // The lowest permission bit marks the topics named after the broker and its cluster.
     if topic::is_system(name) || name.starts_with(DLQ_PREFIX) || config.perm & 1 != 0 {
-        return Err("brokers make it for themselves".to_owned());
+        return Err("brokers create it themselves".to_owned());
     }
     validate_topic(name).map_err(|error| error.to_string())?;
     let mut remarks = Vec::new();
@@ -111,7 +111,7 @@ fn group_here(
     mut config: SubscriptionGroupConfig,
 ) -> Result<(SubscriptionGroupConfig, Vec<String>), String> {
     if super::super::group::is_system(name) {
-        return Err("brokers make it for themselves".to_owned());
+        return Err("brokers create it themselves".to_owned());
     }
     validate_group(name).map_err(|error| error.to_string())?;
     let mut remarks = Vec::new();

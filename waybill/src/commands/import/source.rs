@@ -53,7 +53,7 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<Found, Failure> {
         return Ok(found);
     }
     Err(Failure::failed(wrong.join("\n  "))
-        .hint("nothing was changed; topics.json.bak and the like hold the state before"))
+        .hint("nothing was changed; topics.json.bak and similar files contain the previous state"))
 }
 
 /// Returns `path` itself or, for a directory, the known files in it.
@@ -99,7 +99,7 @@ impl Found {
         } else if text.lines().any(|line| line.starts_with("accounts:")) {
             self.access.push(config::read(path).map_err(|error| error.to_string())?);
         } else {
-            return Err(wrong(&format!("is none of {}", NAMES.join(", "))));
+            return Err(wrong(&format!("is not one of {}", NAMES.join(", "))));
         }
         Ok(())
     }

@@ -175,7 +175,7 @@ fn text(outcome: &Outcome, wish: Wish) -> String {
     let mut text = format!("{} of {} {}\n", outcome.changed, leases(outcome.found), wish.done());
     if outcome.ended > 0 {
         text.push_str(&format!(
-            "{} over before\n",
+            "{} already over\n",
             output::counted(outcome.ended as u64, "was", "were")
         ));
     }

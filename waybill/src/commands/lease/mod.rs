@@ -27,18 +27,29 @@ Examples:
   waybill lease list --group billing --topic orders
   waybill lease list --client pod-1@7@0@x --output json
 
-WHY says how the lease came to end when it does: as received (never changed; consume timeout where that is the duration),
-renewed (by a sidecar: the client still works on it), by client (given back), extended (by a simple consumer, which holds it
-until then), returned (the client left or did not get it), client gone (nobody vouched for it), by operator (waybill lease),
-changed (by a sidecar that does not say why, such as Apache's). CHANGES counts all of them, RENEWALS those of a sidecar. ENDS IN
-is over when the message can be delivered again and was not yet. The groups below say what holds for messages that are
-received from now on; where they say nothing, the sidecar's configuration decides (its /config). HEARD is when a sidecar last
-vouched for the holder: when that is longer ago than the broker's clientGoneAfter, the broker gives back what it holds; - is
-not watched.")]
+WHY shows what set the current deadline:
+  as received      the lease was never changed
+  consume timeout  the same, and the lease lasts for the group's consume timeout
+  renewed          a sidecar renewed it, because the client is still working
+  by client        the client released it for a retry
+  extended         a simple consumer extended it
+  returned         the client left, or never got the message
+  client gone      no sidecar vouched for the client
+  by operator      `waybill lease` changed it
+  changed          a proxy that gives no reason, such as Apache's, changed it
+
+CHANGES counts all changes, RENEWALS only those made by a sidecar's renewal. ENDS IN shows `over`
+for an expired lease whose message has not been redelivered yet. HEARD is the time since a
+sidecar last vouched for the holder, or - if the holder is not watched. Once it exceeds
+clientGoneAfter, the broker releases the holder's leases.
+
+The second table shows each group's settings for new leases. Where a group has none, the
+sidecar's configuration applies (see its /config).")]
     List(ListArgs),
     /// End leases now, so that their messages are redelivered
     #[command(after_help = "\
-The delivery counts as an attempt. Who held the message may still acknowledge it until it is delivered again.
+The delivery counts as an attempt. The holder can still acknowledge the message until it is
+redelivered.
 
 Examples:
   waybill lease release --client pod-1@7@0@x --dry-run
@@ -47,7 +58,7 @@ Examples:
     Release(ChangeArgs),
     /// Extend leases, giving consumers more time
     #[command(after_help = "\
-A sidecar that renews the lease goes on doing so, and may shorten what was extended.
+A sidecar that renews the lease keeps doing so, which may shorten the extension.
 
 Examples:
   waybill lease extend --group billing --by 10m
@@ -132,7 +143,7 @@ impl Command {
 fn from_now(text: &str) -> Result<Duration, String> {
     let duration = quantity::duration(text)?;
     if duration < FROM_NOW_MIN {
-        return Err("1s is the least; `waybill lease release` ends leases at once".to_owned());
+        return Err("the minimum is 1s; `waybill lease release` ends leases at once".to_owned());
     }
     Ok(duration)
 }

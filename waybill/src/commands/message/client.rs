@@ -352,7 +352,7 @@ fn text(received: &[Received], invisible: Duration) -> String {
         (0, _) => out.push_str("no message\n"),
         (_, 0) => {}
         (_, open) => out.push_str(&format!(
-            "{open} to be acknowledged within {}, or they come back\n",
+            "{open} to be acknowledged within {}, or they are redelivered\n",
             quantity::millis(invisible.as_millis() as i64)
         )),
     }

@@ -39,15 +39,16 @@ pub(crate) async fn run(args: DescribeArgs, format: Format) -> Result<(), Failur
         if (since, until) == before {
             break;
         }
-        output::progress(format, &format!("looked as far as {} …", timestamp::text(cut_at)));
+        output::progress(format, &format!("searched up to {} …", timestamp::text(cut_at)));
         answer = broker.describe(&args, since, until).await?;
     }
     if answer.messages.is_empty() {
         let missing =
             Failure::failed(format!("no message {} is found in topic {}", args.id, args.topic));
         return Err(match answer.held_cut {
-            true => missing
-                .hint("many messages wait for their time, and not all of them were looked at"),
+            true => missing.hint(
+                "again later: there are too many delayed or half messages to search them all",
+            ),
             false => missing,
         });
     }

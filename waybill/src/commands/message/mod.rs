@@ -14,9 +14,10 @@ pub(crate) enum Command {
     ByHand(client::Command),
     /// Find messages by id or by key
     #[command(after_help = "\
-There is no index of ids and keys: the broker looks through the messages of the topic, the newest first. An id of the official clients
-says when it was made, and is looked for from then on. --since and --until make it faster. What the messages contain is printed;
-`waybill message describe` says what became of one.
+Ids and keys are not indexed: the broker scans the topic, newest first. Ids from the official
+clients contain their creation time, so the scan for one starts there. --since and --until speed
+up the search. This command prints the contents of messages; `waybill message describe` shows
+their state.
 
 Examples:
   waybill message query --topic orders --key 4711 --since 2h
@@ -25,17 +26,18 @@ Examples:
     Query(query::QueryArgs),
     /// Show where a message is, and what each consumer group has done with it
     #[command(after_help = "\
-States of a group: Ready (can be delivered), Inflight (a consumer holds it), WaitingRetry (given back, and delivered again later), Commit
-(done, or not wanted by the group's filter), DLQ (given up). A message that is in no queue yet is Timing (delayed) or Half (of a
-transaction that is not decided).
+States in a group: Ready (can be delivered), Inflight (leased to a consumer), WaitingRetry (will
+be redelivered later), Commit (acknowledged or filtered out), DLQ (dead-lettered). A message that
+is in no queue yet is Timing (delayed) or Half (in an undecided transaction).
 
 Example:
   waybill message describe --topic orders --id 01AABBCCDDEEFF1234071A2B3C00000001")]
     Describe(describe::DescribeArgs),
     /// Move dead letters back to their original topic
     #[command(after_help = "\
-Each letter goes back once: a copy of the message, with its attempts anew, for the group that gave up on it and no other. The letter stays in
-the dead-letter topic, and is not counted any more. Letters whose topic is gone are told and stay.
+Each dead letter is redriven once, as a copy with a fresh attempt count that only this group
+receives. The original stays in the dead-letter topic but is no longer counted. Dead letters
+whose topic no longer exists are reported and left in place.
 
 Examples:
   waybill message redrive --group billing --all --dry-run

@@ -85,11 +85,11 @@ pub(crate) async fn run(args: QueryArgs, format: Format) -> Result<(), Failure> 
         if (since, until) == before {
             output::progress(
                 format,
-                "too many messages were stored in one millisecond to look at all of them",
+                "too many messages were stored in one millisecond to search them all",
             );
             break;
         }
-        output::progress(format, &format!("looked as far as {} …", timestamp::text(cut.at)));
+        output::progress(format, &format!("searched up to {} …", timestamp::text(cut.at)));
     }
     output::print(format, &messages, |messages| text(messages))?;
     if messages.is_empty() && format == Format::Text {
@@ -100,7 +100,7 @@ pub(crate) async fn run(args: QueryArgs, format: Format) -> Result<(), Failure> 
             output::progress(
                 format,
                 &format!(
-                    "{} delayed and in no queue yet, where this command does not look; by its id it is found with\n  waybill message describe --topic {} --id {id}",
+                    "{} delayed and in no queue yet; this command searches only queues. To find one by id:\n  waybill message describe --topic {} --id {id}",
                     output::counted(delayed, waiting[0], waiting[1]),
                     args.topic
                 ),

@@ -69,7 +69,7 @@ pub(crate) async fn run(args: RedriveArgs, format: Format) -> Result<(), Failure
         if from.is_some() {
             output::progress(
                 format,
-                &format!("{looked_at} looked at, {} moved, {} refused …", done.moved, done.refused),
+                &format!("{looked_at} scanned, {} moved, {} refused …", done.moved, done.refused),
             );
         }
     }
@@ -79,13 +79,13 @@ pub(crate) async fn run(args: RedriveArgs, format: Format) -> Result<(), Failure
         (0, 0) => Ok(()),
         (0, missing) => {
             let are = output::counted(missing, "of the ids is", "of the ids are");
-            Err(Failure::failed(format!("{are} of no dead letter of group {}", args.group))
-                .hint("waybill message redrive --all --dry-run lists them; what was redriven is none any more"))
+            Err(Failure::failed(format!("{are} not among the dead letters of group {}", args.group))
+                .hint("waybill message redrive --all --dry-run lists them; redriven messages are excluded"))
         }
         (refused, _) => {
             let cannot = [
-                "dead letter cannot go back and stays where it is",
-                "dead letters cannot go back and stay where they are",
+                "dead letter cannot be redriven and stays where it is",
+                "dead letters cannot be redriven and stay where they are",
             ];
             Err(Failure::failed(output::counted(refused, cannot[0], cannot[1])))
         }
@@ -101,7 +101,7 @@ fn text(done: &Done) -> String {
             letter
                 .refused
                 .as_ref()
-                .map_or_else(|| "goes back".to_owned(), |why| format!("stays: {why}")),
+                .map_or_else(|| "redrive".to_owned(), |why| format!("stays: {why}")),
         ]
     });
     let table = match done.letters.is_empty() {
@@ -110,7 +110,7 @@ fn text(done: &Done) -> String {
     };
     let more = (done.moved + done.refused).saturating_sub(done.letters.len() as u64);
     let more = if more == 0 { String::new() } else { format!("and {more} more\n") };
-    let went = if done.dry_run { "would go back" } else { "went back" };
+    let went = if done.dry_run { "would be redriven" } else { "redriven" };
     let letters = output::counted(done.moved, "dead letter", "dead letters");
     format!("{table}{more}{letters} of group {} {went}\n", done.group)
 }

@@ -92,7 +92,7 @@ fn a_topic_keeps_messages_for_a_time_of_its_own() {
     waybill.admin(&[&create[..], &["default", "--update"]].concat()).ok();
     assert_eq!(json(&describe)["attributes"], serde_json::json!({"message.type": "NORMAL"}));
     let text = waybill.admin(&describe).ok().out;
-    assert!(text.contains("messages are kept for 3d, as of all topics of this broker"), "{text}");
+    assert!(text.contains("messages are kept for 3d, the broker's default"), "{text}");
     let made = json(&["topic", "create", "other", "--retention", "default"]);
     assert_eq!((&made["result"], made["topic"].get("retentionHours")), (&"created".into(), None));
 }
@@ -198,7 +198,7 @@ fn a_group_goes_on_elsewhere() {
     let back = waybill.admin(&[&reset[..], &["1h"]].concat()).ok().out;
     assert!(
         back.contains(
-            "group billing goes on in topic orders at:\nQUEUE  WAS  IS  BY\n0      3    0   -3"
+            "group billing continues in topic orders at:\nQUEUE  WAS  IS  BY\n0      3    0   -3"
         ),
         "{back}"
     );

@@ -108,7 +108,7 @@ fn a_delayed_message_is_recalled() {
     );
     let describe = ["topic", "describe", "later"];
     let text = waybill.admin(&describe).ok().out;
-    assert!(text.contains("\n2 delayed messages wait for their time\n"), "{text}");
+    assert!(text.contains("\n2 delayed messages are not due yet\n"), "{text}");
 
     let id = sent["messageId"].as_str().expect("an id");
     let found = waybill.admin(&["message", "query", "--topic", "later", "--id", id]).ok();
@@ -128,7 +128,7 @@ fn a_delayed_message_is_recalled() {
         1
     );
     let text = waybill.admin(&describe).ok().out;
-    assert!(text.contains("\n1 delayed message waits for its time\n"), "{text}");
+    assert!(text.contains("\n1 delayed message is not due yet\n"), "{text}");
     waybill
         .client(&["message", "send", "--topic", "later", "--body", "b", "--delay", "25h"])
         .fails(1, &["ILLEGAL_DELIVERY_TIME", "max is 86400000 ms (maxDelayTimeMills)"]);
@@ -140,7 +140,7 @@ fn nobody_to_talk_to() {
     let closed = "127.0.0.1:1";
     run(&["topic", "list", "--broker", closed]).fails(69, &["no broker at", closed, "--broker"]);
     run(&["message", "send", "--topic", "t", "--body", "b", "--endpoint", closed])
-        .fails(69, &["nobody answers at", "--endpoint"]);
+        .fails(69, &["cannot connect to", "--endpoint"]);
     let json = run(&["topic", "list", "--broker", closed, "--output", "json"]);
     let error: Value = serde_json::from_str(&json.err).expect("errors are JSON as well");
     assert_eq!((json.code, &error["error"]["kind"]), (Some(69), &"unavailable".into()));
