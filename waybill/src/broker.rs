@@ -37,7 +37,7 @@ pub(crate) struct Address {
 pub(crate) struct Broker {
     transport: Arc<dyn Transport>,
     pub(crate) address: String,
-    speaks_tls: bool,
+    uses_tls: bool,
 }
 
 impl Address {
@@ -49,31 +49,31 @@ impl Address {
             max_frame: DEFAULT_MAX_FRAME,
         };
         let transport = RemoteTransport::new(options).with_tls(self.tls());
-        let speaks_tls = self.speaks_tls();
-        Broker { transport: Arc::new(transport), address: self.broker.clone(), speaks_tls }
+        let uses_tls = self.uses_tls();
+        Broker { transport: Arc::new(transport), address: self.broker.clone(), uses_tls }
     }
 
-    fn speaks_tls(&self) -> bool {
+    fn uses_tls(&self) -> bool {
         self.tls || self.tls_ca.is_some()
     }
 
     fn tls(&self) -> TlsProvider {
         let trust = self.tls_ca.clone().map_or(Trust::AnyCertificate, Trust::File);
-        let speaks_tls = self.speaks_tls();
-        Arc::new(move || speaks_tls.then(|| Connector::new(&trust)).transpose())
+        let uses_tls = self.uses_tls();
+        Arc::new(move || uses_tls.then(|| Connector::new(&trust)).transpose())
     }
 }
 
 impl Broker {
     /// Sends a request and returns the response, whatever its code.
-    pub(crate) async fn ask(&self, request: Command) -> Result<Command, Failure> {
+    pub(crate) async fn call(&self, request: Command) -> Result<Command, Failure> {
         let failure = |error| match error {
             TransportError::Timeout | TransportError::Silent(_) => Failure::unavailable(format!(
                 "the broker at {} does not answer in time",
                 self.address
             ))
             .hint("it may be starting or overloaded: see its log"),
-            TransportError::Connection(_) if !self.speaks_tls => {
+            TransportError::Connection(_) if !self.uses_tls => {
                 Failure::unavailable(format!("no broker at {}: {error}", self.address))
                     .hint("--tls, if the broker requires TLS")
             }
@@ -82,12 +82,12 @@ impl Broker {
             ),
         };
         let answered = self.transport.call(&self.address, request, ANSWER_TIMEOUT).await;
-        answered.map_err(|error| failure(error).looking_for(&self.address, Protocol::Remoting))
+        answered.map_err(|error| failure(error).expecting(&self.address, Protocol::Remoting))
     }
 
     /// Sends a request and fails unless the response is SUCCESS.
-    pub(crate) async fn demand(&self, request: Command) -> Result<Command, Failure> {
-        let answer = self.ask(request).await?;
+    pub(crate) async fn call_ok(&self, request: Command) -> Result<Command, Failure> {
+        let answer = self.call(request).await?;
         if answer.code == response::SUCCESS { Ok(answer) } else { Err(self.refused(&answer)) }
     }
 
@@ -117,7 +117,7 @@ impl Broker {
     ) -> Result<(), Failure> {
         let mut seen = 0;
         for _page in 0..PAGES_MAX {
-            let answer = self.demand(page(seen)).await?;
+            let answer = self.call_ok(page(seen)).await?;
             let count = take(body(&answer)?);
             seen += count;
             // Brokers that do not paginate omit the total.

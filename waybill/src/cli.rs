@@ -44,7 +44,7 @@ impl Cli {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         // Standalone handles signals itself, so that it can drain.
         if !matches!(self.command, Command::Standalone(_)) {
-            shutdown::at_once();
+            shutdown::exit_on_signal();
         }
         match self.command {
             Command::Standalone(args) => args.run(self.output).await,

@@ -36,7 +36,7 @@ pub(crate) enum Protocol {
 
 /// The kinds of failure, with their exit codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum FailureKind {
     /// The server rejected the request, or the command failed.
     Failed = 1,
     /// The arguments are invalid.
@@ -47,7 +47,7 @@ pub(crate) enum Kind {
     Unavailable = 69,
 }
 
-impl Kind {
+impl FailureKind {
     fn name(self) -> &'static str {
         match self {
             Self::Failed => "failed",
@@ -61,32 +61,32 @@ impl Kind {
 /// Why a command failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
-    kind: Kind,
+    kind: FailureKind,
     message: String,
     hint: Option<String>,
     /// The address and expected protocol, if a wrong port could be the cause.
-    looked_for: Option<(String, Protocol)>,
+    expected_server: Option<(String, Protocol)>,
 }
 
 impl Failure {
-    fn new(kind: Kind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), hint: None, looked_for: None }
+    fn new(kind: FailureKind, message: impl Into<String>) -> Self {
+        Self { kind, message: message.into(), hint: None, expected_server: None }
     }
 
     pub(crate) fn failed(message: impl Into<String>) -> Self {
-        Self::new(Kind::Failed, message)
+        Self::new(FailureKind::Failed, message)
     }
 
     pub(crate) fn usage(message: impl Into<String>) -> Self {
-        Self::new(Kind::Usage, message)
+        Self::new(FailureKind::Usage, message)
     }
 
     pub(crate) fn config(message: impl Into<String>) -> Self {
-        Self::new(Kind::Config, message)
+        Self::new(FailureKind::Config, message)
     }
 
     pub(crate) fn unavailable(message: impl Into<String>) -> Self {
-        Self::new(Kind::Unavailable, message)
+        Self::new(FailureKind::Unavailable, message)
     }
 
     pub(crate) fn message(&self) -> &str {
@@ -95,7 +95,7 @@ impl Failure {
 
     /// Whether the server rejected this request, and so may still accept others.
     pub(crate) fn is_refusal(&self) -> bool {
-        self.kind == Kind::Failed
+        self.kind == FailureKind::Failed
     }
 
     /// Adds advice for the user.
@@ -105,15 +105,15 @@ impl Failure {
     }
 
     /// Records the protocol expected at `address`, if the server was unavailable.
-    pub(crate) fn looking_for(mut self, address: &str, protocol: Protocol) -> Self {
-        if self.kind == Kind::Unavailable {
-            self.looked_for = Some((address.to_owned(), protocol));
+    pub(crate) fn expecting(mut self, address: &str, protocol: Protocol) -> Self {
+        if self.kind == FailureKind::Unavailable {
+            self.expected_server = Some((address.to_owned(), protocol));
         }
         self
     }
 
-    pub(crate) fn looked_for(&self) -> Option<(&str, Protocol)> {
-        self.looked_for.as_ref().map(|(address, protocol)| (address.as_str(), *protocol))
+    pub(crate) fn expected_server(&self) -> Option<(&str, Protocol)> {
+        self.expected_server.as_ref().map(|(address, protocol)| (address.as_str(), *protocol))
     }
 
     /// Prints the failure to standard error and returns the exit code.
@@ -157,7 +157,9 @@ mod tests {
 
     #[test]
     fn every_kind_has_a_documented_code() {
-        for kind in [Kind::Failed, Kind::Usage, Kind::Config, Kind::Unavailable] {
+        for kind in
+            [FailureKind::Failed, FailureKind::Usage, FailureKind::Config, FailureKind::Unavailable]
+        {
             let code = format!("\n  {:<4}", kind as u8);
             assert!(EXIT_CODES.contains(&code), "{code:?} is not documented");
         }

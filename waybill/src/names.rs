@@ -21,8 +21,8 @@ pub(crate) fn group(text: &str) -> Result<String, String> {
     checked(text, validate_group(text), "group")
 }
 
-fn checked(text: &str, said: Result<(), NameError>, what: &str) -> Result<String, String> {
-    match said {
+fn checked(text: &str, result: Result<(), NameError>, what: &str) -> Result<String, String> {
+    match result {
         Ok(()) | Err(NameError::System) => Ok(text.to_owned()),
         Err(error) => {
             Err(format!("{error}; a {what} name may contain letters, digits, -, _, % and |"))
@@ -56,7 +56,8 @@ mod tests {
         {
             for check in [topic, group] {
                 assert!(
-                    check(name).is_err_and(|said| said.contains(why) && said.contains("letters")),
+                    check(name)
+                        .is_err_and(|result| result.contains(why) && result.contains("letters")),
                     "{name}"
                 );
             }

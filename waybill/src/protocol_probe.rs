@@ -12,7 +12,7 @@ use waybill_protocol::remoting::{self, Command};
 use crate::failure::{Failure, Protocol};
 
 /// Timeout of each of the three probes. A live server responds at once.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum bytes read from the response to a probe.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
 /// The HTTP/2 connection preface and an empty SETTINGS frame.
@@ -24,7 +24,7 @@ const HTTP2_KIND_AT: usize = 3;
 const HTTP2_SETTINGS: u8 = 4;
 
 impl Protocol {
-    fn answers(self) -> &'static str {
+    fn describe(self) -> &'static str {
         match self {
             Self::Grpc => "a gRPC server, where clients connect,",
             Self::Remoting => "a broker or name server, which speaks remoting,",
@@ -33,7 +33,7 @@ impl Protocol {
     }
 
     /// Returns a description of the expected server and a hint on how to address it.
-    fn wanted(self) -> (&'static str, &'static str) {
+    fn expectation(self) -> (&'static str, &'static str) {
         match self {
             Self::Remoting => (
                 "a broker's remoting port",
@@ -49,11 +49,11 @@ impl Protocol {
 
 /// Improves a connection failure if a different kind of server listens at the address.
 pub(crate) async fn explain(failure: Failure) -> Failure {
-    let Some((address, wanted)) = failure.looked_for() else { return failure };
+    let Some((address, wanted)) = failure.expected_server() else { return failure };
     match protocol_at(address).await {
         Some(found) if found != wanted => {
-            let (what, hint) = wanted.wanted();
-            Failure::unavailable(format!("{} answers at {address}, not {what}", found.answers()))
+            let (what, hint) = wanted.expectation();
+            Failure::unavailable(format!("{} answers at {address}, not {what}", found.describe()))
                 .hint(hint)
         }
         _nothing_new => failure,
@@ -63,34 +63,34 @@ pub(crate) async fn explain(failure: Failure) -> Failure {
 /// Returns the protocol spoken at `address`, or `None` if it is unreachable or unknown.
 async fn protocol_at(address: &str) -> Option<Protocol> {
     // Try HTTP/1 first: web servers may speak HTTP/2, but gRPC servers never speak HTTP/1.
-    let said = ask(address, HTTP1, |said| said.len() >= HTTP2_HEAD).await?;
-    if said.starts_with(b"HTTP/") {
+    let reply = probe(address, HTTP1, |reply| reply.len() >= HTTP2_HEAD).await?;
+    if reply.starts_with(b"HTTP/") {
         return Some(Protocol::Http);
     }
-    let said = ask(address, HTTP2, |said| said.len() >= HTTP2_HEAD).await?;
-    if said.get(HTTP2_KIND_AT) == Some(&HTTP2_SETTINGS) {
+    let reply = probe(address, HTTP2, |reply| reply.len() >= HTTP2_HEAD).await?;
+    if reply.get(HTTP2_KIND_AT) == Some(&HTTP2_SETTINGS) {
         return Some(Protocol::Grpc);
     }
     let mut frame = BytesMut::new();
     remoting::encode(&Command::request(request::GET_BROKER_RUNTIME_INFO), &mut frame);
-    let is_remoting = |said: &[u8]| matches!(remoting::decode(&mut BytesMut::from(said), ANSWER_BYTES_MAX), Ok(Some(answer)) if answer.is_response());
-    is_remoting(&ask(address, &frame, is_remoting).await?).then_some(Protocol::Remoting)
+    let is_remoting = |reply: &[u8]| matches!(remoting::decode(&mut BytesMut::from(reply), ANSWER_BYTES_MAX), Ok(Some(answer)) if answer.is_response());
+    is_remoting(&probe(address, &frame, is_remoting).await?).then_some(Protocol::Remoting)
 }
 
 /// Sends a probe and reads until `enough`, end of stream or timeout. `None` if it cannot connect.
-async fn ask(address: &str, question: &[u8], enough: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
-    let mut stream = timeout(PATIENCE, TcpStream::connect(address)).await.ok()?.ok()?;
-    let mut said = Vec::new();
+async fn probe(address: &str, bytes: &[u8], enough: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
+    let mut stream = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
+    let mut reply = Vec::new();
     let answered = async {
-        stream.write_all(question).await?;
-        while !enough(&said) && said.len() < ANSWER_BYTES_MAX {
-            if stream.read_buf(&mut said).await? == 0 {
+        stream.write_all(bytes).await?;
+        while !enough(&reply) && reply.len() < ANSWER_BYTES_MAX {
+            if stream.read_buf(&mut reply).await? == 0 {
                 break;
             }
         }
         Ok::<(), std::io::Error>(())
     };
     // After a reset or a timeout, the bytes read so far are the response.
-    let _ended = timeout(PATIENCE, answered).await;
-    Some(said)
+    let _ended = timeout(PROBE_TIMEOUT, answered).await;
+    Some(reply)
 }

@@ -41,9 +41,9 @@ impl Clients {
             let session = session(&client).await?;
             Ok::<_, Failure>((client, session))
         }));
-        let looked_for =
-            |failure: Failure| failure.looking_for(&options.endpoint.endpoint, Protocol::Grpc);
-        let (clients, sessions) = pairs.await.map_err(looked_for)?.into_iter().unzip();
+        let expected_server =
+            |failure: Failure| failure.expecting(&options.endpoint.endpoint, Protocol::Grpc);
+        let (clients, sessions) = pairs.await.map_err(expected_server)?.into_iter().unzip();
         Ok(Self { clients, sessions })
     }
 
@@ -53,7 +53,7 @@ impl Clients {
     }
 
     /// One client for each of `count` workers.
-    pub(crate) fn dealt(&self, count: usize) -> impl Iterator<Item = Client> {
+    pub(crate) fn for_workers(&self, count: usize) -> impl Iterator<Item = Client> {
         (0..count).filter_map(|number| self.for_worker(number))
     }
 

@@ -19,8 +19,8 @@ pub(crate) async fn read(admins: &[String]) -> Result<BTreeMap<String, f64>, Fai
     for address in admins {
         let unreadable =
             |why: String| Failure::unavailable(format!("no metrics at {address}: {why}"));
-        let asked = tokio::time::timeout(LIMIT, ask(address)).await;
-        let page = asked.map_err(|_late| unreadable(format!("no answer in {LIMIT:?}")))?;
+        let fetched = tokio::time::timeout(LIMIT, fetch(address)).await;
+        let page = fetched.map_err(|_late| unreadable(format!("no answer in {LIMIT:?}")))?;
         let page = page.map_err(|error| unreadable(error.to_string()))?;
         for (name, value) in parse(&page) {
             *counters.entry(name.to_owned()).or_default() += value;
@@ -30,7 +30,7 @@ pub(crate) async fn read(admins: &[String]) -> Result<BTreeMap<String, f64>, Fai
 }
 
 /// Returns the increase of each counter that increased.
-pub(crate) fn rise(
+pub(crate) fn increases(
     before: &BTreeMap<String, f64>,
     after: BTreeMap<String, f64>,
 ) -> BTreeMap<String, f64> {
@@ -42,7 +42,7 @@ pub(crate) fn rise(
 }
 
 /// Uses HTTP/1.0, so that the response ends when the connection closes.
-async fn ask(address: &str) -> io::Result<String> {
+async fn fetch(address: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream
         .write_all(format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())
@@ -77,7 +77,7 @@ mod tests {
         let after =
             BTreeMap::from([("a".to_owned(), 4.0), ("b".to_owned(), 2.0), ("new".to_owned(), 5.0)]);
         assert_eq!(
-            rise(&before, after),
+            increases(&before, after),
             BTreeMap::from([("a".to_owned(), 3.0), ("new".to_owned(), 5.0)])
         );
     }

@@ -24,7 +24,7 @@ use waybill_sidecar::backend::{
 };
 use waybill_sidecar::config::Config;
 
-use super::load::Problem;
+use super::load::CallFailure;
 use super::options::Load;
 use crate::client::MessageIds;
 use crate::failure::Failure;
@@ -40,12 +40,12 @@ const POLL_MS: i64 = 3_000;
 /// Number of empty pops after which the topic counts as empty.
 const EMPTY_POPS_MAX: usize = 5;
 /// Messages per send and per pop during setup.
-const AT_ONCE: usize = 32;
+const BATCH_SIZE: usize = 32;
 /// Concurrent acks outside the measurement.
 const ACKS: usize = 64;
 
 /// Connections to one broker.
-pub(crate) struct Direct {
+pub(crate) struct DirectClient {
     links: Vec<RemoteTransport>,
     address: String,
     /// Sends and pops during setup.
@@ -58,12 +58,12 @@ pub(crate) struct Direct {
 
 /// A delivered message and its latest receipt handle.
 #[derive(Debug, Clone)]
-pub(crate) struct Held {
+pub(crate) struct Delivery {
     real_topic: String,
     handle: ReceiptHandle,
 }
 
-impl Direct {
+impl DirectClient {
     /// Looks up the topic's only broker at a name server. A Waybill broker can act as one.
     pub(crate) async fn open(namesrv: &str, load: &Load) -> Result<Self, Failure> {
         // Batching keeps the acks outside the measurement cheap.
@@ -101,36 +101,36 @@ impl Direct {
 
     /// Sends `count` messages and receives them. Empties the topic first, which also creates the
     /// group.
-    pub(crate) async fn hold(&self, count: usize) -> Result<Vec<Held>, Failure> {
+    pub(crate) async fn lease_messages(&self, count: usize) -> Result<Vec<Delivery>, Failure> {
         loop {
             let left = self.pop(0).await?;
             if left.is_empty() {
                 break;
             }
-            self.release(left).await;
+            self.ack_leftovers(left).await;
         }
-        for first in (0..count).step_by(AT_ONCE) {
-            self.fill(AT_ONCE.min(count - first)).await?;
+        for first in (0..count).step_by(BATCH_SIZE) {
+            self.fill(BATCH_SIZE.min(count - first)).await?;
         }
-        let (mut held, mut empty) = (Vec::new(), 0);
-        while held.len() < count && empty < EMPTY_POPS_MAX {
+        let (mut leased, mut empty) = (Vec::new(), 0);
+        while leased.len() < count && empty < EMPTY_POPS_MAX {
             let popped = self.pop(POLL_MS).await?;
             empty = if popped.is_empty() { empty + 1 } else { 0 };
-            held.extend(popped);
+            leased.extend(popped);
         }
-        if held.len() != count {
+        if leased.len() != count {
             return Err(Failure::failed(format!(
                 "sent {count} messages, but received {}",
-                held.len()
+                leased.len()
             )));
         }
-        Ok(held)
+        Ok(leased)
     }
 
     /// Acknowledges leftover messages. If that fails, they are redelivered and the next run clears
     /// them.
-    pub(crate) async fn release(&self, held: Vec<Held>) {
-        for some in held.chunks(ACKS) {
+    pub(crate) async fn ack_leftovers(&self, leased: Vec<Delivery>) {
+        for some in leased.chunks(ACKS) {
             let _answers =
                 join_all(some.iter().enumerate().map(|(number, one)| self.ack(number, one))).await;
         }
@@ -171,14 +171,14 @@ impl Direct {
         raw
     }
 
-    async fn pop(&self, poll_ms: i64) -> Result<Vec<Held>, Failure> {
+    async fn pop(&self, poll_ms: i64) -> Result<Vec<Delivery>, Failure> {
         let popped = self.receive(poll_ms, INVISIBLE_MS, false).await?;
-        Ok(popped.into_iter().map(|message| self.held(&message)).collect())
+        Ok(popped.into_iter().map(|message| self.delivery(&message)).collect())
     }
 
     /// Keeps the parts of a received message that acks and extensions need.
-    pub(crate) fn held(&self, message: &PoppedMessage) -> Held {
-        Held {
+    pub(crate) fn delivery(&self, message: &PoppedMessage) -> Delivery {
+        Delivery {
             real_topic: message.handle.real_topic(&self.group, &self.topic),
             handle: message.handle.clone(),
         }
@@ -198,7 +198,7 @@ impl Direct {
             topic: self.topic.clone(),
             broker_name: None,
             anywhere: false,
-            max_messages: AT_ONCE as i32,
+            max_messages: BATCH_SIZE as i32,
             invisible_ms,
             poll_ms,
             filter: Filter { kind: FilterKind::Tag, expression: "*".to_owned() },
@@ -234,12 +234,16 @@ impl Direct {
     }
 
     /// Sends one message on the connection assigned to `worker`.
-    pub(crate) async fn send(&self, worker: usize) -> Result<(), Problem> {
+    pub(crate) async fn send(&self, worker: usize) -> Result<(), CallFailure> {
         self.send_due(worker, None).await
     }
 
     /// Like `send`, with an optional due time in Unix milliseconds.
-    pub(crate) async fn send_due(&self, worker: usize, due_ms: Option<i64>) -> Result<(), Problem> {
+    pub(crate) async fn send_due(
+        &self,
+        worker: usize,
+        due_ms: Option<i64>,
+    ) -> Result<(), CallFailure> {
         let due = due_ms.map(|due_ms| due_ms.to_string());
         let due: Vec<_> = due
             .iter()
@@ -259,13 +263,13 @@ impl Direct {
         self.call(worker, request).await.map(drop)
     }
 
-    pub(crate) async fn ack(&self, worker: usize, held: &Held) -> Result<(), Problem> {
+    pub(crate) async fn ack(&self, worker: usize, leased: &Delivery) -> Result<(), CallFailure> {
         let header = AckMessageRequestHeader {
             consumer_group: self.group.clone(),
-            topic: held.real_topic.clone(),
-            queue_id: held.handle.queue_id,
-            extra_info: held.handle.to_string(),
-            offset: held.handle.offset,
+            topic: leased.real_topic.clone(),
+            queue_id: leased.handle.queue_id,
+            extra_info: leased.handle.to_string(),
+            offset: leased.handle.offset,
         };
         self.call(worker, Command::request(request::ACK_MESSAGE).with_header(&header))
             .await
@@ -273,13 +277,17 @@ impl Direct {
     }
 
     /// Extends one lease.
-    pub(crate) async fn change(&self, worker: usize, held: &mut Held) -> Result<(), Problem> {
+    pub(crate) async fn change(
+        &self,
+        worker: usize,
+        leased: &mut Delivery,
+    ) -> Result<(), CallFailure> {
         let header = ChangeInvisibleTimeRequestHeader {
             consumer_group: self.group.clone(),
-            topic: held.real_topic.clone(),
-            queue_id: held.handle.queue_id,
-            extra_info: held.handle.to_string(),
-            offset: held.handle.offset,
+            topic: leased.real_topic.clone(),
+            queue_id: leased.handle.queue_id,
+            extra_info: leased.handle.to_string(),
+            offset: leased.handle.offset,
             invisible_time: INVISIBLE_MS,
             lite_topic: None,
             suspend: None,
@@ -287,7 +295,7 @@ impl Direct {
         let request = Command::request(request::CHANGE_MESSAGE_INVISIBLETIME).with_header(&header);
         let answer: ChangeInvisibleTimeResponseHeader =
             self.call(worker, request).await?.header().map_err(|error| unreadable(&error))?;
-        held.changed(answer.pop_time, answer.invisible_time, answer.revive_qid);
+        leased.changed(answer.pop_time, answer.invisible_time, answer.revive_qid);
         Ok(())
     }
 
@@ -295,19 +303,19 @@ impl Direct {
     pub(crate) async fn change_all(
         &self,
         worker: usize,
-        all: &mut [Held],
-    ) -> Result<Vec<Problem>, Problem> {
+        all: &mut [Delivery],
+    ) -> Result<Vec<CallFailure>, CallFailure> {
         let Some(first) = all.first() else { return Ok(Vec::new()) };
         let header = BatchChangeInvisibleTimeRequestHeader {
             consumer_group: self.group.clone(),
             topic: first.real_topic.clone(),
         };
-        let entries = all.iter().map(|held| BatchChangeInvisibleEntry {
+        let entries = all.iter().map(|leased| BatchChangeInvisibleEntry {
             consumer_group: self.group.clone(),
-            topic: held.real_topic.clone(),
-            queue_id: held.handle.queue_id,
-            extra_info: held.handle.to_string(),
-            offset: held.handle.offset,
+            topic: leased.real_topic.clone(),
+            queue_id: leased.handle.queue_id,
+            extra_info: leased.handle.to_string(),
+            offset: leased.handle.offset,
             invisible_time: INVISIBLE_MS,
             ..Default::default()
         });
@@ -325,10 +333,10 @@ impl Direct {
             )));
         }
         let mut failed = Vec::new();
-        for (held, result) in all.iter_mut().zip(answer.entries) {
+        for (leased, result) in all.iter_mut().zip(answer.entries) {
             match result.code {
                 response::SUCCESS => {
-                    held.changed(result.pop_time, result.invisible_time, result.revive_qid)
+                    leased.changed(result.pop_time, result.invisible_time, result.revive_qid)
                 }
                 code => failed.push(answered(code, "")),
             }
@@ -336,7 +344,7 @@ impl Direct {
         Ok(failed)
     }
 
-    async fn call(&self, worker: usize, request: Command) -> Result<Command, Problem> {
+    async fn call(&self, worker: usize, request: Command) -> Result<Command, CallFailure> {
         let Some(link) = self.links.get(worker % self.links.len().max(1)) else {
             return Err(unreadable(&"there is no connection"));
         };
@@ -348,7 +356,7 @@ impl Direct {
     }
 }
 
-impl Held {
+impl Delivery {
     fn changed(&mut self, pop_time: i64, invisible_time: i64, revive_queue_id: i32) {
         self.handle.start_offset = self.handle.offset;
         self.handle.pop_time = pop_time;
@@ -357,22 +365,25 @@ impl Held {
     }
 }
 
-fn answered(code: i32, remark: &str) -> Problem {
+fn answered(code: i32, remark: &str) -> CallFailure {
     let label = response::name(code).map_or_else(|| code.to_string(), str::to_owned);
-    Problem { failure: Failure::failed(format!("the broker answered {label}: {remark}")), label }
+    CallFailure {
+        failure: Failure::failed(format!("the broker answered {label}: {remark}")),
+        label,
+    }
 }
 
-fn unanswered(error: TransportError) -> Problem {
+fn unanswered(error: TransportError) -> CallFailure {
     let label = match error {
         TransportError::Timeout | TransportError::Silent(_) => "no answer in time",
         TransportError::Overloaded => "too many requests",
         TransportError::Unreachable(_) | TransportError::Connection(_) => "no connection",
     };
-    Problem { label: label.to_owned(), failure: Failure::unavailable(error.to_string()) }
+    CallFailure { label: label.to_owned(), failure: Failure::unavailable(error.to_string()) }
 }
 
-fn unreadable(why: &impl ToString) -> Problem {
-    Problem { label: "unreadable".to_owned(), failure: Failure::failed(why.to_string()) }
+fn unreadable(why: &impl ToString) -> CallFailure {
+    CallFailure { label: "unreadable".to_owned(), failure: Failure::failed(why.to_string()) }
 }
 
 fn refused(error: BackendError) -> Failure {

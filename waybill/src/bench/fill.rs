@@ -64,7 +64,7 @@ pub(crate) async fn fill(options: &Options, count: u64, format: Format) -> Resul
     let left =
         Arc::new(std::sync::atomic::AtomicI64::new(i64::try_from(count).unwrap_or(i64::MAX)));
     let mut workers = tokio::task::JoinSet::new();
-    for client in producers.dealt(options.load.in_flight as usize) {
+    for client in producers.for_workers(options.load.in_flight as usize) {
         let (messages, left) = (messages.clone(), left.clone());
         workers.spawn(async move {
             while left.fetch_sub(1, std::sync::atomic::Ordering::Relaxed) > 0 {

@@ -19,11 +19,11 @@ use crate::failure::Failure;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(20);
 
 /// The last stretch of a wait uses the system timer, because tokio's counts whole milliseconds.
-const HAND_OVER: Duration = Duration::from_millis(3);
+const PRECISE_SLEEP: Duration = Duration::from_millis(3);
 
 /// Wakes exactly at `due`. tokio alone can be 2 ms late, which would inflate the latency.
 async fn wake_at(due: Instant) {
-    sleep_until(due.checked_sub(HAND_OVER).unwrap_or(due)).await;
+    sleep_until(due.checked_sub(PRECISE_SLEEP).unwrap_or(due)).await;
     let rest = due.saturating_duration_since(Instant::now());
     if !rest.is_zero() {
         // The task cannot panic, and is cancelled only when the runtime shuts down.
@@ -79,7 +79,7 @@ impl Plan {
 
     /// Waits until the next call is due and returns its scheduled start, or `None` at the end.
     pub(crate) async fn next(&self) -> Option<Instant> {
-        if self.over() || !self.take_quota() {
+        if self.is_over() || !self.take_quota() {
             return None;
         }
         let Some(interval_ns) = self.interval_ns else {
@@ -97,7 +97,7 @@ impl Plan {
     }
 
     /// Whether no further call should begin.
-    pub(crate) fn over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.stop.is_cancelled() || Instant::now() >= self.until
     }
 
@@ -116,12 +116,12 @@ impl Plan {
 
 /// A failed call, with the label under which it is counted.
 #[derive(Debug)]
-pub(crate) struct Problem {
+pub(crate) struct CallFailure {
     pub(crate) label: String,
     pub(crate) failure: Failure,
 }
 
-impl From<CallError> for Problem {
+impl From<CallError> for CallFailure {
     fn from(error: CallError) -> Self {
         Self { label: error.label(), failure: error.into() }
     }
@@ -142,42 +142,48 @@ pub(crate) struct Record {
 
 impl Record {
     /// Records a call that has just succeeded. `from` is its actual or scheduled start.
-    pub(crate) fn done(&mut self, plan: &Plan, what: &'static str, from: Instant, messages: u64) {
+    pub(crate) fn done(
+        &mut self,
+        plan: &Plan,
+        operation: &'static str,
+        from: Instant,
+        messages: u64,
+    ) {
         let now = Instant::now();
         if now >= plan.measure_from && now <= plan.until {
             self.messages += messages;
-            self.latency(what, now.saturating_duration_since(from));
+            self.latency(operation, now.saturating_duration_since(from));
         }
     }
 
     /// Like [`Record::done`], but records only the latency.
-    pub(crate) fn timed(&mut self, plan: &Plan, what: &'static str, from: Instant) {
-        self.done(plan, what, from, 0);
+    pub(crate) fn timed(&mut self, plan: &Plan, operation: &'static str, from: Instant) {
+        self.done(plan, operation, from, 0);
     }
 
     /// Records a latency, even outside the measured period.
-    pub(crate) fn latency(&mut self, what: &'static str, latency: Duration) {
+    pub(crate) fn latency(&mut self, operation: &'static str, latency: Duration) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
-        self.latencies.entry(what).or_default().record(micros);
+        self.latencies.entry(operation).or_default().record(micros);
     }
 
     /// Records a failed call and pauses briefly.
-    pub(crate) async fn failed(&mut self, error: impl Into<Problem>) {
+    pub(crate) async fn failed(&mut self, error: impl Into<CallFailure>) {
         self.error(error);
         sleep(PAUSE_AFTER_ERROR).await;
     }
 
     /// Records an error without pausing, such as one failed entry of a batch.
-    pub(crate) fn error(&mut self, error: impl Into<Problem>) {
-        let Problem { label, failure } = error.into();
+    pub(crate) fn error(&mut self, error: impl Into<CallFailure>) {
+        let CallFailure { label, failure } = error.into();
         *self.errors.entry(label.clone()).or_default() += 1;
         self.examples.entry(label).or_insert(failure);
     }
 
     pub(crate) fn merge(&mut self, other: Self) {
         self.messages += other.messages;
-        for (what, histogram) in &other.latencies {
-            self.latencies.entry(what).or_default().merge(histogram);
+        for (operation, histogram) in &other.latencies {
+            self.latencies.entry(operation).or_default().merge(histogram);
         }
         for (label, count) in other.errors {
             *self.errors.entry(label).or_default() += count;

@@ -22,10 +22,10 @@ use crate::output::{self, Format};
 use load::{Plan, Record};
 use options::Load;
 use report::Report;
-use usage::Before;
+use usage::Baseline;
 
 /// Interval between progress lines.
-const TELL_EVERY: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Time allowed for calls still in flight at the end.
 const DRAIN: Duration = Duration::from_secs(30);
 
@@ -146,10 +146,10 @@ impl Measurement {
         let plan = self.plan.clone();
         tokio::time::sleep_until(plan.measure_from).await;
         output::progress(format, &format!("measuring {} …", self.scenario));
-        let (from, before) = (Instant::now(), Before::sample(load).await?);
+        let (from, before) = (Instant::now(), Baseline::sample(load).await?);
         let mut record = Record::default();
         let mut finished = std::pin::pin!(plan.finished());
-        let mut ticks = tokio::time::interval(TELL_EVERY);
+        let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         ticks.reset();
         // If the workers run out of work early, the measurement ends with the last of them.
         loop {
@@ -164,7 +164,7 @@ impl Measurement {
                 },
             }
         }
-        let (seconds, usage) = (from.elapsed().as_secs_f64(), before.until_now().await?);
+        let (seconds, usage) = (from.elapsed().as_secs_f64(), before.usage().await?);
         plan.stop.cancel();
         let rest = async {
             while let Some(ended) = self.workers.join_next().await {

@@ -76,7 +76,7 @@ impl Report {
             latencies_ms: record
                 .latencies
                 .iter()
-                .map(|(what, histogram)| (*what, Latency::of(histogram)))
+                .map(|(operation, histogram)| (*operation, Latency::of(histogram)))
                 .collect(),
             errors: record.errors.clone(),
             server,
@@ -91,14 +91,14 @@ impl Report {
             "{} at {}: {} messages in {:.1} s = {:.0}/s\n",
             self.scenario, self.endpoint, self.messages, self.seconds, self.messages_per_second
         );
-        for (what, l) in &self.latencies_ms {
+        for (operation, l) in &self.latencies_ms {
             out.push_str(&format!(
-                "  {what:<12} p50 {:.2} ms, p90 {:.2}, p99 {:.2}, p99.9 {:.2}, max {:.2} ({} calls)\n",
+                "  {operation:<12} p50 {:.2} ms, p90 {:.2}, p99 {:.2}, p99.9 {:.2}, max {:.2} ({} calls)\n",
                 l.p50, l.p90, l.p99, l.p999, l.max, l.count
             ));
         }
-        for (what, count) in &self.more {
-            out.push_str(&format!("  {what:<12} {count}\n"));
+        for (operation, count) in &self.more {
+            out.push_str(&format!("  {operation:<12} {count}\n"));
         }
         for (name, rise) in &self.counters {
             out.push_str(&format!("  counter      {name}: {rise}\n"));

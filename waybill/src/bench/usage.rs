@@ -31,7 +31,7 @@ pub(crate) struct Usage {
 }
 
 /// The state at the beginning of a measurement.
-pub(crate) struct Before {
+pub(crate) struct Baseline {
     servers: Vec<(u32, process::Usage)>,
     client: process::Usage,
     began_ms: i64,
@@ -39,13 +39,16 @@ pub(crate) struct Before {
     counters: BTreeMap<String, f64>,
 }
 
-impl Before {
+impl Baseline {
     /// Samples the current state.
     pub(crate) async fn sample(load: &Load) -> Result<Self, Failure> {
         let counters = counters::read(&load.admins).await?;
-        let servers =
-            load.pids.iter().map(|pid| Ok((*pid, look(*pid)?))).collect::<Result<_, Failure>>()?;
-        let client = look(std::process::id())?;
+        let servers = load
+            .pids
+            .iter()
+            .map(|pid| Ok((*pid, sample_process(*pid)?)))
+            .collect::<Result<_, Failure>>()?;
+        let client = sample_process(std::process::id())?;
         Ok(Self {
             servers,
             client,
@@ -56,9 +59,9 @@ impl Before {
     }
 
     /// Returns the usage since the sample.
-    pub(crate) async fn until_now(&self) -> Result<Usage, Failure> {
+    pub(crate) async fn usage(&self) -> Result<Usage, Failure> {
         let servers = self.servers.iter().map(|(pid, before)| {
-            let after = look(*pid)?;
+            let after = sample_process(*pid)?;
             Ok(Process {
                 pid: *pid,
                 cpu_seconds: after.cpu_seconds - before.cpu_seconds,
@@ -67,13 +70,14 @@ impl Before {
             })
         });
         let servers = servers.collect::<Result<_, Failure>>()?;
-        let client_cpu_seconds = look(std::process::id())?.cpu_seconds - self.client.cpu_seconds;
-        let counters = counters::rise(&self.counters, counters::read(&self.admins).await?);
+        let client_cpu_seconds =
+            sample_process(std::process::id())?.cpu_seconds - self.client.cpu_seconds;
+        let counters = counters::increases(&self.counters, counters::read(&self.admins).await?);
         Ok(Usage { servers, client_cpu_seconds, began_ms: self.began_ms, counters })
     }
 }
 
-fn look(pid: u32) -> Result<process::Usage, Failure> {
+fn sample_process(pid: u32) -> Result<process::Usage, Failure> {
     process::usage(pid)
         .map_err(|error| Failure::failed(format!("process {pid} cannot be measured: {error}")))
 }

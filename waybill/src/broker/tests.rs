@@ -6,13 +6,15 @@ use waybill_protocol::remoting::codes::request;
 use super::*;
 
 /// A fake broker that responds through a function and records the requests.
-struct Scripted<F> {
-    asked: Mutex<Vec<Command>>,
+struct ScriptedTransport<F> {
+    requests: Mutex<Vec<Command>>,
     answer: F,
 }
 
 #[async_trait]
-impl<F: Fn(&Command) -> Result<Command, TransportError> + Send + Sync> Transport for Scripted<F> {
+impl<F: Fn(&Command) -> Result<Command, TransportError> + Send + Sync> Transport
+    for ScriptedTransport<F>
+{
     async fn call(
         &self,
         _address: &str,
@@ -20,7 +22,7 @@ impl<F: Fn(&Command) -> Result<Command, TransportError> + Send + Sync> Transport
         _limit: Duration,
     ) -> Result<Command, TransportError> {
         let answer = (self.answer)(&request);
-        self.asked.lock().push(request);
+        self.requests.lock().push(request);
         answer
     }
 
@@ -34,13 +36,13 @@ impl<F: Fn(&Command) -> Result<Command, TransportError> + Send + Sync> Transport
     }
 }
 
-fn scripted<F>(answer: F) -> (Broker, Arc<Scripted<F>>)
+fn scripted<F>(answer: F) -> (Broker, Arc<ScriptedTransport<F>>)
 where
     F: Fn(&Command) -> Result<Command, TransportError> + Send + Sync + 'static,
 {
-    let transport = Arc::new(Scripted { asked: Mutex::default(), answer });
+    let transport = Arc::new(ScriptedTransport { requests: Mutex::default(), answer });
     (
-        Broker { transport: transport.clone(), address: "broker:1".to_owned(), speaks_tls: false },
+        Broker { transport: transport.clone(), address: "broker:1".to_owned(), uses_tls: false },
         transport,
     )
 }
@@ -77,7 +79,7 @@ async fn pages_are_put_together() {
         collect(&broker).await,
         Ok(["t0", "t1", "t2", "t3", "t4"].map(str::to_owned).to_vec())
     );
-    assert_eq!(transport.asked.lock().len(), 3);
+    assert_eq!(transport.requests.lock().len(), 3);
 }
 
 #[tokio::test]
@@ -88,14 +90,14 @@ async fn a_list_without_a_total_is_whole() {
         Ok(answer)
     });
     assert_eq!(collect(&broker).await.map(|names| names.len()), Ok(2));
-    assert_eq!(transport.asked.lock().len(), 1, "not asked again");
+    assert_eq!(transport.requests.lock().len(), 1, "not asked again");
 }
 
 #[tokio::test]
 async fn an_endless_list_ends() {
     let (broker, transport) = scripted(|request| Ok(page_of(request, usize::MAX)));
     assert!(collect(&broker).await.is_ok());
-    assert_eq!(transport.asked.lock().len(), PAGES_MAX);
+    assert_eq!(transport.requests.lock().len(), PAGES_MAX);
 }
 
 #[tokio::test]

@@ -42,14 +42,14 @@ impl From<tonic::Status> for CallError {
             {
                 root(source)
             }
-            _said => status.message().to_owned(),
+            _other => status.message().to_owned(),
         };
         // tonic reports transport failures and non-gRPC responses under various codes.
         let vague = matches!(status.code(), tonic::Code::Unknown | tonic::Code::Internal);
         let code = match status.source() {
             _not_grpc if status.message().starts_with(NOT_GRPC) => tonic::Code::Unavailable,
             Some(_below) if vague => tonic::Code::Unavailable,
-            _said => status.code(),
+            _other => status.code(),
         };
         Self::Transport { code, message }
     }

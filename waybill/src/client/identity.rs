@@ -17,23 +17,23 @@ const SECRET_KEY: &str = "WAYBILL_SECRET_KEY";
 #[derive(Debug, Clone)]
 pub(crate) struct Identity {
     client_id: AsciiMetadataValue,
-    proof: Option<Proof>,
+    signature: Option<Signature>,
 }
 
 /// The signature for access control, and the timestamp it covers.
 #[derive(Clone)]
-struct Proof {
+struct Signature {
     authorization: AsciiMetadataValue,
     date_time: AsciiMetadataValue,
 }
 
-impl std::fmt::Debug for Proof {
+impl std::fmt::Debug for Signature {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Proof")
     }
 }
 
-impl Proof {
+impl Signature {
     /// Signs once for all calls, since signatures do not expire. Returns `None` if the credentials
     /// are missing or not valid in a header.
     fn of(access_key: Option<String>, secret_key: Option<String>) -> Option<Self> {
@@ -50,8 +50,9 @@ impl Identity {
         let id = format!("waybill-{purpose}@{}@{}@{number}", std::process::id(), clock::now_ms());
         let client_id =
             AsciiMetadataValue::try_from(id).unwrap_or(AsciiMetadataValue::from_static("waybill"));
-        let proof = Proof::of(std::env::var(ACCESS_KEY).ok(), std::env::var(SECRET_KEY).ok());
-        Self { client_id, proof }
+        let signature =
+            Signature::of(std::env::var(ACCESS_KEY).ok(), std::env::var(SECRET_KEY).ok());
+        Self { client_id, signature }
     }
 
     pub(super) fn sign(&self, metadata: &mut MetadataMap) {
@@ -59,9 +60,9 @@ impl Identity {
         metadata.insert("x-mq-language", AsciiMetadataValue::from_static("RUST"));
         metadata.insert("x-mq-client-version", AsciiMetadataValue::from_static("5.0.3"));
         metadata.insert("x-mq-protocol", AsciiMetadataValue::from_static("v2"));
-        if let Some(proof) = &self.proof {
-            metadata.insert("authorization", proof.authorization.clone());
-            metadata.insert("x-mq-date-time", proof.date_time.clone());
+        if let Some(signature) = &self.signature {
+            metadata.insert("authorization", signature.authorization.clone());
+            metadata.insert("x-mq-date-time", signature.date_time.clone());
         }
     }
 }
@@ -112,17 +113,17 @@ mod tests {
 
     #[test]
     fn credentials_are_both_or_none() {
-        let proof = |access_key: Option<&str>, secret_key: Option<&str>| {
-            Proof::of(access_key.map(str::to_owned), secret_key.map(str::to_owned))
+        let signature = |access_key: Option<&str>, secret_key: Option<&str>| {
+            Signature::of(access_key.map(str::to_owned), secret_key.map(str::to_owned))
         };
-        let both = proof(Some("ak"), Some("sk")).expect("both");
+        let both = signature(Some("ak"), Some("sk")).expect("both");
         let date_time = both.date_time.to_str().expect("text");
         assert_eq!(
             both.authorization.to_str().expect("text"),
             access::authorization("ak", "sk", date_time)
         );
-        assert!(proof(Some("ak"), None).is_none() && proof(None, Some("sk")).is_none());
-        assert!(proof(Some("\n"), Some("sk")).is_none(), "no header can carry it");
+        assert!(signature(Some("ak"), None).is_none() && signature(None, Some("sk")).is_none());
+        assert!(signature(Some("\n"), Some("sk")).is_none(), "no header can carry it");
     }
 
     #[test]

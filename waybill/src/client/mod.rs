@@ -40,7 +40,7 @@ pub(crate) struct Client {
 
 /// Options of a receive.
 #[derive(Debug, Clone)]
-pub(crate) struct Receive {
+pub(crate) struct ReceiveOptions {
     pub(crate) topic: String,
     pub(crate) group: String,
     /// Tags separated by `||`, or `*`.
@@ -70,7 +70,7 @@ impl Client {
             .map_err(|error| {
                 Failure::unavailable(format!("cannot connect to {endpoint}: {}", error::root(&error)))
                     .hint("is the server running there? `waybill standalone` starts one; --endpoint names another")
-                    .looking_for(endpoint, Protocol::Grpc)
+                    .expecting(endpoint, Protocol::Grpc)
             })?;
         let stub = MessagingServiceClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -127,30 +127,33 @@ impl Client {
     }
 
     /// Receives messages. The result is empty if the long poll times out.
-    pub(crate) async fn receive(&self, what: &Receive) -> Result<Vec<v2::Message>, CallError> {
-        self.receive_where(what, tags(&what.tags)).await
+    pub(crate) async fn receive(
+        &self,
+        options: &ReceiveOptions,
+    ) -> Result<Vec<v2::Message>, CallError> {
+        self.receive_filtered(options, tags(&options.tags)).await
     }
 
     /// Like `receive`, with `filter` in place of the tags.
-    pub(crate) async fn receive_where(
+    pub(crate) async fn receive_filtered(
         &self,
-        what: &Receive,
+        options: &ReceiveOptions,
         filter: v2::FilterExpression,
     ) -> Result<Vec<v2::Message>, CallError> {
         let body = v2::ReceiveMessageRequest {
-            group: resource(&what.group),
+            group: resource(&options.group),
             message_queue: Some(v2::MessageQueue {
-                topic: resource(&what.topic),
+                topic: resource(&options.topic),
                 ..Default::default()
             }),
             filter_expression: Some(filter),
-            batch_size: what.max,
-            invisible_duration: Some(proto_duration(what.invisible)),
-            auto_renew: what.renew,
-            long_polling_timeout: Some(proto_duration(what.wait)),
+            batch_size: options.max,
+            invisible_duration: Some(proto_duration(options.invisible)),
+            auto_renew: options.renew,
+            long_polling_timeout: Some(proto_duration(options.wait)),
             attempt_id: None,
         };
-        let request = self.request(body, what.wait + POLL_RESERVE);
+        let request = self.request(body, options.wait + POLL_RESERVE);
         let mut stream = self.stub.clone().receive_message(request).await?.into_inner();
         let mut messages = Vec::new();
         while let Some(part) = stream.next().await {

@@ -43,11 +43,11 @@ impl Session {
         group: &str,
         tags: &str,
     ) -> Result<Self, CallError> {
-        Self::consumer_where(client, topic, group, super::tags(tags)).await
+        Self::filtered_consumer(client, topic, group, super::tags(tags)).await
     }
 
     /// Like `consumer`, with any filter.
-    pub(crate) async fn consumer_where(
+    pub(crate) async fn filtered_consumer(
         client: &Client,
         topic: &str,
         group: &str,
@@ -88,7 +88,7 @@ impl Session {
             group: group.clone(),
             tasks: [
                 tokio::spawn(telemetry),
-                tokio::spawn(beat(client.clone(), client_type, group)),
+                tokio::spawn(send_heartbeats(client.clone(), client_type, group)),
             ],
         };
         Ok(session)
@@ -140,7 +140,7 @@ fn ok() -> Option<v2::Status> {
     Some(v2::Status { code: v2::Code::Ok.into(), message: String::new() })
 }
 
-async fn beat(client: Client, client_type: v2::ClientType, group: Option<v2::Resource>) {
+async fn send_heartbeats(client: Client, client_type: v2::ClientType, group: Option<v2::Resource>) {
     let mut ticks = tokio::time::interval(HEARTBEAT_EVERY);
     loop {
         ticks.tick().await;

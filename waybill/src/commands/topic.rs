@@ -141,7 +141,7 @@ struct Topic {
 /// A topic with the sizes of its queues.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Described {
+struct TopicDescription {
     #[serde(flatten)]
     topic: Topic,
     attributes: BTreeMap<String, String>,
@@ -164,7 +164,7 @@ struct Queue {
 
 impl MessageType {
     /// Returns the name that brokers use.
-    pub(super) fn on_broker(self) -> &'static str {
+    pub(super) fn wire_name(self) -> &'static str {
         match self {
             Self::Normal => "NORMAL",
             Self::Fifo => "FIFO",
@@ -204,7 +204,7 @@ impl CreateArgs {
             wanted.write_queue_nums = queues;
         }
         if let Some(message_type) = self.message_type {
-            wanted.attributes.insert(MESSAGE_TYPE.to_owned(), message_type.on_broker().to_owned());
+            wanted.attributes.insert(MESSAGE_TYPE.to_owned(), message_type.wire_name().to_owned());
         }
         match self.permission {
             Some(Permission::ReadWrite) => wanted.perm = 6,
@@ -249,7 +249,7 @@ async fn create(args: CreateArgs, format: Format) -> Result<(), Failure> {
                 force: None,
             };
             broker
-                .demand(Remoting::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header))
+                .call_ok(Remoting::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header))
                 .await?;
             if existing.is_some() { "updated" } else { "created" }
         }
@@ -311,7 +311,7 @@ async fn describe(args: NameArgs, format: Format) -> Result<(), Failure> {
     // Only Waybill's brokers report this.
     let broker_retention_hours =
         answer.ext.get("fileReservedTime").and_then(|hours| hours.parse().ok());
-    let described = Described {
+    let described = TopicDescription {
         topic: Topic::from(config),
         attributes,
         delayed,
@@ -320,12 +320,12 @@ async fn describe(args: NameArgs, format: Format) -> Result<(), Failure> {
     };
     output::print(format, &described, |described| {
         let rows = described.queues.iter().map(|queue| {
-            let held = queue.next_offset - queue.min_offset;
-            [i64::from(queue.id), queue.min_offset, queue.next_offset, held]
+            let messages = queue.next_offset - queue.min_offset;
+            [i64::from(queue.id), queue.min_offset, queue.next_offset, messages]
                 .map(|number| number.to_string())
         });
         let topic = &described.topic;
-        let kept = described.kept_by_broker();
+        let kept = described.broker_retention_note();
         let delayed = described.delayed.map(|count| {
             let waiting = ["delayed message is not due yet", "delayed messages are not due yet"];
             format!("\n{}", output::counted(count, waiting[0], waiting[1]))
@@ -345,7 +345,7 @@ async fn delete(args: NameArgs, format: Format) -> Result<(), Failure> {
     let broker = args.address.broker();
     broker.topic(&args.name).await?.ok_or_else(|| missing(&args.name))?;
     let header = DeleteTopicRequestHeader { topic: args.name.clone(), only_if_empty: None };
-    broker.demand(Remoting::request(request::DELETE_TOPIC_IN_BROKER).with_header(&header)).await?;
+    broker.call_ok(Remoting::request(request::DELETE_TOPIC_IN_BROKER).with_header(&header)).await?;
     let printed = serde_json::json!({"topic": args.name, "result": "deleted"});
     output::print(format, &printed, |_json| format!("topic {} deleted", args.name))
 }
@@ -381,7 +381,7 @@ impl Broker {
     async fn topic_answer(&self, name: &str) -> Result<Option<Remoting>, Failure> {
         let header = GetTopicConfigRequestHeader { topic: name.to_owned(), lo: None };
         let answer =
-            self.ask(Remoting::request(request::GET_TOPIC_CONFIG).with_header(&header)).await?;
+            self.call(Remoting::request(request::GET_TOPIC_CONFIG).with_header(&header)).await?;
         match answer.code {
             response::SUCCESS => Ok(Some(answer)),
             response::TOPIC_NOT_EXIST => Ok(None),
@@ -399,7 +399,7 @@ impl Broker {
     }
 
     pub(super) async fn offset(&self, code: i32, header: &impl Header) -> Result<i64, Failure> {
-        let answer = self.demand(Remoting::request(code).with_header(header)).await?;
+        let answer = self.call_ok(Remoting::request(code).with_header(header)).await?;
         let header: OffsetResponseHeader = answer.header().map_err(|error| {
             Failure::failed(format!("the broker's answer cannot be read: {error}"))
         })?;
@@ -447,9 +447,9 @@ impl Topic {
     }
 }
 
-impl Described {
+impl TopicDescription {
     /// Describes the broker's retention if it is the effective one.
-    fn kept_by_broker(&self) -> Option<String> {
+    fn broker_retention_note(&self) -> Option<String> {
         let all = self.broker_retention_hours?;
         let kept = retention::text(all);
         match self.topic.retention_hours {

@@ -12,7 +12,7 @@ use crate::output::{self, Format};
 /// The addresses and settings of a running standalone server.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Running {
+pub(super) struct Banner {
     endpoint: SocketAddr,
     broker: SocketAddr,
     admin: SocketAddr,
@@ -25,7 +25,7 @@ pub(super) struct Running {
     pid: u32,
 }
 
-impl Running {
+impl Banner {
     pub(super) fn new(
         addresses: &Addresses,
         data_dir: &Path,
@@ -112,10 +112,10 @@ By hand, in another terminal:
 mod tests {
     use super::*;
 
-    fn running(listen: &str) -> Running {
+    fn running(listen: &str) -> Banner {
         let address = listen.parse().expect("address");
         let addresses = Addresses { clients: address, broker: address, admin: address };
-        Running::new(&addresses, Path::new("data"), true, true, true)
+        Banner::new(&addresses, Path::new("data"), true, true, true)
     }
 
     #[test]

@@ -37,7 +37,7 @@ const SLOW_START: Duration = Duration::from_secs(2);
 
 /// Broker keys that the file must not set, with the reason. Together with
 /// [`Args::auto_create_keys`], these are all the keys that `Args::broker_config` sets.
-const BROKER_DECIDED: [(&str, &str); 7] = [
+const BROKER_FIXED_KEYS: [(&str, &str); 7] = [
     ("storePathRootDir", "standalone sets this with --data-dir"),
     ("bindAddress", "standalone sets this with --broker-listen"),
     ("listenPort", "standalone sets this with --broker-listen"),
@@ -48,7 +48,7 @@ const BROKER_DECIDED: [(&str, &str); 7] = [
 ];
 
 /// Sidecar keys that the file must not set because `Args::sidecar_config` does, with the reason.
-const SIDECAR_DECIDED: [(&str, &str); 5] = [
+const SIDECAR_FIXED_KEYS: [(&str, &str); 5] = [
     ("grpcServerHost", "standalone sets this with --listen"),
     ("grpcServerPort", "standalone sets this with --listen"),
     ("adminServerHost", "standalone sets this with --admin-listen"),
@@ -149,7 +149,7 @@ impl Args {
         let sidecar_runs = tokio::spawn(app.run(sidecar_stop.clone()));
         let admin_runs = tokio::spawn(admin.clone().serve(ports.admin, admin_stop.clone()));
 
-        let running = banner::Running::new(
+        let running = banner::Banner::new(
             &addresses,
             &self.data_dir,
             self.flush == Flush::Sync,
@@ -221,12 +221,12 @@ impl Args {
                 config.auto_create_subscription_group = groups;
             }
         };
-        let mut decided = invalid(&BROKER_DECIDED);
-        decided.extend(self.auto_create_keys());
+        let mut fixed_keys = invalid(&BROKER_FIXED_KEYS);
+        fixed_keys.extend(self.auto_create_keys());
         load(
             self.broker_config.as_ref(),
             "docs/configuration-broker.md lists all keys",
-            decided,
+            fixed_keys,
             adjust,
         )
     }
@@ -241,7 +241,7 @@ impl Args {
 
     /// Returns the auto-create keys that the file must not set, each naming the option to use.
     fn auto_create_keys(&self) -> [Invalid; 2] {
-        let told = |key: &str, what: &str, option: &str, creates: bool| {
+        let explain = |key: &str, what: &str, option: &str, creates: bool| {
             let given = if self.no_auto_create { "--no-auto-create" } else { option };
             let reason = match creates {
                 true => format!("standalone creates {what}; {option} switches that off"),
@@ -252,13 +252,13 @@ impl Args {
             Invalid::new(key, reason)
         };
         [
-            told(
+            explain(
                 "autoCreateTopicEnable",
                 "topics at their first message",
                 "--no-auto-create-topics",
                 self.creates_topics(),
             ),
-            told(
+            explain(
                 "autoCreateSubscriptionGroup",
                 "groups at their first receive",
                 "--no-auto-create-groups",
@@ -273,7 +273,7 @@ impl Args {
         load(
             self.sidecar_config.as_ref(),
             keys,
-            invalid(&SIDECAR_DECIDED),
+            invalid(&SIDECAR_FIXED_KEYS),
             move |config: &mut SidecarConfig| {
                 config.grpc_server_host = clients.ip().to_string();
                 config.grpc_server_port = clients.port().into();
@@ -322,16 +322,16 @@ fn reachable(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
-fn invalid(decided: &[(&str, &str)]) -> Vec<Invalid> {
-    decided.iter().map(|(key, by)| Invalid::new(*key, *by)).collect()
+fn invalid(fixed_keys: &[(&str, &str)]) -> Vec<Invalid> {
+    fixed_keys.iter().map(|(key, by)| Invalid::new(*key, *by)).collect()
 }
 
 /// Loads a file, or the defaults, and applies `adjust`. `keys` is a hint at the key reference;
-/// `decided` lists the keys that the file must not set, with reasons.
+/// `fixed_keys` lists the keys that the file must not set, with reasons.
 fn load<T>(
     path: Option<&PathBuf>,
     keys: &str,
-    decided: Vec<Invalid>,
+    fixed_keys: Vec<Invalid>,
     adjust: impl Fn(&mut T) + Send + Sync + 'static,
 ) -> Result<Live<T>, Failure>
 where
@@ -339,7 +339,7 @@ where
 {
     let wrong = |invalid: Invalid| Failure::config(format!("{}: {}", invalid.key, invalid.reason));
     match path {
-        Some(path) => Live::load_decided(path, decided, adjust)
+        Some(path) => Live::load_decided(path, fixed_keys, adjust)
             .map_err(|error: ConfigError| Failure::config(error.to_string()).hint(keys)),
         None => {
             let mut config = T::default();
@@ -372,9 +372,9 @@ fn open(config: BrokerConfig, data_dir: &std::path::Path) -> Result<Arc<Broker>,
 /// Returns a transport that passes the sidecar's requests straight to the broker.
 fn local(broker: Arc<Broker>) -> LocalTransport {
     let from_broker = IncomingRequests::default();
-    let way_back = from_broker.clone();
+    let incoming = from_broker.clone();
     let peer =
-        Arc::new(Peer::local_with(Channel::new(move |request| way_back.dispatch("", request))));
+        Arc::new(Peer::local_with(Channel::new(move |request| incoming.dispatch("", request))));
     LocalTransport::new(move |request: Command| {
         let (broker, peer) = (Arc::clone(&broker), Arc::clone(&peer));
         async move {
@@ -409,12 +409,12 @@ fn broker_admin(broker: &Arc<Broker>, file: Live<BrokerConfig>) -> Admin {
 
 /// Waits until broker and sidecar are ready, and reports the reason if that takes long.
 fn ready(admin: &Admin, format: Format) -> impl Future<Output = ()> {
-    let (began, mut said) = (Instant::now(), false);
+    let (began, mut reported) = (Instant::now(), false);
     async move {
         while let Err(reason) = admin.ready() {
-            if !said && began.elapsed() > SLOW_START {
+            if !reported && began.elapsed() > SLOW_START {
                 output::progress(format, &format!("still starting: {reason}"));
-                said = true;
+                reported = true;
             }
             sleep(READY_POLL).await;
         }

@@ -9,22 +9,22 @@ use tokio::time::Instant;
 
 use crate::address;
 use crate::bench::conclude;
-use crate::bench::direct::Direct;
+use crate::bench::direct::DirectClient;
 use crate::bench::load::Record;
 use crate::bench::options::Load;
 use crate::bench::report::Report;
-use crate::bench::usage::Before;
+use crate::bench::usage::Baseline;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
 /// Messages per send and per receive.
-const AT_ONCE: usize = 32;
+const BATCH_SIZE: usize = 32;
 /// How long a receive waits for messages that were sent just before.
 const POLL_MS: i64 = 3_000;
 /// How long messages stay invisible; they are acknowledged at once.
 const INVISIBLE_MS: i64 = 60_000;
 /// Interval between progress lines.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -47,16 +47,16 @@ pub(crate) struct Args {
 impl Args {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         self.load.check()?;
-        let direct = Arc::new(Direct::open(&self.namesrv, &self.load).await?);
+        let direct = Arc::new(DirectClient::open(&self.namesrv, &self.load).await?);
         direct.empty().await?;
-        let (before, from) = (Before::sample(&self.load).await?, Instant::now());
+        let (before, from) = (Baseline::sample(&self.load).await?, Instant::now());
         let done = Arc::new(AtomicU64::new(0));
         let mut workers = JoinSet::new();
         for _ in 0..self.load.connections {
-            workers.spawn(turn(direct.clone(), done.clone(), self.messages, self.window));
+            workers.spawn(worker(direct.clone(), done.clone(), self.messages, self.window));
         }
         let mut record = Record::default();
-        let mut ticks = tokio::time::interval(TELL_EVERY);
+        let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         ticks.reset();
         loop {
             tokio::select! {
@@ -72,23 +72,22 @@ impl Args {
             }
         }
         let seconds = from.elapsed().as_secs_f64();
-        let report =
-            Report::new("age", &self.namesrv, &record, seconds, &before.until_now().await?);
-        direct.hold(self.leased as usize).await?;
+        let report = Report::new("age", &self.namesrv, &record, seconds, &before.usage().await?);
+        direct.lease_messages(self.leased as usize).await?;
         conclude(format, &report, record)
     }
 }
 
 /// Sends, receives and acknowledges batches in a loop.
-async fn turn(
-    direct: Arc<Direct>,
+async fn worker(
+    direct: Arc<DirectClient>,
     done: Arc<AtomicU64>,
     all: u64,
     window: u64,
 ) -> Result<Record, Failure> {
     let mut record = Record::default();
     while done.load(Ordering::Relaxed) < all {
-        direct.send_many(AT_ONCE, None).await?;
+        direct.send_many(BATCH_SIZE, None).await?;
         let from = Instant::now();
         let messages = direct.receive(POLL_MS, INVISIBLE_MS, false).await?;
         let took = from.elapsed();

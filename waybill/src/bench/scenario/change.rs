@@ -8,7 +8,7 @@ use crate::bench::fill::fill;
 use crate::bench::load::{Plan, Record};
 use crate::bench::options::Options;
 use crate::bench::{Measurement, conclude};
-use crate::client::{Client, Receive};
+use crate::client::{Client, ReceiveOptions};
 use crate::failure::Failure;
 use crate::output::Format;
 
@@ -29,19 +29,19 @@ impl Args {
         let options = &self.options;
         options.load.check()?;
         let consumers = Clients::consumers(options).await?;
-        let what = super::everything(&options.load, INVISIBLE, false);
-        super::settle(&consumers, &what).await?;
+        let receive_options = super::receive_options(&options.load, INVISIBLE, false);
+        super::empty_topic(&consumers, &receive_options).await?;
         // Each worker gets a message of its own.
         let wanted = options.load.in_flight as usize;
         fill(options, u64::from(options.load.in_flight), format).await?;
-        let held = super::hold(&consumers, &what, wanted).await?;
+        let leased = super::lease_messages(&consumers, &receive_options, wanted).await?;
 
         let mut run = Measurement::new(
             "change",
             Plan::new(options.load.warmup, options.load.duration, self.rate, None),
         );
-        for (client, delivery) in consumers.dealt(wanted).zip(held) {
-            run.workers.spawn(worker(run.plan.clone(), client, what.clone(), delivery));
+        for (client, delivery) in consumers.for_workers(wanted).zip(leased) {
+            run.workers.spawn(worker(run.plan.clone(), client, receive_options.clone(), delivery));
         }
         let (report, record) =
             run.finish(&options.load, &options.endpoint.endpoint, format).await?;
@@ -53,12 +53,19 @@ impl Args {
 async fn worker(
     plan: Arc<Plan>,
     client: Client,
-    what: Receive,
+    receive_options: ReceiveOptions,
     delivery: (String, String),
 ) -> Record {
     let (mut record, (id, mut handle)) = (Record::default(), delivery);
     while let Some(due) = plan.next().await {
-        match client.change(&what.topic, &what.group, (id.clone(), handle.clone()), INVISIBLE).await
+        match client
+            .change(
+                &receive_options.topic,
+                &receive_options.group,
+                (id.clone(), handle.clone()),
+                INVISIBLE,
+            )
+            .await
         {
             Ok(new) => {
                 handle = new;
@@ -68,6 +75,7 @@ async fn worker(
         }
     }
     // If the ack fails, the message is redelivered and the next run clears it.
-    let _answer = client.ack(&what.topic, &what.group, vec![(id, handle)]).await;
+    let _answer =
+        client.ack(&receive_options.topic, &receive_options.group, vec![(id, handle)]).await;
     record
 }

@@ -11,11 +11,11 @@ use waybill_protocol::message::properties;
 
 use crate::address;
 use crate::bench::conclude;
-use crate::bench::direct::{DUE, Direct};
+use crate::bench::direct::{DUE, DirectClient};
 use crate::bench::load::{Plan, Record};
 use crate::bench::options::Load;
 use crate::bench::report::Report;
-use crate::bench::usage::Before;
+use crate::bench::usage::Baseline;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::quantity;
@@ -25,7 +25,7 @@ const POLL_MS: i64 = 1_000;
 /// How long received messages stay invisible; they are acknowledged at once.
 const INVISIBLE_MS: i64 = 60_000;
 /// The remaining messages count as lost if none arrives for this long.
-const SILENCE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the messages of the trickle are delayed.
 const TRICKLE_DELAY_MS: i64 = 2_000;
 
@@ -62,7 +62,7 @@ pub(crate) struct Args {
 impl Args {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         self.load.check()?;
-        let direct = Arc::new(Direct::open(&self.namesrv, &self.load).await?);
+        let direct = Arc::new(DirectClient::open(&self.namesrv, &self.load).await?);
         direct.empty().await?;
         let trickle = self.start_trickle().await?;
         output::progress(format, &format!("sending {} messages …", self.messages));
@@ -80,9 +80,9 @@ impl Args {
         output::progress(format, &format!("receiving {count} …"));
         let from_ms = due_ms.unwrap_or_else(clock::now_ms);
         let (before, received) =
-            (Before::sample(&self.load).await?, self.receive_all(&direct, count, from_ms).await?);
+            (Baseline::sample(&self.load).await?, self.receive_all(&direct, count, from_ms).await?);
         let seconds = (received.last_ms - from_ms).max(1) as f64 / 1e3;
-        let usage = before.until_now().await?;
+        let usage = before.usage().await?;
         let mut record = received.record;
         record.messages = received.count;
         if let Some((stop, workers)) = trickle {
@@ -104,7 +104,11 @@ impl Args {
         conclude(format, &report, record)
     }
 
-    async fn send_all(&self, direct: &Arc<Direct>, due_ms: Option<i64>) -> Result<(), Failure> {
+    async fn send_all(
+        &self,
+        direct: &Arc<DirectClient>,
+        due_ms: Option<i64>,
+    ) -> Result<(), Failure> {
         let left = Arc::new(AtomicI64::new(i64::from(self.messages)));
         let mut workers = JoinSet::new();
         for number in 0..self.load.in_flight as usize {
@@ -121,16 +125,16 @@ impl Args {
 
     async fn receive_all(
         &self,
-        direct: &Arc<Direct>,
+        direct: &Arc<DirectClient>,
         count: u32,
         from_ms: i64,
-    ) -> Result<Received, Failure> {
+    ) -> Result<BurstResult, Failure> {
         let left = Arc::new(AtomicI64::new(i64::from(count)));
         let mut workers = JoinSet::new();
         for _ in 0..self.receivers {
             workers.spawn(receive(direct.clone(), left.clone(), from_ms));
         }
-        let mut all = Received::default();
+        let mut all = BurstResult::default();
         for received in workers.join_all().await {
             all.merge(received?);
         }
@@ -141,7 +145,7 @@ impl Args {
     async fn start_trickle(&self) -> Result<Option<(Arc<Plan>, JoinSet<Record>)>, Failure> {
         let Some(topic) = &self.trickle_topic else { return Ok(None) };
         let load = Load { topic: topic.clone(), ..self.load.clone() };
-        let direct = Arc::new(Direct::open(&self.namesrv, &load).await?);
+        let direct = Arc::new(DirectClient::open(&self.namesrv, &load).await?);
         direct.empty().await?;
         let day = Duration::from_secs(86_400);
         let plan = Arc::new(Plan::new(Duration::ZERO, day, Some(self.trickle), None));
@@ -154,7 +158,7 @@ impl Args {
 
 /// The result of receiving the burst.
 #[derive(Default)]
-struct Received {
+struct BurstResult {
     record: Record,
     count: u64,
     early: u64,
@@ -162,7 +166,7 @@ struct Received {
     last_ms: i64,
 }
 
-impl Received {
+impl BurstResult {
     fn merge(&mut self, other: Self) {
         self.record.merge(other.record);
         self.count += other.count;
@@ -172,14 +176,14 @@ impl Received {
 }
 
 async fn receive(
-    direct: Arc<Direct>,
+    direct: Arc<DirectClient>,
     left: Arc<AtomicI64>,
     due_ms: i64,
-) -> Result<Received, Failure> {
-    let mut received = Received::default();
-    let mut heard = Instant::now();
+) -> Result<BurstResult, Failure> {
+    let mut received = BurstResult::default();
+    let mut last_arrival = Instant::now();
     while left.load(Ordering::Relaxed) > 0
-        && (clock::now_ms() < due_ms || heard.elapsed() < SILENCE)
+        && (clock::now_ms() < due_ms || last_arrival.elapsed() < IDLE_TIMEOUT)
     {
         let messages = direct.receive(POLL_MS, INVISIBLE_MS, false).await?;
         if messages.is_empty() {
@@ -194,12 +198,12 @@ async fn receive(
         messages.iter().for_each(|_message| received.record.latency("lateness", late));
         direct.ack_all(&messages).await?;
         left.fetch_sub(i64::try_from(count).unwrap_or(i64::MAX), Ordering::Relaxed);
-        heard = Instant::now();
+        last_arrival = Instant::now();
     }
     Ok(received)
 }
 
-async fn trickle_in(direct: Arc<Direct>, plan: Arc<Plan>) -> Record {
+async fn trickle_in(direct: Arc<DirectClient>, plan: Arc<Plan>) -> Record {
     let mut record = Record::default();
     while plan.next().await.is_some() {
         if let Err(problem) = direct.send_due(0, Some(clock::now_ms() + TRICKLE_DELAY_MS)).await {
@@ -209,9 +213,9 @@ async fn trickle_in(direct: Arc<Direct>, plan: Arc<Plan>) -> Record {
     record
 }
 
-async fn trickle_out(direct: Arc<Direct>, plan: Arc<Plan>) -> Record {
+async fn trickle_out(direct: Arc<DirectClient>, plan: Arc<Plan>) -> Record {
     let mut record = Record::default();
-    while !plan.over() {
+    while !plan.is_over() {
         let Ok(messages) = direct.receive(POLL_MS, INVISIBLE_MS, false).await else { continue };
         let now_ms = clock::now_ms();
         for message in &messages {

@@ -13,16 +13,16 @@ use crate::bench::fill::fill;
 use crate::bench::load::{Plan, Record};
 use crate::bench::options::Options;
 use crate::bench::report::Report;
-use crate::bench::usage::Before;
+use crate::bench::usage::Baseline;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
 /// Longer than any run, so that no lease expires.
 const INVISIBLE: Duration = Duration::from_secs(600);
 /// How long the other client waits for all messages.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REDELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Messages per ack call during cleanup.
-const ACKS_AT_ONCE: usize = 32;
+const ACK_BATCH_SIZE: usize = 32;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -40,26 +40,28 @@ impl Args {
         let others = Clients::consumers(&options).await?;
         options.load.connections = 1;
         let leaving = Clients::consumers(&options).await?;
-        let what = super::everything(&options.load, INVISIBLE, true);
-        super::settle(&leaving, &what).await?;
+        let receive_options = super::receive_options(&options.load, INVISIBLE, true);
+        super::empty_topic(&leaving, &receive_options).await?;
         fill(&options, self.messages, format).await?;
-        let held = super::hold(&leaving, &what, self.messages as usize).await?;
-        let held: HashSet<String> = held.into_iter().map(|(id, _handle)| id).collect();
+        let leased =
+            super::lease_messages(&leaving, &receive_options, self.messages as usize).await?;
+        let leased: HashSet<String> = leased.into_iter().map(|(id, _handle)| id).collect();
 
-        output::progress(format, &format!("leaving with {} messages …", held.len()));
-        let before = Before::sample(&options.load).await?;
-        let plan = Plan::new(Duration::ZERO, PATIENCE, None, None);
+        output::progress(format, &format!("leaving with {} messages …", leased.len()));
+        let before = Baseline::sample(&options.load).await?;
+        let plan = Plan::new(Duration::ZERO, REDELIVERY_TIMEOUT, None, None);
         // The server registers the departure between this instant and its response.
         let decided = Instant::now();
         leaving.close().await;
-        let (missing, deliveries) = (Mutex::new(held), Mutex::new(Vec::new()));
-        let receivers = others.dealt(options.load.in_flight as usize).map(|client| {
-            let (what, missing, deliveries, plan) = (&what, &missing, &deliveries, &plan);
+        let (missing, deliveries) = (Mutex::new(leased), Mutex::new(Vec::new()));
+        let receivers = others.for_workers(options.load.in_flight as usize).map(|client| {
+            let (receive_options, missing, deliveries, plan) =
+                (&receive_options, &missing, &deliveries, &plan);
             async move {
                 let mut record = Record::default();
                 loop {
                     let received = tokio::select! {
-                        received = client.receive(what) => received,
+                        received = client.receive(receive_options) => received,
                         () = plan.finished() => break,
                     };
                     match received {
@@ -84,15 +86,16 @@ impl Args {
         let mut record = Record::default();
         join_all(receivers).await.into_iter().for_each(|seen| record.merge(seen));
         let seconds = decided.elapsed().as_secs_f64();
-        let usage = before.until_now().await?;
+        let usage = before.usage().await?;
         let mut report =
             Report::new("disconnect", &options.endpoint.endpoint, &record, seconds, &usage);
         report.more.insert("missing", missing.into_inner().len() as u64);
         let acks = deliveries.into_inner();
-        let acks = acks.chunks(ACKS_AT_ONCE).zip(others.dealt(usize::MAX));
+        let acks = acks.chunks(ACK_BATCH_SIZE).zip(others.for_workers(usize::MAX));
         for (chunk, client) in acks {
             // If an ack fails, the message is redelivered and the next run clears it.
-            let _answer = client.ack(&what.topic, &what.group, chunk.to_vec()).await;
+            let _answer =
+                client.ack(&receive_options.topic, &receive_options.group, chunk.to_vec()).await;
         }
         others.close().await;
         conclude(format, &report, record)

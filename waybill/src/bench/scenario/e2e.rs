@@ -12,7 +12,7 @@ use crate::bench::fill::Messages;
 use crate::bench::load::{Plan, Record};
 use crate::bench::options::Options;
 use crate::bench::{Measurement, conclude};
-use crate::client::{Client, Receive};
+use crate::client::{Client, ReceiveOptions};
 use crate::failure::Failure;
 use crate::output::Format;
 use crate::quantity;
@@ -38,7 +38,7 @@ pub(crate) struct Args {
 }
 
 /// State shared by producers and consumers.
-struct Shared {
+struct SharedState {
     plan: Arc<Plan>,
     /// Due times count from here.
     epoch: Instant,
@@ -51,8 +51,8 @@ impl Args {
         let options = &self.options;
         options.load.check()?;
         let consumers = Clients::consumers(options).await?;
-        let what = super::everything(&options.load, self.invisible, false);
-        super::settle(&consumers, &what).await?;
+        let receive_options = super::receive_options(&options.load, self.invisible, false);
+        super::empty_topic(&consumers, &receive_options).await?;
         let producers = Clients::producers(options).await?;
         let messages = Arc::new(Messages::new(options));
 
@@ -60,16 +60,16 @@ impl Args {
             "e2e",
             Plan::new(options.load.warmup, options.load.duration, self.rate, None),
         );
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedState {
             plan: run.plan.clone(),
             epoch: Instant::now(),
             sent: AtomicU64::new(0),
             received: AtomicU64::new(0),
         });
-        for client in consumers.dealt(self.receivers as usize) {
-            run.workers.spawn(receive(shared.clone(), client, what.clone()));
+        for client in consumers.for_workers(self.receivers as usize) {
+            run.workers.spawn(receive(shared.clone(), client, receive_options.clone()));
         }
-        for client in producers.dealt(options.load.in_flight as usize) {
+        for client in producers.for_workers(options.load.in_flight as usize) {
             run.workers.spawn(send(shared.clone(), client, messages.clone()));
         }
         let (mut report, record) =
@@ -85,7 +85,7 @@ impl Args {
     }
 }
 
-async fn send(shared: Arc<Shared>, client: Client, messages: Arc<Messages>) -> Record {
+async fn send(shared: Arc<SharedState>, client: Client, messages: Arc<Messages>) -> Record {
     let (plan, mut record) = (&shared.plan, Record::default());
     while let Some(due) = plan.next().await {
         let micros = due.saturating_duration_since(shared.epoch).as_micros();
@@ -102,12 +102,16 @@ async fn send(shared: Arc<Shared>, client: Client, messages: Arc<Messages>) -> R
     record
 }
 
-async fn receive(shared: Arc<Shared>, client: Client, what: Receive) -> Record {
+async fn receive(
+    shared: Arc<SharedState>,
+    client: Client,
+    receive_options: ReceiveOptions,
+) -> Record {
     let (plan, mut record) = (&shared.plan, Record::default());
     let mut end = None;
     loop {
         // After the end, wait a limited time for messages that were sent but have not arrived.
-        if plan.over() {
+        if plan.is_over() {
             let end = *end.get_or_insert_with(|| Instant::now() + LAST_MESSAGES);
             let all =
                 shared.received.load(Ordering::Relaxed) >= shared.sent.load(Ordering::Relaxed);
@@ -116,7 +120,7 @@ async fn receive(shared: Arc<Shared>, client: Client, what: Receive) -> Record {
             }
         }
         let received = tokio::select! {
-            received = client.receive(&what) => received,
+            received = client.receive(&receive_options) => received,
             () = all_received(&shared) => return record,
         };
         match received {
@@ -125,7 +129,7 @@ async fn receive(shared: Arc<Shared>, client: Client, what: Receive) -> Record {
                     shared.received.fetch_add(1, Ordering::Relaxed);
                     record.done(plan, "send-receive", shared.epoch + due, 1);
                 }
-                acknowledge(&client, &what, messages, &mut record).await;
+                acknowledge(&client, &receive_options, messages, &mut record).await;
             }
             Err(error) => record.failed(error).await,
         }
@@ -133,7 +137,7 @@ async fn receive(shared: Arc<Shared>, client: Client, what: Receive) -> Record {
 }
 
 /// Resolves once the run is over and every message that was sent is received.
-async fn all_received(shared: &Shared) {
+async fn all_received(shared: &SharedState) {
     shared.plan.finished().await;
     while shared.received.load(Ordering::Relaxed) < shared.sent.load(Ordering::Relaxed) {
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -152,7 +156,7 @@ fn due(message: &v2::Message) -> Option<Duration> {
 
 async fn acknowledge(
     client: &Client,
-    what: &Receive,
+    receive_options: &ReceiveOptions,
     messages: Vec<v2::Message>,
     record: &mut Record,
 ) {
@@ -160,7 +164,7 @@ async fn acknowledge(
     if deliveries.is_empty() {
         return;
     }
-    match client.ack(&what.topic, &what.group, deliveries).await {
+    match client.ack(&receive_options.topic, &receive_options.group, deliveries).await {
         Ok(results) => {
             results.into_iter().filter_map(Result::err).for_each(|error| record.error(error))
         }

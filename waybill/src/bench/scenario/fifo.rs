@@ -9,22 +9,22 @@ use tokio::time::Instant;
 
 use crate::address;
 use crate::bench::conclude;
-use crate::bench::direct::Direct;
+use crate::bench::direct::DirectClient;
 use crate::bench::load::Record;
 use crate::bench::options::Load;
 use crate::bench::report::Report;
-use crate::bench::usage::Before;
+use crate::bench::usage::Baseline;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
 /// Messages per send.
-const AT_ONCE: usize = 32;
+const BATCH_SIZE: usize = 32;
 /// How long a receive waits for messages.
 const POLL_MS: i64 = 1_000;
 /// How long messages stay invisible: longer than any run.
 const INVISIBLE_MS: i64 = 3_600_000;
 /// The remaining messages count as lost if none arrives for this long.
-const SILENCE: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -50,7 +50,7 @@ pub(crate) struct Args {
 impl Args {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         self.load.check()?;
-        let direct = Arc::new(Direct::open(&self.namesrv, &self.load).await?);
+        let direct = Arc::new(DirectClient::open(&self.namesrv, &self.load).await?);
         let groups: Vec<_> =
             (0..self.message_groups).map(|number| format!("group-{number}")).collect();
         let Some((first, others)) = groups.split_first() else { return Ok(()) };
@@ -62,14 +62,14 @@ impl Args {
         }
         output::progress(format, &format!("sending {} messages of each group …", self.each));
         let each = self.each as usize;
-        for start in (0..each).step_by(AT_ONCE) {
+        for start in (0..each).step_by(BATCH_SIZE) {
             for group in &groups {
-                direct.send_many(AT_ONCE.min(each - start), Some(group.clone())).await?;
+                direct.send_many(BATCH_SIZE.min(each - start), Some(group.clone())).await?;
             }
         }
         output::progress(format, "receiving …");
         let count = if self.stuck { others.len() } else { groups.len() } * each;
-        let (before, from) = (Before::sample(&self.load).await?, Instant::now());
+        let (before, from) = (Baseline::sample(&self.load).await?, Instant::now());
         let left = Arc::new(AtomicI64::new(i64::try_from(count).unwrap_or(i64::MAX)));
         let mut workers = JoinSet::new();
         for _ in 0..self.receivers {
@@ -84,7 +84,7 @@ impl Args {
         }
         let seconds = last.duration_since(from).as_secs_f64();
         let mut report =
-            Report::new("fifo", &self.namesrv, &record, seconds, &before.until_now().await?);
+            Report::new("fifo", &self.namesrv, &record, seconds, &before.usage().await?);
         report.more.insert("missing", (count as u64).saturating_sub(record.messages));
         report.more.insert("tooMany", record.messages.saturating_sub(count as u64));
         conclude(format, &report, record)
@@ -92,9 +92,12 @@ impl Args {
 }
 
 /// Receives and acknowledges all messages. Also returns the time of the last arrival.
-async fn consume(direct: Arc<Direct>, left: Arc<AtomicI64>) -> Result<(Record, Instant), Failure> {
+async fn consume(
+    direct: Arc<DirectClient>,
+    left: Arc<AtomicI64>,
+) -> Result<(Record, Instant), Failure> {
     let (mut record, mut last) = (Record::default(), Instant::now());
-    while left.load(Ordering::Relaxed) > 0 && last.elapsed() < SILENCE {
+    while left.load(Ordering::Relaxed) > 0 && last.elapsed() < IDLE_TIMEOUT {
         let from = Instant::now();
         let messages = direct.receive(POLL_MS, INVISIBLE_MS, true).await?;
         if messages.is_empty() {

@@ -7,7 +7,7 @@ use crate::bench::Measurement;
 use crate::bench::clients::Clients;
 use crate::bench::load::{Plan, Record};
 use crate::bench::options::Options;
-use crate::client::{Client, Receive};
+use crate::client::{Client, ReceiveOptions};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
@@ -35,7 +35,7 @@ impl Args {
             true => None,
             false => Some(Clients::consumers(options).await?),
         };
-        let what = Receive {
+        let receive_options = ReceiveOptions {
             topic: options.load.topic.clone(),
             group: options.load.group.clone(),
             tags: "*".to_owned(),
@@ -55,9 +55,9 @@ impl Args {
             Record::default()
         });
         for client in
-            consumers.iter().flat_map(|consumers| consumers.dealt(self.receivers as usize))
+            consumers.iter().flat_map(|consumers| consumers.for_workers(self.receivers as usize))
         {
-            run.workers.spawn(wait(run.plan.clone(), client, what.clone()));
+            run.workers.spawn(wait(run.plan.clone(), client, receive_options.clone()));
         }
         let (mut report, _record) =
             run.finish(&options.load, &options.endpoint.endpoint, format).await?;
@@ -73,11 +73,11 @@ impl Args {
     }
 }
 
-async fn wait(plan: Arc<Plan>, client: Client, what: Receive) -> Record {
+async fn wait(plan: Arc<Plan>, client: Client, receive_options: ReceiveOptions) -> Record {
     let mut record = Record::default();
-    while !plan.over() {
+    while !plan.is_over() {
         tokio::select! {
-            received = client.receive(&what) => if let Err(error) = received {
+            received = client.receive(&receive_options) => if let Err(error) = received {
                 record.failed(error).await;
             },
             () = plan.stop.cancelled() => {}

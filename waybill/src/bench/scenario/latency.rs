@@ -8,12 +8,12 @@ use tokio::time::Instant;
 
 use crate::address;
 use crate::bench::clients::Clients;
-use crate::bench::direct::{Direct, Held};
+use crate::bench::direct::{Delivery, DirectClient};
 use crate::bench::fill::{Messages, fill};
-use crate::bench::load::{Plan, Problem, Record};
+use crate::bench::load::{CallFailure, Plan, Record};
 use crate::bench::options::{Load, Options};
 use crate::bench::{Measurement, conclude};
-use crate::client::{Client, Receive};
+use crate::client::{Client, ReceiveOptions};
 use crate::failure::Failure;
 use crate::output::Format;
 
@@ -33,16 +33,16 @@ pub(crate) struct Args {
 }
 
 /// The server under test and the deliveries still to be acknowledged.
-enum Way {
+enum Target {
     Sidecar {
         clients: Clients,
         messages: Messages,
-        what: Receive,
-        held: Mutex<Vec<(String, String)>>,
+        receive_options: ReceiveOptions,
+        leased: Mutex<Vec<(String, String)>>,
     },
     Broker {
-        direct: Direct,
-        held: Mutex<Vec<Held>>,
+        direct: DirectClient,
+        leased: Mutex<Vec<Delivery>>,
     },
 }
 
@@ -51,23 +51,24 @@ impl Args {
         let load = &self.options.load;
         load.check()?;
         // Each send is paired with the ack of a message received during setup.
-        let held = ((load.warmup + load.duration).as_secs_f64() * self.rate).ceil() as usize + 1;
-        let (way, at) = match &self.direct {
-            Some(namesrv) => (Way::broker(namesrv, load, held).await?, namesrv),
-            None => {
-                (Way::sidecar(&self.options, held, format).await?, &self.options.endpoint.endpoint)
-            }
+        let leased = ((load.warmup + load.duration).as_secs_f64() * self.rate).ceil() as usize + 1;
+        let (target, at) = match &self.direct {
+            Some(namesrv) => (Target::broker(namesrv, load, leased).await?, namesrv),
+            None => (
+                Target::sidecar(&self.options, leased, format).await?,
+                &self.options.endpoint.endpoint,
+            ),
         };
-        let way = Arc::new(way);
+        let target = Arc::new(target);
         let mut run = Measurement::new(
             "latency",
             Plan::new(load.warmup, load.duration, Some(self.rate), None),
         );
         for number in 0..load.in_flight as usize {
-            run.workers.spawn(worker(run.plan.clone(), way.clone(), number));
+            run.workers.spawn(worker(run.plan.clone(), target.clone(), number));
         }
         let (report, record) = run.finish(load, at, format).await?;
-        if let Some(Way::Sidecar { clients, .. }) = Arc::into_inner(way) {
+        if let Some(Target::Sidecar { clients, .. }) = Arc::into_inner(target) {
             clients.close().await;
         }
         conclude(format, &report, record)
@@ -75,15 +76,15 @@ impl Args {
 }
 
 /// The ack starts when the send returns, and is timed from then.
-async fn worker(plan: Arc<Plan>, way: Arc<Way>, number: usize) -> Record {
+async fn worker(plan: Arc<Plan>, target: Arc<Target>, number: usize) -> Record {
     let mut record = Record::default();
     while let Some(due) = plan.next().await {
-        match way.send(number).await {
+        match target.send(number).await {
             Ok(()) => record.done(&plan, "send", due, 1),
             Err(problem) => record.failed(problem).await,
         }
         let from = Instant::now();
-        match way.ack(number).await {
+        match target.ack(number).await {
             Ok(()) => record.timed(&plan, "ack", from),
             Err(problem) => record.failed(problem).await,
         }
@@ -91,24 +92,24 @@ async fn worker(plan: Arc<Plan>, way: Arc<Way>, number: usize) -> Record {
     record
 }
 
-impl Way {
+impl Target {
     async fn broker(namesrv: &str, load: &Load, count: usize) -> Result<Self, Failure> {
-        let direct = Direct::open(namesrv, load).await?;
-        let held = direct.hold(count).await?;
-        Ok(Self::Broker { direct, held: Mutex::new(held) })
+        let direct = DirectClient::open(namesrv, load).await?;
+        let leased = direct.lease_messages(count).await?;
+        Ok(Self::Broker { direct, leased: Mutex::new(leased) })
     }
 
     async fn sidecar(options: &Options, count: usize, format: Format) -> Result<Self, Failure> {
         let clients = Clients::consumers(options).await?;
         // Ask for renewal as push consumers do, so that the sidecar has to track the handles.
-        let what = super::everything(&options.load, INVISIBLE, true);
-        super::settle(&clients, &what).await?;
+        let receive_options = super::receive_options(&options.load, INVISIBLE, true);
+        super::empty_topic(&clients, &receive_options).await?;
         fill(options, count as u64, format).await?;
-        let held = Mutex::new(super::hold(&clients, &what, count).await?);
-        Ok(Self::Sidecar { clients, messages: Messages::new(options), what, held })
+        let leased = Mutex::new(super::lease_messages(&clients, &receive_options, count).await?);
+        Ok(Self::Sidecar { clients, messages: Messages::new(options), receive_options, leased })
     }
 
-    async fn send(&self, worker: usize) -> Result<(), Problem> {
+    async fn send(&self, worker: usize) -> Result<(), CallFailure> {
         match self {
             Self::Broker { direct, .. } => direct.send(worker).await,
             Self::Sidecar { clients, messages, .. } => {
@@ -117,28 +118,29 @@ impl Way {
         }
     }
 
-    async fn ack(&self, worker: usize) -> Result<(), Problem> {
+    async fn ack(&self, worker: usize) -> Result<(), CallFailure> {
         match self {
-            Self::Broker { direct, held } => {
-                let one = held.lock().pop().ok_or_else(nothing_left)?;
+            Self::Broker { direct, leased } => {
+                let one = leased.lock().pop().ok_or_else(nothing_left)?;
                 direct.ack(worker, &one).await
             }
-            Self::Sidecar { clients, what, held, .. } => {
-                let one = held.lock().pop().ok_or_else(nothing_left)?;
-                let results =
-                    client(clients, worker)?.ack(&what.topic, &what.group, vec![one]).await?;
+            Self::Sidecar { clients, receive_options, leased, .. } => {
+                let one = leased.lock().pop().ok_or_else(nothing_left)?;
+                let results = client(clients, worker)?
+                    .ack(&receive_options.topic, &receive_options.group, vec![one])
+                    .await?;
                 results.into_iter().try_for_each(|result| Ok(result?))
             }
         }
     }
 }
 
-fn client(clients: &Clients, worker: usize) -> Result<Client, Problem> {
+fn client(clients: &Clients, worker: usize) -> Result<Client, CallFailure> {
     clients.for_worker(worker).ok_or_else(nothing_left)
 }
 
-fn nothing_left() -> Problem {
-    Problem {
+fn nothing_left() -> CallFailure {
+    CallFailure {
         label: "nothing left".to_owned(),
         failure: Failure::failed("nothing is left to acknowledge"),
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::address;
-use crate::bench::direct::{Direct, Held};
+use crate::bench::direct::{Delivery, DirectClient};
 use crate::bench::load::{Plan, Record};
 use crate::bench::options::Load;
 use crate::bench::{Measurement, conclude};
@@ -24,11 +24,11 @@ pub(crate) struct Args {
     messages: u32,
     /// How to extend them
     #[arg(long, value_enum, default_value_t)]
-    how: How,
+    how: ExtendMode,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
-enum How {
+enum ExtendMode {
     /// One request per lease, never two at once, so --messages limits the concurrency
     #[default]
     Each,
@@ -42,24 +42,26 @@ impl Args {
         load.check()?;
         let (in_flight, messages) = (load.in_flight as usize, self.messages as usize);
         let (workers, each) = match self.how {
-            How::Each => (in_flight.min(messages), messages.div_ceil(in_flight.min(messages))),
-            How::Batch => (in_flight, messages),
+            ExtendMode::Each => {
+                (in_flight.min(messages), messages.div_ceil(in_flight.min(messages)))
+            }
+            ExtendMode::Batch => (in_flight, messages),
         };
-        let all = if self.how == How::Each { messages } else { workers * each };
-        let direct = Arc::new(Direct::open(&self.namesrv, load).await?);
+        let all = if self.how == ExtendMode::Each { messages } else { workers * each };
+        let direct = Arc::new(DirectClient::open(&self.namesrv, load).await?);
         output::progress(format, &format!("sending and receiving {all} messages …"));
-        let held = direct.hold(all).await?;
+        let leased = direct.lease_messages(all).await?;
         // Acknowledge only after the measurement, because acks also sync the disk.
         let done = Arc::new(Mutex::new(Vec::new()));
         let mut run = Measurement::new("leases", Plan::new(load.warmup, load.duration, None, None));
-        for (number, held) in held.chunks(each).enumerate() {
-            let (plan, direct, held, done) =
-                (run.plan.clone(), direct.clone(), held.to_vec(), done.clone());
-            run.workers.spawn(Worker { plan, direct, number, held, done }.run(self.how));
+        for (number, leased) in leased.chunks(each).enumerate() {
+            let (plan, direct, leased, done) =
+                (run.plan.clone(), direct.clone(), leased.to_vec(), done.clone());
+            run.workers.spawn(Worker { plan, direct, number, leased, done }.run(self.how));
         }
         let (mut report, record) = run.finish(load, &self.namesrv, format).await?;
-        let held = std::mem::take(&mut *done.lock());
-        direct.release(held).await;
+        let leased = std::mem::take(&mut *done.lock());
+        direct.ack_leftovers(leased).await;
         report.more.insert("held", all as u64);
         conclude(format, &report, record)
     }
@@ -67,35 +69,35 @@ impl Args {
 
 struct Worker {
     plan: Arc<Plan>,
-    direct: Arc<Direct>,
+    direct: Arc<DirectClient>,
     number: usize,
-    held: Vec<Held>,
+    leased: Vec<Delivery>,
     /// Collects the worker's leases when it ends.
-    done: Arc<Mutex<Vec<Held>>>,
+    done: Arc<Mutex<Vec<Delivery>>>,
 }
 
 impl Worker {
-    async fn run(mut self, how: How) -> Record {
-        let (mut record, mut turn) = (Record::default(), 0);
+    async fn run(mut self, how: ExtendMode) -> Record {
+        let (mut record, mut next) = (Record::default(), 0);
         while let Some(from) = self.plan.next().await {
             let changed = match how {
-                How::Each => {
-                    turn = (turn + 1) % self.held.len().max(1);
-                    let Some(held) = self.held.get_mut(turn) else { break };
-                    self.direct.change(self.number, held).await.map(|()| Vec::new())
+                ExtendMode::Each => {
+                    next = (next + 1) % self.leased.len().max(1);
+                    let Some(leased) = self.leased.get_mut(next) else { break };
+                    self.direct.change(self.number, leased).await.map(|()| Vec::new())
                 }
-                How::Batch => self.direct.change_all(self.number, &mut self.held).await,
+                ExtendMode::Batch => self.direct.change_all(self.number, &mut self.leased).await,
             };
             match changed {
                 Ok(failed) => {
-                    let asked = if how == How::Each { 1 } else { self.held.len() };
+                    let asked = if how == ExtendMode::Each { 1 } else { self.leased.len() };
                     record.done(&self.plan, "change", from, (asked - failed.len()) as u64);
                     failed.into_iter().for_each(|problem| record.error(problem));
                 }
                 Err(problem) => record.failed(problem).await,
             }
         }
-        self.done.lock().append(&mut self.held);
+        self.done.lock().append(&mut self.leased);
         record
     }
 }

@@ -21,11 +21,11 @@ use waybill_protocol::grpc::v2;
 
 use super::clients::Clients;
 use super::options::Load;
-use crate::client::Receive;
+use crate::client::ReceiveOptions;
 use crate::failure::Failure;
 
 /// Concurrent receives during setup.
-const RECEIVES_AT_ONCE: usize = 8;
+const CONCURRENT_RECEIVES: usize = 8;
 /// Number of empty receives after which the topic counts as empty.
 const EMPTY_RECEIVES_MAX: usize = 5;
 
@@ -38,8 +38,8 @@ fn rate(text: &str) -> Result<f64, String> {
 }
 
 /// Returns options for an unfiltered receive of a full batch.
-fn everything(load: &Load, invisible: Duration, renew: bool) -> Receive {
-    Receive {
+fn receive_options(load: &Load, invisible: Duration, renew: bool) -> ReceiveOptions {
+    ReceiveOptions {
         topic: load.topic.clone(),
         group: load.group.clone(),
         tags: "*".to_owned(),
@@ -57,46 +57,50 @@ fn deliveries(messages: Vec<v2::Message>) -> Vec<(String, String)> {
 }
 
 /// Receives concurrently until `count` messages are leased.
-async fn hold(
+async fn lease_messages(
     consumers: &Clients,
-    what: &Receive,
+    receive_options: &ReceiveOptions,
     count: usize,
 ) -> Result<Vec<(String, String)>, Failure> {
-    let (held, mut empty) = (Mutex::new(Vec::new()), 0);
-    while held.lock().len() < count && empty < EMPTY_RECEIVES_MAX {
-        let before = held.lock().len();
-        let receives = (count - before).div_ceil(what.max.max(1) as usize).min(RECEIVES_AT_ONCE);
-        try_join_all(consumers.dealt(receives).map(async |client| {
-            let received = deliveries(client.receive(what).await?);
-            held.lock().extend(received);
+    let (leased, mut empty) = (Mutex::new(Vec::new()), 0);
+    while leased.lock().len() < count && empty < EMPTY_RECEIVES_MAX {
+        let before = leased.lock().len();
+        let receives =
+            (count - before).div_ceil(receive_options.max.max(1) as usize).min(CONCURRENT_RECEIVES);
+        try_join_all(consumers.for_workers(receives).map(async |client| {
+            let received = deliveries(client.receive(receive_options).await?);
+            leased.lock().extend(received);
             Ok::<(), Failure>(())
         }))
         .await?;
-        empty = if held.lock().len() == before { empty + 1 } else { 0 };
+        empty = if leased.lock().len() == before { empty + 1 } else { 0 };
     }
-    let held = held.into_inner();
-    if held.len() < count {
+    let leased = leased.into_inner();
+    if leased.len() < count {
         return Err(Failure::failed(format!(
             "sent {count} messages, but could receive only {}",
-            held.len()
+            leased.len()
         )));
     }
-    Ok(held)
+    Ok(leased)
 }
 
 /// Receives and acknowledges until the topic is empty, which also creates the group.
 ///
 /// Fails after a bounded number of receives if the topic is full of foreign messages.
-async fn settle(consumers: &Clients, what: &Receive) -> Result<(), Failure> {
+async fn empty_topic(consumers: &Clients, receive_options: &ReceiveOptions) -> Result<(), Failure> {
     const RECEIVES_MAX: usize = 10_000;
     let Some(client) = consumers.for_worker(0) else { return Ok(()) };
     for _receive in 0..RECEIVES_MAX {
-        let deliveries = deliveries(client.receive(what).await?);
+        let deliveries = deliveries(client.receive(receive_options).await?);
         if deliveries.is_empty() {
             return Ok(());
         }
-        client.ack(&what.topic, &what.group, deliveries).await?;
+        client.ack(&receive_options.topic, &receive_options.group, deliveries).await?;
     }
-    Err(Failure::failed(format!("the topic {} contains too many other messages", what.topic))
-        .hint("--topic with a name that nobody else uses"))
+    Err(Failure::failed(format!(
+        "the topic {} contains too many other messages",
+        receive_options.topic
+    ))
+    .hint("--topic with a name that nobody else uses"))
 }

@@ -12,7 +12,7 @@ use crate::bench::load::{Plan, Record};
 use crate::bench::options::Options;
 use crate::bench::report::Report;
 use crate::bench::{Measurement, conclude};
-use crate::client::{Client, Receive};
+use crate::client::{Client, ReceiveOptions};
 use crate::failure::Failure;
 use crate::output::Format;
 use crate::quantity;
@@ -54,7 +54,7 @@ impl Args {
         options.load.check()?;
         // Create the group before sending, because a new group may start at the end of the topic.
         let consumers = Clients::consumers(options).await?;
-        let what = Receive {
+        let receive_options = ReceiveOptions {
             topic: options.load.topic.clone(),
             group: options.load.group.clone(),
             tags: "*".to_owned(),
@@ -63,12 +63,12 @@ impl Args {
             wait: Duration::from_secs(5),
             renew: false,
         };
-        super::settle(&consumers, &what).await?;
+        super::empty_topic(&consumers, &receive_options).await?;
         let mut results = Vec::new();
         // The first round warms up: connections, code, caches.
         for messages in [self.messages.div_ceil(WARMUP_SHARE), self.messages] {
             fill(options, messages, format).await?;
-            results.push(self.round(&consumers, &what, messages, format).await?);
+            results.push(self.round(&consumers, &receive_options, messages, format).await?);
         }
         consumers.close().await;
         match results.pop() {
@@ -81,7 +81,7 @@ impl Args {
     async fn round(
         &self,
         consumers: &Clients,
-        what: &Receive,
+        receive_options: &ReceiveOptions,
         messages: u64,
         format: Format,
     ) -> Result<(Report, Record), Failure> {
@@ -90,9 +90,11 @@ impl Args {
             "receive-ack",
             Plan::new(Duration::ZERO, self.options.load.duration, None, None),
         );
-        for client in consumers.dealt(self.options.load.in_flight as usize) {
-            let (plan, what, left) = (run.plan.clone(), what.clone(), left.clone());
-            run.workers.spawn(Consumer { plan, client, what, left, ack: self.ack }.run());
+        for client in consumers.for_workers(self.options.load.in_flight as usize) {
+            let (plan, receive_options, left) =
+                (run.plan.clone(), receive_options.clone(), left.clone());
+            run.workers
+                .spawn(Consumer { plan, client, receive_options, left, ack: self.ack }.run());
         }
         run.finish(&self.options.load, &self.options.endpoint.endpoint, format).await
     }
@@ -101,7 +103,7 @@ impl Args {
 struct Consumer {
     plan: Arc<Plan>,
     client: Client,
-    what: Receive,
+    receive_options: ReceiveOptions,
     /// Messages not yet received.
     left: Arc<AtomicI64>,
     ack: Ack,
@@ -113,7 +115,7 @@ impl Consumer {
         while self.left.load(Ordering::Relaxed) > 0 && self.plan.next().await.is_some() {
             let from = Instant::now();
             let received = tokio::select! {
-                received = self.client.receive(&self.what) => received,
+                received = self.client.receive(&self.receive_options) => received,
                 // Other workers may have received the last messages.
                 () = self.plan.stop.cancelled() => break,
             };
@@ -140,8 +142,9 @@ impl Consumer {
             Ack::Batch => std::iter::once(deliveries).filter(|all| !all.is_empty()).collect(),
         };
         let from = Instant::now();
-        let calls =
-            calls.into_iter().map(|call| self.client.ack(&self.what.topic, &self.what.group, call));
+        let calls = calls.into_iter().map(|call| {
+            self.client.ack(&self.receive_options.topic, &self.receive_options.group, call)
+        });
         for result in futures::future::join_all(calls).await {
             match result {
                 Ok(entries) => {

@@ -10,17 +10,17 @@ use waybill_ops::clock;
 
 use crate::address;
 use crate::bench::conclude;
-use crate::bench::direct::Direct;
+use crate::bench::direct::DirectClient;
 use crate::bench::load::Record;
 use crate::bench::options::Load;
 use crate::bench::report::Report;
-use crate::bench::usage::Before;
+use crate::bench::usage::Baseline;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::quantity;
 
 /// Messages per send.
-const AT_ONCE: usize = 32;
+const BATCH_SIZE: usize = 32;
 /// How long a receive waits for messages.
 const POLL_MS: i64 = 1_000;
 /// The shortest lease that brokers grant.
@@ -28,7 +28,7 @@ const LEASE_MS_MIN: i64 = 10_000;
 /// How long messages stay invisible the second time.
 const AGAIN_MS: i64 = 3_600_000;
 /// The remaining messages count as lost if none arrives for this long.
-const SILENCE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -51,15 +51,15 @@ pub(crate) struct Args {
 impl Args {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         self.load.check()?;
-        let direct = Arc::new(Direct::open(&self.namesrv, &self.load).await?);
+        let direct = Arc::new(DirectClient::open(&self.namesrv, &self.load).await?);
         direct.empty().await?;
         let count = self.messages as usize;
         output::progress(format, &format!("sending and receiving {count} messages …"));
-        for first in (0..count).step_by(AT_ONCE) {
-            direct.send_many(AT_ONCE.min(count - first), None).await?;
+        for first in (0..count).step_by(BATCH_SIZE) {
+            direct.send_many(BATCH_SIZE.min(count - first), None).await?;
         }
         let end_ms = clock::now_ms() + i64::try_from(self.end_in.as_millis()).unwrap_or(i64::MAX);
-        let (record, _last_ms) = self.receive_all(&direct, Until::End(end_ms)).await?;
+        let (record, _last_ms) = self.receive_all(&direct, LeaseDeadline::End(end_ms)).await?;
         if record.messages < u64::from(self.messages) {
             let received = record.messages;
             return Err(Failure::failed(format!(
@@ -70,11 +70,11 @@ impl Args {
             Duration::from_millis(u64::try_from(end_ms - clock::now_ms()).unwrap_or_default());
         output::progress(format, &format!("waiting {} s for the leases to end …", rest.as_secs()));
         tokio::time::sleep(rest).await;
-        let before = Before::sample(&self.load).await?;
-        let (record, last_ms) = self.receive_all(&direct, Until::Again).await?;
+        let before = Baseline::sample(&self.load).await?;
+        let (record, last_ms) = self.receive_all(&direct, LeaseDeadline::Again).await?;
         let seconds = (last_ms - end_ms).max(1) as f64 / 1e3;
         let mut report =
-            Report::new("redeliver", &self.namesrv, &record, seconds, &before.until_now().await?);
+            Report::new("redeliver", &self.namesrv, &record, seconds, &before.usage().await?);
         report.more.insert("missing", u64::from(self.messages).saturating_sub(record.messages));
         conclude(format, &report, record)
     }
@@ -82,8 +82,8 @@ impl Args {
     /// Receives all messages concurrently. Returns the results and the time of the last arrival.
     async fn receive_all(
         &self,
-        direct: &Arc<Direct>,
-        until: Until,
+        direct: &Arc<DirectClient>,
+        until: LeaseDeadline,
     ) -> Result<(Record, i64), Failure> {
         let left = Arc::new(AtomicI64::new(i64::from(self.messages)));
         let mut workers = JoinSet::new();
@@ -102,7 +102,7 @@ impl Args {
 
 /// The deadline to request for new leases.
 #[derive(Debug, Clone, Copy)]
-enum Until {
+enum LeaseDeadline {
     /// This time, in Unix milliseconds.
     End(i64),
     /// After the end of the run.
@@ -110,15 +110,15 @@ enum Until {
 }
 
 async fn receive(
-    direct: Arc<Direct>,
+    direct: Arc<DirectClient>,
     left: Arc<AtomicI64>,
-    until: Until,
+    until: LeaseDeadline,
 ) -> Result<(Record, i64), Failure> {
-    let (mut record, mut last_ms, mut heard) = (Record::default(), 0, Instant::now());
-    while left.load(Ordering::Relaxed) > 0 && heard.elapsed() < SILENCE {
+    let (mut record, mut last_ms, mut last_arrival) = (Record::default(), 0, Instant::now());
+    while left.load(Ordering::Relaxed) > 0 && last_arrival.elapsed() < IDLE_TIMEOUT {
         let invisible_ms = match until {
-            Until::End(end_ms) => end_ms - clock::now_ms(),
-            Until::Again => AGAIN_MS,
+            LeaseDeadline::End(end_ms) => end_ms - clock::now_ms(),
+            LeaseDeadline::Again => AGAIN_MS,
         };
         if invisible_ms < LEASE_MS_MIN {
             break;
@@ -130,7 +130,7 @@ async fn receive(
         }
         record.latency("receive", from.elapsed());
         record.messages += messages.len() as u64;
-        (last_ms, heard) = (clock::now_ms(), Instant::now());
+        (last_ms, last_arrival) = (clock::now_ms(), Instant::now());
         left.fetch_sub(i64::try_from(messages.len()).unwrap_or(i64::MAX), Ordering::Relaxed);
     }
     Ok((record, last_ms))

@@ -37,7 +37,7 @@ impl Args {
             "send",
             Plan::new(options.load.warmup, options.load.duration, self.rate, self.count),
         );
-        for client in producers.dealt(options.load.in_flight as usize) {
+        for client in producers.for_workers(options.load.in_flight as usize) {
             run.workers.spawn(worker(run.plan.clone(), client, messages.clone()));
         }
         let (report, record) =

@@ -68,9 +68,9 @@ impl Counts {
 impl Broker {
     /// Returns a group's message counts, or `None` if the broker does not support counting.
     pub(super) async fn counts(&self, group: &str) -> Result<Option<Counts>, Failure> {
-        let mut question = Remoting::request(own::COUNT_MESSAGES);
-        question.ext.set("consumerGroup", group);
-        let answer = self.ask(question).await?;
+        let mut command = Remoting::request(own::COUNT_MESSAGES);
+        command.ext.set("consumerGroup", group);
+        let answer = self.call(command).await?;
         match answer.code {
             response::SUCCESS => {}
             response::REQUEST_CODE_NOT_SUPPORTED => return Ok(None),

@@ -131,7 +131,7 @@ struct Group {
 /// A group with its message counts.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Described {
+struct GroupDescription {
     #[serde(flatten)]
     group: Group,
     /// How long a message waits before each retry.
@@ -181,7 +181,7 @@ async fn create(args: CreateArgs, format: Format) -> Result<(), Failure> {
             let attributes = overrides::changes(&before, &wanted.attributes);
             let change = SubscriptionGroupConfig { attributes, ..wanted };
             broker
-                .demand(
+                .call_ok(
                     Remoting::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP)
                         .with_json(&change),
                 )
@@ -219,17 +219,17 @@ async fn list(args: ListArgs, format: Format) -> Result<(), Failure> {
 async fn describe(args: NameArgs, format: Format) -> Result<(), Failure> {
     let broker = args.address.broker();
     let config = broker.group(&args.name).await?.ok_or_else(|| missing(&args.name))?;
-    let described = Described {
+    let described = GroupDescription {
         waits: waits(&config),
         attributes: config.attributes.clone(),
         counts: broker.counts(&args.name).await?,
         group: Group::from(config),
     };
-    output::print(format, &described, |Described { group, waits, counts, .. }| {
+    output::print(format, &described, |GroupDescription { group, waits, counts, .. }| {
         let counts = counts
             .as_ref()
             .map_or_else(|| "this broker does not count messages\n".to_owned(), Counts::text);
-        let (settings, overrides) = (group.settings(), group.overrides.in_lines());
+        let (settings, overrides) = (group.settings(), group.overrides.details());
         format!(
             "group {}: {settings}\nwaits before a retry: {waits}\n{overrides}{counts}",
             group.name
@@ -264,7 +264,7 @@ async fn delete(args: NameArgs, format: Format) -> Result<(), Failure> {
         clean_offset: Some(true),
     };
     broker
-        .demand(Remoting::request(request::DELETE_SUBSCRIPTIONGROUP).with_header(&header))
+        .call_ok(Remoting::request(request::DELETE_SUBSCRIPTIONGROUP).with_header(&header))
         .await?;
     let printed = serde_json::json!({"group": args.name, "result": "deleted"});
     output::print(format, &printed, |_json| format!("group {} deleted", args.name))
@@ -329,7 +329,7 @@ impl Group {
             self.order(),
             output::counted(self.retry_max_times, "retry", "retries"),
             output::counted(self.consume_timeout_minutes, "minute", "minutes"),
-            self.overrides.in_short()
+            self.overrides.summary()
         )
     }
 }

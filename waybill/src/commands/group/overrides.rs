@@ -19,57 +19,61 @@ pub(super) struct LeaseArgs {
     /// Whether sidecars renew the leases of push consumers (on) or lease messages for the whole
     /// consume timeout (off); default uses each sidecar's enableGrpcChannelReceiptHandleRenew
     #[arg(long, value_name = "ON|OFF|DEFAULT", value_parser = renew)]
-    renew: Option<Wish>,
+    renew: Option<AttributeChange>,
     /// Initial invisible duration of renewed leases, 1s to 24h; default uses each sidecar's
     /// defaultInvisibleTimeMills
     #[arg(long, value_name = "DURATION|default", value_parser = invisible)]
-    invisible_duration: Option<Wish>,
+    invisible_duration: Option<AttributeChange>,
     /// How long a push consumer's lease is renewed at most, 1s to 8760h; default uses each
     /// sidecar's renewMaxTimeMillis
     #[arg(long, value_name = "DURATION|default", value_parser = renew_max)]
-    renew_max_time: Option<Wish>,
+    renew_max_time: Option<AttributeChange>,
     /// Maximum acks or lease changes per broker request, 1 to 10000. Each sidecar's
     /// batchChangeInvisibleTimeMaxNum always applies; default makes it the only limit
     #[arg(long, value_name = "N|default", value_parser = batch_max)]
-    batch_max: Option<Wish>,
+    batch_max: Option<AttributeChange>,
 }
 
 /// An attribute's new value, or `None` to remove it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Wish(Option<String>);
+struct AttributeChange(Option<String>);
 
-fn renew(text: &str) -> Result<Wish, String> {
+fn renew(text: &str) -> Result<AttributeChange, String> {
     match text {
-        "on" => Ok(Wish(Some("true".to_owned()))),
-        "off" => Ok(Wish(Some("false".to_owned()))),
-        DEFAULT => Ok(Wish(None)),
+        "on" => Ok(AttributeChange(Some("true".to_owned()))),
+        "off" => Ok(AttributeChange(Some("false".to_owned()))),
+        DEFAULT => Ok(AttributeChange(None)),
         _other => Err("expected on, off or default".to_owned()),
     }
 }
 
-fn invisible(text: &str) -> Result<Wish, String> {
+fn invisible(text: &str) -> Result<AttributeChange, String> {
     duration(text, &INVISIBLE_MS, "expected a value from 1s to 24h, or default")
 }
 
-fn renew_max(text: &str) -> Result<Wish, String> {
+fn renew_max(text: &str) -> Result<AttributeChange, String> {
     duration(text, &RENEW_MAX_MS, "expected a value from 1s to 8760h, or default")
 }
 
-fn duration(text: &str, allowed: &RangeInclusive<i64>, otherwise: &str) -> Result<Wish, String> {
+fn duration(
+    text: &str,
+    allowed: &RangeInclusive<i64>,
+    otherwise: &str,
+) -> Result<AttributeChange, String> {
     if text == DEFAULT {
-        return Ok(Wish(None));
+        return Ok(AttributeChange(None));
     }
     let ms = i64::try_from(quantity::duration(text)?.as_millis()).ok();
     let ms = ms.filter(|ms| allowed.contains(ms)).ok_or_else(|| otherwise.to_owned())?;
-    Ok(Wish(Some(ms.to_string())))
+    Ok(AttributeChange(Some(ms.to_string())))
 }
 
-fn batch_max(text: &str) -> Result<Wish, String> {
+fn batch_max(text: &str) -> Result<AttributeChange, String> {
     if text == DEFAULT {
-        return Ok(Wish(None));
+        return Ok(AttributeChange(None));
     }
     match text.parse().ok().filter(|number| BATCH_ENTRIES.contains(number)) {
-        Some(number) => Ok(Wish(Some(number.to_string()))),
+        Some(number) => Ok(AttributeChange(Some(number.to_string()))),
         None => Err(format!(
             "expected a value from {} to {}, or default",
             BATCH_ENTRIES.start(),
@@ -81,15 +85,17 @@ fn batch_max(text: &str) -> Result<Wish, String> {
 impl LeaseArgs {
     /// Applies the options to a group's attributes.
     pub(super) fn apply(&self, attributes: &mut BTreeMap<String, String>) {
-        for (key, wish) in [
+        for (key, change) in [
             (RENEW, &self.renew),
             (INVISIBLE_TIME, &self.invisible_duration),
             (RENEW_MAX_TIME, &self.renew_max_time),
             (BATCH_MAX, &self.batch_max),
         ] {
-            match wish {
-                Some(Wish(Some(value))) => drop(attributes.insert(key.to_owned(), value.clone())),
-                Some(Wish(None)) => drop(attributes.remove(key)),
+            match change {
+                Some(AttributeChange(Some(value))) => {
+                    drop(attributes.insert(key.to_owned(), value.clone()))
+                }
+                Some(AttributeChange(None)) => drop(attributes.remove(key)),
                 None => {}
             }
         }
@@ -135,7 +141,7 @@ impl From<GroupOverrides> for Overrides {
 
 impl Overrides {
     /// Formats the overrides that are set, for appending to a summary.
-    pub(super) fn in_short(&self) -> String {
+    pub(super) fn summary(&self) -> String {
         let mut text = String::new();
         if let Some(renew) = self.renew {
             text.push_str(if renew { ", leases renewed" } else { ", leases not renewed" });
@@ -153,7 +159,7 @@ impl Overrides {
     }
 
     /// Formats every setting on its own line.
-    pub(super) fn in_lines(&self) -> String {
+    pub(super) fn details(&self) -> String {
         let sidecars = |key: &str| format!("set by each sidecar ({key})");
         let renew = match self.renew {
             Some(true) => "on".to_owned(),
@@ -181,13 +187,13 @@ mod tests {
 
     #[test]
     fn reads_what_people_write() {
-        assert_eq!(renew("on"), Ok(Wish(Some("true".into()))));
-        assert_eq!(invisible("30s"), Ok(Wish(Some("30000".into()))));
-        assert_eq!(renew_max("12h"), Ok(Wish(Some("43200000".into()))));
+        assert_eq!(renew("on"), Ok(AttributeChange(Some("true".into()))));
+        assert_eq!(invisible("30s"), Ok(AttributeChange(Some("30000".into()))));
+        assert_eq!(renew_max("12h"), Ok(AttributeChange(Some("43200000".into()))));
         assert!(renew_max("8761h").is_err() && renew_max("0s").is_err());
-        assert_eq!(batch_max("10000"), Ok(Wish(Some("10000".into()))));
+        assert_eq!(batch_max("10000"), Ok(AttributeChange(Some("10000".into()))));
         for parse in [renew, invisible, batch_max] {
-            assert_eq!(parse("default"), Ok(Wish(None)));
+            assert_eq!(parse("default"), Ok(AttributeChange(None)));
             for wrong in ["", "true", "-1", "0", "0s", "25h", "10001"] {
                 assert!(parse(wrong).is_err(), "{wrong}");
             }

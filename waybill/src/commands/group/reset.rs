@@ -29,28 +29,28 @@ pub(crate) struct ResetArgs {
     /// The new position: earliest (the oldest stored message), latest (only future messages), or
     /// the first message stored at or after a time: 2026-11-30T16:00:00Z, milliseconds since 1970,
     /// or 2h for two hours ago
-    #[arg(long, value_name = "WHERE", value_parser = whereto)]
-    to: Where,
+    #[arg(long, value_name = "WHERE", value_parser = parse_target)]
+    to: ResetTarget,
     /// Show the new position without changing anything
     #[arg(long)]
     dry_run: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Where {
+enum ResetTarget {
     Earliest,
     Latest,
     /// Milliseconds since 1970.
     Time(i64),
 }
 
-fn whereto(text: &str) -> Result<Where, String> {
+fn parse_target(text: &str) -> Result<ResetTarget, String> {
     match text {
-        "earliest" => Ok(Where::Earliest),
-        "latest" => Ok(Where::Latest),
+        "earliest" => Ok(ResetTarget::Earliest),
+        "latest" => Ok(ResetTarget::Latest),
         time => timestamp::parse(time)
-            .map(Where::Time)
-            .map_err(|said| format!("expected earliest, latest or a time; {said}")),
+            .map(ResetTarget::Time)
+            .map_err(|error| format!("expected earliest, latest or a time; {error}")),
     }
 }
 
@@ -106,7 +106,7 @@ impl Broker {
     async fn queues_to_read(&self, topic: &str) -> Result<i32, Failure> {
         let header = GetTopicConfigRequestHeader { topic: topic.to_owned(), lo: None };
         let answer =
-            self.demand(Remoting::request(request::GET_TOPIC_CONFIG).with_header(&header)).await?;
+            self.call_ok(Remoting::request(request::GET_TOPIC_CONFIG).with_header(&header)).await?;
         Ok(body::<TopicConfig>(&answer)?.read_queue_nums)
     }
 
@@ -124,7 +124,7 @@ impl Broker {
             set_zero_if_not_found: Some(false),
         };
         let answer = self
-            .ask(Remoting::request(request::QUERY_CONSUMER_OFFSET).with_header(&header))
+            .call(Remoting::request(request::QUERY_CONSUMER_OFFSET).with_header(&header))
             .await?;
         match answer.code {
             response::SUCCESS => match OffsetResponseHeader::decode(&answer.ext) {
@@ -139,12 +139,12 @@ impl Broker {
     }
 
     /// Resolves `to` to an offset without moving any group.
-    async fn offset_of(&self, topic: &str, queue_id: i32, to: Where) -> Result<i64, Failure> {
+    async fn offset_of(&self, topic: &str, queue_id: i32, to: ResetTarget) -> Result<i64, Failure> {
         let queue = QueueRequestHeader { topic: topic.to_owned(), queue_id };
         match to {
-            Where::Earliest => self.offset(request::GET_MIN_OFFSET, &queue).await,
-            Where::Latest => self.offset(request::GET_MAX_OFFSET, &queue).await,
-            Where::Time(timestamp) => {
+            ResetTarget::Earliest => self.offset(request::GET_MIN_OFFSET, &queue).await,
+            ResetTarget::Latest => self.offset(request::GET_MAX_OFFSET, &queue).await,
+            ResetTarget::Time(timestamp) => {
                 let topic = topic.to_owned();
                 let search =
                     SearchOffsetRequestHeader { topic, queue_id, timestamp, boundary_type: None };
@@ -158,9 +158,9 @@ impl Broker {
             topic: args.topic.clone(),
             group: args.group.clone(),
             timestamp: match args.to {
-                Where::Earliest => 0,
-                Where::Latest => -1,
-                Where::Time(ms) => ms,
+                ResetTarget::Earliest => 0,
+                ResetTarget::Latest => -1,
+                ResetTarget::Time(ms) => ms,
             },
             is_force: true,
             queue_id: Some(args.queue.unwrap_or(-1)),
@@ -168,7 +168,7 @@ impl Broker {
         };
         let command =
             Remoting::request(request::INVOKE_BROKER_TO_RESET_OFFSET).with_header(&header);
-        let answer = self.demand(command).await?;
+        let answer = self.call_ok(command).await?;
         queue_table::read("offsetTable", &answer.body).map_err(|error| {
             Failure::failed(format!("the broker's answer cannot be read: {error}"))
         })
@@ -181,9 +181,11 @@ mod tests {
 
     #[test]
     fn reads_where_to() {
-        assert_eq!(whereto("earliest"), Ok(Where::Earliest));
-        assert_eq!(whereto("latest"), Ok(Where::Latest));
-        assert_eq!(whereto("1796054451000"), Ok(Where::Time(1_796_054_451_000)));
-        assert!(whereto("newest").is_err_and(|said| said.contains("earliest, latest or a time")));
+        assert_eq!(parse_target("earliest"), Ok(ResetTarget::Earliest));
+        assert_eq!(parse_target("latest"), Ok(ResetTarget::Latest));
+        assert_eq!(parse_target("1796054451000"), Ok(ResetTarget::Time(1_796_054_451_000)));
+        assert!(
+            parse_target("newest").is_err_and(|error| error.contains("earliest, latest or a time"))
+        );
     }
 }

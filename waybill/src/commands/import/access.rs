@@ -112,13 +112,13 @@ fn user(account: Account) -> Result<(User, Vec<String>), String> {
             actions(account.default_topic_perm.as_deref().unwrap_or_default(), &mut remarks);
         let default_group =
             actions(account.default_group_perm.as_deref().unwrap_or_default(), &mut remarks);
-        let topics = of_topics(&default_topic, rules(&topics, &mut remarks)?);
-        let groups = of_groups(default_group.contains(&SUB), rules(&groups, &mut remarks)?);
+        let topics = topic_permissions(&default_topic, rules(&topics, &mut remarks)?);
+        let groups = group_permissions(default_group.contains(&SUB), rules(&groups, &mut remarks)?);
         // In Waybill a group's consumers may read its dead letters. RocketMQ requires a permission
         // on the topic for that.
         let letters =
             !default_topic.contains(&SUB) && groups.iter().any(|rule| rule.decision.is_none());
-        let letters = letters.then(|| of_topic(&format!("{DLQ_PREFIX}*"), vec![SUB], DENY));
+        let letters = letters.then(|| topic_permission(&format!("{DLQ_PREFIX}*"), vec![SUB], DENY));
         topics.into_iter().chain(groups).chain(letters).collect()
     };
     let user = User {
@@ -168,36 +168,40 @@ fn actions(permission: &str, remarks: &mut Vec<String>) -> Vec<&'static str> {
     }
 }
 
-fn of_topic(name: &str, actions: Vec<&'static str>, decision: Option<&'static str>) -> Permission {
+fn topic_permission(
+    name: &str,
+    actions: Vec<&'static str>,
+    decision: Option<&'static str>,
+) -> Permission {
     Permission { topic: Some(name.to_owned()), actions, decision, ..Permission::default() }
 }
 
 /// In RocketMQ a topic's rule replaces the default. In Waybill it only takes precedence, so the
 /// actions it omits must be denied explicitly.
-fn of_topics(
+fn topic_permissions(
     default: &[&'static str],
     rules: BTreeMap<String, Vec<&'static str>>,
 ) -> Vec<Permission> {
     let mut permissions = Vec::new();
     if !default.is_empty() {
-        permissions.push(of_topic("*", default.to_vec(), None));
+        permissions.push(topic_permission("*", default.to_vec(), None));
         // Retry topics follow the group rules.
-        permissions.push(of_topic(&format!("{RETRY_PREFIX}*"), vec![PUB, SUB], DENY));
+        permissions.push(topic_permission(&format!("{RETRY_PREFIX}*"), vec![PUB, SUB], DENY));
     }
     for (name, actions) in rules {
         let denied: Vec<_> =
             default.iter().filter(|action| !actions.contains(action)).copied().collect();
         if !actions.is_empty() {
-            permissions.push(of_topic(&name, actions, None));
+            permissions.push(topic_permission(&name, actions, None));
         }
         if !denied.is_empty() {
-            permissions.push(of_topic(&name, denied, DENY));
+            permissions.push(topic_permission(&name, denied, DENY));
         }
     }
     permissions
 }
 
-fn of_groups(default: bool, rules: BTreeMap<String, Vec<&'static str>>) -> Vec<Permission> {
+fn group_permissions(default: bool, rules: BTreeMap<String, Vec<&'static str>>) -> Vec<Permission> {
     let rule = |name: String, decision| Permission {
         group: Some(name),
         decision,

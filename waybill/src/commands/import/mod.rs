@@ -71,10 +71,10 @@ pub(crate) struct Args {
 /// The result for one imported entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Outcome {
-    kind: Kind,
+struct ImportOutcome {
+    kind: EntryKind,
     name: String,
-    result: Done,
+    result: ImportResult,
     /// Differences from the source, or the reason for the result.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     remarks: Vec<String>,
@@ -82,7 +82,7 @@ struct Outcome {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-enum Kind {
+enum EntryKind {
     Topic,
     Group,
     User,
@@ -91,7 +91,7 @@ enum Kind {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-enum Done {
+enum ImportResult {
     Created,
     Updated,
     Written,
@@ -101,15 +101,15 @@ enum Done {
     Failed,
 }
 
-impl Outcome {
-    fn new(kind: Kind, name: &str, result: Done, remarks: Vec<String>) -> Self {
+impl ImportOutcome {
+    fn new(kind: EntryKind, name: &str, result: ImportResult, remarks: Vec<String>) -> Self {
         Self { kind, name: name.to_owned(), result, remarks }
     }
 }
 
 pub(crate) async fn run(args: Args, format: Format) -> Result<(), Failure> {
     let found = source::read(&args.paths)?;
-    let plan = Plan::new(found, args.message_type.on_broker());
+    let plan = Plan::new(found, args.message_type.wire_name());
     let mut outcomes = plan.left_out.clone();
     if let Some(file) = &args.resources {
         outcomes.extend(resources::write(&args, &plan, file)?);
@@ -117,14 +117,18 @@ pub(crate) async fn run(args: Args, format: Format) -> Result<(), Failure> {
         // Users go first, so that an unwritable file stops the import before the broker changes.
         outcomes.extend(users(&args, &plan)?);
         if !plan.topics.is_empty() || !plan.groups.is_empty() {
-            outcomes.extend(bring(&args, &plan, format).await?);
+            outcomes.extend(import_to_broker(&args, &plan, format).await?);
         }
     }
     report(&args, &outcomes, format)
 }
 
 /// Creates or updates the topics and groups on the broker.
-async fn bring(args: &Args, plan: &Plan, format: Format) -> Result<Vec<Outcome>, Failure> {
+async fn import_to_broker(
+    args: &Args,
+    plan: &Plan,
+    format: Format,
+) -> Result<Vec<ImportOutcome>, Failure> {
     let broker = args.address.broker();
     let (topics, groups) = (broker.topics().await?, broker.groups().await?);
     let all = plan.topics.len() + plan.groups.len();
@@ -132,21 +136,23 @@ async fn bring(args: &Args, plan: &Plan, format: Format) -> Result<Vec<Outcome>,
     for (wanted, remarks) in &plan.topics {
         let existing = topics.iter().find(|topic| topic.topic_name == wanted.topic_name);
         let attributes =
-            together(existing.map(|existing| &existing.attributes), &wanted.attributes);
+            merge_attributes(existing.map(|existing| &existing.attributes), &wanted.attributes);
         let wanted = &TopicConfig { attributes, ..wanted.clone() };
-        let is = existing.map(topic::settings);
-        let same = is.as_ref() == Some(&topic::settings(wanted));
-        let step = Step { kind: Kind::Topic, name: &wanted.topic_name, is, same, remarks };
+        let current = existing.map(topic::settings);
+        let same = current.as_ref() == Some(&topic::settings(wanted));
+        let step =
+            ImportStep { kind: EntryKind::Topic, name: &wanted.topic_name, current, same, remarks };
         outcomes.push(step.take(args, || broker.put_topic(existing, wanted)).await?);
         progress(&outcomes, all, format);
     }
     for (wanted, remarks) in &plan.groups {
         let existing = groups.iter().find(|group| group.group_name == wanted.group_name);
         let attributes =
-            together(existing.map(|existing| &existing.attributes), &wanted.attributes);
+            merge_attributes(existing.map(|existing| &existing.attributes), &wanted.attributes);
         let wanted = &SubscriptionGroupConfig { attributes, ..wanted.clone() };
-        let (same, is) = (existing == Some(wanted), existing.map(super::group::settings));
-        let step = Step { kind: Kind::Group, name: &wanted.group_name, is, same, remarks };
+        let (same, current) = (existing == Some(wanted), existing.map(super::group::settings));
+        let step =
+            ImportStep { kind: EntryKind::Group, name: &wanted.group_name, current, same, remarks };
         outcomes.push(step.take(args, || broker.put_group(existing, wanted)).await?);
         progress(&outcomes, all, format);
     }
@@ -154,7 +160,7 @@ async fn bring(args: &Args, plan: &Plan, format: Format) -> Result<Vec<Outcome>,
 }
 
 /// Keeps existing attributes, such as retention or lease overrides, unless the file sets them.
-fn together(
+fn merge_attributes(
     here: Option<&BTreeMap<String, String>>,
     wanted: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
@@ -165,47 +171,47 @@ fn together(
         .collect()
 }
 
-fn progress(outcomes: &[Outcome], all: usize, format: Format) {
+fn progress(outcomes: &[ImportOutcome], all: usize, format: Format) {
     if outcomes.len().is_multiple_of(PROGRESS_EVERY) && outcomes.len() < all {
         output::progress(format, &format!("{} of {all} …", outcomes.len()));
     }
 }
 
 /// The import of one topic or group.
-struct Step<'a> {
-    kind: Kind,
+struct ImportStep<'a> {
+    kind: EntryKind,
     name: &'a str,
     /// A summary of the current settings, if the entry exists.
-    is: Option<String>,
+    current: Option<String>,
     same: bool,
     remarks: &'a [String],
 }
 
-impl Step<'_> {
+impl ImportStep<'_> {
     /// A rejection fails only this entry; an unreachable broker stops the import.
     async fn take<F: Future<Output = Result<(), Failure>>>(
         self,
         args: &Args,
         put: impl FnOnce() -> F,
-    ) -> Result<Outcome, Failure> {
+    ) -> Result<ImportOutcome, Failure> {
         let outcome = |done, more: Option<String>| {
-            Ok(Outcome::new(
+            Ok(ImportOutcome::new(
                 self.kind,
                 self.name,
                 done,
                 self.remarks.iter().cloned().chain(more).collect(),
             ))
         };
-        let done = match &self.is {
-            Some(_) if self.same => return outcome(Done::Unchanged, None),
-            Some(is) if !args.update => {
+        let done = match &self.current {
+            Some(_) if self.same => return outcome(ImportResult::Unchanged, None),
+            Some(current) if !args.update => {
                 return outcome(
-                    Done::LeftOut,
-                    Some(format!("exists with other settings: {is}; --update changes it")),
+                    ImportResult::LeftOut,
+                    Some(format!("exists with other settings: {current}; --update changes it")),
                 );
             }
-            Some(_) => Done::Updated,
-            None => Done::Created,
+            Some(_) => ImportResult::Updated,
+            None => ImportResult::Created,
         };
         if args.dry_run {
             return outcome(done, None);
@@ -213,7 +219,7 @@ impl Step<'_> {
         match put().await {
             Ok(()) => outcome(done, None),
             Err(refused) if refused.is_refusal() => {
-                outcome(Done::Failed, Some(refused.message().to_owned()))
+                outcome(ImportResult::Failed, Some(refused.message().to_owned()))
             }
             Err(gone) => {
                 Err(gone.hint("the same command again to continue; imported entries are kept"))
@@ -243,7 +249,7 @@ impl Broker {
             )),
             force: None,
         };
-        self.demand(Remoting::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header))
+        self.call_ok(Remoting::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header))
             .await
             .map(drop)
     }
@@ -256,7 +262,7 @@ impl Broker {
         let before = existing.map(|existing| existing.attributes.clone()).unwrap_or_default();
         let attributes = overrides::changes(&before, &wanted.attributes);
         let change = SubscriptionGroupConfig { attributes, ..wanted.clone() };
-        self.demand(
+        self.call_ok(
             Remoting::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&change),
         )
         .await
@@ -265,14 +271,19 @@ impl Broker {
 }
 
 /// Writes the users file if `--users` is given.
-fn users(args: &Args, plan: &Plan) -> Result<Vec<Outcome>, Failure> {
+fn users(args: &Args, plan: &Plan) -> Result<Vec<ImportOutcome>, Failure> {
     let users =
         plan.users.iter().map(|(user, remarks)| (user.access_key.as_str(), remarks.clone()));
     let Some(file) = &args.users else {
         let nowhere = "brokers do not store users: --users FILE writes them for the sidecars";
         return Ok(users
             .map(|(name, _remarks)| {
-                Outcome::new(Kind::User, name, Done::LeftOut, vec![nowhere.to_owned()])
+                ImportOutcome::new(
+                    EntryKind::User,
+                    name,
+                    ImportResult::LeftOut,
+                    vec![nowhere.to_owned()],
+                )
             })
             .collect());
     };
@@ -282,18 +293,20 @@ fn users(args: &Args, plan: &Plan) -> Result<Vec<Outcome>, Failure> {
         ));
     }
     let done = write(file, &access::file(&plan.users)?, args)?;
-    Ok(users.map(|(name, remarks)| Outcome::new(Kind::User, name, done, remarks)).collect())
+    Ok(users
+        .map(|(name, remarks)| ImportOutcome::new(EntryKind::User, name, done, remarks))
+        .collect())
 }
 
 /// Writes a file that may contain secrets. Replaces an existing file only with `--update`.
-fn write(path: &Path, text: &str, args: &Args) -> Result<Done, Failure> {
+fn write(path: &Path, text: &str, args: &Args) -> Result<ImportResult, Failure> {
     let cannot = |error: std::io::Error| {
         Failure::failed(format!("{} cannot be written: {error}", path.display()))
     };
     // Special files such as /dev/stdout have no contents to lose.
     if path.is_file() {
         if std::fs::read(path).map_err(cannot)? == text.as_bytes() {
-            return Ok(Done::Unchanged);
+            return Ok(ImportResult::Unchanged);
         }
         if !args.update {
             let exists = format!("{} exists with other contents", path.display());
@@ -306,29 +319,32 @@ fn write(path: &Path, text: &str, args: &Args) -> Result<Done, Failure> {
             file.create(true).write(true).truncate(true).mode(0o600).open(path).map_err(cannot)?;
         file.write_all(text.as_bytes()).map_err(cannot)?;
     }
-    Ok(Done::Written)
+    Ok(ImportResult::Written)
 }
 
-fn report(args: &Args, outcomes: &[Outcome], format: Format) -> Result<(), Failure> {
-    let count = |wanted: &[Done]| {
+fn report(args: &Args, outcomes: &[ImportOutcome], format: Format) -> Result<(), Failure> {
+    let count = |wanted: &[ImportResult]| {
         outcomes.iter().filter(|outcome| wanted.contains(&outcome.result)).count()
     };
-    let failed = count(&[Done::Failed]);
-    let (done, unchanged) =
-        (count(&[Done::Created, Done::Updated, Done::Written]), count(&[Done::Unchanged]));
+    let failed = count(&[ImportResult::Failed]);
+    let (done, unchanged) = (
+        count(&[ImportResult::Created, ImportResult::Updated, ImportResult::Written]),
+        count(&[ImportResult::Unchanged]),
+    );
     let printed = serde_json::json!({
-        "dryRun": args.dry_run, "done": done, "unchanged": unchanged, "leftOut": count(&[Done::LeftOut]), "failed": failed,
+        "dryRun": args.dry_run, "done": done, "unchanged": unchanged, "leftOut": count(&[ImportResult::LeftOut]), "failed": failed,
         "outcomes": outcomes,
     });
     let text = |_json: &serde_json::Value| {
         let rows = outcomes.iter().map(|outcome| {
-            let [kind, result] = [in_words(&outcome.kind), in_words(&outcome.result)];
+            let [kind, result] =
+                [split_camel_case(&outcome.kind), split_camel_case(&outcome.result)];
             [kind, outcome.name.clone(), result, outcome.remarks.join("; ")]
         });
         let would = if args.dry_run { "nothing was changed; without --dry-run: " } else { "" };
         let sum = format!(
             "{would}{done} done, {unchanged} unchanged, {} left out, {failed} failed",
-            count(&[Done::LeftOut])
+            count(&[ImportResult::LeftOut])
         );
         format!("{}\n{sum}\n", output::table(["KIND", "NAME", "RESULT", "REMARKS"], rows))
     };
@@ -345,7 +361,7 @@ fn report(args: &Args, outcomes: &[Outcome], format: Format) -> Result<(), Failu
 }
 
 /// Splits a value's camelCase JSON name into words.
-fn in_words(value: &impl Serialize) -> String {
+fn split_camel_case(value: &impl Serialize) -> String {
     let name = serde_json::to_value(value)
         .ok()
         .and_then(|name| name.as_str().map(str::to_owned))

@@ -6,8 +6,8 @@ use waybill_protocol::names::{DLQ_PREFIX, validate_group, validate_topic};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
 use super::access::{self, User};
-use super::source::Found;
-use super::{Done, Kind, Outcome, POSITIONS, topic};
+use super::source::SourceData;
+use super::{EntryKind, ImportOutcome, ImportResult, POSITIONS, topic};
 
 /// Maximum queues per topic.
 const QUEUES_MAX: i32 = 1024;
@@ -21,12 +21,12 @@ pub(super) struct Plan {
     pub(super) topics: Vec<(TopicConfig, Vec<String>)>,
     pub(super) groups: Vec<(SubscriptionGroupConfig, Vec<String>)>,
     pub(super) users: Vec<(User, Vec<String>)>,
-    pub(super) left_out: Vec<Outcome>,
+    pub(super) left_out: Vec<ImportOutcome>,
 }
 
 impl Plan {
     /// `untyped` is the message type for topics that have none.
-    pub(super) fn new(found: Found, untyped: &str) -> Self {
+    pub(super) fn new(found: SourceData, untyped: &str) -> Self {
         let mut plan = Self {
             topics: Vec::new(),
             groups: Vec::new(),
@@ -34,15 +34,15 @@ impl Plan {
             left_out: Vec::new(),
         };
         for (name, config) in found.topics {
-            match topic_here(&name, config, untyped) {
+            match convert_topic(&name, config, untyped) {
                 Ok(topic) => plan.topics.push(topic),
-                Err(reason) => plan.leave_out(Kind::Topic, &name, reason),
+                Err(reason) => plan.leave_out(EntryKind::Topic, &name, reason),
             }
         }
         for (name, config) in found.groups {
-            match group_here(&name, config) {
+            match convert_group(&name, config) {
                 Ok(group) => plan.groups.push(group),
-                Err(reason) => plan.leave_out(Kind::Group, &name, reason),
+                Err(reason) => plan.leave_out(EntryKind::Group, &name, reason),
             }
         }
         if found.positions > 0 {
@@ -50,24 +50,24 @@ impl Plan {
                 "of {}",
                 crate::output::counted(found.positions as i128, "group", "groups")
             );
-            plan.leave_out(Kind::Positions, &groups, POSITIONS.to_owned());
+            plan.leave_out(EntryKind::Positions, &groups, POSITIONS.to_owned());
         }
         for acl in found.access {
             let (users, left_out) = access::users(acl);
             plan.users.extend(users);
             left_out
                 .into_iter()
-                .for_each(|(name, reason)| plan.leave_out(Kind::User, &name, reason));
+                .for_each(|(name, reason)| plan.leave_out(EntryKind::User, &name, reason));
         }
         plan
     }
 
-    fn leave_out(&mut self, kind: Kind, name: &str, reason: String) {
-        self.left_out.push(Outcome::new(kind, name, Done::LeftOut, vec![reason]));
+    fn leave_out(&mut self, kind: EntryKind, name: &str, reason: String) {
+        self.left_out.push(ImportOutcome::new(kind, name, ImportResult::LeftOut, vec![reason]));
     }
 }
 
-fn topic_here(
+fn convert_topic(
     name: &str,
     config: TopicConfig,
     untyped: &str,
@@ -106,7 +106,7 @@ fn topic_here(
     Ok((topic, remarks))
 }
 
-fn group_here(
+fn convert_group(
     name: &str,
     mut config: SubscriptionGroupConfig,
 ) -> Result<(SubscriptionGroupConfig, Vec<String>), String> {
@@ -149,7 +149,7 @@ mod tests {
             ((2, 4, 4), (2, 4, 4)),
             ((6, 0, 3), (2, 3, 3)),
         ] {
-            let (here, remarks) = topic_here("t", topic(given.0, given.1, given.2), "NORMAL")
+            let (here, remarks) = convert_topic("t", topic(given.0, given.1, given.2), "NORMAL")
                 .expect("it can be brought");
             assert_eq!(
                 (here.perm, here.read_queue_nums, here.write_queue_nums),
@@ -160,7 +160,7 @@ mod tests {
         }
         let with = |key: &str, value: &str| {
             let attributes = BTreeMap::from([(key.to_owned(), value.to_owned())]);
-            topic_here("t", TopicConfig { attributes, ..topic(6, 1, 1) }, "MIXED")
+            convert_topic("t", TopicConfig { attributes, ..topic(6, 1, 1) }, "MIXED")
         };
         assert!(
             with(MESSAGE_TYPE, "FIFO")
@@ -177,21 +177,21 @@ mod tests {
         for name in
             ["%RETRY%g", "%DLQ%g", "TBW102", "SCHEDULE_TOPIC_XXXX", "rmq_sys_x", "c_REPLY_TOPIC"]
         {
-            assert!(topic_here(name, topic(6, 1, 1), "NORMAL").is_err(), "{name}");
+            assert!(convert_topic(name, topic(6, 1, 1), "NORMAL").is_err(), "{name}");
         }
         assert!(
-            topic_here("DefaultCluster", topic(7, 16, 16), "NORMAL").is_err(),
+            convert_topic("DefaultCluster", topic(7, 16, 16), "NORMAL").is_err(),
             "named like the cluster"
         );
-        assert!(group_here("TOOLS_CONSUMER", SubscriptionGroupConfig::default()).is_err());
-        assert!(topic_here("t", topic(6, 1, 1025), "NORMAL").is_err());
+        assert!(convert_group("TOOLS_CONSUMER", SubscriptionGroupConfig::default()).is_err());
+        assert!(convert_topic("t", topic(6, 1, 1025), "NORMAL").is_err());
     }
 
     #[test]
     fn a_group_without_a_limit_gets_the_highest() {
         let config =
             SubscriptionGroupConfig { retry_max_times: -1, ..SubscriptionGroupConfig::default() };
-        let (group, remarks) = group_here("g", config).expect("it can be brought");
+        let (group, remarks) = convert_group("g", config).expect("it can be brought");
         assert_eq!(
             (group.group_name.as_str(), group.retry_max_times, remarks.len()),
             ("g", 10_000, 1)

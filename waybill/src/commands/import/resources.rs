@@ -8,7 +8,7 @@ use waybill_protocol::remoting::{GroupRetryPolicyType, SubscriptionGroupConfig, 
 
 use super::access::User;
 use super::plan::Plan;
-use super::{Args, Kind, Outcome, write as write_file, yaml};
+use super::{Args, EntryKind, ImportOutcome, write as write_file, yaml};
 use crate::failure::Failure;
 
 /// Maximum length of a resource name, from which a Secret's name is also derived.
@@ -17,23 +17,23 @@ const RETRIES_MAX: i32 = 1_000;
 const TIMEOUT_MINUTES_MAX: i32 = 1_440;
 
 /// Writes all resources to one file.
-pub(super) fn write(args: &Args, plan: &Plan, file: &Path) -> Result<Vec<Outcome>, Failure> {
+pub(super) fn write(args: &Args, plan: &Plan, file: &Path) -> Result<Vec<ImportOutcome>, Failure> {
     let broker = json!({ "name": args.broker_ref });
     let mut documents = Vec::new();
     let mut written = Vec::new();
     let names = Names::new(plan.topics.iter().map(|(topic, _)| topic.topic_name.as_str()));
     for (topic, remarks) in &plan.topics {
-        documents.push(resource("Topic", &names.of(&topic.topic_name), of_topic(topic, &broker)));
-        written.push((Kind::Topic, &topic.topic_name, remarks));
+        documents.push(resource("Topic", &names.of(&topic.topic_name), topic_spec(topic, &broker)));
+        written.push((EntryKind::Topic, &topic.topic_name, remarks));
     }
     let names = Names::new(plan.groups.iter().map(|(group, _)| group.group_name.as_str()));
     for (group, remarks) in &plan.groups {
         documents.push(resource(
             "ConsumerGroup",
             &names.of(&group.group_name),
-            of_group(group, &broker),
+            group_spec(group, &broker),
         ));
-        written.push((Kind::Group, &group.group_name, remarks));
+        written.push((EntryKind::Group, &group.group_name, remarks));
     }
     let names = Names::new(plan.users.iter().map(|(user, _)| user.access_key.as_str()));
     for (user, remarks) in &plan.users {
@@ -42,8 +42,8 @@ pub(super) fn write(args: &Args, plan: &Plan, file: &Path) -> Result<Vec<Outcome
         documents.push(json!({
             "apiVersion": "v1", "kind": "Secret", "metadata": { "name": secret }, "stringData": { "secretKey": user.secret_key },
         }));
-        documents.push(resource("User", &name, of_user(user, &broker, &secret)));
-        written.push((Kind::User, &user.access_key, remarks));
+        documents.push(resource("User", &name, user_spec(user, &broker, &secret)));
+        written.push((EntryKind::User, &user.access_key, remarks));
     }
     if documents.is_empty() {
         return Ok(Vec::new());
@@ -52,7 +52,7 @@ pub(super) fn write(args: &Args, plan: &Plan, file: &Path) -> Result<Vec<Outcome
     let done = write_file(file, &text.join("---\n"), args)?;
     Ok(written
         .into_iter()
-        .map(|(kind, name, remarks)| Outcome::new(kind, name, done, remarks.clone()))
+        .map(|(kind, name, remarks)| ImportOutcome::new(kind, name, done, remarks.clone()))
         .collect())
 }
 
@@ -60,7 +60,7 @@ fn resource(kind: &str, name: &str, spec: Value) -> Value {
     json!({ "apiVersion": "waybill.dev/v1alpha1", "kind": kind, "metadata": { "name": name }, "spec": spec })
 }
 
-fn of_topic(topic: &TopicConfig, broker: &Value) -> Value {
+fn topic_spec(topic: &TopicConfig, broker: &Value) -> Value {
     let queues = topic.read_queue_nums.max(topic.write_queue_nums);
     let mut spec = json!({
         "brokerRef": broker, "topicName": topic.topic_name, "queues": queues,
@@ -75,7 +75,7 @@ fn of_topic(topic: &TopicConfig, broker: &Value) -> Value {
     spec
 }
 
-fn of_group(group: &SubscriptionGroupConfig, broker: &Value) -> Value {
+fn group_spec(group: &SubscriptionGroupConfig, broker: &Value) -> Value {
     let policy = &group.group_retry_policy;
     let mut retry = json!({ "maxTimes": group.retry_max_times.min(RETRIES_MAX) });
     let delays = match policy.kind {
@@ -101,7 +101,7 @@ fn of_group(group: &SubscriptionGroupConfig, broker: &Value) -> Value {
     })
 }
 
-fn of_user(user: &User, broker: &Value, secret: &str) -> Value {
+fn user_spec(user: &User, broker: &Value, secret: &str) -> Value {
     json!({
         "brokerRef": broker, "accessKey": user.access_key, "secretRef": { "name": secret }, "superUser": user.super_user,
         "permissions": user.permissions,

@@ -21,7 +21,7 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// The combined contents of the files.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct SourceData {
     pub(super) topics: BTreeMap<String, TopicConfig>,
     pub(super) groups: BTreeMap<String, SubscriptionGroupConfig>,
     /// Groups that have a position in some topic.
@@ -40,8 +40,8 @@ struct Offsets {
 impl JsonBody for Offsets {}
 
 /// Reads all files and reports all their errors together.
-pub(super) fn read(paths: &[PathBuf]) -> Result<Found, Failure> {
-    let mut found = Found::default();
+pub(super) fn read(paths: &[PathBuf]) -> Result<SourceData, Failure> {
+    let mut found = SourceData::default();
     let mut wrong = Vec::new();
     for path in paths {
         match files(path) {
@@ -74,7 +74,7 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, String> {
     }
 }
 
-impl Found {
+impl SourceData {
     /// Adds a file, recognizing its kind by its contents.
     fn add(&mut self, path: &Path) -> Result<(), String> {
         let text = config::read_text(path, FILE_BYTES_MAX).map_err(|error| error.to_string())?;

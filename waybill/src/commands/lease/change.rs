@@ -21,29 +21,29 @@ const BATCH_MAX: usize = 1_024;
 
 /// The change to make to each lease. Durations are in milliseconds.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Wish {
+pub(super) enum LeaseChange {
     /// End the lease now.
     Release,
     /// Postpone the deadline by this much.
-    By(i64),
+    ExtendBy(i64),
     /// Set the deadline this far from now.
-    For(i64),
+    ExpireIn(i64),
 }
 
-impl Wish {
+impl LeaseChange {
     /// Returns the invisible duration, counted from now, that gives the requested deadline.
     fn invisible_ms(self, lease: &LeaseView, now_ms: i64) -> i64 {
         match self {
             Self::Release => 0,
-            Self::By(ms) => lease.deadline.saturating_sub(now_ms).saturating_add(ms),
-            Self::For(ms) => ms,
+            Self::ExtendBy(ms) => lease.deadline.saturating_sub(now_ms).saturating_add(ms),
+            Self::ExpireIn(ms) => ms,
         }
     }
 
-    fn done(self) -> &'static str {
+    fn past_tense(self) -> &'static str {
         match self {
             Self::Release => "released",
-            Self::By(_) | Self::For(_) => "extended",
+            Self::ExtendBy(_) | Self::ExpireIn(_) => "extended",
         }
     }
 }
@@ -51,7 +51,7 @@ impl Wish {
 /// Numbers of leases by result.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Outcome {
+struct ChangeOutcome {
     /// Live leases that matched the filters.
     found: usize,
     changed: usize,
@@ -62,9 +62,13 @@ struct Outcome {
     dry_run: bool,
 }
 
-pub(super) async fn run(args: ChangeArgs, wish: Wish, format: Format) -> Result<(), Failure> {
+pub(super) async fn run(
+    args: ChangeArgs,
+    requested: LeaseChange,
+    format: Format,
+) -> Result<(), Failure> {
     let broker = args.address.broker();
-    let mut outcome = Outcome { dry_run: args.dry_run, ..Outcome::default() };
+    let mut outcome = ChangeOutcome { dry_run: args.dry_run, ..ChangeOutcome::default() };
     let mut after = None;
     loop {
         let listed = broker.leases(&args.filters, after.as_ref()).await?;
@@ -72,30 +76,35 @@ pub(super) async fn run(args: ChangeArgs, wish: Wish, format: Format) -> Result<
             listed.leases.iter().filter(|lease| lease.deadline > listed.now).collect();
         outcome.found += live.len();
         if !args.dry_run {
-            change(&broker, &listed, &live, wish, &mut outcome).await?;
+            apply(&broker, &listed, &live, requested, &mut outcome).await?;
         }
         if !listed.truncated {
             break;
         }
-        output::progress(format, &format!("{} {} so far …", leases(outcome.changed), wish.done()));
+        output::progress(
+            format,
+            &format!("{} {} so far …", leases(outcome.changed), requested.past_tense()),
+        );
         after = listed.leases.last().cloned();
     }
-    output::print(format, &outcome, |outcome| text(outcome, wish))?;
+    output::print(format, &outcome, |outcome| text(outcome, requested))?;
     let failed: usize = outcome.failed.values().sum();
     match failed {
         0 => Ok(()),
-        1 => Err(Failure::failed(format!("1 lease was not {}", wish.done()))),
-        failed => Err(Failure::failed(format!("{failed} leases were not {}", wish.done()))),
+        1 => Err(Failure::failed(format!("1 lease was not {}", requested.past_tense()))),
+        failed => {
+            Err(Failure::failed(format!("{failed} leases were not {}", requested.past_tense())))
+        }
     }
 }
 
 /// Sends one request per group and topic, or several if the leases exceed the batch limit.
-async fn change(
+async fn apply(
     broker: &Broker,
     listed: &LeaseList,
     live: &[&LeaseView],
-    wish: Wish,
-    outcome: &mut Outcome,
+    requested: LeaseChange,
+    outcome: &mut ChangeOutcome,
 ) -> Result<(), Failure> {
     let most = listed.batch_max_entries.clamp(1, BATCH_MAX);
     for same in live.chunk_by(|a, b| (&a.group, &a.topic) == (&b.group, &b.topic)) {
@@ -105,11 +114,11 @@ async fn change(
                 consumer_group: first.group.clone(),
                 topic: first.topic.clone(),
             };
-            let entries = chunk.iter().map(|lease| entry(lease, listed, wish)).collect();
+            let entries = chunk.iter().map(|lease| entry(lease, listed, requested)).collect();
             let command = Remoting::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
                 .with_header(&header)
                 .with_json(&BatchChangeInvisibleBody { entries });
-            let answer = broker.ask(command).await?;
+            let answer = broker.call(command).await?;
             if answer.code != response::SUCCESS {
                 *outcome.failed.entry(name(answer.code)).or_default() += chunk.len();
                 continue;
@@ -122,7 +131,11 @@ async fn change(
 }
 
 /// Builds a batch entry from the lease's latest handle and the new duration.
-fn entry(lease: &LeaseView, listed: &LeaseList, wish: Wish) -> BatchChangeInvisibleEntry {
+fn entry(
+    lease: &LeaseView,
+    listed: &LeaseList,
+    requested: LeaseChange,
+) -> BatchChangeInvisibleEntry {
     let handle = ReceiptHandle {
         start_offset: lease.offset.cast_signed(),
         pop_time: lease.pop_time,
@@ -140,13 +153,13 @@ fn entry(lease: &LeaseView, listed: &LeaseList, wish: Wish) -> BatchChangeInvisi
         queue_id: lease.queue_id.cast_signed(),
         offset: lease.offset.cast_signed(),
         extra_info: handle.to_string(),
-        invisible_time: wish.invisible_ms(lease, listed.now),
+        invisible_time: requested.invisible_ms(lease, listed.now),
         changed_by: ChangedBy::Operator.word().map(str::to_owned),
         ..Default::default()
     }
 }
 
-impl Outcome {
+impl ChangeOutcome {
     /// Counts the result code of each lease in a request. A missing code is a failure.
     fn count(&mut self, asked: usize, codes: impl Iterator<Item = i32>) {
         for code in codes.map(Some).chain(std::iter::repeat(None)).take(asked) {
@@ -168,11 +181,12 @@ fn leases(count: usize) -> String {
     output::counted(count as u64, "lease", "leases")
 }
 
-fn text(outcome: &Outcome, wish: Wish) -> String {
+fn text(outcome: &ChangeOutcome, requested: LeaseChange) -> String {
     if outcome.dry_run {
-        return format!("{} would be {}\n", leases(outcome.found), wish.done());
+        return format!("{} would be {}\n", leases(outcome.found), requested.past_tense());
     }
-    let mut text = format!("{} of {} {}\n", outcome.changed, leases(outcome.found), wish.done());
+    let mut text =
+        format!("{} of {} {}\n", outcome.changed, leases(outcome.found), requested.past_tense());
     if outcome.ended > 0 {
         text.push_str(&format!(
             "{} already over\n",
@@ -191,7 +205,7 @@ mod tests {
 
     #[test]
     fn every_lease_is_counted_once() {
-        let mut outcome = Outcome::default();
+        let mut outcome = ChangeOutcome::default();
         let codes =
             [response::SUCCESS, response::NO_MESSAGE, response::SYSTEM_BUSY, response::SUCCESS];
         outcome.count(5, codes.into_iter());
@@ -201,17 +215,21 @@ mod tests {
         assert_eq!(outcome.failed, failed.into());
         outcome.found = 6;
         let wanted = "3 of 6 leases released\n1 was over before\n1 failed: SYSTEM_BUSY\n1 failed: no answer\n";
-        assert_eq!(text(&outcome, Wish::Release), wanted);
+        assert_eq!(text(&outcome, LeaseChange::Release), wanted);
     }
 
     #[test]
     fn durations_count_from_now_or_from_the_end() {
         let lease = LeaseView { pop_time: 1_000, deadline: 11_000, ..LeaseView::default() };
-        let ms = |wish: Wish| wish.invisible_ms(&lease, 4_000);
+        let ms = |requested: LeaseChange| requested.invisible_ms(&lease, 4_000);
         assert_eq!(
-            (ms(Wish::Release), ms(Wish::By(5_000)), ms(Wish::For(5_000))),
+            (
+                ms(LeaseChange::Release),
+                ms(LeaseChange::ExtendBy(5_000)),
+                ms(LeaseChange::ExpireIn(5_000))
+            ),
             (0, 12_000, 5_000)
         );
-        assert_eq!(ms(Wish::By(i64::MAX)), i64::MAX);
+        assert_eq!(ms(LeaseChange::ExtendBy(i64::MAX)), i64::MAX);
     }
 }

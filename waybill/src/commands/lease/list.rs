@@ -15,8 +15,8 @@ impl Broker {
         filters: &Filters,
         after: Option<&LeaseView>,
     ) -> Result<LeaseList, Failure> {
-        let mut question = Remoting::request(own::LIST_LEASES);
-        let ext = &mut question.ext;
+        let mut command = Remoting::request(own::LIST_LEASES);
+        let ext = &mut command.ext;
         for (name, text) in [
             ("consumerGroup", &filters.group),
             ("topic", &filters.topic),
@@ -38,7 +38,7 @@ impl Broker {
             ext.set_number("afterQueueId", after.queue_id);
             ext.set_number("afterOffset", after.offset);
         }
-        let answer = self.ask(question).await?;
+        let answer = self.call(command).await?;
         if answer.code == response::REQUEST_CODE_NOT_SUPPORTED {
             return Err(Failure::failed(
                 "this broker does not list leases: only Waybill's brokers do",

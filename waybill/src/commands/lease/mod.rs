@@ -127,13 +127,15 @@ impl Command {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         match self {
             Self::List(args) => list(args, format).await,
-            Self::Release(args) => change::run(args, change::Wish::Release, format).await,
+            Self::Release(args) => change::run(args, change::LeaseChange::Release, format).await,
             Self::Extend(args) => {
-                let wish = match (args.by, args.from_now) {
-                    (Some(by), _) => change::Wish::By(millis(by)),
-                    (None, from_now) => change::Wish::For(millis(from_now.unwrap_or_default())),
+                let requested = match (args.by, args.from_now) {
+                    (Some(by), _) => change::LeaseChange::ExtendBy(millis(by)),
+                    (None, from_now) => {
+                        change::LeaseChange::ExpireIn(millis(from_now.unwrap_or_default()))
+                    }
                 };
-                change::run(args.change, wish, format).await
+                change::run(args.change, requested, format).await
             }
         }
     }

@@ -24,7 +24,7 @@ pub(super) fn table(leases: &LeaseList) -> String {
             },
             lease.changes.to_string(),
             lease.renewals.to_string(),
-            why(leases, lease).to_owned(),
+            deadline_reason(leases, lease).to_owned(),
             heard.unwrap_or_else(|| "-".to_owned()),
         ]
     });
@@ -92,7 +92,7 @@ fn groups(leases: &LeaseList) -> String {
 }
 
 /// Returns the reason for the lease's current deadline.
-fn why(leases: &LeaseList, lease: &LeaseView) -> &'static str {
+fn deadline_reason(leases: &LeaseList, lease: &LeaseView) -> &'static str {
     match lease.changed_by.as_deref() {
         Some("renewal") => "renewed",
         Some("client") => "by client",
@@ -101,13 +101,13 @@ fn why(leases: &LeaseList, lease: &LeaseView) -> &'static str {
         Some("operator") => "by operator",
         Some("broker") => "client gone",
         _ if lease.changes > 0 => "changed",
-        _ if is_whole(leases, lease) => "consume timeout",
+        _ if lasts_consume_timeout(leases, lease) => "consume timeout",
         _ => "as received",
     }
 }
 
 /// Whether the lease lasts for the group's whole consume timeout.
-fn is_whole(leases: &LeaseList, lease: &LeaseView) -> bool {
+fn lasts_consume_timeout(leases: &LeaseList, lease: &LeaseView) -> bool {
     let minutes = leases.groups.get(&lease.group).map(|group| group.consume_timeout_minutes);
     // Pop times strictly increase, so one can be a few milliseconds ahead of the clock.
     minutes
@@ -164,7 +164,7 @@ mod tests {
         let leases = leases(r#"{"groups":{"g":{"consumeTimeoutMinutes":15}}}"#);
         let lease = |changes, changed_by: Option<&str>, invisible_time| {
             let changed_by = changed_by.map(str::to_owned);
-            why(
+            deadline_reason(
                 &leases,
                 &LeaseView {
                     group: "g".to_owned(),

@@ -12,7 +12,7 @@ use waybill_protocol::grpc::v2;
 
 use crate::address;
 use crate::body::Body;
-use crate::client::{self, Client, Identity, MessageIds, Receive, Session, resource};
+use crate::client::{self, Client, Identity, MessageIds, ReceiveOptions, Session, resource};
 use crate::failure::{Failure, Protocol};
 use crate::names;
 use crate::output::{self, Format};
@@ -161,7 +161,7 @@ pub(crate) struct AckArgs {
 /// A message as it is printed.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Received {
+struct ReceivedMessage {
     message_id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     tag: Option<String>,
@@ -188,7 +188,7 @@ impl Command {
             Self::Receive(args) => receive(args, format).await,
             Self::Ack(args) => ack(args, format).await,
         };
-        done.map_err(|failure| failure.looking_for(&endpoint, Protocol::Grpc))
+        done.map_err(|failure| failure.expecting(&endpoint, Protocol::Grpc))
     }
 }
 
@@ -293,12 +293,12 @@ async fn receive(args: ReceiveArgs, format: Format) -> Result<(), Failure> {
     let client = Client::connect(&args.endpoint.endpoint, Identity::new("receive", 0)).await?;
     let filter = args.sql.as_deref().map_or_else(|| client::tags(&args.tags), client::sql);
     let session =
-        Session::consumer_where(&client, &args.topic, &args.group, filter.clone()).await?;
+        Session::filtered_consumer(&client, &args.topic, &args.group, filter.clone()).await?;
     output::progress(
         format,
         &format!("waiting up to {} for messages …", quantity::millis(args.wait.as_millis() as i64)),
     );
-    let what = Receive {
+    let what = ReceiveOptions {
         topic: args.topic.clone(),
         group: args.group.clone(),
         tags: args.tags.clone(),
@@ -307,8 +307,12 @@ async fn receive(args: ReceiveArgs, format: Format) -> Result<(), Failure> {
         wait: args.wait,
         renew: false,
     };
-    let mut received: Vec<Received> =
-        client.receive_where(&what, filter).await?.into_iter().map(Received::from).collect();
+    let mut received: Vec<ReceivedMessage> = client
+        .receive_filtered(&what, filter)
+        .await?
+        .into_iter()
+        .map(ReceivedMessage::from)
+        .collect();
     let mut refused = None;
     if args.ack && !received.is_empty() {
         let deliveries =
@@ -325,7 +329,7 @@ async fn receive(args: ReceiveArgs, format: Format) -> Result<(), Failure> {
     refused.map_or(Ok(()), |error| Err(error.into()))
 }
 
-fn text(received: &[Received], invisible: Duration) -> String {
+fn text(received: &[ReceivedMessage], invisible: Duration) -> String {
     let mut out = String::new();
     for message in received {
         out.push_str(&format!(
@@ -371,7 +375,7 @@ async fn ack(args: AckArgs, format: Format) -> Result<(), Failure> {
     results.into_iter().collect::<Result<(), _>>().map_err(Failure::from)
 }
 
-impl From<v2::Message> for Received {
+impl From<v2::Message> for ReceivedMessage {
     fn from(message: v2::Message) -> Self {
         let system = message.system_properties.unwrap_or_default();
         Self {

@@ -120,12 +120,12 @@ impl Broker {
         since: i64,
         until: i64,
     ) -> Result<DescribeAnswer, Failure> {
-        let mut question = Remoting::request(own::DESCRIBE_MESSAGE);
-        question.ext.set("topic", &args.topic);
-        question.ext.set("messageId", &args.id);
-        question.ext.set_number("beginTimestamp", since);
-        question.ext.set_number("endTimestamp", until);
-        let answer = self.ask(question).await?;
+        let mut command = Remoting::request(own::DESCRIBE_MESSAGE);
+        command.ext.set("topic", &args.topic);
+        command.ext.set("messageId", &args.id);
+        command.ext.set_number("beginTimestamp", since);
+        command.ext.set_number("endTimestamp", until);
+        let answer = self.call(command).await?;
         match answer.code {
             response::SUCCESS => body(&answer),
             response::REQUEST_CODE_NOT_SUPPORTED => Err(Failure::failed(

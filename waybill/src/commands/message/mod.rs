@@ -11,7 +11,7 @@ use crate::output::Format;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     #[command(flatten)]
-    ByHand(client::Command),
+    Client(client::Command),
     /// Find messages by id or by key
     #[command(after_help = "\
 Ids and keys are not indexed: the broker scans the topic, newest first. Ids from the official
@@ -50,7 +50,7 @@ Examples:
 impl Command {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         match self {
-            Self::ByHand(command) => command.run(format).await,
+            Self::Client(command) => command.run(format).await,
             Self::Query(args) => query::run(args, format).await,
             Self::Describe(args) => describe::run(args, format).await,
             Self::Redrive(args) => redrive::run(args, format).await,

@@ -164,7 +164,7 @@ impl From<StoredMessage> for Message {
 }
 
 /// The point at which a search reached its limit.
-struct Cut {
+struct SearchCutoff {
     at: i64,
     oldest_first: bool,
 }
@@ -175,7 +175,7 @@ impl Broker {
         args: &QueryArgs,
         since: i64,
         until: i64,
-    ) -> Result<(Vec<StoredMessage>, Option<Cut>), Failure> {
+    ) -> Result<(Vec<StoredMessage>, Option<SearchCutoff>), Failure> {
         let (key, by_id) = match (&args.id, &args.key) {
             (Some(id), _) => (id, "true"),
             (None, Some(key)) => (key, "false"),
@@ -188,9 +188,9 @@ impl Broker {
             begin_timestamp: since,
             end_timestamp: until,
         };
-        let mut question = Remoting::request(request::QUERY_MESSAGE).with_header(&header);
-        question.ext.set(UNIQUE_KEY_QUERY, by_id);
-        let answer = self.ask(question).await?;
+        let mut command = Remoting::request(request::QUERY_MESSAGE).with_header(&header);
+        command.ext.set(UNIQUE_KEY_QUERY, by_id);
+        let answer = self.call(command).await?;
         let messages = match answer.code {
             response::SUCCESS => {
                 StoredMessage::decode_all(answer.body.clone()).map_err(|error| {
@@ -203,8 +203,9 @@ impl Broker {
         let cut = answer.ext.get("cutAt").and_then(|at| at.parse().ok());
         let oldest_first = answer.ext.get("oldestFirst") == Some("true");
         // A full response was cut off at its last message.
-        let full = (messages.len() >= 64)
-            .then(|| messages.last().map(|last| Cut { at: last.store_timestamp, oldest_first }));
-        Ok((messages, cut.map(|at| Cut { at, oldest_first }).or(full.flatten())))
+        let full = (messages.len() >= 64).then(|| {
+            messages.last().map(|last| SearchCutoff { at: last.store_timestamp, oldest_first })
+        });
+        Ok((messages, cut.map(|at| SearchCutoff { at, oldest_first }).or(full.flatten())))
     }
 }

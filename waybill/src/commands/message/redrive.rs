@@ -12,7 +12,7 @@ use crate::output::{self, Format};
 use crate::{names, timestamp};
 
 /// Maximum dead letters listed individually. The rest are only counted.
-const TOLD_MAX: usize = 1_000;
+const LISTED_MAX: usize = 1_000;
 
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("which").args(["ids", "all", "max"]).required(true).multiple(true))]
@@ -39,7 +39,7 @@ pub(crate) struct RedriveArgs {
 /// The printed result.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Done {
+struct RedriveReport {
     group: String,
     dry_run: bool,
     moved: u64,
@@ -50,7 +50,11 @@ struct Done {
 
 pub(crate) async fn run(args: RedriveArgs, format: Format) -> Result<(), Failure> {
     let broker = args.address.broker();
-    let mut done = Done { group: args.group.clone(), dry_run: args.dry_run, ..Done::default() };
+    let mut done = RedriveReport {
+        group: args.group.clone(),
+        dry_run: args.dry_run,
+        ..RedriveReport::default()
+    };
     let (mut from, mut until, mut looked_at) = (Some((0, 0)), None, 0);
     let most = args.max.unwrap_or(u64::MAX);
     while let Some(at) = from.filter(|_| done.moved < most) {
@@ -62,7 +66,7 @@ pub(crate) async fn run(args: RedriveArgs, format: Format) -> Result<(), Failure
         done.moved += answer.moved.len() as u64;
         done.refused += answer.refused.len() as u64;
         for letter in answer.moved.into_iter().chain(answer.refused) {
-            if done.letters.len() < TOLD_MAX {
+            if done.letters.len() < LISTED_MAX {
                 done.letters.push(letter);
             }
         }
@@ -92,7 +96,7 @@ pub(crate) async fn run(args: RedriveArgs, format: Format) -> Result<(), Failure
     }
 }
 
-fn text(done: &Done) -> String {
+fn text(done: &RedriveReport) -> String {
     let rows = done.letters.iter().map(|letter| {
         [
             letter.message_id.clone(),
@@ -123,8 +127,8 @@ impl Broker {
         until: Option<i64>,
         most: u64,
     ) -> Result<RedriveAnswer, Failure> {
-        let mut question = Remoting::request(own::REDRIVE_DEAD_LETTERS);
-        let ext = &mut question.ext;
+        let mut command = Remoting::request(own::REDRIVE_DEAD_LETTERS);
+        let ext = &mut command.ext;
         ext.set("consumerGroup", &args.group);
         ext.set_number("queueId", at.0);
         ext.set_number("offset", at.1);
@@ -138,9 +142,9 @@ impl Broker {
             ext.set("dryRun", "true");
         }
         if !args.ids.is_empty() {
-            question = question.with_json(&RedriveBody { ids: args.ids.clone() });
+            command = command.with_json(&RedriveBody { ids: args.ids.clone() });
         }
-        let answer = self.ask(question).await?;
+        let answer = self.call(command).await?;
         match answer.code {
             response::SUCCESS => body(&answer),
             response::REQUEST_CODE_NOT_SUPPORTED => Err(Failure::failed(

@@ -14,7 +14,7 @@ const COUNT: usize = 1_000;
 const STALE: usize = 10;
 const MOST: usize = 256;
 /// Concurrent requests per group and topic. Further acks accumulate into batches.
-const UNDER_WAY: usize = 4;
+const IN_FLIGHT: usize = 4;
 
 fn config(rig: &BrokerRig) -> Live<Config> {
     Live::fixed(Config {
@@ -55,14 +55,14 @@ async fn acks_of_many_clients_gather() {
         tokio::spawn(async move { ack(&mut client, &[handle]).await.0 })
     });
     let acks: Vec<_> = acks.collect();
-    sidecar.until("waybill_sidecar_leases_waiting", (COUNT - UNDER_WAY) as u64).await;
+    sidecar.until("waybill_sidecar_leases_waiting", (COUNT - IN_FLIGHT) as u64).await;
     gate.open();
     let codes: Vec<_> =
         join_all(acks).await.into_iter().map(|code| code.expect("an answer")).collect();
     assert_eq!(codes, wanted());
     let (single, batches) = rig.acks();
-    let gathered = (COUNT - UNDER_WAY).div_ceil(MOST);
-    assert_eq!((single - before.0, batches - before.1), (UNDER_WAY as u64, gathered as u64));
+    let gathered = (COUNT - IN_FLIGHT).div_ceil(MOST);
+    assert_eq!((single - before.0, batches - before.1), (IN_FLIGHT as u64, gathered as u64));
     assert_eq!(give_back(&rig.service(rig.remote(), |_| {}), &handles).await, 0, "all are done");
     sidecar.stop().await;
 }

@@ -152,7 +152,7 @@ async fn what_a_client_held_of_many_topics_and_groups_goes_back_with_few_request
 }
 
 /// A transport that delays pop responses and lease changes until it is opened.
-struct Late {
+struct DelayingTransport {
     to: Arc<dyn Transport>,
     answers: Semaphore,
     changes: Semaphore,
@@ -161,7 +161,7 @@ struct Late {
 }
 
 #[async_trait]
-impl Transport for Late {
+impl Transport for DelayingTransport {
     async fn call(
         &self,
         address: &str,
@@ -194,7 +194,8 @@ impl Transport for Late {
 async fn messages_of_pops_that_nobody_waits_for_go_back_with_few_requests() {
     let rig = BrokerRig::start().await;
     let [changes, came] = [0; 2].map(Semaphore::new);
-    let late = Arc::new(Late { to: rig.remote(), answers: Semaphore::new(1), changes, came });
+    let late =
+        Arc::new(DelayingTransport { to: rig.remote(), answers: Semaphore::new(1), changes, came });
     let (service, metrics) = rig.counted_service(late.clone(), |config| {
         config.enable_batch_change_invisible_time = true;
         config.batch_change_invisible_time_max_num = MOST as i64;

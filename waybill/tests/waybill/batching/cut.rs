@@ -15,7 +15,7 @@ const COUNT: usize = 1_000;
 const OF_RECEIVE: usize = 32;
 const MOST: usize = 256;
 /// Concurrent release requests per broker.
-const UNDER_WAY: u64 = 8;
+const IN_FLIGHT: u64 = 8;
 /// The client's flow control window, much smaller than a response.
 const WINDOW: u32 = 65_535;
 const BODY: &str = match std::str::from_utf8(&[b'x'; 16 * 1024]) {
@@ -84,7 +84,7 @@ async fn what_a_cut_answer_had_goes_back_at_once_and_uncounted() {
     assert!(again.iter().all(|message| message.message.reconsume_times == 0), "nobody had them");
     let (single, batches) = rig.changes();
     assert_eq!(single, 0);
-    let few = UNDER_WAY + (COUNT - OF_RECEIVE).div_ceil(MOST) as u64;
+    let few = IN_FLIGHT + (COUNT - OF_RECEIVE).div_ceil(MOST) as u64;
     assert!(batches <= few, "{batches} requests");
     sidecar.stop().await;
 }

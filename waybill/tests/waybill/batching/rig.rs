@@ -93,9 +93,9 @@ pub(crate) fn waiting(metrics: &BackendMetrics) -> usize {
 }
 
 /// Waits until the condition is true.
-pub(crate) async fn until(what: &str, mut so: impl FnMut() -> bool) {
+pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let waited = tokio::time::timeout(PATIENCE, async {
-        while !so() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     });

@@ -9,7 +9,7 @@ use super::rig::BrokerRig;
 use crate::support::client::{Grpc, received, resource, signed};
 
 /// Whether IPv6 is available. Prints a notice if not.
-fn here() -> bool {
+fn has_ipv6() -> bool {
     let has = std::net::TcpListener::bind("[::1]:0").is_ok();
     if !has {
         println!("SKIPPED: this machine has no IPv6");
@@ -31,7 +31,7 @@ async fn route(grpc: &mut Grpc, told: &v2::Endpoints) -> Vec<v2::MessageQueue> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_goes_the_whole_way_by_ipv6() {
-    if !here() {
+    if !has_ipv6() {
         return;
     }
     let broker = BrokerRig::at("[::1]:0", |_| ()).await;
@@ -68,7 +68,7 @@ async fn who_comes_by_ipv4_to_a_listener_of_both_families_has_an_address_of_ipv4
     let broker = BrokerRig::start().await;
     let sidecar = broker.sidecar_at("[::]:0", "both", "").await;
     let port = port_of(&sidecar.endpoint);
-    let families = [("127.0.0.1", true), ("::1", here())];
+    let families = [("127.0.0.1", true), ("::1", has_ipv6())];
     for (host, _) in families.iter().filter(|(_, here)| *here) {
         let endpoint = format!("http://{}", with_port(host, port));
         let mut client = Client::new(&endpoint, "c", "g").await;

@@ -61,7 +61,7 @@ impl BrokerRig {
         let header = format!("namesrvAddr: \"{}\"\n{always}", self.address);
         std::fs::write(&file, format!("{header}{lines}")).expect("a file");
         let live: Arc<Live<Config>> = Arc::new(Live::load(&file).expect("a configuration"));
-        let said = Arc::new(Said {
+        let said = Arc::new(RecordingTransport {
             inner: RemoteTransport::new(remote_options(&live.get())),
             vouches: Mutex::default(),
             acks_of_batches: Mutex::default(),
@@ -85,7 +85,7 @@ pub(crate) struct Sidecar {
     admin: String,
     pub(crate) stop: CancellationToken,
     running: JoinHandle<ShutdownOutcome>,
-    said: Arc<Said>,
+    said: Arc<RecordingTransport>,
     file: PathBuf,
     header: String,
 }
@@ -128,7 +128,7 @@ impl Sidecar {
     }
 
     /// Returns the record of requests to brokers, which outlives the sidecar.
-    pub(crate) fn said(&self) -> Arc<Said> {
+    pub(crate) fn recorder(&self) -> Arc<RecordingTransport> {
         Arc::clone(&self.said)
     }
 
@@ -138,13 +138,13 @@ impl Sidecar {
 }
 
 /// A transport that records the sidecar's requests to brokers.
-pub(crate) struct Said {
+pub(crate) struct RecordingTransport {
     inner: RemoteTransport,
     vouches: Mutex<Vec<VouchBody>>,
     acks_of_batches: Mutex<Vec<usize>>,
 }
 
-impl Said {
+impl RecordingTransport {
     /// Returns the liveness reports that name departed or lost clients.
     pub(crate) fn departures(&self) -> Vec<VouchBody> {
         let vouches = self.vouches.lock();
@@ -156,7 +156,7 @@ impl Said {
     }
 }
 
-impl Said {
+impl RecordingTransport {
     /// Returns the size of each ack batch.
     pub(crate) fn acks_of_batches(&self) -> Vec<usize> {
         self.acks_of_batches.lock().clone()
@@ -164,7 +164,7 @@ impl Said {
 }
 
 #[async_trait]
-impl Transport for Said {
+impl Transport for RecordingTransport {
     async fn call(
         &self,
         address: &str,
@@ -198,9 +198,9 @@ impl Transport for Said {
 }
 
 /// Waits until the condition is true.
-pub(crate) async fn until(what: &str, mut so: impl AsyncFnMut() -> bool) {
+pub(crate) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let waited = tokio::time::timeout(PATIENCE, async {
-        while !so().await {
+        while !condition().await {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });

@@ -32,7 +32,7 @@ async fn leave_keeps_the_leases_and_says_nothing_of_the_clients() {
     );
     let handles = draining(&rig, &first).await;
     let before = rig.leases("g").await;
-    let told = first.said();
+    let told = first.recorder();
     assert_eq!(first.ended().await, ShutdownOutcome::Clean);
     assert_eq!(told.departures(), [], "the client may be at another sidecar soon");
     assert_eq!(rig.leases("g").await, before, "as they were");
@@ -53,7 +53,7 @@ async fn release_gives_back_what_clients_hold() {
     let (first, second) = tokio::join!(rig.sidecar("first", lines), rig.sidecar("second", ""));
     let handles = draining(&rig, &first).await;
     assert_eq!(handles.len(), 2);
-    let told = first.said();
+    let told = first.recorder();
     assert_eq!(first.ended().await, ShutdownOutcome::Clean);
     assert_eq!(told.departures(), []);
     let mut other = Client::new(&second.endpoint, "other", "g").await;

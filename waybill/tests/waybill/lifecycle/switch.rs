@@ -134,9 +134,9 @@ async fn a_group_bounds_the_batches_of_its_leases() {
         let mut client = Client::new(&sidecar.endpoint, "c", group).await;
         client.send(9).await;
         let handles = client.receive(9).await;
-        let before = sidecar.said().acks_of_batches().len();
+        let before = sidecar.recorder().acks_of_batches().len();
         assert_eq!(client.ack_all(&handles).await, Some(Code::Ok));
-        let batches = sidecar.said().acks_of_batches().split_off(before);
+        let batches = sidecar.recorder().acks_of_batches().split_off(before);
         assert_eq!(batches.iter().max(), Some(&most), "{group}: {batches:?}");
         assert_eq!(rig.leases(group).await, Vec::<Value>::new(), "all are done");
     }

@@ -37,7 +37,7 @@ impl Shop {
     }
 
     /// Receives all messages and has them dead-lettered.
-    fn give_up(&self, count: usize) {
+    fn dead_letter(&self, count: usize) {
         assert_eq!(self.receive("orders", &[]).len(), count);
         self.waybill.admin(&["lease", "release", "--group", "billing"]).ok();
         assert!(self.receive("orders", &[]).is_empty(), "it has no attempts left");
@@ -112,7 +112,7 @@ fn messages_are_found_and_described() {
 fn dead_letters_go_back_one_some_or_all() {
     let shop = Shop::open();
     let ids: Vec<String> = (0..5).map(|n| shop.send(&["--body", &n.to_string()])).collect();
-    shop.give_up(5);
+    shop.dead_letter(5);
     let letters = || shop.json(&["group", "describe", "billing"])["deadLetters"].clone();
     assert_eq!(letters(), 5);
     let redrive = ["message", "redrive", "--group", "billing"];
@@ -132,7 +132,7 @@ fn dead_letters_go_back_one_some_or_all() {
     assert_eq!(back, ids.iter().map(|id| json!(id)).collect::<Vec<_>>(), "each once, with its id");
 
     shop.send(&["--body", "last"]);
-    shop.give_up(1);
+    shop.dead_letter(1);
     shop.waybill.admin(&["topic", "delete", "orders"]).ok();
     let stays = shop.waybill.admin(&[&redrive[..], &["--all"]].concat());
     assert!(stays.out.contains("stays: there is no topic orders any more"), "{}", stays.out);

@@ -5,7 +5,7 @@ use crate::support::process::{Dir, Standalone, options, run};
 /// This many runs of the program take well over a second.
 const TRIES_MAX: usize = 1_000;
 
-fn standalone(dir: &Dir, more: &[&str]) -> crate::support::process::Ran {
+fn standalone(dir: &Dir, more: &[&str]) -> crate::support::process::CommandResult {
     let options = options(dir.path());
     let words: Vec<&str> = options.iter().map(String::as_str).chain(more.iter().copied()).collect();
     run(&words)
@@ -63,7 +63,7 @@ fn the_port_next_door() {
     let (remoting, grpc) = ("not a broker's remoting port", "not a gRPC endpoint");
     list(endpoint).fails(69, &["a gRPC server", endpoint, remoting, "--broker"]);
     list(admin).fails(69, &["a web server", admin, remoting, "--broker"]);
-    for wrong in [&send as &dyn Fn(&str) -> crate::support::process::Ran, &ack] {
+    for wrong in [&send as &dyn Fn(&str) -> crate::support::process::CommandResult, &ack] {
         wrong(broker).fails(69, &["a broker", broker, grpc, "--endpoint"]);
         wrong(admin).fails(69, &["a web server", admin, grpc, "--endpoint"]);
     }

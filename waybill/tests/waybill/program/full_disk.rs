@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use crate::support::process::{Dir, Ran, Standalone, small_disks_can_be_had};
+use crate::support::process::{CommandResult, Dir, Standalone, can_mount_small_disk};
 
 /// Sends must succeed again this soon after space is freed.
 const RESUME_WITHIN: Duration = Duration::from_secs(60);
@@ -13,7 +13,7 @@ const SENDS_MAX: usize = 200;
 
 #[test]
 fn a_full_disk_refuses_sends_and_nothing_else_and_heals_by_itself() {
-    if !small_disks_can_be_had() {
+    if !can_mount_small_disk() {
         return;
     }
     let dir = Dir::new();
@@ -52,7 +52,7 @@ fn a_full_disk_refuses_sends_and_nothing_else_and_heals_by_itself() {
 
     std::fs::remove_file(&filler).expect("it is there");
     let freed = Instant::now();
-    while let refused @ Ran { code: Some(1), .. } = send() {
+    while let refused @ CommandResult { code: Some(1), .. } = send() {
         refused.fails(1, &["the disk is full"]);
         assert!(freed.elapsed() < RESUME_WITHIN, "still refused after {:?}", freed.elapsed());
     }

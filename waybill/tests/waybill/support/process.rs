@@ -132,12 +132,12 @@ impl Standalone {
     }
 
     /// Runs a command that talks to the broker.
-    pub(crate) fn admin(&self, words: &[&str]) -> Ran {
+    pub(crate) fn admin(&self, words: &[&str]) -> CommandResult {
         run(&[words, &["--broker", &self.broker]].concat())
     }
 
     /// Runs a command that talks to the endpoint.
-    pub(crate) fn client(&self, words: &[&str]) -> Ran {
+    pub(crate) fn client(&self, words: &[&str]) -> CommandResult {
         run(&[words, &["--endpoint", &self.endpoint]].concat())
     }
 
@@ -155,9 +155,9 @@ impl Standalone {
 }
 
 /// Waits until the condition is true.
-pub(crate) fn until(what: &str, mut so: impl FnMut() -> bool) {
+pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !so() {
+    while !condition() {
         assert!(start.elapsed() < PATIENCE, "never: {what}");
         std::thread::park_timeout(Duration::from_millis(20));
     }
@@ -177,7 +177,7 @@ fn on_small_disk(at: &Path, mib: u32) -> Command {
 
 /// Whether tests can mount a private disk, which needs root or user namespaces. Containers often
 /// allow neither; a notice is printed then.
-pub(crate) fn small_disks_can_be_had() -> bool {
+pub(crate) fn can_mount_small_disk() -> bool {
     let at = Dir::new();
     let said = match on_small_disk(at.path(), 1).arg("true").output() {
         Ok(ran) if ran.status.success() => return true,
@@ -189,7 +189,7 @@ pub(crate) fn small_disks_can_be_had() -> bool {
 }
 
 /// A command's output and exit code.
-pub(crate) struct Ran {
+pub(crate) struct CommandResult {
     pub(crate) code: Option<i32>,
     pub(crate) out: String,
     pub(crate) err: String,
@@ -221,14 +221,14 @@ pub(crate) fn run_and_end(words: &[&str], signal: u32) -> Option<i32> {
 }
 
 /// Runs the program with nothing on its standard input.
-pub(crate) fn run(words: &[&str]) -> Ran {
+pub(crate) fn run(words: &[&str]) -> CommandResult {
     let Output { status, stdout, stderr } =
         Command::new(PROGRAM).args(words).stdin(Stdio::null()).output().expect("the program runs");
     let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
-    Ran { code: status.code(), out: text(stdout), err: text(stderr) }
+    CommandResult { code: status.code(), out: text(stdout), err: text(stderr) }
 }
 
-impl Ran {
+impl CommandResult {
     /// Asserts success.
     pub(crate) fn ok(self) -> Self {
         assert_eq!(self.code, Some(0), "{}{}", self.out, self.err);
