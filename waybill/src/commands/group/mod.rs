@@ -63,8 +63,6 @@ attempt count, earlier ones count as consumed, and late acknowledgements have no
 redriven dead letter is a copy in the same topic, so a group that moves back before both the
 original and the copy receives both.
 
-A dead letter that was redriven is a message of the topic like the one that it is a copy of: a group that goes back to before both gets both.
-
 Examples:
   waybill group reset --group billing --topic orders --to earliest --dry-run
   waybill group reset --group billing --topic orders --to 2h

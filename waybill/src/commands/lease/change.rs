@@ -214,7 +214,7 @@ mod tests {
         let failed = [("SYSTEM_BUSY".to_owned(), 1), ("no answer".to_owned(), 1)];
         assert_eq!(outcome.failed, failed.into());
         outcome.found = 6;
-        let wanted = "3 of 6 leases released\n1 was over before\n1 failed: SYSTEM_BUSY\n1 failed: no answer\n";
+        let wanted = "3 of 6 leases released\n1 was already over\n1 failed: SYSTEM_BUSY\n1 failed: no answer\n";
         assert_eq!(text(&outcome, LeaseChange::Release), wanted);
     }
 
