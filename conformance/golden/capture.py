@@ -70,11 +70,11 @@ class Golden:
     def write(self):
         (self.out / "index.json").write_text(json.dumps(self.index, indent=1, ensure_ascii=False) + "\n")
         lines = ["# Golden bytes of Apache RocketMQ 5.5.0", "",
-                 "Written by `conformance/golden/capture.py`; its head says what `ask`, `relay` and `binary` mean.",
-                 "`index.json` has what an independent decoder (Python, `conformance/remoting.py` and `capture.py`) reads in each",
+                 "`conformance/golden/capture.py` generates this folder and explains `ask`, `relay` and `binary`.",
+                 "`index.json` holds the output of an independent Python decoder (`conformance/remoting.py`) for each",
                  "file: header fields, length and CRC32 of the body; for messages every field, bytes as base64.",
-                 "A frame file holds one whole frame, length field included. Times, offsets and ports are those of the",
-                 "day; nothing may depend on them but through `index.json`.", "",
+                 "A frame file holds one whole frame, length field included. Times, offsets and ports change with",
+                 "every capture, so tests must take them from `index.json`.", "",
                  "| file | bytes | what | how |", "|---|---|---|---|"]
         lines += [f"| `{n}` | {size} | {what} | {how} |" for n, size, what, how in self.rows]
         (self.out / "README.md").write_text("\n".join(lines) + "\n")
