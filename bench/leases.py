@@ -31,6 +31,24 @@ LEFT_BEHIND = 10_000
 ENTRIES_MAX = 1024
 CHANGE, BATCH_CHANGE = 200053, 200153
 SYNCS = "waybill_store_syncs_total"
+HEAD = """# Extending leases
+
+`bench/run --only leases` generates this page; [the results](RESULTS.md#commands-and-hardware) name
+the hardware. Apache keeps its leases in RocksDB (`popConsumerKVServiceInit`,
+`popConsumerKVServiceEnable`), which syncs every write in any flush mode. The fair comparison is
+therefore Waybill's default, SYNC_FLUSH.
+
+Each cell is the median of the rounds, with the lowest and highest in parentheses. Latency is per
+request, whether for one message or a batch. Waybill counts its own syncs; strace counts Apache's in
+a separate run.
+"""
+SWEEP_HEAD = f"""## How many batches in flight
+
+This table uses batches of {BAR_N} against Waybill's broker with SYNC_FLUSH. Concurrent batches
+share a sync, but each waits longer. The sidecar allows four per target
+(`BATCHES_OF_TARGET_IN_FLIGHT`). Further entries enlarge the next batch, up to 1,024, which gains
+more than extra small batches would.
+"""
 DETAILS = paths.HERE / "LEASES.md"
 MEMORY = "/dev/shm"
 
@@ -201,10 +219,7 @@ def details(seen, synced, swept):
             cells.append([str(n), {"Waybill": "Waybill, SYNC_FLUSH", ASYNC: "Waybill, ASYNC_FLUSH"}.get(kind.server, "Apache, RocksDB"),
                           kind.name(n), spread(rates(reports)), spread([l["p50"] for l in latencies]), spread([l["p99"] for l in latencies]),
                           spread([against.micros(report) for report in reports]), spread(counted)])
-    return "\n".join(["# Extending leases", "", *__doc__.splitlines()[2:],
-                      "Written by `bench/run --only leases`: the median of the rounds and, in parentheses, the lowest and the highest. Latency is that",
-                      "of a request, of one message or of a batch. Syncs are Waybill's own count; of Apache's broker, strace's, in a run of its own.",
-                      "", *page.table(columns, cells), "", *sweep_lines(swept)]) + "\n"
+    return "\n".join([HEAD, *page.table(columns, cells), "", *sweep_lines(swept)]) + "\n"
 
 
 def sweep_lines(swept):
@@ -216,11 +231,7 @@ def sweep_lines(swept):
         counted = [value for report in reports if (value := per_batch(report, Kind("Waybill", "batch", in_flight))) is not None]
         cells.append([str(in_flight), spread(rates(reports)), spread([l["p50"] for l in latencies]), spread([l["p99"] for l in latencies]),
                       spread([against.micros(report) for report in reports]), spread(counted)])
-    return ["## How many batches in flight", "",
-            f"Batches of {BAR_N} at Waybill's broker with SYNC_FLUSH, alternated. More in flight share a sync, and each waits longer for it.",
-            "The sidecar has at most 4 of a target in flight (`BATCHES_OF_TARGET_IN_FLIGHT`), which is well past one, whose time the disk",
-            "alone decides. It does not need more to be fast: what arrives while 4 are under way makes the next batch larger, up to 1,024,",
-            "and large batches do more than many small ones (see above).", "", *page.table(columns, cells)]
+    return [SWEEP_HEAD, *page.table(columns, cells)]
 
 
 def without_disk(effort):

@@ -1,74 +1,67 @@
-"""RESULTS.md: the latest rows of every stage, whenever each was measured, and a short history."""
+"""Writes RESULTS.md: the latest rows of every stage, and how each stage was measured."""
 
-import datetime
 import os
 import subprocess
 
 import paths
 import usage
 
-HEAD = """# Results
+HEAD = """# Benchmark results
 
-Written by `make bench` (`bench/run`; `bench/run --help` for parts of it). Not to be edited: what a run measures replaces what
-stood here.
-
-Waybill's broker and sidecar and Apache RocketMQ 5.5.0's name server, broker and cluster-mode proxy run side by side on loopback.
-The same load generator, `waybill bench`, over gRPC and on the same cores, with the same payloads and the same flush mode, measures
-one after the other in every round: A B A B …, after a round that is thrown away. Each server process
-and the load generator have a session of their own, all with the same precedence over what else runs on the machine. Server CPU is that of all processes of a server, from `/proc/<pid>/stat`.
-A cell is the median of the rounds and, in parentheses, the lowest and the highest. A ratio is Waybill's value divided by the other's
-in the same round. The median is held against the bar.
-
-A row stays until its stage is measured again. Its commit is marked † if the last run was of another one, and ends in `-dirty` if what
-was built or what measured had changes that were not committed: such a row proves nothing about the commit. Which command measured it
-is in the history below, under the same time. All of it was measured on the machine that the last run names.
+[`make bench`](README.md) generates this page; do not edit it. Each cell is the median of the
+rounds, with the lowest and highest in parentheses. A ratio is Waybill's value divided by the
+other's in the same round. The bar is the target for the median.
 """
-FOOT = """Rows without a bar say more about the row above. Flush is `async` on both sides unless a row says `sync`, which is Waybill's
-default. While one server is measured, the processes of the other are paused (SIGSTOP), except for `idle`, which looks at both at once.
-`leases` asks the brokers themselves, over remoting: Waybill's with `sync` flush unless a row says `async`, Apache's with its leases in
-RocksDB; all sizes, with latencies, CPU and syncs, are in `bench/LEASES.md`. `latency` is of Waybill alone, with and without its sidecar.
-Instruction counts are kept apart, in `instructions.json`: `bench/run --instructions` fails if one rises by more than 5 %.
+FOOT = """## Method
+
+Waybill's broker and sidecar run on loopback beside Apache RocketMQ 5.5.0's name server, broker and
+cluster-mode proxy. After a warm-up round, `waybill bench` loads the two in turn over gRPC, on the
+same cores and with the same payloads. The other server is paused meanwhile (SIGSTOP), except in
+`idle`. Each process has its own session and the same priority. Server CPU is the sum over a
+server's processes, from `/proc/<pid>/stat`.
+
+- Both sides flush asynchronously unless a row says `sync`, which is Waybill's default.
+- `leases` calls the brokers directly over remoting. Waybill flushes synchronously unless a row says
+  `async`, and Apache keeps its leases in RocksDB. [LEASES.md](LEASES.md) has the details.
+- `latency` compares Waybill with and without its sidecar.
+- In `delay`, Apache gets a tenth as many messages, so lateness is not directly comparable.
+
+## Commands and hardware
+
+A commit that ends in `-dirty` had uncommitted changes, so its figures may not be reproducible.
 """
-COLUMNS = ["measured", "Waybill", "Apache (store: a plain file)", "ratio", "bar", "met", "when", "commit"]
-HISTORY = ["when", "commit", "command", "medians of the rows with a bar: Waybill's, or the ratio (×)"]
-HISTORY_MAX = 12
+COLUMNS = ["measured", "Waybill", "Apache (store: a plain file)", "ratio", "bar", "met"]
+SOURCES = ["stage", "command", "commit", "machine"]
 # What a result depends on.
 MEASURED = ["protocol", "ops", "net", "broker", "sidecar", "waybill", "Cargo.toml", "Cargo.lock", "bench/run", "bench/*.py", "scripts",
             "conformance/apache"]
-OTHER = " †"
 
 
 class Run:
-    """One run of the command: when it began, and what it measures, which what is edited meanwhile does not change."""
+    """One run: its command, and the commit as it was when the run began."""
 
     def __init__(self, command):
         self.command, self.commit = command, built_from()
-        self.when = datetime.datetime.now().strftime("%Y-%m-%d %H:%M")
 
 
 def write(order, results, run, others):
-    """Puts {stage: rows} into the page; once more as often as there are more. `order`: all stages; `others`: cores that everybody else used,
-    a number a measurement."""
-    rows, history = read()
-    when, commit, command = run.when, run.commit, run.command
-    for stage, measured in results.items():
-        rows = [row for row in rows if stage_of(row) != stage] + [[*row.cells(), when, commit] for row in measured]
-    rows.sort(key=lambda row: order.index(stage_of(row)) if stage_of(row) in order else len(order))
-    rows = [[*row[:-1], marked(row[-1], commit)] for row in rows]
-    entry = [when, commit, f"`{command}`"]
-    # What this run wrote before is part of what it writes now.
-    history = [[*entry, medians(results)], *[other for other in history if other[:3] != entry]][:HISTORY_MAX]
-    noise = f", where all others used {min(others):.1f} to {max(others):.1f} cores meanwhile" if others else ""
-    last = (f"Last run: {when}, `{command}`, commit {commit}, {output('rustc', '--version')}; on {usage.describe()}{noise}; "
-            f"load average at the end {os.getloadavg()[0]:.1f}.")
-    parts = [HEAD, last, "", *table(COLUMNS, rows), "", FOOT, "## History", "", *table(HISTORY, history)]
+    """Replaces the rows of the stages in `results`, {stage: rows}.
+
+    `order` lists all stages; `others` has the cores that other processes used in each measurement.
+    """
+    rows, sources = read()
+    machine = f"{usage.describe()}, {output('rustc', '--version')}, load {os.getloadavg()[0]:.1f}"
+    if others:
+        machine += f"; other processes used {min(others):.1f} to {max(others):.1f} cores"
+    rows = [row for row in rows if stage_of(row) not in results]
+    rows += [row.cells() for measured in results.values() for row in measured]
+    sources = [row for row in sources if stage_of(row) not in results]
+    sources += [[stage, f"`{run.command}`", run.commit, machine] for stage in results]
+    rank = {stage: number for number, stage in enumerate(order)}
+    for lines in (rows, sources):
+        lines.sort(key=lambda row: rank.get(stage_of(row), len(order)))
+    parts = [HEAD, *table(COLUMNS, rows), "", FOOT, *table(SOURCES, sources)]
     paths.PAGE.write_text("\n".join(parts) + "\n")
-
-
-def marked(commit, last):
-    """The commit of a row, with a mark unless it is that of the last run."""
-    commit = commit.removesuffix(OTHER)
-    return commit if commit == last else commit + OTHER
 
 
 def built_from():
@@ -78,9 +71,9 @@ def built_from():
 
 
 def read():
-    """The rows and the history that the page has now."""
+    """Returns the page's two tables: the results, and the source of each stage."""
     text = paths.PAGE.read_text() if paths.PAGE.exists() else ""
-    before, _, after = text.partition("## History")
+    before, _, after = text.partition("## Method")
     return parse(before), parse(after)
 
 
@@ -98,12 +91,6 @@ def table(columns, rows):
 def stage_of(row):
     """The stage that measured a row, which its name begins with."""
     return row[0].partition(":")[0].partition(",")[0]
-
-
-def medians(results):
-    """The rows with a bar, in a line."""
-    return "; ".join(f"{row.name} {row.median():.3g}{' ×' if row.bar.of_ratio else ''}"
-                     for rows in results.values() for row in rows if row.met() is not None)
 
 
 def output(*command):

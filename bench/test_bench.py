@@ -67,10 +67,11 @@ class Page(unittest.TestCase):
             page.write(order, {"start": [Row("start: x", "ms", [400], None, Bar(500))], "sync": [Row("sync, send: y", "", [1])]}, one, [])
             page.write(order, {"send": [Row("send: z", "/s", [6], [2], Bar(3, False, True))]}, two, [0.5, 1.5])
             page.write(order, {"start": [Row("start: x", "ms", [300], None, Bar(500))]}, three, [])
-            rows, history = page.read()
+            rows, sources = page.read()
             self.assertEqual([row[:2] for row in rows], [["send: z, /s", "6.00"], ["sync, send: y", "1.00"], ["start: x, ms", "300"]])
-            self.assertEqual([row[3] for row in history], ["start: x 300", "send: z 3 ×", "start: x 400"])
-            self.assertEqual([row[2] for row in history], ["`three`", "`two`", "`one`"])
+            self.assertEqual([row[:2] for row in sources],
+                             [["send", "`two`"], ["sync", "`one`"], ["start", "`three`"]])
+            self.assertIn("0.5 to 1.5 cores", sources[0][3])
 
     def test_what_was_measured_before_a_stage_failed_is_there(self):
         stages = {"store": lambda *_: ([Row("store: x", "", [1], None, Bar(2))], {"raw": 1}),
@@ -84,20 +85,18 @@ class Page(unittest.TestCase):
                 mock.patch.object(sys, "argv", ["bench/run", "--no-build", "--only", "store,start,memory"]):
             with self.assertRaises(SystemExit):
                 bench.main()
-            rows, history = page.read()
+            rows, sources = page.read()
             self.assertEqual([row[:2] for row in rows], [["store: x", "1.00"], ["start: y", "3.00"]])
-            self.assertEqual([row[2:] for row in history], [["`bench/run --no-build --only store,start,memory`", "store: x 1; start: y 3"]])
+            command = "`bench/run --no-build --only store,start,memory`"
+            self.assertEqual([row[:2] for row in sources], [["store", command], ["start", command]])
             self.assertEqual(json.loads(paths.RAW.read_text())["stages"], {"store": {"raw": 1}, "start": {"raw": 2}})
 
-    def test_rows_of_other_commits_are_marked(self):
+    def test_each_stage_names_the_commit_it_was_measured_at(self):
         with tempfile.TemporaryDirectory() as folder, mock.patch.object(paths, "PAGE", pathlib.Path(folder) / "RESULTS.md"):
             for commit, stage in (("aaa", "send"), ("bbb-dirty", "start"), ("bbb-dirty", "idle"), ("ccc", "idle")):
                 with mock.patch.object(page, "built_from", lambda commit=commit: commit):
                     page.write(["send", "start", "idle"], {stage: [Row(f"{stage}: x", "ms", [1])]}, page.Run("run"), [])
-            self.assertEqual([row[-1] for row in page.read()[0]], ["aaa †", "bbb-dirty †", "ccc"])
-            with mock.patch.object(page, "built_from", lambda: "aaa"):
-                page.write(["send", "start", "idle"], {}, page.Run("run"), [])
-            self.assertEqual([row[-1] for row in page.read()[0]], ["aaa", "bbb-dirty †", "ccc †"])
+            self.assertEqual([row[2] for row in page.read()[1]], ["aaa", "bbb-dirty", "ccc"])
 
 
 class Instructions(unittest.TestCase):
