@@ -7,7 +7,7 @@ metadata:
 spec:
   replicas: 3
   storage:
-    # Bytes a second × 72 hours ÷ 0.75: docs/operations.md. It may grow later where the storage class allows it.
+    # Bytes a second × 72 hours ÷ 0.75: docs/retention.md. It may grow later where the storage class allows it.
     size: 20Gi
     # Volumes outlive the Broker; `Delete` would take them along.
     reclaim: Retain
