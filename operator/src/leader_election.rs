@@ -16,7 +16,7 @@ use tracing::{debug, info, warn};
 use waybill_ops::clock::Clock;
 
 use crate::api::FIELD_MANAGER;
-use crate::leadership_fence::{Asked, Term};
+use crate::leadership_fence::{RenewalAttempt, LeadershipFence};
 
 /// The name of the Lease.
 pub const LEASE: &str = "waybill-operator";
@@ -25,19 +25,19 @@ pub const LEASE: &str = "waybill-operator";
 #[derive(Debug, Clone, Copy)]
 pub struct Timing {
     /// A Lease that was not renewed for so long is free.
-    pub lasts: Duration,
+    pub duration: Duration,
     /// From one renewal to the next. A third of the above lets two of them fail.
     pub renew: Duration,
     /// From one look at somebody else's Lease to the next.
-    pub look: Duration,
+    pub poll: Duration,
 }
 
 impl Default for Timing {
     fn default() -> Self {
         Self {
-            lasts: Duration::from_secs(15),
+            duration: Duration::from_secs(15),
             renew: Duration::from_secs(5),
-            look: Duration::from_secs(2),
+            poll: Duration::from_secs(2),
         }
     }
 }
@@ -45,7 +45,7 @@ impl Default for Timing {
 /// Somebody else leads now, or the API server could not be reached for so long that somebody else may.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("another operator leads, or may lead, now")]
-pub struct Lost;
+pub struct LeadershipLost;
 
 /// A candidate.
 pub struct Election {
@@ -53,7 +53,7 @@ pub struct Election {
     identity: String,
     clock: Arc<dyn Clock>,
     timing: Timing,
-    term: Term,
+    fence: LeadershipFence,
 }
 
 impl std::fmt::Debug for Election {
@@ -63,9 +63,9 @@ impl std::fmt::Debug for Election {
 }
 
 /// The Lease as it was seen last, and since when it is so. Clocks of other machines are not believed.
-type Seen = Option<(String, Instant)>;
+type ObservedLease = Option<(String, Instant)>;
 
-enum Taken {
+enum LeaseOwner {
     /// It is ours.
     Ours,
     /// It is this one's.
@@ -83,14 +83,14 @@ impl Election {
         clock: Arc<dyn Clock>,
         timing: Timing,
     ) -> Self {
-        let term = Term::of(timing.lasts, clock.clone());
-        Self { api: Api::namespaced(client, namespace), identity, clock, timing, term }
+        let fence = LeadershipFence::new(timing.duration, clock.clone());
+        Self { api: Api::namespaced(client, namespace), identity, clock, timing, fence }
     }
 
     /// For how long this one certainly leads.
     #[must_use]
-    pub fn term(&self) -> Term {
-        self.term.clone()
+    pub fn fence(&self) -> LeadershipFence {
+        self.fence.clone()
     }
 
     /// Waits for the Lease, does `work` while it holds it, and gives it up afterwards. `work` is given a token that is cancelled with
@@ -98,7 +98,7 @@ impl Election {
     ///
     /// # Errors
     /// [`Lost`].
-    pub async fn lead<F, W>(self, stop: &CancellationToken, work: F) -> Result<(), Lost>
+    pub async fn lead<F, W>(self, stop: &CancellationToken, work: F) -> Result<(), LeadershipLost>
     where
         F: FnOnce(CancellationToken) -> W,
         W: Future<Output = ()>,
@@ -106,48 +106,48 @@ impl Election {
         let mut seen = None;
         let mut renewed = tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            asked = self.until_ours(&mut seen) => asked,
+            attempt = self.acquire(&mut seen) => attempt,
         };
         info!(identity = self.identity, "leads");
-        self.term.renewed(&renewed);
+        self.fence.record_renewal(&renewed);
         let mut work = std::pin::pin!(work(stop.child_token()));
         loop {
             tokio::select! {
                 () = &mut work => break,
                 () = sleep(self.timing.renew) => {}
             }
-            let asked = self.term.asks();
-            match timeout(self.timing.renew, self.take(&mut seen)).await {
-                Ok(Ok(Taken::Ours)) => {
-                    self.term.renewed(&asked);
-                    renewed = asked;
+            let attempt = self.fence.begin_renewal();
+            match timeout(self.timing.renew, self.try_acquire(&mut seen)).await {
+                Ok(Ok(LeaseOwner::Ours)) => {
+                    self.fence.record_renewal(&attempt);
+                    renewed = attempt;
                 }
-                Ok(Ok(Taken::Theirs(holder))) => {
+                Ok(Ok(LeaseOwner::Theirs(holder))) => {
                     warn!(holder, "the lease was taken over");
-                    self.term.ends();
-                    return Err(Lost);
+                    self.fence.close();
+                    return Err(LeadershipLost);
                 }
                 Ok(Err(error)) => warn!(%error, "the lease could not be renewed"),
                 Err(_elapsed) => warn!("the lease could not be renewed in time"),
             }
             // With what the next renewal may take, it would be too late to notice then.
-            if renewed.elapsed() + self.timing.renew >= self.timing.lasts {
-                return Err(Lost);
+            if renewed.elapsed() + self.timing.renew >= self.timing.duration {
+                return Err(LeadershipLost);
             }
         }
-        self.term.ends();
-        self.give_up().await;
+        self.fence.close();
+        self.release().await;
         Ok(())
     }
 
     /// When the Lease was asked for that is ours now.
-    async fn until_ours(&self, seen: &mut Seen) -> Asked {
+    async fn acquire(&self, seen: &mut ObservedLease) -> RenewalAttempt {
         let mut known = None;
         loop {
-            let asked = self.term.asks();
-            match timeout(self.timing.lasts, self.take(seen)).await {
-                Ok(Ok(Taken::Ours)) => return asked,
-                Ok(Ok(Taken::Theirs(holder))) => {
+            let attempt = self.fence.begin_renewal();
+            match timeout(self.timing.duration, self.try_acquire(seen)).await {
+                Ok(Ok(LeaseOwner::Ours)) => return attempt,
+                Ok(Ok(LeaseOwner::Theirs(holder))) => {
                     if known.as_ref() != Some(&holder) {
                         info!(holder, "another operator leads");
                         known = Some(holder);
@@ -156,12 +156,12 @@ impl Election {
                 Ok(Err(error)) => debug!(%error, "the lease could not be taken"),
                 Err(_elapsed) => warn!("the API server does not answer"),
             }
-            sleep(self.timing.look).await;
+            sleep(self.timing.poll).await;
         }
     }
 
     /// Takes or renews the Lease if it is ours, free or left behind.
-    async fn take(&self, seen: &mut Seen) -> Result<Taken, kube::Error> {
+    async fn try_acquire(&self, seen: &mut ObservedLease) -> Result<LeaseOwner, kube::Error> {
         let Some(lease) = self.api.get_opt(LEASE).await? else {
             let new = json!({ "metadata": { "name": LEASE }, "spec": self.spec(true, 0) });
             let new: Lease = serde_json::from_value(new).map_err(kube::Error::SerdeError)?;
@@ -174,18 +174,18 @@ impl Election {
                     &new,
                 )
                 .await?;
-            return Ok(Taken::Ours);
+            return Ok(LeaseOwner::Ours);
         };
         let version = lease.resource_version().unwrap_or_default();
         let known = seen.as_ref().filter(|(known, _)| *known == version).map(|(_, since)| *since);
         let since = known.unwrap_or_else(|| seen.insert((version.clone(), Instant::now())).1);
         let spec = lease.spec.unwrap_or_default();
         let holder = spec.holder_identity.unwrap_or_default();
-        let lasts = spec.lease_duration_seconds.and_then(|seconds| u64::try_from(seconds).ok());
-        let lasts = lasts.map_or(self.timing.lasts, Duration::from_secs);
+        let duration = spec.lease_duration_seconds.and_then(|seconds| u64::try_from(seconds).ok());
+        let duration = duration.map_or(self.timing.duration, Duration::from_secs);
         let ours = holder == self.identity;
-        if !ours && !holder.is_empty() && since.elapsed() < lasts {
-            return Ok(Taken::Theirs(holder));
+        if !ours && !holder.is_empty() && since.elapsed() < duration {
+            return Ok(LeaseOwner::Theirs(holder));
         }
         let transitions = spec.lease_transitions.unwrap_or(0).saturating_add(i32::from(!ours));
         // The version makes sure that of two that take it only one succeeds.
@@ -193,14 +193,14 @@ impl Election {
         let params =
             PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         self.api.patch(LEASE, &params, &Patch::Merge(patch)).await?;
-        Ok(Taken::Ours)
+        Ok(LeaseOwner::Ours)
     }
 
     fn spec(&self, acquired: bool, transitions: i32) -> Value {
         let now = Timestamp::from_millisecond(self.clock.now_ms()).unwrap_or(Timestamp::UNIX_EPOCH);
         let mut spec = json!({
             "holderIdentity": self.identity,
-            "leaseDurationSeconds": self.timing.lasts.as_secs().max(1),
+            "leaseDurationSeconds": self.timing.duration.as_secs().max(1),
             "renewTime": MicroTime(now),
             "leaseTransitions": transitions,
         });
@@ -211,7 +211,7 @@ impl Election {
     }
 
     /// So that nobody has to wait for it to run out.
-    async fn give_up(&self) {
+    async fn release(&self) {
         let release = async {
             let lease = self.api.get(LEASE).await?;
             if lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_ref())

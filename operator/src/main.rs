@@ -20,13 +20,13 @@ use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 use waybill_net::listen::listen;
-use waybill_operator::admin::{self, Hanging, Limits};
+use waybill_operator::admin::{self, UnresponsiveBrokers, Limits};
 use waybill_operator::api::ImagePullPolicy;
 use waybill_operator::leader_election::{Election, Timing};
-use waybill_operator::leadership_fence::Term;
+use waybill_operator::leadership_fence::LeadershipFence;
 use waybill_operator::manifests::{Images, Policies};
 use waybill_operator::metrics::Metrics;
-use waybill_operator::reconcile::{Context, Deleting, Events, Pace, Rollouts, UnwrittenUsers};
+use waybill_operator::reconcile::{Context, PendingDeletions, Events, Intervals, Rollouts, UnwrittenUsers};
 use waybill_operator::webhook::{self, Source, Webhook};
 use waybill_operator::{Scope, crds, names, run};
 use waybill_ops::admin::Admin;
@@ -35,7 +35,7 @@ use waybill_ops::logs::{self, LogFormat};
 use waybill_ops::signal;
 
 /// Pause between two questions which API groups there are.
-const DISCOVER_AGAIN: Duration = Duration::from_secs(2);
+const DISCOVERY_RETRY: Duration = Duration::from_secs(2);
 /// Names that are looked up at once; more wait.
 const LOOKUPS: usize = 8;
 /// The stack of a thread that looks names up, bytes.
@@ -128,9 +128,9 @@ fn policies(text: &str) -> Result<Policies, String> {
     serde_json::from_str(text).map_err(|error| error.to_string())
 }
 
-fn pull_policy(word: &str) -> Result<ImagePullPolicy, String> {
+fn pull_policy(text: &str) -> Result<ImagePullPolicy, String> {
     let all = [ImagePullPolicy::Always, ImagePullPolicy::IfNotPresent, ImagePullPolicy::Never];
-    let known = all.into_iter().find(|policy| policy.word() == word);
+    let known = all.into_iter().find(|policy| policy.as_str() == text);
     known.ok_or_else(|| "allowed are Always, IfNotPresent and Never".to_owned())
 }
 
@@ -195,11 +195,11 @@ async fn start(args: RunArgs) -> Result<(), String> {
         client,
         clock: Arc::new(SystemClock::new()),
         limits: Limits::default(),
-        hanging: Hanging::default(),
-        deleting: Deleting::default(),
+        unresponsive: UnresponsiveBrokers::default(),
+        pending_deletions: PendingDeletions::default(),
         unwritten_users: UnwrittenUsers::default(),
         rollouts: Rollouts::default(),
-        term: Term::default(),
+        fence: LeadershipFence::default(),
         address: Arc::new(names::remoting),
         configuration: Arc::new(|address| {
             async move { admin::configuration(&address).await }.boxed()
@@ -214,7 +214,7 @@ async fn start(args: RunArgs) -> Result<(), String> {
         metrics,
         scope: scope.clone(),
         policies: args.network_policies.map(Arc::new),
-        pace: Pace::default(),
+        intervals: Intervals::default(),
     };
     let namespace = args.leader_election_namespace.or_else(|| variable("POD_NAMESPACE"));
     let election = Election::new(
@@ -240,20 +240,20 @@ async fn start(args: RunArgs) -> Result<(), String> {
     );
     let leading = {
         let stop = stop.clone();
-        let term = if args.leader_election { election.term() } else { Term::default() };
-        let client = term.fence(context.client.clone());
-        let context = Context { events: Events::new(client.clone()), client, term, ..context };
+        let fence = if args.leader_election { election.fence() } else { LeadershipFence::default() };
+        let client = fence.guard(context.client.clone());
+        let context = Context { events: Events::new(client.clone()), client, fence, ..context };
         async move {
             let work = |stop: CancellationToken| async move {
-                context.metrics.leads();
+                context.metrics.set_leading();
                 let certificates = async {
                     if let Some(webhook) = webhook {
-                        webhook::keep_certificates(context.clone(), webhook, stop.clone()).await;
+                        webhook::run_certificate_renewal(context.clone(), webhook, stop.clone()).await;
                     }
                 };
                 futures::future::join(run(scope, context.clone(), stop.clone()), certificates)
                     .await;
-                context.metrics.leads_no_more();
+                context.metrics.clear_leading();
             };
             if args.leader_election {
                 return election.lead(&stop, work).await;
@@ -289,9 +289,9 @@ async fn to_api_server(metrics: &Metrics) -> Result<Client, Box<dyn std::error::
 }
 
 /// Waits for the API server if that is to tell it.
-async fn cluster_chooses_users(said: PodUsers, client: &Client) -> bool {
+async fn cluster_chooses_users(specified: PodUsers, client: &Client) -> bool {
     loop {
-        match said {
+        match specified {
             PodUsers::Operator => return false,
             PodUsers::Cluster => return true,
             PodUsers::Auto => match client.list_api_groups().await {
@@ -301,7 +301,7 @@ async fn cluster_chooses_users(said: PodUsers, client: &Client) -> bool {
                 Err(error) => warn!(%error, "cannot list the API groups, retrying"),
             },
         }
-        tokio::time::sleep(DISCOVER_AGAIN).await;
+        tokio::time::sleep(DISCOVERY_RETRY).await;
     }
 }
 

@@ -24,35 +24,35 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 use tower::{Layer, Service};
 
-use crate::api::{ConditionStatus, ConditionType, Told};
+use crate::api::{ConditionStatus, ConditionType, HasConditions};
 
 /// Upper bounds of the buckets of a reconciliation's time, seconds.
 const RECONCILIATION_S: [f64; 8] = [0.005, 0.02, 0.1, 0.5, 2.0, 5.0, 15.0, 60.0];
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OfController {
+struct ControllerLabels {
     controller: Cow<'static, str>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Ended {
+struct ReconciliationLabels {
     controller: Cow<'static, str>,
     outcome: &'static str,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Asked {
+struct RequestLabels {
     method: &'static str,
     code: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Admitted {
+struct AdmissionLabels {
     answer: &'static str,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, EncodeLabelSet)]
-struct Telling {
+struct ResourceLabels {
     kind: Cow<'static, str>,
     state: &'static str,
     reason: String,
@@ -72,17 +72,17 @@ pub(crate) enum Admission {
 }
 
 /// Adds resources of one kind to their numbers.
-type Count = Box<dyn Fn(&mut BTreeMap<Telling, i64>) + Send + Sync>;
+type ResourceCounter = Box<dyn Fn(&mut BTreeMap<ResourceLabels, i64>) + Send + Sync>;
 
 /// Everything that is counted. Cheap to clone.
 #[derive(Clone)]
 pub struct Metrics {
     leading: Gauge,
-    reconciliations: Family<Ended, Counter>,
-    took: Family<OfController, Histogram, fn() -> Histogram>,
-    requests: Family<Asked, Counter>,
-    admissions: Family<Admitted, Counter>,
-    resources: Arc<Mutex<Vec<Count>>>,
+    reconciliations: Family<ReconciliationLabels, Counter>,
+    durations: Family<ControllerLabels, Histogram, fn() -> Histogram>,
+    requests: Family<RequestLabels, Counter>,
+    admissions: Family<AdmissionLabels, Counter>,
+    resources: Arc<Mutex<Vec<ResourceCounter>>>,
 }
 
 impl fmt::Debug for Metrics {
@@ -96,7 +96,7 @@ impl Default for Metrics {
         Self {
             leading: Gauge::default(),
             reconciliations: Family::default(),
-            took: Family::new_with_constructor(|| Histogram::new(RECONCILIATION_S)),
+            durations: Family::new_with_constructor(|| Histogram::new(RECONCILIATION_S)),
             requests: Family::default(),
             admissions: Family::default(),
             resources: Arc::default(),
@@ -107,7 +107,7 @@ impl Default for Metrics {
 impl Metrics {
     /// Adds everything to `registry`.
     pub fn register(&self, registry: &mut Registry) {
-        let Self { leading, reconciliations, took, requests, admissions, resources } = self.clone();
+        let Self { leading, reconciliations, durations, requests, admissions, resources } = self.clone();
         registry.register(
             "waybill_operator_leading",
             "1 while this operator is the one that works",
@@ -119,7 +119,7 @@ impl Metrics {
             reconciliations,
         );
         let help = "Time that a reconciliation took";
-        registry.register_with_unit("waybill_operator_reconciliation", help, Unit::Seconds, took);
+        registry.register_with_unit("waybill_operator_reconciliation", help, Unit::Seconds, durations);
         registry.register(
             "waybill_operator_api_requests",
             "Requests to the API server, by method and code of the answer",
@@ -130,23 +130,23 @@ impl Metrics {
             "New pods that the API server asked about, by what became of them",
             admissions,
         );
-        registry.register_collector(Box::new(Resources(resources)));
+        registry.register_collector(Box::new(ResourceCollector(resources)));
     }
 
     /// This operator works from now on.
-    pub fn leads(&self) {
+    pub fn set_leading(&self) {
         self.leading.set(1);
     }
 
     /// It does not any more, though it still answers the webhook for a moment.
-    pub fn leads_no_more(&self) {
+    pub fn clear_leading(&self) {
         self.leading.set(0);
     }
 
     /// What counts the requests of a client to the API server.
     #[must_use]
-    pub fn requests(&self) -> CountRequests {
-        CountRequests(self.clone())
+    pub fn requests(&self) -> CountingLayer {
+        CountingLayer(self.clone())
     }
 
     /// The same reconciliation, counted.
@@ -158,19 +158,19 @@ impl Metrics {
     where
         F: Future<Output = Result<Action, E>> + Send + 'static,
     {
-        let (reconciliations, took) = (self.reconciliations.clone(), self.took.clone());
+        let (reconciliations, durations) = (self.reconciliations.clone(), self.durations.clone());
         move |object, context| {
-            let (controller, reconciliations, took) =
-                (controller.clone(), reconciliations.clone(), took.clone());
+            let (controller, reconciliations, durations) =
+                (controller.clone(), reconciliations.clone(), durations.clone());
             let work = reconcile(object, context);
             async move {
                 let began = Instant::now();
                 let result = work.await;
                 let outcome = if result.is_ok() { "done" } else { "failed" };
                 reconciliations
-                    .get_or_create(&Ended { controller: controller.clone(), outcome })
+                    .get_or_create(&ReconciliationLabels { controller: controller.clone(), outcome })
                     .inc();
-                took.get_or_create(&OfController { controller })
+                durations.get_or_create(&ControllerLabels { controller })
                     .observe(began.elapsed().as_secs_f64());
                 result
             }
@@ -179,14 +179,14 @@ impl Metrics {
     }
 
     /// These resources are looked after.
-    pub(crate) fn look_at<K>(&self, known: Store<K>)
+    pub(crate) fn track<K>(&self, known: Store<K>)
     where
-        K: Resource<DynamicType = ()> + Told + Clone + Send + Sync + 'static,
+        K: Resource<DynamicType = ()> + HasConditions + Clone + Send + Sync + 'static,
     {
         self.resources.lock().push(Box::new(move |numbers| {
             for object in known.state() {
-                let (state, reason) = told(&*object);
-                *numbers.entry(Telling { kind: K::kind(&()), state, reason }).or_default() += 1;
+                let (state, reason) = state_of(&*object);
+                *numbers.entry(ResourceLabels { kind: K::kind(&()), state, reason }).or_default() += 1;
             }
         }));
     }
@@ -199,12 +199,12 @@ impl Metrics {
             Admission::Missed => "missed",
             Admission::Failed => "failed",
         };
-        self.admissions.get_or_create(&Admitted { answer }).inc();
+        self.admissions.get_or_create(&AdmissionLabels { answer }).inc();
     }
 }
 
 /// Which of its conditions holds, the worst of several, and why.
-fn told(object: &impl Told) -> (&'static str, String) {
+fn state_of(object: &impl HasConditions) -> (&'static str, String) {
     let holding =
         object.conditions().iter().filter(|condition| condition.status == ConditionStatus::True);
     let holds = holding.max_by_key(|condition| condition.kind);
@@ -222,15 +222,15 @@ fn told(object: &impl Told) -> (&'static str, String) {
 }
 
 /// Counts resources when it is asked.
-struct Resources(Arc<Mutex<Vec<Count>>>);
+struct ResourceCollector(Arc<Mutex<Vec<ResourceCounter>>>);
 
-impl fmt::Debug for Resources {
+impl fmt::Debug for ResourceCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Resources").finish_non_exhaustive()
+        f.debug_struct("ResourceCollector").finish_non_exhaustive()
     }
 }
 
-impl Collector for Resources {
+impl Collector for ResourceCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let mut numbers = BTreeMap::new();
         for count in self.0.lock().iter() {
@@ -252,24 +252,24 @@ impl Collector for Resources {
 
 /// Counts the requests of the client that it is put around.
 #[derive(Debug, Clone)]
-pub struct CountRequests(Metrics);
+pub struct CountingLayer(Metrics);
 
-impl<S> Layer<S> for CountRequests {
-    type Service = Counting<S>;
+impl<S> Layer<S> for CountingLayer {
+    type Service = CountingService<S>;
 
-    fn layer(&self, inner: S) -> Counting<S> {
-        Counting { inner, metrics: self.0.clone() }
+    fn layer(&self, inner: S) -> CountingService<S> {
+        CountingService { inner, metrics: self.0.clone() }
     }
 }
 
 /// Passes requests on, and counts them when they are answered.
 #[derive(Debug, Clone)]
-pub struct Counting<S> {
+pub struct CountingService<S> {
     inner: S,
     metrics: Metrics,
 }
 
-impl<S, B, R> Service<Request<B>> for Counting<S>
+impl<S, B, R> Service<Request<B>> for CountingService<S>
 where
     S: Service<Request<B>, Response = Response<R>>,
     S::Future: Send + 'static,
@@ -291,7 +291,7 @@ where
                 |_| "none".to_owned(),
                 |response| response.status().as_str().to_owned(),
             );
-            requests.get_or_create(&Asked { method, code }).inc();
+            requests.get_or_create(&RequestLabels { method, code }).inc();
             answer
         }
         .boxed()

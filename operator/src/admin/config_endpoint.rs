@@ -8,13 +8,13 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// The most bytes of an answer.
-const ANSWER_MAX: u64 = 1 << 20;
+const RESPONSE_MAX: u64 = 1 << 20;
 /// How long a pod may take for its whole answer.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Which configuration a program has in force.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct InForce {
+pub struct EffectiveConfig {
     /// The hash of the file as [`crate::hash::of`] makes it; empty without a file.
     pub hash: String,
     /// Why the file as it is now is not in force.
@@ -26,14 +26,14 @@ pub struct InForce {
 /// The answer to `/config` of brokers and sidecars, as far as it is used here.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Answer {
+struct ConfigResponse {
     #[serde(default)]
     needs_restart: Vec<String>,
-    file: File,
+    file: FileState,
 }
 
 #[derive(Deserialize)]
-struct File {
+struct FileState {
     hash: String,
     error: Option<String>,
 }
@@ -42,11 +42,11 @@ struct File {
 ///
 /// # Errors
 /// It does not answer, or something else than that; for people.
-pub async fn configuration(address: &str) -> Result<InForce, String> {
+pub async fn configuration(address: &str) -> Result<EffectiveConfig, String> {
     let body = get(address, "/config").await?;
-    let answer: Answer = serde_json::from_slice(&body)
+    let answer: ConfigResponse = serde_json::from_slice(&body)
         .map_err(|error| format!("its configuration cannot be read: {error}"))?;
-    Ok(InForce {
+    Ok(EffectiveConfig {
         hash: answer.file.hash,
         error: answer.file.error,
         needs_restart: answer.needs_restart,
@@ -58,7 +58,7 @@ pub async fn configuration(address: &str) -> Result<InForce, String> {
 /// # Errors
 /// There is no such answer within [`PATIENCE`]; for people.
 pub(crate) async fn get(address: &str, path: &str) -> Result<Vec<u8>, String> {
-    match timeout(PATIENCE, ask(address, path)).await {
+    match timeout(TIMEOUT, request(address, path)).await {
         Ok(Ok(answer)) => body_of(answer),
         Ok(Err(error)) => Err(error.kind().to_string()),
         Err(_elapsed) => Err("it does not answer in time".to_owned()),
@@ -66,7 +66,7 @@ pub(crate) async fn get(address: &str, path: &str) -> Result<Vec<u8>, String> {
 }
 
 /// HTTP/1.0: the answer ends where the connection ends.
-async fn ask(address: &str, path: &str) -> std::io::Result<Vec<u8>> {
+async fn request(address: &str, path: &str) -> std::io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(address).await?;
     stream
         .write_all(
@@ -75,7 +75,7 @@ async fn ask(address: &str, path: &str) -> std::io::Result<Vec<u8>> {
         )
         .await?;
     let mut answer = Vec::new();
-    stream.take(ANSWER_MAX).read_to_end(&mut answer).await?;
+    stream.take(RESPONSE_MAX).read_to_end(&mut answer).await?;
     Ok(answer)
 }
 

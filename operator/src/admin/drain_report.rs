@@ -7,31 +7,31 @@ use super::{AdminError, Connection};
 
 /// What is left, in words.
 #[must_use]
-pub(crate) fn in_words(left: &LeftBody) -> String {
+pub(crate) fn summary(report: &LeftBody) -> String {
     /// Topics that are named.
     const NAMED: usize = 5;
     let counts = [
-        (left.unread, "unread"),
-        (left.in_flight, "in flight"),
-        (left.delayed, "delayed"),
-        (left.half, "of open transactions"),
-        (left.dead_letters, "dead letters"),
+        (report.unread, "unread"),
+        (report.in_flight, "in flight"),
+        (report.delayed, "delayed"),
+        (report.half, "of open transactions"),
+        (report.dead_letters, "dead letters"),
     ];
-    let said: Vec<String> = counts
+    let parts: Vec<String> = counts
         .iter()
         .filter(|(count, _)| *count > 0)
         .map(|(n, what)| format!("{n} {what}"))
         .collect();
-    let named: Vec<&str> = left.topics.iter().take(NAMED).map(String::as_str).collect();
-    let more = if left.topics.len() > named.len() { " and others" } else { "" };
-    format!("{} (in {}{more})", said.join(", "), named.join(", "))
+    let named: Vec<&str> = report.topics.iter().take(NAMED).map(String::as_str).collect();
+    let more = if report.topics.len() > named.len() { " and others" } else { "" };
+    format!("{} (in {}{more})", parts.join(", "), named.join(", "))
 }
 
 /// Asks a broker what is left in it.
 ///
 /// # Errors
 /// The broker cannot be asked, or is of a version that does not know the question.
-pub(crate) async fn left(broker: &mut Connection) -> Result<LeftBody, AdminError> {
+pub(crate) async fn drain_report(broker: &mut Connection) -> Result<LeftBody, AdminError> {
     let answer = broker.demand(Command::request(own::COUNT_LEFT)).await?;
     answer
         .json()

@@ -10,7 +10,7 @@ use waybill_protocol::remoting::{
 };
 
 use super::connection::refusal;
-use super::{AdminError, Applied, Connection};
+use super::{AdminError, ApplyOutcome, Connection};
 
 /// What a group is to be like. Everything else about it stays as it is.
 #[derive(Debug, Clone, PartialEq)]
@@ -42,11 +42,11 @@ impl GroupSettings {
     ///
     /// # Errors
     /// The broker cannot be asked, or refuses.
-    pub async fn apply(&self, broker: &mut Connection) -> Result<Applied, AdminError> {
+    pub async fn apply(&self, broker: &mut Connection) -> Result<ApplyOutcome, AdminError> {
         let existing = look_up(broker, &self.name).await?;
-        let wanted = self.on_top_of(existing.clone().unwrap_or_default());
+        let wanted = self.overlay(existing.clone().unwrap_or_default());
         if existing.as_ref() == Some(&wanted) {
-            return Ok(Applied::Unchanged);
+            return Ok(ApplyOutcome::Unchanged);
         }
         let change = SubscriptionGroupConfig { attributes: self.attribute_changes(), ..wanted };
         broker
@@ -54,10 +54,10 @@ impl GroupSettings {
                 Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&change),
             )
             .await?;
-        Ok(if existing.is_some() { Applied::Changed } else { Applied::Created })
+        Ok(if existing.is_some() { ApplyOutcome::Changed } else { ApplyOutcome::Created })
     }
 
-    fn on_top_of(&self, mut config: SubscriptionGroupConfig) -> SubscriptionGroupConfig {
+    fn overlay(&self, mut config: SubscriptionGroupConfig) -> SubscriptionGroupConfig {
         config.group_name.clone_from(&self.name);
         config.consume_message_orderly = self.orderly;
         config.consume_enable = self.consume_enabled;

@@ -9,17 +9,17 @@ pub(crate) mod group;
 pub(crate) mod topic;
 mod unresponsive;
 
-pub use config_endpoint::{InForce, configuration};
+pub use config_endpoint::{EffectiveConfig, configuration};
 pub use connection::{BrokerConnector, Connection, Limits};
 pub(crate) use counts::counts;
-pub(crate) use drain_report::{in_words, left};
+pub(crate) use drain_report::{summary, drain_report};
 pub use group::GroupSettings;
 pub use topic::TopicSettings;
-pub use unresponsive::Hanging;
+pub use unresponsive::UnresponsiveBrokers;
 
 /// What became of a thing on a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Applied {
+pub enum ApplyOutcome {
     /// It was as it should be.
     Unchanged,
     /// It was not there.
@@ -30,7 +30,7 @@ pub enum Applied {
 
 /// What a deletion came to on a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Gone {
+pub enum DeleteOutcome {
     /// It is not there any more.
     Deleted,
     /// It has something in it, and was to go only if not.

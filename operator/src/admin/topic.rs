@@ -7,7 +7,7 @@ use waybill_protocol::remoting::{
 };
 
 use super::connection::refusal;
-use super::{AdminError, Applied, Connection, Gone};
+use super::{AdminError, ApplyOutcome, Connection, DeleteOutcome};
 
 /// The attribute that holds the message type.
 const MESSAGE_TYPE: &str = "message.type";
@@ -38,10 +38,10 @@ impl TopicSettings {
     ///
     /// # Errors
     /// The broker cannot be asked, or refuses.
-    pub async fn apply(&self, broker: &mut Connection) -> Result<Applied, AdminError> {
+    pub async fn apply(&self, broker: &mut Connection) -> Result<ApplyOutcome, AdminError> {
         let existing = look_up(broker, &self.name).await?.map(|(config, _delayed)| config);
-        if existing.as_ref().is_some_and(|existing| self.are_those_of(existing)) {
-            return Ok(Applied::Unchanged);
+        if existing.as_ref().is_some_and(|existing| self.matches(existing)) {
+            return Ok(ApplyOutcome::Unchanged);
         }
         let kept = existing.clone().unwrap_or_default();
         let mut attributes = format!("+{MESSAGE_TYPE}={}", self.message_type);
@@ -68,10 +68,10 @@ impl TopicSettings {
         broker
             .demand(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header))
             .await?;
-        Ok(if existing.is_some() { Applied::Changed } else { Applied::Created })
+        Ok(if existing.is_some() { ApplyOutcome::Changed } else { ApplyOutcome::Created })
     }
 
-    fn are_those_of(&self, config: &TopicConfig) -> bool {
+    fn matches(&self, config: &TopicConfig) -> bool {
         config.attributes.get(MESSAGE_TYPE).map_or(NORMAL, String::as_str) == self.message_type
             && config.read_queue_nums == self.read_queues
             && config.write_queue_nums == self.write_queues
@@ -113,7 +113,7 @@ pub(crate) async fn delete(
     broker: &mut Connection,
     name: &str,
     only_empty: bool,
-) -> Result<Gone, AdminError> {
+) -> Result<DeleteOutcome, AdminError> {
     let header = DeleteTopicRequestHeader {
         topic: name.to_owned(),
         only_if_empty: only_empty.then_some(true),
@@ -121,8 +121,8 @@ pub(crate) async fn delete(
     let answer =
         broker.ask(Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&header)).await?;
     match answer.code {
-        response::SUCCESS => Ok(Gone::Deleted),
-        own_response::TOPIC_NOT_EMPTY if only_empty => Ok(Gone::NotEmpty),
+        response::SUCCESS => Ok(DeleteOutcome::Deleted),
+        own_response::TOPIC_NOT_EMPTY if only_empty => Ok(DeleteOutcome::NotEmpty),
         _other => Err(refusal(&answer)),
     }
 }

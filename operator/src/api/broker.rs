@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{Condition, ImagePullPolicy, PodOverrides, PodState, Resources, Told};
+use super::{Condition, ImagePullPolicy, PodOverrides, PodState, Resources, HasConditions};
 
 /// Brokers that share their topics and groups, each a pod with its own volume.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, CustomResource, KubeSchema)]
@@ -273,7 +273,7 @@ impl Default for Storage {
     }
 }
 
-impl Told for Broker {
+impl HasConditions for Broker {
     fn conditions(&self) -> &[Condition] {
         self.status.as_ref().map_or(&[], |status| &status.conditions)
     }

@@ -101,7 +101,7 @@ impl Reason {
     /// Whether `condition` holds where this is the reason.
     #[must_use]
     pub fn holds(self, condition: ConditionType) -> bool {
-        let place = match self {
+        let active = match self {
             Self::Applied | Self::PodsReady => ConditionType::Ready,
             Self::BrokerUnreachable
             | Self::RollingOut
@@ -121,12 +121,12 @@ impl Reason {
             | Self::InjectionMissed
             | Self::Unrecognized => ConditionType::Degraded,
         };
-        place == condition
+        active == condition
     }
 }
 
 /// A kind that tells how it does.
-pub trait Told {
+pub trait HasConditions {
     /// What it tells.
     fn conditions(&self) -> &[Condition];
 }

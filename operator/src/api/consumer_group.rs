@@ -4,7 +4,7 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{AppliedStatus, BrokerRef, Condition, Told};
+use super::{AppliedStatus, BrokerRef, Condition, HasConditions};
 
 /// A consumer group, which every broker of the named Broker gets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, CustomResource, KubeSchema)]
@@ -189,7 +189,7 @@ impl Default for Retry {
     }
 }
 
-impl Told for ConsumerGroup {
+impl HasConditions for ConsumerGroup {
     fn conditions(&self) -> &[Condition] {
         self.status.as_ref().map_or(&[], |status| &status.applied.conditions)
     }

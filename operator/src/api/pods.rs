@@ -20,7 +20,7 @@ pub enum ImagePullPolicy {
 impl ImagePullPolicy {
     /// As Kubernetes writes it.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Always => "Always",
             Self::IfNotPresent => "IfNotPresent",

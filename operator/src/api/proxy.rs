@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{BrokerRef, Condition, ImagePullPolicy, PodOverrides, PodState, Resources, Told};
+use super::{BrokerRef, Condition, ImagePullPolicy, PodOverrides, PodState, Resources, HasConditions};
 
 /// Sidecars that clients share, and the template of those that are injected into pods.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, CustomResource, KubeSchema)]
@@ -121,7 +121,7 @@ impl Default for AccessControl {
 impl Proxy {
     /// Whether only Users are let in.
     #[must_use]
-    pub fn asks_for_users(&self) -> bool {
+    pub fn requires_authentication(&self) -> bool {
         self.spec.access_control.authentication
     }
 
@@ -270,7 +270,7 @@ pub enum ShutdownPolicy {
 impl ShutdownPolicy {
     /// As the configuration has it.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Leave => "leave",
             Self::Release => "release",
@@ -440,7 +440,7 @@ impl Injection {
     }
 }
 
-impl Told for Proxy {
+impl HasConditions for Proxy {
     fn conditions(&self) -> &[Condition] {
         self.status.as_ref().map_or(&[], |status| &status.conditions)
     }

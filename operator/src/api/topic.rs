@@ -4,7 +4,7 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{AppliedStatus, BrokerRef, Condition, DeletionPolicy, Told};
+use super::{AppliedStatus, BrokerRef, Condition, DeletionPolicy, HasConditions};
 
 /// A topic, which every broker of the named Broker gets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, CustomResource, KubeSchema)]
@@ -123,7 +123,7 @@ impl MessageType {
     }
 }
 
-impl Told for Topic {
+impl HasConditions for Topic {
     fn conditions(&self) -> &[Condition] {
         self.status.as_ref().map_or(&[], |status| &status.conditions)
     }

@@ -4,7 +4,7 @@ use kube::{CustomResource, KubeSchema, ResourceExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{BrokerRef, Condition, Told};
+use super::{BrokerRef, Condition, HasConditions};
 
 /// Who may send and consume through Proxies that ask for users, and what.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, CustomResource, KubeSchema)]
@@ -166,7 +166,7 @@ impl User {
     }
 }
 
-impl Told for User {
+impl HasConditions for User {
     fn conditions(&self) -> &[Condition] {
         self.status.as_ref().map_or(&[], |status| &status.conditions)
     }

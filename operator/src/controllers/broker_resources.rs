@@ -8,16 +8,16 @@ use kube::core::DeserializeGuard;
 use kube::runtime::reflector::{ObjectRef, Store};
 use tokio_util::sync::CancellationToken;
 
-use super::change_filter::{Noticed, those};
+use super::change_filter::{ChangeFilter, select};
 use super::resync::resync;
 use super::triggers::by_resource;
-use super::watch::{controller_of_many, watch_over};
+use super::watch::{controller_of_many, log_watch_errors};
 use crate::api::Broker;
-use crate::reconcile::{Context, Kind, OnBrokers, on_api_error, reconcile};
+use crate::reconcile::{Context, KindContext, BrokerResource, on_api_error, reconcile};
 use crate::scope::Scope;
 
 /// Reconciles the resources of kind `K` in `scope` until `stop`.
-pub(super) async fn look_after<K: OnBrokers>(
+pub(super) async fn run_resource_controller<K: BrokerResource>(
     scope: &Scope,
     context: &Context,
     stop: &CancellationToken,
@@ -27,33 +27,33 @@ pub(super) async fn look_after<K: OnBrokers>(
     future::join_all(pairs.map(|(api, brokers)| {
         let (controller, listed) = controller_of_many(api, context);
         let known = controller.store();
-        context.metrics.look_at(known.clone());
+        context.metrics.track(known.clone());
         let affected = known.clone();
-        let noticed = Noticed::default();
-        let again = resync(known.clone(), listed, context.pace.resync);
-        let kind = Arc::new(Kind { context: context.clone(), known });
-        let beside = K::beside(kind.clone(), stop.clone());
+        let filter = ChangeFilter::default();
+        let again = resync(known.clone(), listed, context.intervals.resync);
+        let kind = Arc::new(KindContext { context: context.clone(), known });
+        let background = K::background(kind.clone(), stop.clone());
         let controller = controller
             .reconcile_on(again)
             .reconcile_on(by_resource(brokers, move |broker: Broker| {
                 // One that changes its number, or has another number of brokers there or ready, concerns all that stands for something on it.
-                let there = broker
+                let replicas = broker
                     .status
                     .as_ref()
                     .map_or((0, 0), |status| (status.replicas, status.ready_replicas));
-                let matters = (broker.metadata.generation, there);
-                let concerns = noticed.concerns_others(&broker, matters, broker.status.clone());
-                if concerns { of_broker(&affected, &broker) } else { Vec::new() }
+                let relevant = (broker.metadata.generation, replicas);
+                let concerns = filter.concerns_others(&broker, relevant, broker.status.clone());
+                if concerns { dependents(&affected, &broker) } else { Vec::new() }
             }))
             .graceful_shutdown_on(stop.clone().cancelled_owned());
         let reconcile = context.metrics.counted(K::kind(&()), reconcile::<K>);
-        future::join(watch_over(controller.run(reconcile, on_api_error::<K>, kind)), beside)
+        future::join(log_watch_errors(controller.run(reconcile, on_api_error::<K>, kind)), background)
     }))
     .await;
 }
 
-fn of_broker<K: OnBrokers>(known: &Store<K>, broker: &Broker) -> Vec<ObjectRef<K>> {
-    those(known, |object| {
+fn dependents<K: BrokerResource>(known: &Store<K>, broker: &Broker) -> Vec<ObjectRef<K>> {
+    select(known, |object| {
         object.namespace() == broker.namespace() && object.broker_ref().name == broker.name_any()
     })
 }

@@ -15,22 +15,22 @@ use kube::{Api, Resource};
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
-use super::change_filter::{Noticed, those};
+use super::change_filter::{ChangeFilter, select};
 use super::triggers::{by_metadata, by_resource};
-use super::watch::{controller_of, watch_over};
+use super::watch::{controller_of, log_watch_errors};
 use crate::api::{Broker, FIELD_MANAGER, Proxy};
 use crate::manifests::{INSTANCE, MANAGED_BY, uses};
 use crate::reconcile::{Context, on_broker_error, reconcile_broker};
 use crate::scope::Scope;
 
 /// What the operator made for brokers. Of these objects only the metadata is watched, and nothing is kept.
-fn made_for_brokers() -> watcher::Config {
+fn broker_objects() -> watcher::Config {
     watcher::Config::default()
         .labels(&format!("{MANAGED_BY}={FIELD_MANAGER},app.kubernetes.io/component=broker"))
 }
 
 /// The Broker for which the operator made an object. By its labels, so that one that loses its owner is noticed.
-fn made_for<K: Resource<DynamicType = ()>>(
+fn owning_broker<K: Resource<DynamicType = ()>>(
     object: &PartialObjectMeta<K>,
 ) -> Option<ObjectRef<Broker>> {
     let name = object.metadata.labels.as_ref()?.get(INSTANCE)?;
@@ -38,7 +38,7 @@ fn made_for<K: Resource<DynamicType = ()>>(
 }
 
 /// Reconciles the Brokers in `scope` until `stop`.
-pub(super) async fn look_after_brokers(scope: &Scope, context: &Context, stop: &CancellationToken) {
+pub(super) async fn run_broker_controller(scope: &Scope, context: &Context, stop: &CancellationToken) {
     let mut sets = scope.apis::<StatefulSet>(&context.client).into_iter();
     let mut configs = scope.apis::<ConfigMap>(&context.client).into_iter();
     let mut services = scope.apis::<Service>(&context.client).into_iter();
@@ -48,26 +48,26 @@ pub(super) async fn look_after_brokers(scope: &Scope, context: &Context, stop: &
     let controllers =
         scope.apis::<DeserializeGuard<Broker>>(&context.client).into_iter().map(|api| {
             let mut controller = controller_of(api, context);
-            context.metrics.look_at(controller.store());
-            controller = owning(controller, sets.next());
-            controller = owning(controller, configs.next());
-            controller = owning(controller, services.next());
-            controller = owning(controller, accounts.next());
-            controller = owning(controller, budgets.next());
+            context.metrics.track(controller.store());
+            controller = watch_owned(controller, sets.next());
+            controller = watch_owned(controller, configs.next());
+            controller = watch_owned(controller, services.next());
+            controller = watch_owned(controller, accounts.next());
+            controller = watch_owned(controller, budgets.next());
             if context.policies.is_some() {
-                controller = owning(controller, policies.next());
+                controller = watch_owned(controller, policies.next());
                 for proxies in scope.apis::<DeserializeGuard<Proxy>>(&context.client) {
-                    let (known, noticed) = (controller.store(), Noticed::default());
+                    let (known, filter) = (controller.store(), ChangeFilter::default());
                     // Those that use its brokers may reach them.
                     controller =
                         controller.reconcile_on(by_resource(proxies, move |proxy: Proxy| {
-                            let concerns = noticed.concerns_others(
+                            let concerns = filter.concerns_others(
                                 &proxy,
                                 proxy.metadata.generation,
                                 proxy.status.clone(),
                             );
                             if concerns {
-                                those(&known, |broker| uses(&proxy, broker))
+                                select(&known, |broker| uses(&proxy, broker))
                             } else {
                                 Vec::new()
                             }
@@ -76,18 +76,18 @@ pub(super) async fn look_after_brokers(scope: &Scope, context: &Context, stop: &
             }
             let controller = controller.graceful_shutdown_on(stop.clone().cancelled_owned());
             let reconcile = context.metrics.counted(Broker::kind(&()), reconcile_broker);
-            watch_over(controller.run(reconcile, on_broker_error, Arc::new(context.clone())))
+            log_watch_errors(controller.run(reconcile, on_broker_error, Arc::new(context.clone())))
         });
     future::join_all(controllers).await;
 }
 
-fn owning<K>(controller: Controller<Broker>, api: Option<Api<K>>) -> Controller<Broker>
+fn watch_owned<K>(controller: Controller<Broker>, api: Option<Api<K>>) -> Controller<Broker>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
 {
     match api {
         Some(api) => controller
-            .reconcile_on(by_metadata(api, made_for_brokers(), |object| made_for(&object))),
+            .reconcile_on(by_metadata(api, broker_objects(), |object| owning_broker(&object))),
         None => controller,
     }
 }

@@ -18,72 +18,72 @@ use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::change_filter::{Noticed, those};
+use super::change_filter::{ChangeFilter, select};
 use super::triggers::{by_metadata, by_resource};
-use super::watch::{controller_of, watch_over};
+use super::watch::{controller_of, log_watch_errors};
 use crate::api::{Broker, FIELD_MANAGER, Proxy};
 use crate::manifests::{
     INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, PROXY, PROXY_NAMESPACE, proxy_of,
 };
-use crate::reconcile::{Context, Proxies, on_proxy_error, reconcile_proxy, sweep};
+use crate::reconcile::{Context, ProxyContext, on_proxy_error, reconcile_proxy, sweep};
 use crate::scope::Scope;
 
 /// How often ConfigMaps that nobody needs are looked for.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 
 /// Looks after the Proxies of `scope` until `stop`.
-pub(crate) async fn look_after_proxies(scope: &Scope, context: &Context, stop: &CancellationToken) {
-    let proxies = Arc::new(Proxies { context: context.clone(), scope: scope.clone() });
+pub(crate) async fn run_proxy_controller(scope: &Scope, context: &Context, stop: &CancellationToken) {
+    let proxies = Arc::new(ProxyContext { context: context.clone(), scope: scope.clone() });
     let apis = scope.apis::<DeserializeGuard<Proxy>>(&context.client).into_iter().enumerate();
     let controllers = apis.map(|(number, api)| {
         let controller = controller_of(api, context);
         let known = controller.store();
-        context.metrics.look_at(known.clone());
+        context.metrics.track(known.clone());
         let watches = Watches { proxies: &proxies, number };
         let controller =
-            watches.everywhere::<ConfigMap>(controller, &made_for_proxies(), of_labels);
-        let controller = watches.made::<Service>(controller);
-        let controller = watches.made::<ServiceAccount>(controller);
-        let controller = watches.made::<PodDisruptionBudget>(controller);
-        let controller = watches.made::<HorizontalPodAutoscaler>(controller);
-        let controller = watches.made::<Deployment>(controller);
+            watches.watch_all_namespaces::<ConfigMap>(controller, &proxy_objects(), owning_proxy);
+        let controller = watches.watch_owned::<Service>(controller);
+        let controller = watches.watch_owned::<ServiceAccount>(controller);
+        let controller = watches.watch_owned::<PodDisruptionBudget>(controller);
+        let controller = watches.watch_owned::<HorizontalPodAutoscaler>(controller);
+        let controller = watches.watch_owned::<Deployment>(controller);
         let controller = match &context.policies {
-            Some(_) => watches.made::<NetworkPolicy>(controller),
+            Some(_) => watches.watch_owned::<NetworkPolicy>(controller),
             None => controller,
         };
-        let controller = watches.made::<Pod>(controller);
-        let controller = watches.everywhere::<Pod>(controller, INJECT, of_injected);
+        let controller = watches.watch_owned::<Pod>(controller);
+        let controller = watches.watch_all_namespaces::<Pod>(controller, INJECT, requested_proxy);
         let controller =
             match scope.apis::<DeserializeGuard<Broker>>(&context.client).into_iter().nth(number) {
                 Some(brokers) => {
-                    let noticed = Noticed::default();
+                    let filter = ChangeFilter::default();
                     controller.reconcile_on(by_resource(brokers, move |broker: Broker| {
                         // One that has another number of brokers concerns the Proxies in front of it.
-                        let there = broker.status.as_ref().map_or(0, |status| status.replicas);
-                        let matters = (broker.metadata.generation, there);
+                        let replicas = broker.status.as_ref().map_or(0, |status| status.replicas);
+                        let relevant = (broker.metadata.generation, replicas);
                         let concerns =
-                            noticed.concerns_others(&broker, matters, broker.status.clone());
-                        if concerns { of_broker(&known, &broker) } else { Vec::new() }
+                            filter.concerns_others(&broker, relevant, broker.status.clone());
+                        if concerns { dependents(&known, &broker) } else { Vec::new() }
                     }))
                 }
                 None => controller,
             };
         let controller = controller.graceful_shutdown_on(stop.clone().cancelled_owned());
         let reconcile = context.metrics.counted(Proxy::kind(&()), reconcile_proxy);
-        watch_over(controller.run(reconcile, on_proxy_error, proxies.clone()))
+        log_watch_errors(controller.run(reconcile, on_proxy_error, proxies.clone()))
     });
-    future::join(future::join_all(controllers), sweeping(scope, context, stop)).await;
+    future::join(future::join_all(controllers), run_sweeper(scope, context, stop)).await;
 }
 
 /// The watches of one API, of metadata only: whoever changes anything about an object changes that, too.
 struct Watches<'a> {
-    proxies: &'a Proxies,
+    proxies: &'a ProxyContext,
     number: usize,
 }
 
 impl Watches<'_> {
     /// What the operator made for Proxies.
-    fn made<K>(&self, controller: Controller<Proxy>) -> Controller<Proxy>
+    fn watch_owned<K>(&self, controller: Controller<Proxy>) -> Controller<Proxy>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
             + Clone
@@ -95,19 +95,19 @@ impl Watches<'_> {
         let apis: Vec<Api<K>> = self.proxies.scope.apis(&self.proxies.context.client);
         match apis.into_iter().nth(self.number) {
             Some(api) => {
-                let labels = watcher::Config::default().labels(&made_for_proxies());
-                controller.reconcile_on(by_metadata(api, labels, |object| of_labels(&object)))
+                let labels = watcher::Config::default().labels(&proxy_objects());
+                controller.reconcile_on(by_metadata(api, labels, |object| owning_proxy(&object)))
             }
             None => controller,
         }
     }
 
     /// Pods with a sidecar, and what those read, may be in other namespaces than their Proxy.
-    fn everywhere<K>(
+    fn watch_all_namespaces<K>(
         &self,
         controller: Controller<Proxy>,
         labels: &str,
-        whose: fn(&PartialObjectMeta<K>) -> Option<ObjectRef<Proxy>>,
+        owner_of: fn(&PartialObjectMeta<K>) -> Option<ObjectRef<Proxy>>,
     ) -> Controller<Proxy>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
@@ -129,7 +129,7 @@ impl Watches<'_> {
                 api,
                 watcher::Config::default().labels(labels),
                 move |object| {
-                    whose(&object).filter(|proxy| home.is_none() || proxy.namespace == home)
+                    owner_of(&object).filter(|proxy| home.is_none() || proxy.namespace == home)
                 },
             ))
         })
@@ -137,12 +137,12 @@ impl Watches<'_> {
 }
 
 /// The labels of what the operator made for Proxies.
-fn made_for_proxies() -> String {
+fn proxy_objects() -> String {
     format!("{MANAGED_BY}={FIELD_MANAGER},app.kubernetes.io/component in ({PROXY},{INJECTION})")
 }
 
 /// The Proxy for which the operator made an object.
-fn of_labels<K: Resource<DynamicType = ()>>(
+fn owning_proxy<K: Resource<DynamicType = ()>>(
     object: &PartialObjectMeta<K>,
 ) -> Option<ObjectRef<Proxy>> {
     let labels = object.metadata.labels.as_ref()?;
@@ -151,22 +151,22 @@ fn of_labels<K: Resource<DynamicType = ()>>(
 }
 
 /// The Proxy of which a pod asks for a sidecar.
-fn of_injected(pod: &PartialObjectMeta<Pod>) -> Option<ObjectRef<Proxy>> {
+fn requested_proxy(pod: &PartialObjectMeta<Pod>) -> Option<ObjectRef<Proxy>> {
     let labels = pod.metadata.labels.as_ref()?;
     let home = labels.get(INJECT_NAMESPACE).or(pod.metadata.namespace.as_ref())?;
     Some(ObjectRef::new(labels.get(INJECT)?).within(home))
 }
 
 /// The Proxies in front of a Broker.
-fn of_broker(known: &Store<Proxy>, broker: &Broker) -> Vec<ObjectRef<Proxy>> {
-    those(known, |proxy| {
+fn dependents(known: &Store<Proxy>, broker: &Broker) -> Vec<ObjectRef<Proxy>> {
+    select(known, |proxy| {
         let named =
             proxy.spec.broker_ref.as_ref().is_some_and(|named| named.name == broker.name_any());
         named && proxy.namespace() == broker.namespace()
     })
 }
 
-async fn sweeping(scope: &Scope, context: &Context, stop: &CancellationToken) {
+async fn run_sweeper(scope: &Scope, context: &Context, stop: &CancellationToken) {
     loop {
         tokio::select! {
             () = stop.cancelled() => return,

@@ -10,13 +10,13 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::change_filter::those;
+use super::change_filter::select;
 use crate::names::key;
 
 /// A round has so many parts, and each resource is in one of them.
-const PARTS: u32 = 64;
+const BUCKETS: u32 = 64;
 /// From one resource to the next in a round that is soon to be over: about as long as one takes.
-const SOON: Duration = Duration::from_millis(3);
+const INITIAL_SPACING: Duration = Duration::from_millis(3);
 
 /// Each of the known resources once in every `period`, which is at least a second, and soon after `listed` tells that they were listed
 /// anew. They are spread: a thousand do not ask at once, and the controller has no thousand to remember; its queues keep the room for
@@ -29,29 +29,29 @@ pub(crate) fn resync<K>(
 where
     K: Resource<DynamicType = ()> + Clone + Send + Sync + 'static,
 {
-    let pause = period.max(Duration::from_secs(1)) / PARTS;
+    let pause = period.max(Duration::from_secs(1)) / BUCKETS;
     // The next part, how many of the parts are to come soon, and when the next one is due.
-    stream::unfold((0, 0, pause), move |(part, mut soon, wait)| {
+    stream::unfold((0, 0, pause), move |(bucket, mut soon, wait)| {
         let (known, listed) = (known.clone(), listed.clone());
         async move {
             tokio::select! {
-                () = listed.notified() => soon = PARTS,
+                () = listed.notified() => soon = BUCKETS,
                 () = sleep(wait) => {}
             }
-            let due = those(&known, |resource| part_of(&key(resource)) == part);
+            let due = select(&known, |resource| bucket_of(&key(resource)) == bucket);
             soon = u32::saturating_sub(soon, 1);
             let wait =
-                if soon == 0 { pause } else { SOON * u32::try_from(due.len()).unwrap_or(PARTS) };
-            Some((stream::iter(due), ((part + 1) % PARTS, soon, wait)))
+                if soon == 0 { pause } else { INITIAL_SPACING * u32::try_from(due.len()).unwrap_or(BUCKETS) };
+            Some((stream::iter(due), ((bucket + 1) % BUCKETS, soon, wait)))
         }
     })
     .flatten()
 }
 
-fn part_of(key: &str) -> u32 {
+fn bucket_of(key: &str) -> u32 {
     let mut hasher = DefaultHasher::new();
     key.hash(&mut hasher);
-    u32::try_from(hasher.finish() % u64::from(PARTS)).unwrap_or(0)
+    u32::try_from(hasher.finish() % u64::from(BUCKETS)).unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ where
     O: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
     I: IntoIterator<Item = ObjectRef<K>, IntoIter: Send> + 'static,
 {
-    heard::<O, _>(metadata_watcher(api, config))
+    event::<O, _>(metadata_watcher(api, config))
         .flat_map(move |object| stream::iter(concerned(object)))
 }
 
@@ -36,19 +36,19 @@ where
     O: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
     I: IntoIterator<Item = ObjectRef<K>, IntoIter: Send> + 'static,
 {
-    heard::<O, _>(watcher(api, watcher::Config::default()))
+    event::<O, _>(watcher(api, watcher::Config::default()))
         .filter_map(|object| future::ready(object.0.ok()))
         .flat_map(move |object| stream::iter(concerned(object)))
 }
 
 /// The objects of a watch, which is set up again when it fails.
-fn heard<O: Resource<DynamicType = ()>, T: Send + 'static>(
+fn touched_objects<O: Resource<DynamicType = ()>, T: Send + 'static>(
     watch: impl Stream<Item = watcher::Result<watcher::Event<T>>> + Send + 'static,
 ) -> impl Stream<Item = T> + Send + 'static {
-    watch.default_backoff().touched_objects().filter_map(|heard| {
-        if let Err(error) = &heard {
+    watch.default_backoff().touched_objects().filter_map(|event| {
+        if let Err(error) = &event {
             warn!(kind = %O::kind(&()), %error, "a watch failed, retrying");
         }
-        future::ready(heard.ok())
+        future::ready(event.ok())
     })
 }

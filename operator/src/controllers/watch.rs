@@ -14,10 +14,10 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use crate::names::LAST_APPLIED;
-use crate::reconcile::{Context, Unreadable};
+use crate::reconcile::{Context, UnreadableReporter};
 
 /// Resources of one kind and namespace that are worked on at once.
-const AT_ONCE: u16 = 8;
+const CONCURRENCY: u16 = 8;
 /// Resources that the API server tells in one answer when a watch begins.
 const PAGE: u32 = 25;
 
@@ -34,8 +34,8 @@ where
         + 'static,
 {
     let (known, writer) = reflector::store();
-    let objects = reflector(writer, readable(api, known.clone(), context)).applied_objects();
-    Controller::for_stream(objects, known).with_config(Config::default().concurrency(AT_ONCE))
+    let objects = reflector(writer, watch_readable(api, known.clone(), context)).applied_objects();
+    Controller::for_stream(objects, known).with_config(Config::default().concurrency(CONCURRENCY))
 }
 
 /// The same of a kind of which there may be thousands: what is there when a watch begins is not all looked at at once. That all of it
@@ -55,13 +55,13 @@ where
 {
     let (known, writer) = reflector::store();
     let listed = Arc::<Notify>::default();
-    let tell = listed.clone();
+    let notify = listed.clone();
     let changed =
-        reflector(writer, readable(api, known.clone(), context)).try_filter_map(move |event| {
+        reflector(writer, watch_readable(api, known.clone(), context)).try_filter_map(move |event| {
             let changed = match event {
                 watcher::Event::Apply(object) => Some(object),
                 watcher::Event::InitDone => {
-                    tell.notify_one();
+                    notify.notify_one();
                     None
                 }
                 watcher::Event::Init | watcher::Event::InitApply(_) | watcher::Event::Delete(_) => {
@@ -71,12 +71,12 @@ where
             future::ready(Ok(changed))
         });
     let controller = Controller::for_stream(changed, known);
-    (controller.with_config(Config::default().concurrency(AT_ONCE)), listed)
+    (controller.with_config(Config::default().concurrency(CONCURRENCY)), listed)
 }
 
 /// Watches the resources that this version can read, without what is not needed of them. One that it cannot read says so, and is none of those in
 /// `known` any more.
-fn readable<K>(
+fn watch_readable<K>(
     api: Api<DeserializeGuard<K>>,
     known: Store<K>,
     context: &Context,
@@ -90,7 +90,7 @@ where
         + Sync
         + 'static,
 {
-    let unreadable = Unreadable::new(context);
+    let unreadable = UnreadableReporter::new(context);
     let lighter = |mut object: K| {
         object.managed_fields_mut().clear();
         object.annotations_mut().remove(LAST_APPLIED);
@@ -103,7 +103,7 @@ where
                 watcher::Event::Init => return Ok(Some(watcher::Event::Init)),
                 watcher::Event::InitDone => return Ok(Some(watcher::Event::InitDone)),
                 watcher::Event::Delete(object) => {
-                    return Ok(former(&known, &object).map(watcher::Event::Delete));
+                    return Ok(last_readable(&known, &object).map(watcher::Event::Delete));
                 }
                 watcher::Event::InitApply(object) => (object, true),
                 watcher::Event::Apply(object) => (object, false),
@@ -116,7 +116,7 @@ where
                     let object = DeserializeGuard(Err(invalid));
                     unreadable.report(&object, &error).await;
                     // What is listed replaces all that was known.
-                    former(&known, &object).filter(|_| !is_init).map(watcher::Event::Delete)
+                    last_readable(&known, &object).filter(|_| !is_init).map(watcher::Event::Delete)
                 }
             })
         }
@@ -124,7 +124,7 @@ where
 }
 
 /// A resource as it was when it could be read last.
-fn former<K: Resource<DynamicType = ()> + Clone>(
+fn last_readable<K: Resource<DynamicType = ()> + Clone>(
     known: &Store<K>,
     object: &DeserializeGuard<K>,
 ) -> Option<K> {
@@ -133,7 +133,7 @@ fn former<K: Resource<DynamicType = ()> + Clone>(
 }
 
 /// Reconciliations that fail are logged where they are tried again; here it is about the watches.
-pub(super) async fn watch_over<T, E, Q>(
+pub(super) async fn log_watch_errors<T, E, Q>(
     results: impl Stream<Item = Result<T, controller::Error<E, Q>>>,
 ) where
     E: std::error::Error + 'static,

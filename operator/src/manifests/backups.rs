@@ -8,7 +8,7 @@ use kube::api::DynamicObject;
 use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::{Value, json};
 
-use super::{OF_BROKER, labels_without_owner};
+use super::{BROKER_LABEL, labels_without_owner};
 use crate::api::{Backup, Broker};
 use crate::names::broker_name;
 
@@ -29,7 +29,7 @@ pub fn snapshots() -> ApiResource {
 /// The labels by which the snapshots of a Broker are found.
 #[must_use]
 pub fn selector(broker: &str) -> String {
-    format!("{OF_BROKER}={broker},{BACKUP}")
+    format!("{BROKER_LABEL}={broker},{BACKUP}")
 }
 
 /// What is to be done about backups.
@@ -49,11 +49,11 @@ pub fn plan(
     broker: &Broker,
     backup: &Backup,
     brokers: i32,
-    there: &[DynamicObject],
+    existing: &[DynamicObject],
     now_ms: i64,
 ) -> Plan {
     let mut by_backup: BTreeMap<&str, Vec<&DynamicObject>> = BTreeMap::new();
-    for snapshot in there {
+    for snapshot in existing {
         if let Some(name) = snapshot.labels().get(BACKUP) {
             by_backup.entry(name).or_default().push(snapshot);
         }
@@ -91,7 +91,7 @@ fn snapshot(broker: &Broker, backup: &Backup, number: i32, now_ms: i64) -> Value
         .unwrap_or(Timestamp::UNIX_EPOCH)
         .strftime("%Y%m%d-%H%M%S")
         .to_string();
-    let mut labels = labels_without_owner("broker", OF_BROKER, &broker.name_any());
+    let mut labels = labels_without_owner("broker", BROKER_LABEL, &broker.name_any());
     labels.insert(BACKUP.to_owned(), at.clone());
     let claim = claim_name(&broker.name_any(), number);
     let mut spec = json!({ "source": { "persistentVolumeClaimName": claim } });
@@ -111,14 +111,14 @@ fn snapshot(broker: &Broker, backup: &Backup, number: i32, now_ms: i64) -> Value
 #[must_use]
 pub fn claims(
     broker: &Broker,
-    there: &BTreeSet<String>,
+    existing: &BTreeSet<String>,
     snapshots: &BTreeSet<String>,
 ) -> Vec<Value> {
     let Some(restore) = &broker.spec.storage.restore else { return Vec::new() };
     let claim = |number: i32| {
         let name = claim_name(&broker.name_any(), number);
         let source = format!("{}-{}", claim_name(&restore.broker, number), restore.backup);
-        if there.contains(&name) || !snapshots.contains(&source) {
+        if existing.contains(&name) || !snapshots.contains(&source) {
             return None;
         }
         let mut spec = json!({
@@ -129,7 +129,7 @@ pub fn claims(
         if let Some(class) = &broker.spec.storage.class_name {
             spec["storageClassName"] = json!(class);
         }
-        let labels = labels_without_owner("broker", OF_BROKER, &broker.name_any());
+        let labels = labels_without_owner("broker", BROKER_LABEL, &broker.name_any());
         Some(
             json!({ "metadata": { "name": name, "namespace": broker.namespace(), "labels": labels }, "spec": spec }),
         )

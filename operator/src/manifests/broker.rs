@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::broker_keys::{self, SHUTDOWN_GRACE};
 use super::{
-    IP_FAMILIES, Images, Invalid, OF_BROKER, Object, RESTART_CONFIGURATION, labels,
+    IP_FAMILIES, Images, InvalidSpec, BROKER_LABEL, Object, RESTART_CONFIGURATION, labels,
     labels_without_owner, metadata, object, pods,
 };
 use crate::api::{Broker, Flush, ImagePullPolicy, Reclaim, TlsMode};
@@ -43,7 +43,7 @@ const SEGMENT_BYTES: i64 = 64 << 20;
 #[derive(Debug, Clone, PartialEq)]
 pub struct BrokerObjects {
     /// What the pods need, in the order in which it is to be applied; the ConfigMap is among it.
-    pub around: Vec<Object>,
+    pub supporting: Vec<Object>,
     /// The pods.
     pub set: Object,
     /// The hash of the configuration, as brokers tell it.
@@ -52,7 +52,7 @@ pub struct BrokerObjects {
 
 /// What is there already and decides what comes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Standing {
+pub struct ObservedBroker {
     /// How many pods the StatefulSet has, those that end included.
     pub pods: i32,
     /// The size in the StatefulSet's template of volumes, which cannot be changed. None: there is no StatefulSet.
@@ -78,15 +78,15 @@ pub fn leaving(broker: &Broker, pods: i32) -> Vec<String> {
 pub fn broker(
     broker: &Broker,
     images: &Images,
-    standing: &Standing,
+    observed: &ObservedBroker,
     replicas: i32,
-) -> Result<BrokerObjects, Invalid> {
+) -> Result<BrokerObjects, InvalidSpec> {
     let set = broker_set(&broker.name_any());
     let labels = labels("broker", &broker.name_any());
     let metadata = metadata(&set, &labels, broker);
-    let configuration = configuration(broker, standing)?;
+    let configuration = configuration(broker, observed)?;
     let text = text_of(&configuration);
-    let stateful_set = stateful_set(broker, images, standing, replicas, &configuration)?;
+    let stateful_set = stateful_set(broker, images, observed, replicas, &configuration)?;
     let service = json!({ "spec": {
         "clusterIP": "None",
         "ipFamilyPolicy": IP_FAMILIES,
@@ -101,7 +101,7 @@ pub fn broker(
     let budget = pods::budget(&labels, &broker.spec.pod, !broker.spec.storage.ephemeral);
     Ok(BrokerObjects {
         configuration: hash::of(&text),
-        around: vec![
+        supporting: vec![
             object::<ServiceAccount>(&metadata, json!({ "automountServiceAccountToken": false })),
             object::<ConfigMap>(&metadata, json!({ "data": { CONFIGURATION_FILE: text } })),
             object::<Service>(&metadata, service),
@@ -112,7 +112,7 @@ pub fn broker(
 }
 
 /// The configuration that all pods share; what differs from pod to pod is on their command lines.
-fn configuration(broker: &Broker, standing: &Standing) -> Result<BTreeMap<String, Value>, Invalid> {
+fn configuration(broker: &Broker, observed: &ObservedBroker) -> Result<BTreeMap<String, Value>, InvalidSpec> {
     let spec = &broker.spec;
     for (key, value) in &spec.configuration {
         broker_keys::check(key, value)?;
@@ -153,11 +153,11 @@ fn configuration(broker: &Broker, standing: &Standing) -> Result<BTreeMap<String
         all.insert("logBytesMax".to_owned(), json!(ephemeral_log_bytes(broker, &all)));
     }
     let mut set = |key: &str, value: Value| drop(all.insert(key.to_owned(), value));
-    let leaving = leaving(broker, standing.pods);
+    let leaving = leaving(broker, observed.pods);
     if !leaving.is_empty() {
         set("readOnlyBrokers", json!(leaving));
     }
-    fits_together(&all)?;
+    check_combination(&all)?;
     Ok(all)
 }
 
@@ -171,20 +171,20 @@ fn ephemeral_log_bytes(broker: &Broker, all: &BTreeMap<String, Value>) -> i64 {
 }
 
 /// What the broker would refuse of values that are allowed one by one.
-fn fits_together(all: &BTreeMap<String, Value>) -> Result<(), Invalid> {
+fn check_combination(all: &BTreeMap<String, Value>) -> Result<(), InvalidSpec> {
     let number = |key: &str| all.get(key).and_then(Value::as_i64);
     let segment = number("mappedFileSizeCommitLog").unwrap_or(SEGMENT_BYTES);
     if number("maxMessageSize").is_some_and(|size| size > segment / 2) {
         let reason = format!("is more than half of mappedFileSizeCommitLog, {segment}");
-        return Err(Invalid::new("spec.configuration.maxMessageSize", reason));
+        return Err(InvalidSpec::new("spec.configuration.maxMessageSize", reason));
     }
     if segment / 2 < 4 << 20 && number("maxMessageSize").is_none() {
         let reason = format!("is {segment}: say a maxMessageSize of at most half of that, too");
-        return Err(Invalid::new("spec.configuration.mappedFileSizeCommitLog", reason));
+        return Err(InvalidSpec::new("spec.configuration.mappedFileSizeCommitLog", reason));
     }
     if number("logBytesMax").is_some_and(|bytes| bytes != 0 && bytes < 4 * segment) {
         let reason = format!("is less than four times mappedFileSizeCommitLog, {segment}");
-        return Err(Invalid::new("spec.retention.logBytesMax", reason));
+        return Err(InvalidSpec::new("spec.retention.logBytesMax", reason));
     }
     Ok(())
 }
@@ -205,10 +205,10 @@ fn restart_hash(configuration: &BTreeMap<String, Value>) -> String {
 fn stateful_set(
     broker: &Broker,
     images: &Images,
-    standing: &Standing,
+    observed: &ObservedBroker,
     replicas: i32,
     configuration: &BTreeMap<String, Value>,
-) -> Result<Value, Invalid> {
+) -> Result<Value, InvalidSpec> {
     let spec = &broker.spec;
     let set = broker_set(&broker.name_any());
     let labels = labels("broker", &broker.name_any());
@@ -221,9 +221,9 @@ fn stateful_set(
             "enableServiceLinks": false,
             "terminationGracePeriodSeconds": grace + CLOSING_SECONDS,
             "securityContext": pods::pod_security_with_volumes(spec.pod.security_context.as_ref(), images),
-            "affinity": pods::apart(&labels),
-            "topologySpreadConstraints": pods::over_zones(&labels),
-            "containers": [container(broker, images, standing)?],
+            "affinity": pods::anti_affinity(&labels),
+            "topologySpreadConstraints": pods::zone_spread(&labels),
+            "containers": [container(broker, images, observed)?],
             "volumes": [{ "name": "configuration", "configMap": { "name": set } }],
         },
     });
@@ -256,20 +256,20 @@ fn stateful_set(
         stateful_set["persistentVolumeClaimRetentionPolicy"] =
             json!({ "whenDeleted": reclaim, "whenScaled": reclaim });
         // Claims have no owner where volumes are retained.
-        let new = labels_without_owner("broker", OF_BROKER, &broker.name_any());
-        let labels = standing.volume_labels.as_ref().unwrap_or(&new);
-        stateful_set["volumeClaimTemplates"] = json!([{ "metadata": { "name": "data", "labels": labels }, "spec": claim(broker, standing)? }]);
+        let new = labels_without_owner("broker", BROKER_LABEL, &broker.name_any());
+        let labels = observed.volume_labels.as_ref().unwrap_or(&new);
+        stateful_set["volumeClaimTemplates"] = json!([{ "metadata": { "name": "data", "labels": labels }, "spec": claim(broker, observed)? }]);
     }
     Ok(stateful_set)
 }
 
-fn claim(broker: &Broker, standing: &Standing) -> Result<Value, Invalid> {
+fn claim(broker: &Broker, observed: &ObservedBroker) -> Result<Value, InvalidSpec> {
     let storage = &broker.spec.storage;
     if quantity::parse(&storage.size).is_none_or(|size| size <= 0) {
-        return Err(Invalid::new("spec.storage.size", format!("is {:?}, no size", storage.size)));
+        return Err(InvalidSpec::new("spec.storage.size", format!("is {:?}, no size", storage.size)));
     }
     // The template cannot be changed; claims that are there are grown one by one.
-    let size = standing.volume_size.as_ref().unwrap_or(&storage.size);
+    let size = observed.volume_size.as_ref().unwrap_or(&storage.size);
     let mut claim = json!({
         "accessModes": ["ReadWriteOnce"],
         "resources": { "requests": { "storage": size } },
@@ -280,11 +280,11 @@ fn claim(broker: &Broker, standing: &Standing) -> Result<Value, Invalid> {
     Ok(claim)
 }
 
-fn container(broker: &Broker, images: &Images, standing: &Standing) -> Result<Value, Invalid> {
+fn container(broker: &Broker, images: &Images, observed: &ObservedBroker) -> Result<Value, InvalidSpec> {
     let spec = &broker.spec;
     let image = spec.image.as_ref().unwrap_or(&images.broker);
     if image.is_empty() {
-        return Err(Invalid::new(
+        return Err(InvalidSpec::new(
             "spec.image",
             "is absent, and the operator was started without --broker-image",
         ));
@@ -302,12 +302,12 @@ fn container(broker: &Broker, images: &Images, standing: &Standing) -> Result<Va
         let reason = format!(
             "is {host:?}, neither a name nor an address; its port is always {REMOTING_PORT}"
         );
-        return Err(Invalid::new("spec.announcedHost", reason));
+        return Err(InvalidSpec::new("spec.announcedHost", reason));
     }
     let mut container = json!({
         "name": "broker",
         "image": image,
-        "imagePullPolicy": policy.word(),
+        "imagePullPolicy": policy.as_str(),
         "args": [
             "--config", format!("{CONFIGURATION_DIR}/{CONFIGURATION_FILE}"),
             "--name", "$(POD_NAME)",
@@ -339,7 +339,7 @@ fn container(broker: &Broker, images: &Images, standing: &Standing) -> Result<Va
     }
     if let Some(resources) = pods::resources(
         "spec.resources",
-        &pods::with_quotas(&spec.resources, &standing.quotas, &RESOURCES),
+        &pods::with_quotas(&spec.resources, &observed.quotas, &RESOURCES),
     )? {
         container["resources"] = resources;
     }

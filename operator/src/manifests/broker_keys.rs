@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use waybill_ops::config::broker::BrokerConfig;
 use waybill_ops::config::{Effect, Key};
 
-use super::Invalid;
+use super::InvalidSpec;
 
 /// The key for the seconds that a stopping broker waits for requests in progress.
 pub(super) const SHUTDOWN_GRACE: &str = "shutdownGraceSeconds";
@@ -43,7 +43,7 @@ pub(super) fn is_dynamic(name: &str) -> bool {
 }
 
 /// Checks one entry of `spec.configuration`.
-pub(super) fn check(name: &str, value: &Value) -> Result<(), Invalid> {
+pub(super) fn check(name: &str, value: &Value) -> Result<(), InvalidSpec> {
     let deserializes = || serde_json::from_value::<BrokerConfig>(json!({ name: value })).is_ok();
     let reason = match (find(name), reserved_hint(name)) {
         (None, _) => "is no key of the broker; docs/configuration-broker.md lists all".to_owned(),
@@ -51,5 +51,5 @@ pub(super) fn check(name: &str, value: &Value) -> Result<(), Invalid> {
         (Some(key), None) if key.allowed.accepts(value) && deserializes() => return Ok(()),
         (Some(key), None) => format!("is {value}; use {}", key.expected()),
     };
-    Err(Invalid::new(format!("spec.configuration.{name}"), reason))
+    Err(InvalidSpec::new(format!("spec.configuration.{name}"), reason))
 }

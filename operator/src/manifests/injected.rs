@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::proxy::{image, pull_policy};
 use super::proxy_configuration::configuration;
-use super::users::users_elsewhere;
+use super::users::injected_users_secret;
 use super::{
-    Configuration, INSTANCE, Images, Invalid, OF_PROXY, Object, Role, Sources,
+    Configuration, INSTANCE, Images, InvalidSpec, PROXY_LABEL, Object, Role, Sources,
     labels_without_owner, object, pods,
 };
 use crate::api::{Proxy, Resources};
@@ -34,7 +34,7 @@ pub const ENDPOINTS: &str = "ROCKETMQ_ENDPOINTS";
 /// The name of the Proxy whose sidecars read a ConfigMap with these labels. Those of older operators say it by [`INSTANCE`].
 #[must_use]
 pub fn proxy_of(labels: &BTreeMap<String, String>) -> Option<&str> {
-    labels.get(OF_PROXY).or_else(|| labels.get(INSTANCE)).map(String::as_str)
+    labels.get(PROXY_LABEL).or_else(|| labels.get(INSTANCE)).map(String::as_str)
 }
 
 /// What a pod gets.
@@ -60,7 +60,7 @@ pub fn sidecar(
     images: &Images,
     resources: &Resources,
     pod_user: Option<i64>,
-) -> Result<Sidecar, Invalid> {
+) -> Result<Sidecar, InvalidSpec> {
     let injection = &proxy.spec.injection;
     // Names of ports are of this container alone; numbers, since an application may have a port of the same name.
     let probe = |period: i32, failures: i32| {
@@ -97,7 +97,7 @@ pub fn sidecar(
     // Where nobody is asked yet the users may come later: the volume of a pod cannot be changed, and a sidecar that started again would look
     // for them in vain. Where they are asked for, the pod waits for them.
     let users =
-        json!({ "name": users_elsewhere(proxy, namespace), "optional": !proxy.asks_for_users() });
+        json!({ "name": injected_users_secret(proxy, namespace), "optional": !proxy.requires_authentication() });
     let sources = json!([{ "configMap": { "name": name } }, { "secret": users }]);
     let volume =
         json!({ "name": SIDECAR, "projected": { "sources": sources, "defaultMode": 0o444 } });
@@ -118,10 +118,10 @@ pub fn injected(
     proxy: &Proxy,
     namespace: &str,
     sources: &Sources,
-) -> Result<(Object, Configuration), Invalid> {
+) -> Result<(Object, Configuration), InvalidSpec> {
     let configuration = configuration(proxy, Role::Injected, sources)?;
     let home = proxy.namespace().unwrap_or_default();
-    let mut labels = labels_without_owner(INJECTION, OF_PROXY, &proxy.name_any());
+    let mut labels = labels_without_owner(INJECTION, PROXY_LABEL, &proxy.name_any());
     labels.insert(PROXY_NAMESPACE.to_owned(), home.clone());
     let metadata = json!({
         "name": injected_configuration(&home, &proxy.name_any(), namespace),

@@ -6,31 +6,31 @@ use serde_json::Value;
 const KEYS: [&str; 4] = ["mountPath", "containerPort", "name", "topologyKey"];
 
 /// Returns `ours` with what `said` adds. What the operator says stays. Items of lists are joined where they have names; of other lists the operator's stays.
-pub(super) fn under(ours: Value, said: &Value) -> Value {
-    match (ours, said) {
-        (Value::Object(mut ours), Value::Object(said)) => {
-            for (name, said) in said {
+pub(super) fn merge(ours: Value, specified: &Value) -> Value {
+    match (ours, specified) {
+        (Value::Object(mut ours), Value::Object(specified)) => {
+            for (name, specified) in specified {
                 let joined = match ours.remove(name) {
-                    Some(ours) => under(ours, said),
-                    None => said.clone(),
+                    Some(ours) => merge(ours, specified),
+                    None => specified.clone(),
                 };
                 ours.insert(name.clone(), joined);
             }
             Value::Object(ours)
         }
-        (Value::Array(ours), Value::Array(said)) => {
+        (Value::Array(ours), Value::Array(specified)) => {
             let Some(key) = KEYS
                 .into_iter()
-                .find(|key| ours.iter().chain(said).all(|item| item.get(*key).is_some()))
+                .find(|key| ours.iter().chain(specified).all(|item| item.get(*key).is_some()))
             else {
                 return Value::Array(ours);
             };
             let same = |one: &Value, other: &Value| one.get(key) == other.get(key);
             let further: Vec<Value> =
-                said.iter().filter(|item| !ours.iter().any(|it| same(it, item))).cloned().collect();
+                specified.iter().filter(|item| !ours.iter().any(|it| same(it, item))).cloned().collect();
             let joined =
-                ours.into_iter().map(|item| match said.iter().find(|it| same(it, &item)) {
-                    Some(said) => under(item, said),
+                ours.into_iter().map(|item| match specified.iter().find(|it| same(it, &item)) {
+                    Some(specified) => merge(item, specified),
                     None => item,
                 });
             Value::Array(joined.chain(further).collect())
@@ -43,12 +43,12 @@ pub(super) fn under(ours: Value, said: &Value) -> Value {
 mod tests {
     use serde_json::json;
 
-    use super::under;
+    use super::merge;
 
     #[test]
     fn the_operator_keeps_what_it_says_and_lists_are_joined_by_name() {
         let ours = json!({ "spec": { "a": 1, "containers": [{ "name": "broker", "args": ["--x"], "env": [{ "name": "A", "value": "1" }] }] } });
-        let said = json!({
+        let specified = json!({
             "metadata": { "labels": { "team": "mq" } },
             "spec": {
                 "a": 2, "runtimeClassName": "gvisor",
@@ -66,6 +66,6 @@ mod tests {
                 "containers": [{ "name": "broker", "args": ["--x"], "env": env }, { "name": "log", "image": "log:1" }],
             },
         });
-        assert_eq!(under(ours, &said), expected);
+        assert_eq!(merge(ours, &specified), expected);
     }
 }

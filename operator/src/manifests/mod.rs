@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use crate::api::{FIELD_MANAGER, ImagePullPolicy};
 
-pub use broker::{BrokerObjects, Standing, broker, leaving};
+pub use broker::{BrokerObjects, ObservedBroker, broker, leaving};
 pub use injected::{
     ENDPOINTS, INJECT, INJECT_NAMESPACE, INJECTION, PROXY_NAMESPACE, SIDECAR, Sidecar,
     UNUSED_SINCE, injected, proxy_of, sidecar,
@@ -37,9 +37,9 @@ pub const CONFIGURATION: &str = "waybill.dev/configuration";
 /// The annotation of pod templates with the hash of the configuration that only counts at the start of a program.
 pub const RESTART_CONFIGURATION: &str = "waybill.dev/restart-configuration";
 /// The label with the name of the Broker that something is of.
-pub const OF_BROKER: &str = "waybill.dev/broker";
+pub const BROKER_LABEL: &str = "waybill.dev/broker";
 /// The label with the name of the Proxy that something is of.
-pub const OF_PROXY: &str = "waybill.dev/proxy";
+pub const PROXY_LABEL: &str = "waybill.dev/proxy";
 /// The label of objects with an owner, and of their pods, that has the name of their resource.
 pub const INSTANCE: &str = "app.kubernetes.io/instance";
 /// Services have addresses of IPv6 and IPv4 where the cluster has both. Of which kinds they are, and which comes first, the cluster says.
@@ -72,14 +72,14 @@ pub struct Object {
 /// A resource asks for what cannot be.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field} {reason}")]
-pub struct Invalid {
+pub struct InvalidSpec {
     /// Where, such as `spec.storage.size`.
     pub field: String,
     /// Why, for people.
     pub reason: String,
 }
 
-impl Invalid {
+impl InvalidSpec {
     /// `field` and `reason` read as one sentence: `spec.storage.size` `is "abc", no size`.
     pub(crate) fn new(field: impl Into<String>, reason: impl Into<String>) -> Self {
         Self { field: field.into(), reason: reason.into() }

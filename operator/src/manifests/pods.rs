@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-use super::merge::under;
-use super::{Images, Invalid};
+use super::merge::merge;
+use super::{Images, InvalidSpec};
 use crate::api::{PodOverrides, Resources};
 use crate::quantity;
 
@@ -13,29 +13,29 @@ use crate::quantity;
 pub(super) const USER: i64 = 65_532;
 
 /// As the restricted Pod Security Standard wants it, with what is said beside. The user is that of the image, or the cluster's choice.
-pub(super) fn pod_security(said: Option<&Value>) -> Value {
+pub(super) fn pod_security(specified: Option<&Value>) -> Value {
     let mut security =
         json!({ "runAsNonRoot": true, "seccompProfile": { "type": "RuntimeDefault" } });
-    for (name, value) in said.and_then(Value::as_object).into_iter().flatten() {
+    for (name, value) in specified.and_then(Value::as_object).into_iter().flatten() {
         security[name] = value.clone();
     }
     security
 }
 
 /// The same for pods that write to volumes. Most volumes belong to root until they are given to a group.
-pub(super) fn pod_security_with_volumes(said: Option<&Value>, images: &Images) -> Value {
+pub(super) fn pod_security_with_volumes(specified: Option<&Value>, images: &Images) -> Value {
     let fixed = json!({ "runAsUser": USER, "runAsGroup": USER, "fsGroup": USER, "fsGroupChangePolicy": "OnRootMismatch" });
-    pod_security(said.or((!images.cluster_chooses_users).then_some(&fixed)))
+    pod_security(specified.or((!images.cluster_chooses_users).then_some(&fixed)))
 }
 
 /// The Secrets with which the images of a resource are pulled.
 pub(super) fn pull_secrets(pod: &PodOverrides, images: &Images) -> Vec<String> {
-    let said = if pod.image_pull_secrets.is_empty() {
+    let specified = if pod.image_pull_secrets.is_empty() {
         &images.pull_secrets
     } else {
         &pod.image_pull_secrets
     };
-    said.clone()
+    specified.clone()
 }
 
 /// As the restricted Pod Security Standard wants it, and nothing to write to but volumes.
@@ -62,27 +62,27 @@ pub(crate) fn probe(path: &str, period_seconds: i32, failures: i32) -> Value {
 ///
 /// # Errors
 /// An amount is none, or a limit is below what is requested.
-pub(crate) fn resources(field: &str, resources: &Resources) -> Result<Option<Value>, Invalid> {
-    let mut said = Map::new();
+pub(crate) fn resources(field: &str, resources: &Resources) -> Result<Option<Value>, InvalidSpec> {
+    let mut specified = Map::new();
     for (which, amounts) in [("requests", &resources.requests), ("limits", &resources.limits)] {
         for (name, amount) in amounts {
             let field = || format!("{field}.{which}.{name}");
             let value = quantity::parse(amount)
                 .filter(|value| *value >= 0)
-                .ok_or_else(|| Invalid::new(field(), format!("is {amount:?}, no amount")))?;
+                .ok_or_else(|| InvalidSpec::new(field(), format!("is {amount:?}, no amount")))?;
             let least = resources.requests.get(name).and_then(|request| quantity::parse(request));
             if which == "limits" && least.is_some_and(|least| least > value) {
-                return Err(Invalid::new(
+                return Err(InvalidSpec::new(
                     field(),
                     format!("is {amount}, less than what is requested"),
                 ));
             }
         }
         if !amounts.is_empty() {
-            said.insert(which.to_owned(), json!(amounts));
+            specified.insert(which.to_owned(), json!(amounts));
         }
     }
-    Ok((!said.is_empty()).then_some(Value::Object(said)))
+    Ok((!specified.is_empty()).then_some(Value::Object(specified)))
 }
 
 /// What a container asks for and may have where nobody says it and a quota wants it said: the resource, its request and its limit.
@@ -91,21 +91,21 @@ pub(super) type Defaults = [(&'static str, &'static str, &'static str); 2];
 /// Returns `said` with what the quotas of the namespace want to be said: the API server refuses pods that do not. `quotas` are the names of what they limit, such
 /// as `limits.cpu`.
 pub(super) fn with_quotas(
-    said: &Resources,
+    specified: &Resources,
     quotas: &BTreeSet<String>,
     defaults: &Defaults,
 ) -> Resources {
-    let mut all = said.clone();
+    let mut all = specified.clone();
     for (name, request, limit) in defaults {
-        let said_request = said.requests.get(*name);
-        if quotas.contains(&format!("limits.{name}")) && !said.limits.contains_key(*name) {
+        let specified_request = specified.requests.get(*name);
+        if quotas.contains(&format!("limits.{name}")) && !specified.limits.contains_key(*name) {
             let least =
-                said_request.filter(|least| quantity::parse(least) > quantity::parse(limit));
+                specified_request.filter(|least| quantity::parse(least) > quantity::parse(limit));
             all.limits.insert((*name).to_owned(), least.map_or((*limit).to_owned(), Clone::clone));
         }
         let wanted = quotas.contains(&format!("requests.{name}")) || quotas.contains(*name);
         // A limit that is said is the request as well.
-        if wanted && said_request.is_none() && !said.limits.contains_key(*name) {
+        if wanted && specified_request.is_none() && !specified.limits.contains_key(*name) {
             all.requests.insert((*name).to_owned(), (*request).to_owned());
         }
     }
@@ -127,7 +127,7 @@ pub(super) fn budget(
 }
 
 /// Away from each other's nodes, where there are others.
-pub(crate) fn apart(labels: &BTreeMap<String, String>) -> Value {
+pub(crate) fn anti_affinity(labels: &BTreeMap<String, String>) -> Value {
     json!({ "podAntiAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [{
         "weight": 100,
         "podAffinityTerm": { "topologyKey": "kubernetes.io/hostname", "labelSelector": { "matchLabels": labels } },
@@ -135,7 +135,7 @@ pub(crate) fn apart(labels: &BTreeMap<String, String>) -> Value {
 }
 
 /// Spread over zones, where there are several.
-pub(crate) fn over_zones(labels: &BTreeMap<String, String>) -> Value {
+pub(crate) fn zone_spread(labels: &BTreeMap<String, String>) -> Value {
     json!([{
         "maxSkew": 1,
         "topologyKey": "topology.kubernetes.io/zone",
@@ -146,11 +146,11 @@ pub(crate) fn over_zones(labels: &BTreeMap<String, String>) -> Value {
 
 /// Puts into a pod template (`metadata` and `spec`) what was said beside. Labels and annotations that are there already stay.
 pub(crate) fn override_pod(template: &mut Value, pod: &PodOverrides, images: &Images) {
-    for (part, said) in [("labels", &pod.labels), ("annotations", &pod.annotations)] {
-        for (key, value) in said {
-            let there = &mut template["metadata"][part];
-            if there.get(key).is_none() {
-                there[key] = json!(value);
+    for (part, specified) in [("labels", &pod.labels), ("annotations", &pod.annotations)] {
+        for (key, value) in specified {
+            let existing = &mut template["metadata"][part];
+            if existing.get(key).is_none() {
+                existing[key] = json!(value);
             }
         }
     }
@@ -180,7 +180,7 @@ pub(crate) fn override_pod(template: &mut Value, pod: &PodOverrides, images: &Im
         // Names of the cluster are to be known there, too.
         spec["dnsPolicy"] = json!("ClusterFirstWithHostNet");
     }
-    if let Some(said) = &pod.template {
-        *template = under(template.take(), said);
+    if let Some(specified) = &pod.template {
+        *template = merge(template.take(), specified);
     }
 }

@@ -34,7 +34,7 @@ pub struct Policies {
 impl Policies {
     /// Whether resources of this namespace get policies.
     #[must_use]
-    pub fn concern(&self, namespace: &str) -> bool {
+    pub fn applies_to(&self, namespace: &str) -> bool {
         self.namespaces.is_empty() || self.namespaces.iter().any(|name| name == namespace)
     }
 

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::proxy_configuration::{TLS_DIR, configuration};
 use super::users::{USERS_DIRECTORY, users_secret};
 use super::{
-    Configuration, IP_FAMILIES, Images, Invalid, Object, RESTART_CONFIGURATION, Role, Sources,
+    Configuration, IP_FAMILIES, Images, InvalidSpec, Object, RESTART_CONFIGURATION, Role, Sources,
     labels, metadata, object, pods,
 };
 use crate::api::{Proxy, Resources};
@@ -24,7 +24,7 @@ pub const PROXY: &str = "proxy";
 /// The container of a proxy's pod.
 const PROXY_CONTAINER: &str = "proxy";
 /// What a proxy needs beside its grace time to end.
-const ENDING_SECONDS: i64 = 7;
+const EXIT_SECONDS: i64 = 7;
 /// A rollout of which no pod comes for so long has stopped.
 const PROGRESS_SECONDS: i64 = 120;
 /// What a proxy has where only a quota wants it said.
@@ -52,7 +52,7 @@ pub fn proxy(
     sources: &Sources,
     images: &Images,
     quotas: &BTreeSet<String>,
-) -> Result<ProxyObjects, Invalid> {
+) -> Result<ProxyObjects, InvalidSpec> {
     let name = proxy_name(&proxy.name_any());
     let labels = labels(PROXY, &proxy.name_any());
     let metadata = metadata(&name, &labels, proxy);
@@ -81,10 +81,10 @@ pub fn proxy(
 ///
 /// # Errors
 /// Nobody names one.
-pub(super) fn image<'a>(proxy: &'a Proxy, images: &'a Images) -> Result<&'a str, Invalid> {
+pub(super) fn image<'a>(proxy: &'a Proxy, images: &'a Images) -> Result<&'a str, InvalidSpec> {
     let image = proxy.spec.image.as_deref().unwrap_or(&images.sidecar);
     if image.is_empty() {
-        Err(Invalid::new("spec.image", "is absent, and the operator has no --sidecar-image"))
+        Err(InvalidSpec::new("spec.image", "is absent, and the operator has no --sidecar-image"))
     } else {
         Ok(image)
     }
@@ -92,7 +92,7 @@ pub(super) fn image<'a>(proxy: &'a Proxy, images: &'a Images) -> Result<&'a str,
 
 /// When it is pulled.
 pub(super) fn pull_policy(proxy: &Proxy, images: &Images) -> &'static str {
-    proxy.spec.image_pull_policy.unwrap_or(images.pull_policy).word()
+    proxy.spec.image_pull_policy.unwrap_or(images.pull_policy).as_str()
 }
 
 fn service(proxy: &Proxy, metadata: &Value, labels: &BTreeMap<String, String>) -> Object {
@@ -100,20 +100,20 @@ fn service(proxy: &Proxy, metadata: &Value, labels: &BTreeMap<String, String>) -
     if !proxy.spec.service.annotations.is_empty() {
         metadata["annotations"] = json!(proxy.spec.service.annotations);
     }
-    let said = &proxy.spec.service;
-    let port = said.port.unwrap_or(SIDECAR_PORT.into());
+    let specified = &proxy.spec.service;
+    let port = specified.port.unwrap_or(SIDECAR_PORT.into());
     let mut port = json!({ "name": "grpc", "port": port, "targetPort": "grpc", "protocol": "TCP" });
-    if let Some(node_port) = said.node_port {
+    if let Some(node_port) = specified.node_port {
         port["nodePort"] = json!(node_port);
     }
-    if let Some(protocol) = &said.app_protocol {
+    if let Some(protocol) = &specified.app_protocol {
         port["appProtocol"] = json!(protocol);
     }
     let mut spec = json!({ "ipFamilyPolicy": IP_FAMILIES });
-    for (name, value) in &said.spec {
+    for (name, value) in &specified.spec {
         spec[name] = value.clone();
     }
-    spec["type"] = json!(said.kind);
+    spec["type"] = json!(specified.kind);
     spec["selector"] = json!(labels);
     spec["ports"] = json!([port]);
     object::<Service>(&metadata, json!({ "spec": spec }))
@@ -139,7 +139,7 @@ fn deployment(
     configuration: &Configuration,
     images: &Images,
     quotas: &BTreeSet<String>,
-) -> Result<Value, Invalid> {
+) -> Result<Value, InvalidSpec> {
     let mut volumes = vec![json!({ "name": "configuration", "configMap": { "name": name } })];
     let mut mounts =
         vec![json!({ "name": "configuration", "mountPath": CONFIGURATION_DIR, "readOnly": true })];
@@ -147,7 +147,7 @@ fn deployment(
         volumes.push(json!({ "name": "tls", "secret": { "secretName": tls.secret_name } }));
         mounts.push(json!({ "name": "tls", "mountPath": TLS_DIR, "readOnly": true }));
     }
-    if proxy.asks_for_users() {
+    if proxy.requires_authentication() {
         // Not optional: a proxy that cannot ask lets nobody in, and the operator writes it in a moment.
         volumes.push(
             json!({ "name": "users", "secret": { "secretName": users_secret(&proxy.name_any()) } }),
@@ -180,15 +180,15 @@ fn deployment(
         container["resources"] = resources;
     }
     let mut template = json!({
-        "metadata": { "labels": labels, "annotations": { RESTART_CONFIGURATION: configuration.at_start } },
+        "metadata": { "labels": labels, "annotations": { RESTART_CONFIGURATION: configuration.restart_hash } },
         "spec": {
             "serviceAccountName": name,
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
-            "terminationGracePeriodSeconds": proxy.spec.shutdown.notice_seconds + proxy.spec.shutdown.grace_seconds + ENDING_SECONDS,
+            "terminationGracePeriodSeconds": proxy.spec.shutdown.notice_seconds + proxy.spec.shutdown.grace_seconds + EXIT_SECONDS,
             "securityContext": pods::pod_security(proxy.spec.pod.security_context.as_ref()),
-            "affinity": pods::apart(labels),
-            "topologySpreadConstraints": pods::over_zones(labels),
+            "affinity": pods::anti_affinity(labels),
+            "topologySpreadConstraints": pods::zone_spread(labels),
             "containers": [container],
             "volumes": volumes,
         },

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use waybill_ops::config::Validate;
 use waybill_ops::config::{Effect, sidecar::Config};
 
-use super::Invalid;
+use super::InvalidSpec;
 use super::users::{USERS_DIRECTORY, USERS_FILE};
 use crate::api::Proxy;
 use crate::hash;
@@ -19,7 +19,7 @@ pub(super) const TLS_DIR: &str = "/etc/waybill-tls";
 const TLS_WATCH_MS: i64 = 60_000;
 
 /// Keys that are not said in `spec.configuration`, and where they are said instead.
-const ELSEWHERE: [(&str, &str); 23] = [
+const RESERVED_KEYS: [(&str, &str); 23] = [
     ("namesrvAddr", "it is said by spec.brokerRef or spec.nameServers"),
     ("grpcServerHost", "the operator decides it"),
     ("grpcServerPort", "the operator decides it; for injected sidecars it is spec.injection.port"),
@@ -70,9 +70,9 @@ pub struct Sources {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Authorities {
     /// Nobody's is needed.
-    Anybody,
+    Unverified,
     /// One of these, PEM.
-    These(String),
+    Pem(String),
     /// It is not known, and why.
     Missing(String),
 }
@@ -96,7 +96,7 @@ pub struct Configuration {
     /// The hash of the file, as the sidecar tells it.
     pub hash: String,
     /// The hash of what counts only when a sidecar starts.
-    pub at_start: String,
+    pub restart_hash: String,
 }
 
 /// The configuration of the sidecars of a Proxy.
@@ -107,31 +107,31 @@ pub fn configuration(
     proxy: &Proxy,
     role: Role,
     sources: &Sources,
-) -> Result<Configuration, Invalid> {
-    let keys = said(proxy, role, sources)?;
+) -> Result<Configuration, InvalidSpec> {
+    let keys = collect_keys(proxy, role, sources)?;
     let config: Config = serde_json::from_value(json!(keys))
-        .map_err(|error| Invalid::new("spec.configuration", format!("cannot be read: {error}")))?;
+        .map_err(|error| InvalidSpec::new("spec.configuration", format!("cannot be read: {error}")))?;
     config.validate().map_err(|invalid| {
-        Invalid::new(field(&invalid.key), format!("cannot be: {}", invalid.reason))
+        InvalidSpec::new(field(&invalid.key), format!("cannot be: {}", invalid.reason))
     })?;
     let lines: String = keys.iter().map(|(key, value)| format!("{key}: {value}\n")).collect();
     let whose = format!("{}/{}", proxy.namespace().unwrap_or_default(), proxy.name_any());
     let text =
         format!("# Made by waybill-operator from Proxy {whose}; edits are put back.\n{lines}");
     // Only what differs from the default, so that a new key of a later version restarts nobody.
-    let at_start: Vec<String> = Config::keys()
+    let restart_hash: Vec<String> = Config::keys()
         .into_iter()
         .zip(config.values())
         .filter(|(key, value)| key.effect == Effect::Restart && *value != key.default)
         .map(|(key, value)| format!("{}: {value}\n", key.name))
         .collect();
     let authorities = match &sources.tls {
-        Some(Authorities::These(text)) => Some(text.clone()),
+        Some(Authorities::Pem(text)) => Some(text.clone()),
         _none => None,
     };
     Ok(Configuration {
         hash: hash::of(&text),
-        at_start: hash::of(&at_start.concat()),
+        restart_hash: hash::of(&restart_hash.concat()),
         text,
         authorities,
     })
@@ -146,13 +146,13 @@ impl Configuration {
 }
 
 /// All keys that have a value, by name.
-fn said(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap<String, Value>, Invalid> {
+fn collect_keys(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap<String, Value>, InvalidSpec> {
     let spec = &proxy.spec;
     let mut keys: BTreeMap<String, Value> = BTreeMap::new();
     if spec.broker_ref.is_some() && spec.configuration.contains_key("tlsEnable") {
         let reason =
             "cannot be set together with spec.brokerRef: it follows spec.tls of the Broker";
-        return Err(Invalid::new("spec.configuration.tlsEnable", reason));
+        return Err(InvalidSpec::new("spec.configuration.tlsEnable", reason));
     }
     for (key, value) in &spec.configuration {
         check(key, value)?;
@@ -183,10 +183,10 @@ fn said(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap<String,
     match &sources.tls {
         None => {}
         Some(Authorities::Missing(reason)) => {
-            return Err(Invalid::new("spec.brokerRef", format!("cannot be used: {reason}")));
+            return Err(InvalidSpec::new("spec.brokerRef", format!("cannot be used: {reason}")));
         }
-        Some(Authorities::Anybody) => set("tlsEnable", json!(true)),
-        Some(Authorities::These(_)) => {
+        Some(Authorities::Unverified) => set("tlsEnable", json!(true)),
+        Some(Authorities::Pem(_)) => {
             set("tlsEnable", json!(true));
             set(
                 "tlsClientTrustCertPath",
@@ -195,10 +195,10 @@ fn said(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap<String,
         }
     }
     set("grpcShutdownTimeSeconds", json!(spec.shutdown.grace_seconds));
-    if proxy.asks_for_users() {
+    if proxy.requires_authentication() {
         if !spec.injection.namespaces.is_empty() && !spec.injection.share_users {
             let reason = "together with spec.accessControl.authentication it takes spec.injection.shareUsers: sidecars in other namespaces need the secret keys of the users there";
-            return Err(Invalid::new("spec.injection.namespaces", reason));
+            return Err(InvalidSpec::new("spec.injection.namespaces", reason));
         }
         // Injected sidecars have the file beside their configuration.
         let directory = if role == Role::Shared { USERS_DIRECTORY } else { CONFIGURATION_DIR };
@@ -213,7 +213,7 @@ fn said(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap<String,
                 set("useEndpointPortFromRequest", json!(true));
             }
             set("shutdownNoticeSeconds", json!(spec.shutdown.notice_seconds));
-            set("shutdownPolicy", json!(spec.shutdown.policy.word()));
+            set("shutdownPolicy", json!(spec.shutdown.policy.as_str()));
             set("grpcServerPort", json!(SIDECAR_PORT));
             set("adminServerPort", json!(SIDECAR_ADMIN_PORT));
             if spec.tls.is_some() {
@@ -223,7 +223,7 @@ fn said(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap<String,
             }
         }
         Role::Injected => {
-            set("shutdownPolicy", json!(spec.injection.shutdown_policy.word()));
+            set("shutdownPolicy", json!(spec.injection.shutdown_policy.as_str()));
             // Nobody but the pod reaches it there.
             set("grpcServerHost", json!("127.0.0.1"));
             set("grpcServerPort", json!(spec.injection.port));
@@ -234,19 +234,19 @@ fn said(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap<String,
 }
 
 /// Whether a key may be said in `spec.configuration`, and can have this value.
-fn check(key: &str, value: &Value) -> Result<(), Invalid> {
+fn check(key: &str, value: &Value) -> Result<(), InvalidSpec> {
     let field = || format!("spec.configuration.{key}");
-    if let Some((_, instead)) = ELSEWHERE.iter().find(|(elsewhere, _)| *elsewhere == key) {
-        return Err(Invalid::new(field(), format!("cannot be set: {instead}")));
+    if let Some((_, instead)) = RESERVED_KEYS.iter().find(|(elsewhere, _)| *elsewhere == key) {
+        return Err(InvalidSpec::new(field(), format!("cannot be set: {instead}")));
     }
     let Some(known) = Config::keys().into_iter().find(|known| known.name == key) else {
-        return Err(Invalid::new(
+        return Err(InvalidSpec::new(
             field(),
             "is unknown: docs/configuration-sidecar.md lists all keys",
         ));
     };
     serde_json::from_value::<Config>(json!({ key: value })).map(drop).map_err(|_error| {
-        Invalid::new(field(), format!("cannot be {value}; use {}", known.allowed))
+        InvalidSpec::new(field(), format!("cannot be {value}; use {}", known.allowed))
     })
 }
 
@@ -257,7 +257,7 @@ fn field(key: &str) -> String {
         "grpcShutdownTimeSeconds" => "spec.shutdown.graceSeconds".to_owned(),
         "shutdownNoticeSeconds" => "spec.shutdown.noticeSeconds".to_owned(),
         "batchChangeInvisibleTimeMaxNum" => "spec.batch.maxEntries".to_owned(),
-        key if ELSEWHERE
+        key if RESERVED_KEYS
             .iter()
             .any(|(name, instead)| *name == key && instead.contains("spec.renewal.")) =>
         {

@@ -27,7 +27,7 @@ pub fn users_secret(proxy: &str) -> String {
 
 /// The Secret with the users of a Proxy that its injected sidecars in `namespace` read: in its own the one that its proxies read.
 #[must_use]
-pub fn users_elsewhere(proxy: &Proxy, namespace: &str) -> String {
+pub fn injected_users_secret(proxy: &Proxy, namespace: &str) -> String {
     let (home, name) = (proxy.namespace().unwrap_or_default(), proxy.name_any());
     if home == namespace {
         users_secret(&name)
@@ -38,16 +38,16 @@ pub fn users_elsewhere(proxy: &Proxy, namespace: &str) -> String {
 
 /// A user with its secret key.
 #[derive(Clone, Copy)]
-pub struct Known<'a> {
+pub struct KeyedUser<'a> {
     /// Who.
     pub user: &'a User,
     /// The secret key.
     pub secret_key: &'a str,
 }
 
-impl fmt::Debug for Known<'_> {
+impl fmt::Debug for KeyedUser<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Known").field("user", &self.user.name_any()).finish_non_exhaustive()
+        f.debug_struct("KeyedUser").field("user", &self.user.name_any()).finish_non_exhaustive()
     }
 }
 
@@ -72,7 +72,7 @@ pub fn concerns(user: &User, proxy: &Proxy) -> bool {
 #[must_use]
 pub fn of_proxy<'a>(users: &'a [User], proxy: &Proxy) -> Vec<&'a User> {
     let mut found: Vec<&User> =
-        users.iter().filter(|user| concerns(user, proxy) && mistake(user).is_none()).collect();
+        users.iter().filter(|user| concerns(user, proxy) && validation_error(user).is_none()).collect();
     found.sort_by_key(|user| age(user));
     let mut taken = BTreeSet::new();
     found.retain(|user| taken.insert(user.access_key()));
@@ -83,8 +83,8 @@ pub fn of_proxy<'a>(users: &'a [User], proxy: &Proxy) -> Vec<&'a User> {
 /// What the sidecars would not take. The definition of the kind does not let it in; one mistake would keep all users from
 /// them.
 #[must_use]
-pub fn mistake(user: &User) -> Option<String> {
-    let entry = entry(Known { user, secret_key: "any" });
+pub fn validation_error(user: &User) -> Option<String> {
+    let entry = entry(KeyedUser { user, secret_key: "any" });
     access::find_error(&json!({ "users": [entry] }).to_string())
 }
 
@@ -97,7 +97,7 @@ pub(crate) fn age(
 
 /// The file with these users.
 #[must_use]
-pub fn file(known: &[Known<'_>]) -> String {
+pub fn file(known: &[KeyedUser<'_>]) -> String {
     let users: Vec<Value> = known.iter().map(|one| entry(*one)).collect();
     // Without the secret keys: it is shown where they must not be.
     let named: Vec<_> =
@@ -109,14 +109,14 @@ pub fn file(known: &[Known<'_>]) -> String {
 
 /// Whether the file has this user as it is.
 #[must_use]
-pub fn has(file: &str, known: Known<'_>) -> bool {
+pub fn has(file: &str, known: KeyedUser<'_>) -> bool {
     serde_json::from_str::<File>(file).is_ok_and(|file| file.users.contains(&entry(known)))
 }
 
 /// Which User each access key of the file is of, and from which Secret its secret key came: what an entry may be kept for when that Secret cannot be
 /// read.
 #[must_use]
-pub fn owners(known: &[Known<'_>]) -> String {
+pub fn owners(known: &[KeyedUser<'_>]) -> String {
     let owners: BTreeMap<String, String> =
         known.iter().map(|one| (one.user.access_key(), owner(one.user))).collect();
     serde_json::to_string(&owners).unwrap_or_default()
@@ -124,7 +124,7 @@ pub fn owners(known: &[Known<'_>]) -> String {
 
 /// Whether the entry with the access key of this User is its own, from the Secret that it names now.
 #[must_use]
-pub fn is_of(owners: &[u8], user: &User) -> bool {
+pub fn belongs_to(owners: &[u8], user: &User) -> bool {
     let owners: Option<BTreeMap<String, String>> = serde_json::from_slice(owners).ok();
     owners.is_some_and(|owners| owners.get(&user.access_key()) == Some(&owner(user)))
 }
@@ -141,7 +141,7 @@ pub fn secret_key(file: &str, access_key: &str) -> Option<String> {
     entry["secretKey"].as_str().map(str::to_owned)
 }
 
-fn entry(Known { user, secret_key }: Known<'_>) -> Value {
+fn entry(KeyedUser { user, secret_key }: KeyedUser<'_>) -> Value {
     let permissions: Vec<Value> = user.spec.permissions.iter().map(permission).collect();
     json!({
         "accessKey": user.access_key(),

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{DeleteParams, DynamicObject, ListParams, PostParams};
 use kube::{Api, ResourceExt};
 
-use super::objects::Refusal;
+use super::objects::ApplyError;
 use super::status::Outcome;
 use super::{ApiError, Context, while_doing};
 use crate::api::{Broker, Reason};
@@ -14,7 +14,7 @@ use crate::manifests::backups::{claims, plan, selector, snapshots};
 ///
 /// # Errors
 /// The API server could not be asked.
-pub(super) async fn keep(
+pub(super) async fn reconcile(
     broker: &Broker,
     brokers: i32,
     context: &Context,
@@ -23,7 +23,7 @@ pub(super) async fn keep(
     else {
         return Ok(None);
     };
-    match follow(broker, backup, brokers, context).await {
+    match apply_plan(broker, backup, brokers, context).await {
         Ok(failure) => Ok(failure.map(|message| failed(&message))),
         Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 404 | 422) => {
             Ok(Some(failed(&status.message)))
@@ -36,15 +36,15 @@ fn failed(why: &str) -> Outcome {
     Outcome { reason: Reason::ObjectRefused, message: format!("no backup is made: {why}") }
 }
 
-async fn follow(
+async fn apply_plan(
     broker: &Broker,
     backup: &crate::api::Backup,
     brokers: i32,
     context: &Context,
 ) -> Result<Option<String>, kube::Error> {
     let api = api(broker, context);
-    let there = api.list(&ListParams::default().labels(&selector(&broker.name_any()))).await?.items;
-    let plan = plan(broker, backup, brokers, &there, context.clock.now_ms());
+    let existing = api.list(&ListParams::default().labels(&selector(&broker.name_any()))).await?.items;
+    let plan = plan(broker, backup, brokers, &existing, context.clock.now_ms());
     for snapshot in plan.make {
         let snapshot: DynamicObject =
             serde_json::from_value(snapshot).map_err(kube::Error::SerdeError)?;
@@ -69,32 +69,32 @@ async fn follow(
 ///
 /// # Errors
 /// See [`Refusal`].
-pub(super) async fn restore(broker: &Broker, context: &Context) -> Result<(), Refusal> {
+pub(super) async fn restore(broker: &Broker, context: &Context) -> Result<(), ApplyError> {
     let Some(restore) = &broker.spec.storage.restore else { return Ok(()) };
     let list = ListParams::default().labels(&selector(&restore.broker));
     let found = match api(broker, context).list(&list).await {
         Ok(found) => found.items.iter().map(ResourceExt::name_any).collect(),
         Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {
-            return Err(Refusal::Refused(status.message));
+            return Err(ApplyError::Refused(status.message));
         }
         Err(error) => return Err(while_doing("list the snapshots")(error).into()),
     };
     let api: Api<PersistentVolumeClaim> =
         Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
-    let there =
+    let existing =
         api.list_metadata(&ListParams::default()).await.map_err(while_doing("list the claims"))?;
-    let there = there.items.iter().map(ResourceExt::name_any).collect();
-    let made = claims(broker, &there, &found);
+    let existing = existing.items.iter().map(ResourceExt::name_any).collect();
+    let made = claims(broker, &existing, &found);
     if made.is_empty()
-        && !there
+        && !existing
             .iter()
             .any(|name| name.starts_with(&format!("data-{}-broker-", broker.name_any())))
     {
-        let words = format!(
+        let detail = format!(
             "there is no backup {} of the Broker {} in this namespace",
             restore.backup, restore.broker
         );
-        return Err(Refusal::Refused(words));
+        return Err(ApplyError::Refused(detail));
     }
     for claim in made {
         let claim = serde_json::from_value(claim).unwrap_or_default();
@@ -102,7 +102,7 @@ pub(super) async fn restore(broker: &Broker, context: &Context) -> Result<(), Re
             Ok(_made) => {}
             Err(kube::Error::Api(status)) if status.code == 409 => {}
             Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
-                return Err(Refusal::Refused(status.message));
+                return Err(ApplyError::Refused(status.message));
             }
             Err(error) => return Err(while_doing("make a claim from a snapshot")(error).into()),
         }

@@ -8,16 +8,16 @@ use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt};
 use tracing::warn;
 
-use super::drain::{self, Drained};
-use super::objects::{self, Refusal};
+use super::drain::{self, DrainState};
+use super::objects::{self, ApplyError};
 use super::obstacles::{newest_warning, with_advice};
 use super::pause::is_paused;
-use super::pods::{self, Seen};
+use super::pods::{self, ObservedPod};
 use super::rollouts::waits_for;
 use super::status::{self, Outcome};
 use super::{ApiError, Context, backups, list, policies, quotas, volume_claims, while_doing};
-use crate::api::{Broker, BrokerStatus, Proxy, Reason, Told};
-use crate::manifests::{self, Policies, Standing};
+use crate::api::{Broker, BrokerStatus, Proxy, Reason, HasConditions};
+use crate::manifests::{self, Policies, ObservedBroker};
 use crate::names::{BROKER_ADMIN_PORT, broker_set, key};
 
 /// Makes the pods of a Broker as the resource says, and tells in its status how far they are.
@@ -36,43 +36,43 @@ pub async fn reconcile_broker(
         return Ok(Action::await_change());
     }
     let set = read_set(&broker, &context).await?;
-    let mut before = Counts::of(set.as_ref());
+    let mut before = StatefulSetState::of(set.as_ref());
     if set.is_none() {
         // Somebody took it away, perhaps while brokers were to go: those are to be drained all the same.
-        before.asked = broker.status.as_ref().map_or(0, |status| status.replicas);
+        before.desired = broker.status.as_ref().map_or(0, |status| status.replicas);
     }
-    let came = match converge(&broker, &context, &before).await {
-        Ok(came) => came,
-        Err(Stopped::Refusal(Refusal::Api(error))) => return Err(error),
-        Err(Stopped::Refusal(Refusal::Taken(message))) => {
-            Came::stopped(before, Reason::ObjectConflict, message)
+    let result = match converge(&broker, &context, &before).await {
+        Ok(result) => result,
+        Err(Interruption::ApplyError(ApplyError::Api(error))) => return Err(error),
+        Err(Interruption::ApplyError(ApplyError::Conflict(message))) => {
+            BrokerOutcome::stopped(before, Reason::ObjectConflict, message)
         }
-        Err(Stopped::Refusal(Refusal::Refused(message))) => {
-            Came::stopped(before, Reason::ObjectRefused, message)
+        Err(Interruption::ApplyError(ApplyError::Refused(message))) => {
+            BrokerOutcome::stopped(before, Reason::ObjectRefused, message)
         }
-        Err(Stopped::Invalid(message)) => Came::stopped(before, Reason::InvalidSpec, message),
+        Err(Interruption::Invalid(message)) => BrokerOutcome::stopped(before, Reason::InvalidSpec, message),
     };
-    tell(&broker, &context, &came).await?;
-    let pace = context.pace;
-    Ok(match came.outcome.reason {
+    update_status(&broker, &context, &result).await?;
+    let intervals = context.intervals;
+    Ok(match result.outcome.reason {
         // Its turn comes without an event.
-        Reason::PodsReady if came.waits || !came.grown => Action::requeue(pace.under_way * 5),
-        Reason::PodsReady => pace.resync(&key(&*broker)),
-        Reason::DrainingBroker => Action::requeue(pace.under_way),
+        Reason::PodsReady if result.waits || !result.grown => Action::requeue(intervals.progress_poll * 5),
+        Reason::PodsReady => intervals.resync(&key(&*broker)),
+        Reason::DrainingBroker => Action::requeue(intervals.progress_poll),
         Reason::RollingOut | Reason::PodsNotReady | Reason::ConfigurationPending => {
-            Action::requeue(status::again(broker.conditions(), &context))
+            Action::requeue(status::poll_interval(broker.conditions(), &context))
         }
         Reason::RolloutStopped | Reason::ConfigurationRefused => {
-            Action::requeue(status::again(broker.conditions(), &context).max(pace.under_way * 5))
+            Action::requeue(status::poll_interval(broker.conditions(), &context).max(intervals.progress_poll * 5))
         }
-        _needs_somebody => Action::requeue(pace.retry_max),
+        _degraded => Action::requeue(intervals.retry_max),
     })
 }
 
 /// What to do when the API server did not do its part.
 pub fn on_broker_error(broker: Arc<Broker>, error: &ApiError, context: Arc<Context>) -> Action {
     warn!(resource = key(&*broker), %error, "tried again");
-    super::after_api_error(error, context.pace)
+    super::after_api_error(error, context.intervals)
 }
 
 async fn read_set(broker: &Broker, context: &Context) -> Result<Option<StatefulSet>, ApiError> {
@@ -83,11 +83,11 @@ async fn read_set(broker: &Broker, context: &Context) -> Result<Option<StatefulS
 
 /// What a StatefulSet says of itself.
 #[derive(Debug, Clone, Default)]
-struct Counts {
+struct StatefulSetState {
     /// How many pods it is to have.
-    asked: i32,
+    desired: i32,
     /// How many there are, those that end included.
-    there: i32,
+    current: i32,
     ready: i32,
     updated: i32,
     /// The revision that its pods are to have.
@@ -98,7 +98,7 @@ struct Counts {
     volume_labels: Option<BTreeMap<String, String>>,
 }
 
-impl Counts {
+impl StatefulSetState {
     fn of(set: Option<&StatefulSet>) -> Self {
         let Some(set) = set else { return Self::default() };
         let (spec, status) =
@@ -107,8 +107,8 @@ impl Counts {
         let volume_labels = claim.as_ref().map(|claim| claim.labels().clone());
         let requests = claim.and_then(|claim| claim.spec?.resources?.requests);
         Self {
-            asked: spec.replicas.unwrap_or(1),
-            there: status.replicas,
+            desired: spec.replicas.unwrap_or(1),
+            current: status.replicas,
             ready: status.ready_replicas.unwrap_or(0),
             updated: status.updated_replicas.unwrap_or(0),
             revision: status.update_revision.unwrap_or_default(),
@@ -120,43 +120,43 @@ impl Counts {
         }
     }
 
-    fn standing(&self) -> Standing {
-        Standing {
-            pods: self.asked.max(self.there),
+    fn observed(&self) -> ObservedBroker {
+        ObservedBroker {
+            pods: self.desired.max(self.current),
             volume_size: self.volume_size.clone(),
             volume_labels: self.volume_labels.clone(),
-            ..Standing::default()
+            ..ObservedBroker::default()
         }
     }
 }
 
 /// Why a reconciliation went no further.
-enum Stopped {
+enum Interruption {
     /// The resource asks for what cannot be.
     Invalid(String),
-    Refusal(Refusal),
+    ApplyError(ApplyError),
 }
 
-impl From<Refusal> for Stopped {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refusal(refusal)
+impl From<ApplyError> for Interruption {
+    fn from(refusal: ApplyError) -> Self {
+        Self::ApplyError(refusal)
     }
 }
 
-impl From<ApiError> for Stopped {
+impl From<ApiError> for Interruption {
     fn from(error: ApiError) -> Self {
-        Self::Refusal(Refusal::Api(error))
+        Self::ApplyError(ApplyError::Api(error))
     }
 }
 
 /// What came of it.
-struct Came {
+struct BrokerOutcome {
     outcome: Outcome,
-    counts: Counts,
+    counts: StatefulSetState,
     /// The hash of the configuration; empty: as before.
     configuration: String,
     /// None: they were not looked at.
-    pods: Option<Vec<Seen>>,
+    pods: Option<Vec<ObservedPod>>,
     /// Its pods are to be replaced after those of another Broker.
     waits: bool,
     /// All volumes have the size of the resource.
@@ -165,8 +165,8 @@ struct Came {
     backup: Option<Outcome>,
 }
 
-impl Came {
-    fn stopped(counts: Counts, reason: Reason, message: String) -> Self {
+impl BrokerOutcome {
+    fn stopped(counts: StatefulSetState, reason: Reason, message: String) -> Self {
         Self {
             outcome: Outcome { reason, message },
             counts,
@@ -180,23 +180,23 @@ impl Came {
 }
 
 /// Validate, build, apply; drain what is to go.
-async fn converge(broker: &Broker, context: &Context, before: &Counts) -> Result<Came, Stopped> {
+async fn converge(broker: &Broker, context: &Context, before: &StatefulSetState) -> Result<BrokerOutcome, Interruption> {
     let namespace = broker.namespace().unwrap_or_default();
-    let standing = Standing { quotas: quotas(context, &namespace).await?, ..before.standing() };
+    let observed = ObservedBroker { quotas: quotas(context, &namespace).await?, ..before.observed() };
     let build = |replicas| {
-        manifests::broker(broker, &context.images, &standing, replicas)
-            .map_err(|invalid| Stopped::Invalid(invalid.to_string()))
+        manifests::broker(broker, &context.images, &observed, replicas)
+            .map_err(|invalid| Interruption::Invalid(invalid.to_string()))
     };
     let wanted = broker.spec.replicas;
-    let objects = build(wanted.max(before.asked))?;
-    objects::apply_all(broker, context, &objects.around).await?;
-    protect(broker, context).await?;
+    let objects = build(wanted.max(before.desired))?;
+    objects::apply_all(broker, context, &objects.supporting).await?;
+    reconcile_policy(broker, context).await?;
     let selector = manifests::selector("broker", &broker.name_any());
-    let pods = pods::look_at(context, &namespace, &selector, BROKER_ADMIN_PORT).await?;
-    pods::hurry(context, &pods, &objects.configuration).await?;
-    let drained = drain::step(broker, context, before.asked).await;
+    let pods = pods::observe(context, &namespace, &selector, BROKER_ADMIN_PORT).await?;
+    pods::trigger_sync(context, &pods, &objects.configuration).await?;
+    let drained = drain::step(broker, context, before.desired).await;
     let set = match drained.replicas {
-        replicas if replicas == wanted.max(before.asked) => objects.set,
+        replicas if replicas == wanted.max(before.desired) => objects.set,
         fewer => build(fewer)?.set,
     };
     let live = objects::live(&context.client, &set).await?;
@@ -206,16 +206,16 @@ async fn converge(broker: &Broker, context: &Context, before: &Counts) -> Result
     let waits = waits_for(broker, context, live.as_ref(), &set);
     let live = match live {
         Some(live) if waits.is_some() => live,
-        _it_is_its_turn => {
+        _may_roll => {
             let applied = objects::apply_all(broker, context, std::slice::from_ref(&set)).await?;
             applied.into_iter().next().unwrap_or_default()
         }
     };
-    let grown = volume_claims::keep(broker, context).await?;
-    let backup = backups::keep(broker, before.there, context).await?;
-    let counts = Counts::of(serde_json::from_value(live).ok().as_ref());
-    clear_the_way(context, &namespace, &pods, &counts).await?;
-    let refused = match counts.there < counts.asked {
+    let grown = volume_claims::reconcile(broker, context).await?;
+    let backup = backups::reconcile(broker, before.current, context).await?;
+    let counts = StatefulSetState::of(serde_json::from_value(live).ok().as_ref());
+    delete_stuck_pod(context, &namespace, &pods, &counts).await?;
+    let refused = match counts.current < counts.desired {
         true => {
             newest_warning(context, &namespace, "StatefulSet", &broker_set(&broker.name_any()))
                 .await
@@ -224,12 +224,12 @@ async fn converge(broker: &Broker, context: &Context, before: &Counts) -> Result
     };
     let mut outcome = outcome(&pods, &counts, &drained, &objects.configuration, refused.as_deref());
     let done = waits.is_none() && outcome.reason == Reason::PodsReady;
-    context.rollouts.seen(&key(broker), done, context.clock.now_ms());
+    context.rollouts.record_progress(&key(broker), done, context.clock.now_ms());
     if let Some(other) = &waits {
         outcome.message =
             format!("{}; they are replaced when those of Broker {other} are", outcome.message);
     }
-    Ok(Came {
+    Ok(BrokerOutcome {
         outcome,
         counts,
         configuration: objects.configuration,
@@ -241,31 +241,31 @@ async fn converge(broker: &Broker, context: &Context, before: &Counts) -> Result
 }
 
 /// Makes the network policy follow the Proxies that use the brokers.
-async fn protect(broker: &Broker, context: &Context) -> Result<(), ApiError> {
+async fn reconcile_policy(broker: &Broker, context: &Context) -> Result<(), ApiError> {
     let namespace = broker.namespace().unwrap_or_default();
-    let Some(wanted) = context.policies.as_ref().filter(|policies| policies.concern(&namespace))
+    let Some(wanted) = context.policies.as_ref().filter(|policies| policies.applies_to(&namespace))
     else {
-        return policies::keep(broker, context, &Policies::default().of_broker(broker, &[]), false)
+        return policies::reconcile(broker, context, &Policies::default().of_broker(broker, &[]), false)
             .await;
     };
     let mut proxies: Vec<Proxy> = Vec::new();
     for api in context.scope.apis(&context.client) {
         proxies.extend(list(api).await.map_err(while_doing("list Proxies"))?);
     }
-    policies::keep(broker, context, &wanted.of_broker(broker, &proxies), true).await
+    policies::reconcile(broker, context, &wanted.of_broker(broker, &proxies), true).await
 }
 
 /// A pod that fails and is not what is asked for any more is deleted, so that the correction of a mistake needs no hands: the
 /// controller of StatefulSets waits for it. One at a time, and none while a pod of what is asked for now is not ready: if that does
 /// not come, no other pod is to follow it.
-async fn clear_the_way(
+async fn delete_stuck_pod(
     context: &Context,
     namespace: &str,
-    pods: &[Seen],
-    counts: &Counts,
+    pods: &[ObservedPod],
+    counts: &StatefulSetState,
 ) -> Result<(), ApiError> {
     const REVISION: &str = "controller-revision-hash";
-    let updated = |seen: &Seen| {
+    let updated = |seen: &ObservedPod| {
         seen.pod.labels().get(REVISION).is_some_and(|revision| *revision == counts.revision)
     };
     if !counts.seen
@@ -275,7 +275,7 @@ async fn clear_the_way(
         return Ok(());
     }
     let stuck =
-        |seen: &&Seen| !updated(seen) && !seen.ready() && !seen.ends() && seen.failure().is_some();
+        |seen: &&ObservedPod| !updated(seen) && !seen.ready() && !seen.is_terminating() && seen.failure().is_some();
     match pods.iter().filter(stuck).max_by_key(|seen| number_of(&seen.name())) {
         Some(seen) => objects::delete_pod(&context.client, namespace, &seen.pod).await,
         None => Ok(()),
@@ -289,26 +289,26 @@ fn number_of(pod: &str) -> i32 {
 
 /// What is most to be known. `refused`: why a pod that is missing cannot be made.
 fn outcome(
-    pods: &[Seen],
-    counts: &Counts,
-    drained: &Drained,
+    pods: &[ObservedPod],
+    counts: &StatefulSetState,
+    drained: &DrainState,
     configuration: &str,
     refused: Option<&str>,
 ) -> Outcome {
-    let Counts { asked, ready, updated, seen, .. } = *counts;
-    let those = |is: &dyn Fn(&Seen) -> bool| -> Vec<String> {
-        pods.iter().filter(|pod| !pod.ends() && is(pod)).map(Seen::name).collect()
+    let StatefulSetState { desired, ready, updated, seen, .. } = *counts;
+    let names_where = |is: &dyn Fn(&ObservedPod) -> bool| -> Vec<String> {
+        pods.iter().filter(|pod| !pod.is_terminating() && is(pod)).map(ObservedPod::name).collect()
     };
-    let failure = |of: &dyn Fn(&Seen) -> Option<String>| {
+    let failure = |of: &dyn Fn(&ObservedPod) -> Option<String>| {
         pods.iter()
-            .filter(|pod| !pod.ends())
+            .filter(|pod| !pod.is_terminating())
             .find_map(|pod| Some(format!("{}: {}", pod.name(), of(pod)?)))
     };
-    let counted = format!("{ready} of {asked} pods are ready");
+    let counted = format!("{ready} of {desired} pods are ready");
     let (reason, message) = if let Some(refusal) = failure(&|pod| pod.refusal().map(str::to_owned))
     {
         (Reason::ConfigurationRefused, refusal)
-    } else if let Some(failure) = failure(&Seen::failure) {
+    } else if let Some(failure) = failure(&ObservedPod::failure) {
         (Reason::RolloutStopped, failure)
     } else if let Some(refused) = refused {
         (Reason::RolloutStopped, format!("{counted}: {}", with_advice(refused)))
@@ -318,15 +318,15 @@ fn outcome(
         (Reason::RolloutStopped, format!("{pod} {overdue}"))
     } else if let Some(waits) = &drained.waits {
         (Reason::DrainingBroker, waits.clone())
-    } else if counts.there > asked {
-        (Reason::RollingOut, format!("{} of {} pods go", counts.there - asked, counts.there))
-    } else if !seen || updated < asked || counts.there < asked {
-        (Reason::RollingOut, format!("{updated} of {asked} pods are as they should be, {counted}"))
-    } else if ready < asked {
-        let unready = those(&|pod| !pod.ready());
+    } else if counts.current > desired {
+        (Reason::RollingOut, format!("{} of {} pods go", counts.current - desired, counts.current))
+    } else if !seen || updated < desired || counts.current < desired {
+        (Reason::RollingOut, format!("{updated} of {desired} pods are as they should be, {counted}"))
+    } else if ready < desired {
+        let unready = names_where(&|pod| !pod.ready());
         (Reason::PodsNotReady, format!("{counted}, not {}", unready.join(", ")))
     } else {
-        let behind = those(&|pod| pod.hash() != Some(configuration));
+        let behind = names_where(&|pod| pod.hash() != Some(configuration));
         if behind.is_empty() {
             (Reason::PodsReady, counted)
         } else {
@@ -348,50 +348,50 @@ fn speaks_tls(broker: &Broker, reason: Reason) -> bool {
     broker.spec.tls.is_some() && (before || all)
 }
 
-async fn tell(broker: &Broker, context: &Context, came: &Came) -> Result<(), ApiError> {
+async fn update_status(broker: &Broker, context: &Context, result: &BrokerOutcome) -> Result<(), ApiError> {
     let before = broker.status.as_ref();
     let generation = broker.metadata.generation.unwrap_or(0);
     let old = broker.conditions();
-    let told = before.map_or(&[][..], |before| &before.pods);
-    let configuration = match came.configuration.as_str() {
+    let reported = before.map_or(&[][..], |before| &before.pods);
+    let configuration = match result.configuration.as_str() {
         "" => before.map(|before| before.configuration.clone()).unwrap_or_default(),
         hash => hash.to_owned(),
     };
-    let pods = match &came.pods {
-        None => told.to_vec(),
+    let pods = match &result.pods {
+        None => reported.to_vec(),
         Some(pods) => {
-            let mut pods: Vec<&Seen> = pods.iter().filter(|pod| !pod.ends()).collect();
+            let mut pods: Vec<&ObservedPod> = pods.iter().filter(|pod| !pod.is_terminating()).collect();
             pods.sort_by_key(|pod| number_of(&pod.name()));
-            let told_of = |name: &str| told.iter().find(|told| told.name == name);
+            let reported_for = |name: &str| reported.iter().find(|reported| reported.name == name);
             pods.iter()
-                .map(|pod| pod.state(told_of(&pod.name()), &configuration, generation))
+                .map(|pod| pod.state(reported_for(&pod.name()), &configuration, generation))
                 .collect()
         }
     };
-    let volume_size = match came.grown {
+    let volume_size = match result.grown {
         true => Some(broker.spec.storage.size.clone()),
         false => before.and_then(|before| before.volume_size.clone()),
     };
     let now = BrokerStatus {
         observed_generation: generation,
         volume_size,
-        replicas: came.counts.there,
-        ready_replicas: came.counts.ready,
-        updated_replicas: came.counts.updated,
+        replicas: result.counts.current,
+        ready_replicas: result.counts.ready,
+        updated_replicas: result.counts.updated,
         selector: manifests::selector("broker", &broker.name_any()),
         configuration,
-        tls: speaks_tls(broker, came.outcome.reason),
+        tls: speaks_tls(broker, result.outcome.reason),
         pods,
         conditions: status::conditions_with(
             old,
-            &came.outcome,
-            came.backup.as_ref(),
+            &result.outcome,
+            result.backup.as_ref(),
             generation,
             context.clock.now_ms(),
         ),
     };
     if before != Some(&now) && status::write(broker, context, &now).await? {
-        status::announce(broker, context, status::ready(old), &came.outcome).await;
+        status::announce(broker, context, status::ready(old), &result.outcome).await;
     }
     Ok(())
 }

@@ -15,20 +15,20 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::status::{self, Outcome};
-use super::{ApiError, Context, Kind, broker_tls, finalizer};
-use crate::admin::{AdminError, Applied, BrokerConnector, Connection, Gone};
-use crate::api::{AppliedStatus, BrokerRef, ConditionStatus, DeletionPolicy, Reason, Told};
+use super::{ApiError, Context, KindContext, broker_tls, finalizer};
+use crate::admin::{AdminError, ApplyOutcome, BrokerConnector, Connection, DeleteOutcome};
+use crate::api::{AppliedStatus, BrokerRef, ConditionStatus, DeletionPolicy, Reason, HasConditions};
 use crate::names::key;
 
 /// Brokers that are asked at once for one resource.
-const BROKERS_AT_ONCE: usize = 8;
+const BROKER_CONCURRENCY: usize = 8;
 /// Brokers that a message names; of the others it tells the number.
 const NAMED_MAX: usize = 3;
 
 /// A kind that stands for something on every broker.
-pub trait OnBrokers:
+pub trait BrokerResource:
     Resource<DynamicType = (), Scope = NamespaceResourceScope>
-    + Told
+    + HasConditions
     + Clone
     + Debug
     + Serialize
@@ -42,7 +42,7 @@ pub trait OnBrokers:
     /// All that it tells.
     type Status: Serialize + Send + Sync;
     /// What people call the thing.
-    const WHAT: &'static str;
+    const NOUN: &'static str;
 
     /// Which brokers.
     fn broker_ref(&self) -> &BrokerRef;
@@ -63,7 +63,7 @@ pub trait OnBrokers:
     fn apply(
         settings: &Self::Settings,
         broker: &mut Connection,
-    ) -> impl Future<Output = Result<Applied, AdminError>> + Send;
+    ) -> impl Future<Output = Result<ApplyOutcome, AdminError>> + Send;
     /// Whether one broker has nothing in it.
     fn is_empty(
         name: &str,
@@ -74,9 +74,9 @@ pub trait OnBrokers:
         name: &str,
         only_empty: bool,
         broker: &mut Connection,
-    ) -> impl Future<Output = Result<Gone, AdminError>> + Send;
+    ) -> impl Future<Output = Result<DeleteOutcome, AdminError>> + Send;
     /// What is done beside the reconciliations, until `stop`.
-    fn beside(_kind: Arc<Kind<Self>>, _stop: CancellationToken) -> impl Future<Output = ()> + Send {
+    fn background(_kind: Arc<KindContext<Self>>, _stop: CancellationToken) -> impl Future<Output = ()> + Send {
         async {}
     }
 }
@@ -85,9 +85,9 @@ pub trait OnBrokers:
 ///
 /// # Errors
 /// The API server does not do its part.
-pub async fn reconcile<K: OnBrokers>(
+pub async fn reconcile<K: BrokerResource>(
     object: Arc<K>,
-    kind: Arc<Kind<K>>,
+    kind: Arc<KindContext<K>>,
 ) -> Result<Action, ApiError> {
     let context = &kind.context;
     let namespace = object.namespace().unwrap_or_default();
@@ -96,26 +96,26 @@ pub async fn reconcile<K: OnBrokers>(
         return delete(&api, &object, &kind).await;
     }
     finalizer::set(&api, &*object, object.deletion_policy() != DeletionPolicy::Retain).await?;
-    let came = converge(&*object, &kind).await?;
-    tell(&*object, context, &came).await?;
-    Ok(match came.outcome.reason {
+    let result = converge(&*object, &kind).await?;
+    update_status(&*object, context, &result).await?;
+    Ok(match result.outcome.reason {
         // That is for the controller: `crate::resync`.
         Reason::Applied => Action::await_change(),
         Reason::BrokerUnreachable | Reason::BrokerRefused => {
-            context.pace.retry(failing_for(&*object, context))
+            context.intervals.retry(failing_for(&*object, context))
         }
-        _needs_somebody => Action::requeue(context.pace.retry_max),
+        _degraded => Action::requeue(context.intervals.retry_max),
     })
 }
 
 /// What to do when the API server did not do its part.
-pub fn on_api_error<K: OnBrokers>(object: Arc<K>, error: &ApiError, kind: Arc<Kind<K>>) -> Action {
-    warn!(kind = K::WHAT, resource = key(&*object), %error, "tried again");
-    super::after_api_error(error, kind.context.pace)
+pub fn on_api_error<K: BrokerResource>(object: Arc<K>, error: &ApiError, kind: Arc<KindContext<K>>) -> Action {
+    warn!(kind = K::NOUN, resource = key(&*object), %error, "tried again");
+    super::after_api_error(error, kind.context.intervals)
 }
 
 /// What came of it on the brokers.
-struct Came {
+struct ResourceOutcome {
     outcome: Outcome,
     brokers: usize,
     applied: usize,
@@ -123,81 +123,81 @@ struct Came {
     changes: Vec<String>,
 }
 
-impl Came {
+impl ResourceOutcome {
     /// No broker was asked.
-    fn unasked(reason: Reason, message: String) -> Self {
+    fn blocked(reason: Reason, message: String) -> Self {
         Self { outcome: Outcome { reason, message }, brokers: 0, applied: 0, changes: Vec::new() }
     }
 }
 
 /// Dereference, validate, apply.
-async fn converge<K: OnBrokers>(object: &K, kind: &Kind<K>) -> Result<Came, ApiError> {
+async fn converge<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Result<ResourceOutcome, ApiError> {
     let settings = match object.settings() {
         Ok(settings) => settings,
-        Err(reason) => return Ok(Came::unasked(Reason::InvalidSpec, reason)),
+        Err(reason) => return Ok(ResourceOutcome::blocked(Reason::InvalidSpec, reason)),
     };
     if let Some(older) = owner(object, kind) {
         let name = object.name_on_brokers();
         let message =
-            format!("{} {older} has the {} {name} on these brokers", K::kind(&()), K::WHAT);
-        return Ok(Came::unasked(Reason::NameConflict, message));
+            format!("{} {older} has the {} {name} on these brokers", K::kind(&()), K::NOUN);
+        return Ok(ResourceOutcome::blocked(Reason::NameConflict, message));
     }
     let Some(brokers) = brokers(object, &kind.context).await? else {
         let message = format!("there is no Broker {} in this namespace", object.broker_ref().name);
-        return Ok(Came::unasked(Reason::BrokerNotFound, message));
+        return Ok(ResourceOutcome::blocked(Reason::BrokerNotFound, message));
     };
     let (settings, way) = (&settings, &brokers.way);
     let apply = |address| async move { K::apply(settings, &mut way.open(address).await?).await };
-    let hanging = &kind.context.hanging;
-    let mut asked =
-        each(&brokers.addresses, |address| hanging.ask(address, apply(address)).boxed()).await;
+    let unresponsive = &kind.context.unresponsive;
+    let mut results =
+        for_each_broker(&brokers.addresses, |address| unresponsive.ask(address, apply(address)).boxed()).await;
     let leaving = |address: &str| {
         brokers.addresses.iter().skip(brokers.staying).any(|leaving| leaving == address)
     };
     // One that is to go may be gone already, and need not take what is new.
-    asked.retain(|(address, result)| result.is_ok() || !leaving(address));
-    Ok(in_all(K::WHAT, &asked))
+    results.retain(|(address, result)| result.is_ok() || !leaving(address));
+    Ok(combine_results(K::NOUN, &results))
 }
 
 /// Asks every broker, some at once, and answers in the order of `addresses`.
-pub(super) async fn each<'a, T: Send>(
+pub(super) async fn for_each_broker<'a, T: Send>(
     addresses: &'a [String],
     ask: impl Fn(&'a str) -> BoxFuture<'a, Result<T, AdminError>>,
 ) -> Vec<(&'a str, Result<T, AdminError>)> {
-    let asked: Vec<_> = addresses
+    let results: Vec<_> = addresses
         .iter()
-        .map(|address| ask(address).map(move |said| (address.as_str(), said)))
+        .map(|address| ask(address).map(move |result| (address.as_str(), result)))
         .collect();
-    stream::iter(asked).buffered(BROKERS_AT_ONCE).collect().await
+    stream::iter(results).buffered(BROKER_CONCURRENCY).collect().await
 }
 
-fn in_all(what: &str, asked: &[(&str, Result<Applied, AdminError>)]) -> Came {
+fn combine_results(what: &str, results: &[(&str, Result<ApplyOutcome, AdminError>)]) -> ResourceOutcome {
     let (mut changes, mut refused, mut unreachable) = (Vec::new(), Vec::new(), Vec::new());
-    for (address, result) in asked {
+    for (address, result) in results {
         match result {
-            Ok(Applied::Unchanged) => {}
-            Ok(Applied::Created) => changes.push(format!("{address}: it was missing")),
-            Ok(Applied::Changed) => changes.push(format!("{address}: it had other settings")),
+            Ok(ApplyOutcome::Unchanged) => {}
+            Ok(ApplyOutcome::Created) => changes.push(format!("{address}: it was missing")),
+            Ok(ApplyOutcome::Changed) => changes.push(format!("{address}: it had other settings")),
             Err(AdminError::Refused(reason)) => refused.push(format!("{address}: {reason}")),
             Err(AdminError::Unreachable(reason)) => {
                 unreachable.push(format!("{address}: {reason}"))
             }
         }
     }
-    let brokers = asked.len();
+    let brokers = results.len();
     let applied = brokers - refused.len() - unreachable.len();
     let (reason, message) = if !refused.is_empty() {
-        (Reason::BrokerRefused, in_words(&refused))
+        (Reason::BrokerRefused, summary(&refused))
     } else if !unreachable.is_empty() {
-        (Reason::BrokerUnreachable, in_words(&unreachable))
+        (Reason::BrokerUnreachable, summary(&unreachable))
     } else {
         (Reason::Applied, format!("the {what} is on {brokers} of {brokers} brokers"))
     };
-    Came { outcome: Outcome { reason, message }, brokers, applied, changes }
+    ResourceOutcome { outcome: Outcome { reason, message }, brokers, applied, changes }
 }
 
 /// The first few, and how many more.
-fn in_words(all: &[String]) -> String {
+fn summary(all: &[String]) -> String {
     let named: Vec<&str> = all.iter().take(NAMED_MAX).map(String::as_str).collect();
     match all.len() - named.len() {
         0 => named.join("; "),
@@ -206,7 +206,7 @@ fn in_words(all: &[String]) -> String {
 }
 
 /// The other resources that stand for the same thing.
-fn others<K: OnBrokers>(object: &K, kind: &Kind<K>) -> Vec<Arc<K>> {
+fn duplicates<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Vec<Arc<K>> {
     let name = object.name_on_brokers();
     let same = |other: &Arc<K>| {
         other.namespace() == object.namespace()
@@ -218,20 +218,20 @@ fn others<K: OnBrokers>(object: &K, kind: &Kind<K>) -> Vec<Arc<K>> {
 }
 
 /// The name of the oldest of them, if it is older than this one.
-fn owner<K: OnBrokers>(object: &K, kind: &Kind<K>) -> Option<String> {
+fn owner<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Option<String> {
     let age = |object: &K| (object.creation_timestamp(), object.name_any());
-    let oldest = others(object, kind).into_iter().min_by_key(|other| age(other))?;
+    let oldest = duplicates(object, kind).into_iter().min_by_key(|other| age(other))?;
     (age(&oldest) < age(object)).then(|| oldest.name_any())
 }
 
 /// The name of one of them that is to stay.
-fn heir<K: OnBrokers>(object: &K, kind: &Kind<K>) -> Option<String> {
-    let mut others = others(object, kind).into_iter();
-    others.find(|other| other.meta().deletion_timestamp.is_none()).map(|heir| heir.name_any())
+fn successor<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Option<String> {
+    let mut others = duplicates(object, kind).into_iter();
+    others.find(|other| other.meta().deletion_timestamp.is_none()).map(|successor| successor.name_any())
 }
 
 /// The brokers of a Broker.
-pub(super) struct Brokers {
+pub(super) struct BrokerTargets {
     pub(super) addresses: Vec<String>,
     /// How many of them are to stay. The others, behind them, drain: their consumers go on, so they are to know what changes.
     staying: usize,
@@ -240,22 +240,22 @@ pub(super) struct Brokers {
 }
 
 /// The brokers. None: there is no such Broker.
-pub(super) async fn brokers<K: OnBrokers>(
+pub(super) async fn brokers<K: BrokerResource>(
     object: &K,
     context: &Context,
-) -> Result<Option<Brokers>, ApiError> {
+) -> Result<Option<BrokerTargets>, ApiError> {
     let namespace = object.namespace().unwrap_or_default();
     let broker = super::broker_of(context, &namespace, &object.broker_ref().name).await?;
     let Some(broker) = broker else { return Ok(None) };
-    let there = broker.status.as_ref().map_or(0, |status| status.replicas);
-    let numbers = 0..broker.spec.replicas.max(there);
+    let existing = broker.status.as_ref().map_or(0, |status| status.replicas);
+    let numbers = 0..broker.spec.replicas.max(existing);
     let addresses = numbers.map(|number| (context.address)(&broker, number)).collect();
     let staying = usize::try_from(broker.spec.replicas).unwrap_or(0);
-    Ok(Some(Brokers { addresses, staying, way: broker_tls::way(&broker, context).await? }))
+    Ok(Some(BrokerTargets { addresses, staying, way: broker_tls::way(&broker, context).await? }))
 }
 
 /// Writes the status if it says something new, and tells people what happened.
-async fn tell<K: OnBrokers>(object: &K, context: &Context, came: &Came) -> Result<(), ApiError> {
+async fn update_status<K: BrokerResource>(object: &K, context: &Context, result: &ResourceOutcome) -> Result<(), ApiError> {
     let generation = object.meta().generation.unwrap_or(0);
     let name = object.name_on_brokers();
     let before = object.status();
@@ -263,20 +263,20 @@ async fn tell<K: OnBrokers>(object: &K, context: &Context, came: &Came) -> Resul
     let now = AppliedStatus {
         observed_generation: generation,
         name: name.clone(),
-        brokers: count(came.brokers),
-        applied_brokers: count(came.applied),
-        conditions: status::conditions(old, &came.outcome, generation, context.clock.now_ms()),
+        brokers: count(result.brokers),
+        applied_brokers: count(result.applied),
+        conditions: status::conditions(old, &result.outcome, generation, context.clock.now_ms()),
     };
     let settled = before.is_some_and(|before| {
         before.observed_generation == generation && before.brokers == now.brokers
     }) && status::ready(old).is_some_and(|was| was.status == ConditionStatus::True);
-    if settled && !came.changes.is_empty() {
-        let note = format!("{} {name} was put back: {}", K::WHAT, in_words(&came.changes));
+    if settled && !result.changes.is_empty() {
+        let note = format!("{} {name} was put back: {}", K::NOUN, summary(&result.changes));
         warn!(resource = key(object), "{note}");
         context.events.warning(object, "DriftCorrected", note).await;
     }
     if before != Some(&now) && status::write(object, context, &object.status_with(&now)).await? {
-        status::announce(object, context, status::ready(old), &came.outcome).await;
+        status::announce(object, context, status::ready(old), &result.outcome).await;
     }
     Ok(())
 }
@@ -286,7 +286,7 @@ fn count(brokers: usize) -> i32 {
 }
 
 /// How long the resource has not been ready.
-fn failing_for<K: OnBrokers>(object: &K, context: &Context) -> Duration {
+fn failing_for<K: BrokerResource>(object: &K, context: &Context) -> Duration {
     let since = status::ready(object.conditions())
         .filter(|ready| ready.status == ConditionStatus::False)
         .and_then(|ready| status::millis(&ready.last_transition_time));
@@ -300,10 +300,10 @@ fn elapsed(since_ms: Option<i64>, context: &Context) -> Duration {
 
 /// Deletes what the resource stands for where that is asked for, then lets the resource go. That never hangs: what cannot be
 /// deleted within [`super::Pace::deletion_patience`] stays on the brokers, and an event says so.
-async fn delete<K: OnBrokers>(
+async fn delete<K: BrokerResource>(
     api: &Api<K>,
     object: &K,
-    kind: &Kind<K>,
+    kind: &KindContext<K>,
 ) -> Result<Action, ApiError> {
     if !finalizer::present(object) {
         return Ok(Action::await_change());
@@ -313,34 +313,34 @@ async fn delete<K: OnBrokers>(
     match deletion(object, kind).await? {
         Deletion::Nothing => {}
         Deletion::Done => {
-            context.events.normal(object, "Deleted", format!("{} {name} is deleted", K::WHAT)).await
+            context.events.normal(object, "Deleted", format!("{} {name} is deleted", K::NOUN)).await
         }
         Deletion::NotEmpty(address) => {
             let note =
-                format!("{} {name} stays on the brokers: {address} has messages in it", K::WHAT);
+                format!("{} {name} stays on the brokers: {address} has messages in it", K::NOUN);
             context.events.warning(object, "Retained", note).await;
         }
-        Deletion::Inherited(heir) => {
+        Deletion::Inherited(successor) => {
             let note = format!(
-                "{} {name} stays on the brokers: {} {heir} stands for it",
-                K::WHAT,
+                "{} {name} stays on the brokers: {} {successor} stands for it",
+                K::NOUN,
                 K::kind(&())
             );
             context.events.warning(object, "Retained", note).await;
         }
         Deletion::Failed(failures) => {
             let now = context.clock.now_ms();
-            let waited = context.deleting.failed(&uid, now, context.pace.deletion_patience * 2);
-            if waited < context.pace.deletion_patience {
-                warn!(kind = K::WHAT, resource = key(object), "cannot be deleted yet: {failures}");
-                return Ok(context.pace.retry(waited));
+            let waited = context.pending_deletions.failed(&uid, now, context.intervals.deletion_timeout * 2);
+            if waited < context.intervals.deletion_timeout {
+                warn!(kind = K::NOUN, resource = key(object), "cannot be deleted yet: {failures}");
+                return Ok(context.intervals.retry(waited));
             }
-            let note = format!("{} {name} may stay on brokers: {failures}", K::WHAT);
+            let note = format!("{} {name} may stay on brokers: {failures}", K::NOUN);
             context.events.warning(object, "Retained", note).await;
         }
     }
     finalizer::set(api, object, false).await?;
-    context.deleting.done(&uid);
+    context.pending_deletions.done(&uid);
     Ok(Action::await_change())
 }
 
@@ -356,7 +356,7 @@ enum Deletion {
     Failed(String),
 }
 
-async fn deletion<K: OnBrokers>(object: &K, kind: &Kind<K>) -> Result<Deletion, ApiError> {
+async fn deletion<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Result<Deletion, ApiError> {
     let policy = object.deletion_policy();
     // What belongs to another resource, or never was, is not deleted.
     if policy == DeletionPolicy::Retain
@@ -365,46 +365,46 @@ async fn deletion<K: OnBrokers>(object: &K, kind: &Kind<K>) -> Result<Deletion, 
     {
         return Ok(Deletion::Nothing);
     }
-    if let Some(heir) = heir(object, kind) {
-        return Ok(Deletion::Inherited(heir));
+    if let Some(successor) = successor(object, kind) {
+        return Ok(Deletion::Inherited(successor));
     }
-    let Some(Brokers { addresses, way, .. }) =
+    let Some(BrokerTargets { addresses, way, .. }) =
         brokers(object, &kind.context).await?.filter(|known| !known.addresses.is_empty())
     else {
         return Ok(Deletion::Nothing);
     };
-    let (way, hanging) = (&way, &kind.context.hanging);
+    let (way, unresponsive) = (&way, &kind.context.unresponsive);
     let name = &object.name_on_brokers();
     if policy == DeletionPolicy::DeleteIfEmpty {
         let ask = |address| async move { K::is_empty(name, &mut way.open(address).await?).await };
-        let asked = each(&addresses, |address| hanging.ask(address, ask(address)).boxed()).await;
-        if let Some((address, _)) = asked.iter().find(|(_, empty)| *empty == Ok(false)) {
+        let results = for_each_broker(&addresses, |address| unresponsive.ask(address, ask(address)).boxed()).await;
+        if let Some((address, _)) = results.iter().find(|(_, empty)| *empty == Ok(false)) {
             return Ok(Deletion::NotEmpty((*address).to_owned()));
         }
-        if let Some(failures) = failures(&asked) {
+        if let Some(failures) = failures(&results) {
             return Ok(Deletion::Failed(failures));
         }
     }
-    let (only_empty, term) = (policy == DeletionPolicy::DeleteIfEmpty, &kind.context.term);
+    let (only_empty, fence) = (policy == DeletionPolicy::DeleteIfEmpty, &kind.context.fence);
     let delete = |address| async move {
         let mut broker = way.open(address).await?;
-        if !term.holds() {
+        if !fence.holds() {
             return Err(AdminError::Unreachable("another operator may lead now".to_owned()));
         }
         K::delete(name, only_empty, &mut broker).await
     };
-    let asked = each(&addresses, |address| hanging.ask(address, delete(address)).boxed()).await;
+    let results = for_each_broker(&addresses, |address| unresponsive.ask(address, delete(address)).boxed()).await;
     // Something came since the look.
-    if let Some((address, _)) = asked.iter().find(|(_, gone)| *gone == Ok(Gone::NotEmpty)) {
+    if let Some((address, _)) = results.iter().find(|(_, gone)| *gone == Ok(DeleteOutcome::NotEmpty)) {
         return Ok(Deletion::NotEmpty((*address).to_owned()));
     }
-    Ok(failures(&asked).map_or(Deletion::Done, Deletion::Failed))
+    Ok(failures(&results).map_or(Deletion::Done, Deletion::Failed))
 }
 
-fn failures<T>(asked: &[(&str, Result<T, AdminError>)]) -> Option<String> {
-    let failed = asked
+fn failures<T>(results: &[(&str, Result<T, AdminError>)]) -> Option<String> {
+    let failed = results
         .iter()
         .filter_map(|(address, result)| Some(format!("{address}: {}", result.as_ref().err()?)));
     let failed: Vec<String> = failed.collect();
-    (!failed.is_empty()).then(|| in_words(&failed))
+    (!failed.is_empty()).then(|| summary(&failed))
 }

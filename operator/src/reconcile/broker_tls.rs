@@ -17,8 +17,8 @@ pub(super) async fn way(broker: &Broker, context: &Context) -> Result<BrokerConn
     let tls = match authorities(broker, context).await? {
         None => Ok(None),
         Some(Authorities::Missing(reason)) => Err(reason),
-        Some(Authorities::Anybody) => connector(&Trust::AnyCertificate).map(Some),
-        Some(Authorities::These(text)) => {
+        Some(Authorities::Unverified) => connector(&Trust::AnyCertificate).map(Some),
+        Some(Authorities::Pem(text)) => {
             connector(&Trust::Authorities(text.into_bytes())).map(Some)
         }
     };
@@ -44,7 +44,7 @@ pub(super) async fn authorities(
         ))));
     };
     let Some(text) = secret.data.as_ref().and_then(|data| data.get(AUTHORITIES)) else {
-        return Ok(Some(Authorities::Anybody));
+        return Ok(Some(Authorities::Unverified));
     };
     let unusable = |reason: String| {
         Authorities::Missing(format!("{AUTHORITIES} of the Secret {name}: {reason}"))
@@ -53,7 +53,7 @@ pub(super) async fn authorities(
         Err(_binary) => unusable("it is no text".to_owned()),
         Ok(text) => match connector(&Trust::Authorities(text.clone().into_bytes())) {
             Err(reason) => unusable(reason),
-            Ok(_usable) => Authorities::These(text),
+            Ok(_usable) => Authorities::Pem(text),
         },
     }))
 }

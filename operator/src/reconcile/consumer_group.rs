@@ -9,18 +9,18 @@ use waybill_protocol::remoting::{
     CustomizedRetryPolicy, ExponentialRetryPolicy, GroupRetryPolicy, GroupRetryPolicyType,
 };
 
-use super::group_counts::keep_counts;
-use super::{Kind, OnBrokers};
-use crate::admin::{AdminError, Applied, Connection, Gone, GroupSettings, group};
+use super::group_counts::run_group_counter;
+use super::{KindContext, BrokerResource};
+use crate::admin::{AdminError, ApplyOutcome, Connection, DeleteOutcome, GroupSettings, group};
 use crate::api::{
     AppliedStatus, BrokerRef, ConsumerGroup, DeletionPolicy, GroupDeletionPolicy, GroupStatus,
     Retry,
 };
 
-impl OnBrokers for ConsumerGroup {
+impl BrokerResource for ConsumerGroup {
     type Settings = GroupSettings;
     type Status = GroupStatus;
-    const WHAT: &'static str = "consumer group";
+    const NOUN: &'static str = "consumer group";
 
     fn broker_ref(&self) -> &BrokerRef {
         &self.spec.broker_ref
@@ -66,7 +66,7 @@ impl OnBrokers for ConsumerGroup {
     async fn apply(
         settings: &GroupSettings,
         broker: &mut Connection,
-    ) -> Result<Applied, AdminError> {
+    ) -> Result<ApplyOutcome, AdminError> {
         settings.apply(broker).await
     }
 
@@ -78,12 +78,12 @@ impl OnBrokers for ConsumerGroup {
         name: &str,
         _only_empty: bool,
         broker: &mut Connection,
-    ) -> Result<Gone, AdminError> {
-        group::delete(broker, name).await.map(|()| Gone::Deleted)
+    ) -> Result<DeleteOutcome, AdminError> {
+        group::delete(broker, name).await.map(|()| DeleteOutcome::Deleted)
     }
 
-    async fn beside(kind: Arc<Kind<Self>>, stop: CancellationToken) {
-        keep_counts(kind, stop).await;
+    async fn background(kind: Arc<KindContext<Self>>, stop: CancellationToken) {
+        run_group_counter(kind, stop).await;
     }
 }
 

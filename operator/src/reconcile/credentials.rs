@@ -17,7 +17,7 @@ use crate::manifests::MANAGED_BY;
 const ACCESS_KEY: &str = "accessKey";
 const SECRET_KEY: &str = "secretKey";
 /// Bytes drawn by lot for a secret key; twice as many characters.
-const DRAWN: usize = 24;
+const SECRET_KEY_BYTES: usize = 24;
 
 /// What the Secret of a User has.
 #[derive(Clone)]
@@ -33,18 +33,18 @@ impl fmt::Debug for Credentials {
 
 /// Why there are no credentials.
 #[derive(Debug)]
-pub(super) enum Without {
+pub(super) enum MissingCredentials {
     /// There are none that could be used: it is no user.
-    Any(Outcome),
+    Invalid(Outcome),
     /// They cannot be had now, or the operator may not read this Secret: what is known of the User may stay.
-    Reading(ApiError),
+    Unreadable(ApiError),
 }
 
 /// The credentials of a User. Where none are given and none were made yet, they are made now.
 ///
 /// # Errors
 /// See [`Without`].
-pub(super) async fn credentials(user: &User, context: &Context) -> Result<Credentials, Without> {
+pub(super) async fn credentials(user: &User, context: &Context) -> Result<Credentials, MissingCredentials> {
     let namespace = user.namespace().unwrap_or_default();
     let api: Api<Secret> = Api::namespaced(context.client.clone(), &namespace);
     let name = user.secret_name();
@@ -53,23 +53,23 @@ pub(super) async fn credentials(user: &User, context: &Context) -> Result<Creden
             "{name:?} cannot be the name of a Secret: name one in spec.secretRef"
         )));
     }
-    let read_error = |error| Without::Reading(while_doing("read a Secret")(error));
+    let read_error = |error| MissingCredentials::Unreadable(while_doing("read a Secret")(error));
     let found = api.get_opt(&name).await.map_err(read_error)?;
     let secret = match (found, &user.spec.secret_ref) {
         (Some(secret), Some(_given)) => secret,
         (Some(secret), None) if ownership(&secret, user) == Ownership::Current => secret,
         // With an owner again it goes when the User does.
         (Some(secret), None) if is_orphan(&secret, user) => {
-            adopt(&api, &secret, user.controller_owner_ref(&())).await.map_err(Without::Reading)?
+            adopt(&api, &secret, user.controller_owner_ref(&())).await.map_err(MissingCredentials::Unreadable)?
         }
         (Some(_other), None) => {
             let message = format!(
                 "the Secret {name} is there and belongs to somebody else: name it in spec.secretRef, or remove it"
             );
-            return Err(Without::Any(Outcome { reason: Reason::ObjectConflict, message }));
+            return Err(MissingCredentials::Invalid(Outcome { reason: Reason::ObjectConflict, message }));
         }
         (None, Some(_given)) => return Err(missing(format!("there is no Secret {name}"))),
-        (None, None) => match make(user, &name) {
+        (None, None) => match generate(user, &name) {
             Some(made) => match api.create(&PostParams::default(), &made).await {
                 Ok(made) => {
                     context
@@ -85,7 +85,7 @@ pub(super) async fn credentials(user: &User, context: &Context) -> Result<Creden
                         status.message
                     )));
                 }
-                Err(error) => return Err(Without::Reading(while_doing("make a Secret")(error))),
+                Err(error) => return Err(MissingCredentials::Unreadable(while_doing("make a Secret")(error))),
             },
             None => return Err(missing("the system gives no random numbers".to_owned())),
         },
@@ -106,14 +106,14 @@ fn is_name(text: &str) -> bool {
     text.len() <= 253 && text.split('.').all(is_part)
 }
 
-fn missing(message: String) -> Without {
-    Without::Any(Outcome { reason: Reason::CredentialsMissing, message })
+fn missing(message: String) -> MissingCredentials {
+    MissingCredentials::Invalid(Outcome { reason: Reason::CredentialsMissing, message })
 }
 
 /// Whether the operator made it for a User of this name, and it has lost its owner.
 fn is_orphan(secret: &Secret, user: &User) -> bool {
     let made = secret.labels().get(MANAGED_BY).is_some_and(|manager| manager == FIELD_MANAGER);
-    made && ownership(secret, user) == Ownership::Nobody
+    made && ownership(secret, user) == Ownership::Orphan
 }
 
 fn read(secret: &Secret) -> Option<Credentials> {
@@ -124,8 +124,8 @@ fn read(secret: &Secret) -> Option<Credentials> {
 }
 
 /// None: there are no random numbers to be had.
-fn make(user: &User, name: &str) -> Option<Secret> {
-    let mut drawn = [0_u8; DRAWN];
+fn generate(user: &User, name: &str) -> Option<Secret> {
+    let mut drawn = [0_u8; SECRET_KEY_BYTES];
     SystemRandom::new().fill(&mut drawn).ok()?;
     let secret_key: String = drawn.iter().map(|byte| format!("{byte:02x}")).collect();
     let owner = user.controller_owner_ref(&())?;

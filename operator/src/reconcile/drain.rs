@@ -6,7 +6,7 @@ use tracing::{info, warn};
 use waybill_protocol::remoting::LeftBody;
 
 use super::{Context, broker_tls};
-use crate::admin::{AdminError, in_words, left};
+use crate::admin::{AdminError, summary, drain_report};
 use crate::api::Broker;
 use crate::names::{broker_name, key};
 
@@ -16,21 +16,21 @@ const ABANDON: &str = "waybill.dev/abandon";
 
 /// How many brokers there are to be now, and what is waited for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Drained {
+pub(super) struct DrainState {
     pub(super) replicas: i32,
     /// Why there are still more than asked for. None: there are not.
     pub(super) waits: Option<String>,
 }
 
 /// Decides about the last of `running` brokers, if there are more than the resource asks for.
-pub(super) async fn step(broker: &Broker, context: &Context, running: i32) -> Drained {
+pub(super) async fn step(broker: &Broker, context: &Context, running: i32) -> DrainState {
     let wanted = broker.spec.replicas;
     if running <= wanted {
-        return Drained { replicas: wanted, waits: None };
+        return DrainState { replicas: wanted, waits: None };
     }
     let last = running - 1;
     let name = broker_name(&broker.name_any(), last);
-    let stays = |why: String| Drained {
+    let stays = |why: String| DrainState {
         replicas: running,
         waits: Some(format!("{name} is to go, and {why}")),
     };
@@ -38,20 +38,20 @@ pub(super) async fn step(broker: &Broker, context: &Context, running: i32) -> Dr
         let note = format!("{name} goes as it is: the annotation {ABANDON} says so");
         warn!(resource = key(broker), "{note}");
         context.events.warning(broker, "BrokerAbandoned", note).await;
-        return goes(last, wanted, &name);
+        return scale_down(last, wanted, &name);
     }
     let address = (context.address)(broker, last);
     for round in 0..2 {
         if round > 0 {
             // What was on its way in when the broker became read only is counted the second time.
-            tokio::time::sleep(context.pace.settling).await;
+            tokio::time::sleep(context.intervals.drain_recheck).await;
         }
         match ask(broker, &address, context).await {
-            Ok(left) if left.takes_more() => {
+            Ok(report) if report.takes_more() => {
                 return stays("does not know yet that it takes no new messages".to_owned());
             }
-            Ok(left) if !left.is_nothing() => {
-                return stays(format!("still has {}", in_words(&left)));
+            Ok(report) if !report.is_nothing() => {
+                return stays(format!("still has {}", summary(&report)));
             }
             Ok(_nothing) => {}
             Err(error) => return stays(format!("does not say what is left in it: {error}")),
@@ -60,16 +60,16 @@ pub(super) async fn step(broker: &Broker, context: &Context, running: i32) -> Dr
     let note = format!("nothing is left in {name}: it goes");
     info!(resource = key(broker), "{note}");
     context.events.normal(broker, "BrokerDrained", note).await;
-    goes(last, wanted, &name)
+    scale_down(last, wanted, &name)
 }
 
-fn goes(replicas: i32, wanted: i32, name: &str) -> Drained {
-    Drained { replicas, waits: (replicas > wanted).then(|| format!("{name} goes, others follow")) }
+fn scale_down(replicas: i32, wanted: i32, name: &str) -> DrainState {
+    DrainState { replicas, waits: (replicas > wanted).then(|| format!("{name} goes, others follow")) }
 }
 
 async fn ask(broker: &Broker, address: &str, context: &Context) -> Result<LeftBody, AdminError> {
     let way = broker_tls::way(broker, context)
         .await
         .map_err(|error| AdminError::Unreachable(error.to_string()))?;
-    left(&mut way.open(address).await?).await
+    drain_report(&mut way.open(address).await?).await
 }

@@ -21,7 +21,7 @@ const NOTE_MAX: usize = 250;
 /// The most characters of a resource's name in the name of an event: with the time behind it, a name has room for 253.
 const NAME_MAX: usize = 230;
 /// What happens again within this is counted at the event that is there, seconds.
-const AGAIN_S: i64 = 360;
+const SERIES_WINDOW_S: i64 = 360;
 /// Events that are remembered for that, at most.
 const REMEMBERED_MAX: usize = 4096;
 
@@ -33,12 +33,12 @@ pub struct Events {
     instance: String,
     /// By a hash of all that an event says: a thousand resources have thousands of events when an operator starts, and to keep
     /// those whole would need more memory than everything else that it keeps.
-    told: Arc<Mutex<HashMap<u64, Told>>>,
+    recorded: Arc<Mutex<HashMap<u64, RecordedEvent>>>,
 }
 
 /// An event that was written.
 #[derive(Debug, Clone, Copy)]
-struct Told {
+struct RecordedEvent {
     /// Nanoseconds, which are in its name.
     first: i128,
     /// Seconds.
@@ -54,7 +54,7 @@ impl Events {
         Self {
             client,
             instance: instance.unwrap_or_else(|| FIELD_MANAGER.to_owned()),
-            told: Arc::default(),
+            recorded: Arc::default(),
         }
     }
 
@@ -87,12 +87,12 @@ impl Events {
         note: &str,
     ) {
         let note: String = note.chars().take(NOTE_MAX).collect();
-        if let Err(error) = self.tell(about.object_ref(&()), kind, reason, note).await {
+        if let Err(error) = self.write(about.object_ref(&()), kind, reason, note).await {
             warn!(%error, reason, "an event could not be written");
         }
     }
 
-    async fn tell(
+    async fn write(
         &self,
         about: ObjectReference,
         kind: &str,
@@ -103,10 +103,10 @@ impl Events {
         let namespace = about.namespace.clone().unwrap_or_else(|| "default".to_owned());
         let api: Api<Event> = Api::namespaced(self.client.clone(), &namespace);
         let key = hash(&(&about.kind, &namespace, &about.name, &about.uid, kind, reason, &note));
-        let before = self.told.lock().get(&key).copied();
-        if let Some(before) = before.filter(|before| now.as_second() - before.last_s < AGAIN_S) {
+        let before = self.recorded.lock().get(&key).copied();
+        if let Some(before) = before.filter(|before| now.as_second() - before.last_s < SERIES_WINDOW_S) {
             let again =
-                Told { last_s: now.as_second(), times: before.times.saturating_add(1), ..before };
+                RecordedEvent { last_s: now.as_second(), times: before.times.saturating_add(1), ..before };
             let series =
                 json!({ "series": { "count": again.times, "lastObservedTime": MicroTime(now) } });
             match api
@@ -122,10 +122,10 @@ impl Events {
                 }
             }
         }
-        let told = Told { first: now.as_nanosecond(), last_s: now.as_second(), times: 1 };
+        let recorded = RecordedEvent { first: now.as_nanosecond(), last_s: now.as_second(), times: 1 };
         let event = Event {
             metadata: ObjectMeta {
-                name: Some(name(&about, told.first)),
+                name: Some(name(&about, recorded.first)),
                 namespace: Some(namespace),
                 ..ObjectMeta::default()
             },
@@ -140,17 +140,17 @@ impl Events {
             ..Event::default()
         };
         api.create(&PostParams::default(), &event).await?;
-        self.remember(key, told);
+        self.remember(key, recorded);
         Ok(())
     }
 
-    fn remember(&self, key: u64, event: Told) {
-        let mut told = self.told.lock();
-        if told.len() >= REMEMBERED_MAX {
-            told.retain(|_, other| event.last_s - other.last_s < AGAIN_S);
+    fn remember(&self, key: u64, event: RecordedEvent) {
+        let mut recorded = self.recorded.lock();
+        if recorded.len() >= REMEMBERED_MAX {
+            recorded.retain(|_, other| event.last_s - other.last_s < SERIES_WINDOW_S);
         }
-        if told.len() < REMEMBERED_MAX {
-            told.insert(key, event);
+        if recorded.len() < REMEMBERED_MAX {
+            recorded.insert(key, event);
         }
     }
 }

@@ -11,19 +11,19 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::broker_resource::{Brokers, OnBrokers, brokers, each};
-use super::{ApiError, Context, Kind, status, while_doing};
+use super::broker_resource::{BrokerTargets, BrokerResource, brokers, for_each_broker};
+use super::{ApiError, Context, KindContext, status, while_doing};
 use crate::admin::counts;
 use crate::api::{ConditionStatus, ConsumerGroup, FIELD_MANAGER, GroupCounts, GroupStatus};
 use crate::names::key;
 
 /// Brokers (the resources) that are asked at once.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 
 /// Counts what the known groups have before them, every [`super::Pace::counting`], until `stop`; the first time a little sooner, for
 /// one operator may take over from another often.
-pub(super) async fn keep_counts(kind: Arc<Kind<ConsumerGroup>>, stop: CancellationToken) {
-    let every = kind.context.pace.counting;
+pub(super) async fn run_group_counter(kind: Arc<KindContext<ConsumerGroup>>, stop: CancellationToken) {
+    let every = kind.context.intervals.counting;
     let mut wait = every / 6;
     loop {
         tokio::select! {
@@ -36,7 +36,7 @@ pub(super) async fn keep_counts(kind: Arc<Kind<ConsumerGroup>>, stop: Cancellati
 }
 
 /// Counts once. Where a broker does not answer, what was told of its groups stays: a part of them would look like all.
-pub async fn count_groups(kind: &Kind<ConsumerGroup>) {
+pub async fn count_groups(kind: &KindContext<ConsumerGroup>) {
     let mut of_broker: BTreeMap<(Option<String>, String), Vec<Arc<ConsumerGroup>>> =
         BTreeMap::new();
     for group in kind.known.state() {
@@ -46,25 +46,25 @@ pub async fn count_groups(kind: &Kind<ConsumerGroup>) {
             .push(group);
     }
     let count = |groups: Vec<Arc<ConsumerGroup>>| async move {
-        if let Err(error) = count_those(&groups, &kind.context).await {
+        if let Err(error) = count_broker_groups(&groups, &kind.context).await {
             warn!(%error, "what groups have before them could not be told, it is tried again");
         }
     };
     // One Broker whose brokers hang does not hold up the others.
-    stream::iter(of_broker.into_values()).for_each_concurrent(AT_ONCE, count).await;
+    stream::iter(of_broker.into_values()).for_each_concurrent(CONCURRENCY, count).await;
 }
 
 /// The groups of one Broker.
-async fn count_those(groups: &[Arc<ConsumerGroup>], context: &Context) -> Result<(), ApiError> {
+async fn count_broker_groups(groups: &[Arc<ConsumerGroup>], context: &Context) -> Result<(), ApiError> {
     let Some(first) = groups.first() else { return Ok(()) };
-    let Some(Brokers { addresses, way, .. }) = brokers(&**first, context).await? else {
+    let Some(BrokerTargets { addresses, way, .. }) = brokers(&**first, context).await? else {
         return Ok(());
     };
     let way = &way;
     let ask = |address| async move { counts(&mut way.open(address).await?).await };
     let mut all: HashMap<String, GroupCounts> = HashMap::new();
-    let ask = |address| context.hanging.ask(address, ask(address)).boxed();
-    for (address, answer) in each(&addresses, ask).await {
+    let ask = |address| context.unresponsive.ask(address, ask(address)).boxed();
+    for (address, answer) in for_each_broker(&addresses, ask).await {
         match answer {
             Ok(counts) => counts
                 .into_iter()
@@ -77,7 +77,7 @@ async fn count_those(groups: &[Arc<ConsumerGroup>], context: &Context) -> Result
     }
     for group in groups {
         if let Some(counts) = all.get(&group.name_on_brokers()) {
-            tell(group, *counts, context).await?;
+            update_status(group, *counts, context).await?;
         }
     }
     Ok(())
@@ -91,16 +91,16 @@ fn add(all: &mut GroupCounts, of_broker: GroupCounts) {
     all.dead_letters = all.dead_letters.saturating_add(of_broker.dead_letters);
 }
 
-async fn tell(
+async fn update_status(
     group: &ConsumerGroup,
     counts: GroupCounts,
     context: &Context,
 ) -> Result<(), ApiError> {
     // One that is not on the brokers as it should be has other things to tell, such as that the group is another resource's.
-    let Some(told) = &group.status else { return Ok(()) };
-    let ready = status::ready(&told.applied.conditions)
+    let Some(reported) = &group.status else { return Ok(()) };
+    let ready = status::ready(&reported.applied.conditions)
         .is_some_and(|ready| ready.status == ConditionStatus::True);
-    if !ready || told.counts == counts || group.meta().deletion_timestamp.is_some() {
+    if !ready || reported.counts == counts || group.meta().deletion_timestamp.is_some() {
         return Ok(());
     }
     let api: Api<ConsumerGroup> =
@@ -110,7 +110,7 @@ async fn tell(
         "kind": ConsumerGroup::kind(&()),
         // Only onto what was read: a status that is newer must not be undone.
         "metadata": { "name": group.name_any(), "resourceVersion": group.resource_version() },
-        "status": GroupStatus { counts, ..told.clone() },
+        "status": GroupStatus { counts, ..reported.clone() },
     });
     let params = PatchParams::apply(FIELD_MANAGER).force();
     match api.patch_status(&group.name_any(), &params, &Patch::Apply(patch)).await {

@@ -9,9 +9,9 @@ use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use tracing::info;
 
-use super::objects::{self, Refusal};
-use super::pods::{self, Seen};
-use super::proxy_sources::Proxies;
+use super::objects::{self, ApplyError};
+use super::pods::{self, ObservedPod};
+use super::proxy_sources::ProxyContext;
 use super::shared_users;
 use super::{ApiError, Context, status, while_doing};
 use crate::api::{FIELD_MANAGER, InjectedStatus, PodState, Proxy, Reason};
@@ -30,51 +30,51 @@ const NAMED_MAX: usize = 100;
 const MISSED_MAX: usize = 20;
 
 /// What there is to say of the injected sidecars of a Proxy.
-pub(super) struct Injected {
+pub(super) struct InjectionReport {
     pub(super) status: InjectedStatus,
     /// Running ones that have the configuration not yet, and why.
     pub(super) pending: Vec<String>,
     /// Those that refuse it, and why.
     pub(super) refused: Vec<String>,
     /// Namespaces in which it cannot be made, and why; it is made in the others all the same.
-    pub(super) unmade: Vec<(Reason, String)>,
+    pub(super) unapplied: Vec<(Reason, String)>,
 }
 
 /// Makes each namespace with injected pods have the configuration, and looks how far the pods have it.
 ///
 /// # Errors
 /// See [`Refusal`].
-pub(super) async fn keep(
+pub(super) async fn reconcile(
     proxy: &Proxy,
-    proxies: &Proxies,
+    proxies: &ProxyContext,
     sources: &Sources,
-) -> Result<Injected, Refusal> {
+) -> Result<InjectionReport, ApplyError> {
     let context = &proxies.context;
-    let asking = asking(proxy, proxies).await?;
+    let requesting_pods = requesting_pods(proxy, proxies).await?;
     let (has, missed): (Vec<Pod>, Vec<Pod>) =
-        asking.into_iter().partition(|pod| sidecar_of(pod).is_some());
-    let (mut hash, mut unmade) = (String::new(), Vec::new());
+        requesting_pods.into_iter().partition(|pod| sidecar_of(pod).is_some());
+    let (mut hash, mut unapplied) = (String::new(), Vec::new());
     let namespaces: BTreeSet<String> = has.iter().filter_map(ResourceExt::namespace).collect();
     for namespace in &namespaces {
         // It is the same in all of them.
         let (object, configuration) = manifests::injected(proxy, namespace, sources)
-            .map_err(|invalid| Refusal::Refused(invalid.to_string()))?;
+            .map_err(|invalid| ApplyError::Refused(invalid.to_string()))?;
         hash = configuration.hash;
-        match make(&object, context).await {
+        match apply_config_map(&object, context).await {
             Ok(()) => {}
-            Err(Refusal::Taken(words)) => unmade.push((Reason::ObjectConflict, words)),
-            Err(Refusal::Refused(words)) => unmade.push((Reason::ObjectRefused, words)),
-            Err(Refusal::Api(error)) => return Err(error.into()),
+            Err(ApplyError::Conflict(detail)) => unapplied.push((Reason::ObjectConflict, detail)),
+            Err(ApplyError::Refused(detail)) => unapplied.push((Reason::ObjectRefused, detail)),
+            Err(ApplyError::Api(error)) => return Err(error.into()),
         }
     }
-    let seen = pods::ask(context, has, admin_port).await;
-    pods::hurry(context, &seen, &hash).await?;
+    let seen = pods::query_configurations(context, has, admin_port).await;
+    pods::trigger_sync(context, &seen, &hash).await?;
     let generation = proxy.metadata.generation.unwrap_or(0);
     let before = proxy.status.as_ref().map_or(&[][..], |status| &status.injected.pods);
-    let mut told: Vec<PodState> =
+    let mut reported: Vec<PodState> =
         seen.iter().map(|seen| state(seen, before, &hash, generation)).collect();
     let applied =
-        told.iter().filter(|state| state.configuration.as_deref() == Some(hash.as_str())).count();
+        reported.iter().filter(|state| state.configuration.as_deref() == Some(hash.as_str())).count();
     // One that does not run yet reads the newest when it starts.
     let pending = seen
         .iter()
@@ -84,8 +84,8 @@ pub(super) async fn keep(
         .iter()
         .filter_map(|seen| Some(format!("{}: {}", key(&seen.pod), seen.refusal()?)))
         .collect();
-    told.sort_by_key(|state| state.configuration.as_deref() == Some(hash.as_str()));
-    told.truncate(NAMED_MAX);
+    reported.sort_by_key(|state| state.configuration.as_deref() == Some(hash.as_str()));
+    reported.truncate(NAMED_MAX);
     let mut missed_pods: Vec<String> =
         if proxy.spec.injection.enabled { missed.iter().map(key).collect() } else { Vec::new() };
     let count = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
@@ -95,21 +95,21 @@ pub(super) async fn keep(
         count: count(seen.len()),
         applied: count(applied),
         configuration: hash,
-        pods: told,
+        pods: reported,
         missed,
         missed_pods,
     };
-    Ok(Injected { status, pending, refused, unmade })
+    Ok(InjectionReport { status, pending, refused, unapplied })
 }
 
 /// What a status says of an injected pod; of its application it says nothing.
-fn state(seen: &Seen, before: &[PodState], wanted_hash: &str, generation: i64) -> PodState {
+fn state(seen: &ObservedPod, before: &[PodState], wanted_hash: &str, generation: i64) -> PodState {
     let name = key(&seen.pod);
     let before = before.iter().find(|state| state.name == name);
     let asked = seen.configuration.as_ref();
     let restart = asked
         .and_then(|asked| asked.as_ref().ok())
-        .map_or(&[][..], |in_force| &in_force.needs_restart);
+        .map_or(&[][..], |effective| &effective.needs_restart);
     let problem = match asked {
         Some(Err(error)) => Some(format!("its sidecar cannot be asked: {error}")),
         _answered if !restart.is_empty() => {
@@ -148,7 +148,7 @@ fn admin_port(pod: &Pod) -> Option<u16> {
 }
 
 /// The pods that ask for a sidecar of this Proxy, may have one, and have not ended.
-async fn asking(proxy: &Proxy, proxies: &Proxies) -> Result<Vec<Pod>, ApiError> {
+async fn requesting_pods(proxy: &Proxy, proxies: &ProxyContext) -> Result<Vec<Pod>, ApiError> {
     let (home, name) = (proxy.namespace().unwrap_or_default(), proxy.name_any());
     let client = &proxies.context.client;
     let mut apis = vec![Api::<Pod>::namespaced(client.clone(), &home)];
@@ -162,7 +162,7 @@ async fn asking(proxy: &Proxy, proxies: &Proxies) -> Result<Vec<Pod>, ApiError> 
     }
     pods.retain(|pod| {
         let namespace = pod.namespace().unwrap_or_default();
-        asks(pod, &home)
+        refers_to(pod, &home)
             && !has_ended(pod)
             && (home == namespace || proxy.spec.injection.allows(&home, &namespace))
     });
@@ -173,7 +173,7 @@ async fn asking(proxy: &Proxy, proxies: &Proxies) -> Result<Vec<Pod>, ApiError> 
 }
 
 /// Whether a pod that asks for a sidecar means a Proxy in the namespace `home`.
-fn asks(pod: &impl ResourceExt, home: &str) -> bool {
+fn refers_to(pod: &impl ResourceExt, home: &str) -> bool {
     match pod.labels().get(INJECT_NAMESPACE) {
         Some(namespace) => namespace == home,
         None => pod.namespace().as_deref() == Some(home),
@@ -186,7 +186,7 @@ fn has_ended(pod: &Pod) -> bool {
 }
 
 /// Makes the ConfigMap as it should be.
-async fn make(object: &Object, context: &Context) -> Result<(), Refusal> {
+async fn apply_config_map(object: &Object, context: &Context) -> Result<(), ApplyError> {
     let live = objects::live(&context.client, object).await?;
     if live.as_ref().is_some_and(|live| !is_ours(live)) {
         let text =
@@ -196,13 +196,13 @@ async fn make(object: &Object, context: &Context) -> Result<(), Refusal> {
     let written = objects::apply_over(&context.client, object, live).await?;
     if !written.live["metadata"]["annotations"][UNUSED_SINCE].is_null() {
         let live: ConfigMap = serde_json::from_value(written.live).unwrap_or_default();
-        mark(context, &live, None).await?;
+        set_unused_since(context, &live, None).await?;
     }
     Ok(())
 }
 
-fn taken(namespace: &str, name: &str) -> Refusal {
-    Refusal::Taken(format!("ConfigMap {namespace}/{name} belongs to somebody else"))
+fn taken(namespace: &str, name: &str) -> ApplyError {
+    ApplyError::Conflict(format!("ConfigMap {namespace}/{name} belongs to somebody else"))
 }
 
 fn is_ours(live: &Value) -> bool {
@@ -219,32 +219,32 @@ pub(crate) async fn provide(
     context: &Context,
 ) -> Result<(), String> {
     ensure(proxy, namespace, context).await.map_err(|refusal| match refusal {
-        Refusal::Taken(words) | Refusal::Refused(words) => words,
-        Refusal::Api(error) => error.to_string(),
+        ApplyError::Conflict(detail) | ApplyError::Refused(detail) => detail,
+        ApplyError::Api(error) => error.to_string(),
     })
 }
 
-async fn ensure(proxy: &Proxy, namespace: &str, context: &Context) -> Result<(), Refusal> {
+async fn ensure(proxy: &Proxy, namespace: &str, context: &Context) -> Result<(), ApplyError> {
     let home = proxy.namespace().unwrap_or_default();
     let name = crate::names::injected_configuration(&home, &proxy.name_any(), namespace);
     let api: Api<ConfigMap> = Api::namespaced(context.client.clone(), namespace);
     match api.get_opt(&name).await.map_err(while_doing("read a ConfigMap"))? {
         Some(live) if !is_ours(&json!(live)) => return Err(taken(namespace, &name)),
         Some(live) if live.annotations().contains_key(UNUSED_SINCE) => {
-            mark(context, &live, None).await?
+            set_unused_since(context, &live, None).await?
         }
         Some(_live) => {}
         None => {
             let sources = super::proxy_sources::sources_or_first(proxy, context).await?;
             let (object, _configuration) = manifests::injected(proxy, namespace, &sources)
-                .map_err(|invalid| Refusal::Refused(invalid.to_string()))?;
-            make(&object, context).await?;
+                .map_err(|invalid| ApplyError::Refused(invalid.to_string()))?;
+            apply_config_map(&object, context).await?;
         }
     }
-    if proxy.asks_for_users() && home != namespace {
+    if proxy.requires_authentication() && home != namespace {
         if !proxy.shares_users_with(namespace) {
-            let words = "its sidecars ask for users, and spec.injection.shareUsers does not let this namespace have them";
-            return Err(Refusal::Refused(words.to_owned()));
+            let detail = "its sidecars ask for users, and spec.injection.shareUsers does not let this namespace have them";
+            return Err(ApplyError::Refused(detail.to_owned()));
         }
         let map = api.get(&name).await.map_err(while_doing("read a ConfigMap"))?;
         shared_users::provide(proxy, &map, context).await?;
@@ -277,22 +277,22 @@ async fn sweep_one(context: &Context, config_map: &ConfigMap) -> Result<(), ApiE
     let namespace = config_map.namespace().unwrap_or_default();
     let pods: Api<PartialObjectMeta<Pod>> = Api::namespaced(context.client.clone(), &namespace);
     let running = "status.phase!=Succeeded,status.phase!=Failed";
-    let asking = ListParams::default().labels(&format!("{INJECT}={proxy}")).fields(running);
-    let listed = pods.list(&asking).await.map_err(while_doing("list pods"))?;
-    let used = listed.items.iter().any(|pod| asks(pod, home));
+    let requesting_pods = ListParams::default().labels(&format!("{INJECT}={proxy}")).fields(running);
+    let listed = pods.list(&requesting_pods).await.map_err(while_doing("list pods"))?;
+    let used = listed.items.iter().any(|pod| refers_to(pod, home));
     let since = config_map.annotations().get(UNUSED_SINCE).and_then(|since| status::millis(since));
     let now = context.clock.now_ms();
     match (used, since) {
         (true, None) => Ok(()),
-        (true, Some(_)) => mark(context, config_map, None).await,
-        (false, None) => mark(context, config_map, Some(now)).await,
+        (true, Some(_)) => set_unused_since(context, config_map, None).await,
+        (false, None) => set_unused_since(context, config_map, Some(now)).await,
         (false, Some(since)) if now - since < UNUSED_MS => Ok(()),
         (false, Some(_)) => delete(context, config_map).await,
     }
 }
 
 /// Says since when a ConfigMap is not used, or that it is.
-async fn mark(
+async fn set_unused_since(
     context: &Context,
     config_map: &ConfigMap,
     unused_since_ms: Option<i64>,

@@ -47,33 +47,33 @@ use kube::{Api, Client};
 use serde::de::DeserializeOwned;
 use waybill_ops::clock::Clock;
 
-use crate::admin::{Hanging, InForce, Limits};
+use crate::admin::{UnresponsiveBrokers, EffectiveConfig, Limits};
 use crate::api::Broker;
-use crate::leadership_fence::Term;
+use crate::leadership_fence::LeadershipFence;
 use crate::manifests::{Images, Policies};
 use crate::metrics::Metrics;
 use crate::scope::Scope;
 
 pub use broker::{on_broker_error, reconcile_broker};
-pub use broker_resource::{OnBrokers, on_api_error, reconcile};
+pub use broker_resource::{BrokerResource, on_api_error, reconcile};
 pub use events::Events;
 pub use group_counts::count_groups;
 pub(crate) use injection::provide;
 pub use injection::sweep;
-pub use pending_deletions::Deleting;
+pub use pending_deletions::PendingDeletions;
 pub use proxy::{on_proxy_error, reconcile_proxy};
-pub use proxy_sources::Proxies;
+pub use proxy_sources::ProxyContext;
 pub use proxy_users::{UnwrittenUsers, on_proxy_users_error, reconcile_proxy_users};
 pub use rollouts::Rollouts;
-pub(crate) use unreadable::Unreadable;
+pub(crate) use unreadable::UnreadableReporter;
 pub use user::{on_user_error, reconcile_user};
 
 /// Tells the address (host:port) of the remoting port of a Broker's broker, by its number.
 pub type Address = Arc<dyn Fn(&Broker, i32) -> String + Send + Sync>;
 
 /// Asks a program at host:port, its admin port, which configuration it has in force; an error is for people.
-pub type AskConfiguration =
-    Arc<dyn Fn(String) -> BoxFuture<'static, Result<InForce, String>> + Send + Sync>;
+pub type ConfigQuery =
+    Arc<dyn Fn(String) -> BoxFuture<'static, Result<EffectiveConfig, String>> + Send + Sync>;
 
 /// What every reconciliation needs.
 #[derive(Clone)]
@@ -85,19 +85,19 @@ pub struct Context {
     /// How long a broker is waited for.
     pub limits: Limits,
     /// Which brokers are not worth being waited for by many.
-    pub hanging: Hanging,
+    pub unresponsive: UnresponsiveBrokers,
     /// What is to go and cannot yet.
-    pub deleting: Deleting,
+    pub pending_deletions: PendingDeletions,
     /// Which Proxies have users that cannot be written.
     pub unwritten_users: UnwrittenUsers,
     /// Which Broker is being replaced by another version.
     pub rollouts: Rollouts,
     /// For how long this operator certainly leads.
-    pub term: Term,
+    pub fence: LeadershipFence,
     /// Where brokers are.
     pub address: Address,
     /// How pods are asked which configuration they have.
-    pub configuration: AskConfiguration,
+    pub configuration: ConfigQuery,
     /// Which images pods have where their resource does not say it.
     pub images: Images,
     /// Which resources it looks after.
@@ -109,12 +109,12 @@ pub struct Context {
     /// What is counted.
     pub metrics: Metrics,
     /// When things are looked at again.
-    pub pace: Pace,
+    pub intervals: Intervals,
 }
 
 /// When things are looked at again without an event.
 #[derive(Debug, Clone, Copy)]
-pub struct Pace {
+pub struct Intervals {
     /// All is well: brokers are compared again.
     pub resync: Duration,
     /// The first try after a failure; each further one waits as long as it has failed.
@@ -123,11 +123,11 @@ pub struct Pace {
     pub retry_max: Duration,
     /// How long a deletion waits for brokers that do not answer or refuse, from this operator's first try on. Then the resource goes, and what it
     /// stands for stays.
-    pub deletion_patience: Duration,
+    pub deletion_timeout: Duration,
     /// Something is under way in the cluster (pods start, brokers drain): it is looked at again.
-    pub under_way: Duration,
+    pub progress_poll: Duration,
     /// Between two looks at a broker that is to go and has nothing left.
-    pub settling: Duration,
+    pub drain_recheck: Duration,
     /// Between two counts of what groups have before them.
     pub counting: Duration,
     /// How long what is under way may take when the operator is told to stop.
@@ -136,15 +136,15 @@ pub struct Pace {
     pub leaving: Duration,
 }
 
-impl Default for Pace {
+impl Default for Intervals {
     fn default() -> Self {
         Self {
             resync: Duration::from_secs(300),
             retry_min: Duration::from_secs(1),
             retry_max: Duration::from_secs(60),
-            deletion_patience: Duration::from_secs(300),
-            under_way: Duration::from_secs(2),
-            settling: Duration::from_secs(1),
+            deletion_timeout: Duration::from_secs(300),
+            progress_poll: Duration::from_secs(2),
+            drain_recheck: Duration::from_secs(1),
             counting: Duration::from_secs(30),
             stopping: Duration::from_secs(10),
             leaving: Duration::from_secs(4),
@@ -152,7 +152,7 @@ impl Default for Pace {
     }
 }
 
-impl Pace {
+impl Intervals {
     /// When to try again what has failed for `failing`.
     fn retry(&self, failing: Duration) -> Action {
         Action::requeue(failing.clamp(self.retry_min, self.retry_max))
@@ -168,16 +168,16 @@ impl Pace {
 }
 
 /// What the reconciliations of one kind need besides.
-pub struct Kind<K: kube::Resource<DynamicType = ()> + 'static> {
+pub struct KindContext<K: kube::Resource<DynamicType = ()> + 'static> {
     /// What all kinds need.
     pub context: Context,
     /// All resources of the kind that are known.
     pub known: Store<K>,
 }
 
-impl<K: kube::Resource<DynamicType = ()> + 'static> fmt::Debug for Kind<K> {
+impl<K: kube::Resource<DynamicType = ()> + 'static> fmt::Debug for KindContext<K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Kind").field("kind", &K::kind(&())).finish_non_exhaustive()
+        f.debug_struct("KindContext").field("kind", &K::kind(&())).finish_non_exhaustive()
     }
 }
 
@@ -200,11 +200,11 @@ impl ApiError {
 }
 
 /// When to try again what the API server did not do.
-fn after_api_error(error: &ApiError, pace: Pace) -> Action {
+fn after_api_error(error: &ApiError, intervals: Intervals) -> Action {
     match &error.source {
         // It was read before it changed; the change is on its way here.
-        kube::Error::Api(status) if status.code == 409 => Action::requeue(pace.retry_min / 4),
-        _other => Action::requeue(pace.retry_min * 5),
+        kube::Error::Api(status) if status.code == 409 => Action::requeue(intervals.retry_min / 4),
+        _other => Action::requeue(intervals.retry_min * 5),
     }
 }
 

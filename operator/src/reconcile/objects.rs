@@ -18,7 +18,7 @@ const APPLIED: &str = "waybill.dev/applied";
 
 /// What became of an object.
 #[derive(Debug)]
-pub(super) struct Written {
+pub(super) struct WriteOutcome {
     /// As the API server has it.
     pub(super) live: Value,
     /// It was there and not as it was applied last: somebody changed it.
@@ -27,16 +27,16 @@ pub(super) struct Written {
 
 /// Why an object is not as it should be.
 #[derive(Debug)]
-pub(super) enum Refusal {
+pub(super) enum ApplyError {
     /// An object of the name is there, and belongs to somebody else.
-    Taken(String),
+    Conflict(String),
     /// The API server will not have it.
     Refused(String),
     /// It could not be asked, or could not do it now.
     Api(ApiError),
 }
 
-impl From<ApiError> for Refusal {
+impl From<ApiError> for ApplyError {
     fn from(error: ApiError) -> Self {
         Self::Api(error)
     }
@@ -56,7 +56,7 @@ pub(super) async fn live(client: &Client, object: &Object) -> Result<Option<Valu
 ///
 /// # Errors
 /// See [`Refusal`].
-pub(super) async fn apply(client: &Client, object: &Object) -> Result<Written, Refusal> {
+pub(super) async fn apply(client: &Client, object: &Object) -> Result<WriteOutcome, ApplyError> {
     apply_over(client, object, live(client, object).await?).await
 }
 
@@ -68,7 +68,7 @@ pub(super) async fn apply_over(
     client: &Client,
     object: &Object,
     live: Option<Value>,
-) -> Result<Written, Refusal> {
+) -> Result<WriteOutcome, ApplyError> {
     let (api, name) = api_of(client, object);
     let hash = hash::of(&object.value.to_string());
     let mut wanted = object.value.clone();
@@ -76,22 +76,22 @@ pub(super) async fn apply_over(
     let mut drifted = false;
     if let Some(live) = live {
         let owner = "/metadata/ownerReferences/0/uid";
-        if live.pointer(owner) != wanted.pointer(owner) && !is_left_behind(&live, &wanted) {
-            return Err(Refusal::Taken(format!(
+        if live.pointer(owner) != wanted.pointer(owner) && !is_orphan(&live, &wanted) {
+            return Err(ApplyError::Conflict(format!(
                 "{} {name} belongs to somebody else",
                 object.resource.kind
             )));
         }
         if covers(&live, &wanted) {
-            return Ok(Written { live, drifted });
+            return Ok(WriteOutcome { live, drifted });
         }
         drifted = live["metadata"]["annotations"][APPLIED] == json!(hash);
     }
     let refused = |error| match error {
         kube::Error::Api(status) if matches!(status.code, 400 | 403 | 422) => {
-            Refusal::Refused(format!("{} {name}: {}", object.resource.kind, status.message))
+            ApplyError::Refused(format!("{} {name}: {}", object.resource.kind, status.message))
         }
-        error => Refusal::Api(while_doing("apply an object")(error)),
+        error => ApplyError::Api(while_doing("apply an object")(error)),
     };
     let written =
         api.patch(name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(&wanted)).await;
@@ -112,11 +112,11 @@ pub(super) async fn apply_over(
             name, "the API server does not keep this object as it was applied"
         );
     }
-    Ok(Written { live, drifted })
+    Ok(WriteOutcome { live, drifted })
 }
 
 /// Whether the operator made it for a resource of this name, and it has no owner: `--cascade=orphan` left it behind, or it comes from a backup.
-fn is_left_behind(live: &Value, wanted: &Value) -> bool {
+fn is_orphan(live: &Value, wanted: &Value) -> bool {
     let owners = live.pointer("/metadata/ownerReferences").and_then(Value::as_array);
     let made = !live["metadata"]["annotations"][APPLIED].is_null()
         || covers(&live["metadata"]["labels"], &wanted["metadata"]["labels"]);
@@ -131,7 +131,7 @@ pub(super) async fn apply_all(
     owner: &impl kube::Resource<DynamicType = ()>,
     context: &Context,
     objects: &[Object],
-) -> Result<Vec<Value>, Refusal> {
+) -> Result<Vec<Value>, ApplyError> {
     let mut all = Vec::with_capacity(objects.len());
     for object in objects {
         let written = apply(&context.client, object).await?;

@@ -25,12 +25,12 @@ const ADVICE: [(&str, &str); 8] = [
 ];
 
 /// What a controller hears when it is faster than the end of a pod of the same name.
-const PASSING: [&str; 2] = ["already exists", "object is being deleted"];
+const TRANSIENT: [&str; 2] = ["already exists", "object is being deleted"];
 
 /// Returns `words` with what to do about them, where that is known.
-pub(super) fn with_advice(words: &str) -> String {
-    let advice = ADVICE.iter().find(|(part, _)| words.contains(part));
-    advice.map_or_else(|| words.to_owned(), |(_, advice)| format!("{words} ({advice})"))
+pub(super) fn with_advice(detail: &str) -> String {
+    let advice = ADVICE.iter().find(|(part, _)| detail.contains(part));
+    advice.map_or_else(|| detail.to_owned(), |(_, advice)| format!("{detail} ({advice})"))
 }
 
 /// Returns the note of the newest event about an object if that is a warning: what went well after a failure was its end.
@@ -54,7 +54,7 @@ pub(super) async fn newest_warning(
     };
     let newest = events.into_iter().max_by_key(last_seen)?;
     let note = newest.note.filter(|_| newest.type_.as_deref() == Some("Warning"))?;
-    let passes = PASSING.iter().any(|words| note.contains(words));
+    let passes = TRANSIENT.iter().any(|detail| note.contains(detail));
     (!passes).then(|| note.trim().to_owned())
 }
 

@@ -21,7 +21,7 @@ pub(super) enum Ownership {
     /// To an earlier resource of the same name, which is gone: there is only one of a name.
     Former,
     /// To nobody.
-    Nobody,
+    Orphan,
     /// To something else.
     Other,
 }
@@ -36,7 +36,7 @@ pub(super) fn ownership<K: Resource<DynamicType = ()>>(
     if references.iter().any(|reference| Some(&reference.uid) == owner.meta().uid.as_ref()) {
         Ownership::Current
     } else if references.is_empty() {
-        Ownership::Nobody
+        Ownership::Orphan
     } else if references.iter().all(|reference| former(&reference.kind, &reference.name)) {
         Ownership::Former
     } else {

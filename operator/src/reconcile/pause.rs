@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::{ApiError, Context, while_doing};
-use crate::api::{Condition, FIELD_MANAGER, Told};
+use crate::api::{Condition, FIELD_MANAGER, HasConditions};
 
 /// The annotation that says it: `true`.
 const PAUSE: &str = "waybill.dev/pause";
@@ -23,7 +23,7 @@ const PAUSED: &str = "paused by the annotation waybill.dev/pause; before: ";
 pub(super) async fn is_paused<K>(object: &K, context: &Context) -> Result<bool, ApiError>
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-        + Told
+        + HasConditions
         + Clone
         + Debug
         + DeserializeOwned,

@@ -9,15 +9,15 @@ use waybill_ops::address::with_port;
 
 use super::obstacles::{newest_warning, with_advice};
 use super::{ApiError, Context, status, while_doing};
-use crate::admin::InForce;
+use crate::admin::EffectiveConfig;
 use crate::api::{FIELD_MANAGER, PodState};
 use crate::manifests::CONFIGURATION;
 use crate::names::key;
 
 /// The annotation of pods with the time at which their kubelet was last hurried.
-const HURRIED: &str = "waybill.dev/configuration-hurried";
+const SYNC_TRIGGERED: &str = "waybill.dev/configuration-hurried";
 /// A pod that has still another configuration after this is hurried again, milliseconds.
-const HURRY_AGAIN_MS: i64 = 5_000;
+const RETRIGGER_MS: i64 = 5_000;
 /// A pod may wait so long for its volume and for a node before that is told as a failure, milliseconds.
 const SCHEDULING_MS: i64 = 30_000;
 /// A pod that was told to end may take so much longer than it was given, milliseconds.
@@ -25,23 +25,23 @@ const ENDING_MS: i64 = 30_000;
 /// Pods whose events are looked at in one reconciliation.
 const EXPLAINED_MAX: usize = 3;
 /// Pods that are asked at once.
-const ASKED_AT_ONCE: usize = 8;
+const QUERY_CONCURRENCY: usize = 8;
 /// The most characters of what a container said last.
-const LAST_WORDS_MAX: usize = 300;
+const TERMINATION_MESSAGE_MAX: usize = 300;
 
 /// One pod, and what it says of itself.
 #[derive(Debug, Clone)]
-pub(super) struct Seen {
+pub(super) struct ObservedPod {
     pub(super) pod: Pod,
     /// None: it was not asked, because it does not run.
-    pub(super) configuration: Option<Result<InForce, String>>,
+    pub(super) configuration: Option<Result<EffectiveConfig, String>>,
     /// When it was looked at, milliseconds since 1970.
     at_ms: i64,
     /// Why its containers are not made, if it waits for that too long.
     obstacle: Option<String>,
 }
 
-impl Seen {
+impl ObservedPod {
     pub(super) fn name(&self) -> String {
         self.pod.name_any()
     }
@@ -54,13 +54,13 @@ impl Seen {
             .any(|condition| condition.type_ == "Ready" && condition.status == "True")
     }
 
-    pub(super) fn ends(&self) -> bool {
+    pub(super) fn is_terminating(&self) -> bool {
         self.pod.metadata.deletion_timestamp.is_some()
     }
 
     /// The hash of the configuration in force.
     pub(super) fn hash(&self) -> Option<&str> {
-        self.configuration.as_ref()?.as_ref().ok().map(|in_force| in_force.hash.as_str())
+        self.configuration.as_ref()?.as_ref().ok().map(|effective| effective.hash.as_str())
     }
 
     /// Why it refuses the file that it has now.
@@ -74,10 +74,10 @@ impl Seen {
         if self.at_ms.saturating_sub(due.as_millisecond()) < ENDING_MS {
             return None;
         }
-        let held =
+        let finalizers =
             self.pod.metadata.finalizers.iter().flatten().cloned().collect::<Vec<_>>().join(", ");
-        if !held.is_empty() {
-            return Some(format!("should have ended by {due}, and its finalizers hold it: {held}"));
+        if !finalizers.is_empty() {
+            return Some(format!("should have ended by {due}, and its finalizers hold it: {finalizers}"));
         }
         let node =
             self.pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or("its node");
@@ -100,7 +100,7 @@ impl Seen {
             waiting.is_some_and(|waiting| is_usual(waiting.reason.as_deref().unwrap_or_default()))
         };
         !self.ready()
-            && !self.ends()
+            && !self.is_terminating()
             && since.is_some_and(|since| {
                 self.at_ms.saturating_sub(since.0.as_millisecond()) >= SCHEDULING_MS
             })
@@ -169,15 +169,15 @@ fn container_failure(container: &ContainerStatus) -> Option<String> {
         return None;
     }
     let last = container.last_state.as_ref().and_then(|last| last.terminated.as_ref());
-    let words = match last {
+    let detail = match last {
         Some(last) => {
-            let said = last.message.as_deref().unwrap_or_default().trim();
-            let from = said.char_indices().rev().nth(LAST_WORDS_MAX - 1).map_or(0, |(at, _)| at);
-            format!("it ended with {}: {}", last.exit_code, said.get(from..).unwrap_or_default())
+            let message = last.message.as_deref().unwrap_or_default().trim();
+            let from = message.char_indices().rev().nth(TERMINATION_MESSAGE_MAX - 1).map_or(0, |(at, _)| at);
+            format!("it ended with {}: {}", last.exit_code, message.get(from..).unwrap_or_default())
         }
         None => waiting.message.clone().unwrap_or_default(),
     };
-    Some(format!("{}: {reason}: {words}", container.name))
+    Some(format!("{}: {reason}: {detail}", container.name))
 }
 
 /// Waiting for its image or its volumes is what every container does first.
@@ -189,18 +189,18 @@ fn is_usual(reason: &str) -> bool {
 ///
 /// # Errors
 /// The API server does not tell them.
-pub(super) async fn look_at(
+pub(super) async fn observe(
     context: &Context,
     namespace: &str,
     selector: &str,
     port: u16,
-) -> Result<Vec<Seen>, ApiError> {
+) -> Result<Vec<ObservedPod>, ApiError> {
     let api: Api<Pod> = Api::namespaced(context.client.clone(), namespace);
     let listed = api
         .list(&ListParams::default().labels(selector))
         .await
         .map_err(while_doing("list the pods"))?;
-    let mut seen = ask(context, listed.items, |_pod| Some(port)).await;
+    let mut seen = query_configurations(context, listed.items, |_pod| Some(port)).await;
     for pod in seen.iter_mut().filter(|pod| pod.waits_too_long()).take(EXPLAINED_MAX) {
         pod.obstacle = newest_warning(context, namespace, "Pod", &pod.name()).await;
     }
@@ -208,24 +208,24 @@ pub(super) async fn look_at(
 }
 
 /// Asks all pods for their configuration, each at the port that `port` tells, and sorts them by namespace and name.
-pub(super) async fn ask(
+pub(super) async fn query_configurations(
     context: &Context,
     pods: Vec<Pod>,
     port: impl Fn(&Pod) -> Option<u16>,
-) -> Vec<Seen> {
-    let ask = |(pod, port): (Pod, Option<u16>)| async move {
+) -> Vec<ObservedPod> {
+    let query_configurations = |(pod, port): (Pod, Option<u16>)| async move {
         let configuration = match port.and_then(|port| admin_address(&pod, port)) {
             Some(address) => Some((context.configuration)(address).await),
             None => None,
         };
-        Seen { pod, configuration, at_ms: context.clock.now_ms(), obstacle: None }
+        ObservedPod { pod, configuration, at_ms: context.clock.now_ms(), obstacle: None }
     };
     let pods = pods.into_iter().map(|pod| {
         let port = port(&pod);
-        ask((pod, port))
+        query_configurations((pod, port))
     });
-    let mut seen: Vec<Seen> =
-        stream::iter(pods.collect::<Vec<_>>()).buffered(ASKED_AT_ONCE).collect().await;
+    let mut seen: Vec<ObservedPod> =
+        stream::iter(pods.collect::<Vec<_>>()).buffered(QUERY_CONCURRENCY).collect().await;
     seen.sort_by_key(|seen| key(&seen.pod));
     seen
 }
@@ -254,18 +254,18 @@ fn admin_address(pod: &Pod, port: u16) -> Option<String> {
 ///
 /// # Errors
 /// The API server does not do it.
-pub(super) async fn hurry(context: &Context, seen: &[Seen], hash: &str) -> Result<(), ApiError> {
+pub(super) async fn trigger_sync(context: &Context, seen: &[ObservedPod], hash: &str) -> Result<(), ApiError> {
     let now = context.clock.now_ms();
     for seen in seen {
-        let told = |name: &str| seen.pod.annotations().get(name).map(String::as_str);
-        let at = told(HURRIED).and_then(status::millis).unwrap_or(0);
+        let reported = |name: &str| seen.pod.annotations().get(name).map(String::as_str);
+        let at = reported(SYNC_TRIGGERED).and_then(status::millis).unwrap_or(0);
         // One that has refused what it was hurried for is not hurried again.
-        let done = told(CONFIGURATION) == Some(hash)
-            && (now - at < HURRY_AGAIN_MS || seen.refusal().is_some());
-        if done || seen.ends() || seen.hash().is_none_or(|has| has == hash) {
+        let done = reported(CONFIGURATION) == Some(hash)
+            && (now - at < RETRIGGER_MS || seen.refusal().is_some());
+        if done || seen.is_terminating() || seen.hash().is_none_or(|has| has == hash) {
             continue;
         }
-        let patch = json!({ "metadata": { "annotations": { CONFIGURATION: hash, HURRIED: status::time(now) } } });
+        let patch = json!({ "metadata": { "annotations": { CONFIGURATION: hash, SYNC_TRIGGERED: status::time(now) } } });
         let params =
             PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         let namespace = seen.pod.namespace().unwrap_or_default();

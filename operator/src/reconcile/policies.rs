@@ -3,7 +3,7 @@
 use kube::Resource;
 use tracing::warn;
 
-use super::objects::{self, Refusal};
+use super::objects::{self, ApplyError};
 use super::{ApiError, Context};
 use crate::manifests::Object;
 use crate::names::key;
@@ -12,7 +12,7 @@ use crate::names::key;
 ///
 /// # Errors
 /// The API server does not do its part.
-pub(super) async fn keep(
+pub(super) async fn reconcile(
     owner: &impl Resource<DynamicType = ()>,
     context: &Context,
     policy: &Object,
@@ -20,12 +20,12 @@ pub(super) async fn keep(
 ) -> Result<(), ApiError> {
     let done = match wanted {
         true => objects::apply_all(owner, context, std::slice::from_ref(policy)).await.map(drop),
-        false => objects::remove(&context.client, policy).await.map(drop).map_err(Refusal::Api),
+        false => objects::remove(&context.client, policy).await.map(drop).map_err(ApplyError::Api),
     };
     let why = match done {
         Ok(()) => return Ok(()),
-        Err(Refusal::Taken(why) | Refusal::Refused(why)) => why,
-        Err(Refusal::Api(error)) => match error.forbidden() {
+        Err(ApplyError::Conflict(why) | ApplyError::Refused(why)) => why,
+        Err(ApplyError::Api(error)) => match error.forbidden() {
             // It could not have made one either.
             Some(_why) if !wanted => return Ok(()),
             Some(why) => why.to_owned(),

@@ -10,7 +10,7 @@ use crate::scope::Scope;
 
 /// What reconciliations of Proxies need.
 #[derive(Clone)]
-pub struct Proxies {
+pub struct ProxyContext {
     /// What all kinds need.
     pub context: Context,
     /// Where injected pods may be.
@@ -27,8 +27,8 @@ pub(super) async fn sources(proxy: &Proxy, context: &Context) -> Result<Option<S
     let broker = super::broker_of(context, &namespace, &broker_ref.name).await?;
     let Some(broker) = broker else { return Ok(None) };
     // Brokers that are to go still give out what they have.
-    let there = broker.status.as_ref().map_or(0, |status| status.replicas);
-    let number = broker.spec.replicas.max(there).max(1);
+    let existing = broker.status.as_ref().map_or(0, |status| status.replicas);
+    let number = broker.spec.replicas.max(existing).max(1);
     let addresses = (0..number).map(|number| (context.address)(&broker, number)).collect();
     let tls = broker_tls::authorities(&broker, context).await?;
     Ok(Some(Sources { addresses, cluster: names::cluster_name(&namespace, &broker_ref.name), tls }))

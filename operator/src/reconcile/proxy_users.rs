@@ -14,7 +14,7 @@ use tracing::warn;
 
 use super::compare::covers;
 use super::ownership::{Ownership, adopt, ownership};
-use super::proxy_sources::Proxies;
+use super::proxy_sources::ProxyContext;
 use super::shared_users;
 use super::status::Outcome;
 use super::users_file::{UsersFile, file, file_of};
@@ -52,7 +52,7 @@ impl UnwrittenUsers {
 /// The API server does not do its part. One Secret of a User that cannot be had holds up no other User.
 pub async fn reconcile_proxy_users(
     proxy: Arc<Proxy>,
-    proxies: Arc<Proxies>,
+    proxies: Arc<ProxyContext>,
 ) -> Result<Action, ApiError> {
     let context = &proxies.context;
     if proxy.meta().deletion_timestamp.is_some() {
@@ -63,7 +63,7 @@ pub async fn reconcile_proxy_users(
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &namespace);
     let name = users::users_secret(&proxy.name_any());
     let mut live = secrets.get_opt(&name).await.map_err(while_doing("read a Secret"))?;
-    if live.is_none() && !proxy.asks_for_users() {
+    if live.is_none() && !proxy.requires_authentication() {
         context.unwritten_users.set(&proxy, None);
         return Ok(Action::await_change());
     }
@@ -71,11 +71,11 @@ pub async fn reconcile_proxy_users(
         match ownership(found, &*proxy) {
             Ownership::Current => {}
             whose
-                if whose == Ownership::Former || (whose == Ownership::Nobody && is_made(found)) =>
+                if whose == Ownership::Former || (whose == Ownership::Orphan && is_managed(found)) =>
             {
                 live = Some(adopt(&secrets, found, proxy.controller_owner_ref(&())).await?);
             }
-            _others if !proxy.asks_for_users() => return Ok(Action::await_change()),
+            _others if !proxy.requires_authentication() => return Ok(Action::await_change()),
             _others => {
                 let message =
                     format!("the Secret {name} is there and belongs to somebody else: remove it");
@@ -98,25 +98,25 @@ pub async fn reconcile_proxy_users(
             }
             Err(error) => return Err(while_doing("write the users of a Proxy")(error)),
         };
-        hurry(&proxy, context, &namespace, &written.resource_version().unwrap_or_default()).await;
+        trigger_sync(&proxy, context, &namespace, &written.resource_version().unwrap_or_default()).await;
     }
     context.unwritten_users.set(&proxy, None);
-    let (changed, done) = shared_users::spread(&proxy, &file, &proxies).await;
+    let (changed, done) = shared_users::distribute(&proxy, &file, &proxies).await;
     for (namespace, version) in changed {
-        hurry(&proxy, context, &namespace, &version).await;
+        trigger_sync(&proxy, context, &namespace, &version).await;
     }
     done?;
     match unread {
         // Rights come by hands.
-        Some(error) if error.forbidden().is_some() => Ok(Action::requeue(context.pace.retry_max)),
+        Some(error) if error.forbidden().is_some() => Ok(Action::requeue(context.intervals.retry_max)),
         Some(error) => Err(error),
-        None => Ok(context.pace.resync(&key(&*proxy))),
+        None => Ok(context.intervals.resync(&key(&*proxy))),
     }
 }
 
 /// Lets the kubelets notice at once: they look after a pod when its metadata changes, and else about once a minute. Pods that are not
 /// told so have the users a little later.
-async fn hurry(proxy: &Proxy, context: &Context, namespace: &str, version: &str) {
+async fn trigger_sync(proxy: &Proxy, context: &Context, namespace: &str, version: &str) {
     let pods: Api<Pod> = Api::namespaced(context.client.clone(), namespace);
     let (home, name) = (proxy.namespace().unwrap_or_default(), proxy.name_any());
     let of_proxy = (home == namespace).then(|| manifests::selector("proxy", &name));
@@ -145,13 +145,13 @@ async fn hurry(proxy: &Proxy, context: &Context, namespace: &str, version: &str)
 }
 
 /// What to do when the API server did not do its part.
-pub fn on_proxy_users_error(proxy: Arc<Proxy>, error: &ApiError, proxies: Arc<Proxies>) -> Action {
+pub fn on_proxy_users_error(proxy: Arc<Proxy>, error: &ApiError, proxies: Arc<ProxyContext>) -> Action {
     warn!(kind = "users of a Proxy", resource = key(&*proxy), %error, "tried again");
-    after_api_error(error, proxies.context.pace)
+    after_api_error(error, proxies.context.intervals)
 }
 
 /// Whether the operator made a Secret that has no owner: it has the label, or the files.
-fn is_made(secret: &Secret) -> bool {
+fn is_managed(secret: &Secret) -> bool {
     let labelled = secret.labels().get(MANAGED_BY).is_some_and(|manager| manager == FIELD_MANAGER);
     let has = |file: &str| secret.data.as_ref().is_some_and(|data| data.contains_key(file));
     labelled || (has(USERS_FILE) && has(OWNERS_FILE))
@@ -163,7 +163,7 @@ async fn unwritten(proxy: &Proxy, context: &Context, reason: Reason, message: St
     warn!(resource = key(proxy), "{message}");
     context.events.warning(proxy, &format!("{reason:?}"), message.clone()).await;
     context.unwritten_users.set(proxy, Some(Outcome { reason, message }));
-    Action::requeue(context.pace.retry_max)
+    Action::requeue(context.intervals.retry_max)
 }
 
 fn secret(proxy: &Proxy, name: &str, file: &str, owners: &str) -> Value {

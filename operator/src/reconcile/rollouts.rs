@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::compare::covers;
 use super::{Context, status};
-use crate::api::{Broker, ConditionStatus, Told};
+use crate::api::{Broker, ConditionStatus, HasConditions};
 use crate::manifests::Object;
 use crate::names::key;
 
@@ -20,24 +20,24 @@ pub struct Rollouts(Arc<Mutex<Option<(String, i64)>>>);
 
 impl Rollouts {
     /// Takes the turn for `broker`, or returns who has it.
-    fn take(&self, broker: &str, now_ms: i64) -> Result<(), String> {
-        let mut turn = self.0.lock();
-        match &*turn {
+    fn try_start(&self, broker: &str, now_ms: i64) -> Result<(), String> {
+        let mut active = self.0.lock();
+        match &*active {
             Some((other, seen_ms)) if other != broker && now_ms - seen_ms < FORGOTTEN_MS => {
                 Err(other.clone())
             }
             _free_or_its_own => {
-                *turn = Some((broker.to_owned(), now_ms));
+                *active = Some((broker.to_owned(), now_ms));
                 Ok(())
             }
         }
     }
 
     /// Says that `broker` is still there, and whether its pods are ready and as they should be.
-    pub(super) fn seen(&self, broker: &str, done: bool, now_ms: i64) {
-        let mut turn = self.0.lock();
-        if turn.as_ref().is_some_and(|(holder, _)| holder == broker) {
-            *turn = (!done).then(|| (broker.to_owned(), now_ms));
+    pub(super) fn record_progress(&self, broker: &str, done: bool, now_ms: i64) {
+        let mut active = self.0.lock();
+        if active.as_ref().is_some_and(|(holder, _)| holder == broker) {
+            *active = (!done).then(|| (broker.to_owned(), now_ms));
         }
     }
 }
@@ -58,5 +58,5 @@ pub(super) fn waits_for(
     if !(replaces && observed && ready) {
         return None;
     }
-    context.rollouts.take(&key(broker), context.clock.now_ms()).err()
+    context.rollouts.try_start(&key(broker), context.clock.now_ms()).err()
 }

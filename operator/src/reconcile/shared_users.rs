@@ -10,26 +10,26 @@ use serde_json::{Value, json};
 use tracing::warn;
 
 use super::compare::covers;
-use super::objects::Refusal;
+use super::objects::ApplyError;
 use super::ownership::{Ownership, adopt, ownership};
-use super::proxy_sources::Proxies;
+use super::proxy_sources::ProxyContext;
 use super::users_file::{self, file_of};
 use super::{ApiError, Context, while_doing};
 use crate::api::{FIELD_MANAGER, Proxy};
-use crate::manifests::users::{USERS_FILE, users_elsewhere, users_secret};
-use crate::manifests::{self, INJECTION, MANAGED_BY, OF_PROXY, PROXY_NAMESPACE};
+use crate::manifests::users::{USERS_FILE, injected_users_secret, users_secret};
+use crate::manifests::{self, INJECTION, MANAGED_BY, PROXY_LABEL, PROXY_NAMESPACE};
 use crate::names::key;
 
 /// Brings the users of a Proxy, which are `file`, to all namespaces that may have them, and takes them from those that may not any more.
 /// Answers where something changed and what the Secret's version is now, and whether the API server did its part: one namespace where it
 /// does not holds up no other.
-pub(super) async fn spread(
+pub(super) async fn distribute(
     proxy: &Proxy,
     file: &str,
-    proxies: &Proxies,
+    proxies: &ProxyContext,
 ) -> (Vec<(String, String)>, Result<(), ApiError>) {
     let (mut changed, mut done) = (Vec::new(), Ok(()));
-    let maps = match elsewhere(proxy, proxies).await {
+    let maps = match foreign_config_maps(proxy, proxies).await {
         Ok(maps) => maps,
         Err(error) => return (changed, Err(error)),
     };
@@ -39,8 +39,8 @@ pub(super) async fn spread(
         match put(proxy, &map, file, &proxies.context).await {
             Ok(Some(version)) => changed.push((namespace, version)),
             Ok(None) => {}
-            Err(Refusal::Api(error)) => done = Err(error),
-            Err(Refusal::Taken(note) | Refusal::Refused(note)) => {
+            Err(ApplyError::Api(error)) => done = Err(error),
+            Err(ApplyError::Conflict(note) | ApplyError::Refused(note)) => {
                 warn!(resource = key(proxy), "{note}");
                 proxies.context.events.warning(proxy, "ObjectConflict", note).await;
             }
@@ -57,7 +57,7 @@ pub(super) async fn provide(
     proxy: &Proxy,
     map: &impl ResourceExt,
     context: &Context,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let secrets: Api<Secret> =
         Api::namespaced(context.client.clone(), &proxy.namespace().unwrap_or_default());
     let at_home = secrets
@@ -70,9 +70,9 @@ pub(super) async fn provide(
 }
 
 /// The ConfigMaps of the sidecars of a Proxy in namespaces other than its own.
-async fn elsewhere(
+async fn foreign_config_maps(
     proxy: &Proxy,
-    proxies: &Proxies,
+    proxies: &ProxyContext,
 ) -> Result<Vec<PartialObjectMeta<ConfigMap>>, ApiError> {
     let (home, name) = (proxy.namespace().unwrap_or_default(), proxy.name_any());
     let selector = format!(
@@ -96,16 +96,16 @@ async fn put(
     map: &impl ResourceExt,
     file: Option<&str>,
     context: &Context,
-) -> Result<Option<String>, Refusal> {
+) -> Result<Option<String>, ApplyError> {
     let namespace = map.namespace().unwrap_or_default();
-    let name = users_elsewhere(proxy, &namespace);
+    let name = injected_users_secret(proxy, &namespace);
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &namespace);
     let wanted = secret(proxy, map, &name, file);
     match secrets.get_opt(&name).await.map_err(while_doing("read a Secret"))? {
         None if file.is_none() => return Ok(None),
         None => {}
         Some(live) if live.labels().get(MANAGED_BY).map(String::as_str) != Some(FIELD_MANAGER) => {
-            return Err(Refusal::Taken(format!(
+            return Err(ApplyError::Conflict(format!(
                 "Secret {namespace}/{name} belongs to somebody else"
             )));
         }
@@ -118,9 +118,9 @@ async fn put(
     match secrets.patch(&name, &params, &Patch::Apply(&wanted)).await {
         Ok(written) => Ok(Some(written.resource_version().unwrap_or_default())),
         Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
-            Err(Refusal::Refused(format!("Secret {namespace}/{name}: {}", status.message)))
+            Err(ApplyError::Refused(format!("Secret {namespace}/{name}: {}", status.message)))
         }
-        Err(error) => Err(Refusal::Api(while_doing(
+        Err(error) => Err(ApplyError::Api(while_doing(
             "write the users of a Proxy into another namespace",
         )(error))),
     }
@@ -154,7 +154,7 @@ pub(super) async fn bind(map: &ConfigMap, context: &Context) -> Result<(), ApiEr
 }
 
 fn secret(proxy: &Proxy, map: &impl ResourceExt, name: &str, file: Option<&str>) -> Value {
-    let mut labels = manifests::labels_without_owner(INJECTION, OF_PROXY, &proxy.name_any());
+    let mut labels = manifests::labels_without_owner(INJECTION, PROXY_LABEL, &proxy.name_any());
     labels.insert(PROXY_NAMESPACE.to_owned(), proxy.namespace().unwrap_or_default());
     let metadata = json!({
         "name": name,

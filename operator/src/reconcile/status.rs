@@ -36,23 +36,23 @@ pub(super) fn conditions(
 pub(super) fn conditions_with(
     before: &[Condition],
     outcome: &Outcome,
-    beside: Option<&Outcome>,
+    secondary: Option<&Outcome>,
     generation: i64,
     now_ms: i64,
 ) -> Vec<Condition> {
     let now = time(now_ms);
     let condition = |kind: ConditionType| {
-        let beside =
-            beside.filter(|beside| beside.reason.holds(kind) && !outcome.reason.holds(kind));
-        let told = beside.unwrap_or(outcome);
+        let secondary =
+            secondary.filter(|secondary| secondary.reason.holds(kind) && !outcome.reason.holds(kind));
+        let reported = secondary.unwrap_or(outcome);
         let status =
-            if told.reason.holds(kind) { ConditionStatus::True } else { ConditionStatus::False };
+            if reported.reason.holds(kind) { ConditionStatus::True } else { ConditionStatus::False };
         let since = before.iter().find(|old| old.kind == kind && old.status == status);
         Condition {
             kind,
             status,
-            reason: told.reason,
-            message: told.message.clone(),
+            reason: reported.reason,
+            message: reported.message.clone(),
             last_transition_time: since
                 .map_or_else(|| now.clone(), |old| old.last_transition_time.clone()),
             observed_generation: generation,
@@ -69,11 +69,11 @@ pub(super) fn ready(conditions: &[Condition]) -> Option<&Condition> {
 }
 
 /// Soon at first, and the rarer the longer it is not ready: a pod whose admin port cannot be reached is asked for ever.
-pub(super) fn again(conditions: &[Condition], context: &Context) -> Duration {
+pub(super) fn poll_interval(conditions: &[Condition], context: &Context) -> Duration {
     let since = ready(conditions).and_then(|ready| millis(&ready.last_transition_time));
     let waited = since.map_or(0, |since| context.clock.now_ms().saturating_sub(since));
     let rarer = Duration::from_millis(u64::try_from(waited).unwrap_or(0)) / 8;
-    rarer.clamp(context.pace.under_way, context.pace.retry_max)
+    rarer.clamp(context.intervals.progress_poll, context.intervals.retry_max)
 }
 
 /// Writes a status. The answer: whether the resource is still there.

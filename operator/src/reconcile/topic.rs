@@ -3,14 +3,14 @@
 use kube::ResourceExt;
 use waybill_protocol::names;
 
-use super::OnBrokers;
-use crate::admin::{AdminError, Applied, Connection, Gone, TopicSettings, topic};
+use super::BrokerResource;
+use crate::admin::{AdminError, ApplyOutcome, Connection, DeleteOutcome, TopicSettings, topic};
 use crate::api::{AppliedStatus, BrokerRef, DeletionPolicy, Permission, Topic};
 
-impl OnBrokers for Topic {
+impl BrokerResource for Topic {
     type Settings = TopicSettings;
     type Status = AppliedStatus;
-    const WHAT: &'static str = "topic";
+    const NOUN: &'static str = "topic";
 
     fn broker_ref(&self) -> &BrokerRef {
         &self.spec.broker_ref
@@ -55,7 +55,7 @@ impl OnBrokers for Topic {
     async fn apply(
         settings: &TopicSettings,
         broker: &mut Connection,
-    ) -> Result<Applied, AdminError> {
+    ) -> Result<ApplyOutcome, AdminError> {
         settings.apply(broker).await
     }
 
@@ -67,7 +67,7 @@ impl OnBrokers for Topic {
         name: &str,
         only_empty: bool,
         broker: &mut Connection,
-    ) -> Result<Gone, AdminError> {
+    ) -> Result<DeleteOutcome, AdminError> {
         topic::delete(broker, name, only_empty).await
     }
 }

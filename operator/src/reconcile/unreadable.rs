@@ -22,13 +22,13 @@ const REMEMBERED_MAX: usize = 4096;
 
 /// Reports them, each generation once.
 #[derive(Clone)]
-pub(crate) struct Unreadable {
+pub(crate) struct UnreadableReporter {
     context: Context,
     /// By uid.
     reported: Arc<Mutex<HashMap<String, i64>>>,
 }
 
-impl Unreadable {
+impl UnreadableReporter {
     pub(crate) fn new(context: &Context) -> Self {
         Self { context: context.clone(), reported: Arc::default() }
     }

@@ -8,23 +8,23 @@ use kube::runtime::controller::Action;
 use kube::{Api, Resource, ResourceExt};
 use tracing::warn;
 
-use super::credentials::{Without, credentials};
+use super::credentials::{MissingCredentials, credentials};
 use super::status::{self, Outcome};
 use super::users_file::file_of;
-use super::{ApiError, Context, Kind, after_api_error, list, while_doing};
-use crate::api::{Proxy, Reason, Told, User, UserStatus};
-use crate::manifests::users::{self, Known};
+use super::{ApiError, Context, KindContext, after_api_error, list, while_doing};
+use crate::api::{Proxy, Reason, HasConditions, User, UserStatus};
+use crate::manifests::users::{self, KeyedUser};
 use crate::names::key;
 
 /// What came of it.
-struct Came {
+struct UserOutcome {
     outcome: Outcome,
     /// How many Proxies ask for it, and how many of them know it. None: as before.
     known: Option<(usize, usize)>,
 }
 
-impl Came {
-    fn nowhere(reason: Reason, message: String) -> Self {
+impl UserOutcome {
+    fn unapplied(reason: Reason, message: String) -> Self {
         Self { outcome: Outcome { reason, message }, known: Some((0, 0)) }
     }
 }
@@ -33,40 +33,40 @@ impl Came {
 ///
 /// # Errors
 /// The API server does not do its part.
-pub async fn reconcile_user(user: Arc<User>, kind: Arc<Kind<User>>) -> Result<Action, ApiError> {
+pub async fn reconcile_user(user: Arc<User>, kind: Arc<KindContext<User>>) -> Result<Action, ApiError> {
     let context = &kind.context;
     if user.meta().deletion_timestamp.is_some() {
         // The files are written without it, and its Secret goes with it.
         return Ok(Action::await_change());
     }
-    let came = look(&user, &kind).await?;
-    tell(&user, context, &came).await?;
-    Ok(match came.outcome.reason {
-        Reason::Applied => context.pace.resync(&key(&*user)),
-        Reason::ConfigurationPending => Action::requeue(context.pace.retry_min),
-        _other => Action::requeue(context.pace.retry_max),
+    let result = observe(&user, &kind).await?;
+    update_status(&user, context, &result).await?;
+    Ok(match result.outcome.reason {
+        Reason::Applied => context.intervals.resync(&key(&*user)),
+        Reason::ConfigurationPending => Action::requeue(context.intervals.retry_min),
+        _other => Action::requeue(context.intervals.retry_max),
     })
 }
 
 /// What to do when the API server did not do its part.
-pub fn on_user_error(user: Arc<User>, error: &ApiError, kind: Arc<Kind<User>>) -> Action {
+pub fn on_user_error(user: Arc<User>, error: &ApiError, kind: Arc<KindContext<User>>) -> Action {
     warn!(kind = "User", resource = key(&*user), %error, "tried again");
-    after_api_error(error, kind.context.pace)
+    after_api_error(error, kind.context.intervals)
 }
 
-async fn look(user: &User, kind: &Kind<User>) -> Result<Came, ApiError> {
+async fn observe(user: &User, kind: &KindContext<User>) -> Result<UserOutcome, ApiError> {
     let context = &kind.context;
-    if let Some(mistake) = users::mistake(user) {
-        return Ok(Came::nowhere(Reason::InvalidSpec, mistake));
+    if let Some(mistake) = users::validation_error(user) {
+        return Ok(UserOutcome::unapplied(Reason::InvalidSpec, mistake));
     }
     let credentials = match credentials(user, context).await {
         Ok(credentials) => credentials,
-        Err(Without::Any(outcome)) => return Ok(Came { outcome, known: Some((0, 0)) }),
-        Err(Without::Reading(error)) => match error.forbidden() {
+        Err(MissingCredentials::Invalid(outcome)) => return Ok(UserOutcome { outcome, known: Some((0, 0)) }),
+        Err(MissingCredentials::Unreadable(error)) => match error.forbidden() {
             Some(why) => {
                 let message = format!("the Secret {} cannot be read: {why}", user.secret_name());
                 let outcome = Outcome { reason: Reason::CredentialsMissing, message };
-                return Ok(Came { outcome, known: None });
+                return Ok(UserOutcome { outcome, known: None });
             }
             None => return Err(error),
         },
@@ -75,23 +75,23 @@ async fn look(user: &User, kind: &Kind<User>) -> Result<Came, ApiError> {
     let proxies: Vec<Proxy> = list(Api::namespaced(context.client.clone(), &namespace))
         .await
         .map_err(while_doing("list Proxies"))?;
-    let asking: Vec<Proxy> = proxies
+    let authenticating: Vec<Proxy> = proxies
         .into_iter()
-        .filter(|proxy| proxy.asks_for_users() && users::concerns(user, proxy))
+        .filter(|proxy| proxy.requires_authentication() && users::concerns(user, proxy))
         .collect();
-    if asking.is_empty() {
+    if authenticating.is_empty() {
         let message =
             "no Proxy that it is for asks for users (spec.accessControl.authentication)".to_owned();
-        return Ok(Came::nowhere(Reason::ProxyNotFound, message));
+        return Ok(UserOutcome::unapplied(Reason::ProxyNotFound, message));
     }
-    if let Some(older) = asking.iter().find_map(|proxy| older(user, proxy, kind)) {
+    if let Some(older) = authenticating.iter().find_map(|proxy| find_older_user(user, proxy, kind)) {
         let message = format!("User {older} has the access key {} there", user.access_key());
-        return Ok(Came::nowhere(Reason::NameConflict, message));
+        return Ok(UserOutcome::unapplied(Reason::NameConflict, message));
     }
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &namespace);
-    let known = Known { user, secret_key: &credentials.secret_key };
+    let known = KeyedUser { user, secret_key: &credentials.secret_key };
     let mut waiting = Vec::new();
-    for proxy in &asking {
+    for proxy in &authenticating {
         let name = users::users_secret(&proxy.name_any());
         let secret = secrets.get_opt(&name).await.map_err(while_doing("read a Secret"))?;
         if !secret
@@ -100,7 +100,7 @@ async fn look(user: &User, kind: &Kind<User>) -> Result<Came, ApiError> {
             waiting.push(proxy.name_any());
         }
     }
-    let (proxies, applied) = (asking.len(), asking.len() - waiting.len());
+    let (proxies, applied) = (authenticating.len(), authenticating.len() - waiting.len());
     let outcome = match waiting.first() {
         None => Outcome { reason: Reason::Applied, message: format!("known to {proxies} Proxies") },
         Some(first) => {
@@ -108,11 +108,11 @@ async fn look(user: &User, kind: &Kind<User>) -> Result<Came, ApiError> {
             Outcome { reason: Reason::ConfigurationPending, message }
         }
     };
-    Ok(Came { outcome, known: Some((proxies, applied)) })
+    Ok(UserOutcome { outcome, known: Some((proxies, applied)) })
 }
 
 /// An older User that has the same access key at the Proxy.
-fn older(user: &User, proxy: &Proxy, kind: &Kind<User>) -> Option<String> {
+fn find_older_user(user: &User, proxy: &Proxy, kind: &KindContext<User>) -> Option<String> {
     let namespace = user.namespace();
     let takes = |other: &Arc<User>| {
         other.namespace() == namespace
@@ -124,24 +124,24 @@ fn older(user: &User, proxy: &Proxy, kind: &Kind<User>) -> Option<String> {
     kind.known.state().iter().find(|other| takes(other)).map(|other| other.name_any())
 }
 
-async fn tell(user: &User, context: &Context, came: &Came) -> Result<(), ApiError> {
+async fn update_status(user: &User, context: &Context, result: &UserOutcome) -> Result<(), ApiError> {
     let generation = user.meta().generation.unwrap_or(0);
     let before = user.status.as_ref();
     let old = user.conditions();
     let count = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
     let before_known = before.map_or((0, 0), |before| (before.proxies, before.applied_proxies));
     let (proxies, applied_proxies) =
-        came.known.map_or(before_known, |(proxies, applied)| (count(proxies), count(applied)));
+        result.known.map_or(before_known, |(proxies, applied)| (count(proxies), count(applied)));
     let now = UserStatus {
         observed_generation: generation,
         access_key: user.access_key(),
         secret_name: user.secret_name(),
         proxies,
         applied_proxies,
-        conditions: status::conditions(old, &came.outcome, generation, context.clock.now_ms()),
+        conditions: status::conditions(old, &result.outcome, generation, context.clock.now_ms()),
     };
     if before != Some(&now) && status::write(user, context, &now).await? {
-        status::announce(user, context, status::ready(old), &came.outcome).await;
+        status::announce(user, context, status::ready(old), &result.outcome).await;
     }
     Ok(())
 }

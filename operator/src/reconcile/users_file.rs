@@ -3,10 +3,10 @@
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Resource, ResourceExt};
 
-use super::credentials::{Credentials, Without, credentials};
+use super::credentials::{Credentials, MissingCredentials, credentials};
 use super::{ApiError, Context, list, while_doing};
 use crate::api::{Proxy, User};
-use crate::manifests::users::{self, Known, OWNERS_FILE, USERS_FILE};
+use crate::manifests::users::{self, KeyedUser, OWNERS_FILE, USERS_FILE};
 
 /// The users of a Proxy as they are now.
 pub(super) struct UsersFile {
@@ -35,8 +35,8 @@ pub(super) async fn file(
         match credentials(user, context).await {
             Ok(Credentials { secret_key }) => found.push((user, secret_key)),
             // It is no user; its own status says why.
-            Err(Without::Any(_outcome)) => {}
-            Err(Without::Reading(error)) => {
+            Err(MissingCredentials::Invalid(_outcome)) => {}
+            Err(MissingCredentials::Unreadable(error)) => {
                 found.extend(former_key(user, former).map(|secret_key| (user, secret_key)));
                 // One that another try may mend is told before one that it does not.
                 unread =
@@ -44,8 +44,8 @@ pub(super) async fn file(
             }
         }
     }
-    let known: Vec<Known<'_>> =
-        found.iter().map(|(user, secret_key)| Known { user, secret_key }).collect();
+    let known: Vec<KeyedUser<'_>> =
+        found.iter().map(|(user, secret_key)| KeyedUser { user, secret_key }).collect();
     Ok(UsersFile { text: users::file(&known), owners: users::owners(&known), unread })
 }
 
@@ -53,7 +53,7 @@ pub(super) async fn file(
 fn former_key(user: &User, former: Option<&Secret>) -> Option<String> {
     let former = former?;
     let owners = former.data.as_ref()?.get(OWNERS_FILE)?;
-    users::is_of(&owners.0, user)
+    users::belongs_to(&owners.0, user)
         .then(|| users::secret_key(&file_of(former)?, &user.access_key()))
         .flatten()
 }

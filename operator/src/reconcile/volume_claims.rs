@@ -5,10 +5,10 @@ use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-use super::objects::Refusal;
+use super::objects::ApplyError;
 use super::{Context, while_doing};
 use crate::api::{Broker, FIELD_MANAGER};
-use crate::manifests::{self, INSTANCE, OF_BROKER};
+use crate::manifests::{self, INSTANCE, BROKER_LABEL};
 use crate::names::LAST_APPLIED;
 use crate::names::broker_set;
 use crate::quantity;
@@ -18,7 +18,7 @@ use crate::quantity;
 ///
 /// # Errors
 /// The API server could not be asked, or the storage class does not let volumes grow.
-pub(super) async fn keep(broker: &Broker, context: &Context) -> Result<bool, Refusal> {
+pub(super) async fn reconcile(broker: &Broker, context: &Context) -> Result<bool, ApplyError> {
     if broker.spec.storage.ephemeral {
         return Ok(true);
     }
@@ -26,14 +26,14 @@ pub(super) async fn keep(broker: &Broker, context: &Context) -> Result<bool, Ref
     let api: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), &namespace);
     let listed = api.list(&ListParams::default()).await.map_err(while_doing("list the claims"))?;
     let mut grown = true;
-    for claim in listed.items.iter().filter(|claim| is_of(claim, broker)) {
+    for claim in listed.items.iter().filter(|claim| belongs_to(claim, broker)) {
         let (name, patch) = (claim.name_any(), changes(claim, broker));
         let has = claim.status.as_ref().and_then(|status| status.capacity.as_ref()?.get("storage"));
         grown &= has.is_none_or(|has| {
             quantity::parse(&has.0) >= quantity::parse(&broker.spec.storage.size)
         });
         if let Some(why) = refused(claim) {
-            return Err(Refusal::Refused(format!(
+            return Err(ApplyError::Refused(format!(
                 "PersistentVolumeClaim {name} does not grow: {why}"
             )));
         }
@@ -46,7 +46,7 @@ pub(super) async fn keep(broker: &Broker, context: &Context) -> Result<bool, Ref
             Ok(_changed) => {}
             Err(kube::Error::Api(status)) if status.code == 404 => {}
             Err(kube::Error::Api(status)) if matches!(status.code, 403 | 422) => {
-                return Err(Refusal::Refused(format!(
+                return Err(ApplyError::Refused(format!(
                     "PersistentVolumeClaim {name}: {}",
                     status.message
                 )));
@@ -66,7 +66,7 @@ fn refused(claim: &PersistentVolumeClaim) -> Option<String> {
 }
 
 /// Whether a StatefulSet gives the claim to a broker of this resource.
-fn is_of(claim: &PersistentVolumeClaim, broker: &Broker) -> bool {
+fn belongs_to(claim: &PersistentVolumeClaim, broker: &Broker) -> bool {
     let name = claim.name_any();
     let number = name.strip_prefix(&format!("data-{}-", broker_set(&broker.name_any())));
     number.is_some_and(|number| {
@@ -78,7 +78,7 @@ fn is_of(claim: &PersistentVolumeClaim, broker: &Broker) -> bool {
 fn changes(claim: &PersistentVolumeClaim, broker: &Broker) -> Value {
     let mut changes = json!({});
     let name = broker.name_any();
-    for (key, value) in manifests::labels_without_owner("broker", OF_BROKER, &name) {
+    for (key, value) in manifests::labels_without_owner("broker", BROKER_LABEL, &name) {
         if claim.labels().get(&key) != Some(&value) {
             changes["metadata"]["labels"][key] = json!(value);
         }

@@ -32,7 +32,7 @@ const STATE: &str = "state.json";
 ///
 /// # Errors
 /// What could not be done, for people.
-pub async fn keep(context: &Context, webhook: &Webhook) -> Result<(), String> {
+pub async fn reconcile_certificates(context: &Context, webhook: &Webhook) -> Result<(), String> {
     let certificates = make(context, webhook).await?;
     trust(context, webhook, &certificates.bundle()).await
 }

@@ -14,7 +14,7 @@ const AUTHORITY_MS: i64 = 365 * DAY_MS;
 /// How long a certificate is good.
 const SERVING_MS: i64 = 90 * DAY_MS;
 /// A new authority signs nothing until the API server has surely heard of it.
-const HEARD_MS: i64 = 3_600 * 1_000;
+const PROPAGATION_MS: i64 = 3_600 * 1_000;
 /// Clocks of others may be behind.
 const SKEW_MS: i64 = 5 * 60 * 1_000;
 /// The newest authority, and the one before.
@@ -22,12 +22,12 @@ const AUTHORITIES: usize = 2;
 
 /// When something was made and when it ends, milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Span {
+struct Validity {
     made: i64,
     ends: i64,
 }
 
-impl Span {
+impl Validity {
     fn of(now_ms: i64, length_ms: i64) -> Self {
         Self { made: now_ms, ends: now_ms + length_ms }
     }
@@ -41,7 +41,7 @@ impl Span {
 /// An authority that is trusted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Authority {
-    span: Span,
+    span: Validity,
     pem: String,
 }
 
@@ -53,7 +53,7 @@ pub struct Certificates {
     /// The key of the newest.
     authority_key: String,
     /// The certificate of the server, with its names.
-    serving: Span,
+    serving: Validity,
     /// Which authority signed it: when that was made.
     signed_by: i64,
     names: Vec<String>,
@@ -73,8 +73,8 @@ impl Certificates {
         names: &[String],
         now_ms: i64,
     ) -> Result<Option<Self>, rcgen::Error> {
-        let Some(kept) = kept.filter(|kept| kept.can_go_on(names, now_ms)) else {
-            return Self::anew(names, now_ms).map(Some);
+        let Some(kept) = kept.filter(|kept| kept.is_usable(names, now_ms)) else {
+            return Self::generate(names, now_ms).map(Some);
         };
         let mut next = kept.clone();
         next.authorities.retain(|authority| authority.span.ends > now_ms);
@@ -85,7 +85,7 @@ impl Certificates {
             next.authorities.truncate(AUTHORITIES);
             next.authority_key = key;
         } else if let Some(newest) = newest
-            && now_ms - newest.made >= HEARD_MS
+            && now_ms - newest.made >= PROPAGATION_MS
             && (next.signed_by != newest.made || next.serving.is_due(now_ms))
         {
             next.sign(newest, now_ms)?;
@@ -100,7 +100,7 @@ impl Certificates {
     }
 
     /// Whether the server can go on with its certificate for now.
-    fn can_go_on(&self, names: &[String], now_ms: i64) -> bool {
+    fn is_usable(&self, names: &[String], now_ms: i64) -> bool {
         let signer = self
             .authorities
             .iter()
@@ -111,7 +111,7 @@ impl Certificates {
             && self.serving.made <= now_ms + DAY_MS
     }
 
-    fn anew(names: &[String], now_ms: i64) -> Result<Self, rcgen::Error> {
+    fn generate(names: &[String], now_ms: i64) -> Result<Self, rcgen::Error> {
         let (authority, authority_key) = authority(now_ms)?;
         let span = authority.span;
         let mut made = Self {
@@ -128,16 +128,16 @@ impl Certificates {
     }
 
     /// A new certificate of the newest authority.
-    fn sign(&mut self, newest: Span, now_ms: i64) -> Result<(), rcgen::Error> {
+    fn sign(&mut self, newest: Validity, now_ms: i64) -> Result<(), rcgen::Error> {
         let authority = authority_params(newest)?;
         let issuer = Issuer::from_params(&authority, KeyPair::from_pem(&self.authority_key)?);
-        let serving = Span::of(now_ms, SERVING_MS.min(newest.ends - now_ms));
+        let serving = Validity::of(now_ms, SERVING_MS.min(newest.ends - now_ms));
         let mut params = CertificateParams::new(self.names.clone())?;
         params.distinguished_name = named("waybill-operator webhook");
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
-        lasts(&mut params, serving);
+        set_validity(&mut params, serving);
         let key = KeyPair::generate()?;
         self.certificate = params.signed_by(&key, &issuer)?.pem();
         self.key = key.serialize_pem();
@@ -148,20 +148,20 @@ impl Certificates {
 }
 
 fn authority(now_ms: i64) -> Result<(Authority, String), rcgen::Error> {
-    let span = Span::of(now_ms, AUTHORITY_MS);
+    let span = Validity::of(now_ms, AUTHORITY_MS);
     let key = KeyPair::generate()?;
     let pem = authority_params(span)?.self_signed(&key)?.pem();
     Ok((Authority { span, pem }, key.serialize_pem()))
 }
 
 /// The same for the same span, so that a certificate can be signed without reading that of the authority.
-fn authority_params(span: Span) -> Result<CertificateParams, rcgen::Error> {
+fn authority_params(span: Validity) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(Vec::new())?;
     // Each has a name of its own: a certificate names the one that signed it.
     params.distinguished_name = named(&format!("waybill-operator authority {}", span.made));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    lasts(&mut params, span);
+    set_validity(&mut params, span);
     Ok(params)
 }
 
@@ -171,7 +171,7 @@ fn named(name: &str) -> DistinguishedName {
     all
 }
 
-fn lasts(params: &mut CertificateParams, span: Span) {
+fn set_validity(params: &mut CertificateParams, span: Validity) {
     let time = |ms: i64| {
         OffsetDateTime::from_unix_timestamp(ms.div_euclid(1_000))
             .unwrap_or(OffsetDateTime::UNIX_EPOCH)

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-pub use certificate_secret::keep;
+pub use certificate_secret::reconcile_certificates;
 pub use certificates::Certificates;
 pub use patch::patch;
 pub use review::answer;
@@ -26,7 +26,7 @@ pub use server::serve;
 use crate::reconcile::Context;
 
 /// How often it is looked whether certificates are due and trusted.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Where the webhook is, and how it is trusted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,17 +61,17 @@ impl Webhook {
 }
 
 /// Makes certificates, and the API server trust them, until `stop`. Nothing, where somebody else does.
-pub async fn keep_certificates(context: Context, webhook: Webhook, stop: CancellationToken) {
+pub async fn run_certificate_renewal(context: Context, webhook: Webhook, stop: CancellationToken) {
     if webhook.source != Source::Own {
         return stop.cancelled().await;
     }
     loop {
-        if let Err(error) = keep(&context, &webhook).await {
+        if let Err(error) = reconcile_certificates(&context, &webhook).await {
             warn!("{error}; tried again");
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
     }
 }

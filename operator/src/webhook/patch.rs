@@ -30,8 +30,8 @@ pub fn patch(pod: &Value, sidecar: &Sidecar) -> Vec<Value> {
         if !has(&spec["imagePullSecrets"], secret) {
             // The list may have been made by the change before.
             let made = changes.iter().any(|change| change["path"] == PULL_SECRETS);
-            let there = if made { &json!([]) } else { &spec["imagePullSecrets"] };
-            add_to(&mut changes, PULL_SECRETS, there, "-", &json!({ "name": secret }));
+            let existing = if made { &json!([]) } else { &spec["imagePullSecrets"] };
+            add_to(&mut changes, PULL_SECRETS, existing, "-", &json!({ "name": secret }));
         }
     }
     let variable = json!({ "name": ENDPOINTS, "value": sidecar.endpoints });
@@ -50,9 +50,9 @@ pub(super) fn has(list: &Value, name: &str) -> bool {
 }
 
 /// Adds an item to a list that may not be there yet.
-fn add_to(changes: &mut Vec<Value>, path: &str, list: &Value, place: &str, item: &Value) {
+fn add_to(changes: &mut Vec<Value>, path: &str, list: &Value, index: &str, item: &Value) {
     changes.push(if list.is_array() {
-        json!({ "op": "add", "path": format!("{path}/{place}"), "value": item })
+        json!({ "op": "add", "path": format!("{path}/{index}"), "value": item })
     } else {
         json!({ "op": "add", "path": path, "value": [item] })
     });

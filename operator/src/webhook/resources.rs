@@ -41,8 +41,8 @@ const DEFAULTS: [Defaults; 3] = [
 
 /// Returns the resources of the sidecar in `pod`: what the Proxy says, and defaults for the rest. `ranged` are the resources that a LimitRange of
 /// the namespace is about: what is not said of them the API server adds, as the range allows it.
-pub(super) fn resources(said: &Resources, pod: &Value, ranged: &BTreeSet<String>) -> Resources {
-    let mut all = said.clone();
+pub(super) fn resources(specified: &Resources, pod: &Value, ranged: &BTreeSet<String>) -> Resources {
+    let mut all = specified.clone();
     // With amounts for the pod as a whole those of its containers must not exceed them, and need not be there.
     if pod["spec"]["resources"].is_object() {
         return all;
@@ -52,13 +52,13 @@ pub(super) fn resources(said: &Resources, pod: &Value, ranged: &BTreeSet<String>
         .filter(|resource| resource.always)
         .all(|resource| is_fixed(pod, resource.name));
     for Defaults { name, request, always, limit: (least, most) } in DEFAULTS {
-        let is_said = said.requests.contains_key(name) || said.limits.contains_key(name);
-        if is_said || ranged.contains(name) {
+        let is_specified = specified.requests.contains_key(name) || specified.limits.contains_key(name);
+        if is_specified || ranged.contains(name) {
             continue;
         }
         let limit = sum(pod, "limits", name).map(|limit| limit.clamp(least, most));
         if let Some(limit) = limit {
-            all.limits.insert(name.to_owned(), written(name, limit));
+            all.limits.insert(name.to_owned(), format_amount(name, limit));
         }
         // A request that is absent is as high as the limit, and the pod stays guaranteed what it has.
         if !(guaranteed && limit.is_some()) && (always || sum(pod, "requests", name).is_some()) {
@@ -104,7 +104,7 @@ fn amount(value: &Value) -> Option<i128> {
     }
 }
 
-fn written(name: &str, thousandths: i128) -> String {
+fn format_amount(name: &str, thousandths: i128) -> String {
     if name == "cpu" { format!("{thousandths}m") } else { format!("{}Mi", thousandths / MEBIBYTE) }
 }
 
@@ -114,11 +114,11 @@ mod tests {
 
     use super::*;
 
-    fn of(containers: Value, said: Value, ranged: &[&str]) -> Value {
-        let said: Resources = serde_json::from_value(said).expect("resources");
+    fn of(containers: Value, specified: Value, ranged: &[&str]) -> Value {
+        let specified: Resources = serde_json::from_value(specified).expect("resources");
         let ranged = ranged.iter().map(|&name| name.to_owned()).collect();
         let pod = json!({ "spec": { "containers": containers } });
-        json!(resources(&said, &pod, &ranged))
+        json!(resources(&specified, &pod, &ranged))
     }
 
     #[test]
@@ -157,9 +157,9 @@ mod tests {
     #[test]
     fn what_the_proxy_or_a_range_says_counts() {
         let plain = json!([{ "name": "app" }]);
-        let said = json!({ "limits": { "cpu": "300m" } });
+        let specified = json!({ "limits": { "cpu": "300m" } });
         let expected = json!({ "limits": { "cpu": "300m" }, "requests": { "memory": "32Mi" } });
-        assert_eq!(of(plain.clone(), said, &[]), expected);
+        assert_eq!(of(plain.clone(), specified, &[]), expected);
         assert_eq!(of(plain, json!({}), &["cpu", "memory"]), json!({}));
         let range: LimitRange = serde_json::from_value(json!({ "spec": { "limits": [
             { "type": "Container", "min": { "cpu": "50m" } }, { "type": "Pod", "max": { "memory": "1Gi" } },

@@ -64,12 +64,12 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Ve
     let Some(name) = label(INJECT) else { return Ok(Vec::new()) };
     let home = label(INJECT_NAMESPACE).unwrap_or(namespace);
     // Labels are looked at by the API server only after this, and these become part of a path.
-    if let Some(none) = [name, home].into_iter().find(|name| !is_name(name)) {
-        return Err(format!("{none:?} is no name of a Proxy or a namespace"));
+    if let Some(invalid) = [name, home].into_iter().find(|name| !is_name(name)) {
+        return Err(format!("{invalid:?} is no name of a Proxy or a namespace"));
     }
-    fits(pod)?;
+    check_pod(pod)?;
     let proxy = proxy(home, name, namespace, context, scope).await?;
-    free(pod, &proxy)?;
+    check_ports(pod, &proxy)?;
     let sidecar = sidecar(&proxy, namespace, pod, context).await?;
     let changes = patch(pod, &sidecar);
     // The sidecar could not start without its configuration, and the pod would wait.
@@ -84,7 +84,7 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Ve
 }
 
 /// Whether a sidecar can be in such a pod.
-fn fits(pod: &Value) -> Result<(), String> {
+fn check_pod(pod: &Value) -> Result<(), String> {
     if pod["spec"]["hostNetwork"] == true {
         return Err("its ports would be those of the node (hostNetwork)".to_owned());
     }
@@ -105,7 +105,7 @@ fn fits(pod: &Value) -> Result<(), String> {
 }
 
 /// Whether the ports are free that the sidecar would take before the application starts.
-fn free(pod: &Value, proxy: &Proxy) -> Result<(), String> {
+fn check_ports(pod: &Value, proxy: &Proxy) -> Result<(), String> {
     let injection = &proxy.spec.injection;
     let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
     let ports = items(&pod["spec"]["containers"])

@@ -91,7 +91,7 @@ pub async fn serve(
     let asked = Arc::new(Asked { context: context.clone(), scope, bounds: Bounds::default() });
     let connections = TaskTracker::new();
     let follow = follow(&current, &context, &webhook, &ready);
-    let (closing, leaving) = (CancellationToken::new(), context.pace.leaving);
+    let (closing, leaving) = (CancellationToken::new(), context.intervals.leaving);
     let spawn = |NewConnection { socket, peer, permit }| {
         let Some(seat) = asked.bounds.seat(peer.ip()) else {
             debug!(%peer, "a connection is closed: the address has too many");

@@ -19,7 +19,7 @@ async fn whatever_request_fails_the_next_try_does_it() {
             let failed = rig.reconcile::<Topic>(TOPICS, "orders").await;
             assert!(failed.is_err(), "{code} to {method} {path} went unnoticed");
             rig.topic("orders").await;
-            assert_eq!(rig.told(TOPICS, "orders").1, Reason::Applied, "{code} to {method} {path}");
+            assert_eq!(rig.reported(TOPICS, "orders").1, Reason::Applied, "{code} to {method} {path}");
             rig.api.delete(TOPICS, "orders");
             rig.topic("orders").await;
             assert!(rig.api.get(TOPICS, "orders").is_none() && broker.topic("orders").is_none());
@@ -34,7 +34,7 @@ async fn events_that_cannot_be_written_hold_nothing_up() {
     rig.api.put(&topic("orders", json!({})));
     rig.api.fail(Fault { method: "POST", path: "/events", code: 403, times: 100 });
     rig.topic("orders").await;
-    assert_eq!(rig.told(TOPICS, "orders").1, Reason::Applied);
+    assert_eq!(rig.reported(TOPICS, "orders").1, Reason::Applied);
     assert_eq!(rig.api.faults_left(), 99);
 }
 

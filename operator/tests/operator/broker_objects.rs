@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use waybill_broker::BrokerConfig;
 use waybill_operator::api::{Broker, ImagePullPolicy};
-use waybill_operator::manifests::{self, BrokerObjects, Images, Standing};
+use waybill_operator::manifests::{self, BrokerObjects, Images, ObservedBroker};
 use waybill_ops::config::Validate;
 
 /// Specifications of Brokers that are valid.
@@ -89,12 +89,12 @@ fn images() -> Images {
 fn built(spec: Value) -> BrokerObjects {
     let broker = broker(spec);
     let replicas = broker.spec.replicas;
-    manifests::broker(&broker, &images(), &Standing::default(), replicas).expect("valid")
+    manifests::broker(&broker, &images(), &ObservedBroker::default(), replicas).expect("valid")
 }
 
-fn around<'a>(objects: &'a BrokerObjects, kind: &str) -> &'a Value {
+fn supporting<'a>(objects: &'a BrokerObjects, kind: &str) -> &'a Value {
     &objects
-        .around
+        .supporting
         .iter()
         .find(|object| object.value["kind"] == kind)
         .expect("it is among them")
@@ -102,7 +102,7 @@ fn around<'a>(objects: &'a BrokerObjects, kind: &str) -> &'a Value {
 }
 
 fn configuration(objects: &BrokerObjects) -> BrokerConfig {
-    let text = around(objects, "ConfigMap")["data"]["broker.yaml"].as_str().expect("text");
+    let text = supporting(objects, "ConfigMap")["data"]["broker.yaml"].as_str().expect("text");
     serde_json::from_str(text).expect("a broker understands it")
 }
 
@@ -113,7 +113,7 @@ proptest! {
     fn a_valid_broker_gives_the_same_good_objects_each_time(spec in specs()) {
         let objects = built(spec.clone());
         prop_assert_eq!(&objects, &built(spec.clone()));
-        for object in objects.around.iter().chain([&objects.set]) {
+        for object in objects.supporting.iter().chain([&objects.set]) {
             prop_assert_eq!(&object.value["metadata"]["ownerReferences"][0]["uid"], "uid-1");
             prop_assert_eq!(&object.value["metadata"]["labels"]["app.kubernetes.io/managed-by"], "waybill-operator");
             prop_assert_eq!(&object.value["metadata"]["name"], "main-broker");
@@ -125,7 +125,7 @@ proptest! {
         for (key, value) in set["spec"]["selector"]["matchLabels"].as_object().expect("labels") {
             prop_assert_eq!(&set["spec"]["template"]["metadata"]["labels"][key], value);
         }
-        prop_assert_eq!(&set["spec"]["serviceName"], &around(&objects, "Service")["metadata"]["name"]);
+        prop_assert_eq!(&set["spec"]["serviceName"], &supporting(&objects, "Service")["metadata"]["name"]);
         restricted(&set["spec"]["template"]["spec"]);
         let config = configuration(&objects);
         prop_assert!(config.validate().is_ok(), "{:?}", config.validate());
@@ -184,7 +184,7 @@ fn a_broker_in_recovery_is_let_be_and_its_pods_are_found_by_names_that_stay() {
         "main-broker-1.main-broker.default.svc:10911",
     ];
     assert_eq!(addresses, expected);
-    assert_eq!(around(&objects, "Service")["spec"]["publishNotReadyAddresses"], true);
+    assert_eq!(supporting(&objects, "Service")["spec"]["publishNotReadyAddresses"], true);
     assert_eq!(template["automountServiceAccountToken"], false);
     assert_eq!(
         template["topologySpreadConstraints"][0]["topologyKey"],
@@ -195,7 +195,7 @@ fn a_broker_in_recovery_is_let_be_and_its_pods_are_found_by_names_that_stay() {
         own.set.value["spec"]["template"]["spec"]["topologySpreadConstraints"],
         json!([{ "topologyKey": "rack" }])
     );
-    assert_eq!(around(&objects, "PodDisruptionBudget")["spec"]["maxUnavailable"], 1);
+    assert_eq!(supporting(&objects, "PodDisruptionBudget")["spec"]["maxUnavailable"], 1);
     // Longer than the broker itself takes.
     assert_eq!(template["terminationGracePeriodSeconds"], 40);
     let slow = built(json!({ "configuration": { "shutdownGraceSeconds": 100 } }));
@@ -220,7 +220,7 @@ fn brokers_announce_a_name_that_stays_on_the_nodes_network_too_or_the_one_that_i
         "2001:db8::1"
     );
     let with_port = broker(json!({ "announcedHost": "broker.example:10911" }));
-    let refused = manifests::broker(&with_port, &images(), &Standing::default(), 1)
+    let refused = manifests::broker(&with_port, &images(), &ObservedBroker::default(), 1)
         .expect_err("it is no host");
     assert!(refused.to_string().contains("spec.announcedHost"), "{refused}");
 }
@@ -253,8 +253,8 @@ fn only_what_counts_at_the_start_of_a_broker_restarts_its_pods() {
 fn brokers_that_are_to_go_are_named_until_they_are_gone() {
     let resource = broker(json!({ "replicas": 1 }));
     let read_only = |pods| {
-        let standing = Standing { pods, ..Standing::default() };
-        configuration(&manifests::broker(&resource, &images(), &standing, pods).expect("valid"))
+        let observed = ObservedBroker { pods, ..ObservedBroker::default() };
+        configuration(&manifests::broker(&resource, &images(), &observed, pods).expect("valid"))
             .read_only_brokers
     };
     assert_eq!(read_only(3), ["main-broker-1", "main-broker-2"]);
@@ -267,8 +267,8 @@ fn a_volume_that_is_there_keeps_the_size_of_its_template() {
     let resource =
         broker(json!({ "storage": { "size": "2Gi", "className": "fast", "reclaim": "Delete" } }));
     let size = |there: Option<&str>| {
-        let standing = Standing { pods: 1, volume_size: there.map(str::to_owned) };
-        let set = manifests::broker(&resource, &images(), &standing, 1).expect("valid").set.value;
+        let observed = ObservedBroker { pods: 1, volume_size: there.map(str::to_owned) };
+        let set = manifests::broker(&resource, &images(), &observed, 1).expect("valid").set.value;
         assert_eq!(
             set["spec"]["persistentVolumeClaimRetentionPolicy"],
             json!({ "whenDeleted": "Delete", "whenScaled": "Delete" })
@@ -282,7 +282,7 @@ fn a_volume_that_is_there_keeps_the_size_of_its_template() {
 
 #[test]
 fn what_cannot_be_is_refused_by_its_field() {
-    for (field, value, told) in [
+    for (field, value, reported) in [
         ("configuration", json!({ "brokerName": "x" }), "spec.configuration.brokerName"),
         ("configuration", json!({ "brokerNam": "x" }), "spec.configuration.brokerNam"),
         (
@@ -323,12 +323,12 @@ fn what_cannot_be_is_refused_by_its_field() {
     ] {
         let resource = broker(json!({ field: value }));
         let invalid =
-            manifests::broker(&resource, &images(), &Standing::default(), 1).expect_err("refused");
-        assert_eq!(invalid.field, told, "{invalid}");
+            manifests::broker(&resource, &images(), &ObservedBroker::default(), 1).expect_err("refused");
+        assert_eq!(invalid.field, reported, "{invalid}");
     }
     let none = Images { broker: String::new(), ..images() };
     let invalid =
-        manifests::broker(&broker(json!({})), &none, &Standing::default(), 1).expect_err("refused");
+        manifests::broker(&broker(json!({})), &none, &ObservedBroker::default(), 1).expect_err("refused");
     assert_eq!(invalid.field, "spec.image");
 }
 
@@ -346,7 +346,7 @@ fn operator_and_broker_agree_at_the_ends_of_ranges() {
             for value in values.as_array().expect("a list") {
                 let file = json!({ key: value });
                 let resource = broker(json!({ "configuration": file }));
-                let objects = manifests::broker(&resource, &images(), &Standing::default(), 1);
+                let objects = manifests::broker(&resource, &images(), &ObservedBroker::default(), 1);
                 assert_eq!(objects.is_ok(), valid, "operator: {key} {value}");
                 let config = serde_json::from_value::<BrokerConfig>(file);
                 let accepted = config.is_ok_and(|config| config.validate().is_ok());

@@ -2,7 +2,7 @@
 
 use proptest::test_runner::{Config, TestRunner};
 use serde_json::{Value, json};
-use waybill_operator::admin::InForce;
+use waybill_operator::admin::EffectiveConfig;
 use waybill_operator::api::{ConditionType, Reason};
 use waybill_operator::reconcile::reconcile_broker;
 
@@ -24,8 +24,8 @@ fn rig(spec: &Value) -> Rig {
     rig
 }
 
-fn told(rig: &Rig) -> (Reason, String) {
-    let (_condition, reason, message) = rig.told("brokers", "main");
+fn reported(rig: &Rig) -> (Reason, String) {
+    let (_condition, reason, message) = rig.reported("brokers", "main");
     (reason, message)
 }
 
@@ -38,12 +38,12 @@ async fn the_smallest_broker_becomes_a_pod_and_then_nothing_is_written_any_more(
     let rig = rig(&json!({}));
     rig.broker().await;
     assert_eq!(
-        told(&rig),
+        reported(&rig),
         (Reason::RollingOut, "0 of 1 pods are as they should be, 0 of 1 pods are ready".into())
     );
     rig.settle().await;
     assert_eq!(
-        rig.told("brokers", "main"),
+        rig.reported("brokers", "main"),
         (ConditionType::Ready, Reason::PodsReady, "1 of 1 pods are ready".into())
     );
     let status = status(&rig);
@@ -79,7 +79,7 @@ fn a_converged_broker_causes_no_write() {
         let rig = rig(&spec);
         runtime.block_on(async {
             let next = rig.settle().await;
-            proptest::prop_assert_eq!(told(&rig).0, Reason::PodsReady, "{:?}", told(&rig));
+            proptest::prop_assert_eq!(reported(&rig).0, Reason::PodsReady, "{:?}", reported(&rig));
             // As a cluster of IPv4 alone has it.
             rig.api.edit("services", "main-broker", |service| {
                 assert_eq!(service["spec"]["ipFamilyPolicy"], "PreferDualStack");
@@ -142,7 +142,7 @@ async fn what_somebody_changed_or_deleted_is_put_back_and_told() {
     rig.api.edit("statefulsets", SET, |set| set["spec"]["replicas"] = json!(3));
     rig.broker().await;
     assert_eq!(rig.api.get("statefulsets", SET).expect("it is there")["spec"]["replicas"], 3);
-    assert_eq!(told(&rig).0, Reason::DrainingBroker);
+    assert_eq!(reported(&rig).0, Reason::DrainingBroker);
 }
 
 #[tokio::test]
@@ -156,12 +156,12 @@ async fn a_changed_limit_reaches_running_pods_without_a_restart() {
         (template(&rig), status(&rig)["configuration"].as_str().expect("a hash").to_owned());
     // The pods have the old file until the kubelet has brought the new one.
     for number in 0..2 {
-        let has = InForce { hash: old.clone(), ..InForce::default() };
-        rig.sick.lock().configuration.insert(admin_of(number), Ok(has));
+        let has = EffectiveConfig { hash: old.clone(), ..EffectiveConfig::default() };
+        rig.pod_faults.lock().configuration.insert(admin_of(number), Ok(has));
     }
     put(&rig, &json!({ "replicas": 2, "batchMaxEntries": 7 }));
     assert_eq!(rig.broker().await, after(2));
-    let (reason, message) = told(&rig);
+    let (reason, message) = reported(&rig);
     assert_eq!(reason, Reason::ConfigurationPending);
     assert!(message.ends_with("main-broker-0, main-broker-1"), "{message}");
     let wanted = status(&rig)["configuration"].clone();
@@ -175,9 +175,9 @@ async fn a_changed_limit_reaches_running_pods_without_a_restart() {
     let writes = rig.api.writes().len();
     rig.broker().await;
     assert_eq!(rig.api.writes().len(), writes, "each is told once");
-    rig.sick.lock().configuration.clear();
+    rig.pod_faults.lock().configuration.clear();
     rig.broker().await;
-    assert_eq!(told(&rig).0, Reason::PodsReady);
+    assert_eq!(reported(&rig).0, Reason::PodsReady);
     assert_eq!(template(&rig), before);
     let status = status(&rig);
     assert_eq!(status["pods"][1]["appliedGeneration"], status["observedGeneration"]);
@@ -187,20 +187,20 @@ async fn a_changed_limit_reaches_running_pods_without_a_restart() {
 async fn a_pod_that_refuses_or_does_not_tell_its_configuration_is_named() {
     let rig = rig(&json!({}));
     rig.settle().await;
-    let refuses = InForce {
+    let refuses = EffectiveConfig {
         hash: "old".into(),
         error: Some("broker.yaml line 2: no".into()),
-        ..InForce::default()
+        ..EffectiveConfig::default()
     };
-    rig.sick.lock().configuration.insert(admin_of(0), Ok(refuses));
+    rig.pod_faults.lock().configuration.insert(admin_of(0), Ok(refuses));
     rig.broker().await;
     assert_eq!(
-        told(&rig),
+        reported(&rig),
         (Reason::ConfigurationRefused, "main-broker-0: broker.yaml line 2: no".into())
     );
-    rig.sick.lock().configuration.insert(admin_of(0), Err("connection refused".into()));
+    rig.pod_faults.lock().configuration.insert(admin_of(0), Err("connection refused".into()));
     rig.broker().await;
-    assert_eq!(told(&rig).0, Reason::ConfigurationPending);
+    assert_eq!(reported(&rig).0, Reason::ConfigurationPending);
 }
 
 #[tokio::test]
@@ -212,11 +212,11 @@ async fn a_rollout_stops_at_the_first_pod_that_does_not_come_and_its_correction_
         pod["spec"]["containers"][0]["image"].as_str().expect("an image").to_owned()
     };
     let backs_off = json!({ "reason": "ImagePullBackOff", "message": "there is no such image" });
-    rig.sick.lock().images.insert("wrong:1".into(), backs_off);
+    rig.pod_faults.lock().images.insert("wrong:1".into(), backs_off);
     put(&rig, &json!({ "replicas": 3, "image": "wrong:1" }));
     rig.settle().await;
     let expected = "main-broker-2: broker: ImagePullBackOff: there is no such image".to_owned();
-    assert_eq!(told(&rig), (Reason::RolloutStopped, expected));
+    assert_eq!(reported(&rig), (Reason::RolloutStopped, expected));
     assert_eq!(
         (image(0), image(1), image(2)),
         ("waybill-broker:1".into(), "waybill-broker:1".into(), "wrong:1".into())
@@ -226,7 +226,7 @@ async fn a_rollout_stops_at_the_first_pod_that_does_not_come_and_its_correction_
 
     put(&rig, &json!({ "replicas": 3, "image": "right:2" }));
     rig.settle().await;
-    assert_eq!(told(&rig).0, Reason::PodsReady);
+    assert_eq!(reported(&rig).0, Reason::PodsReady);
     assert_eq!(
         (image(0), image(1), image(2)),
         ("right:2".into(), "right:2".into(), "right:2".into())
@@ -248,16 +248,16 @@ fn event(rig: &Rig, about: (&str, &str), kind: &str, note: &str, at_s: i64) {
 #[tokio::test]
 async fn a_pod_that_the_server_refuses_shows_its_words_and_what_helps() {
     let rig = rig(&json!({}));
-    rig.sick.lock().refused = true;
+    rig.pod_faults.lock().refused = true;
     rig.settle().await;
-    assert_eq!(told(&rig).0, Reason::RollingOut);
+    assert_eq!(reported(&rig).0, Reason::RollingOut);
     let words = "create Pod main-broker-0 in StatefulSet main-broker failed error: pods \"main-broker-0\" is forbidden: \
                  failed quota: all: must specify limits.cpu for: broker";
     event(&rig, ("StatefulSet", "other-broker"), "Warning", "of another one", 9);
     event(&rig, ("StatefulSet", SET), "Normal", "create Pod main-broker-0 successful", 1);
     event(&rig, ("StatefulSet", SET), "Warning", words, 2);
     rig.broker().await;
-    let (condition, reason, message) = rig.told("brokers", "main");
+    let (condition, reason, message) = rig.reported("brokers", "main");
     assert_eq!((condition, reason), (ConditionType::Degraded, Reason::RolloutStopped));
     assert!(message.contains(words) && message.contains("spec.resources"), "{message}");
     let writes = rig.api.writes().len();
@@ -266,7 +266,7 @@ async fn a_pod_that_the_server_refuses_shows_its_words_and_what_helps() {
     // What went well after it was its end.
     event(&rig, ("StatefulSet", SET), "Normal", "create Pod main-broker-0 successful", 3);
     rig.broker().await;
-    assert_eq!(told(&rig).0, Reason::RollingOut);
+    assert_eq!(reported(&rig).0, Reason::RollingOut);
 }
 
 #[tokio::test]
@@ -283,7 +283,7 @@ async fn a_pod_that_waits_for_its_volumes_or_for_its_node_says_what_ends_that() 
         pod["status"]["containerStatuses"][0]["state"] =
             json!({ "waiting": { "reason": "ContainerCreating" } });
     });
-    rig.cluster().acts();
+    rig.cluster().step();
     event(
         &rig,
         ("Pod", "main-broker-0"),
@@ -292,10 +292,10 @@ async fn a_pod_that_waits_for_its_volumes_or_for_its_node_says_what_ends_that() 
         2,
     );
     rig.broker().await;
-    assert_eq!(told(&rig).0, Reason::PodsNotReady, "that takes a moment");
+    assert_eq!(reported(&rig).0, Reason::PodsNotReady, "that takes a moment");
     rig.clock.set(START_MS + 30_000);
     rig.broker().await;
-    let (reason, message) = told(&rig);
+    let (reason, message) = reported(&rig);
     assert_eq!(reason, Reason::RolloutStopped);
     assert!(
         message.starts_with("main-broker-0: ") && message.contains("secret \"cert\" not found"),
@@ -310,7 +310,7 @@ async fn a_pod_that_waits_for_its_volumes_or_for_its_node_says_what_ends_that() 
     rig.broker().await;
     rig.clock.set(START_MS + 61_000);
     rig.broker().await;
-    let (reason, message) = told(&rig);
+    let (reason, message) = reported(&rig);
     assert!(reason == Reason::RolloutStopped && message.contains("kept.example/here"), "{message}");
     assert!(message.starts_with("main-broker-0 should have ended by"), "{message}");
 }
@@ -335,7 +335,7 @@ async fn a_new_version_replaces_the_pods_of_one_broker_after_the_other() {
     other(&rig).await;
     ready(&rig);
     other(&rig).await;
-    assert_eq!(rig.told("brokers", "other").1, Reason::PodsReady);
+    assert_eq!(rig.reported("brokers", "other").1, Reason::PodsReady);
 
     rig.broker_image = "waybill-broker:2".to_owned();
     let image = |rig: &Rig, set: &str| {
@@ -345,7 +345,7 @@ async fn a_new_version_replaces_the_pods_of_one_broker_after_the_other() {
     assert_eq!(image(&rig, "other-broker"), "waybill-broker:2");
     assert_eq!(rig.broker().await, after(10));
     assert_eq!(image(&rig, SET), "waybill-broker:1");
-    assert!(told(&rig).1.contains("default/other"), "{:?}", told(&rig));
+    assert!(reported(&rig).1.contains("default/other"), "{:?}", reported(&rig));
     // What somebody asks for waits for nobody.
     put(&rig, &json!({ "replicas": 2 }));
     rig.settle().await;
@@ -357,7 +357,7 @@ async fn a_new_version_replaces_the_pods_of_one_broker_after_the_other() {
     ready(&rig);
     other(&rig).await;
     rig.settle().await;
-    assert_eq!((image(&rig, SET), told(&rig).0), (json!("waybill-broker:3"), Reason::PodsReady));
+    assert_eq!((image(&rig, SET), reported(&rig).0), (json!("waybill-broker:3"), Reason::PodsReady));
 }
 
 #[tokio::test]
@@ -394,7 +394,7 @@ async fn backups_are_made_by_schedule_kept_for_a_while_and_become_volumes_again(
         it["status"] = json!({ "error": { "message": "no space" } })
     });
     rig.broker().await;
-    let (condition, reason, message) = rig.told("brokers", "main");
+    let (condition, reason, message) = rig.reported("brokers", "main");
     assert_eq!((condition, reason), (ConditionType::Degraded, Reason::ObjectRefused));
     assert!(message.contains("no space"), "{message}");
     assert_eq!(status(&rig)["conditions"][0]["status"], "True", "the brokers are well");
@@ -407,7 +407,7 @@ async fn backups_are_made_by_schedule_kept_for_a_while_and_become_volumes_again(
         reconcile_broker(broker, std::sync::Arc::new(rig.context()))
             .await
             .expect("the API server is well");
-        rig.told("brokers", "again")
+        rig.reported("brokers", "again")
     };
     assert_eq!(again("20200101-000000").await.1, Reason::ObjectRefused);
     assert!(rig.api.get("statefulsets", "again-broker").is_none(), "it would begin with nothing");
@@ -428,14 +428,14 @@ async fn a_bad_edit_is_named_and_changes_nothing_and_its_correction_is_applied()
     let before = rig.api.get("statefulsets", SET);
     put(&rig, &json!({ "configuration": { "batchMaxEntrys": 5 } }));
     assert_eq!(rig.broker().await, after(60));
-    let (reason, message) = told(&rig);
+    let (reason, message) = reported(&rig);
     assert_eq!(reason, Reason::InvalidSpec);
     assert!(message.contains("spec.configuration.batchMaxEntrys"), "{message}");
     assert_eq!(rig.api.get("statefulsets", SET), before);
     assert_eq!(status(&rig)["pods"][0]["ready"], true, "what is there is still told");
     put(&rig, &json!({ "batchMaxEntries": 5 }));
     rig.settle().await;
-    assert_eq!(told(&rig).0, Reason::PodsReady);
+    assert_eq!(reported(&rig).0, Reason::PodsReady);
 }
 
 #[tokio::test]
@@ -445,7 +445,7 @@ async fn what_belongs_to_somebody_else_is_not_touched() {
     rig.api.put_whole(&theirs);
     rig.broker().await;
     assert_eq!(
-        told(&rig),
+        reported(&rig),
         (Reason::ObjectConflict, "ConfigMap main-broker belongs to somebody else".into())
     );
     assert_eq!(rig.api.get("configmaps", SET).expect("it is there")["data"], json!({ "a": "b" }));
@@ -463,7 +463,7 @@ async fn what_was_left_behind_without_an_owner_is_taken_up_again() {
         rig.api.edit(kind, SET, |object| object["metadata"]["ownerReferences"] = json!([]));
     }
     rig.settle().await;
-    assert_eq!(told(&rig).0, Reason::PodsReady);
+    assert_eq!(reported(&rig).0, Reason::PodsReady);
     for kind in kinds {
         let owner =
             &rig.api.get(kind, SET).expect("it is there")["metadata"]["ownerReferences"][0]["name"];
@@ -476,11 +476,11 @@ async fn a_refusal_of_the_server_is_told_in_its_words_also_that_the_namespace_go
     let rig = rig(&json!({}));
     rig.api.fail(Fault { method: "PATCH", path: "/statefulsets", code: 403, times: 1 });
     assert_eq!(rig.broker().await, after(60));
-    let (reason, message) = told(&rig);
+    let (reason, message) = reported(&rig);
     assert_eq!(reason, Reason::ObjectRefused);
     assert!(message.starts_with("StatefulSet main-broker: "), "{message}");
     rig.settle().await;
-    assert_eq!(told(&rig).0, Reason::PodsReady);
+    assert_eq!(reported(&rig).0, Reason::PodsReady);
     // Nothing holds the resource back when it is deleted, and its end is none of the operator's work.
     rig.api.delete("brokers", "main");
     assert!(rig.api.get("brokers", "main").is_none());
@@ -502,7 +502,7 @@ async fn whatever_request_fails_the_next_try_does_it() {
             rig.api.fail(Fault { method: "PATCH", path, code, times: 1 });
             assert!(rig.broker_or_error().await.is_err(), "{code} to {path} went unnoticed");
             rig.settle().await;
-            assert_eq!(told(&rig).0, Reason::PodsReady, "{code} to {path}");
+            assert_eq!(reported(&rig).0, Reason::PodsReady, "{code} to {path}");
         }
     }
     for path in ["/statefulsets", "/configmaps", "/pods"] {
@@ -510,7 +510,7 @@ async fn whatever_request_fails_the_next_try_does_it() {
         rig.api.fail(Fault { method: "GET", path, code: 500, times: 1 });
         assert!(rig.broker_or_error().await.is_err(), "{path}");
         rig.settle().await;
-        assert_eq!(told(&rig).0, Reason::PodsReady);
+        assert_eq!(reported(&rig).0, Reason::PodsReady);
     }
 }
 
@@ -543,7 +543,7 @@ async fn no_claim_looks_as_if_it_were_a_part_of_an_application_in_git() {
     rig.api.put_whole(&claim("data-main-broker-7", json!({})));
     rig.api.put_whole(&claim("data-other-broker-0", json!({})));
     rig.settle().await;
-    assert_eq!(told(&rig).0, Reason::PodsReady);
+    assert_eq!(reported(&rig).0, Reason::PodsReady);
     assert_eq!(labels(&rig), older);
     let of = |name: &str| {
         let claim = rig.api.get("persistentvolumeclaims", name).expect("it is there");
@@ -594,5 +594,5 @@ async fn claims_grow_where_the_size_of_the_resource_is_larger_than_that_of_the_t
     rig.api.put_whole(&claim("data-main-broker-0", "1Gi"));
     rig.api.fail(Fault { method: "PATCH", path: "/persistentvolumeclaims", code: 403, times: 1 });
     rig.broker().await;
-    assert_eq!(told(&rig).0, Reason::ObjectRefused);
+    assert_eq!(reported(&rig).0, Reason::ObjectRefused);
 }

@@ -6,52 +6,52 @@ use std::sync::Arc;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use waybill_operator::admin::InForce;
+use waybill_operator::admin::EffectiveConfig;
 use waybill_operator::hash;
-use waybill_operator::reconcile::AskConfiguration;
+use waybill_operator::reconcile::ConfigQuery;
 
 use crate::fake_api::FakeApi;
 
 const SET: &str = "main-broker";
 
 /// What is wrong with pods, by name: the status of their container.
-pub(crate) type Sick = Arc<Mutex<Illness>>;
+pub(crate) type SharedPodFaults = Arc<Mutex<PodFaults>>;
 
 #[derive(Default)]
-pub(crate) struct Illness {
+pub(crate) struct PodFaults {
     /// The API server refuses new pods.
     pub(crate) refused: bool,
     /// Pods of these revisions, by the image, fail so.
     pub(crate) images: BTreeMap<String, Value>,
     /// What pods say of their configuration, by the address at which they are asked, where they do not have the newest.
-    pub(crate) configuration: BTreeMap<String, Result<InForce, String>>,
+    pub(crate) configuration: BTreeMap<String, Result<EffectiveConfig, String>>,
 }
 
 #[derive(Clone)]
 pub(crate) struct Cluster {
     pub(crate) api: FakeApi,
-    pub(crate) sick: Sick,
+    pub(crate) pod_faults: SharedPodFaults,
 }
 
 impl Cluster {
     /// Pods have the newest configuration in force at once.
-    pub(crate) fn asked(&self) -> AskConfiguration {
-        let Self { api, sick } = self.clone();
+    pub(crate) fn asked(&self) -> ConfigQuery {
+        let Self { api, pod_faults } = self.clone();
         Arc::new(move |address| {
             let text =
                 api.get("configmaps", SET).expect("it is there")["data"]["broker.yaml"].clone();
-            let newest = InForce {
+            let newest = EffectiveConfig {
                 hash: hash::of(text.as_str().expect("text")),
                 error: None,
                 needs_restart: Vec::new(),
             };
-            let said = sick.lock().configuration.get(&address).cloned().unwrap_or(Ok(newest));
+            let said = pod_faults.lock().configuration.get(&address).cloned().unwrap_or(Ok(newest));
             async move { said }.boxed()
         })
     }
 
     /// One step of the controller of StatefulSets and of the kubelet. Whether there was something to do.
-    pub(crate) fn acts(&self) -> bool {
+    pub(crate) fn step(&self) -> bool {
         let Some(set) = self.api.get("statefulsets", SET) else { return false };
         let spec = &set["spec"];
         let wanted = spec["replicas"].as_i64().expect("a number");
@@ -71,7 +71,7 @@ impl Cluster {
             self.api.delete("pods", &format!("{SET}-{number}"));
             acted = true;
         }
-        let refused = self.sick.lock().refused;
+        let refused = self.pod_faults.lock().refused;
         for number in (0..wanted).filter(|number| !refused && !pods.contains_key(number)) {
             self.make(number, template, &revision);
             acted = true;
@@ -109,7 +109,7 @@ impl Cluster {
         labels["controller-revision-hash"] = json!(revision);
         let container = &template["spec"]["containers"][0];
         let image = container["image"].as_str().expect("an image");
-        let waiting = self.sick.lock().images.get(image).cloned();
+        let waiting = self.pod_faults.lock().images.get(image).cloned();
         let ready = if waiting.is_some() { "False" } else { "True" };
         let state = waiting
             .map_or_else(|| json!({ "running": {} }), |waiting| json!({ "waiting": waiting }));

@@ -19,10 +19,10 @@ async fn the_older_resource_has_the_name() {
         rig.topic("orders").await;
     }
     assert_eq!(broker.topic("orders").expect("it is there").read_queue_nums, 3);
-    assert_eq!(rig.told(TOPICS, "orders").1, Reason::Applied);
+    assert_eq!(rig.reported(TOPICS, "orders").1, Reason::Applied);
     let message = "Topic orders has the topic orders on these brokers".to_owned();
     assert_eq!(
-        rig.told(TOPICS, "another"),
+        rig.reported(TOPICS, "another"),
         (ConditionType::Degraded, Reason::NameConflict, message)
     );
 
@@ -46,9 +46,9 @@ async fn names_of_other_kinds_brokers_and_namespaces_are_no_conflict() {
     rig.topic("orders").await;
     rig.group("orders").await;
     rig.topic("other").await;
-    assert_eq!(rig.told(TOPICS, "orders").1, Reason::Applied);
-    assert_eq!(rig.told(GROUPS, "orders").1, Reason::Applied);
-    assert_eq!(rig.told(TOPICS, "other").1, Reason::BrokerNotFound);
+    assert_eq!(rig.reported(TOPICS, "orders").1, Reason::Applied);
+    assert_eq!(rig.reported(GROUPS, "orders").1, Reason::Applied);
+    assert_eq!(rig.reported(TOPICS, "other").1, Reason::BrokerNotFound);
 }
 
 #[tokio::test]
@@ -66,13 +66,13 @@ async fn what_another_resource_asks_for_too_stays_when_the_first_goes() {
     rig.api.delete(TOPICS, "orders");
     rig.topic("orders").await;
     assert!(rig.api.get(TOPICS, "orders").is_none() && broker.topic("orders").is_some());
-    let told = (
+    let reported = (
         "Retained".to_owned(),
         "topic orders stays on the brokers: Topic another stands for it".to_owned(),
     );
-    assert!(rig.api.events().contains(&told), "{:?}", rig.api.events());
+    assert!(rig.api.events().contains(&reported), "{:?}", rig.api.events());
     rig.topic("another").await;
-    assert_eq!(rig.told(TOPICS, "another").1, Reason::Applied);
+    assert_eq!(rig.reported(TOPICS, "another").1, Reason::Applied);
     // Two that go together leave nothing.
     rig.api.put(&topic("orders", json!({ "deletionPolicy": "Delete" })));
     rig.topic("orders").await;

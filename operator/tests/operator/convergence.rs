@@ -5,11 +5,11 @@ use std::sync::Arc;
 use kube::runtime::reflector;
 use serde_json::{Value, json};
 use waybill_operator::api::{ConditionType, Reason, Topic};
-use waybill_operator::reconcile::{Kind, reconcile};
+use waybill_operator::reconcile::{KindContext, reconcile};
 use waybill_protocol::remoting::GroupRetryPolicyType;
 
 use crate::rig::{
-    GROUPS, Rig, START_MS, TOPICS, TestBroker, after, group, nobody, refuse_all, topic,
+    GROUPS, Rig, START_MS, TOPICS, TestBroker, after, group, unused_address, refuse_all, topic,
 };
 
 const STATUS_OF_ORDERS: &str =
@@ -34,7 +34,7 @@ async fn a_topic_comes_to_every_broker() {
     assert_eq!(status.name, "orders");
     assert_eq!(status.conditions[0].last_transition_time, "2027-01-15T08:00:00Z");
     assert_eq!(
-        rig.told(TOPICS, "orders"),
+        rig.reported(TOPICS, "orders"),
         (ConditionType::Ready, Reason::Applied, "the topic is on 2 of 2 brokers".into())
     );
     assert_eq!(rig.api.events(), [("Applied".into(), "the topic is on 2 of 2 brokers".into())]);
@@ -76,7 +76,7 @@ async fn a_group_comes_with_all_its_settings_and_loses_those_that_are_taken_back
     assert_eq!(config.group_retry_policy.customized_retry_policy.expect("a list").next, [5]);
     assert_eq!((config.retry_max_times, config.consume_timeout_minute), (16, 15));
     assert_eq!(attributes(&broker), "waybill.renew=true");
-    assert_eq!(rig.told(GROUPS, "billing").1, Reason::Applied);
+    assert_eq!(rig.reported(GROUPS, "billing").1, Reason::Applied);
     assert_eq!(rig.status(GROUPS, "billing").observed_generation, 2);
 }
 
@@ -111,7 +111,7 @@ async fn what_happens_again_is_counted_at_its_event() {
     let rig = Rig::new([broker.address.as_str()]);
     rig.api.put(&topic("orders", json!({ "queues": 4 })));
     // One operator, which remembers what it has told.
-    let kind = Arc::new(Kind { context: rig.context(), known: reflector::store().0 });
+    let kind = Arc::new(KindContext { context: rig.context(), known: reflector::store().0 });
     let put_back = async || {
         broker.set_queues("orders", 6).await;
         let orders: Topic = rig.api.typed(TOPICS, "orders");
@@ -151,7 +151,7 @@ async fn a_topic_keeps_its_messages_as_long_as_it_says() {
         rig.topic("orders").await;
     };
     put(json!({ "messageType": "DELAY", "retention": { "hours": 12 } })).await;
-    assert_eq!((hours().as_deref(), rig.told(TOPICS, "orders").1), (Some("12"), Reason::Applied));
+    assert_eq!((hours().as_deref(), rig.reported(TOPICS, "orders").1), (Some("12"), Reason::Applied));
     assert_eq!(broker.topic("orders").expect("it is there").attributes["message.type"], "DELAY");
 
     for somebody in [Some("6"), Some("-1"), None] {
@@ -172,13 +172,13 @@ async fn a_topic_keeps_its_messages_as_long_as_it_says() {
     assert_eq!((broker.changes(), hours().as_deref()), (changes, Some("-1")));
 
     put(json!({ "messageType": "DELAY", "retention": { "hours": 73 } })).await;
-    let (condition, reason, message) = rig.told(TOPICS, "orders");
+    let (condition, reason, message) = rig.reported(TOPICS, "orders");
     assert_eq!((condition, reason), (ConditionType::Degraded, Reason::BrokerRefused));
     let said = "reserve.time is 73 hours, but this broker keeps messages of all topics for 72 hours at most";
     assert!(message.contains(said), "{message}");
     assert_eq!(hours().as_deref(), Some("-1"), "nothing was changed");
     put(json!({ "messageType": "DELAY", "retention": { "hours": 72 } })).await;
-    assert_eq!((hours().as_deref(), rig.told(TOPICS, "orders").1), (Some("72"), Reason::Applied));
+    assert_eq!((hours().as_deref(), rig.reported(TOPICS, "orders").1), (Some("72"), Reason::Applied));
 }
 
 #[tokio::test]
@@ -187,17 +187,17 @@ async fn a_bad_edit_is_named_and_its_correction_applied() {
     let rig = Rig::new([broker.address.as_str()]);
     rig.api.put(&topic("orders", json!({ "queues": 2, "writeQueues": 3 })));
     assert_eq!(rig.topic("orders").await, after(60));
-    let (condition, reason, message) = rig.told(TOPICS, "orders");
+    let (condition, reason, message) = rig.reported(TOPICS, "orders");
     assert_eq!((condition, reason), (ConditionType::Degraded, Reason::InvalidSpec));
     assert!(message.contains("spec.writeQueues"), "{message}");
     assert!(broker.topic("orders").is_none());
     rig.api.put(&topic("orders", json!({ "queues": 3, "writeQueues": 3 })));
     rig.topic("orders").await;
-    assert_eq!(rig.told(TOPICS, "orders").1, Reason::Applied);
+    assert_eq!(rig.reported(TOPICS, "orders").1, Reason::Applied);
     assert!(broker.topic("orders").is_some());
     rig.api.put(&topic("TBW102", json!({})));
     rig.topic("TBW102").await;
-    assert_eq!(rig.told(TOPICS, "TBW102").1, Reason::InvalidSpec);
+    assert_eq!(rig.reported(TOPICS, "TBW102").1, Reason::InvalidSpec);
 }
 
 #[tokio::test]
@@ -207,16 +207,16 @@ async fn brokers_that_come_later_get_it_and_one_that_is_away_is_waited_for() {
     rig.api.delete("brokers", "main");
     rig.api.put(&group("billing", json!({})));
     rig.group("billing").await;
-    let (condition, reason, message) = rig.told(GROUPS, "billing");
+    let (condition, reason, message) = rig.reported(GROUPS, "billing");
     assert_eq!((condition, reason), (ConditionType::Degraded, Reason::BrokerNotFound));
     assert_eq!(message, "there is no Broker main in this namespace");
 
-    let away = nobody().await;
+    let away = unused_address().await;
     *rig.addresses.lock() = vec![broker.address.clone(), away.clone()];
     rig.scale(2);
     rig.clock.set(START_MS + 5_000);
     rig.group("billing").await;
-    let (condition, reason, message) = rig.told(GROUPS, "billing");
+    let (condition, reason, message) = rig.reported(GROUPS, "billing");
     assert_eq!((condition, reason), (ConditionType::Progressing, Reason::BrokerUnreachable));
     assert_eq!(message, format!("{away}: connection refused"));
     let status = rig.status(GROUPS, "billing");
@@ -234,7 +234,7 @@ async fn brokers_that_come_later_get_it_and_one_that_is_away_is_waited_for() {
     let second = TestBroker::start().await;
     *rig.addresses.lock() = vec![broker.address.clone(), second.address.clone()];
     rig.group("billing").await;
-    assert_eq!(rig.told(GROUPS, "billing").1, Reason::Applied);
+    assert_eq!(rig.reported(GROUPS, "billing").1, Reason::Applied);
     assert!(second.group("billing").is_some());
     // The times of conditions that did not turn are kept.
     let since: Vec<_> = rig
@@ -257,7 +257,7 @@ async fn a_refusal_is_told_in_the_brokers_words() {
     assert_eq!(rig.topic("orders").await, after(1));
     let expected = format!("{address}: NO_PERMISSION: not on a Sunday");
     assert_eq!(
-        rig.told(TOPICS, "orders"),
+        rig.reported(TOPICS, "orders"),
         (ConditionType::Degraded, Reason::BrokerRefused, expected)
     );
     assert!(broker.topic("orders").is_some(), "the other broker has it");

@@ -52,7 +52,7 @@ fn statuses_of_other_versions_can_be_read_and_written() {
 #[test]
 fn every_reason_has_its_place_in_the_documentation() {
     let page = std::fs::read_to_string(root().join("docs/operator-conditions.md")).expect("a page");
-    let told: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("## ")).collect();
+    let reported: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("## ")).collect();
     let all: Vec<String> = Reason::ALL.iter().map(|reason| format!("{reason:?}")).collect();
-    assert_eq!(told, all);
+    assert_eq!(reported, all);
 }

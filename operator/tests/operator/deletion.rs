@@ -10,7 +10,7 @@ use waybill_protocol::remoting::codes::{own_response, request, response};
 
 use crate::fake_api::{FakeApi, Fault};
 use crate::rig::{
-    GROUPS, Rig, START_MS, TOPICS, TestBroker, after, answer_all, group, nobody, refuse_all, topic,
+    GROUPS, Rig, START_MS, TOPICS, TestBroker, after, answer_all, group, unused_address, refuse_all, topic,
 };
 
 async fn applied(rig: &Rig, spec: Value) {
@@ -18,7 +18,7 @@ async fn applied(rig: &Rig, spec: Value) {
     rig.topic("orders").await;
 }
 
-fn told(rig: &Rig, reason: &str) -> Vec<String> {
+fn reported(rig: &Rig, reason: &str) -> Vec<String> {
     let events = rig.api.events().into_iter().filter(|(is, _)| is == reason);
     let mut notes: Vec<String> = events.map(|(_, note)| note).collect();
     notes.sort();
@@ -59,7 +59,7 @@ async fn what_is_to_be_deleted_is_deleted_everywhere() {
         assert!(broker.topic("orders").is_none() && broker.group("billing").is_none());
     }
     assert_eq!(
-        told(&rig, "Deleted"),
+        reported(&rig, "Deleted"),
         ["consumer group billing is deleted", "topic orders is deleted"]
     );
 }
@@ -75,7 +75,7 @@ async fn a_topic_with_messages_stays_on_all_brokers_if_only_an_empty_one_may_go(
     assert!(rig.api.get(TOPICS, "orders").is_none(), "the resource goes");
     assert!(one.topic("orders").is_some() && two.topic("orders").is_some());
     assert_eq!(
-        told(&rig, "Retained"),
+        reported(&rig, "Retained"),
         [format!("topic orders stays on the brokers: {} has messages in it", two.address)]
     );
 
@@ -133,7 +133,7 @@ async fn without_brokers_the_resource_goes_at_once() {
 
 #[tokio::test]
 async fn brokers_that_do_not_answer_or_refuse_are_waited_for_five_minutes() {
-    let (away, refuses) = (nobody().await, refuse_all(response::NO_PERMISSION, "no").await);
+    let (away, refuses) = (unused_address().await, refuse_all(response::NO_PERMISSION, "no").await);
     for (address, why) in [(away, "connection refused"), (refuses, "NO_PERMISSION: no")] {
         for policy in ["Delete", "DeleteIfEmpty"] {
             let rig = Rig::new([address.as_str()]);
@@ -148,7 +148,7 @@ async fn brokers_that_do_not_answer_or_refuse_are_waited_for_five_minutes() {
             rig.topic("orders").await;
             assert!(rig.api.get(TOPICS, "orders").is_none(), "{policy}, {why}");
             assert_eq!(
-                told(&rig, "Retained"),
+                reported(&rig, "Retained"),
                 [format!("topic orders may stay on brokers: {address}: {why}")]
             );
         }
@@ -157,7 +157,7 @@ async fn brokers_that_do_not_answer_or_refuse_are_waited_for_five_minutes() {
 
 #[tokio::test]
 async fn the_five_minutes_are_counted_by_one_clock() {
-    let away = nobody().await;
+    let away = unused_address().await;
     for ahead_s in [300, -86_400] {
         let of_api = Arc::new(ManualClock::new(START_MS - ahead_s * 1_000));
         let rig = Rig { api: FakeApi::new(of_api), ..Rig::new([away.as_str()]) };
@@ -197,7 +197,7 @@ async fn what_comes_between_the_look_and_the_deletion_keeps_the_topic() {
     rig.topic("orders").await;
     assert!(rig.api.get(TOPICS, "orders").is_none(), "the resource goes");
     assert_eq!(
-        told(&rig, "Retained"),
+        reported(&rig, "Retained"),
         [format!("topic orders stays on the brokers: {address} has messages in it")]
     );
     assert_eq!(*deletions.lock(), [Some("true".to_owned())]);

@@ -9,35 +9,35 @@ use waybill_protocol::message::sys_flag;
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
-use crate::rig::{self, GROUPS, Rig, START_MS, TOPICS, TestBroker, after, nobody};
+use crate::rig::{self, GROUPS, Rig, START_MS, TOPICS, TestBroker, after, unused_address};
 
 const SET: &str = "main-broker";
 
 /// Two brokers with topic "t" of one queue and group "g"; the second is to go.
-struct Two {
+struct DrainRig {
     rig: Rig,
-    stays: TestBroker,
-    goes: TestBroker,
+    remaining: TestBroker,
+    draining: TestBroker,
 }
 
-impl Two {
+impl DrainRig {
     async fn start() -> Self {
-        let (stays, goes) =
+        let (remaining, draining) =
             (TestBroker::named("main-broker-0").await, TestBroker::named("main-broker-1").await);
-        for broker in [&stays, &goes] {
+        for broker in [&remaining, &draining] {
             topic(broker, "t").await;
             let group = SubscriptionGroupConfig { group_name: "g".into(), ..Default::default() };
             broker.broker.core().put_group("g", |_| Ok(group)).await.expect("a group");
         }
-        let rig = Rig::new([stays.address.as_str(), &goes.address]);
-        let two = Self { rig, stays, goes };
+        let rig = Rig::new([remaining.address.as_str(), &draining.address]);
+        let two = Self { rig, remaining, draining };
         two.rig.settle().await;
-        assert_eq!(two.told().0, Reason::PodsReady);
+        assert_eq!(two.reported().0, Reason::PodsReady);
         two
     }
 
-    fn told(&self) -> (Reason, String) {
-        let (_condition, reason, message) = self.rig.told("brokers", "main");
+    fn reported(&self) -> (Reason, String) {
+        let (_condition, reason, message) = self.rig.reported("brokers", "main");
         (reason, message)
     }
 
@@ -45,7 +45,7 @@ impl Two {
     /// to be.
     async fn step(&self) -> i64 {
         self.rig.broker().await;
-        self.rig.cluster().acts();
+        self.rig.cluster().step();
         self.rig.api.get("statefulsets", SET).expect("it is there")["spec"]["replicas"]
             .as_i64()
             .expect("a number")
@@ -58,7 +58,7 @@ impl Two {
         let mut file: BrokerConfig = serde_json::from_str(text).expect("a configuration");
         // The brokers of these tests have small segments.
         file.max_message_size = 1 << 16;
-        for broker in [&self.stays, &self.goes] {
+        for broker in [&self.remaining, &self.draining] {
             broker.broker.reconfigure(&file).expect("it fits");
         }
     }
@@ -80,13 +80,13 @@ impl Two {
             subscribed_topics: None,
         };
         let answer =
-            self.goes.broker.core().pop(&pop, &CancellationToken::new()).await.expect("messages");
-        let handle = |queue, offset| DeliveryRef { queue, offset, pop_time_ms: answer.pop_time_ms };
+            self.draining.broker.core().pop(&pop, &CancellationToken::new()).await.expect("messages");
+        let handle = |queue, offset| HandleRef { queue, offset, pop_time_ms: answer.pop_time_ms };
         answer.messages.iter().map(|message| handle(message.queue, message.offset)).collect()
     }
 
-    async fn ack(&self, handles: &[DeliveryRef]) {
-        self.goes.broker.core().ack("g", "t", handles).await.expect("acknowledged");
+    async fn ack(&self, handles: &[HandleRef]) {
+        self.draining.broker.core().ack("g", "t", handles).await.expect("acknowledged");
     }
 }
 
@@ -102,22 +102,22 @@ async fn topic(broker: &TestBroker, name: &str) {
 
 #[tokio::test]
 async fn the_last_broker_goes_when_nobody_waits_for_anything_in_it() {
-    let two = Two::start().await;
+    let two = DrainRig::start().await;
     for _message in 0..3 {
-        two.goes.send("t").await;
+        two.draining.send("t").await;
     }
-    let held = two.receive().await;
-    assert_eq!(held.len(), 3);
-    two.goes.send("t").await;
-    assert_eq!(two.goes.send_with("t", 0, "TIMER_DELAY_SEC\u{1}600\u{2}").await, response::SUCCESS);
+    let leased = two.receive().await;
+    assert_eq!(leased.len(), 3);
+    two.draining.send("t").await;
+    assert_eq!(two.draining.send_with("t", 0, "TIMER_DELAY_SEC\u{1}600\u{2}").await, response::SUCCESS);
     assert_eq!(
-        two.goes.send_with("t", sys_flag::TRANSACTION_PREPARED, "TRAN_MSG\u{1}true\u{2}").await,
+        two.draining.send_with("t", sys_flag::TRANSACTION_PREPARED, "TRAN_MSG\u{1}true\u{2}").await,
         response::SUCCESS
     );
 
     two.rig.scale(1);
     assert_eq!(two.step().await, 2);
-    let (reason, message) = two.told();
+    let (reason, message) = two.reported();
     assert_eq!(reason, Reason::DrainingBroker);
     assert_eq!(
         message,
@@ -126,49 +126,49 @@ async fn the_last_broker_goes_when_nobody_waits_for_anything_in_it() {
     two.read_file();
     assert_eq!(two.step().await, 2);
     let left = "main-broker-1 is to go, and still has 1 unread, 3 in flight, 1 delayed, 1 of open transactions (in t)";
-    assert_eq!(two.told().1, left);
+    assert_eq!(two.reported().1, left);
     // It takes nothing any more, and the other one does.
-    assert_eq!(two.goes.send_with("t", 0, "").await, response::NO_PERMISSION);
-    assert_eq!(two.stays.send_with("t", 0, "").await, response::SUCCESS);
+    assert_eq!(two.draining.send_with("t", 0, "").await, response::NO_PERMISSION);
+    assert_eq!(two.remaining.send_with("t", 0, "").await, response::SUCCESS);
     // Deliveries and acknowledgements go on.
-    two.ack(&held).await;
+    two.ack(&leased).await;
     two.ack(&two.receive().await).await;
     assert_eq!(two.step().await, 2);
     assert_eq!(
-        two.told().1,
+        two.reported().1,
         "main-broker-1 is to go, and still has 1 delayed, 1 of open transactions (in t)"
     );
     // Somebody deletes the topic, with what is left.
-    two.goes.broker.core().delete_topic("t").await.expect("deleted");
+    two.draining.broker.core().delete_topic("t").await.expect("deleted");
     assert_eq!(two.step().await, 1);
     let drained =
         ("BrokerDrained".to_owned(), "nothing is left in main-broker-1: it goes".to_owned());
     assert!(two.rig.api.events().contains(&drained), "{:?}", two.rig.api.events());
     two.rig.settle().await;
-    assert_eq!(two.told(), (Reason::PodsReady, "1 of 1 pods are ready".into()));
+    assert_eq!(two.reported(), (Reason::PodsReady, "1 of 1 pods are ready".into()));
     let file = two.rig.api.get("configmaps", SET).expect("it is there")["data"].to_string();
     assert!(!file.contains("readOnlyBrokers"), "nobody is to go any more: {file}");
 }
 
 #[tokio::test]
 async fn messages_that_no_group_has_ever_read_are_waited_for() {
-    let two = Two::start().await;
-    topic(&two.goes, "unread").await;
-    two.goes.send("unread").await;
+    let two = DrainRig::start().await;
+    topic(&two.draining, "unread").await;
+    two.draining.send("unread").await;
     two.rig.scale(1);
     two.step().await;
     two.read_file();
     assert_eq!(two.step().await, 2);
-    assert_eq!(two.told().1, "main-broker-1 is to go, and still has 1 unread (in unread)");
+    assert_eq!(two.reported().1, "main-broker-1 is to go, and still has 1 unread (in unread)");
 }
 
 #[tokio::test]
 async fn a_broker_that_does_not_answer_stays_and_one_that_is_abandoned_goes() {
-    let two = Two::start().await;
-    two.rig.addresses.lock()[1] = nobody().await;
+    let two = DrainRig::start().await;
+    two.rig.addresses.lock()[1] = unused_address().await;
     two.rig.scale(1);
     assert_eq!(two.step().await, 2);
-    let (reason, message) = two.told();
+    let (reason, message) = two.reported();
     assert_eq!(reason, Reason::DrainingBroker);
     assert_eq!(
         message,
@@ -188,22 +188,22 @@ async fn a_broker_that_does_not_answer_stays_and_one_that_is_abandoned_goes() {
 
 #[tokio::test]
 async fn more_replicas_take_it_back() {
-    let two = Two::start().await;
-    two.goes.send("t").await;
+    let two = DrainRig::start().await;
+    two.draining.send("t").await;
     two.rig.scale(1);
     two.step().await;
     two.read_file();
-    assert_eq!(two.goes.send_with("t", 0, "").await, response::NO_PERMISSION);
+    assert_eq!(two.draining.send_with("t", 0, "").await, response::NO_PERMISSION);
     two.rig.scale(2);
     two.step().await;
     two.read_file();
-    assert_eq!(two.goes.send_with("t", 0, "").await, response::SUCCESS);
-    assert_eq!(two.told().0, Reason::PodsReady);
+    assert_eq!(two.draining.send_with("t", 0, "").await, response::SUCCESS);
+    assert_eq!(two.reported().0, Reason::PodsReady);
 }
 
 #[tokio::test]
 async fn a_broker_that_is_to_go_hears_of_changes_and_may_be_gone_already() {
-    let two = Two::start().await;
+    let two = DrainRig::start().await;
     two.rig.api.put(&rig::group("g", json!({ "paused": true })));
     two.rig.api.put(&rig::topic("orders", json!({ "deletionPolicy": "Delete" })));
     two.rig.group("g").await;
@@ -211,25 +211,25 @@ async fn a_broker_that_is_to_go_hears_of_changes_and_may_be_gone_already() {
     two.rig.scale(1);
     assert_eq!(two.step().await, 2);
     let enabled = |broker: &TestBroker| broker.group("g").expect("it is there").consume_enable;
-    assert!(!enabled(&two.goes) && two.goes.topic("orders").is_some());
+    assert!(!enabled(&two.draining) && two.draining.topic("orders").is_some());
     // Else nobody could ever empty it.
     two.rig.api.put(&rig::group("g", json!({})));
     two.rig.group("g").await;
-    assert!(enabled(&two.stays) && enabled(&two.goes));
+    assert!(enabled(&two.remaining) && enabled(&two.draining));
     assert_eq!(two.rig.status(GROUPS, "g").brokers, 2);
     two.rig.api.delete(TOPICS, "orders");
     two.rig.topic("orders").await;
-    assert!(two.stays.topic("orders").is_none() && two.goes.topic("orders").is_none());
-    two.rig.addresses.lock()[1] = nobody().await;
+    assert!(two.remaining.topic("orders").is_none() && two.draining.topic("orders").is_none());
+    two.rig.addresses.lock()[1] = unused_address().await;
     two.rig.group("g").await;
-    assert_eq!(two.rig.told(GROUPS, "g").1, Reason::Applied);
+    assert_eq!(two.rig.reported(GROUPS, "g").1, Reason::Applied);
     assert_eq!(two.rig.status(GROUPS, "g").brokers, 1);
 }
 
 #[tokio::test]
 async fn a_stateful_set_that_somebody_deletes_meanwhile_comes_back_with_the_broker_that_is_to_go() {
-    let two = Two::start().await;
-    two.goes.send("t").await;
+    let two = DrainRig::start().await;
+    two.draining.send("t").await;
     two.rig.scale(1);
     two.step().await;
     two.read_file();
@@ -240,7 +240,7 @@ async fn a_stateful_set_that_somebody_deletes_meanwhile_comes_back_with_the_brok
     let file = two.rig.api.get("configmaps", SET).expect("it is there")["data"].to_string();
     assert!(file.contains("readOnlyBrokers"), "it goes on draining: {file}");
     two.step().await;
-    assert_eq!(two.told().1, "main-broker-1 is to go, and still has 1 unread (in t)");
+    assert_eq!(two.reported().1, "main-broker-1 is to go, and still has 1 unread (in t)");
     two.ack(&two.receive().await).await;
     assert_eq!(two.step().await, 1);
 }

@@ -69,7 +69,7 @@ fn set<T: Into<Value>>(object: &mut Value, key: &str, value: Option<T>) {
 }
 
 /// Applies one after the other to the same resource, and looks that a second reconciliation of each says and does nothing.
-fn silent(specs: impl Strategy<Value = Value>, plural: &'static str) {
+fn assert_no_writes(specs: impl Strategy<Value = Value>, plural: &'static str) {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -88,10 +88,10 @@ fn silent(specs: impl Strategy<Value = Value>, plural: &'static str) {
             };
             let next = reconcile().await;
             prop_assert_eq!(
-                rig.told(plural, "one").1,
+                rig.reported(plural, "one").1,
                 Reason::Applied,
                 "{:?}",
-                rig.told(plural, "one")
+                rig.reported(plural, "one")
             );
             let (writes, events) = (rig.api.writes().len(), rig.api.events().len());
             let catalog = broker.changes();
@@ -107,10 +107,10 @@ fn silent(specs: impl Strategy<Value = Value>, plural: &'static str) {
 
 #[test]
 fn a_converged_topic_causes_no_write() {
-    silent(topics(), TOPICS);
+    assert_no_writes(topics(), TOPICS);
 }
 
 #[test]
 fn a_converged_group_causes_no_write() {
-    silent(groups(), GROUPS);
+    assert_no_writes(groups(), GROUPS);
 }

@@ -74,7 +74,7 @@ fn a_converged_proxy_causes_no_write() {
         runtime.block_on(async {
             rig.put(spec);
             rig.reconcile().await;
-            prop_assert_eq!(rig.told().0, "RollingOut");
+            prop_assert_eq!(rig.reported().0, "RollingOut");
             let config: SidecarConfig = serde_json::from_value(yaml(&rig.configuration()))
                 .expect("a sidecar understands it");
             prop_assert_eq!(config.validate(), Ok(()));

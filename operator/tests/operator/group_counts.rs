@@ -5,7 +5,7 @@ use tokio_util::sync::CancellationToken;
 use waybill_broker::core::Pop;
 use waybill_operator::api::{GroupCounts, GroupStatus};
 
-use crate::rig::{GROUPS, Rig, START_MS, TOPICS, TestBroker, group, nobody, topic};
+use crate::rig::{GROUPS, Rig, START_MS, TOPICS, TestBroker, group, unused_address, topic};
 
 async fn with_two_brokers() -> (Rig, TestBroker, TestBroker) {
     let (one, two) =
@@ -37,7 +37,7 @@ async fn receive(broker: &TestBroker) {
     let _one_or_none = broker.broker.core().pop(&pop, &CancellationToken::new()).await;
 }
 
-fn told(rig: &Rig) -> GroupCounts {
+fn reported(rig: &Rig) -> GroupCounts {
     let status = rig.api.get(GROUPS, "billing").expect("it is there")["status"].clone();
     serde_json::from_value::<GroupStatus>(status).expect("a status").counts
 }
@@ -59,7 +59,7 @@ async fn a_group_tells_what_is_before_it_on_all_brokers() {
     receive(&one).await;
     rig.count_groups().await;
     let expected = GroupCounts { members: 1, lag: 3, in_flight: 1, dead_letters: 0 };
-    assert_eq!(told(&rig), expected);
+    assert_eq!(reported(&rig), expected);
 
     let writes = rig.api.writes().len();
     rig.count_groups().await;
@@ -68,7 +68,7 @@ async fn a_group_tells_what_is_before_it_on_all_brokers() {
 
     rig.api.put(&group("billing", json!({ "groupName": "Billing", "consumeTimeoutMinutes": 1 })));
     rig.group("billing").await;
-    assert_eq!(told(&rig), expected, "they stay when something else is told");
+    assert_eq!(reported(&rig), expected, "they stay when something else is told");
     assert_eq!(rig.status(GROUPS, "billing").observed_generation, 2);
 }
 
@@ -78,14 +78,14 @@ async fn when_a_broker_does_not_answer_the_numbers_stay() {
     receive(&two).await;
     two.send("orders").await;
     rig.count_groups().await;
-    assert_eq!(told(&rig).lag, 1);
+    assert_eq!(reported(&rig).lag, 1);
     two.send("orders").await;
-    *rig.addresses.lock() = vec![nobody().await, two.address.clone()];
+    *rig.addresses.lock() = vec![unused_address().await, two.address.clone()];
     rig.count_groups().await;
-    assert_eq!(told(&rig).lag, 1, "a part would look like all");
+    assert_eq!(reported(&rig).lag, 1, "a part would look like all");
     *rig.addresses.lock() = vec![one.address.clone(), two.address.clone()];
     rig.count_groups().await;
-    assert_eq!(told(&rig).lag, 2);
+    assert_eq!(reported(&rig).lag, 2);
 }
 
 #[tokio::test]
@@ -97,7 +97,7 @@ async fn a_group_that_another_resource_stands_for_tells_nothing() {
     receive(&one).await;
     one.send("orders").await;
     rig.count_groups().await;
-    assert_eq!(told(&rig).lag, 1);
+    assert_eq!(reported(&rig).lag, 1);
     assert_eq!(rig.api.get(GROUPS, "younger").expect("it is there")["status"]["lag"], 0);
     assert!(rig.api.get(TOPICS, "orders").expect("it is there")["status"]["lag"].is_null());
 }

@@ -337,12 +337,12 @@ async fn injected_sidecars_get_changes_and_lose_their_configuration_when_nobody_
     webhook.rig.pods_run(&webhook.rig.configuration());
     webhook.rig.reconcile().await;
     assert_eq!(
-        webhook.rig.told(),
+        webhook.rig.reported(),
         ("PodsReady".to_owned(), "0 of 0 pods are ready; 2 pods have a sidecar".to_owned())
     );
     let injected = || webhook.rig.status()["injected"].clone();
     assert_eq!((&injected()["count"], &injected()["applied"]), (&json!(2), &json!(2)));
-    webhook.rig.silent().await;
+    webhook.rig.assert_no_writes().await;
 
     let before = text();
     webhook
@@ -354,7 +354,7 @@ async fn injected_sidecars_get_changes_and_lose_their_configuration_when_nobody_
             && webhook.map("shop", elsewhere).expect("it is there")["data"]["sidecar.yaml"]
                 == text()
     );
-    assert_eq!(webhook.rig.told().0, "ConfigurationPending");
+    assert_eq!(webhook.rig.reported().0, "ConfigurationPending");
     for (namespace, name) in [("default", "app-1"), ("shop", "app-2")] {
         let pod = webhook.rig.rig.api.get_in(namespace, "pods", name).expect("it is there");
         assert_eq!(
@@ -366,7 +366,7 @@ async fn injected_sidecars_get_changes_and_lose_their_configuration_when_nobody_
     has("10.2.0.2", &text());
     webhook.rig.reconcile().await;
     assert_eq!(
-        (webhook.rig.told().0, &injected()["pods"][1]["appliedGeneration"]),
+        (webhook.rig.reported().0, &injected()["pods"][1]["appliedGeneration"]),
         ("PodsReady".to_owned(), &json!(2))
     );
 
@@ -398,7 +398,7 @@ async fn pods_that_came_without_their_sidecar_are_told() {
     webhook.rig.reconcile().await;
     webhook.rig.pods_run(&webhook.rig.configuration());
     webhook.rig.reconcile().await;
-    assert_eq!(webhook.rig.told().0, "PodsReady");
+    assert_eq!(webhook.rig.reported().0, "PodsReady");
     webhook.runs("default", "app-1", &plain(), "10.2.0.1");
     let mut done = plain();
     done["metadata"]["name"] = json!("job-1");
@@ -406,7 +406,7 @@ async fn pods_that_came_without_their_sidecar_are_told() {
     webhook.rig.rig.api.put_whole(&done);
     webhook.runs("shop", "not-mine", &plain(), "10.2.0.2");
     webhook.rig.reconcile().await;
-    let (reason, message) = webhook.rig.told();
+    let (reason, message) = webhook.rig.reported();
     assert_eq!(reason, "InjectionMissed");
     let ready = &webhook.rig.status()["conditions"][0];
     assert_eq!(
@@ -421,8 +421,8 @@ async fn pods_that_came_without_their_sidecar_are_told() {
         "{message}"
     );
     assert_eq!(webhook.rig.status()["injected"]["missedPods"], json!(["default/app-1"]));
-    webhook.rig.silent().await;
+    webhook.rig.assert_no_writes().await;
     webhook.rig.rig.api.delete("pods", "app-1");
     webhook.rig.reconcile().await;
-    assert_eq!(webhook.rig.told().0, "PodsReady");
+    assert_eq!(webhook.rig.reported().0, "PodsReady");
 }

@@ -103,11 +103,11 @@ async fn a_namespace_that_does_not_take_the_configuration_keeps_it_from_no_other
     }
     webhook.rig.pods_run(&webhook.rig.configuration());
     webhook.rig.reconcile().await;
-    let (reason, message) = webhook.rig.told();
+    let (reason, message) = webhook.rig.reported();
     assert!(
         reason == "ObjectConflict" && message.contains("a-first/waybill-sidecar-edge.default"),
         "{reason} {message}"
     );
     assert_eq!(webhook.rig.status()["injected"]["count"], json!(3), "all else is told as it is");
-    webhook.rig.silent().await;
+    webhook.rig.assert_no_writes().await;
 }

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use waybill_operator::leader_election::{Election, Lost, Timing};
+use waybill_operator::leader_election::{Election, LeadershipLost, Timing};
 use waybill_ops::clock::{Clock, ManualClock};
 
 use crate::fake_api::{FakeApi, Fault};
@@ -37,20 +37,20 @@ impl Clock for PausedClock {
 
 struct Candidate {
     stop: CancellationToken,
-    task: JoinHandle<Result<(), Lost>>,
+    task: JoinHandle<Result<(), LeadershipLost>>,
 }
 
 /// Counts itself as long as it is not dropped.
-struct Counted(Arc<AtomicUsize>);
+struct LeaderGuard(Arc<AtomicUsize>);
 
-impl Counted {
+impl LeaderGuard {
     fn new(leading: &Arc<AtomicUsize>) -> Self {
         assert_eq!(leading.fetch_add(1, Ordering::SeqCst), 0, "two at once");
         Self(leading.clone())
     }
 }
 
-impl Drop for Counted {
+impl Drop for LeaderGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }
@@ -71,7 +71,7 @@ impl Candidates {
         let stopping = stop.clone();
         let task = tokio::spawn(async move {
             let work = |stop: CancellationToken| async move {
-                let _counted = Counted::new(&leading);
+                let _counted = LeaderGuard::new(&leading);
                 led.notify_one();
                 stop.cancelled().await;
             };
@@ -153,7 +153,7 @@ async fn who_cannot_renew_stops_before_another_may_begin() {
     let lost = tokio::time::timeout(Duration::from_secs(15), first.task)
         .await
         .expect("before the lease has run out");
-    assert_eq!(lost.expect("it ends"), Err(Lost));
+    assert_eq!(lost.expect("it ends"), Err(LeadershipLost));
     assert_eq!(all.leading.load(Ordering::SeqCst), 0);
 }
 
@@ -163,8 +163,8 @@ async fn who_may_have_lost_the_lease_writes_nothing_more() {
     let clock = Arc::new(ManualClock::new(START_MS));
     let election =
         Election::new(api.client(), "default", "one".to_owned(), clock.clone(), Timing::default());
-    let term = election.term();
-    let secrets: kube::Api<Secret> = kube::Api::namespaced(term.fence(api.client()), "default");
+    let fence = election.fence();
+    let secrets: kube::Api<Secret> = kube::Api::namespaced(fence.guard(api.client()), "default");
     let write = async |name: &str| {
         let secret = Secret {
             metadata: ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() },
@@ -208,7 +208,7 @@ async fn a_term_ends_by_the_clock_of_a_machine_that_slept() {
         clock.clone(),
         Timing::default(),
     );
-    let term = election.term();
+    let fence = election.fence();
     let (stop, led) = (CancellationToken::new(), all.led.clone());
     let work = |_stop| async move {
         led.notify_one();
@@ -216,11 +216,11 @@ async fn a_term_ends_by_the_clock_of_a_machine_that_slept() {
     };
     let leading = tokio::spawn(async move { election.lead(&stop, work).await });
     all.led.notified().await;
-    assert!(term.holds());
+    assert!(fence.holds());
     clock.set(START_MS + 14_000);
-    assert!(!term.holds());
+    assert!(!fence.holds());
     tokio::time::sleep(Duration::from_secs(6)).await;
-    assert!(term.holds(), "renewed");
+    assert!(fence.holds(), "renewed");
     leading.abort();
 }
 
@@ -231,5 +231,5 @@ async fn who_sees_that_another_leads_stops() {
     all.led.notified().await;
     all.api
         .edit("leases", "waybill-operator", |lease| lease["spec"]["holderIdentity"] = json!("two"));
-    assert_eq!(first.task.await.expect("it ends"), Err(Lost));
+    assert_eq!(first.task.await.expect("it ends"), Err(LeadershipLost));
 }

@@ -44,16 +44,16 @@ async fn resources_are_counted_by_what_they_tell_and_reconciliations_by_how_they
     let stop = CancellationToken::new();
     let running = tokio::spawn(run(Scope::Cluster, context, stop.clone()));
     for name in ["one", "two"] {
-        let told = |api: &crate::fake_api::FakeApi| {
+        let reported = |api: &crate::fake_api::FakeApi| {
             api.get(TOPICS, name).is_some_and(|topic| topic["status"]["appliedBrokers"] == 1)
         };
-        rig.api.until(&format!("{name} is applied"), told).await;
+        rig.api.until(&format!("{name} is applied"), reported).await;
     }
-    let told = |api: &crate::fake_api::FakeApi| {
+    let reported = |api: &crate::fake_api::FakeApi| {
         api.get(GROUPS, "lost")
             .is_some_and(|group| group["status"]["conditions"][0]["reason"] == "BrokerNotFound")
     };
-    rig.api.until("the group tells", told).await;
+    rig.api.until("the group tells", reported).await;
     let wanted = [
         (r#"waybill_operator_resources{kind="Topic",state="ready",reason="Applied"}"#, 2.0),
         (

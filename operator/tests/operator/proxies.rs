@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use waybill_operator::reconcile::{Proxies, reconcile_proxy_users};
+use waybill_operator::reconcile::{ProxyContext, reconcile_proxy_users};
 use waybill_ops::config::Validate;
 use waybill_ops::config::sidecar::Config as SidecarConfig;
 
@@ -18,7 +18,7 @@ async fn a_proxy_is_a_deployment_with_all_that_belongs_to_it() {
         json!({ "service": { "type": "LoadBalancer", "annotations": { "a": "b" } }, "tls": { "secretName": "cert" } }),
     );
     rig.reconcile().await;
-    assert_eq!(rig.told().0, "RollingOut");
+    assert_eq!(rig.reported().0, "RollingOut");
     for plural in
         ["deployments", "services", "configmaps", "poddisruptionbudgets", "serviceaccounts"]
     {
@@ -60,11 +60,11 @@ async fn a_proxy_is_a_deployment_with_all_that_belongs_to_it() {
 
     rig.pods_run(&rig.configuration());
     rig.reconcile().await;
-    assert_eq!(rig.told(), ("PodsReady".to_owned(), "2 of 2 pods are ready".to_owned()));
+    assert_eq!(rig.reported(), ("PodsReady".to_owned(), "2 of 2 pods are ready".to_owned()));
     let status = rig.status();
     assert_eq!((&status["replicas"], &status["readyReplicas"]), (&json!(2), &json!(2)));
     assert!(status["selector"].as_str().expect("text").contains("app.kubernetes.io/instance=edge"));
-    rig.silent().await;
+    rig.assert_no_writes().await;
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn whatever_kubernetes_knows_can_be_said_of_pods_and_service() {
         (&json!("debug"), &json!("waybill-sidecar:1"))
     );
     assert_eq!(rig.made("poddisruptionbudgets")["spec"]["maxUnavailable"], 0);
-    rig.silent().await;
+    rig.assert_no_writes().await;
 }
 
 #[tokio::test]
@@ -149,7 +149,7 @@ async fn what_a_quota_wants_to_be_said_is_said() {
         resources(),
         json!({ "requests": { "cpu": "700m", "memory": "64Mi" }, "limits": limits })
     );
-    rig.silent().await;
+    rig.assert_no_writes().await;
 }
 
 #[tokio::test]
@@ -164,12 +164,12 @@ async fn a_paused_resource_is_let_be() {
     rig.put(json!({ "replicas": 5 }));
     rig.reconcile().await;
     assert_eq!(rig.made("deployments")["spec"]["replicas"], 2);
-    assert!(rig.told().1.starts_with("paused"), "{:?}", rig.told());
-    rig.silent().await;
+    assert!(rig.reported().1.starts_with("paused"), "{:?}", rig.reported());
+    rig.assert_no_writes().await;
     pause(json!({}));
     rig.reconcile().await;
     assert_eq!(rig.made("deployments")["spec"]["replicas"], 5);
-    assert!(!rig.told().1.starts_with("paused"), "{:?}", rig.told());
+    assert!(!rig.reported().1.starts_with("paused"), "{:?}", rig.reported());
 }
 
 #[tokio::test]
@@ -184,7 +184,7 @@ async fn pods_that_the_server_refuses_show_its_words() {
         deployment["status"] = json!({ "observedGeneration": generation, "conditions": [refused] });
     });
     rig.reconcile().await;
-    let (reason, message) = rig.told();
+    let (reason, message) = rig.reported();
     assert!(
         reason == "RolloutStopped"
             && message.contains(words)
@@ -200,11 +200,11 @@ async fn users_that_cannot_be_written_are_told_by_the_proxy() {
     rig.reconcile().await;
     rig.pods_run(&rig.configuration());
     let write = async || {
-        let proxies = Proxies { context: rig.context(), scope: rig.scope.clone() };
+        let proxies = ProxyContext { context: rig.context(), scope: rig.scope.clone() };
         let proxy = Arc::new(rig.rig.api.typed(PROXIES, "edge"));
         reconcile_proxy_users(proxy, Arc::new(proxies)).await.expect("the API server is well");
         rig.reconcile().await;
-        rig.told()
+        rig.reported()
     };
     rig.rig.api.fail(Fault {
         method: "PATCH",
@@ -258,7 +258,7 @@ async fn a_switch_reaches_running_pods_without_a_restart_and_the_status_says_whi
         assert!(after.contains(line) && !before.contains(line), "{after}");
     }
     assert_eq!(rig.made("deployments")["spec"]["template"], template, "nobody is restarted");
-    assert_eq!(rig.told().0, "ConfigurationPending");
+    assert_eq!(rig.reported().0, "ConfigurationPending");
     let annotation = |number: i32| {
         let pod = rig.rig.api.get("pods", &format!("edge-proxy-{number}")).expect("it is there");
         pod["metadata"]["annotations"]["waybill.dev/configuration"].clone()
@@ -269,7 +269,7 @@ async fn a_switch_reaches_running_pods_without_a_restart_and_the_status_says_whi
     );
 
     // Once, and again only after a while.
-    rig.silent().await;
+    rig.assert_no_writes().await;
     rig.says("10.1.0.0:8082", &after);
     rig.rig.clock.set(START_MS + 6_000);
     let writes = rig.rig.api.writes().len();
@@ -292,19 +292,19 @@ async fn a_switch_reaches_running_pods_without_a_restart_and_the_status_says_whi
         [("edge-proxy-1".to_owned(), json!(1)), ("edge-proxy-0".to_owned(), json!(2))]
     );
     assert!(
-        rig.told().1.contains("edge-proxy-1") && !rig.told().1.contains("edge-proxy-0"),
+        rig.reported().1.contains("edge-proxy-1") && !rig.reported().1.contains("edge-proxy-0"),
         "{:?}",
-        rig.told()
+        rig.reported()
     );
 
     rig.says("10.1.0.1:8082", &after);
     rig.reconcile().await;
-    assert_eq!(rig.told().0, "PodsReady");
+    assert_eq!(rig.reported().0, "PodsReady");
     assert_eq!(
         generations(&rig),
         [("edge-proxy-0".to_owned(), json!(2)), ("edge-proxy-1".to_owned(), json!(2))]
     );
-    rig.silent().await;
+    rig.assert_no_writes().await;
 }
 
 #[tokio::test]
@@ -354,7 +354,7 @@ async fn brokers_that_come_and_go_are_asked_without_a_restart() {
     rig.rig.api.delete("brokers", "main");
     rig.reconcile().await;
     assert_eq!(
-        rig.told(),
+        rig.reported(),
         ("BrokerNotFound".to_owned(), "there is no Broker main in this namespace".to_owned())
     );
     assert!(rig.configuration().contains("two:2"), "what runs is let be");
@@ -399,7 +399,7 @@ async fn what_a_sidecar_would_refuse_is_told_by_its_field_and_nothing_is_changed
     ] {
         rig.put(spec.clone());
         rig.reconcile().await;
-        let (reason, message) = rig.told();
+        let (reason, message) = rig.reported();
         assert_eq!(reason, "InvalidSpec", "{spec}");
         assert!(message.contains(field), "{spec}: {message}");
         assert_eq!(rig.configuration(), before);
@@ -442,8 +442,8 @@ async fn an_autoscaler_decides_the_number_of_proxies_alone() {
     rig.pods_run(&rig.configuration());
     rig.reconcile().await;
     assert_eq!(rig.made("deployments")["spec"]["replicas"], 7, "it stays as the autoscaler has it");
-    assert_eq!(rig.told(), ("PodsReady".to_owned(), "7 of 7 pods are ready".to_owned()));
-    rig.silent().await;
+    assert_eq!(rig.reported(), ("PodsReady".to_owned(), "7 of 7 pods are ready".to_owned()));
+    rig.assert_no_writes().await;
     rig.put(json!({ "replicas": 5 }));
     rig.reconcile().await;
     assert_eq!(rig.made("deployments")["spec"]["replicas"], 5);
@@ -465,16 +465,16 @@ async fn a_rollout_that_stops_and_a_pod_that_refuses_its_configuration_are_told(
             json!({ "waiting": { "reason": "ImagePullBackOff", "message": "no such image" } });
     });
     rig.reconcile().await;
-    let (reason, message) = rig.told();
+    let (reason, message) = rig.reported();
     assert_eq!(reason, "RolloutStopped");
     assert!(message.contains("edge-proxy-0") && message.contains("no such image"), "{message}");
     let refusal = "line 3, enableBatchAck: is no boolean";
-    for said in rig.in_force.lock().values_mut() {
+    for said in rig.effective.lock().values_mut() {
         said.error = Some(refusal.to_owned());
     }
     rig.reconcile().await;
-    assert_eq!(rig.told().0, "ConfigurationRefused");
-    assert!(rig.told().1.contains(refusal), "{:?}", rig.told());
+    assert_eq!(rig.reported().0, "ConfigurationRefused");
+    assert!(rig.reported().1.contains(refusal), "{:?}", rig.reported());
 }
 
 #[tokio::test]
@@ -492,7 +492,7 @@ async fn what_somebody_changes_is_put_back_and_told_and_what_is_somebody_elses_i
         service["metadata"]["ownerReferences"][0]["uid"] = json!("other")
     });
     rig.reconcile().await;
-    assert_eq!(rig.told().0, "ObjectConflict");
+    assert_eq!(rig.reported().0, "ObjectConflict");
 }
 
 #[tokio::test]
@@ -509,7 +509,7 @@ async fn whatever_request_fails_the_next_try_does_it() {
             rig.reconcile().await;
             rig.pods_run(&rig.configuration());
             rig.reconcile().await;
-            assert_eq!(rig.told().0, "PodsReady", "{code} to {path}");
+            assert_eq!(rig.reported().0, "PodsReady", "{code} to {path}");
         }
     }
 }

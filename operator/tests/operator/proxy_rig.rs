@@ -8,9 +8,9 @@ use kube::runtime::controller::Action;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use waybill_operator::Scope;
-use waybill_operator::admin::InForce;
+use waybill_operator::admin::EffectiveConfig;
 use waybill_operator::hash;
-use waybill_operator::reconcile::{ApiError, Context, Proxies, reconcile_proxy, sweep};
+use waybill_operator::reconcile::{ApiError, Context, ProxyContext, reconcile_proxy, sweep};
 
 use crate::rig::Rig;
 
@@ -19,7 +19,7 @@ pub(crate) const PROXIES: &str = "proxies";
 pub(crate) struct ProxyRig {
     pub(crate) rig: Rig,
     /// What sidecars say at these addresses; at others nobody is.
-    pub(crate) in_force: Arc<Mutex<BTreeMap<String, InForce>>>,
+    pub(crate) effective: Arc<Mutex<BTreeMap<String, EffectiveConfig>>>,
     pub(crate) scope: Scope,
 }
 
@@ -28,16 +28,16 @@ impl ProxyRig {
     pub(crate) fn new() -> Self {
         Self {
             rig: Rig::new(["one:1", "two:2", "three:3"]),
-            in_force: Arc::default(),
+            effective: Arc::default(),
             scope: Scope::Cluster,
         }
     }
 
     pub(crate) fn context(&self) -> Context {
-        let in_force = self.in_force.clone();
+        let effective = self.effective.clone();
         let mut context = self.rig.context();
         context.configuration = Arc::new(move |address| {
-            let said = in_force
+            let said = effective
                 .lock()
                 .get(&address)
                 .cloned()
@@ -58,7 +58,7 @@ impl ProxyRig {
     }
 
     pub(crate) async fn try_reconcile(&self) -> Result<Action, ApiError> {
-        let proxies = Proxies { context: self.context(), scope: self.scope.clone() };
+        let proxies = ProxyContext { context: self.context(), scope: self.scope.clone() };
         reconcile_proxy(Arc::new(self.rig.api.typed(PROXIES, "edge")), Arc::new(proxies)).await
     }
 
@@ -75,8 +75,8 @@ impl ProxyRig {
     }
 
     /// The reason of the condition that holds, and its message.
-    pub(crate) fn told(&self) -> (String, String) {
-        let (_condition, reason, message) = self.rig.told(PROXIES, "edge");
+    pub(crate) fn reported(&self) -> (String, String) {
+        let (_condition, reason, message) = self.rig.reported(PROXIES, "edge");
         (format!("{reason:?}"), message)
     }
 
@@ -123,12 +123,12 @@ impl ProxyRig {
 
     /// The sidecar at this address has this configuration in force.
     pub(crate) fn says(&self, address: &str, text: &str) {
-        let in_force = InForce { hash: hash::of(text), error: None, needs_restart: Vec::new() };
-        self.in_force.lock().insert(address.to_owned(), in_force);
+        let effective = EffectiveConfig { hash: hash::of(text), error: None, needs_restart: Vec::new() };
+        self.effective.lock().insert(address.to_owned(), effective);
     }
 
     /// Nothing is written, whatever happens next.
-    pub(crate) async fn silent(&self) {
+    pub(crate) async fn assert_no_writes(&self) {
         let (writes, events) = (self.rig.api.writes().len(), self.rig.api.events().len());
         self.reconcile().await;
         assert_eq!(self.rig.api.writes()[writes..], [] as [&str; 0]);

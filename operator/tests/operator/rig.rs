@@ -13,15 +13,15 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use waybill_broker::{Broker, BrokerConfig, Peer};
 use waybill_operator::Scope;
-use waybill_operator::admin::{Hanging, Limits};
+use waybill_operator::admin::{UnresponsiveBrokers, Limits};
 use waybill_operator::api::{
     AppliedStatus, Condition, ConditionType, ConsumerGroup, ImagePullPolicy, Reason, Topic,
 };
-use waybill_operator::leadership_fence::Term;
+use waybill_operator::leadership_fence::LeadershipFence;
 use waybill_operator::manifests::{Images, Policies};
 use waybill_operator::metrics::Metrics;
 use waybill_operator::reconcile::{
-    ApiError, Context, Deleting, Events, Kind, OnBrokers, Pace, Rollouts, UnwrittenUsers,
+    ApiError, Context, PendingDeletions, Events, KindContext, BrokerResource, Intervals, Rollouts, UnwrittenUsers,
     count_groups, reconcile, reconcile_broker,
 };
 use waybill_ops::clock::ManualClock;
@@ -30,7 +30,7 @@ use waybill_protocol::remoting::{
     self, Command, SendMessageRequestHeader, SubscriptionGroupConfig, TopicConfig,
 };
 
-use crate::cluster::{Cluster, Sick};
+use crate::cluster::{Cluster, SharedPodFaults};
 use crate::fake_api::FakeApi;
 
 pub(crate) const START_MS: i64 = 1_800_000_000_000;
@@ -175,7 +175,7 @@ pub(crate) async fn answer_all(answer: impl Fn(&Command) -> Command + Send + 'st
 }
 
 /// An address where nobody is.
-pub(crate) async fn nobody() -> String {
+pub(crate) async fn unused_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     listener.local_addr().expect("an address").to_string()
 }
@@ -184,8 +184,8 @@ pub(crate) struct Rig {
     pub(crate) clock: Arc<ManualClock>,
     pub(crate) api: FakeApi,
     pub(crate) addresses: Arc<Mutex<Vec<String>>>,
-    pub(crate) sick: Sick,
-    pub(crate) deleting: Deleting,
+    pub(crate) pod_faults: SharedPodFaults,
+    pub(crate) pending_deletions: PendingDeletions,
     pub(crate) unwritten_users: UnwrittenUsers,
     pub(crate) rollouts: Rollouts,
     /// The image of brokers whose resource names none.
@@ -202,8 +202,8 @@ impl Rig {
             api: FakeApi::new(clock.clone()),
             clock,
             addresses: Arc::default(),
-            sick: Sick::default(),
-            deleting: Deleting::default(),
+            pod_faults: SharedPodFaults::default(),
+            pending_deletions: PendingDeletions::default(),
             unwritten_users: UnwrittenUsers::default(),
             rollouts: Rollouts::default(),
             broker_image: "waybill-broker:1".to_owned(),
@@ -227,11 +227,11 @@ impl Rig {
             client,
             clock: self.clock.clone(),
             limits: Limits::default(),
-            hanging: Hanging::default(),
-            deleting: self.deleting.clone(),
+            unresponsive: UnresponsiveBrokers::default(),
+            pending_deletions: self.pending_deletions.clone(),
             unwritten_users: self.unwritten_users.clone(),
             rollouts: self.rollouts.clone(),
-            term: Term::default(),
+            fence: LeadershipFence::default(),
             address: Arc::new(move |_broker, number| {
                 let number = usize::try_from(number).expect("a number");
                 addresses.lock().get(number).cloned().unwrap_or_else(|| "127.0.0.1:1".to_owned())
@@ -247,17 +247,17 @@ impl Rig {
             metrics: Metrics::default(),
             scope: Scope::Cluster,
             policies: self.policies.clone(),
-            pace: Pace {
-                settling: Duration::from_millis(1),
+            intervals: Intervals {
+                drain_recheck: Duration::from_millis(1),
                 leaving: Duration::ZERO,
-                ..Pace::default()
+                ..Intervals::default()
             },
         }
     }
 
     /// The rest of Kubernetes, as far as pods go.
     pub(crate) fn cluster(&self) -> Cluster {
-        Cluster { api: self.api.clone(), sick: self.sick.clone() }
+        Cluster { api: self.api.clone(), pod_faults: self.pod_faults.clone() }
     }
 
     /// One reconciliation of the Broker "main".
@@ -275,7 +275,7 @@ impl Rig {
         for _round in 0..20 {
             let writes = self.api.writes().len();
             let next = self.broker().await;
-            if !self.cluster().acts() && self.api.writes().len() == writes {
+            if !self.cluster().step() && self.api.writes().len() == writes {
                 return next;
             }
         }
@@ -285,25 +285,25 @@ impl Rig {
     /// One reconciliation, as the controller would do it.
     pub(crate) async fn reconcile<K>(&self, plural: &str, name: &str) -> Result<Action, ApiError>
     where
-        K: OnBrokers,
+        K: BrokerResource,
     {
         self.reconcile_this(self.api.typed::<K>(plural, name)).await
     }
 
     /// One of a resource as it was read at some time.
-    pub(crate) async fn reconcile_this<K: OnBrokers>(&self, object: K) -> Result<Action, ApiError> {
+    pub(crate) async fn reconcile_this<K: BrokerResource>(&self, object: K) -> Result<Action, ApiError> {
         reconcile(Arc::new(object), Arc::new(self.kind())).await
     }
 
     /// What reconciliations of a kind know.
-    fn kind<K: OnBrokers>(&self) -> Kind<K> {
+    fn kind<K: BrokerResource>(&self) -> KindContext<K> {
         let (known, mut writer) = reflector::store();
         let plural = K::plural(&());
         for object in self.api.all(&plural) {
             let object: K = serde_json::from_value(object).expect("its type");
             writer.apply_watcher_event(&watcher::Event::Apply(object));
         }
-        Kind { context: self.context(), known }
+        KindContext { context: self.context(), known }
     }
 
     /// Counts once what groups have before them.
@@ -325,7 +325,7 @@ impl Rig {
     }
 
     /// Which condition holds, and why. Of a Proxy or Broker another one may hold beside `Ready`, and is the one that is told.
-    pub(crate) fn told(&self, plural: &str, name: &str) -> (ConditionType, Reason, String) {
+    pub(crate) fn reported(&self, plural: &str, name: &str) -> (ConditionType, Reason, String) {
         let status = &self.api.get(plural, name).expect("it is there")["status"];
         let conditions: Vec<Condition> =
             serde_json::from_value(status["conditions"].clone()).expect("conditions");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use waybill_operator::manifests::users::USERS_FILE;
-use waybill_operator::reconcile::{Proxies, reconcile_proxy_users};
+use waybill_operator::reconcile::{ProxyContext, reconcile_proxy_users};
 use waybill_operator::webhook::answer;
 use waybill_ops::access;
 
@@ -21,11 +21,11 @@ fn spec(namespaces: Value, share: bool) -> Value {
 }
 
 /// The Proxy "edge" in the namespace "default", with its users.
-struct Shared {
+struct SharedUsersRig {
     rig: ProxyRig,
 }
 
-impl Shared {
+impl SharedUsersRig {
     async fn new() -> Self {
         let shared = Self { rig: ProxyRig::new() };
         shared.user("alice");
@@ -45,7 +45,7 @@ impl Shared {
 
     /// What the controller of the users does.
     async fn write(&self) {
-        let proxies = Proxies { context: self.rig.context(), scope: self.rig.scope.clone() };
+        let proxies = ProxyContext { context: self.rig.context(), scope: self.rig.scope.clone() };
         let proxy = Arc::new(self.rig.rig.api.typed(PROXIES, "edge"));
         reconcile_proxy_users(proxy, Arc::new(proxies)).await.expect("the API server is well");
     }
@@ -80,7 +80,7 @@ impl Shared {
 
 #[tokio::test]
 async fn users_are_there_before_the_pod_and_follow_those_of_the_proxy() {
-    let shared = Shared::new().await;
+    let shared = SharedUsersRig::new().await;
     assert_eq!(shared.made("secrets", "shop"), None, "nobody needs them yet");
     let (admitted, warnings) = shared.ask("shop").await;
     assert_eq!(warnings, [] as [String; 0]);
@@ -106,11 +106,11 @@ async fn users_are_there_before_the_pod_and_follow_those_of_the_proxy() {
     shared.user("bob");
     shared.write().await;
     assert_eq!(shared.known().as_deref(), Some(&["alice".to_owned(), "bob".to_owned()][..]));
-    let told = shared.rig.rig.api.get_in("shop", "pods", "app-1").expect("it is there");
+    let reported = shared.rig.rig.api.get_in("shop", "pods", "app-1").expect("it is there");
     let version =
         &shared.made("secrets", "shop").expect("it is there")["metadata"]["resourceVersion"];
     assert_eq!(
-        &told["metadata"]["annotations"]["waybill.dev/users"], version,
+        &reported["metadata"]["annotations"]["waybill.dev/users"], version,
         "its kubelet looks at once"
     );
     let writes = shared.rig.rig.api.writes().len();
@@ -121,7 +121,7 @@ async fn users_are_there_before_the_pod_and_follow_those_of_the_proxy() {
 
 #[tokio::test]
 async fn a_proxy_that_does_not_share_them_gives_them_to_nobody() {
-    let shared = Shared::new().await;
+    let shared = SharedUsersRig::new().await;
     let (_, warnings) = shared.ask("bank").await;
     assert!(warnings[0].contains("does not have bank"), "{warnings:?}");
     shared.ask("shop").await;
@@ -148,7 +148,7 @@ async fn a_proxy_that_does_not_share_them_gives_them_to_nobody() {
 
 #[tokio::test]
 async fn a_secret_of_somebody_else_is_not_touched() {
-    let shared = Shared::new().await;
+    let shared = SharedUsersRig::new().await;
     let theirs = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": NAME, "namespace": "shop" }, "data": {} });
     shared.rig.rig.api.put_whole(&theirs);
     let (admitted, warnings) = shared.ask("shop").await;
@@ -164,7 +164,7 @@ async fn a_secret_of_somebody_else_is_not_touched() {
 
 #[tokio::test]
 async fn a_namespace_that_takes_no_secret_holds_up_no_other() {
-    let shared = Shared::new().await;
+    let shared = SharedUsersRig::new().await;
     shared.rig.put(spec(json!(["bank", "shop"]), true));
     for namespace in ["bank", "shop"] {
         assert_eq!(shared.ask(namespace).await.1, [] as [String; 0]);
@@ -175,7 +175,7 @@ async fn a_namespace_that_takes_no_secret_holds_up_no_other() {
     shared.write().await;
     assert_eq!(api.faults_left(), 0);
     assert_eq!(shared.known().map(|known| known.len()), Some(2), "the other one has both");
-    let told =
+    let reported =
         |(_, note): &(String, String)| note.contains("Secret bank/waybill-sidecar-edge.default");
-    assert!(api.events().iter().any(told), "{:?}", api.events());
+    assert!(api.events().iter().any(reported), "{:?}", api.events());
 }

@@ -70,7 +70,7 @@ async fn brokers_have_the_certificate_and_are_said_to_speak_tls_once_all_do() {
     put_broker(&rig, 2, json!({ "secretName": "cert" }));
     rig.broker().await;
     assert!(!speaks_tls(&rig), "no pod has it yet");
-    assert!(rig.cluster().acts());
+    assert!(rig.cluster().step());
     rig.broker().await;
     assert!(!speaks_tls(&rig), "one pod has it");
     rig.settle().await;
@@ -99,7 +99,7 @@ async fn brokers_have_the_certificate_and_are_said_to_speak_tls_once_all_do() {
     assert_eq!((&config()["tlsServerMode"], template()), (&json!("enforcing"), before));
     rig.api.edit("brokers", "main", |broker| broker["spec"]["image"] = json!("waybill-broker:2"));
     rig.broker().await;
-    assert_eq!(rig.told("brokers", "main").1, Reason::RollingOut);
+    assert_eq!(rig.reported("brokers", "main").1, Reason::RollingOut);
     assert!(speaks_tls(&rig));
 
     put_broker(&rig, 2, Value::Null);
@@ -117,36 +117,36 @@ async fn the_operator_speaks_tls_with_brokers_and_believes_only_whom_the_authori
     let rig = Rig::new([broker.address.as_str()]);
     put_broker(&rig, 1, json!({ "secretName": "cert" }));
     rig.api.put(&topic("orders", json!({})));
-    let told = async || {
+    let reported = async || {
         rig.topic("orders").await;
-        let (_, reason, message) = rig.told(TOPICS, "orders");
+        let (_, reason, message) = rig.reported(TOPICS, "orders");
         (reason, message)
     };
     assert_eq!(
-        told().await.0,
+        reported().await.0,
         Reason::BrokerUnreachable,
         "it is not said to speak TLS, and speaks nothing else"
     );
 
     set_speaks_tls(&rig);
-    let (reason, message) = told().await;
+    let (reason, message) = reported().await;
     assert_eq!(reason, Reason::BrokerUnreachable);
     assert!(message.contains("there is no Secret cert"), "{message}");
 
     put_secret(&rig, Some(&certificate().0));
-    let (reason, message) = told().await;
+    let (reason, message) = reported().await;
     assert_eq!(reason, Reason::BrokerUnreachable);
     assert!(message.contains("certificate"), "{message}");
     put_secret(&rig, Some("no certificate"));
-    assert!(told().await.1.contains("ca.crt of the Secret cert"));
+    assert!(reported().await.1.contains("ca.crt of the Secret cert"));
     assert!(broker.topic("orders").is_none());
 
     put_secret(&rig, Some(&authority));
-    assert_eq!(told().await.0, Reason::Applied);
+    assert_eq!(reported().await.0, Reason::Applied);
     assert!(broker.topic("orders").is_some());
     put_secret(&rig, None);
     broker.set_queues("orders", 3).await;
-    assert_eq!(told().await.0, Reason::Applied, "without an authority every broker is believed");
+    assert_eq!(reported().await.0, Reason::Applied, "without an authority every broker is believed");
 }
 
 #[tokio::test]
@@ -183,7 +183,7 @@ async fn sidecars_follow_the_broker_and_get_its_authority_but_never_its_key() {
     assert_eq!(proxies.made("configmaps")["data"]["broker-ca.crt"], json!(renewed));
     rig.api.delete("secrets", "cert");
     proxies.reconcile().await;
-    let (reason, message) = proxies.told();
+    let (reason, message) = proxies.reported();
     assert_eq!(reason, "InvalidSpec");
     assert!(message.contains("there is no Secret cert"), "{message}");
     assert_eq!(
@@ -204,7 +204,7 @@ async fn what_follows_from_the_broker_cannot_be_said_beside() {
     for (key, value) in [("tlsEnable", json!(true)), ("tlsClientTrustCertPath", json!("/ca.crt"))] {
         proxies.put(json!({ "configuration": { key: value } }));
         proxies.reconcile().await;
-        let (reason, message) = proxies.told();
+        let (reason, message) = proxies.reported();
         assert_eq!(reason, "InvalidSpec");
         assert!(message.contains(key) && message.contains("spec.tls of the Broker"), "{message}");
     }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use waybill_operator::Scope;
 use waybill_operator::api::{ConditionStatus, ConditionType, Proxy, Reason, User, UserStatus};
 use waybill_operator::manifests::users::{USERS_FILE, users_secret};
-use waybill_operator::reconcile::{ApiError, Kind, Proxies, reconcile_proxy_users, reconcile_user};
+use waybill_operator::reconcile::{ApiError, KindContext, ProxyContext, reconcile_proxy_users, reconcile_user};
 use waybill_ops::access;
 
 use crate::fake_api::Fault;
@@ -67,7 +67,7 @@ impl Users {
             ));
         }
         let user: User = self.rig.api.typed(USERS, name);
-        reconcile_user(Arc::new(user), Arc::new(Kind { context: self.rig.context(), known })).await
+        reconcile_user(Arc::new(user), Arc::new(KindContext { context: self.rig.context(), known })).await
     }
 
     async fn user(&self, name: &str) -> Action {
@@ -76,7 +76,7 @@ impl Users {
 
     async fn try_proxy(&self, name: &str) -> Result<Action, ApiError> {
         let proxy: Proxy = self.rig.api.typed(PROXIES, name);
-        let proxies = Proxies { context: self.rig.context(), scope: Scope::Cluster };
+        let proxies = ProxyContext { context: self.rig.context(), scope: Scope::Cluster };
         reconcile_proxy_users(Arc::new(proxy), Arc::new(proxies)).await
     }
 
@@ -121,7 +121,7 @@ impl Users {
         .expect("a status")
     }
 
-    fn told(&self, name: &str) -> (ConditionType, Reason) {
+    fn reported(&self, name: &str) -> (ConditionType, Reason) {
         let status = self.status(name);
         let mut holding =
             status.conditions.iter().filter(|condition| condition.status == ConditionStatus::True);
@@ -144,10 +144,10 @@ async fn a_user_gets_credentials_once_and_its_proxies_know_it() {
         json!({ "permissions": [{ "topic": "orders*", "actions": ["PUB", "SUB"] }, { "group": "shop" }] }),
     ));
     assert_eq!(users.user("shop").await, Action::requeue(Duration::from_secs(1)));
-    assert_eq!(users.told("shop"), (ConditionType::Progressing, Reason::ConfigurationPending));
+    assert_eq!(users.reported("shop"), (ConditionType::Progressing, Reason::ConfigurationPending));
     users.proxy("edge").await;
     users.user("shop").await;
-    assert_eq!(users.told("shop"), (ConditionType::Ready, Reason::Applied));
+    assert_eq!(users.reported("shop"), (ConditionType::Ready, Reason::Applied));
     let status = users.status("shop");
     let said = (
         status.access_key.as_str(),
@@ -176,12 +176,12 @@ async fn a_user_gets_credentials_once_and_its_proxies_know_it() {
     users.settle().await;
     assert_eq!(users.rig.api.writes().len(), before, "what is as it should be is not written");
     assert_eq!(users.secret_key("shop-credentials"), secret_key);
-    let told = format!(
+    let reported = format!(
         "{:?} {}",
         users.rig.api.events(),
         users.rig.api.get(USERS, "shop").expect("it is there")
     );
-    assert!(!told.contains(&secret_key), "no secret is told");
+    assert!(!reported.contains(&secret_key), "no secret is told");
 }
 
 #[tokio::test]
@@ -196,7 +196,7 @@ async fn what_changes_arrives_and_who_is_deleted_is_no_user_any_more() {
 
     users.put(&user("shop", json!({ "enabled": false, "accessKey": "AK1" })));
     users.user("shop").await;
-    assert_eq!(users.told("shop").1, Reason::ConfigurationPending, "the file has it as it was");
+    assert_eq!(users.reported("shop").1, Reason::ConfigurationPending, "the file has it as it was");
     users.settle().await;
     let file = users.file("edge").expect("a file");
     assert_eq!(
@@ -204,7 +204,7 @@ async fn what_changes_arrives_and_who_is_deleted_is_no_user_any_more() {
         (&json!("AK1"), &json!(false))
     );
     assert_ne!(file["revision"], revision);
-    assert_eq!(users.told("shop").1, Reason::Applied);
+    assert_eq!(users.reported("shop").1, Reason::Applied);
 
     users.rig.api.delete(USERS, "shop");
     assert!(users.rig.api.get(USERS, "shop").is_none(), "nothing holds it back");
@@ -218,7 +218,7 @@ async fn a_given_secret_is_used_and_followed() {
     users.put(&proxy("edge", true));
     users.put(&user("shop", json!({ "secretRef": { "name": "mine" } })));
     users.settle().await;
-    assert_eq!(users.told("shop"), (ConditionType::Degraded, Reason::CredentialsMissing));
+    assert_eq!(users.reported("shop"), (ConditionType::Degraded, Reason::CredentialsMissing));
     assert_eq!(users.access_keys("edge"), Vec::<String>::new());
     assert!(users.rig.api.get(SECRETS, "mine").is_none(), "it is for somebody else to make");
 
@@ -231,7 +231,7 @@ async fn a_given_secret_is_used_and_followed() {
             }
         }
         users.settle().await;
-        assert_eq!(users.told("shop"), (ConditionType::Ready, Reason::Applied));
+        assert_eq!(users.reported("shop"), (ConditionType::Ready, Reason::Applied));
         assert_eq!(users.file("edge").expect("a file")["users"][0]["secretKey"], json!(secret_key));
     }
 }
@@ -254,7 +254,7 @@ async fn users_are_for_the_proxies_that_they_name() {
     assert_eq!(users.access_keys("far"), Vec::<String>::new());
     assert!(users.file("open").is_none(), "it does not ask");
     assert_eq!((users.status("all").proxies, users.status("one").proxies), (2, 1));
-    assert_eq!(users.told("none"), (ConditionType::Degraded, Reason::ProxyNotFound));
+    assert_eq!(users.reported("none"), (ConditionType::Degraded, Reason::ProxyNotFound));
 }
 
 #[tokio::test]
@@ -264,8 +264,8 @@ async fn an_access_key_belongs_to_the_older_user() {
     users.put(&user("first", json!({ "accessKey": "AK" })));
     users.put(&user("second", json!({ "accessKey": "AK", "superUser": true })));
     users.settle().await;
-    assert_eq!(users.told("first"), (ConditionType::Ready, Reason::Applied));
-    assert_eq!(users.told("second"), (ConditionType::Degraded, Reason::NameConflict));
+    assert_eq!(users.reported("first"), (ConditionType::Ready, Reason::Applied));
+    assert_eq!(users.reported("second"), (ConditionType::Degraded, Reason::NameConflict));
     assert_eq!(users.file("edge").expect("a file")["users"].as_array().expect("users").len(), 1);
     assert_eq!(users.file("edge").expect("a file")["users"][0]["superUser"], json!(false));
     users.rig.api.delete(USERS, "first");
@@ -299,7 +299,7 @@ async fn who_is_deleted_is_out_also_if_the_secrets_have_lost_their_owners() {
         users.proxy("edge").await;
         assert_eq!(users.access_keys("edge"), ["shop"]);
         users.settle().await;
-        assert_eq!(users.told("shop"), (ConditionType::Ready, Reason::Applied));
+        assert_eq!(users.reported("shop"), (ConditionType::Ready, Reason::Applied));
         assert_eq!(users.secret_key("shop-credentials"), secret_key, "its clients go on");
         for (secret, owner) in [("edge-proxy-users", "Proxy"), ("shop-credentials", "User")] {
             let owners = users.rig.api.get(SECRETS, secret).expect("it is there")["metadata"]["ownerReferences"].clone();
@@ -354,7 +354,7 @@ async fn secrets_of_others_are_not_touched() {
     users.put(&secret("edge-proxy-users", "not ours"));
     users.put(&user("shop", json!({})));
     users.settle().await;
-    assert_eq!(users.told("shop"), (ConditionType::Degraded, Reason::ObjectConflict));
+    assert_eq!(users.reported("shop"), (ConditionType::Degraded, Reason::ObjectConflict));
     assert_eq!(users.secret_key("shop-credentials"), "not ours");
     assert_eq!(users.secret_key("edge-proxy-users"), "not ours");
     assert!(
@@ -375,7 +375,7 @@ async fn what_sidecars_would_not_take_does_not_reach_them() {
     // As if the definition of the kind were an older one.
     users.put(&user("bad", json!({ "permissions": [{ "topic": "a*b", "actions": ["PUB"] }] })));
     users.settle().await;
-    assert_eq!(users.told("bad"), (ConditionType::Degraded, Reason::InvalidSpec));
+    assert_eq!(users.reported("bad"), (ConditionType::Degraded, Reason::InvalidSpec));
     assert_eq!(users.access_keys("edge"), ["good"]);
 }
 
@@ -434,7 +434,7 @@ async fn a_secret_that_the_operator_may_not_read_holds_up_no_other_user() {
     assert_eq!(users.proxy("edge").await, Action::requeue(Duration::from_secs(60)));
     for (name, applied) in [("shop", 1), ("never", 0)] {
         assert_eq!(
-            users.told(name),
+            users.reported(name),
             (ConditionType::Degraded, Reason::CredentialsMissing),
             "{name}"
         );
@@ -442,7 +442,7 @@ async fn a_secret_that_the_operator_may_not_read_holds_up_no_other_user() {
         let message = users.status(name).conditions[0].message.clone();
         assert!(message.starts_with("the Secret mine cannot be read: "), "{message}");
     }
-    assert_eq!(users.told("later"), (ConditionType::Ready, Reason::Applied));
+    assert_eq!(users.reported("later"), (ConditionType::Ready, Reason::Applied));
 
     // Its key is that of the Secret that it names, and of nobody before it.
     users.put(&user("shop", json!({ "secretRef": { "name": "another" } })));
@@ -477,7 +477,7 @@ async fn a_user_without_a_secret_to_be_had_keeps_no_other_from_its_proxies() {
     );
     for name in ["blank", "query", "path", &"long".repeat(61)] {
         assert_eq!(
-            users.told(name),
+            users.reported(name),
             (ConditionType::Degraded, Reason::CredentialsMissing),
             "{name}"
         );
@@ -487,5 +487,5 @@ async fn a_user_without_a_secret_to_be_had_keeps_no_other_from_its_proxies() {
     users.proxy("edge").await;
     users.user("quota").await;
     assert_eq!(users.access_keys("edge"), Vec::<String>::new(), "its old secret key is void");
-    assert_eq!(users.told("quota"), (ConditionType::Degraded, Reason::CredentialsMissing));
+    assert_eq!(users.reported("quota"), (ConditionType::Degraded, Reason::CredentialsMissing));
 }

@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 use waybill_operator::reconcile::Context;
-use waybill_operator::webhook::{Source, Webhook, keep, serve};
+use waybill_operator::webhook::{Source, Webhook, reconcile_certificates, serve};
 use waybill_ops::clock::{Clock, SystemClock};
 
 use crate::injection::{admitted, pod, review};
@@ -138,7 +138,7 @@ async fn the_api_server_gets_its_answers_by_https_from_an_authority_that_it_was_
     rig.rig.api.put_whole(&configuration());
     let server = Server::start(&rig, Source::Own).await;
     let kept = webhook(Source::Own);
-    keep(&rig.context(), &kept).await.expect("certificates");
+    reconcile_certificates(&rig.context(), &kept).await.expect("certificates");
     server.until_ready().await;
     let entries = rig
         .rig
@@ -177,11 +177,11 @@ async fn the_api_server_gets_its_answers_by_https_from_an_authority_that_it_was_
 
     // All is well: nothing is written.
     let writes = rig.rig.api.writes().len();
-    keep(&rig.context(), &kept).await.expect("certificates");
+    reconcile_certificates(&rig.context(), &kept).await.expect("certificates");
     assert_eq!(rig.rig.api.writes().len(), writes);
     // What was lost comes back.
     rig.rig.api.put_whole(&configuration());
-    keep(&rig.context(), &kept).await.expect("certificates");
+    reconcile_certificates(&rig.context(), &kept).await.expect("certificates");
     let entries = rig
         .rig
         .api
@@ -190,7 +190,7 @@ async fn the_api_server_gets_its_answers_by_https_from_an_authority_that_it_was_
         .clone();
     assert_eq!(entries[0]["clientConfig"]["caBundle"], STANDARD.encode(&bundle));
     rig.rig.api.delete("secrets", "waybill-operator-webhook");
-    keep(&rig.context(), &kept).await.expect("certificates");
+    reconcile_certificates(&rig.context(), &kept).await.expect("certificates");
     let entries = rig
         .rig
         .api
@@ -225,7 +225,7 @@ async fn certificates_that_somebody_else_makes_are_served() {
 async fn told_to_stop_it_answers_until_nobody_is_sent_to_it_any_more_and_keeps_no_connection() {
     let rig = ProxyRig::new();
     let mut context = rig.context();
-    context.pace.leaving = Duration::from_secs(3_600);
+    context.intervals.leaving = Duration::from_secs(3_600);
     let made = rcgen::generate_simple_self_signed(["waybill-operator.default.svc".to_owned()])
         .expect("a certificate");
     let directory = tempfile::tempdir().expect("a directory");

@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
-use waybill_operator::webhook::{Source, keep};
+use waybill_operator::webhook::{Source, reconcile_certificates};
 use waybill_ops::clock::{Clock, SystemClock};
 
 use crate::injection::{plain, review};
@@ -16,7 +16,7 @@ async fn serving(rig: &ProxyRig) -> (Server, String) {
     rig.put(json!({}));
     rig.rig.api.put_whole(&configuration());
     let server = Server::start(rig, Source::Own).await;
-    keep(&rig.context(), &webhook(Source::Own)).await.expect("certificates");
+    reconcile_certificates(&rig.context(), &webhook(Source::Own)).await.expect("certificates");
     server.until_ready().await;
     let entries =
         rig.rig.api.get("mutatingwebhookconfigurations", "waybill-system").expect("it is there");
@@ -60,11 +60,11 @@ async fn what_somebody_broke_in_the_secret_is_put_back() {
         rig.rig.api.edit("secrets", "waybill-operator-webhook", |secret| {
             secret["data"][key] = json!(STANDARD.encode("broken"))
         });
-        keep(&rig.context(), &webhook(Source::Own)).await.expect("certificates");
+        reconcile_certificates(&rig.context(), &webhook(Source::Own)).await.expect("certificates");
         assert_eq!(secret(), before, "{key}");
     }
     let writes = rig.rig.api.writes().len();
-    keep(&rig.context(), &webhook(Source::Own)).await.expect("certificates");
+    reconcile_certificates(&rig.context(), &webhook(Source::Own)).await.expect("certificates");
     assert_eq!(rig.rig.api.writes().len(), writes);
     assert_eq!(ask(server.port, &bundle, "/other", "").await.expect("an answer").0, 404);
     server.stop().await;

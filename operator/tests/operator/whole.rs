@@ -12,13 +12,13 @@ use waybill_operator::{Scope, run};
 use crate::fake_api::{FakeApi, Fault};
 use crate::rig::{GROUPS, Rig, TOPICS, TestBroker, broker, group, topic};
 
-struct Running {
+struct RunningOperator {
     rig: Arc<Rig>,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
-impl Running {
+impl RunningOperator {
     fn start(rig: Rig, scope: Scope) -> Self {
         let stop = CancellationToken::new();
         let task = tokio::spawn(run(scope, rig.context(), stop.clone()));
@@ -48,7 +48,7 @@ async fn topics_and_groups_that_come_while_it_runs_get_to_all_brokers_and_to_new
     let rig = Rig::new([one.address.as_str(), &two.address]);
     rig.scale(1);
     rig.api.put(&topic("early", json!({})));
-    let operator = Running::start(rig, Scope::Cluster);
+    let operator = RunningOperator::start(rig, Scope::Cluster);
     operator.until_applied(TOPICS, "early", 1).await;
     operator.rig.api.put(&topic("late", json!({ "deletionPolicy": "Delete" })));
     operator.rig.api.put(&group("billing", json!({})));
@@ -71,7 +71,7 @@ async fn topics_and_groups_that_come_while_it_runs_get_to_all_brokers_and_to_new
 #[tokio::test]
 async fn it_sees_what_happened_while_its_watches_were_lost() {
     let broker = TestBroker::start().await;
-    let operator = Running::start(Rig::new([broker.address.as_str()]), Scope::Cluster);
+    let operator = RunningOperator::start(Rig::new([broker.address.as_str()]), Scope::Cluster);
     operator.rig.api.put(&topic("one", json!({})));
     operator.until_applied(TOPICS, "one", 1).await;
     for code in [410, 429, 500] {
@@ -89,14 +89,14 @@ async fn a_resource_that_this_version_cannot_read_says_so_and_holds_up_no_other(
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     rig.api.put(&topic("newer", json!({ "messageType": "OF_TOMORROW" })));
-    let operator = Running::start(rig, Scope::Cluster);
+    let operator = RunningOperator::start(rig, Scope::Cluster);
     operator.rig.api.put(&topic("one", json!({})));
     operator.until_applied(TOPICS, "one", 1).await;
     let says = |api: &FakeApi| {
         api.get(TOPICS, "newer").is_some_and(|it| it["status"]["conditions"][2]["status"] == "True")
     };
     operator.rig.api.until("it says so", says).await;
-    let (_, reason, message) = operator.rig.told(TOPICS, "newer");
+    let (_, reason, message) = operator.rig.reported(TOPICS, "newer");
     assert!(reason == Reason::InvalidSpec && message.contains("OF_TOMORROW"), "{message}");
     // One that was read before is not deleted on the brokers because it cannot be read any more.
     operator
@@ -122,7 +122,7 @@ async fn it_ends_when_it_is_told_to_also_if_it_never_got_a_list() {
     let rig = Rig::new([]);
     rig.api.fail(Fault { method: "GET", path: "/topics", code: 500, times: 1_000_000 });
     let (stop, mut context) = (CancellationToken::new(), rig.context());
-    context.pace.stopping = Duration::from_millis(1);
+    context.intervals.stopping = Duration::from_millis(1);
     let task = tokio::spawn(run(Scope::Cluster, context, stop.clone()));
     rig.api.until_faulty().await;
     stop.cancel();
@@ -139,7 +139,7 @@ async fn of_other_namespaces_it_knows_nothing() {
     let mut theirs = broker("main", 1);
     theirs["metadata"]["namespace"] = json!("elsewhere");
     rig.api.put(&theirs);
-    let operator = Running::start(rig, Scope::Namespaces(vec!["default".to_owned()]));
+    let operator = RunningOperator::start(rig, Scope::Namespaces(vec!["default".to_owned()]));
     operator.rig.api.put(&topic("mine", json!({})));
     operator.until_applied(TOPICS, "mine", 1).await;
     operator.stop().await;

@@ -104,7 +104,7 @@ impl State {
         let kind = if before.is_some() { "MODIFIED" } else { "ADDED" };
         self.record(kind, key.clone(), &mut object);
         self.objects.insert(key.clone(), object.clone());
-        self.let_go(&key);
+        self.finish_deletion(&key);
         object
     }
 
@@ -147,16 +147,16 @@ impl State {
             self.record("MODIFIED", key.clone(), &mut object);
             self.objects.insert(key.clone(), object.clone());
         }
-        self.let_go(key);
+        self.finish_deletion(key);
         Some(object)
     }
 
     /// What is to be deleted goes when nobody holds it back.
-    fn let_go(&mut self, key: &Key) {
+    fn finish_deletion(&mut self, key: &Key) {
         let Some(object) = self.objects.get(key) else { return };
         let meta = &object["metadata"];
-        let held = meta["finalizers"].as_array().is_some_and(|finalizers| !finalizers.is_empty());
-        if !meta["deletionTimestamp"].is_null() && !held {
+        let leased = meta["finalizers"].as_array().is_some_and(|finalizers| !finalizers.is_empty());
+        if !meta["deletionTimestamp"].is_null() && !leased {
             let mut object = self.objects.remove(key).expect("it is there");
             self.applied.retain(|(of, _, _), _| of != key);
             self.record("DELETED", key.clone(), &mut object);
