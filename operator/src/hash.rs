@@ -1,6 +1,6 @@
-//! Short hashes of what was applied, the same in every version and on every machine.
+//! Short hashes of applied content, stable across versions and machines.
 
-/// FNV-1a, 64 bits, as 16 hexadecimal digits: tells changes apart, and keeps no secrets.
+/// Returns the 64-bit FNV-1a hash as 16 hex digits. Detects changes; not cryptographic.
 #[must_use]
 pub fn of(text: &str) -> String {
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {

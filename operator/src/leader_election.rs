@@ -1,5 +1,7 @@
-//! Which of several operators works: the one whose name is in a Lease. The others watch it, and one of them takes its place when it
-//! gives the Lease up, or has not renewed it for as long as it lasts.
+//! Leader election through a Kubernetes Lease.
+//!
+//! Only the holder reconciles. The other operators poll the Lease, and one takes over when it is
+//! released or expires.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,14 +23,14 @@ use crate::leadership_fence::{RenewalAttempt, LeadershipFence};
 /// The name of the Lease.
 pub const LEASE: &str = "waybill-operator";
 
-/// How long things take.
+/// The timing of an election.
 #[derive(Debug, Clone, Copy)]
 pub struct Timing {
-    /// A Lease that was not renewed for so long is free.
+    /// A Lease expires when it has not been renewed for this long.
     pub duration: Duration,
-    /// From one renewal to the next. A third of the above lets two of them fail.
+    /// Interval between renewals. A third of `duration` tolerates two failures.
     pub renew: Duration,
-    /// From one look at somebody else's Lease to the next.
+    /// Interval between checks of another operator's Lease.
     pub poll: Duration,
 }
 
@@ -42,12 +44,12 @@ impl Default for Timing {
     }
 }
 
-/// Somebody else leads now, or the API server could not be reached for so long that somebody else may.
+/// Another operator took over, or may have, because the API server was unreachable for too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("another operator leads, or may lead, now")]
 pub struct LeadershipLost;
 
-/// A candidate.
+/// One operator's part in the election.
 pub struct Election {
     api: Api<Lease>,
     identity: String,
@@ -62,19 +64,22 @@ impl std::fmt::Debug for Election {
     }
 }
 
-/// The Lease as it was seen last, and since when it is so. Clocks of other machines are not believed.
+/// The last observed version of the Lease and when it first appeared. The time is local, because
+/// other machines' clocks are not trusted.
 type ObservedLease = Option<(String, Instant)>;
 
 enum LeaseOwner {
-    /// It is ours.
+    /// This operator holds the Lease.
     Ours,
-    /// It is this one's.
+    /// The named operator holds the Lease.
     Theirs(String),
 }
 
 impl Election {
-    /// A candidate of this name for the Lease in `namespace`. Two that run at once never have the same name; one that was started again
-    /// in the same place should have the one from before, and goes on at once.
+    /// Creates a candidate for the Lease in `namespace`.
+    ///
+    /// `identity` must be unique among running operators. A restarted operator should reuse its
+    /// identity, so that it resumes at once.
     #[must_use]
     pub fn new(
         client: Client,
@@ -87,17 +92,19 @@ impl Election {
         Self { api: Api::namespaced(client, namespace), identity, clock, timing, fence }
     }
 
-    /// For how long this one certainly leads.
+    /// Returns the fence that tracks this candidate's leadership.
     #[must_use]
     pub fn fence(&self) -> LeadershipFence {
         self.fence.clone()
     }
 
-    /// Waits for the Lease, does `work` while it holds it, and gives it up afterwards. `work` is given a token that is cancelled with
-    /// `stop`, and is dropped where it stands if the Lease is lost.
+    /// Acquires the Lease, runs `work`, then releases the Lease.
+    ///
+    /// `work` gets a token that is cancelled with `stop`. If the Lease is lost, `work` is dropped
+    /// at once.
     ///
     /// # Errors
-    /// [`Lost`].
+    /// [`LeadershipLost`].
     pub async fn lead<F, W>(self, stop: &CancellationToken, work: F) -> Result<(), LeadershipLost>
     where
         F: FnOnce(CancellationToken) -> W,
@@ -130,7 +137,7 @@ impl Election {
                 Ok(Err(error)) => warn!(%error, "the lease could not be renewed"),
                 Err(_elapsed) => warn!("the lease could not be renewed in time"),
             }
-            // With what the next renewal may take, it would be too late to notice then.
+            // The Lease could expire before the next renewal completes.
             if renewed.elapsed() + self.timing.renew >= self.timing.duration {
                 return Err(LeadershipLost);
             }
@@ -140,7 +147,7 @@ impl Election {
         Ok(())
     }
 
-    /// When the Lease was asked for that is ours now.
+    /// Waits for the Lease and returns the attempt that acquired it.
     async fn acquire(&self, seen: &mut ObservedLease) -> RenewalAttempt {
         let mut known = None;
         loop {
@@ -160,7 +167,7 @@ impl Election {
         }
     }
 
-    /// Takes or renews the Lease if it is ours, free or left behind.
+    /// Acquires or renews the Lease if it is ours, free or expired.
     async fn try_acquire(&self, seen: &mut ObservedLease) -> Result<LeaseOwner, kube::Error> {
         let Some(lease) = self.api.get_opt(LEASE).await? else {
             let new = json!({ "metadata": { "name": LEASE }, "spec": self.spec(true, 0) });
@@ -188,7 +195,7 @@ impl Election {
             return Ok(LeaseOwner::Theirs(holder));
         }
         let transitions = spec.lease_transitions.unwrap_or(0).saturating_add(i32::from(!ours));
-        // The version makes sure that of two that take it only one succeeds.
+        // The resource version lets only one of two competing candidates succeed.
         let patch = json!({ "metadata": { "resourceVersion": version }, "spec": self.spec(!ours, transitions) });
         let params =
             PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
@@ -210,7 +217,7 @@ impl Election {
         spec
     }
 
-    /// So that nobody has to wait for it to run out.
+    /// Releases the Lease, so that a successor need not wait for it to expire.
     async fn release(&self) {
         let release = async {
             let lease = self.api.get(LEASE).await?;

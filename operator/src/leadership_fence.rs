@@ -1,4 +1,4 @@
-//! For how long an operator certainly leads, and a way to the API server that writes only then.
+//! Blocks writes to the API server unless this operator is certain to be the leader.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,11 +12,14 @@ use tokio::time::Instant;
 use tower::service_fn;
 use waybill_ops::clock::Clock;
 
-/// What a request may need on its way to whoever acts on it.
+/// Time allowed for a request to reach its destination.
 const TRANSIT_MARGIN: Duration = Duration::from_secs(1);
 
-/// For how long an operator certainly leads. What it does was decided a moment before; if its process was stopped in between for longer
-/// than the Lease lasts, another leads by then and may have decided otherwise. The default: for ever, where nobody else is to lead.
+/// Tracks how long this operator is certain to be the leader.
+///
+/// A process can be suspended between a decision and its write. If the Lease expires meanwhile,
+/// another leader may have decided differently. The default fence always holds, for use without an
+/// election.
 #[derive(Clone, Default)]
 pub struct LeadershipFence(Option<Arc<FenceState>>);
 
@@ -26,7 +29,7 @@ struct FenceState {
     renewed: Mutex<Option<ClockReading>>,
 }
 
-/// By both clocks: the one may stand still while a machine sleeps, the other may be set.
+/// Both clocks: the monotonic one may stop while a machine sleeps, and the wall clock may be set.
 #[derive(Clone, Copy)]
 struct ClockReading {
     instant: Instant,
@@ -40,32 +43,33 @@ impl fmt::Debug for LeadershipFence {
 }
 
 impl LeadershipFence {
-    /// One that does not hold yet; it holds for `lasts` after each renewal.
+    /// Creates a fence that does not hold yet. It holds for `duration` after each renewal.
     pub(crate) fn new(duration: Duration, clock: Arc<dyn Clock>) -> Self {
         Self(Some(Arc::new(FenceState { clock, duration, renewed: Mutex::default() })))
     }
 
-    /// Asks for a renewal now: [`Term::renewed`] counts from here, since the Lease may be written long before that is heard.
+    /// Marks the start of a renewal. [`Self::record_renewal`] counts from here, because the Lease
+    /// may be written long before the response arrives.
     pub(crate) fn begin_renewal(&self) -> RenewalAttempt {
         let ms = self.0.as_ref().map_or(0, |state| state.clock.now_ms());
         RenewalAttempt(ClockReading { instant: Instant::now(), ms })
     }
 
-    /// The Lease was renewed.
+    /// Records a successful renewal.
     pub(crate) fn record_renewal(&self, attempt: &RenewalAttempt) {
         if let Some(state) = &self.0 {
             *state.renewed.lock() = Some(attempt.0);
         }
     }
 
-    /// It ends now.
+    /// Ends the leadership now.
     pub(crate) fn close(&self) {
         if let Some(state) = &self.0 {
             *state.renewed.lock() = None;
         }
     }
 
-    /// Whether nobody else can lead yet.
+    /// Returns whether no other operator can be the leader yet.
     #[must_use]
     pub fn holds(&self) -> bool {
         let Some(state) = &self.0 else { return true };
@@ -75,7 +79,7 @@ impl LeadershipFence {
         renewed.instant.elapsed().max(by_wall) + TRANSIT_MARGIN < state.duration
     }
 
-    /// The same API server, which is only read from while the term does not hold.
+    /// Wraps `client` so that it is read-only unless the fence holds.
     #[must_use]
     pub fn guard(&self, client: Client) -> Client {
         let (fence, namespace) = (self.clone(), client.default_namespace().to_owned());
@@ -94,11 +98,11 @@ impl LeadershipFence {
     }
 }
 
-/// When a renewal was asked for.
+/// The time at which a renewal started.
 pub(crate) struct RenewalAttempt(ClockReading);
 
 impl RenewalAttempt {
-    /// How long ago.
+    /// Returns the time since the renewal started.
     pub(crate) fn elapsed(&self) -> Duration {
         self.0.instant.elapsed()
     }

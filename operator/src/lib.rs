@@ -1,17 +1,16 @@
-//! The operator: makes the pods of brokers and proxies, and brokers have the topics and consumer groups, that custom resources
-//! describe.
+//! The operator: reconciles custom resources into pods, topics, consumer groups and users.
 //!
 //! - [`api`]: the custom resources
 //! - [`crds`]: their definitions, as files
-//! - [`names`]: the names of things in a cluster
-//! - [`manifests`]: from resources to Kubernetes objects; pure
-//! - [`admin`]: brokers and sidecars, as their own ports show them
-//! - [`reconcile`]: from a resource to what it asks for
-//! - [`webhook`]: a webhook that gives pods their sidecar
-//! - [`leader_election`]: which of several operators works
-//! - [`leadership_fence`]: for how long one certainly does
-//! - [`metrics`]: what is counted
-//! - [`run`]: watches, and one controller for each kind
+//! - [`names`]: object names and ports
+//! - [`manifests`]: builds Kubernetes objects from resources; pure
+//! - [`admin`]: clients for the ports of brokers and sidecars
+//! - [`reconcile`]: moves the observed state towards the desired state
+//! - [`webhook`]: injects sidecars into pods
+//! - [`leader_election`]: picks the active operator
+//! - [`leadership_fence`]: blocks the writes of a former leader
+//! - [`metrics`]: Prometheus metrics
+//! - [`run`]: starts one controller for each kind
 
 #![forbid(unsafe_code)]
 

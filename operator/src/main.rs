@@ -34,18 +34,18 @@ use waybill_ops::clock::SystemClock;
 use waybill_ops::logs::{self, LogFormat};
 use waybill_ops::signal;
 
-/// Pause between two questions which API groups there are.
+/// Delay between attempts to list the API groups.
 const DISCOVERY_RETRY: Duration = Duration::from_secs(2);
-/// Names that are looked up at once; more wait.
+/// Maximum concurrent DNS lookups; further lookups wait.
 const LOOKUPS: usize = 8;
-/// The stack of a thread that looks names up, bytes.
+/// Stack size of a DNS lookup thread, in bytes.
 const LOOKUP_STACK: usize = 256 << 10;
 
-/// Waybill operator: makes what custom resources describe: pods of brokers and proxies, topics, consumer groups.
+/// Waybill operator: manages brokers, proxies, topics and consumer groups from custom resources.
 #[derive(Debug, Parser)]
 #[command(version, about)]
 struct Args {
-    /// Log lines as text or json
+    /// Log format: text or json
     #[arg(long, global = true, default_value_t)]
     log_format: LogFormat,
     #[command(subcommand)]
@@ -54,11 +54,11 @@ struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Look after the resources of a cluster, until SIGTERM
+    /// Reconcile the resources of a cluster until SIGTERM
     Run(Box<RunArgs>),
-    /// Write the definitions of the custom resources, one file each
+    /// Write the custom resource definitions, one file each
     Crds {
-        /// The directory; it must exist
+        /// Output directory, which must exist
         #[arg(long, default_value = "crds")]
         out: PathBuf,
     },
@@ -66,52 +66,53 @@ enum Command {
 
 #[derive(Debug, clap::Args)]
 struct RunArgs {
-    /// Only the resources of this namespace; may be given several times. All namespaces if absent
+    /// Manage only this namespace; repeatable. Defaults to all namespaces
     #[arg(long, value_name = "NAMESPACE")]
     namespace: Vec<String>,
     /// Address and port of /healthz, /readyz and /metrics
     #[arg(long, default_value = "[::]:10925")]
     admin_listen: SocketAddr,
-    /// The image of brokers whose resource names none
+    /// Default image for brokers
     #[arg(long, value_name = "IMAGE", default_value = "")]
     broker_image: String,
-    /// The image of proxies and sidecars whose resource names none
+    /// Default image for proxies and injected sidecars
     #[arg(long, value_name = "IMAGE", default_value = "")]
     sidecar_image: String,
-    /// When images are pulled, where the resource does not say it: Always, IfNotPresent or Never
+    /// Default image pull policy: Always, IfNotPresent or Never
     #[arg(long, value_name = "POLICY", default_value = "IfNotPresent", value_parser = pull_policy)]
     image_pull_policy: ImagePullPolicy,
-    /// A Secret of the pods' namespaces with which images are pulled, where the resource names none; may be given several times
+    /// Default image pull Secret, in each pod's namespace; repeatable
     #[arg(long, value_name = "NAME")]
     image_pull_secret: Vec<String>,
-    /// Who chooses the users that pods run as: operator (65532), cluster, or auto: the cluster where it is OpenShift
+    /// Source of the user ID that pods run as: operator (65532), cluster, or auto (cluster on
+    /// OpenShift)
     #[arg(long, value_name = "WHO", default_value = "auto")]
     pod_users: PodUsers,
-    /// Who may reach brokers and proxies beside those that use them, as JSON: operatorNamespace, namespaces, brokersFrom, proxiesFrom, monitoringFrom. If
-    /// absent, no network policies are made
+    /// Network policy settings as JSON: operatorNamespace, namespaces, brokersFrom, proxiesFrom,
+    /// monitoringFrom. If absent, no network policies are created
     #[arg(long, value_name = "JSON", value_parser = policies)]
     network_policies: Option<Policies>,
-    /// Where the API server asks about new pods, by HTTPS; if absent, no pod gets a sidecar
+    /// HTTPS address of the injection webhook; if absent, no sidecars are injected
     #[arg(long, value_name = "IP:PORT", requires = "webhook_service")]
     webhook_listen: Option<SocketAddr>,
-    /// The Service by which the API server finds that
+    /// The Service through which the API server reaches the webhook
     #[arg(long, value_name = "NAMESPACE/NAME", value_parser = service)]
     webhook_service: Option<(String, String)>,
-    /// The MutatingWebhookConfiguration that is to trust it
+    /// The MutatingWebhookConfiguration that receives the webhook's CA bundle
     #[arg(long, value_name = "NAME")]
     webhook_configuration: Option<String>,
-    /// A directory with tls.crt and tls.key, where somebody else makes them, such as cert-manager
+    /// Directory with an externally managed tls.crt and tls.key, for example from cert-manager
     #[arg(long, value_name = "DIRECTORY")]
     webhook_certificate_dir: Option<PathBuf>,
-    /// Whether only one of several operators works: the one that holds the Lease waybill-operator
+    /// Reconcile only while holding the Lease waybill-operator
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     leader_election: bool,
-    /// Where the Lease is; if absent, the environment variable POD_NAMESPACE says it, else it is in default
+    /// Namespace of the Lease. Defaults to POD_NAMESPACE from the environment, then to default
     #[arg(long, value_name = "NAMESPACE")]
     leader_election_namespace: Option<String>,
 }
 
-/// Who chooses the users that pods run as.
+/// The source of the user ID that pods run as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum PodUsers {
     Auto,
@@ -153,7 +154,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// One thread for everything: it waits for others most of the time. What is looked up in DNS has a few threads of its own.
+/// One thread is enough, because the operator mostly waits. DNS lookups have a few threads of their
+/// own.
 fn runtime() -> std::io::Result<Runtime> {
     Builder::new_current_thread()
         .enable_all()
@@ -169,7 +171,8 @@ async fn start(args: RunArgs) -> Result<(), String> {
         .await
         .map_err(|error| format!("no way to the API server: {error}"))?;
     let mut asked_to_stop = Box::pin(signal::shutdown_requested());
-    // The admin port says that it is ready for as long as the webhook answers: a Service that has no other sends questions here.
+    // The admin port stays ready for as long as the webhook serves: a Service with no other
+    // endpoint still sends requests here.
     let (stop, closed) = (CancellationToken::new(), CancellationToken::new());
     let webhook = webhook(&args)?;
     let can_answer = webhook.as_ref().map(|_| Arc::<AtomicBool>::default());
@@ -282,13 +285,13 @@ async fn start(args: RunArgs) -> Result<(), String> {
     }
 }
 
-/// A client of the API server whose requests are counted.
+/// Returns an API server client whose requests are counted.
 async fn to_api_server(metrics: &Metrics) -> Result<Client, Box<dyn std::error::Error>> {
     let builder = ClientBuilder::try_from(Config::infer().await?)?;
     Ok(builder.with_layer(&metrics.requests()).build())
 }
 
-/// Waits for the API server if that is to tell it.
+/// Resolves `--pod-users`. With `auto`, waits until the API server responds.
 async fn cluster_chooses_users(specified: PodUsers, client: &Client) -> bool {
     loop {
         match specified {
@@ -305,7 +308,7 @@ async fn cluster_chooses_users(specified: PodUsers, client: &Client) -> bool {
     }
 }
 
-/// The webhook that is asked for, and where it listens.
+/// Returns the webhook's settings and listener, if it is enabled.
 fn webhook(args: &RunArgs) -> Result<Option<(Webhook, TcpListener)>, String> {
     let (Some(address), Some((namespace, service))) = (args.webhook_listen, &args.webhook_service)
     else {
@@ -322,7 +325,7 @@ fn webhook(args: &RunArgs) -> Result<Option<(Webhook, TcpListener)>, String> {
     Ok(Some((webhook, listener)))
 }
 
-/// The name of this operator among several. A container that is started again in its pod has the name from before.
+/// Returns the identity for leader election. A container restarted in the same pod keeps it.
 fn identity() -> String {
     let host = || variable("HOSTNAME").unwrap_or_else(|| "waybill-operator".to_owned());
     variable("POD_NAME").unwrap_or_else(|| format!("{}-{}", host(), std::process::id()))

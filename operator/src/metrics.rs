@@ -1,4 +1,4 @@
-//! What an operator counts, and what the resources that it looks after tell of themselves.
+//! The operator's metrics, including the states of its resources.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ use tower::{Layer, Service};
 
 use crate::api::{ConditionStatus, ConditionType, HasConditions};
 
-/// Upper bounds of the buckets of a reconciliation's time, seconds.
+/// Bucket bounds for reconciliation durations, in seconds.
 const RECONCILIATION_S: [f64; 8] = [0.005, 0.02, 0.1, 0.5, 2.0, 5.0, 15.0, 60.0];
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -58,23 +58,23 @@ struct ResourceLabels {
     reason: String,
 }
 
-/// What became of a new pod that the API server asked about.
+/// The outcome of an admission request for a new pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// It got a sidecar.
+    /// The pod got a sidecar.
     Injected,
     /// There was nothing to do.
     Unchanged,
-    /// It should have got one, and could not.
+    /// The pod requested a sidecar but could not get one.
     Missed,
-    /// The question could not be answered.
+    /// The request could not be answered.
     Failed,
 }
 
-/// Adds resources of one kind to their numbers.
+/// Adds the resources of one kind to the totals.
 type ResourceCounter = Box<dyn Fn(&mut BTreeMap<ResourceLabels, i64>) + Send + Sync>;
 
-/// Everything that is counted. Cheap to clone.
+/// All metrics of the operator. Cheap to clone.
 #[derive(Clone)]
 pub struct Metrics {
     leading: Gauge,
@@ -133,23 +133,23 @@ impl Metrics {
         registry.register_collector(Box::new(ResourceCollector(resources)));
     }
 
-    /// This operator works from now on.
+    /// Marks this operator as the leader.
     pub fn set_leading(&self) {
         self.leading.set(1);
     }
 
-    /// It does not any more, though it still answers the webhook for a moment.
+    /// Marks the end of leadership. The webhook may keep serving briefly.
     pub fn clear_leading(&self) {
         self.leading.set(0);
     }
 
-    /// What counts the requests of a client to the API server.
+    /// Returns a layer that counts API server requests.
     #[must_use]
     pub fn requests(&self) -> CountingLayer {
         CountingLayer(self.clone())
     }
 
-    /// The same reconciliation, counted.
+    /// Wraps a reconcile function to count and time its calls.
     pub(crate) fn counted<K, C, E, F>(
         &self,
         controller: Cow<'static, str>,
@@ -178,7 +178,7 @@ impl Metrics {
         }
     }
 
-    /// These resources are looked after.
+    /// Includes the resources in `known` in the metrics.
     pub(crate) fn track<K>(&self, known: Store<K>)
     where
         K: Resource<DynamicType = ()> + HasConditions + Clone + Send + Sync + 'static,
@@ -191,7 +191,7 @@ impl Metrics {
         }));
     }
 
-    /// A new pod was asked about.
+    /// Counts an admission request.
     pub(crate) fn admission(&self, what: Admission) {
         let answer = match what {
             Admission::Injected => "injected",
@@ -203,7 +203,7 @@ impl Metrics {
     }
 }
 
-/// Which of its conditions holds, the worst of several, and why.
+/// Returns the most severe true condition and its reason.
 fn state_of(object: &impl HasConditions) -> (&'static str, String) {
     let holding =
         object.conditions().iter().filter(|condition| condition.status == ConditionStatus::True);
@@ -221,7 +221,7 @@ fn state_of(object: &impl HasConditions) -> (&'static str, String) {
     }
 }
 
-/// Counts resources when it is asked.
+/// Counts resources at scrape time.
 struct ResourceCollector(Arc<Mutex<Vec<ResourceCounter>>>);
 
 impl fmt::Debug for ResourceCollector {
@@ -250,7 +250,7 @@ impl Collector for ResourceCollector {
     }
 }
 
-/// Counts the requests of the client that it is put around.
+/// A layer that counts a client's requests.
 #[derive(Debug, Clone)]
 pub struct CountingLayer(Metrics);
 
@@ -262,7 +262,7 @@ impl<S> Layer<S> for CountingLayer {
     }
 }
 
-/// Passes requests on, and counts them when they are answered.
+/// Forwards requests and counts them on completion.
 #[derive(Debug, Clone)]
 pub struct CountingService<S> {
     inner: S,
@@ -298,7 +298,7 @@ where
     }
 }
 
-/// The methods that the API server knows.
+/// Returns the label for an HTTP method.
 fn method(method: &Method) -> &'static str {
     match *method {
         Method::GET => "GET",

@@ -1,4 +1,4 @@
-//! Where things are in a cluster: names that stay, never addresses of pods.
+//! Names and ports in a cluster. Addresses use stable names, never pod IPs.
 
 use kube::ResourceExt;
 
@@ -10,26 +10,26 @@ pub const REMOTING_PORT: u16 = 10911;
 /// The admin port of a broker.
 pub const BROKER_ADMIN_PORT: u16 = 10915;
 
-/// The name of a Broker's StatefulSet, of its headless Service and of all else that belongs to it.
+/// Returns the name of a Broker's StatefulSet, headless Service and other objects.
 #[must_use]
 pub fn broker_set(broker: &str) -> String {
     format!("{broker}-broker")
 }
 
-/// The name of broker `number` of a Broker: that of its pod, and the one in receipt handles.
+/// Returns the name of broker `number`, used for its pod and in receipt handles.
 #[must_use]
 pub fn broker_name(broker: &str, number: i32) -> String {
     format!("{}-{number}", broker_set(broker))
 }
 
-/// The host of broker `number`: a name that stays, whatever addresses its pods get.
+/// Returns the host name of broker `number`, which is stable across pod restarts.
 #[must_use]
 pub fn broker_host(namespace: &str, broker: &str, number: i32) -> String {
     format!("{}.{}.{namespace}.svc", broker_name(broker, number), broker_set(broker))
 }
 
-/// The name that brokers give their cluster (`brokerClusterName`) and sidecars are to ask for (`rocketMQClusterName`): no two
-/// Brokers of one Kubernetes have the same.
+/// Returns the value of `brokerClusterName` and `rocketMQClusterName`, which is unique per Broker
+/// in a Kubernetes cluster.
 #[must_use]
 pub fn cluster_name(namespace: &str, broker: &str) -> String {
     format!("{namespace}.{broker}")
@@ -54,20 +54,22 @@ pub const SIDECAR_PORT: u16 = 8081;
 /// The admin port of a sidecar.
 pub const SIDECAR_ADMIN_PORT: u16 = 8082;
 
-/// Where pods have their configuration: a ConfigMap as a directory, so that changes arrive.
+/// Mount path of the ConfigMap. It is mounted as a directory, so that updates reach the pod.
 pub const CONFIGURATION_DIR: &str = "/etc/waybill";
 
-/// The file of a sidecar's configuration there.
+/// Name of the sidecar's configuration file.
 pub const SIDECAR_FILE: &str = "sidecar.yaml";
 
-/// The name of a Proxy's Deployment, of its Service and of all else that belongs to it.
+/// Returns the name of a Proxy's Deployment, Service and other objects.
 #[must_use]
 pub fn proxy_name(proxy: &str) -> String {
     format!("{proxy}-proxy")
 }
 
-/// The name of the ConfigMap of injected sidecars in `namespace`, of the Proxy of this name in the namespace `home`. Those of Proxies
-/// of other namespaces have a dot, so that two of one name do not meet.
+/// Returns the name of the sidecar ConfigMap in `namespace` for a Proxy in `home`.
+///
+/// For a Proxy in another namespace the name ends in `.home`, so equally named Proxies do not
+/// collide.
 #[must_use]
 pub fn injected_configuration(home: &str, proxy: &str, namespace: &str) -> String {
     let of = format!("waybill-sidecar-{proxy}");
@@ -77,7 +79,7 @@ pub fn injected_configuration(home: &str, proxy: &str, namespace: &str) -> Strin
 /// The annotation in which kubectl keeps a copy of what was applied.
 pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// `namespace/name`.
+/// Returns `namespace/name`.
 pub(crate) fn key(object: &impl ResourceExt) -> String {
     format!("{}/{}", object.namespace().unwrap_or_default(), object.name_any())
 }

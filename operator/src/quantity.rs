@@ -1,6 +1,6 @@
-//! Amounts as Kubernetes writes them: `500m`, `1Gi`, `2e3`.
+//! Kubernetes quantities: `500m`, `1Gi`, `2e3`.
 
-/// The amount in thousandths. None: it is no amount, or one that nobody has.
+/// Returns the quantity in thousandths, or `None` if it is invalid or too large.
 #[must_use]
 pub fn parse(text: &str) -> Option<i128> {
     let split = text
@@ -16,7 +16,7 @@ pub fn parse(text: &str) -> Option<i128> {
     if (whole.is_empty() && part.is_empty()) || !digits(whole) || !digits(part) || part.len() > 9 {
         return None;
     }
-    // Thousandths of thousandths of thousandths, so that every part that may be written is exact.
+    // Work in billionths, so that every permitted fraction is exact.
     let scale = 10_i128.checked_pow(9_u32.checked_sub(u32::try_from(part.len()).ok()?)?)?;
     let number: i128 = format!("{whole}{part}").parse().ok()?;
     let nano = number.checked_mul(scale)?;

@@ -2,17 +2,17 @@
 
 use kube::{Api, Client, Resource};
 
-/// Which resources an operator looks after.
+/// The resources that an operator manages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scope {
-    /// Those of all namespaces.
+    /// Resources in all namespaces.
     Cluster,
-    /// Those of these namespaces; needs no rights in any other.
+    /// Resources in these namespaces. The operator needs no permissions elsewhere.
     Namespaces(Vec<String>),
 }
 
 impl Scope {
-    /// Whether it has this namespace.
+    /// Returns whether the scope includes `namespace`.
     #[must_use]
     pub fn has(&self, namespace: &str) -> bool {
         match self {
@@ -21,7 +21,7 @@ impl Scope {
         }
     }
 
-    /// One API for each namespace, or one for all.
+    /// Returns one API per namespace, or a single cluster-wide API.
     pub(crate) fn apis<K>(&self, client: &Client) -> Vec<Api<K>>
     where
         K: Resource<DynamicType = (), Scope = kube::core::NamespaceResourceScope>,

@@ -1,4 +1,4 @@
-//! What a pod says on its admin port.
+//! Reads `/config` from a pod's admin port.
 
 use std::time::Duration;
 
@@ -7,23 +7,23 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// The most bytes of an answer.
+/// Maximum response size in bytes.
 const RESPONSE_MAX: u64 = 1 << 20;
-/// How long a pod may take for its whole answer.
+/// Time limit for the whole response.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Which configuration a program has in force.
+/// The configuration that a running program uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EffectiveConfig {
-    /// The hash of the file as [`crate::hash::of`] makes it; empty without a file.
+    /// Hash of the file, as computed by [`crate::hash::of`]; empty without a file.
     pub hash: String,
-    /// Why the file as it is now is not in force.
+    /// Why the program rejected the current file.
     pub error: Option<String>,
-    /// The keys that are other in the file than in the running program, because they count at its start only.
+    /// Keys that changed in the file but take effect only after a restart.
     pub needs_restart: Vec<String>,
 }
 
-/// The answer to `/config` of brokers and sidecars, as far as it is used here.
+/// The fields of a broker's or sidecar's `/config` response that the operator uses.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ConfigResponse {
@@ -38,10 +38,10 @@ struct FileState {
     error: Option<String>,
 }
 
-/// Asks the program at `address` (host:port of its admin port) which configuration it has in force.
+/// Returns the effective configuration of the program whose admin port is `address` (host:port).
 ///
 /// # Errors
-/// It does not answer, or something else than that; for people.
+/// A message for the user if the response is missing or invalid.
 pub async fn configuration(address: &str) -> Result<EffectiveConfig, String> {
     let body = get(address, "/config").await?;
     let answer: ConfigResponse = serde_json::from_slice(&body)
@@ -53,10 +53,10 @@ pub async fn configuration(address: &str) -> Result<EffectiveConfig, String> {
     })
 }
 
-/// The body of the answer 200 to a GET.
+/// Sends a GET request and returns the response body.
 ///
 /// # Errors
-/// There is no such answer within [`PATIENCE`]; for people.
+/// A message for the user unless status 200 arrives within [`TIMEOUT`].
 pub(crate) async fn get(address: &str, path: &str) -> Result<Vec<u8>, String> {
     match timeout(TIMEOUT, request(address, path)).await {
         Ok(Ok(answer)) => body_of(answer),
@@ -65,7 +65,7 @@ pub(crate) async fn get(address: &str, path: &str) -> Result<Vec<u8>, String> {
     }
 }
 
-/// HTTP/1.0: the answer ends where the connection ends.
+/// Uses HTTP/1.0, so the response ends when the connection closes.
 async fn request(address: &str, path: &str) -> std::io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(address).await?;
     stream

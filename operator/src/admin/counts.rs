@@ -1,4 +1,4 @@
-//! What the groups of one broker have before them.
+//! The backlog of the consumer groups on one broker.
 
 use std::collections::HashMap;
 
@@ -24,10 +24,10 @@ impl From<&admin::GroupCounts> for GroupCounts {
     }
 }
 
-/// What each group of a broker has before it. Of some thousand groups it does not tell all.
+/// Returns the counts of each group. A broker with thousands of groups reports only some.
 ///
 /// # Errors
-/// The broker cannot be asked, or is of a version that does not know the question.
+/// The broker is unreachable, or its version does not support the request.
 pub(crate) async fn counts(
     broker: &mut Connection,
 ) -> Result<HashMap<String, GroupCounts>, AdminError> {

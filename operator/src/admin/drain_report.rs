@@ -1,14 +1,14 @@
-//! What is left in a broker that somebody waits for.
+//! The unfinished messages of a draining broker.
 
 use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{Command, LeftBody};
 
 use super::{AdminError, Connection};
 
-/// What is left, in words.
+/// Describes a drain report in one line.
 #[must_use]
 pub(crate) fn summary(report: &LeftBody) -> String {
-    /// Topics that are named.
+    /// Maximum number of topics to name.
     const NAMED: usize = 5;
     let counts = [
         (report.unread, "unread"),
@@ -27,10 +27,10 @@ pub(crate) fn summary(report: &LeftBody) -> String {
     format!("{} (in {}{more})", parts.join(", "), named.join(", "))
 }
 
-/// Asks a broker what is left in it.
+/// Fetches a broker's drain report.
 ///
 /// # Errors
-/// The broker cannot be asked, or is of a version that does not know the question.
+/// The broker is unreachable, or its version does not support the request.
 pub(crate) async fn drain_report(broker: &mut Connection) -> Result<LeftBody, AdminError> {
     let answer = broker.demand(Command::request(own::COUNT_LEFT)).await?;
     answer

@@ -12,22 +12,22 @@ use waybill_protocol::remoting::{
 use super::connection::refusal;
 use super::{AdminError, ApplyOutcome, Connection};
 
-/// What a group is to be like. Everything else about it stays as it is.
+/// The desired settings of a group. Settings not listed here are left unchanged.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GroupSettings {
-    /// Its name.
+    /// The name.
     pub name: String,
     /// Whether message groups are delivered in order.
     pub orderly: bool,
-    /// Whether it may consume.
+    /// Whether the group may consume.
     pub consume_enabled: bool,
     /// Attempts after the first.
     pub retry_max_times: i32,
     /// Delays between attempts.
     pub retry_policy: GroupRetryPolicy,
-    /// Minutes.
+    /// Time limit for consuming a message, in minutes.
     pub consume_timeout_minutes: i32,
-    /// `waybill.renew`; None: it has none.
+    /// The attribute `waybill.renew`; `None` removes it.
     pub renew: Option<bool>,
     /// `waybill.invisible.time`, milliseconds.
     pub invisible_ms: Option<i64>,
@@ -38,10 +38,10 @@ pub struct GroupSettings {
 }
 
 impl GroupSettings {
-    /// Makes the group so where it is not.
+    /// Creates the group, or updates it if it differs.
     ///
     /// # Errors
-    /// The broker cannot be asked, or refuses.
+    /// The broker is unreachable or rejects the request.
     pub async fn apply(&self, broker: &mut Connection) -> Result<ApplyOutcome, AdminError> {
         let existing = look_up(broker, &self.name).await?;
         let wanted = self.overlay(existing.clone().unwrap_or_default());
@@ -73,7 +73,7 @@ impl GroupSettings {
         config
     }
 
-    /// Attributes travel as changes: `+key` with a value sets, `-key` removes; what is not named stays.
+    /// Attributes are sent as changes: `+key` sets a value, `-key` removes it, and other keys stay.
     fn attribute_changes(&self) -> BTreeMap<String, String> {
         let change = |(key, value): (&str, Option<String>)| match value {
             Some(value) => (format!("+{key}"), value),
@@ -92,10 +92,10 @@ impl GroupSettings {
     }
 }
 
-/// Deletes the group with its leases and its progress, if the broker has it.
+/// Deletes the group, if it exists, with its leases and progress.
 ///
 /// # Errors
-/// The broker cannot be asked, or refuses.
+/// The broker is unreachable or rejects the request.
 pub(crate) async fn delete(broker: &mut Connection, name: &str) -> Result<(), AdminError> {
     let header = DeleteSubscriptionGroupRequestHeader {
         group_name: name.to_owned(),
@@ -107,8 +107,8 @@ pub(crate) async fn delete(broker: &mut Connection, name: &str) -> Result<(), Ad
         .map(drop)
 }
 
-/// A broker that creates groups on first use creates this one when it is asked for it. That does no harm: it is about to be
-/// created anyway.
+/// On a broker that creates groups on first use, this lookup creates the group. That is harmless,
+/// because the caller is about to create it anyway.
 async fn look_up(
     broker: &mut Connection,
     name: &str,

@@ -1,5 +1,7 @@
-//! Brokers and sidecars as their own ports show them: topics and groups of one broker over the remoting protocol, which Apache's
-//! brokers understand too; what is left in a broker; and the configuration that is in force.
+//! Clients for the ports of brokers and sidecars.
+//!
+//! Topics and groups are managed over the remoting protocol, which Apache brokers also understand.
+//! This module also fetches drain reports and effective configurations.
 
 mod config_endpoint;
 mod connection;
@@ -17,33 +19,33 @@ pub use group::GroupSettings;
 pub use topic::TopicSettings;
 pub use unresponsive::UnresponsiveBrokers;
 
-/// What became of a thing on a broker.
+/// The result of applying a topic or group to one broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApplyOutcome {
-    /// It was as it should be.
+    /// The settings already matched.
     Unchanged,
-    /// It was not there.
+    /// The topic or group was missing.
     Created,
-    /// It was there, and not as it should be.
+    /// The topic or group existed with other settings.
     Changed,
 }
 
-/// What a deletion came to on a broker.
+/// The result of a deletion on one broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeleteOutcome {
-    /// It is not there any more.
+    /// The topic or group no longer exists.
     Deleted,
-    /// It has something in it, and was to go only if not.
+    /// The topic has messages, and the request was to delete it only if empty.
     NotEmpty,
 }
 
-/// Why a broker does not have what it should.
+/// Why a request to a broker failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
-    /// Nobody is there, or the answer does not come or cannot be read. Worth another try.
+    /// The connection failed, or the response is missing or invalid. A retry may help.
     #[error("{0}")]
     Unreachable(String),
-    /// The broker's answer: it will not.
+    /// The broker rejected the request.
     #[error("{0}")]
     Refused(String),
 }

@@ -13,31 +13,31 @@ use super::{AdminError, ApplyOutcome, Connection, DeleteOutcome};
 const MESSAGE_TYPE: &str = "message.type";
 /// The type of a topic without that attribute.
 const NORMAL: &str = "NORMAL";
-/// The attribute that holds the hours after which messages go; absent or -1: as all messages of the broker.
+/// The attribute with the retention in hours. If absent or -1, the broker's retention applies.
 const RESERVE_TIME: &str = "reserve.time";
 
-/// What a topic is to be like. Everything else about it stays as it is.
+/// The desired settings of a topic. Settings not listed here are left unchanged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicSettings {
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The value of `message.type`.
     pub message_type: &'static str,
-    /// Queues to read.
+    /// Number of readable queues.
     pub read_queues: i32,
-    /// Queues to write.
+    /// Number of writable queues.
     pub write_queues: i32,
     /// Bits: 4 read, 2 write.
     pub perm: i32,
-    /// Hours after which its messages go; None: as all messages of the broker.
+    /// Retention in hours; `None` uses the broker's retention.
     pub retention_hours: Option<i64>,
 }
 
 impl TopicSettings {
-    /// Makes the topic so where it is not.
+    /// Creates the topic, or updates it if it differs.
     ///
     /// # Errors
-    /// The broker cannot be asked, or refuses.
+    /// The broker is unreachable or rejects the request.
     pub async fn apply(&self, broker: &mut Connection) -> Result<ApplyOutcome, AdminError> {
         let existing = look_up(broker, &self.name).await?.map(|(config, _delayed)| config);
         if existing.as_ref().is_some_and(|existing| self.matches(existing)) {
@@ -47,7 +47,7 @@ impl TopicSettings {
         let mut attributes = format!("+{MESSAGE_TYPE}={}", self.message_type);
         match self.retention_hours {
             Some(hours) => attributes.push_str(&format!(",+{RESERVE_TIME}={hours}")),
-            // Only what is there can be taken away.
+            // Only an existing attribute can be removed.
             None if kept.attributes.contains_key(RESERVE_TIME) => {
                 attributes.push_str(&format!(",-{RESERVE_TIME}"))
             }
@@ -84,10 +84,11 @@ fn retention_hours(config: &TopicConfig) -> Option<i64> {
     config.attributes.get(RESERVE_TIME)?.parse().ok().filter(|hours| *hours > 0)
 }
 
-/// Whether the broker has no message of the topic in its store, delayed ones included. A topic that it does not have is empty.
+/// Returns whether the broker stores no message of the topic, delayed messages included. A missing
+/// topic is empty.
 ///
 /// # Errors
-/// The broker cannot be asked, or refuses.
+/// The broker is unreachable or rejects the request.
 pub(crate) async fn is_empty(broker: &mut Connection, name: &str) -> Result<bool, AdminError> {
     let Some((config, delayed)) = look_up(broker, name).await? else { return Ok(true) };
     if delayed > 0 {
@@ -104,11 +105,13 @@ pub(crate) async fn is_empty(broker: &mut Connection, name: &str) -> Result<bool
     Ok(true)
 }
 
-/// Deletes the topic with its messages, if the broker has it; or only if it has none. An older broker does not know of the latter, so it
-/// must have been looked before, too.
+/// Deletes the topic, if it exists, with its messages.
+///
+/// With `only_empty`, a topic that has messages is kept. Older brokers ignore that flag, so callers
+/// must also check [`is_empty`] first.
 ///
 /// # Errors
-/// The broker cannot be asked, or refuses.
+/// The broker is unreachable or rejects the request.
 pub(crate) async fn delete(
     broker: &mut Connection,
     name: &str,
@@ -127,7 +130,7 @@ pub(crate) async fn delete(
     }
 }
 
-/// The topic as the broker has it, and how many delayed messages of it wait there, if the broker says so.
+/// Returns the topic's configuration and its number of delayed messages (0 if not reported).
 async fn look_up(
     broker: &mut Connection,
     name: &str,

@@ -1,4 +1,4 @@
-//! Brokers that take connections and do not answer.
+//! Brokers that accept connections but do not respond.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,26 +9,28 @@ use tokio::time::Instant;
 
 use super::AdminError;
 
-/// Whoever could not be reached and needed this long for it keeps everybody waiting.
+/// A broker is considered unresponsive when a request takes this long to fail.
 const SLOW_FAILURE: Duration = Duration::from_secs(1);
 
-/// Brokers that kept somebody waiting, and have answered nobody since. Only one at a time asks such a broker, and everybody else has
-/// the same error at once: what waits for it would take the places of what is about other brokers.
+/// Brokers that timed out and have not responded since.
+///
+/// One caller at a time probes such a broker; the others get the recorded error at once. Otherwise
+/// the waiting requests would use up the concurrency that healthy brokers need.
 #[derive(Debug, Clone, Default)]
 pub struct UnresponsiveBrokers(Arc<Mutex<HashMap<String, StalledBroker>>>);
 
 #[derive(Debug)]
 struct StalledBroker {
     error: AdminError,
-    /// Somebody asks it.
+    /// Whether a probe is in progress.
     probing: bool,
 }
 
 impl UnresponsiveBrokers {
-    /// Waits for `ask`, which asks the broker at `address`, if that is worth it.
+    /// Runs the request `ask`, unless the broker at `address` is already being probed.
     ///
     /// # Errors
-    /// Those of `ask`, now or before.
+    /// The error of `ask`, or the recorded error of an earlier request.
     pub async fn ask<T>(
         &self,
         address: &str,
@@ -57,7 +59,7 @@ impl UnresponsiveBrokers {
     }
 }
 
-/// The one that asks; when it has its answer, or does not wait for it any more, another one may.
+/// Allows the next probe once this one completes or is cancelled.
 struct ProbeGuard<'a> {
     unresponsive: &'a UnresponsiveBrokers,
     address: &'a str,
@@ -87,7 +89,7 @@ mod tests {
     async fn one_at_a_time_asks_a_broker_that_hangs_until_it_answers() {
         let unresponsive = UnresponsiveBrokers::default();
         let failed: Result<u8, _> = Err(AdminError::Unreachable("late".to_owned()));
-        // Nobody knows yet: all ask.
+        // No failure is recorded yet, so both requests run.
         let both = futures::future::join(
             unresponsive.ask("a:1", late::<u8>(None)),
             unresponsive.ask("a:1", late(None)),
@@ -104,7 +106,7 @@ mod tests {
         );
         assert_eq!(unresponsive.ask("b:1", async { Ok(2) }).await, Ok(2), "another one");
         assert_eq!(probe.await, failed);
-        // One that gives up makes room.
+        // A cancelled probe allows the next one.
         assert!(unresponsive.ask("a:1", late::<u8>(None)).now_or_never().is_none());
         assert_eq!(unresponsive.ask("a:1", async { Ok(3) }).await, Ok(3));
         let both = futures::future::join(

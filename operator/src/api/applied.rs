@@ -1,4 +1,4 @@
-//! What the kinds have in common that stand for something on brokers.
+//! Types shared by Topic and ConsumerGroup, the kinds that are applied to brokers.
 
 use kube::KubeSchema;
 use schemars::JsonSchema;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Condition;
 
-/// Which brokers.
+/// A reference to a Broker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BrokerRef {
@@ -15,32 +15,32 @@ pub struct BrokerRef {
     pub name: String,
 }
 
-/// What becomes of the thing on the brokers when the resource is deleted.
+/// What happens to the topic on the brokers when the resource is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum DeletionPolicy {
-    /// It stays.
+    /// Keep it on the brokers.
     #[default]
     Retain,
-    /// It is deleted with all messages in it.
+    /// Delete the topic and all its messages.
     Delete,
-    /// It is deleted if no broker has a message in it, and stays otherwise.
+    /// Delete the topic only if it is empty on every broker.
     DeleteIfEmpty,
 }
 
-/// How far brokers have what was asked for.
+/// Progress in applying the resource to the brokers.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AppliedStatus {
-    /// The generation of the resource that all of this is about.
+    /// The generation of the resource that this status describes.
     #[serde(default)]
     pub observed_generation: i64,
     /// The name on the brokers.
     #[serde(default)]
     pub name: String,
-    /// How many brokers there are to have it.
+    /// Number of brokers that the resource applies to.
     #[serde(default)]
     pub brokers: i32,
-    /// How many of them have it.
+    /// Number of brokers that match the resource.
     #[serde(default)]
     pub applied_brokers: i32,
     /// Ready, Progressing and Degraded.

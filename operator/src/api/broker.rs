@@ -21,7 +21,7 @@ use super::{Condition, ImagePullPolicy, PodOverrides, PodState, Resources, HasCo
     doc = "Brokers that share their topics and groups, each a pod with its own volume.",
     validation = Rule::new("self.metadata.name.matches('^[a-z]([a-z0-9-]{0,38}[a-z0-9])?$')")
         .message("the name is 1 to 40 letters, digits and '-', and begins with a letter: names of hosts are made of it"),
-    // A size that the storage class refused may be taken back.
+    // Compares with the actual volumes, so a size that the storage class rejected can be reverted.
     validation = Rule::new("!has(oldSelf.status) || !has(oldSelf.status.volumeSize) || quantity(self.spec.storage.size).compareTo(quantity(oldSelf.status.volumeSize)) >= 0")
         .message("size cannot be made smaller than the volumes are").field_path(".spec.storage.size"),
     scale(
@@ -39,54 +39,56 @@ use super::{Condition, ImagePullPolicy, PodOverrides, PodState, Resources, HasCo
 #[x_kube(validation = Rule::new("!has(self.announcedHost) || self.replicas <= 1 || self.announcedHost.contains('{pod}')")
     .message("announcedHost of several brokers has {pod} in it: each announces one of its own"))]
 pub struct BrokerSpec {
-    /// How many brokers there are. When it is lowered, the last brokers take no new messages, and each goes when nothing is
-    /// left in it that somebody waits for.
+    /// Number of brokers. On scale-down, the highest-numbered brokers stop accepting messages, and
+    /// each is removed once it has drained.
     #[serde(default = "replicas")]
     #[schemars(range(min = 0, max = 100))]
     pub replicas: i32,
-    /// The image of the broker; if absent, the one of the operator's option --broker-image.
+    /// Broker image. Defaults to the operator's --broker-image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub image: Option<String>,
-    /// When the image is pulled; if absent, as the operator's option --image-pull-policy says.
+    /// Image pull policy. Defaults to the operator's --image-pull-policy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_pull_policy: Option<ImagePullPolicy>,
     /// The volume of each broker.
     #[serde(default)]
     pub storage: Storage,
-    /// Snapshots of the volumes by schedule. If absent, none are made.
+    /// Scheduled snapshots of the volumes. If absent, none are taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
-    /// When a send, a lease or an acknowledgement is answered: flushDiskType.
+    /// When the broker confirms a send, lease or acknowledgement (flushDiskType).
     #[serde(default)]
     pub flush: Flush,
     /// How long messages are kept.
     #[serde(default)]
     pub retention: Retention,
-    /// The most entries of one batch of acks or of changes of the invisible duration: batchMaxEntries.
+    /// Maximum entries in one batch of acknowledgements or lease extensions (batchMaxEntries).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 16_384))]
     pub batch_max_entries: Option<i32>,
-    /// Further configuration by the names of docs/configuration-broker.md. Keys that the operator decides or that have a field
-    /// of their own here, unknown keys, and values out of range are refused by name in the conditions.
+    /// Additional keys from docs/configuration-broker.md. The operator rejects unknown keys, values
+    /// out of range, and keys that it manages or that have their own field; the conditions name the
+    /// key.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     #[schemars(schema_with = "super::schema::any_object")]
     pub configuration: Map<String, Value>,
-    /// The host, a name or an address, that brokers announce to those who ask where a topic is, if it is not the name of the pod in the
-    /// headless Service; `{pod}` in it stands for the name of the pod. All sidecars and clients of the brokers must find port 10911 there. A change restarts
-    /// the brokers one by one.
+    /// The host name or address that brokers announce in topic routes. Defaults to the pod's name
+    /// in the headless Service. `{pod}` is replaced by the pod name. All sidecars and clients of
+    /// the brokers must be able to reach port 10911 on this host. A change restarts the brokers one
+    /// by one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253), regex(pattern = r"^([A-Za-z0-9.:-]|\{pod\})+$"))]
     #[x_kube(validation = Rule::new("!self.startsWith('127.') && !(self in ['0.0.0.0', '::', '::1', 'localhost'])")
         .message("others cannot reach a broker there"))]
     pub announced_host: Option<String>,
-    /// The certificate of the brokers' remoting port. If absent, they speak plain text.
+    /// TLS for the brokers' remoting port. If absent, brokers use plain text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<BrokerTls>,
-    /// What the broker's container asks for and may have.
+    /// Resource requests and limits of the broker container.
     #[serde(default)]
     pub resources: Resources,
-    /// What else is said of the pods.
+    /// Additional pod settings.
     #[serde(default)]
     pub pod: PodOverrides,
 }
@@ -97,7 +99,8 @@ pub struct BrokerSpec {
 #[x_kube(validation = Rule::new("has(self.className) == has(oldSelf.className) && (!has(self.className) || self.className == oldSelf.className)")
     .message("className cannot be changed"))]
 pub struct Storage {
-    /// Its size, such as 10Gi. It may grow, where the storage class allows that, and cannot be made smaller than the volumes are.
+    /// Volume size, such as 10Gi. The size can grow if the storage class allows it, but cannot be
+    /// set below that of the existing volumes.
     #[serde(default = "size")]
     #[schemars(
         length(min = 1, max = 32),
@@ -108,27 +111,28 @@ pub struct Storage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub class_name: Option<String>,
-    /// What becomes of a volume when its broker goes for good: the Broker is deleted, or has fewer replicas.
+    /// What happens to a volume when the Broker is deleted or scaled down.
     #[serde(default)]
     pub reclaim: Reclaim,
-    /// The backup that the volumes of a new Broker are made from. Those that are there stay as they are.
+    /// The backup from which a new Broker's volumes are created. Existing volumes are not affected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
-    /// For trials: a directory of the node in place of a volume. What is in it goes with the pod. Cannot be changed.
+    /// Use a directory on the node instead of a volume, for trials. The data is lost with the pod.
+    /// Cannot be changed.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self == oldSelf").message("ephemeral cannot be changed"))]
     pub ephemeral: bool,
 }
 
-/// Snapshots of the volumes of all brokers. They stay when the Broker goes, and need a storage that can make them.
+/// Snapshots of all broker volumes. The storage must support snapshots, which outlive the Broker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Backup {
-    /// Hours from one to the next.
+    /// Hours between backups.
     #[serde(default = "every_hours")]
     #[schemars(range(min = 1, max = 8_760))]
     pub every_hours: i32,
-    /// How many are kept.
+    /// Number of backups to keep.
     #[serde(default = "keep")]
     #[schemars(range(min = 1, max = 1_000))]
     pub keep: i32,
@@ -138,35 +142,37 @@ pub struct Backup {
     pub class_name: Option<String>,
 }
 
-/// Which backup.
+/// The backup to restore.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Restore {
-    /// The name of the Broker that it was made of, in the same namespace; it may be gone.
+    /// Name of the Broker that was backed up, in the same namespace. That Broker need not exist any
+    /// more.
     #[schemars(length(min = 1, max = 40), regex(pattern = r"^[a-z]([a-z0-9-]*[a-z0-9])?$"))]
     pub broker: String,
-    /// Its time, as the label `waybill.dev/backup` of the snapshots has it, such as 20270131-030000.
+    /// Time of the backup, as in the snapshots' `waybill.dev/backup` label, such as
+    /// 20270131-030000.
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[0-9-]+$"))]
     pub backup: String,
 }
 
-/// What becomes of the volume of a broker that goes for good.
+/// What happens to the volume of a broker that is removed permanently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum Reclaim {
-    /// It stays; a broker of the same name finds it again.
+    /// Keep the volume; a broker with the same name reuses it.
     #[default]
     Retain,
-    /// It is deleted with everything in it.
+    /// Delete the volume and its data.
     Delete,
 }
 
-/// When a send, a lease or an acknowledgement is answered.
+/// When the broker confirms a send, lease or acknowledgement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum Flush {
-    /// When it is on disk.
+    /// After the data is synced to disk.
     #[default]
     Sync,
-    /// When the operating system has it; it is written to disk twice a second.
+    /// After the data reaches the operating system. The broker syncs twice a second.
     Async,
 }
 
@@ -174,70 +180,71 @@ pub enum Flush {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BrokerTls {
-    /// A Secret of the namespace with `tls.crt` and `tls.key`, such as cert-manager makes. A new certificate is taken within seconds
-    /// of its arrival in the pod. With `ca.crt` in it, the operator and the sidecars of Proxies that refer to this Broker only believe
-    /// brokers whose certificate that authority has signed for the name that they are reached by; without it they believe every one.
+    /// A Secret in this namespace with `tls.crt` and `tls.key`, for example from cert-manager.
+    /// Brokers load a new certificate within seconds of its arrival in the pod. If the Secret has
+    /// `ca.crt`, the operator and the sidecars of Proxies that refer to this Broker verify each
+    /// broker's certificate and host name against that CA. Otherwise they accept any certificate.
     #[schemars(length(min = 1, max = 253))]
     pub secret_name: String,
-    /// What connections to the brokers may be. A change needs no restart and counts for new connections.
+    /// Which connections the brokers accept. A change applies to new connections without a restart.
     #[serde(default)]
     pub mode: TlsMode,
 }
 
-/// What connections to brokers may be.
+/// Which connections the brokers accept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum TlsMode {
     /// TLS or plain text.
     #[default]
     Permissive,
-    /// TLS.
+    /// TLS only.
     Enforcing,
 }
 
-/// How long messages are kept. What is absent is as docs/configuration-broker.md says.
+/// How long messages are kept. Defaults are in docs/configuration-broker.md.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Retention {
-    /// Hours after which messages go, consumed or not: fileReservedTime.
+    /// Hours after which messages are deleted, consumed or not (fileReservedTime).
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 876_000))]
     pub hours: Option<i64>,
-    /// How full the disk may be, percent, before the oldest go: diskMaxUsedSpaceRatio.
+    /// Disk usage in percent above which the oldest messages are deleted (diskMaxUsedSpaceRatio).
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 10, max = 100))]
     pub disk_max_percent: Option<i64>,
-    /// How long the log may be, bytes, before the oldest go; 0 for no limit: logBytesMax.
+    /// Log size in bytes above which the oldest messages are deleted; 0 for no limit (logBytesMax).
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 1_152_921_504_606_846_976_i64))]
     pub log_bytes_max: Option<i64>,
 }
 
-/// How far the brokers are there.
+/// The observed state of the brokers.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BrokerStatus {
-    /// The generation of the resource that all of this is about.
+    /// The generation of the resource that this status describes.
     pub observed_generation: i64,
-    /// How many brokers there are, ready or not.
+    /// Number of broker pods, ready or not.
     pub replicas: i32,
-    /// How many of them are ready.
+    /// Number of ready pods.
     pub ready_replicas: i32,
-    /// How many of them have the pod that the resource asks for now.
+    /// Number of pods that match the current spec.
     pub updated_replicas: i32,
-    /// The labels of the pods, as `kubectl get pods -l` takes them.
+    /// Label selector of the pods, for `kubectl get pods -l`.
     pub selector: String,
-    /// The size that all volumes have, or were made with.
+    /// The size that all volumes have reached or were created with.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(
         length(min = 1, max = 32),
         regex(pattern = r"^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|Ei|k|M|G|T|P|E)?$")
     )]
     pub volume_size: Option<String>,
-    /// The hash of the configuration that all brokers are to have.
+    /// Hash of the desired broker configuration.
     pub configuration: String,
-    /// Whether all brokers speak TLS, so that the operator and sidecars do so with them.
+    /// Whether all brokers support TLS. If so, the operator and sidecars connect with TLS.
     pub tls: bool,
-    /// Each broker.
+    /// The state of each broker pod.
     #[schemars(schema_with = "super::schema::pods")]
     pub pods: Vec<PodState>,
     /// Ready, Progressing and Degraded.

@@ -1,20 +1,20 @@
-//! Conditions: what is to be known about a resource, with a closed set of reasons.
+//! Status conditions and their closed set of reasons.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What a condition is about.
+/// The type of a condition.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 pub enum ConditionType {
-    /// What was asked for is there.
+    /// The observed state matches the spec.
     Ready,
-    /// The operator goes on working towards it by itself.
+    /// The operator is working towards the spec and needs no help.
     Progressing,
-    /// Somebody has to do something about it.
+    /// A person must intervene.
     Degraded,
-    /// One of another version, read from a status. Never written.
+    /// A value that another operator version wrote. This version only reads it.
     #[serde(other)]
     Unrecognized,
 }
@@ -22,61 +22,63 @@ pub enum ConditionType {
 /// Whether a condition holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ConditionStatus {
-    /// It holds.
+    /// The condition holds.
     True,
-    /// It does not hold.
+    /// The condition does not hold.
     False,
-    /// It cannot be told.
+    /// The state cannot be determined.
     Unknown,
 }
 
-/// Why. The set is closed; docs/operator-conditions.md says of each what it means and what helps, and a test holds that page
+/// The reason for a condition.
+///
+/// docs/operator-conditions.md gives the meaning and remedy of each; a test checks that page
 /// against this list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub enum Reason {
-    /// All brokers have it as it is asked for.
+    /// All brokers match the spec.
     Applied,
-    /// There is no Broker of the name in `brokerRef` in the namespace.
+    /// The Broker named in `brokerRef` does not exist in the namespace.
     BrokerNotFound,
-    /// A broker does not answer; it is tried again.
+    /// A broker does not respond; the operator retries.
     BrokerUnreachable,
-    /// A broker answered that it will not have it so.
+    /// A broker rejected the settings.
     BrokerRefused,
-    /// The resource asks for what cannot be.
+    /// The spec is invalid.
     InvalidSpec,
-    /// An older resource of the namespace stands for the same thing on the same brokers.
+    /// An older resource in the namespace uses the same name on the same brokers.
     NameConflict,
     /// All pods are ready and have the configuration.
     PodsReady,
-    /// Pods are made, or replaced one by one.
+    /// Pods are being created, or replaced one by one.
     RollingOut,
-    /// Pods that are as they should be are not ready.
+    /// Pods are up to date but not ready.
     PodsNotReady,
-    /// A pod does not come, and the others are not touched.
+    /// A pod fails to start, so the other pods are left alone.
     RolloutStopped,
-    /// Running pods have not taken the changed configuration yet.
+    /// Running pods have not loaded the new configuration yet.
     ConfigurationPending,
-    /// A running pod refuses the configuration.
+    /// A running pod rejects the configuration.
     ConfigurationRefused,
-    /// Brokers that are to go still hold what somebody waits for.
+    /// Brokers that are being removed still have unfinished messages.
     DrainingBroker,
-    /// An object of a name that the operator needs belongs to somebody else.
+    /// An object that the operator needs exists with another owner.
     ObjectConflict,
-    /// The API server refuses an object.
+    /// The API server rejects an object.
     ObjectRefused,
-    /// A User has no secret key: its Secret is not there, or does not hold one.
+    /// A User's Secret is missing or has no secret key.
     CredentialsMissing,
-    /// No Proxy that a User is for asks for users.
+    /// None of the Proxies that a User refers to requires authentication.
     ProxyNotFound,
-    /// Pods that ask for a sidecar have none.
+    /// Pods that requested a sidecar have none.
     InjectionMissed,
-    /// One of another version, read from a status. Never written.
+    /// A value that another operator version wrote. This version only reads it.
     #[serde(other)]
     Unrecognized,
 }
 
 impl Reason {
-    /// All of them.
+    /// All reasons that the operator reports.
     pub const ALL: [Self; 18] = [
         Self::Applied,
         Self::BrokerNotFound,
@@ -98,7 +100,7 @@ impl Reason {
         Self::InjectionMissed,
     ];
 
-    /// Whether `condition` holds where this is the reason.
+    /// Returns whether this reason makes `condition` true.
     #[must_use]
     pub fn holds(self, condition: ConditionType) -> bool {
         let active = match self {
@@ -125,31 +127,32 @@ impl Reason {
     }
 }
 
-/// A kind that tells how it does.
+/// A resource that reports conditions in its status.
 pub trait HasConditions {
-    /// What it tells.
+    /// Returns the reported conditions.
     fn conditions(&self) -> &[Condition];
 }
 
-/// One thing that is to be known about a resource.
+/// One aspect of a resource's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// What it is about: Ready, Progressing or Degraded.
+    /// The type: Ready, Progressing or Degraded.
     #[serde(rename = "type")]
     #[schemars(with = "String", length(min = 1, max = 316))]
     pub kind: ConditionType,
-    /// Whether it holds.
+    /// Whether the condition holds.
     pub status: ConditionStatus,
-    /// Why, for programs. The definition takes any word, so that operators and definitions of different versions go together.
+    /// Machine-readable reason. The schema accepts any value, so that operators and CRDs of
+    /// different versions stay compatible.
     #[schemars(with = "String", length(min = 1, max = 1024))]
     pub reason: Reason,
-    /// Why, for people.
+    /// Human-readable explanation.
     pub message: String,
     /// When `status` last changed.
     #[schemars(extend("format" = "date-time"))]
     pub last_transition_time: String,
-    /// The generation of the resource that it is about.
+    /// The generation of the resource that this condition describes.
     #[serde(default)]
     pub observed_generation: i64,
 }

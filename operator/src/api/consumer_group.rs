@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AppliedStatus, BrokerRef, Condition, HasConditions};
 
-/// A consumer group, which every broker of the named Broker gets.
+/// A consumer group on every broker of the referenced Broker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, CustomResource, KubeSchema)]
 #[kube(
     group = "waybill.dev",
@@ -37,7 +37,7 @@ use super::{AppliedStatus, BrokerRef, Condition, HasConditions};
 #[x_kube(validation = Rule::new("has(self.groupName) == has(oldSelf.groupName) && (!has(self.groupName) || self.groupName == oldSelf.groupName)")
     .message("groupName cannot be changed: make another ConsumerGroup"))]
 pub struct ConsumerGroupSpec {
-    /// Which brokers get it. Cannot be changed.
+    /// The Broker that this resource is applied to. Cannot be changed.
     #[x_kube(validation = Rule::new("self == oldSelf").message("brokerRef cannot be changed: make another ConsumerGroup"))]
     pub broker_ref: BrokerRef,
     /// The group's name on the brokers; if absent, the name of the resource. Letters, digits, `_`, `-`, `%` and `|`. Cannot be
@@ -49,117 +49,120 @@ pub struct ConsumerGroupSpec {
     /// Whether the messages of a message group are delivered in order.
     #[serde(default)]
     pub orderly: bool,
-    /// How often and when a message is tried again.
+    /// How often and when a message is redelivered.
     #[serde(default)]
     pub retry: Retry,
-    /// How long a push consumer may work on a message, minutes.
+    /// How long a push consumer may work on a message, in minutes.
     #[serde(default = "consume_timeout_minutes")]
     #[schemars(range(min = 1, max = 1440))]
     pub consume_timeout_minutes: i32,
-    /// What the group decides about its leases before the configuration of the sidecars.
+    /// Lease settings that override the sidecar configuration for this group.
     #[serde(default)]
     pub leases: Leases,
-    /// Whether its consumers get no messages for now.
+    /// Whether delivery to the group is paused.
     #[serde(default)]
     pub paused: bool,
-    /// What becomes of the group on the brokers when this resource is deleted.
+    /// What happens to the group on the brokers when this resource is deleted.
     #[serde(default)]
     pub deletion_policy: GroupDeletionPolicy,
 }
 
-/// What becomes of the group on the brokers when the resource is deleted.
+/// What happens to the group on the brokers when the resource is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum GroupDeletionPolicy {
-    /// It stays.
+    /// Keep it on the brokers.
     #[default]
     Retain,
-    /// It is deleted with its leases and its progress.
+    /// Delete the group with its leases and progress.
     Delete,
 }
 
-/// How often and when a message is tried again.
+/// How often and when a message is redelivered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!has(self.delaysMs) || !has(self.exponential)")
     .message("there is delaysMs or exponential, not both"))]
 pub struct Retry {
-    /// Attempts after the first; a message that used them up goes to the dead-letter topic.
+    /// Number of attempts after the first. After the last attempt, the message is dead-lettered.
     #[serde(default = "max_times")]
     #[schemars(range(min = 0, max = 1000))]
     pub max_times: i32,
-    /// Milliseconds before each further attempt; the last counts for all that follow.
+    /// Delay before each redelivery, in milliseconds. The last value applies to all later attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64), inner(range(min = 0, max = 86_400_000)))]
     pub delays_ms: Option<Vec<i64>>,
-    /// Delays by a formula: the least of maxMs and initialMs · multiplier^n.
+    /// Exponential backoff: min(maxMs, initialMs · multiplier^n).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exponential: Option<RetryExponential>,
 }
 
-/// Delays by a formula.
+/// Exponential backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("self.initialMs <= self.maxMs").message("initialMs is at most maxMs"))]
 pub struct RetryExponential {
-    /// The first delay, milliseconds.
+    /// The first delay, in milliseconds.
     #[serde(default = "initial_ms")]
     #[schemars(range(min = 1, max = 86_400_000))]
     pub initial_ms: i64,
-    /// The longest delay, milliseconds.
+    /// The longest delay, in milliseconds.
     #[serde(default = "max_ms")]
     #[schemars(range(min = 1, max = 86_400_000))]
     pub max_ms: i64,
-    /// What a delay is multiplied by to get the next.
+    /// The factor between one delay and the next.
     #[serde(default = "multiplier")]
     #[schemars(range(min = 1, max = 1000))]
     pub multiplier: i64,
 }
 
-/// What a group decides about its leases before the configuration of the sidecars. What is absent is left to it.
+/// Lease settings of a group. Absent fields fall back to the sidecar configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Leases {
-    /// Whether sidecars renew the leases of push consumers; else they take messages for the whole time to consume. Before
-    /// enableGrpcChannelReceiptHandleRenew.
+    /// Whether sidecars renew the leases of push consumers. If false, one lease covers the whole
+    /// consume timeout. Overrides enableGrpcChannelReceiptHandleRenew.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub renew: Option<bool>,
-    /// How long messages that are renewed are invisible at first, milliseconds. Before defaultInvisibleTimeMills.
+    /// Initial invisible duration of renewed leases, in milliseconds. Overrides
+    /// defaultInvisibleTimeMills.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1_000, max = 86_400_000))]
     pub invisible_ms: Option<i64>,
-    /// How long a push consumer may work on a message whose lease is renewed, milliseconds. Before renewMaxTimeMillis.
+    /// How long a push consumer may work on a message whose lease is renewed, in milliseconds.
+    /// Overrides renewMaxTimeMillis.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1_000, max = 31_536_000_000i64))]
     pub renew_max_ms: Option<i64>,
-    /// The most acks or changes in one request to a broker. Before batchChangeInvisibleTimeMaxNum, where that is more.
+    /// Maximum acknowledgements or lease extensions in one broker request. Can only lower
+    /// batchChangeInvisibleTimeMaxNum.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 10_000))]
     pub batch_max: Option<i64>,
 }
 
-/// How far brokers have the group, and what is before it.
+/// The group's state on the brokers, and its backlog.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GroupStatus {
-    /// How far brokers have it.
+    /// Progress in applying the group to the brokers.
     #[serde(flatten)]
     pub applied: AppliedStatus,
-    /// What is before it.
+    /// The group's backlog.
     #[serde(flatten)]
     pub counts: GroupCounts,
 }
 
-/// What a group has before it on all brokers, as it was at most half a minute ago if they answer.
+/// A group's counts over all brokers. They are at most 30 seconds old while the brokers respond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct GroupCounts {
-    /// Clients that consume in it, at the broker that sees the most.
+    /// Number of consumers, from the broker that sees the most.
     pub members: i64,
-    /// Messages that it is not done with.
+    /// Messages that the group has not finished.
     pub lag: i64,
-    /// Those of the lag that consumers hold.
+    /// The part of the lag that is leased to consumers.
     pub in_flight: i64,
-    /// Messages that it gave up on and that were not sent back.
+    /// Dead letters that have not been redriven.
     pub dead_letters: i64,
 }
 

@@ -1,6 +1,6 @@
 //! The custom resources of group `waybill.dev`, one file for each kind. `crds/` is generated from them.
 
-// KubeSchema repeats the types inside of functions, `pub` and all.
+// KubeSchema repeats the types inside functions, including their `pub`.
 #![allow(unreachable_pub)]
 
 mod applied;
@@ -33,11 +33,12 @@ pub use user::{
     ProxyRef, SecretRef, User, UserAction, UserDecision, UserPermission, UserSpec, UserStatus,
 };
 
-/// The group of all kinds.
+/// The API group of all kinds.
 pub const GROUP: &str = "waybill.dev";
-/// The version of all kinds.
+/// The API version of all kinds.
 pub const VERSION: &str = "v1alpha1";
-/// Who owns the fields that the operator writes: one name for all of its writes.
+/// The field manager for the operator's writes.
 pub const FIELD_MANAGER: &str = "waybill-operator";
-/// Holds a resource back until what it stands for is deleted from the brokers; only set where that was asked for.
+/// Keeps a resource until its topic or group is deleted from the brokers. Only set if the deletion
+/// policy requires it.
 pub const FINALIZER: &str = "waybill.dev/on-brokers";

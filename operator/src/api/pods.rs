@@ -1,4 +1,4 @@
-//! What the kinds that make pods have in common.
+//! Types shared by Broker and Proxy, the kinds that run pods.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ pub enum ImagePullPolicy {
     Always,
     /// If the node does not have it.
     IfNotPresent,
-    /// Never; the node has it.
+    /// Never; the image must be on the node.
     Never,
 }
 
 impl ImagePullPolicy {
-    /// As Kubernetes writes it.
+    /// Returns the Kubernetes spelling.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -29,42 +29,42 @@ impl ImagePullPolicy {
     }
 }
 
-/// Amounts of resources by name, such as cpu: 500m and memory: 1Gi.
+/// Resource quantities by name, such as cpu: 500m and memory: 1Gi.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Resources {
-    /// What is reserved.
+    /// Reserved quantities.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "super::schema::amounts")]
     pub requests: BTreeMap<String, String>,
-    /// What may not be exceeded.
+    /// Maximum quantities.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "super::schema::amounts")]
     pub limits: BTreeMap<String, String>,
 }
 
-/// What is said of pods beside what the operator says.
+/// Pod settings in addition to the operator's.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodOverrides {
-    /// Further annotations.
+    /// Additional annotations.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
-    /// Further labels; those of the operator keep their values.
+    /// Additional labels. The operator's labels take precedence.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// Which nodes, by label.
+    /// Labels that a node must have.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
-    /// As in a pod; if absent, pods keep away from nodes that have one of the same resource already where they can.
+    /// As in a pod spec. By default, pods of the same resource prefer different nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "super::schema::any_object")]
     pub affinity: Option<Value>,
-    /// As in a pod.
+    /// As in a pod spec.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "super::schema::any_objects")]
     pub tolerations: Vec<Value>,
-    /// As in a pod.
+    /// As in a pod spec.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "super::schema::any_objects")]
     pub topology_spread_constraints: Vec<Value>,
@@ -72,44 +72,47 @@ pub struct PodOverrides {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub priority_class_name: Option<String>,
-    /// Names of Secrets of the pod's namespace with which the image is pulled, that of injected sidecars as well; if absent, those of the operator's
-    /// option --image-pull-secret.
+    /// Names of image pull Secrets in the pod's namespace, also used for injected sidecars.
+    /// Defaults to the operator's --image-pull-secret.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub image_pull_secrets: Vec<String>,
-    /// As in a pod, in place of the user and group that the operator says: `{}` leaves them to the cluster. That nothing runs as root and the seccomp
-    /// profile stay unless they are said here.
+    /// As in a pod spec. Replaces the user and group that the operator sets; `{}` lets the cluster
+    /// choose them. runAsNonRoot and the seccomp profile stay unless set here.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "super::schema::any_object")]
     pub security_context: Option<Value>,
-    /// How many pods may be evicted at once, as when nodes are drained; if absent, one. With 0 nodes are drained only when somebody has deleted the pods there.
+    /// How many pods may be evicted at once, for example by a node drain. Defaults to 1. With 0, a
+    /// node drain waits until the pods are deleted manually.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 500))]
     pub max_unavailable: Option<i32>,
-    /// Everything else: a pod's `metadata` and `spec` as Kubernetes has them. What the operator says stays; containers, variables and volumes are
-    /// joined by their names.
+    /// Any other fields of a pod's `metadata` and `spec`. The operator's values take precedence.
+    /// Containers, environment variables and volumes are merged by name.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "super::schema::any_object")]
     pub template: Option<Value>,
-    /// Whether pods use the network of their node. Their ports are ports of the node then: a node has room for one of them, whoever reaches
-    /// the node reaches them, network policies do not count, and a namespace that enforces a Pod Security Standard refuses them.
+    /// Whether pods use their node's network. If so, only one pod fits on a node, anyone who can
+    /// reach the node can reach the pod, network policies do not apply, and a namespace that
+    /// enforces a Pod Security Standard rejects the pods.
     pub host_network: bool,
 }
 
-/// How one pod is.
+/// The state of one pod.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodState {
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// Whether it is ready.
+    /// Whether the pod is ready.
     pub ready: bool,
-    /// The hash of the configuration that is in force in it, as its admin port says. Absent while nobody knows.
+    /// Hash of the effective configuration, as reported on the pod's admin port. Absent while
+    /// unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub configuration: Option<String>,
-    /// The newest generation of the resource whose configuration it was seen to have.
+    /// The latest generation of the resource whose configuration was observed in the pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applied_generation: Option<i64>,
-    /// What is wrong with it, for people.
+    /// A description of the pod's problem, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }

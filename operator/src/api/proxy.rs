@@ -1,4 +1,4 @@
-//! Proxy: sidecars that clients share, and the template of those that are injected into pods.
+//! Proxy: shared sidecars, and the template for injected sidecars.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::{BrokerRef, Condition, ImagePullPolicy, PodOverrides, PodState, Resources, HasConditions};
 
-/// Sidecars that clients share, and the template of those that are injected into pods.
+/// Sidecars shared by clients, and the template for sidecars injected into pods.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, CustomResource, KubeSchema)]
 #[kube(
     group = "waybill.dev",
@@ -41,22 +41,22 @@ use super::{BrokerRef, Condition, ImagePullPolicy, PodOverrides, PodState, Resou
 #[x_kube(validation = Rule::new("has(self.brokerRef) != has(self.nameServers)")
     .message("there is brokerRef or nameServers, and not both"))]
 pub struct ProxySpec {
-    /// How many proxies there are; 0 if sidecars are only injected. With `autoscaling` it does not count.
+    /// Number of proxies; 0 to use only injected sidecars. Ignored with `autoscaling`.
     #[serde(default = "replicas")]
     #[schemars(range(min = 0, max = 500))]
     pub replicas: i32,
-    /// The image of the sidecar, for the proxies and for what is injected; if absent, the one of the operator's option
-    /// --sidecar-image.
+    /// Image of the proxies and injected sidecars. Defaults to the operator's --sidecar-image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub image: Option<String>,
-    /// When the image is pulled; if absent, as the operator's option --image-pull-policy says.
+    /// Image pull policy. Defaults to the operator's --image-pull-policy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_pull_policy: Option<ImagePullPolicy>,
-    /// The brokers behind it.
+    /// The Broker that the sidecars connect to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broker_ref: Option<BrokerRef>,
-    /// Name servers of Apache RocketMQ, or brokers that are not of this cluster, each host:port. Every one is asked.
+    /// Apache RocketMQ name servers, or brokers outside this cluster, each as host:port. Sidecars
+    /// query all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(
         length(min = 1, max = 32),
@@ -66,48 +66,50 @@ pub struct ProxySpec {
     /// The Service that clients connect to.
     #[serde(default)]
     pub service: ProxyService,
-    /// The number of proxies follows their use of CPU.
+    /// Scales the proxies by CPU usage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autoscaling: Option<Autoscaling>,
-    /// How the messages of push consumers are kept invisible while they are worked on.
+    /// Lease renewal for messages that push consumers are working on.
     #[serde(default)]
     pub renewal: Renewal,
-    /// Many acks or changes of the invisible duration in one request to a broker.
+    /// Batching of acknowledgements and lease extensions in broker requests.
     #[serde(default)]
     pub batch: Batch,
-    /// What a proxy does when it is told to stop.
+    /// How a proxy shuts down.
     #[serde(default)]
     pub shutdown: Shutdown,
-    /// Further configuration by the names of docs/configuration-sidecar.md. Keys that the operator decides or that have a field of
-    /// their own here, unknown keys, and values out of range are refused by name in the conditions.
+    /// Additional keys from docs/configuration-sidecar.md. The operator rejects unknown keys,
+    /// values out of range, and keys that it manages or that have their own field; the conditions
+    /// name the key.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     #[schemars(schema_with = "super::schema::any_object")]
     pub configuration: Map<String, Value>,
-    /// The certificate of the proxies. If absent, each makes one that it signs itself, and takes plain text too.
+    /// The certificate of the proxies. If absent, each proxy uses a self-signed certificate and
+    /// also accepts plain text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<ProxyTls>,
-    /// Whether clients are asked who they are, and held to what they may do: the kind User.
+    /// Authentication and authorization of clients, based on User resources.
     #[serde(default)]
     pub access_control: AccessControl,
-    /// What a proxy's container asks for and may have.
+    /// Resource requests and limits of the proxy container.
     #[serde(default)]
     pub resources: Resources,
-    /// What else is said of the pods.
+    /// Additional pod settings.
     #[serde(default)]
     pub pod: PodOverrides,
-    /// The sidecar in pods with the label `waybill.dev/inject` and the name of this Proxy.
+    /// The sidecar injected into pods whose `waybill.dev/inject` label names this Proxy.
     #[serde(default)]
     pub injection: Injection,
 }
 
-/// Whether clients are asked who they are, and held to what they may do.
+/// Authentication and authorization of clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AccessControl {
-    /// Only Users are let in. A change rolls the proxies.
+    /// Whether clients must authenticate as a User. A change restarts the proxies one by one.
     #[serde(default)]
     pub authentication: bool,
-    /// Users may do only what they have a permission for. Without `authentication` it does not count.
+    /// Whether Users are limited to their permissions. Ignored without `authentication`.
     #[serde(default = "yes")]
     pub authorization: bool,
 }
@@ -119,13 +121,14 @@ impl Default for AccessControl {
 }
 
 impl Proxy {
-    /// Whether only Users are let in.
+    /// Returns whether clients must authenticate as a User.
     #[must_use]
     pub fn requires_authentication(&self) -> bool {
         self.spec.access_control.authentication
     }
 
-    /// Whether its injected sidecars in this other namespace may have its users.
+    /// Returns whether the users may be copied to another namespace for the sidecars injected
+    /// there.
     #[must_use]
     pub fn shares_users_with(&self, namespace: &str) -> bool {
         let home = self.metadata.namespace.as_deref().unwrap_or_default();
@@ -137,138 +140,142 @@ impl Proxy {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ProxyService {
-    /// From where it can be reached.
+    /// The Service type.
     #[serde(rename = "type")]
     pub kind: ServiceType,
-    /// Annotations, for load balancers above all.
+    /// Service annotations, mainly for load balancers.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
     /// The port that clients connect to; if absent, 8081.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65_535))]
     pub port: Option<i32>,
-    /// The port of each node; if absent, the cluster chooses one.
+    /// The node port; if absent, the cluster chooses one.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65_535))]
     pub node_port: Option<i32>,
-    /// What is spoken there, for meshes and ingresses, such as `kubernetes.io/h2c`, or `tcp` where clients speak TLS.
+    /// The application protocol for meshes and ingresses, such as `kubernetes.io/h2c`, or `tcp` if
+    /// clients use TLS.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub app_protocol: Option<String>,
-    /// Everything else: further fields of the Service's `spec`, such as loadBalancerClass, loadBalancerSourceRanges and externalTrafficPolicy. Selector and
-    /// ports are the operator's.
+    /// Any other fields of the Service's `spec`, such as loadBalancerClass,
+    /// loadBalancerSourceRanges and externalTrafficPolicy. The operator sets the selector and
+    /// ports.
     #[serde(skip_serializing_if = "Map::is_empty")]
     #[schemars(schema_with = "super::schema::any_object")]
     pub spec: Map<String, Value>,
 }
 
-/// From where a Service can be reached.
+/// How a Service is exposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum ServiceType {
-    /// From within the cluster.
+    /// Inside the cluster.
     #[default]
     #[serde(rename = "ClusterIP")]
     ClusterIp,
-    /// At a port of each node too.
+    /// Also on a port of each node.
     NodePort,
-    /// By a load balancer too.
+    /// Also through a load balancer.
     LoadBalancer,
 }
 
-/// How many proxies there are, by their use of CPU.
+/// Scales the proxies by CPU usage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("self.minReplicas <= self.maxReplicas").message("minReplicas is at most maxReplicas"))]
 pub struct Autoscaling {
-    /// The fewest.
+    /// Minimum number of proxies.
     #[serde(default = "min_replicas")]
     #[schemars(range(min = 1, max = 500))]
     pub min_replicas: i32,
-    /// The most.
+    /// Maximum number of proxies.
     #[schemars(range(min = 1, max = 500))]
     pub max_replicas: i32,
-    /// The use of CPU to aim at, percent of what is requested: `resources.requests.cpu`, or 100m.
+    /// Target CPU usage, in percent of `resources.requests.cpu` (100m by default).
     #[serde(default = "cpu_percent")]
     #[schemars(range(min = 1, max = 1000))]
     pub cpu_percent: i32,
 }
 
-/// How the messages of push consumers are kept invisible while they are worked on. What is absent is as
-/// docs/configuration-sidecar.md says; a ConsumerGroup may have values of its own.
+/// Lease renewal for push consumers. Defaults are in docs/configuration-sidecar.md. A ConsumerGroup
+/// can override these settings.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Renewal {
-    /// Keep the messages of clients that ask for it invisible for as long as the client works on them.
+    /// Renew leases while a client works on its messages, if the client requests it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enable_proxy_auto_renew: Option<bool>,
-    /// Renew for gRPC clients. When false, their messages are taken for the whole time to consume and not renewed.
+    /// Renew leases for gRPC clients. If false, one lease covers the whole consume timeout.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enable_grpc_channel_receipt_handle_renew: Option<bool>,
-    /// The invisible duration at the receive of messages that are renewed, milliseconds.
+    /// Initial invisible duration of renewed leases, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1_000, max = 86_400_000))]
     pub default_invisible_time_mills: Option<i64>,
-    /// Renew so much before a message would become visible, milliseconds.
+    /// How long before its deadline a lease is renewed, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 3_600_000))]
     pub renew_ahead_time_millis: Option<i64>,
-    /// Stop renewing so long after the receive, milliseconds.
+    /// How long after delivery renewal stops, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 31_536_000_000_i64))]
     pub renew_max_time_millis: Option<i64>,
-    /// Give a message up after so many failed renewals in a row.
+    /// Number of consecutive failures after which a lease is no longer renewed.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 1_000))]
     pub max_renew_retry_times: Option<i64>,
 }
 
-/// Many acks or changes of the invisible duration in one request to a broker. What is absent is as
-/// docs/configuration-sidecar.md says.
+/// Batching of acknowledgements and lease extensions. Defaults are in
+/// docs/configuration-sidecar.md.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Batch {
-    /// Acknowledge many messages with one request, where the broker gives a result for each.
+    /// Acknowledge several messages in one request, if the broker returns a result for each.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enable_batch_ack: Option<bool>,
-    /// Change the invisible duration of many messages with one request. Brokers that cannot are asked one by one.
+    /// Extend several leases in one request. Brokers without support get one request per lease.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enable_batch_change_invisible_time: Option<bool>,
-    /// The most entries of one request: batchChangeInvisibleTimeMaxNum.
+    /// Maximum entries in one request (batchChangeInvisibleTimeMaxNum).
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 10_000))]
     pub max_entries: Option<i64>,
 }
 
-/// What a proxy does when it is told to stop.
+/// How a proxy shuts down.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Shutdown {
-    /// What becomes of the messages that clients hold then.
+    /// What happens to the clients' leases.
     #[serde(default)]
     pub policy: ShutdownPolicy,
-    /// How long it may take, seconds: grpcShutdownTimeSeconds. Pods get a little more.
+    /// Time limit for the shutdown, in seconds (grpcShutdownTimeSeconds). The pod's grace period is
+    /// slightly longer.
     #[serde(default = "grace_seconds")]
     #[schemars(range(min = 0, max = 3_600))]
     pub grace_seconds: i64,
-    /// For how long a pod goes on before that, not ready any more, seconds: shutdownNoticeSeconds. Whatever sends clients to it has so long to notice: a
-    /// Service needs about 4, a load balancer its own interval. Injected sidecars have none.
+    /// Seconds that a pod keeps serving while not ready, before it shuts down
+    /// (shutdownNoticeSeconds). This lets traffic move away: a Service needs about 4 seconds, a
+    /// load balancer its health check interval. Does not apply to injected sidecars.
     #[serde(default = "notice_seconds")]
     #[schemars(range(min = 0, max = 600))]
     pub notice_seconds: i64,
 }
 
-/// What becomes of the messages that clients hold when their sidecar stops.
+/// What happens to the clients' leases when their sidecar stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum ShutdownPolicy {
-    /// They stay with the clients, which acknowledge them through another proxy.
+    /// Clients keep their leases and acknowledge through another proxy.
     #[default]
     Leave,
-    /// They are given to others at once.
+    /// The leases are released, so other consumers get the messages at once.
     Release,
 }
 
 impl ShutdownPolicy {
-    /// As the configuration has it.
+    /// Returns the spelling used in the configuration file.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -282,65 +289,66 @@ impl ShutdownPolicy {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProxyTls {
-    /// A Secret of the namespace with `tls.crt` and `tls.key`, such as cert-manager makes. A new certificate is taken
-    /// within a minute of its arrival in the pod.
+    /// A Secret in this namespace with `tls.crt` and `tls.key`, for example from cert-manager.
+    /// Proxies load a new certificate within a minute of its arrival in the pod.
     #[schemars(length(min = 1, max = 253))]
     pub secret_name: String,
 }
 
-/// The sidecar in pods with the label `waybill.dev/inject` and the name of the Proxy.
+/// The sidecar injected into pods whose `waybill.dev/inject` label names the Proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("self.port != self.adminPort").message("port and adminPort differ"))]
 pub struct Injection {
-    /// Whether pods get it.
+    /// Whether sidecars are injected.
     #[serde(default = "yes")]
     pub enabled: bool,
-    /// Other namespaces whose pods may have it too, if they have the label `waybill.dev/inject-namespace` with the namespace
-    /// of the Proxy; `*` for all.
+    /// Other namespaces whose pods may get the sidecar; `*` for all. Such pods must also set the
+    /// label `waybill.dev/inject-namespace` to the Proxy's namespace.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = 256),
         inner(length(min = 1, max = 63), regex(pattern = r"^(\*|[a-z0-9]([-a-z0-9]*[a-z0-9])?)$"))
     )]
     pub namespaces: Vec<String>,
-    /// Whether those namespaces get the users of the Proxy with their secret keys, which sidecars there need if they are to ask who
-    /// calls (accessControl). Whoever may read Secrets, or make pods, in one of them can then act as any of these users.
+    /// Whether the Proxy's users and their secret keys are copied to those namespaces. Sidecars
+    /// there need them for accessControl. Anyone who can read Secrets or create pods in such a
+    /// namespace can then act as any of these users.
     #[serde(default)]
     pub share_users: bool,
-    /// The port that applications find it at, on 127.0.0.1 of their pod.
+    /// The port that applications connect to, on 127.0.0.1 in their pod.
     #[serde(default = "port")]
     #[schemars(range(min = 1, max = 65_535))]
     pub port: i32,
-    /// The port of its probes and metrics.
+    /// The port for probes and metrics.
     #[serde(default = "admin_port")]
     #[schemars(range(min = 1, max = 65_535))]
     pub admin_port: i32,
-    /// What becomes of the messages that the application still holds when the pod stops.
+    /// What happens to the application's leases when the pod stops.
     #[serde(default = "release")]
     pub shutdown_policy: ShutdownPolicy,
-    /// What its container asks for and may have.
+    /// Resource requests and limits of the sidecar container.
     #[serde(default)]
     pub resources: Resources,
 }
 
-/// How far the proxies and the injected sidecars are there.
+/// The observed state of the proxies and injected sidecars.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ProxyStatus {
-    /// The generation of the resource that all of this is about.
+    /// The generation of the resource that this status describes.
     pub observed_generation: i64,
-    /// How many proxies there are, ready or not.
+    /// Number of proxy pods, ready or not.
     pub replicas: i32,
-    /// How many of them are ready.
+    /// Number of ready pods.
     pub ready_replicas: i32,
-    /// How many of them have the pod that the resource asks for now.
+    /// Number of pods that match the current spec.
     pub updated_replicas: i32,
-    /// The labels of the pods, as `kubectl get pods -l` takes them.
+    /// Label selector of the pods, for `kubectl get pods -l`.
     pub selector: String,
-    /// The hash of the configuration that all proxies are to have.
+    /// Hash of the desired proxy configuration.
     pub configuration: String,
-    /// Each proxy; of many, those first that have not the configuration yet.
+    /// The proxy pods. A long list is truncated; pods with an outdated configuration come first.
     #[schemars(schema_with = "super::schema::pods")]
     pub pods: Vec<PodState>,
     /// The injected sidecars.
@@ -354,18 +362,19 @@ pub struct ProxyStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct InjectedStatus {
-    /// How many running pods have one.
+    /// Number of running pods with a sidecar.
     pub count: i32,
-    /// How many of them were seen to have the configuration.
+    /// Number of sidecars observed with the desired configuration.
     pub applied: i32,
-    /// The hash of the configuration that all of them are to have.
+    /// Hash of the desired sidecar configuration.
     pub configuration: String,
-    /// Pods, as `namespace/name`; of many, those first that have not the configuration yet.
+    /// The pods, as `namespace/name`. A long list is truncated; pods with an outdated configuration
+    /// come first.
     #[schemars(schema_with = "super::schema::pods")]
     pub pods: Vec<PodState>,
-    /// How many pods ask for one and have none.
+    /// Number of pods that requested a sidecar but have none.
     pub missed: i32,
-    /// The first of them, as `namespace/name`.
+    /// The first few pods that lack their sidecar, as `namespace/name`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missed_pods: Vec<String>,
 }

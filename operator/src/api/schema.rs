@@ -1,4 +1,4 @@
-//! What schemars cannot say of a type by itself.
+//! Schemas that schemars cannot derive.
 
 use schemars::{Schema, SchemaGenerator, json_schema};
 
@@ -26,12 +26,12 @@ pub(super) fn pods(generator: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// Something of Kubernetes' own whose fields the API server checks when it is used.
+/// A Kubernetes object whose fields the API server validates when it is used.
 pub(super) fn any_object(_generator: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true })
 }
 
-/// Several of them.
+/// A list of such objects.
 pub(super) fn any_objects(_generator: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "array",
@@ -40,7 +40,7 @@ pub(super) fn any_objects(_generator: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// Amounts by name, as Kubernetes writes them.
+/// Kubernetes quantities by name.
 pub(super) fn amounts(_generator: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "object",
@@ -49,5 +49,5 @@ pub(super) fn amounts(_generator: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// An amount that is not negative.
+/// A non-negative quantity.
 pub(super) const AMOUNT: &str = r"^([0-9]+(\.[0-9]+)?|\.[0-9]+)(Ki|Mi|Gi|Ti|Pi|Ei|m|k|M|G|T|P|E)?$";

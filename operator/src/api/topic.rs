@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AppliedStatus, BrokerRef, Condition, DeletionPolicy, HasConditions};
 
-/// A topic, which every broker of the named Broker gets.
+/// A topic on every broker of the referenced Broker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, CustomResource, KubeSchema)]
 #[kube(
     group = "waybill.dev",
@@ -35,7 +35,7 @@ use super::{AppliedStatus, BrokerRef, Condition, DeletionPolicy, HasConditions};
 #[x_kube(validation = Rule::new("!has(self.writeQueues) || self.writeQueues <= self.queues")
     .message("writeQueues is at most queues"))]
 pub struct TopicSpec {
-    /// Which brokers get it. Cannot be changed.
+    /// The Broker that this resource is applied to. Cannot be changed.
     #[x_kube(validation = Rule::new("self == oldSelf").message("brokerRef cannot be changed: make another Topic"))]
     pub broker_ref: BrokerRef,
     /// The topic's name on the brokers; if absent, the name of the resource. Letters, digits, `_`, `-`, `%` and `|`. Cannot be
@@ -45,30 +45,30 @@ pub struct TopicSpec {
     #[x_kube(validation = Rule::new("!self.startsWith('rmq_sys_') && !(self in ['TBW102', 'SCHEDULE_TOPIC_XXXX', 'BenchmarkTest', 'RMQ_SYS_TRANS_HALF_TOPIC', 'RMQ_SYS_TRACE_TOPIC', 'RMQ_SYS_TRANS_OP_HALF_TOPIC', 'TRANS_CHECK_MAX_TIME_TOPIC', 'SELF_TEST_TOPIC', 'OFFSET_MOVED_EVENT', 'CHECKPOINT_TOPIC'])")
         .message("this name belongs to the system"))]
     pub topic_name: Option<String>,
-    /// Which messages it takes.
+    /// The type of messages that the topic accepts.
     #[serde(default)]
     pub message_type: MessageType,
-    /// How many queues it has on each broker, to read and, if writeQueues is absent, to write.
+    /// Number of readable queues on each broker, and the default for writeQueues.
     #[serde(default = "queues")]
     #[schemars(range(min = 1, max = 1024))]
     pub queues: i32,
-    /// How many of the queues are written to. To have fewer queues without hiding what is in them: lower this, let consumers
-    /// finish, then lower `queues`.
+    /// Number of writable queues. To shrink a topic without hiding messages, lower this value, let
+    /// consumers finish, then lower `queues`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1024))]
     pub write_queues: Option<i32>,
-    /// What clients may do with it.
+    /// What clients may do with the topic.
     #[serde(default)]
     pub permission: Permission,
-    /// How long its messages are kept. Absent: as long as the brokers keep those of all topics.
+    /// How long the topic's messages are kept. Defaults to the Broker's retention.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<TopicRetention>,
-    /// What becomes of the topic on the brokers when this resource is deleted.
+    /// What happens to the topic on the brokers when this resource is deleted.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
 }
 
-/// Which messages a topic takes.
+/// The type of messages that a topic accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum MessageType {
@@ -81,7 +81,7 @@ pub enum MessageType {
     Delay,
     /// Messages that become visible when a transaction commits.
     Transaction,
-    /// All of them.
+    /// Messages of any type.
     Mixed,
 }
 
@@ -100,7 +100,8 @@ pub enum Permission {
 /// How long the messages of a topic are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TopicRetention {
-    /// Hours after which they go, consumed or not. No more than retention.hours of the Broker, which counts for all topics: brokers refuse it.
+    /// Hours after which messages are deleted, consumed or not. Brokers reject a value above the
+    /// Broker's retention.hours, which applies to all topics.
     #[schemars(range(min = 1, max = 876_000))]
     pub hours: i64,
 }
@@ -110,7 +111,7 @@ fn queues() -> i32 {
 }
 
 impl MessageType {
-    /// As brokers write it.
+    /// Returns the spelling that brokers use.
     #[must_use]
     pub fn on_broker(self) -> &'static str {
         match self {

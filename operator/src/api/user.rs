@@ -1,4 +1,4 @@
-//! User: who may send and consume through Proxies, and what.
+//! User: a client identity and its permissions.
 
 use kube::{CustomResource, KubeSchema, ResourceExt};
 use schemars::JsonSchema;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BrokerRef, Condition, HasConditions};
 
-/// Who may send and consume through Proxies that ask for users, and what.
+/// A client identity and its permissions, for Proxies that require authentication.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, CustomResource, KubeSchema)]
 #[kube(
     group = "waybill.dev",
@@ -32,35 +32,35 @@ use super::{BrokerRef, Condition, HasConditions};
 #[x_kube(validation = Rule::new("has(self.brokerRef) != has(self.proxyRef)")
     .message("there is brokerRef or proxyRef, and not both"))]
 pub struct UserSpec {
-    /// All Proxies before this Broker know the user.
+    /// Adds the user to all Proxies that refer to this Broker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broker_ref: Option<BrokerRef>,
-    /// Only this Proxy knows the user.
+    /// Adds the user to this Proxy only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_ref: Option<ProxyRef>,
-    /// What the user's clients give as access key; if absent, the name of the resource. Visible ASCII characters without `,`, `/` and
-    /// `=`.
+    /// The access key that clients present. Defaults to the resource name. Visible ASCII characters
+    /// except `,`, `/` and `=`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128), regex(pattern = r"^[!-+.0-<>-~-]+$"))]
     pub access_key: Option<String>,
-    /// A Secret of the namespace with the secret key under `secretKey`. If absent, one is made once, with a secret key drawn by
-    /// lot; the status names it.
+    /// A Secret in this namespace with the secret key under `secretKey`. If absent, the operator
+    /// generates a Secret with a random key once and names it in the status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_ref: Option<SecretRef>,
     /// Whether the user may do everything.
     #[serde(default)]
     pub super_user: bool,
-    /// Whether the user is let in at all.
+    /// Whether the user can authenticate.
     #[serde(default = "yes")]
     pub enabled: bool,
-    /// What the user may do; what is not permitted is forbidden. The most exact name decides, and of two of the same name the
-    /// one that denies.
+    /// The user's permissions; anything not allowed is denied. The most specific name wins, and for
+    /// equal names a denial wins.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256))]
     pub permissions: Vec<UserPermission>,
 }
 
-/// Which Proxy.
+/// A reference to a Proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProxyRef {
@@ -69,7 +69,7 @@ pub struct ProxyRef {
     pub name: String,
 }
 
-/// Which Secret.
+/// A reference to a Secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SecretRef {
@@ -78,7 +78,7 @@ pub struct SecretRef {
     pub name: String,
 }
 
-/// One permission, about a topic or about a consumer group.
+/// A permission on a topic or a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.topic) != has(self.group)").message("there is topic or group, and not both"))]
@@ -87,58 +87,58 @@ pub struct SecretRef {
 #[x_kube(validation = Rule::new("!has(self.group) || !has(self.actions) || self.actions.all(action, action == 'SUB')")
     .message("a group has no action but SUB"))]
 pub struct UserPermission {
-    /// The name of a topic on the brokers, the beginning of names with `*` behind it, or `*`. A topic of a namespace is
-    /// `namespace%topic`.
+    /// A topic name on the brokers, a prefix followed by `*`, or `*`. Write a topic in a RocketMQ
+    /// namespace as `namespace%topic`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 127), regex(pattern = r"^[A-Za-z0-9_%|-]*\*?$"))]
     pub topic: Option<String>,
-    /// The same of a consumer group.
+    /// A consumer group name or pattern, in the same form as `topic`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 120), regex(pattern = r"^[A-Za-z0-9_%|-]*\*?$"))]
     pub group: Option<String>,
-    /// Of a topic: PUB to send, SUB to consume. Of a group there is only SUB, which need not be said.
+    /// For a topic: PUB to send, SUB to consume. A group only has SUB, which may be omitted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 2))]
     pub actions: Vec<UserAction>,
-    /// Whether it permits or forbids.
+    /// Whether the actions are allowed or denied.
     #[serde(default)]
     pub decision: UserDecision,
 }
 
-/// What is done with a topic or a group.
+/// An action on a topic or group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum UserAction {
-    /// Messages are sent.
+    /// Send messages.
     Pub,
-    /// Messages are consumed.
+    /// Consume messages.
     Sub,
 }
 
-/// Whether a permission permits.
+/// The effect of a permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum UserDecision {
-    /// It permits.
+    /// Allow the actions.
     #[default]
     Allow,
-    /// It forbids.
+    /// Deny the actions.
     Deny,
 }
 
-/// How far Proxies know the user.
+/// Progress in applying the user to its Proxies.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct UserStatus {
-    /// The generation of the resource that all of this is about.
+    /// The generation of the resource that this status describes.
     pub observed_generation: i64,
-    /// What the user's clients give as access key.
+    /// The access key that the user's clients present.
     pub access_key: String,
     /// The Secret with `accessKey` and `secretKey`.
     pub secret_name: String,
-    /// How many Proxies there are to know the user.
+    /// Number of Proxies that the user applies to.
     pub proxies: i32,
-    /// How many of them do.
+    /// Number of Proxies whose users file has the user.
     pub applied_proxies: i32,
     /// Ready, Progressing and Degraded.
     #[schemars(schema_with = "super::schema::conditions")]
@@ -150,13 +150,13 @@ fn yes() -> bool {
 }
 
 impl User {
-    /// What the user's clients give as access key.
+    /// The access key that the user's clients present.
     #[must_use]
     pub fn access_key(&self) -> String {
         self.spec.access_key.clone().unwrap_or_else(|| self.name_any())
     }
 
-    /// The Secret with the secret key.
+    /// Returns the name of the Secret with the secret key.
     #[must_use]
     pub fn secret_name(&self) -> String {
         match &self.spec.secret_ref {

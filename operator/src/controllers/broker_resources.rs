@@ -36,7 +36,8 @@ pub(super) async fn run_resource_controller<K: BrokerResource>(
         let controller = controller
             .reconcile_on(again)
             .reconcile_on(by_resource(brokers, move |broker: Broker| {
-                // One that changes its number, or has another number of brokers there or ready, concerns all that stands for something on it.
+                // A change in the spec, or in the number of existing or ready pods, affects all
+                // topics and groups of the Broker.
                 let replicas = broker
                     .status
                     .as_ref()

@@ -23,13 +23,14 @@ use crate::manifests::{INSTANCE, MANAGED_BY, uses};
 use crate::reconcile::{Context, on_broker_error, reconcile_broker};
 use crate::scope::Scope;
 
-/// What the operator made for brokers. Of these objects only the metadata is watched, and nothing is kept.
+/// Selects the objects created for Brokers. Only their metadata is watched, and nothing is cached.
 fn broker_objects() -> watcher::Config {
     watcher::Config::default()
         .labels(&format!("{MANAGED_BY}={FIELD_MANAGER},app.kubernetes.io/component=broker"))
 }
 
-/// The Broker for which the operator made an object. By its labels, so that one that loses its owner is noticed.
+/// Returns the Broker of an object. Uses labels, so an object that loses its owner is still
+/// noticed.
 fn owning_broker<K: Resource<DynamicType = ()>>(
     object: &PartialObjectMeta<K>,
 ) -> Option<ObjectRef<Broker>> {
@@ -58,7 +59,7 @@ pub(super) async fn run_broker_controller(scope: &Scope, context: &Context, stop
                 controller = watch_owned(controller, policies.next());
                 for proxies in scope.apis::<DeserializeGuard<Proxy>>(&context.client) {
                     let (known, filter) = (controller.store(), ChangeFilter::default());
-                    // Those that use its brokers may reach them.
+                    // The network policy admits the Proxies that use the Broker.
                     controller =
                         controller.reconcile_on(by_resource(proxies, move |proxy: Proxy| {
                             let concerns = filter.concerns_others(

@@ -1,4 +1,4 @@
-//! Which resources an event about another one concerns.
+//! Decides whether an event on one resource affects others.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 
 use crate::names::key;
 
-/// What was seen of resources last, by namespace and name: what matters to others, and all that the status said.
+/// The last observed state of each resource, by `namespace/name`: the fields relevant to other
+/// resources, and the full status.
 pub(crate) struct ChangeFilter<M, S>(Mutex<HashMap<String, (M, S)>>);
 
 impl<M, S> Default for ChangeFilter<M, S> {
@@ -19,8 +20,11 @@ impl<M, S> Default for ChangeFilter<M, S> {
 }
 
 impl<M: PartialEq, S: PartialEq> ChangeFilter<M, S> {
-    /// Whether this event concerns others: the resource is new, or what matters has changed. What else its status says, it may say
-    /// often, and does not concern them. An event in which nothing is new is the resource's end, or tells of its metadata, and does.
+    /// Returns whether this event affects other resources.
+    ///
+    /// A new resource or a change in `relevant` does. Other status changes are frequent and are
+    /// ignored. An event without any change means a deletion or a metadata update, so it also
+    /// passes.
     pub(crate) fn concerns_others(
         &self,
         resource: &impl ResourceExt,
@@ -36,7 +40,7 @@ impl<M: PartialEq, S: PartialEq> ChangeFilter<M, S> {
     }
 }
 
-/// Those of the known resources that are concerned.
+/// Returns references to the cached resources that match a predicate.
 pub(crate) fn select<K>(known: &Store<K>, concerned: impl Fn(&K) -> bool) -> Vec<ObjectRef<K>>
 where
     K: Resource<DynamicType = ()> + Clone + 'static,

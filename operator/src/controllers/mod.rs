@@ -21,8 +21,9 @@ use crate::api::{ConsumerGroup, Topic};
 use crate::reconcile::Context;
 use crate::scope::Scope;
 
-/// Looks after the resources of `scope` until `stop`; what is under way then is finished, if that takes no longer than
-/// [`crate::reconcile::Pace::stopping`].
+/// Reconciles the resources in `scope` until `stop`.
+///
+/// Work in progress then has [`crate::reconcile::Intervals::stopping`] to finish.
 pub async fn run(scope: Scope, context: Context, stop: CancellationToken) {
     let brokers = run_broker_controller(&scope, &context, &stop);
     let proxies = run_proxy_controller(&scope, &context, &stop);

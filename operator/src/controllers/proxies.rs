@@ -1,4 +1,4 @@
-//! Watches of everything that concerns Proxies, and their controller.
+//! The Proxy controller and its watches.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -28,10 +28,10 @@ use crate::manifests::{
 use crate::reconcile::{Context, ProxyContext, on_proxy_error, reconcile_proxy, sweep};
 use crate::scope::Scope;
 
-/// How often ConfigMaps that nobody needs are looked for.
+/// Interval between sweeps for unused ConfigMaps.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 
-/// Looks after the Proxies of `scope` until `stop`.
+/// Reconciles the Proxies in `scope` until `stop`.
 pub(crate) async fn run_proxy_controller(scope: &Scope, context: &Context, stop: &CancellationToken) {
     let proxies = Arc::new(ProxyContext { context: context.clone(), scope: scope.clone() });
     let apis = scope.apis::<DeserializeGuard<Proxy>>(&context.client).into_iter().enumerate();
@@ -58,7 +58,7 @@ pub(crate) async fn run_proxy_controller(scope: &Scope, context: &Context, stop:
                 Some(brokers) => {
                     let filter = ChangeFilter::default();
                     controller.reconcile_on(by_resource(brokers, move |broker: Broker| {
-                        // One that has another number of brokers concerns the Proxies in front of it.
+                        // A change in the number of brokers affects the Proxies that use them.
                         let replicas = broker.status.as_ref().map_or(0, |status| status.replicas);
                         let relevant = (broker.metadata.generation, replicas);
                         let concerns =
@@ -75,14 +75,14 @@ pub(crate) async fn run_proxy_controller(scope: &Scope, context: &Context, stop:
     future::join(future::join_all(controllers), run_sweeper(scope, context, stop)).await;
 }
 
-/// The watches of one API, of metadata only: whoever changes anything about an object changes that, too.
+/// The watches of one API. Metadata is enough, because every change to an object also changes it.
 struct Watches<'a> {
     proxies: &'a ProxyContext,
     number: usize,
 }
 
 impl Watches<'_> {
-    /// What the operator made for Proxies.
+    /// Watches the objects created for Proxies.
     fn watch_owned<K>(&self, controller: Controller<Proxy>) -> Controller<Proxy>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
@@ -102,7 +102,8 @@ impl Watches<'_> {
         }
     }
 
-    /// Pods with a sidecar, and what those read, may be in other namespaces than their Proxy.
+    /// Watches the whole scope: injected pods and their ConfigMaps may be outside the Proxy's
+    /// namespace.
     fn watch_all_namespaces<K>(
         &self,
         controller: Controller<Proxy>,
@@ -118,7 +119,7 @@ impl Watches<'_> {
             + 'static,
     {
         let apis: Vec<Api<K>> = self.proxies.scope.apis(&self.proxies.context.client);
-        // Where each namespace has a controller of its own, it knows no other Proxies.
+        // A per-namespace controller knows only the Proxies in its own namespace.
         let home = match &self.proxies.scope {
             Scope::Cluster => None,
             Scope::Namespaces(names) => names.get(self.number).cloned(),
@@ -136,12 +137,12 @@ impl Watches<'_> {
     }
 }
 
-/// The labels of what the operator made for Proxies.
+/// Returns the label selector of the objects created for Proxies.
 fn proxy_objects() -> String {
     format!("{MANAGED_BY}={FIELD_MANAGER},app.kubernetes.io/component in ({PROXY},{INJECTION})")
 }
 
-/// The Proxy for which the operator made an object.
+/// Returns the Proxy that an object was created for.
 fn owning_proxy<K: Resource<DynamicType = ()>>(
     object: &PartialObjectMeta<K>,
 ) -> Option<ObjectRef<Proxy>> {
@@ -150,14 +151,14 @@ fn owning_proxy<K: Resource<DynamicType = ()>>(
     Some(ObjectRef::new(proxy_of(labels)?).within(home))
 }
 
-/// The Proxy of which a pod asks for a sidecar.
+/// Returns the Proxy whose sidecar a pod requests.
 fn requested_proxy(pod: &PartialObjectMeta<Pod>) -> Option<ObjectRef<Proxy>> {
     let labels = pod.metadata.labels.as_ref()?;
     let home = labels.get(INJECT_NAMESPACE).or(pod.metadata.namespace.as_ref())?;
     Some(ObjectRef::new(labels.get(INJECT)?).within(home))
 }
 
-/// The Proxies in front of a Broker.
+/// Returns the Proxies that refer to a Broker.
 fn dependents(known: &Store<Proxy>, broker: &Broker) -> Vec<ObjectRef<Proxy>> {
     select(known, |proxy| {
         let named =

@@ -1,4 +1,4 @@
-//! When resources are compared although nothing happened to them.
+//! Periodic reconciliation of resources that have not changed.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -13,14 +13,17 @@ use tokio::time::sleep;
 use super::change_filter::select;
 use crate::names::key;
 
-/// A round has so many parts, and each resource is in one of them.
+/// Number of buckets in a round. Each resource belongs to one.
 const BUCKETS: u32 = 64;
-/// From one resource to the next in a round that is soon to be over: about as long as one takes.
+/// Time per resource in the fast round after a list: about as long as one reconciliation.
 const INITIAL_SPACING: Duration = Duration::from_millis(3);
 
-/// Each of the known resources once in every `period`, which is at least a second, and soon after `listed` tells that they were listed
-/// anew. They are spread: a thousand do not ask at once, and the controller has no thousand to remember; its queues keep the room for
-/// the most that they ever held, which is more than the resources themselves need.
+/// Yields each cached resource once per `period` (at least a second), and soon after `listed`
+/// fires.
+///
+/// Resources are spread over the period. That avoids bursts of requests and keeps the controller's
+/// queues short. Those queues never shrink, and would use more memory than the resources
+/// themselves.
 pub(crate) fn resync<K>(
     known: Store<K>,
     listed: Arc<Notify>,
@@ -30,7 +33,7 @@ where
     K: Resource<DynamicType = ()> + Clone + Send + Sync + 'static,
 {
     let pause = period.max(Duration::from_secs(1)) / BUCKETS;
-    // The next part, how many of the parts are to come soon, and when the next one is due.
+    // State: the next bucket, the buckets left in the fast round, and the time to wait.
     stream::unfold((0, 0, pause), move |(bucket, mut soon, wait)| {
         let (known, listed) = (known.clone(), listed.clone());
         async move {

@@ -1,5 +1,7 @@
-//! Watches of other objects that make a controller look at its resources. Each has a back-off of its own: one that fails, say because its namespace is
-//! gone, delays no other.
+//! Watches on related objects that trigger reconciliations.
+//!
+//! Each watch has its own backoff, so one that fails (for example in a deleted namespace) delays no
+//! other.
 
 use std::fmt::Debug;
 
@@ -11,7 +13,7 @@ use kube::{Api, Resource};
 use serde::de::DeserializeOwned;
 use tracing::warn;
 
-/// Returns the resources that events of objects concern, of which only the metadata is watched.
+/// Watches the metadata of objects and yields the resources that they affect.
 pub(crate) fn by_metadata<K, O, I>(
     api: Api<O>,
     config: watcher::Config,
@@ -26,7 +28,8 @@ where
         .flat_map(move |object| stream::iter(concerned(object)))
 }
 
-/// Returns the resources that events of other resources concern. One that this version cannot read concerns nobody.
+/// Watches resources of another kind and yields those that they affect. Unparsable resources are
+/// skipped.
 pub(crate) fn by_resource<K, O, I>(
     api: Api<DeserializeGuard<O>>,
     concerned: impl Fn(O) -> I + Send + 'static,
@@ -41,7 +44,7 @@ where
         .flat_map(move |object| stream::iter(concerned(object)))
 }
 
-/// The objects of a watch, which is set up again when it fails.
+/// Yields the objects of a watch, restarting it after a failure.
 fn touched_objects<O: Resource<DynamicType = ()>, T: Send + 'static>(
     watch: impl Stream<Item = watcher::Result<watcher::Event<T>>> + Send + 'static,
 ) -> impl Stream<Item = T> + Send + 'static {

@@ -1,4 +1,4 @@
-//! Watches of Users, and their controllers: one tells of each User, one writes the users of each Proxy.
+//! Two controllers: one updates each User's status, the other writes each Proxy's users file.
 
 use std::sync::Arc;
 
@@ -19,8 +19,10 @@ use crate::reconcile::{
 };
 use crate::scope::Scope;
 
-/// Looks after the Users of `scope`, and the users of its Proxies, until `stop`. Secrets are not watched, so that no right to list
-/// them is needed: a given one that changes is read again at the next resync, or when its User changes.
+/// Reconciles the Users in `scope` and the users files of its Proxies until `stop`.
+///
+/// Secrets are not watched, so the operator needs no permission to list them. A changed Secret is
+/// read at the next resync, or when its User changes.
 pub(crate) async fn run_user_controllers(scope: &Scope, context: &Context, stop: &CancellationToken) {
     let all = Arc::new(ProxyContext { context: context.clone(), scope: scope.clone() });
     let users = scope.apis::<DeserializeGuard<User>>(&context.client).into_iter();
@@ -66,6 +68,6 @@ fn users_of(known: &Store<User>, proxy: &Proxy) -> Vec<ObjectRef<User>> {
 }
 
 fn proxies_of(known: &Store<Proxy>, user: &User) -> Vec<ObjectRef<Proxy>> {
-    // All of the namespace: the User may have been for another one before.
+    // Every Proxy in the namespace: the User may have referred to another one before.
     select(known, |proxy| proxy.namespace() == user.namespace())
 }

@@ -16,13 +16,15 @@ use tracing::warn;
 use crate::names::LAST_APPLIED;
 use crate::reconcile::{Context, UnreadableReporter};
 
-/// Resources of one kind and namespace that are worked on at once.
+/// Maximum concurrent reconciliations per kind and namespace.
 const CONCURRENCY: u16 = 8;
-/// Resources that the API server tells in one answer when a watch begins.
+/// Page size of the list that starts a watch.
 const PAGE: u32 = 25;
 
-/// A controller of the resources of one API, all of which are kept in memory: so without what only the API server needs, which is
-/// most of a small resource.
+/// Builds a controller for one API.
+///
+/// All its resources are cached, so fields that only the API server needs are stripped. They make
+/// up most of a small resource.
 pub(super) fn controller_of<K>(api: Api<DeserializeGuard<K>>, context: &Context) -> Controller<K>
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
@@ -38,8 +40,10 @@ where
     Controller::for_stream(objects, known).with_config(Config::default().concurrency(CONCURRENCY))
 }
 
-/// The same of a kind of which there may be thousands: what is there when a watch begins is not all looked at at once. That all of it
-/// was listed is told, and [`resync`] goes through it.
+/// Builds a controller for a kind that may have thousands of resources.
+///
+/// The initial list is not reconciled all at once. The returned `Notify` fires when the list is
+/// complete, and [`super::resync::resync`] then works through it.
 pub(super) fn controller_of_many<K>(
     api: Api<DeserializeGuard<K>>,
     context: &Context,
@@ -74,8 +78,8 @@ where
     (controller.with_config(Config::default().concurrency(CONCURRENCY)), listed)
 }
 
-/// Watches the resources that this version can read, without what is not needed of them. One that it cannot read says so, and is none of those in
-/// `known` any more.
+/// Watches resources and strips unneeded fields. A resource that this version cannot parse is
+/// reported and removed from `known`.
 fn watch_readable<K>(
     api: Api<DeserializeGuard<K>>,
     known: Store<K>,
@@ -115,7 +119,7 @@ where
                     let error = invalid.error.clone();
                     let object = DeserializeGuard(Err(invalid));
                     unreadable.report(&object, &error).await;
-                    // What is listed replaces all that was known.
+                    // A new list replaces the whole cache anyway.
                     last_readable(&known, &object).filter(|_| !is_init).map(watcher::Event::Delete)
                 }
             })
@@ -123,7 +127,7 @@ where
     })
 }
 
-/// A resource as it was when it could be read last.
+/// Returns the last version of a resource that could be parsed.
 fn last_readable<K: Resource<DynamicType = ()> + Clone>(
     known: &Store<K>,
     object: &DeserializeGuard<K>,
@@ -132,7 +136,8 @@ fn last_readable<K: Resource<DynamicType = ()> + Clone>(
     known.get(&of).map(Arc::unwrap_or_clone)
 }
 
-/// Reconciliations that fail are logged where they are tried again; here it is about the watches.
+/// Drives a controller and logs its watch errors. Failed reconciliations are logged where they are
+/// retried.
 pub(super) async fn log_watch_errors<T, E, Q>(
     results: impl Stream<Item = Result<T, controller::Error<E, Q>>>,
 ) where

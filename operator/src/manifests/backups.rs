@@ -1,4 +1,6 @@
-//! Backups of a Broker: a snapshot of each broker's volume, all of one time. Pure: which are due, which have had their time, and the claims that are made from one.
+//! Plans backups and restores; pure.
+//!
+//! A backup is one snapshot of each broker's volume, all taken at the same time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,12 +14,12 @@ use super::{BROKER_LABEL, labels_without_owner};
 use crate::api::{Backup, Broker};
 use crate::names::broker_name;
 
-/// The label of a snapshot with the name of its backup: its time.
+/// The snapshot label with the backup's name, which is its time.
 pub const BACKUP: &str = "waybill.dev/backup";
 const GROUP: &str = "snapshot.storage.k8s.io";
 const HOUR_MS: i64 = 3_600_000;
 
-/// What Kubernetes calls a snapshot of a volume. Not every cluster has them.
+/// Returns the VolumeSnapshot API resource, which not every cluster has.
 #[must_use]
 pub fn snapshots() -> ApiResource {
     ApiResource::from_gvk_with_plural(
@@ -26,24 +28,24 @@ pub fn snapshots() -> ApiResource {
     )
 }
 
-/// The labels by which the snapshots of a Broker are found.
+/// Returns the label selector of a Broker's snapshots.
 #[must_use]
 pub fn selector(broker: &str) -> String {
     format!("{BROKER_LABEL}={broker},{BACKUP}")
 }
 
-/// What is to be done about backups.
+/// The backup work that is due.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
-    /// Snapshots to be made.
+    /// Snapshots to create.
     pub make: Vec<Value>,
-    /// Names of those to be deleted.
+    /// Names of snapshots to delete.
     pub delete: Vec<String>,
-    /// Why the newest one is of no use, in the words of the storage.
+    /// The storage's error message, if the newest backup failed.
     pub failure: Option<String>,
 }
 
-/// Plans the backups of `broker`, which has so many `brokers`, where `there` are its snapshots.
+/// Plans the backups of `broker`, given its number of `brokers` and its `existing` snapshots.
 #[must_use]
 pub fn plan(
     broker: &Broker,
@@ -65,7 +67,7 @@ pub fn plan(
     let whole = |snapshots: &Vec<&DynamicObject>| {
         snapshots.iter().all(|it| it.data["status"]["readyToUse"] == true)
     };
-    // Those that are not whole do not count, so a storage that fails does not push the good ones out.
+    // Only complete backups are counted, so failing storage cannot push out the good ones.
     let kept: Vec<&str> =
         by_backup.iter().filter(|(_, it)| whole(it)).map(|(name, _)| *name).collect();
     let oldest = usize::try_from(backup.keep)
@@ -106,8 +108,10 @@ fn snapshot(broker: &Broker, backup: &Backup, number: i32, now_ms: i64) -> Value
     })
 }
 
-/// The claims that are to be made from a backup before the first pods of `broker` come: those that are not `there`, as far as the backup has one. `snapshots` are the
-/// names of those that are there.
+/// Returns the claims to create from a backup before the first pods of `broker` start.
+///
+/// A claim is skipped if it is in `existing`, or if its source is not among the names in
+/// `snapshots`.
 #[must_use]
 pub fn claims(
     broker: &Broker,

@@ -1,5 +1,5 @@
-//! The objects of a Broker: a StatefulSet with a volume for each pod, a headless Service that gives pods names that stay, a
-//! ConfigMap, a ServiceAccount without rights, and a budget of disruptions.
+//! The objects of a Broker: a StatefulSet with one volume per pod, a headless Service for stable
+//! pod names, a ConfigMap, an unprivileged ServiceAccount and a PodDisruptionBudget.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
@@ -24,46 +24,47 @@ use crate::{hash, quantity};
 const CONFIGURATION_DIR: &str = "/etc/waybill";
 const CONFIGURATION_FILE: &str = "broker.yaml";
 const DATA_DIR: &str = "/data";
-/// Below the root of the volume, where file systems have things of their own.
+/// A subdirectory, because file systems keep their own entries in the root of a volume.
 const STORE_DIR: &str = "/data/store";
-/// Where the certificate of the remoting port is.
+/// Mount path of the remoting port's certificate.
 const TLS_DIR: &str = "/etc/waybill-tls";
-/// What a broker needs to close its store, beyond the time for requests in hand, seconds.
+/// Seconds that a broker needs to close its store after draining requests.
 const CLOSING_SECONDS: i64 = 30;
-/// For requests in hand, seconds, where the configuration does not say it.
+/// Default time for draining requests, in seconds.
 const GRACE_SECONDS: i64 = 10;
-/// A broker that reads its log again does not answer yet, and is not to be killed for it: a day of probes, one each second.
+/// A broker does not respond while it replays its log, and must not be killed for that. This allows
+/// a day of probes at one per second.
 const STARTUP_FAILURES: i32 = 86_400;
-/// What a broker has where only a quota wants it said.
+/// Defaults that apply only if a quota requires a value.
 const RESOURCES: pods::Defaults = [("cpu", "100m", "1"), ("memory", "256Mi", "1Gi")];
-/// Bytes of a segment of the log, where the configuration does not say it.
+/// Default size of a log segment, in bytes.
 const SEGMENT_BYTES: i64 = 64 << 20;
 
-/// What a Broker comes to.
+/// The desired objects of a Broker.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BrokerObjects {
-    /// What the pods need, in the order in which it is to be applied; the ConfigMap is among it.
+    /// The objects that the pods need, including the ConfigMap, in apply order.
     pub supporting: Vec<Object>,
-    /// The pods.
+    /// The StatefulSet.
     pub set: Object,
-    /// The hash of the configuration, as brokers tell it.
+    /// Hash of the configuration, as brokers report it.
     pub configuration: String,
 }
 
-/// What is there already and decides what comes.
+/// The cluster state that the desired objects depend on.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ObservedBroker {
-    /// How many pods the StatefulSet has, those that end included.
+    /// Number of pods in the StatefulSet, including terminating ones.
     pub pods: i32,
-    /// The size in the StatefulSet's template of volumes, which cannot be changed. None: there is no StatefulSet.
+    /// The size in the immutable volume claim template; `None` without a StatefulSet.
     pub volume_size: Option<String>,
-    /// What the quotas of the namespace limit, such as `limits.cpu`.
+    /// The resources that the namespace's quotas limit, such as `limits.cpu`.
     pub quotas: BTreeSet<String>,
-    /// The labels in that template, which cannot be changed either.
+    /// The labels in the immutable volume claim template.
     pub volume_labels: Option<BTreeMap<String, String>>,
 }
 
-/// The names of the brokers that are to go, if there are so many pods.
+/// Returns the names of the brokers to drain, given the current number of `pods`.
 #[must_use]
 pub fn leaving(broker: &Broker, pods: i32) -> Vec<String> {
     (broker.spec.replicas.max(0)..pods)
@@ -71,10 +72,10 @@ pub fn leaving(broker: &Broker, pods: i32) -> Vec<String> {
         .collect()
 }
 
-/// The objects of `broker` with so many `replicas`.
+/// Builds the objects of `broker` with the given number of `replicas`.
 ///
 /// # Errors
-/// The resource asks for what cannot be.
+/// The spec is invalid.
 pub fn broker(
     broker: &Broker,
     images: &Images,
@@ -90,7 +91,8 @@ pub fn broker(
     let service = json!({ "spec": {
         "clusterIP": "None",
         "ipFamilyPolicy": IP_FAMILIES,
-        // A broker's name is there before the broker is ready: its clients wait for it under that name.
+        // A broker's name must resolve before it is ready, because clients wait for it under that
+        // name.
         "publishNotReadyAddresses": true,
         "selector": labels,
         "ports": [
@@ -111,7 +113,7 @@ pub fn broker(
     })
 }
 
-/// The configuration that all pods share; what differs from pod to pod is on their command lines.
+/// Builds the configuration that all pods share. Per-pod settings go on the command line.
 fn configuration(broker: &Broker, observed: &ObservedBroker) -> Result<BTreeMap<String, Value>, InvalidSpec> {
     let spec = &broker.spec;
     for (key, value) in &spec.configuration {
@@ -161,7 +163,10 @@ fn configuration(broker: &Broker, observed: &ObservedBroker) -> Result<BTreeMap<
     Ok(all)
 }
 
-/// Three quarters of the size: a broker sees the free space of its node and not the limit of its directory, and the kubelet evicts a pod that exceeds it, messages and all.
+/// Returns three quarters of the storage size.
+///
+/// A broker sees its node's free space, not its directory's limit. The kubelet evicts a pod that
+/// exceeds the limit, which loses its messages.
 fn ephemeral_log_bytes(broker: &Broker, all: &BTreeMap<String, Value>) -> i64 {
     let segment =
         all.get("mappedFileSizeCommitLog").and_then(Value::as_i64).unwrap_or(SEGMENT_BYTES);
@@ -170,7 +175,7 @@ fn ephemeral_log_bytes(broker: &Broker, all: &BTreeMap<String, Value>) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX).min(1 << 60).max(segment.saturating_mul(4))
 }
 
-/// What the broker would refuse of values that are allowed one by one.
+/// Rejects values that are valid individually but that the broker would reject together.
 fn check_combination(all: &BTreeMap<String, Value>) -> Result<(), InvalidSpec> {
     let number = |key: &str| all.get(key).and_then(Value::as_i64);
     let segment = number("mappedFileSizeCommitLog").unwrap_or(SEGMENT_BYTES);
@@ -189,14 +194,14 @@ fn check_combination(all: &BTreeMap<String, Value>) -> Result<(), InvalidSpec> {
     Ok(())
 }
 
-/// As it is in the file: JSON, which is YAML, a key on each line.
+/// Renders the file as JSON, which is valid YAML, with one key per line.
 fn text_of(configuration: &BTreeMap<String, Value>) -> String {
     let lines: Vec<String> =
         configuration.iter().map(|(key, value)| format!("  {}: {value}", json!(key))).collect();
     format!("{{\n{}\n}}\n", lines.join(",\n"))
 }
 
-/// The hash of what only counts at the start of a broker.
+/// Returns the hash of the keys that take effect only after a restart.
 fn restart_hash(configuration: &BTreeMap<String, Value>) -> String {
     let fixed = configuration.iter().filter(|(key, _)| !broker_keys::is_dynamic(key));
     hash::of(&text_of(&fixed.map(|(key, value)| (key.clone(), value.clone())).collect()))
@@ -241,8 +246,8 @@ fn stateful_set(
     let mut stateful_set = json!({
         "replicas": replicas,
         "serviceName": set,
-        // After an outage of all, no broker waits for another; and one that cannot start does not hold up its own correction.
-        // Updates are one at a time all the same.
+        // After a full outage no broker waits for another, and a broker that cannot start does not
+        // block its own fix. Updates still roll one pod at a time.
         "podManagementPolicy": "Parallel",
         "updateStrategy": { "type": "RollingUpdate" },
         "selector": { "matchLabels": labels },
@@ -255,7 +260,7 @@ fn stateful_set(
         };
         stateful_set["persistentVolumeClaimRetentionPolicy"] =
             json!({ "whenDeleted": reclaim, "whenScaled": reclaim });
-        // Claims have no owner where volumes are retained.
+        // Retained claims have no owner.
         let new = labels_without_owner("broker", BROKER_LABEL, &broker.name_any());
         let labels = observed.volume_labels.as_ref().unwrap_or(&new);
         stateful_set["volumeClaimTemplates"] = json!([{ "metadata": { "name": "data", "labels": labels }, "spec": claim(broker, observed)? }]);
@@ -268,7 +273,7 @@ fn claim(broker: &Broker, observed: &ObservedBroker) -> Result<Value, InvalidSpe
     if quantity::parse(&storage.size).is_none_or(|size| size <= 0) {
         return Err(InvalidSpec::new("spec.storage.size", format!("is {:?}, no size", storage.size)));
     }
-    // The template cannot be changed; claims that are there are grown one by one.
+    // The template is immutable, so existing claims are expanded individually.
     let size = observed.volume_size.as_ref().unwrap_or(&storage.size);
     let mut claim = json!({
         "accessModes": ["ReadWriteOnce"],
@@ -321,10 +326,10 @@ fn container(broker: &Broker, images: &Images, observed: &ObservedBroker) -> Res
             { "name": "admin", "containerPort": BROKER_ADMIN_PORT, "protocol": "TCP" },
         ],
         "securityContext": pods::container_security(),
-        // What a broker says last, such as which key it refuses, is in the status of its pod.
+        // Puts a broker's last log lines, such as a rejected key, into the pod status.
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "startupProbe": pods::probe("/readyz", 1, STARTUP_FAILURES),
-        // Alive is not ready: a full disk or a store that is opened again makes a broker unready, and is no reason to kill it.
+        // A full disk or a reopening store makes a broker unready, but is no reason to kill it.
         "livenessProbe": pods::probe("/healthz", 10, 6),
         "readinessProbe": pods::probe("/readyz", 5, 2),
         "volumeMounts": [

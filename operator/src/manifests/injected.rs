@@ -1,4 +1,4 @@
-//! What injection brings into a pod and its namespace: a sidecar, and the ConfigMap that it reads.
+//! The injected sidecar container and the ConfigMap that it reads.
 
 use std::collections::BTreeMap;
 
@@ -18,42 +18,43 @@ use crate::names::{CONFIGURATION_DIR, SIDECAR_FILE, injected_configuration};
 
 /// The name of the sidecar in a pod, and of its volume.
 pub const SIDECAR: &str = "waybill-sidecar";
-/// What ConfigMaps of injected sidecars have as `app.kubernetes.io/component`.
+/// The `app.kubernetes.io/component` label of injected sidecars' ConfigMaps.
 pub const INJECTION: &str = "injection";
-/// The label of pods that says of which Proxy they want a sidecar.
+/// The pod label that requests a sidecar from the named Proxy.
 pub const INJECT: &str = "waybill.dev/inject";
-/// The label of pods with the namespace of that Proxy, if it is another one.
+/// The pod label with that Proxy's namespace, if it differs from the pod's.
 pub const INJECT_NAMESPACE: &str = "waybill.dev/inject-namespace";
 /// The label of a ConfigMap with the namespace of its Proxy.
 pub const PROXY_NAMESPACE: &str = "waybill.dev/proxy-namespace";
-/// The annotation of a ConfigMap that says since when no pod of the namespace needs it.
+/// The ConfigMap annotation with the time since which no pod has used it.
 pub const UNUSED_SINCE: &str = "waybill.dev/unused-since";
-/// Where clients find their sidecar, as the environment of RocketMQ's clients has it.
+/// The environment variable from which RocketMQ clients read the sidecar's address.
 pub const ENDPOINTS: &str = "ROCKETMQ_ENDPOINTS";
 
-/// The name of the Proxy whose sidecars read a ConfigMap with these labels. Those of older operators say it by [`INSTANCE`].
+/// Returns the Proxy name from the labels of a sidecar ConfigMap. Older operators used
+/// [`INSTANCE`].
 #[must_use]
 pub fn proxy_of(labels: &BTreeMap<String, String>) -> Option<&str> {
     labels.get(PROXY_LABEL).or_else(|| labels.get(INSTANCE)).map(String::as_str)
 }
 
-/// What a pod gets.
+/// The additions to an injected pod.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Sidecar {
-    /// The init container that stays.
+    /// The init container, which keeps running.
     pub container: Value,
     /// The volume with its configuration.
     pub volume: Value,
-    /// What applications find in [`ENDPOINTS`].
+    /// The value of [`ENDPOINTS`].
     pub endpoints: String,
-    /// The Secrets of the pod's namespace with which its image is pulled.
+    /// Image pull Secrets in the pod's namespace.
     pub pull_secrets: Vec<String>,
 }
 
-/// The sidecar of `proxy` for a pod of `namespace` whose containers run as the user `pod_user`, if the pod says one.
+/// Builds the sidecar of `proxy` for a pod in `namespace`. `pod_user` is the pod's `runAsUser`.
 ///
 /// # Errors
-/// The resource asks for what cannot be.
+/// The spec is invalid.
 pub fn sidecar(
     proxy: &Proxy,
     namespace: &str,
@@ -62,16 +63,17 @@ pub fn sidecar(
     pod_user: Option<i64>,
 ) -> Result<Sidecar, InvalidSpec> {
     let injection = &proxy.spec.injection;
-    // Names of ports are of this container alone; numbers, since an application may have a port of the same name.
+    // Probes use the port number, because the application may have a port with the same name.
     let probe = |period: i32, failures: i32| {
         let mut probe = pods::probe("/healthz", period, failures);
         probe["httpGet"]["port"] = json!(injection.admin_port);
         probe
     };
     let mut security = pods::container_security();
-    // The pod's own may say something else, or nothing.
+    // The pod's security context may set another profile, or none.
     security["seccompProfile"] = json!({ "type": "RuntimeDefault" });
-    // Otherwise the user is that of the pod or of the image, or the cluster's choice: some let nobody say one.
+    // Only root is overridden. Otherwise the pod, image or cluster picks the user, because some
+    // clusters forbid setting one.
     if pod_user == Some(0) {
         security["runAsUser"] = json!(pods::USER);
     }
@@ -84,7 +86,7 @@ pub fn sidecar(
         "args": ["--config", format!("{CONFIGURATION_DIR}/{SIDECAR_FILE}"), "--log-format", "json"],
         "ports": [{ "name": "waybill-admin", "containerPort": injection.admin_port, "protocol": "TCP" }],
         "securityContext": security,
-        // It answers as soon as it takes connections of clients, whether it has found a broker or not.
+        // The probe passes once the sidecar accepts clients, even if it has not found a broker.
         "startupProbe": probe(1, 60),
         "livenessProbe": probe(10, 6),
         "volumeMounts": [{ "name": SIDECAR, "mountPath": CONFIGURATION_DIR, "readOnly": true }],
@@ -94,8 +96,9 @@ pub fn sidecar(
     }
     let home = proxy.namespace().unwrap_or_default();
     let name = injected_configuration(&home, &proxy.name_any(), namespace);
-    // Where nobody is asked yet the users may come later: the volume of a pod cannot be changed, and a sidecar that started again would look
-    // for them in vain. Where they are asked for, the pod waits for them.
+    // The users are always mounted: authentication may be enabled later, a pod's volumes are
+    // immutable, and a restarted sidecar would need the file. With authentication on, the pod waits
+    // for the Secret.
     let users =
         json!({ "name": injected_users_secret(proxy, namespace), "optional": !proxy.requires_authentication() });
     let sources = json!([{ "configMap": { "name": name } }, { "secret": users }]);
@@ -109,11 +112,12 @@ pub fn sidecar(
     })
 }
 
-/// The ConfigMap of the injected sidecars in `namespace`. It outlives the Proxy where running pods have it, so it does not belong
-/// to it.
+/// Builds the ConfigMap of the injected sidecars in `namespace`.
+///
+/// The ConfigMap has no owner, because running pods still need it after the Proxy is deleted.
 ///
 /// # Errors
-/// The resource asks for what a sidecar would refuse.
+/// A sidecar would reject the configuration.
 pub fn injected(
     proxy: &Proxy,
     namespace: &str,

@@ -1,11 +1,13 @@
-//! What somebody says of an object beside the operator.
+//! Merges user-specified fields into the operator's objects.
 
 use serde_json::Value;
 
-/// By which field the items of lists are told apart, as Kubernetes does it: the first that all of them have.
+/// Merge keys of list items, as in Kubernetes. The first key that all items have is used.
 const KEYS: [&str; 4] = ["mountPath", "containerPort", "name", "topologyKey"];
 
-/// Returns `ours` with what `said` adds. What the operator says stays. Items of lists are joined where they have names; of other lists the operator's stays.
+/// Adds `specified` to `ours`, which wins on conflict.
+///
+/// Lists with a merge key are merged by item; other lists keep the operator's value.
 pub(super) fn merge(ours: Value, specified: &Value) -> Value {
     match (ours, specified) {
         (Value::Object(mut ours), Value::Object(specified)) => {

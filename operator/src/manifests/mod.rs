@@ -1,4 +1,4 @@
-//! From valid resources to Kubernetes objects. Pure: the same resource always gives the same objects, and nobody is asked.
+//! Builds Kubernetes objects from resources. Pure: the same input always gives the same objects.
 
 pub mod backups;
 mod broker;
@@ -30,63 +30,64 @@ pub use proxy_configuration::{
     Authorities, BROKER_AUTHORITIES, Configuration, Role, Sources, configuration,
 };
 
-/// The label whose value says that the operator made an object.
+/// The label that marks an object as created by the operator.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-/// The annotation of pods by which the kubelet notices at once that a ConfigMap has changed: the hash of what they are to have.
+/// The pod annotation with the desired configuration hash. Changing it makes the kubelet refresh
+/// the ConfigMap at once.
 pub const CONFIGURATION: &str = "waybill.dev/configuration";
-/// The annotation of pod templates with the hash of the configuration that only counts at the start of a program.
+/// The pod template annotation with the hash of the keys that need a restart.
 pub const RESTART_CONFIGURATION: &str = "waybill.dev/restart-configuration";
-/// The label with the name of the Broker that something is of.
+/// The label with the name of an object's Broker.
 pub const BROKER_LABEL: &str = "waybill.dev/broker";
-/// The label with the name of the Proxy that something is of.
+/// The label with the name of an object's Proxy.
 pub const PROXY_LABEL: &str = "waybill.dev/proxy";
-/// The label of objects with an owner, and of their pods, that has the name of their resource.
+/// The label with the resource name, on owned objects and their pods.
 pub const INSTANCE: &str = "app.kubernetes.io/instance";
-/// Services have addresses of IPv6 and IPv4 where the cluster has both. Of which kinds they are, and which comes first, the cluster says.
+/// Services are dual-stack if the cluster is. The cluster picks the families and their order.
 const IP_FAMILIES: &str = "PreferDualStack";
 
-/// What the operator's command line says of images.
+/// Image defaults from the operator's command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Images {
-    /// The broker's, where a Broker names none.
+    /// Default broker image.
     pub broker: String,
-    /// The sidecar's, where a Proxy names none.
+    /// Default sidecar image.
     pub sidecar: String,
-    /// When they are pulled, where a resource does not say it.
+    /// Default pull policy.
     pub pull_policy: ImagePullPolicy,
-    /// The Secrets with which they are pulled, where a resource does not say it.
+    /// Default pull Secrets.
     pub pull_secrets: Vec<String>,
-    /// Whether the cluster chooses the users that pods run as, and refuses pods that say one, as OpenShift does.
+    /// Whether the cluster assigns user IDs and rejects pods that set one, as OpenShift does.
     pub cluster_chooses_users: bool,
 }
 
-/// An object that the operator owns, with only the fields that it decides about.
+/// A desired object, with only the fields that the operator manages.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Object {
-    /// What it is.
+    /// The object's type.
     pub resource: ApiResource,
-    /// As it is applied.
+    /// The manifest to apply.
     pub value: Value,
 }
 
-/// A resource asks for what cannot be.
+/// An invalid field in a resource.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field} {reason}")]
 pub struct InvalidSpec {
-    /// Where, such as `spec.storage.size`.
+    /// The field path, such as `spec.storage.size`.
     pub field: String,
-    /// Why, for people.
+    /// Human-readable explanation.
     pub reason: String,
 }
 
 impl InvalidSpec {
-    /// `field` and `reason` read as one sentence: `spec.storage.size` `is "abc", no size`.
+    /// `field` and `reason` read as one sentence: `spec.storage.size` `is "abc", not a valid size`.
     pub(crate) fn new(field: impl Into<String>, reason: impl Into<String>) -> Self {
         Self { field: field.into(), reason: reason.into() }
     }
 }
 
-/// The labels that tell the objects of one resource from all others; those of its pods, too. They never change.
+/// Returns the labels that identify a resource's objects and pods. They must never change.
 /// `component` is `broker` or `proxy`.
 #[must_use]
 pub fn labels(component: &str, instance: &str) -> BTreeMap<String, String> {
@@ -99,8 +100,11 @@ pub fn labels(component: &str, instance: &str) -> BTreeMap<String, String> {
     ])
 }
 
-/// The labels of an object that has no owner and outlives its resource. Without [`INSTANCE`]: Argo CD 2 takes what has that label and no owner for a
-/// part of the application of that name, and deletes what is not in Git. `of` is [`OF_BROKER`] or [`OF_PROXY`].
+/// Returns the labels of an object that has no owner and outlives its resource.
+///
+/// [`INSTANCE`] is omitted: Argo CD 2 treats an ownerless object with that label as part of the
+/// application of that name, and prunes it if it is not in Git. `of` is [`BROKER_LABEL`] or
+/// [`PROXY_LABEL`].
 #[must_use]
 pub fn labels_without_owner(component: &str, of: &str, name: &str) -> BTreeMap<String, String> {
     let mut labels = labels(component, name);
@@ -109,7 +113,7 @@ pub fn labels_without_owner(component: &str, of: &str, name: &str) -> BTreeMap<S
     labels
 }
 
-/// [`labels`] as `kubectl get -l` and list requests take them.
+/// Returns [`labels`] as a selector for `kubectl get -l` and list requests.
 #[must_use]
 pub fn selector(component: &str, instance: &str) -> String {
     let pairs: Vec<String> =
@@ -130,7 +134,7 @@ pub(crate) fn metadata(
     metadata
 }
 
-/// The object of type `K` with this metadata; `value` has all else.
+/// Builds an object of type `K` from its metadata and the remaining fields in `value`.
 pub(crate) fn object<K: Resource<DynamicType = ()>>(metadata: &Value, mut value: Value) -> Object {
     value["apiVersion"] = json!(K::api_version(&()));
     value["kind"] = json!(K::kind(&()));

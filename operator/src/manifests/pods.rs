@@ -1,4 +1,4 @@
-//! What all pods have in common.
+//! Pod settings shared by brokers, proxies and injected sidecars.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,11 @@ use super::{Images, InvalidSpec};
 use crate::api::{PodOverrides, Resources};
 use crate::quantity;
 
-/// The user and group that everything runs as; nobody's on usual systems.
+/// The user and group ID of all containers; unassigned on common systems.
 pub(super) const USER: i64 = 65_532;
 
-/// As the restricted Pod Security Standard wants it, with what is said beside. The user is that of the image, or the cluster's choice.
+/// Returns a context that meets the restricted Pod Security Standard, overlaid with `specified`.
+/// The image or the cluster picks the user.
 pub(super) fn pod_security(specified: Option<&Value>) -> Value {
     let mut security =
         json!({ "runAsNonRoot": true, "seccompProfile": { "type": "RuntimeDefault" } });
@@ -22,13 +23,14 @@ pub(super) fn pod_security(specified: Option<&Value>) -> Value {
     security
 }
 
-/// The same for pods that write to volumes. Most volumes belong to root until they are given to a group.
+/// Like [`pod_security`], for pods that write to volumes. Most volumes belong to root unless
+/// `fsGroup` is set.
 pub(super) fn pod_security_with_volumes(specified: Option<&Value>, images: &Images) -> Value {
     let fixed = json!({ "runAsUser": USER, "runAsGroup": USER, "fsGroup": USER, "fsGroupChangePolicy": "OnRootMismatch" });
     pod_security(specified.or((!images.cluster_chooses_users).then_some(&fixed)))
 }
 
-/// The Secrets with which the images of a resource are pulled.
+/// Returns the image pull Secrets of a resource.
 pub(super) fn pull_secrets(pod: &PodOverrides, images: &Images) -> Vec<String> {
     let specified = if pod.image_pull_secrets.is_empty() {
         &images.pull_secrets
@@ -38,7 +40,7 @@ pub(super) fn pull_secrets(pod: &PodOverrides, images: &Images) -> Vec<String> {
     specified.clone()
 }
 
-/// As the restricted Pod Security Standard wants it, and nothing to write to but volumes.
+/// Returns a context that meets the restricted Pod Security Standard, with a read-only root.
 pub(crate) fn container_security() -> Value {
     json!({
         "allowPrivilegeEscalation": false,
@@ -48,7 +50,7 @@ pub(crate) fn container_security() -> Value {
     })
 }
 
-/// A probe that asks the port named `admin`.
+/// Builds a probe on the port named `admin`.
 pub(crate) fn probe(path: &str, period_seconds: i32, failures: i32) -> Value {
     json!({
         "httpGet": { "path": path, "port": "admin" },
@@ -58,10 +60,11 @@ pub(crate) fn probe(path: &str, period_seconds: i32, failures: i32) -> Value {
     })
 }
 
-/// The amounts of a container; None for none. `field` is where they are said, such as `spec.resources`.
+/// Returns a container's `resources`, or `None` if empty. `field` is their path in the spec, such
+/// as `spec.resources`.
 ///
 /// # Errors
-/// An amount is none, or a limit is below what is requested.
+/// A quantity is invalid, or a limit is below its request.
 pub(crate) fn resources(field: &str, resources: &Resources) -> Result<Option<Value>, InvalidSpec> {
     let mut specified = Map::new();
     for (which, amounts) in [("requests", &resources.requests), ("limits", &resources.limits)] {
@@ -85,11 +88,11 @@ pub(crate) fn resources(field: &str, resources: &Resources) -> Result<Option<Val
     Ok((!specified.is_empty()).then_some(Value::Object(specified)))
 }
 
-/// What a container asks for and may have where nobody says it and a quota wants it said: the resource, its request and its limit.
+/// Resource name, request and limit to use if a quota requires a value that the spec lacks.
 pub(super) type Defaults = [(&'static str, &'static str, &'static str); 2];
 
-/// Returns `said` with what the quotas of the namespace want to be said: the API server refuses pods that do not. `quotas` are the names of what they limit, such
-/// as `limits.cpu`.
+/// Completes `specified` with the values that quotas require; the API server rejects pods without
+/// them. `quotas` names the limited resources, such as `limits.cpu`.
 pub(super) fn with_quotas(
     specified: &Resources,
     quotas: &BTreeSet<String>,
@@ -104,7 +107,7 @@ pub(super) fn with_quotas(
             all.limits.insert((*name).to_owned(), least.map_or((*limit).to_owned(), Clone::clone));
         }
         let wanted = quotas.contains(&format!("requests.{name}")) || quotas.contains(*name);
-        // A limit that is said is the request as well.
+        // An explicit limit also serves as the request.
         if wanted && specified_request.is_none() && !specified.limits.contains_key(*name) {
             all.requests.insert((*name).to_owned(), (*request).to_owned());
         }
@@ -112,7 +115,10 @@ pub(super) fn with_quotas(
     all
 }
 
-/// A budget that lets one pod go at a time, or as many as are said. `unready_may_go`: pods that are not ready never hold up the drain of a node; their data is elsewhere.
+/// Builds a disruption budget, by default for one pod at a time.
+///
+/// With `unready_may_go`, unready pods never block a node drain. Use it if their data lives
+/// elsewhere.
 pub(super) fn budget(
     labels: &BTreeMap<String, String>,
     pod: &PodOverrides,
@@ -126,7 +132,7 @@ pub(super) fn budget(
     } })
 }
 
-/// Away from each other's nodes, where there are others.
+/// Prefers a different node for each pod.
 pub(crate) fn anti_affinity(labels: &BTreeMap<String, String>) -> Value {
     json!({ "podAntiAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [{
         "weight": 100,
@@ -134,7 +140,7 @@ pub(crate) fn anti_affinity(labels: &BTreeMap<String, String>) -> Value {
     }] } })
 }
 
-/// Spread over zones, where there are several.
+/// Spreads pods over zones, if there are several.
 pub(crate) fn zone_spread(labels: &BTreeMap<String, String>) -> Value {
     json!([{
         "maxSkew": 1,
@@ -144,7 +150,7 @@ pub(crate) fn zone_spread(labels: &BTreeMap<String, String>) -> Value {
     }])
 }
 
-/// Puts into a pod template (`metadata` and `spec`) what was said beside. Labels and annotations that are there already stay.
+/// Applies the overrides to a pod template. Existing labels and annotations take precedence.
 pub(crate) fn override_pod(template: &mut Value, pod: &PodOverrides, images: &Images) {
     for (part, specified) in [("labels", &pod.labels), ("annotations", &pod.annotations)] {
         for (key, value) in specified {
@@ -177,7 +183,7 @@ pub(crate) fn override_pod(template: &mut Value, pod: &PodOverrides, images: &Im
     }
     if pod.host_network {
         spec["hostNetwork"] = json!(true);
-        // Names of the cluster are to be known there, too.
+        // Cluster names must still resolve.
         spec["dnsPolicy"] = json!("ClusterFirstWithHostNet");
     }
     if let Some(specified) = &pod.template {

@@ -1,5 +1,6 @@
-//! Network policies: who reaches the ports of a Broker and of a Proxy. They belong to their resource, so they are there in every namespace, and stay when the
-//! operator goes.
+//! Network policies for the ports of Brokers and Proxies.
+//!
+//! Each policy is owned by its resource, so it exists in any namespace and outlives the operator.
 
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::ResourceExt;
@@ -15,19 +16,19 @@ use crate::names::{
 /// The label that Kubernetes gives each namespace.
 const NAMESPACE: &str = "kubernetes.io/metadata.name";
 
-/// Who may reach brokers and proxies beside those that use them; each as in the `from` of a network policy.
+/// Network policy settings. Peers have the format of a policy's `from` field.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Policies {
     /// The namespace of the operator.
     pub operator_namespace: String,
-    /// Only resources of these namespaces get policies; empty: all.
+    /// The namespaces whose resources get policies; empty means all.
     pub namespaces: Vec<String>,
-    /// Who else may reach the remoting port of brokers.
+    /// Additional peers allowed on the brokers' remoting port.
     pub brokers_from: Vec<Value>,
-    /// Who may reach the gRPC port of proxies; empty: everybody.
+    /// Peers allowed on the proxies' gRPC port; empty means any.
     pub proxies_from: Vec<Value>,
-    /// Who may read metrics; empty: all pods.
+    /// Peers allowed to read metrics; empty means all pods.
     pub monitoring_from: Vec<Value>,
 }
 
@@ -38,7 +39,8 @@ impl Policies {
         self.namespaces.is_empty() || self.namespaces.iter().any(|name| name == namespace)
     }
 
-    /// The policy of a Broker: only sidecars of `proxies` that use it reach its brokers, the operator, and whom these policies name.
+    /// Builds a Broker's policy. It admits only the operator, the sidecars of those `proxies` that
+    /// use the Broker, and the configured peers.
     #[must_use]
     pub fn of_broker(&self, broker: &Broker, proxies: &[Proxy]) -> Object {
         let mut from = vec![self.operator()];
@@ -49,7 +51,7 @@ impl Policies {
         let labels = labels("broker", &broker.name_any());
         let spec = json!({
             "podSelector": { "matchLabels": labels },
-            // A broker makes no connections of its own.
+            // A broker opens no outgoing connections.
             "policyTypes": ["Ingress", "Egress"],
             "ingress": [port(REMOTING_PORT, &from), self.admin(BROKER_ADMIN_PORT)],
         });
@@ -59,7 +61,7 @@ impl Policies {
         )
     }
 
-    /// The policy of a Proxy.
+    /// Builds a Proxy's policy.
     #[must_use]
     pub fn of_proxy(&self, proxy: &Proxy) -> Object {
         let labels = labels(PROXY, &proxy.name_any());
@@ -78,7 +80,7 @@ impl Policies {
         peer(Some(&self.operator_namespace), &json!({ "app.kubernetes.io/name": FIELD_MANAGER }))
     }
 
-    /// The rule of an admin port.
+    /// Builds the rule for an admin port.
     fn admin(&self, number: u16) -> Value {
         let mut from = vec![self.operator()];
         if self.monitoring_from.is_empty() {
@@ -106,7 +108,7 @@ pub fn uses(proxy: &Proxy, broker: &Broker) -> bool {
         || proxy.spec.name_servers.iter().flatten().any(named)
 }
 
-/// The pods of a Proxy, and those with its sidecar.
+/// Returns peers for a Proxy's own pods and its injected pods.
 fn sidecars(proxy: &Proxy) -> Vec<Value> {
     let (home, name) = (proxy.namespace().unwrap_or_default(), proxy.name_any());
     let mut all = vec![peer(Some(&home), &json!(labels(PROXY, &name)))];
@@ -121,14 +123,14 @@ fn sidecars(proxy: &Proxy) -> Vec<Value> {
     all
 }
 
-/// Pods with these labels, of one namespace or of all.
+/// Selects pods with these labels, in one namespace or in all.
 fn peer(namespace: Option<&str>, labels: &Value) -> Value {
     let namespaces =
         namespace.map_or_else(|| json!({}), |name| json!({ "matchLabels": { NAMESPACE: name } }));
     json!({ "namespaceSelector": namespaces, "podSelector": { "matchLabels": labels } })
 }
 
-/// A rule for one port; from everybody, if nobody is named.
+/// Builds a rule for one port. An empty `from` admits any peer.
 fn port(number: u16, from: &[Value]) -> Value {
     let mut rule = json!({ "ports": [{ "port": number, "protocol": "TCP" }] });
     if !from.is_empty() {

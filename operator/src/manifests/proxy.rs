@@ -1,5 +1,5 @@
-//! The objects of a Proxy: a Deployment, the Service that clients connect to, a ConfigMap that running pods read again, a budget of
-//! disruptions, an account without rights, and a HorizontalPodAutoscaler where that is asked for.
+//! The objects of a Proxy: a Deployment, a Service for clients, a ConfigMap that running pods
+//! reload, a PodDisruptionBudget, an unprivileged ServiceAccount and an optional autoscaler.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,34 +19,35 @@ use super::{
 use crate::api::{Proxy, Resources};
 use crate::names::{CONFIGURATION_DIR, SIDECAR_ADMIN_PORT, SIDECAR_FILE, SIDECAR_PORT, proxy_name};
 
-/// What objects of proxies have as `app.kubernetes.io/component`.
+/// The `app.kubernetes.io/component` label of proxy objects.
 pub const PROXY: &str = "proxy";
 /// The container of a proxy's pod.
 const PROXY_CONTAINER: &str = "proxy";
-/// What a proxy needs beside its grace time to end.
+/// Seconds that a proxy needs to exit after its grace period.
 const EXIT_SECONDS: i64 = 7;
-/// A rollout of which no pod comes for so long has stopped.
+/// A rollout is considered stalled after this long without a new ready pod.
 const PROGRESS_SECONDS: i64 = 120;
-/// What a proxy has where only a quota wants it said.
+/// Defaults that apply only if a quota requires a value.
 const RESOURCES: pods::Defaults = [("cpu", "50m", "500m"), ("memory", "64Mi", "256Mi")];
-/// What is requested of CPU where the number of proxies follows its use and nothing is said.
+/// Default CPU request with autoscaling.
 const CPU: &str = "100m";
 
-/// What a Proxy asks for.
+/// The desired objects of a Proxy.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ProxyObjects {
-    /// What the pods are to have in force.
+    /// The desired configuration of the pods.
     pub configuration: Configuration,
-    /// In the order in which they are applied; the Deployment is the last.
+    /// The objects in apply order, with the Deployment last.
     pub objects: Vec<Object>,
-    /// The autoscaler, where there is to be none.
+    /// The autoscaler to delete, if autoscaling is off.
     pub unwanted: Option<Object>,
 }
 
-/// The objects of `proxy`. `quotas` are the names of what quotas of the namespace limit, such as `limits.cpu`.
+/// Builds the objects of `proxy`. `quotas` names the resources that the namespace's quotas limit,
+/// such as `limits.cpu`.
 ///
 /// # Errors
-/// The resource asks for what cannot be.
+/// The spec is invalid.
 pub fn proxy(
     proxy: &Proxy,
     sources: &Sources,
@@ -77,10 +78,10 @@ pub fn proxy(
     Ok(ProxyObjects { configuration, objects, unwanted })
 }
 
-/// The image of the sidecars of a Proxy.
+/// Returns the sidecar image of a Proxy.
 ///
 /// # Errors
-/// Nobody names one.
+/// Neither the spec nor the command line names one.
 pub(super) fn image<'a>(proxy: &'a Proxy, images: &'a Images) -> Result<&'a str, InvalidSpec> {
     let image = proxy.spec.image.as_deref().unwrap_or(&images.sidecar);
     if image.is_empty() {
@@ -90,7 +91,7 @@ pub(super) fn image<'a>(proxy: &'a Proxy, images: &'a Images) -> Result<&'a str,
     }
 }
 
-/// When it is pulled.
+/// Returns the pull policy of the sidecar image.
 pub(super) fn pull_policy(proxy: &Proxy, images: &Images) -> &'static str {
     proxy.spec.image_pull_policy.unwrap_or(images.pull_policy).as_str()
 }
@@ -148,7 +149,8 @@ fn deployment(
         mounts.push(json!({ "name": "tls", "mountPath": TLS_DIR, "readOnly": true }));
     }
     if proxy.requires_authentication() {
-        // Not optional: a proxy that cannot ask lets nobody in, and the operator writes it in a moment.
+        // Not optional: a proxy without users admits no client, and the operator writes the Secret
+        // shortly.
         volumes.push(
             json!({ "name": "users", "secret": { "secretName": users_secret(&proxy.name_any()) } }),
         );
@@ -164,12 +166,12 @@ fn deployment(
             { "name": "admin", "containerPort": SIDECAR_ADMIN_PORT, "protocol": "TCP" },
         ],
         "securityContext": pods::container_security(),
-        // What a proxy says last, such as why it does not take its certificate, is in the status of its pod.
+        // Puts a proxy's last log lines, such as a certificate error, into the pod status.
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "startupProbe": pods::probe("/healthz", 1, 60),
         "livenessProbe": pods::probe("/healthz", 10, 6),
-        // Often, since a Service sends clients to a pod that is to go, when there is no other, for as long as it says that it is ready; who comes when it
-        // has ended waits for a time-out.
+        // Probe often: a Service with no other pod routes to a terminating one while it reports
+        // ready, and clients that arrive after it exits wait for a timeout.
         "readinessProbe": pods::probe("/readyz", 1, 2),
         "volumeMounts": mounts,
     });
@@ -194,7 +196,8 @@ fn deployment(
         },
     });
     pods::override_pod(&mut template, &proxy.spec.pod, images);
-    // One pod at a time, and the next one only when the one before is ready. Where a node has room for one, the old one goes first.
+    // Replace one pod at a time and wait until it is ready. With host networking only one pod fits
+    // on a node, so the old one stops first.
     let (surge, unavailable) = if proxy.spec.pod.host_network { (0, 1) } else { (1, 0) };
     let mut deployment = json!({
         "strategy": { "type": "RollingUpdate", "rollingUpdate": { "maxSurge": surge, "maxUnavailable": unavailable } },
@@ -208,7 +211,7 @@ fn deployment(
     Ok(deployment)
 }
 
-/// With the least that an autoscaler can work with.
+/// Returns the resources, with the CPU request that an autoscaler needs.
 fn requested(proxy: &Proxy) -> Resources {
     let mut resources = proxy.spec.resources.clone();
     if proxy.spec.autoscaling.is_some() && !resources.limits.contains_key("cpu") {

@@ -1,4 +1,5 @@
-//! The configuration of sidecars, by upstream's names, held against the sidecar's own table of keys.
+//! Builds the sidecar configuration, with Apache's key names, and validates it against the
+//! sidecar's table of keys.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +14,12 @@ use crate::api::Proxy;
 use crate::hash;
 use crate::names::{CONFIGURATION_DIR, SIDECAR_ADMIN_PORT, SIDECAR_FILE, SIDECAR_PORT};
 
-/// Where the certificate of a Proxy is in its pods.
+/// Mount path of a Proxy's certificate.
 pub(super) const TLS_DIR: &str = "/etc/waybill-tls";
-/// How soon a certificate that has changed in the pod is taken, milliseconds.
+/// Interval between checks for a new certificate, in milliseconds.
 const TLS_WATCH_MS: i64 = 60_000;
 
-/// Keys that are not said in `spec.configuration`, and where they are said instead.
+/// Keys that `spec.configuration` must not set, each with a hint.
 const RESERVED_KEYS: [(&str, &str); 23] = [
     ("namesrvAddr", "it is said by spec.brokerRef or spec.nameServers"),
     ("grpcServerHost", "the operator decides it"),
@@ -51,36 +52,38 @@ const RESERVED_KEYS: [(&str, &str); 23] = [
     ("batchChangeInvisibleTimeMaxNum", "it is spec.batch.maxEntries"),
 ];
 
-/// The file of a ConfigMap beside the configuration with those whose signature the certificates of brokers have. Certificates are no
-/// secret; the Secret that they come from has the brokers' key, which is none of a sidecar's.
+/// The ConfigMap entry with the CAs of the brokers' certificates.
+///
+/// The CAs are public and are copied here, because their Secret also has the brokers' private key,
+/// which sidecars must not see.
 pub const BROKER_AUTHORITIES: &str = "broker-ca.crt";
 
-/// Where the brokers are.
+/// How a sidecar reaches its brokers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Sources {
-    /// Each host:port.
+    /// Addresses as host:port.
     pub addresses: Vec<String>,
-    /// The name of the cluster that the brokers say they are; empty if it is not known here.
+    /// The cluster name that the brokers report; empty if unknown.
     pub cluster: String,
-    /// Whose signature their certificates have; none: they are not spoken with by TLS.
+    /// How broker certificates are verified; `None` means plain text.
     pub tls: Option<Authorities>,
 }
 
-/// Whose signature makes a broker be believed.
+/// The certificate authorities trusted for brokers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Authorities {
-    /// Nobody's is needed.
+    /// Any certificate is accepted.
     Unverified,
-    /// One of these, PEM.
+    /// One of these CAs, in PEM, must have signed the certificate.
     Pem(String),
-    /// It is not known, and why.
+    /// The CAs are unavailable, for the given reason.
     Missing(String),
 }
 
-/// For whom a sidecar is.
+/// The clients that a sidecar serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// Clients from elsewhere.
+    /// Clients outside the pod.
     Shared,
     /// The application in the same pod.
     Injected,
@@ -89,20 +92,20 @@ pub enum Role {
 /// The configuration of a sidecar.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Configuration {
-    /// The file.
+    /// The contents of the file.
     pub text: String,
     /// The file [`BROKER_AUTHORITIES`], if there is one.
     pub authorities: Option<String>,
-    /// The hash of the file, as the sidecar tells it.
+    /// Hash of the file, as the sidecar reports it.
     pub hash: String,
-    /// The hash of what counts only when a sidecar starts.
+    /// Hash of the keys that take effect only after a restart.
     pub restart_hash: String,
 }
 
-/// The configuration of the sidecars of a Proxy.
+/// Builds the configuration of a Proxy's sidecars.
 ///
 /// # Errors
-/// The resource asks for what a sidecar would refuse.
+/// A sidecar would reject the configuration.
 pub fn configuration(
     proxy: &Proxy,
     role: Role,
@@ -118,7 +121,7 @@ pub fn configuration(
     let whose = format!("{}/{}", proxy.namespace().unwrap_or_default(), proxy.name_any());
     let text =
         format!("# Made by waybill-operator from Proxy {whose}; edits are put back.\n{lines}");
-    // Only what differs from the default, so that a new key of a later version restarts nobody.
+    // Hash only non-default values, so that a key added in a later version restarts no pods.
     let restart_hash: Vec<String> = Config::keys()
         .into_iter()
         .zip(config.values())
@@ -145,7 +148,7 @@ impl Configuration {
     }
 }
 
-/// All keys that have a value, by name.
+/// Returns all keys that have a value.
 fn collect_keys(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap<String, Value>, InvalidSpec> {
     let spec = &proxy.spec;
     let mut keys: BTreeMap<String, Value> = BTreeMap::new();
@@ -208,7 +211,8 @@ fn collect_keys(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap
     }
     match role {
         Role::Shared => {
-            // Clients come through node ports, load balancers and ingresses too, and what they are told to use must lead there.
+            // Clients may come through node ports, load balancers or ingresses, so routes must
+            // point back to the port that they used.
             if !spec.configuration.contains_key("useEndpointPortFromRequest") {
                 set("useEndpointPortFromRequest", json!(true));
             }
@@ -224,7 +228,7 @@ fn collect_keys(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap
         }
         Role::Injected => {
             set("shutdownPolicy", json!(spec.injection.shutdown_policy.as_str()));
-            // Nobody but the pod reaches it there.
+            // Only the pod itself can reach this address.
             set("grpcServerHost", json!("127.0.0.1"));
             set("grpcServerPort", json!(spec.injection.port));
             set("adminServerPort", json!(spec.injection.admin_port));
@@ -233,7 +237,7 @@ fn collect_keys(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap
     Ok(keys)
 }
 
-/// Whether a key may be said in `spec.configuration`, and can have this value.
+/// Checks that `spec.configuration` may set this key to this value.
 fn check(key: &str, value: &Value) -> Result<(), InvalidSpec> {
     let field = || format!("spec.configuration.{key}");
     if let Some((_, instead)) = RESERVED_KEYS.iter().find(|(elsewhere, _)| *elsewhere == key) {
@@ -250,7 +254,7 @@ fn check(key: &str, value: &Value) -> Result<(), InvalidSpec> {
     })
 }
 
-/// The field of the resource that says a key.
+/// Returns the spec field that sets a key.
 fn field(key: &str) -> String {
     match key {
         "namesrvAddr" => "spec.nameServers".to_owned(),

@@ -1,4 +1,4 @@
-//! From Users to the file that sidecars read.
+//! Builds the users file that sidecars read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,7 +14,7 @@ use crate::names::injected_configuration;
 
 /// The key of the file in a Secret, and so its name where it is mounted.
 pub const USERS_FILE: &str = "users.yaml";
-/// The key beside it of [`owners`], which sidecars do not read.
+/// The Secret key for [`owners`], which sidecars do not read.
 pub const OWNERS_FILE: &str = "owners.json";
 /// Where the Secret is mounted.
 pub const USERS_DIRECTORY: &str = "/etc/waybill/users";
@@ -25,7 +25,8 @@ pub fn users_secret(proxy: &str) -> String {
     format!("{proxy}-proxy-users")
 }
 
-/// The Secret with the users of a Proxy that its injected sidecars in `namespace` read: in its own the one that its proxies read.
+/// Returns the name of the users Secret for sidecars injected in `namespace`. In the Proxy's own
+/// namespace, they share the proxies' Secret.
 #[must_use]
 pub fn injected_users_secret(proxy: &Proxy, namespace: &str) -> String {
     let (home, name) = (proxy.namespace().unwrap_or_default(), proxy.name_any());
@@ -39,7 +40,7 @@ pub fn injected_users_secret(proxy: &Proxy, namespace: &str) -> String {
 /// A user with its secret key.
 #[derive(Clone, Copy)]
 pub struct KeyedUser<'a> {
-    /// Who.
+    /// The resource.
     pub user: &'a User,
     /// The secret key.
     pub secret_key: &'a str,
@@ -51,7 +52,7 @@ impl fmt::Debug for KeyedUser<'_> {
     }
 }
 
-/// The file.
+/// The contents of the file.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct File {
@@ -60,7 +61,7 @@ struct File {
     users: Vec<Value>,
 }
 
-/// Whether the user is for this Proxy; both are of one namespace.
+/// Returns whether the user applies to this Proxy. Both must be in the same namespace.
 #[must_use]
 pub fn concerns(user: &User, proxy: &Proxy) -> bool {
     let broker = user.spec.broker_ref.as_ref();
@@ -68,7 +69,7 @@ pub fn concerns(user: &User, proxy: &Proxy) -> bool {
     of_broker || user.spec.proxy_ref.as_ref().is_some_and(|named| named.name == proxy.name_any())
 }
 
-/// The Users of a Proxy, and each access key once: the older User has it. In the order of their access keys.
+/// Returns a Proxy's Users, sorted by access key. Of Users with the same key, the oldest wins.
 #[must_use]
 pub fn of_proxy<'a>(users: &'a [User], proxy: &Proxy) -> Vec<&'a User> {
     let mut found: Vec<&User> =
@@ -80,41 +81,42 @@ pub fn of_proxy<'a>(users: &'a [User], proxy: &Proxy) -> Vec<&'a User> {
     found
 }
 
-/// What the sidecars would not take. The definition of the kind does not let it in; one mistake would keep all users from
-/// them.
+/// Returns why sidecars would reject this User.
+///
+/// The CRD should prevent that, but one invalid entry would make sidecars reject the whole file.
 #[must_use]
 pub fn validation_error(user: &User) -> Option<String> {
     let entry = entry(KeyedUser { user, secret_key: "any" });
     access::find_error(&json!({ "users": [entry] }).to_string())
 }
 
-/// Older ones come first.
+/// Returns a sort key that puts older Users first.
 pub(crate) fn age(
     user: &User,
 ) -> (Option<k8s_openapi::apimachinery::pkg::apis::meta::v1::Time>, String) {
     (user.creation_timestamp(), user.name_any())
 }
 
-/// The file with these users.
+/// Renders the file for these users.
 #[must_use]
 pub fn file(known: &[KeyedUser<'_>]) -> String {
     let users: Vec<Value> = known.iter().map(|one| entry(*one)).collect();
-    // Without the secret keys: it is shown where they must not be.
+    // The revision is displayed openly, so it must not depend on secret keys.
     let named: Vec<_> =
         known.iter().map(|one| (one.user.uid(), one.user.metadata.generation)).collect();
     let file = File { revision: hash::of(&format!("{named:?}")), users };
-    // Maps with text as keys can always be written.
+    // Maps with string keys always serialize.
     serde_json::to_string(&file).unwrap_or_default()
 }
 
-/// Whether the file has this user as it is.
+/// Returns whether the file has an up-to-date entry for this user.
 #[must_use]
 pub fn has(file: &str, known: KeyedUser<'_>) -> bool {
     serde_json::from_str::<File>(file).is_ok_and(|file| file.users.contains(&entry(known)))
 }
 
-/// Which User each access key of the file is of, and from which Secret its secret key came: what an entry may be kept for when that Secret cannot be
-/// read.
+/// Records the User and Secret behind each access key. This decides whether an entry may be kept
+/// while its Secret is unreadable.
 #[must_use]
 pub fn owners(known: &[KeyedUser<'_>]) -> String {
     let owners: BTreeMap<String, String> =
@@ -122,7 +124,7 @@ pub fn owners(known: &[KeyedUser<'_>]) -> String {
     serde_json::to_string(&owners).unwrap_or_default()
 }
 
-/// Whether the entry with the access key of this User is its own, from the Secret that it names now.
+/// Returns whether the entry for this User's access key came from this User and its current Secret.
 #[must_use]
 pub fn belongs_to(owners: &[u8], user: &User) -> bool {
     let owners: Option<BTreeMap<String, String>> = serde_json::from_slice(owners).ok();

@@ -1,4 +1,4 @@
-//! Makes and deletes the snapshots of a Broker, and volumes from them.
+//! Creates and deletes a Broker's snapshots, and restores volumes from them.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{DeleteParams, DynamicObject, ListParams, PostParams};
@@ -10,10 +10,11 @@ use super::{ApiError, Context, while_doing};
 use crate::api::{Broker, Reason};
 use crate::manifests::backups::{claims, plan, selector, snapshots};
 
-/// Makes the backups that are due and deletes those that have had their time. Returns what is wrong with them; the brokers go on all the same.
+/// Creates due backups and deletes expired ones. Returns any problem, which does not affect the
+/// brokers.
 ///
 /// # Errors
-/// The API server could not be asked.
+/// An API request failed.
 pub(super) async fn reconcile(
     broker: &Broker,
     brokers: i32,
@@ -50,7 +51,7 @@ async fn apply_plan(
             serde_json::from_value(snapshot).map_err(kube::Error::SerdeError)?;
         match api.create(&PostParams::default(), &snapshot).await {
             Ok(_made) => {}
-            // By an operator that ended in the middle of it.
+            // An operator that was interrupted already created it.
             Err(kube::Error::Api(status)) if status.code == 409 => {}
             Err(error) => return Err(error),
         }
@@ -65,10 +66,10 @@ async fn apply_plan(
     Ok(plan.failure)
 }
 
-/// Makes the claims of a new Broker from the backup that it names.
+/// Creates a new Broker's claims from the backup that it names.
 ///
 /// # Errors
-/// See [`Refusal`].
+/// See [`ApplyError`].
 pub(super) async fn restore(broker: &Broker, context: &Context) -> Result<(), ApplyError> {
     let Some(restore) = &broker.spec.storage.restore else { return Ok(()) };
     let list = ListParams::default().labels(&selector(&restore.broker));

@@ -1,4 +1,4 @@
-//! A Broker is a StatefulSet and what belongs to it.
+//! Reconciles a Broker into a StatefulSet and its supporting objects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,16 +20,16 @@ use crate::api::{Broker, BrokerStatus, Proxy, Reason, HasConditions};
 use crate::manifests::{self, Policies, ObservedBroker};
 use crate::names::{BROKER_ADMIN_PORT, broker_set, key};
 
-/// Makes the pods of a Broker as the resource says, and tells in its status how far they are.
+/// Reconciles a Broker's pods and updates its status.
 ///
 /// # Errors
-/// The API server does not do its part.
+/// An API request failed.
 pub async fn reconcile_broker(
     broker: Arc<Broker>,
     context: Arc<Context>,
 ) -> Result<Action, ApiError> {
     if broker.metadata.deletion_timestamp.is_some() {
-        // What it owns goes by itself.
+        // Kubernetes garbage-collects the owned objects.
         return Ok(Action::await_change());
     }
     if is_paused(&*broker, &context).await? {
@@ -38,7 +38,7 @@ pub async fn reconcile_broker(
     let set = read_set(&broker, &context).await?;
     let mut before = StatefulSetState::of(set.as_ref());
     if set.is_none() {
-        // Somebody took it away, perhaps while brokers were to go: those are to be drained all the same.
+        // The StatefulSet may have been deleted during a scale-down. Its brokers must still drain.
         before.desired = broker.status.as_ref().map_or(0, |status| status.replicas);
     }
     let result = match converge(&broker, &context, &before).await {
@@ -55,7 +55,7 @@ pub async fn reconcile_broker(
     update_status(&broker, &context, &result).await?;
     let intervals = context.intervals;
     Ok(match result.outcome.reason {
-        // Its turn comes without an event.
+        // No event signals that the wait is over, so poll.
         Reason::PodsReady if result.waits || !result.grown => Action::requeue(intervals.progress_poll * 5),
         Reason::PodsReady => intervals.resync(&key(&*broker)),
         Reason::DrainingBroker => Action::requeue(intervals.progress_poll),
@@ -69,7 +69,7 @@ pub async fn reconcile_broker(
     })
 }
 
-/// What to do when the API server did not do its part.
+/// Logs a failed API request and schedules a retry.
 pub fn on_broker_error(broker: Arc<Broker>, error: &ApiError, context: Arc<Context>) -> Action {
     warn!(resource = key(&*broker), %error, "tried again");
     super::after_api_error(error, context.intervals)
@@ -81,18 +81,18 @@ async fn read_set(broker: &Broker, context: &Context) -> Result<Option<StatefulS
     api.get_opt(&broker_set(&broker.name_any())).await.map_err(while_doing("read the StatefulSet"))
 }
 
-/// What a StatefulSet says of itself.
+/// The observed state of a StatefulSet.
 #[derive(Debug, Clone, Default)]
 struct StatefulSetState {
-    /// How many pods it is to have.
+    /// Desired number of pods.
     desired: i32,
-    /// How many there are, those that end included.
+    /// Number of pods, including terminating ones.
     current: i32,
     ready: i32,
     updated: i32,
-    /// The revision that its pods are to have.
+    /// Desired revision of the pods.
     revision: String,
-    /// The controller of StatefulSets has seen the newest one.
+    /// Whether the StatefulSet controller has observed the latest generation.
     seen: bool,
     volume_size: Option<String>,
     volume_labels: Option<BTreeMap<String, String>>,
@@ -130,9 +130,9 @@ impl StatefulSetState {
     }
 }
 
-/// Why a reconciliation went no further.
+/// Why a reconciliation stopped early.
 enum Interruption {
-    /// The resource asks for what cannot be.
+    /// The spec is invalid.
     Invalid(String),
     ApplyError(ApplyError),
 }
@@ -149,19 +149,19 @@ impl From<ApiError> for Interruption {
     }
 }
 
-/// What came of it.
+/// The result of one reconciliation.
 struct BrokerOutcome {
     outcome: Outcome,
     counts: StatefulSetState,
-    /// The hash of the configuration; empty: as before.
+    /// Hash of the configuration; empty keeps the reported hash.
     configuration: String,
-    /// None: they were not looked at.
+    /// `None` if the pods were not inspected.
     pods: Option<Vec<ObservedPod>>,
-    /// Its pods are to be replaced after those of another Broker.
+    /// Whether the rollout is waiting for another Broker's.
     waits: bool,
-    /// All volumes have the size of the resource.
+    /// Whether all volumes have the desired size.
     grown: bool,
-    /// What is wrong with its backups.
+    /// A problem with the backups.
     backup: Option<Outcome>,
 }
 
@@ -179,7 +179,7 @@ impl BrokerOutcome {
     }
 }
 
-/// Validate, build, apply; drain what is to go.
+/// Validates the spec, builds and applies the objects, and drains surplus brokers.
 async fn converge(broker: &Broker, context: &Context, before: &StatefulSetState) -> Result<BrokerOutcome, Interruption> {
     let namespace = broker.namespace().unwrap_or_default();
     let observed = ObservedBroker { quotas: quotas(context, &namespace).await?, ..before.observed() };
@@ -240,7 +240,7 @@ async fn converge(broker: &Broker, context: &Context, before: &StatefulSetState)
     })
 }
 
-/// Makes the network policy follow the Proxies that use the brokers.
+/// Updates the network policy to admit the Proxies that use the brokers.
 async fn reconcile_policy(broker: &Broker, context: &Context) -> Result<(), ApiError> {
     let namespace = broker.namespace().unwrap_or_default();
     let Some(wanted) = context.policies.as_ref().filter(|policies| policies.applies_to(&namespace))
@@ -255,9 +255,10 @@ async fn reconcile_policy(broker: &Broker, context: &Context) -> Result<(), ApiE
     policies::reconcile(broker, context, &wanted.of_broker(broker, &proxies), true).await
 }
 
-/// A pod that fails and is not what is asked for any more is deleted, so that the correction of a mistake needs no hands: the
-/// controller of StatefulSets waits for it. One at a time, and none while a pod of what is asked for now is not ready: if that does
-/// not come, no other pod is to follow it.
+/// Deletes one failing, outdated pod, so that a corrected spec rolls out without manual help.
+///
+/// The StatefulSet controller would wait for that pod forever. Nothing is deleted while an
+/// up-to-date pod is unready, because the new revision may be broken too.
 async fn delete_stuck_pod(
     context: &Context,
     namespace: &str,
@@ -287,7 +288,7 @@ fn number_of(pod: &str) -> i32 {
     pod.rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(-1)
 }
 
-/// What is most to be known. `refused`: why a pod that is missing cannot be made.
+/// Picks the most important state to report. `refused` is why a missing pod cannot be created.
 fn outcome(
     pods: &[ObservedPod],
     counts: &StatefulSetState,
@@ -339,11 +340,13 @@ fn outcome(
     Outcome { reason, message }
 }
 
-/// Whether all brokers speak TLS: from the moment when all have the certificate, until there is to be none. Sidecars follow it, so it
-/// does not come and go with later rollouts.
+/// Returns whether all brokers support TLS.
+///
+/// The value turns true once all have the certificate and stays true until `spec.tls` is removed.
+/// Sidecars follow it, so it must not flap during later rollouts.
 fn speaks_tls(broker: &Broker, reason: Reason) -> bool {
     let before = broker.status.as_ref().is_some_and(|before| before.tls);
-    // All pods are ready, and as the resource asks now.
+    // All pods are ready and up to date.
     let all = matches!(reason, Reason::PodsReady | Reason::ConfigurationPending);
     broker.spec.tls.is_some() && (before || all)
 }

@@ -1,4 +1,4 @@
-//! Resources that stand for something on every broker of a Broker.
+//! Reconciles the resources that exist on every broker: Topics and ConsumerGroups.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use crate::admin::{AdminError, ApplyOutcome, BrokerConnector, Connection, Delete
 use crate::api::{AppliedStatus, BrokerRef, ConditionStatus, DeletionPolicy, Reason, HasConditions};
 use crate::names::key;
 
-/// Brokers that are asked at once for one resource.
+/// Maximum brokers contacted at once for one resource.
 const BROKER_CONCURRENCY: usize = 8;
-/// Brokers that a message names; of the others it tells the number.
+/// Maximum brokers named in a message; the rest are counted.
 const NAMED_MAX: usize = 3;
 
-/// A kind that stands for something on every broker.
+/// A kind whose resources are applied to every broker.
 pub trait BrokerResource:
     Resource<DynamicType = (), Scope = NamespaceResourceScope>
     + HasConditions
@@ -37,54 +37,55 @@ pub trait BrokerResource:
     + Sync
     + 'static
 {
-    /// What it asks brokers for.
+    /// The settings sent to brokers.
     type Settings: Send + Sync;
-    /// All that it tells.
+    /// The full status type.
     type Status: Serialize + Send + Sync;
-    /// What people call the thing.
+    /// The noun used in messages, such as "topic".
     const NOUN: &'static str;
 
-    /// Which brokers.
+    /// A reference to a Broker.
     fn broker_ref(&self) -> &BrokerRef;
-    /// The thing's name there.
+    /// Returns the name of the topic or group on the brokers.
     fn name_on_brokers(&self) -> String;
-    /// What was told last.
+    /// Returns the last reported status.
     fn status(&self) -> Option<&AppliedStatus>;
-    /// What is to be told: this, and what is known besides.
+    /// Returns the full status with `applied` filled in.
     fn status_with(&self, applied: &AppliedStatus) -> Self::Status;
-    /// What becomes of the thing.
+    /// Returns what happens on the brokers when the resource is deleted.
     fn deletion_policy(&self) -> DeletionPolicy;
-    /// What is asked for.
+    /// Returns the desired settings.
     ///
     /// # Errors
-    /// It cannot be, and why, for people.
+    /// A message for the user if the spec is invalid.
     fn settings(&self) -> Result<Self::Settings, String>;
-    /// Makes it so on one broker.
+    /// Applies the settings to one broker.
     fn apply(
         settings: &Self::Settings,
         broker: &mut Connection,
     ) -> impl Future<Output = Result<ApplyOutcome, AdminError>> + Send;
-    /// Whether one broker has nothing in it.
+    /// Returns whether the topic or group is empty on one broker.
     fn is_empty(
         name: &str,
         broker: &mut Connection,
     ) -> impl Future<Output = Result<bool, AdminError>> + Send;
-    /// Deletes it on one broker; if `only_empty`, not where the broker has something in it, which it looks at in the same moment.
+    /// Deletes the topic or group on one broker. With `only_empty`, the broker checks for messages
+    /// and deletes atomically.
     fn delete(
         name: &str,
         only_empty: bool,
         broker: &mut Connection,
     ) -> impl Future<Output = Result<DeleteOutcome, AdminError>> + Send;
-    /// What is done beside the reconciliations, until `stop`.
+    /// Runs the kind's background work until `stop`.
     fn background(_kind: Arc<KindContext<Self>>, _stop: CancellationToken) -> impl Future<Output = ()> + Send {
         async {}
     }
 }
 
-/// Makes all brokers have what the resource asks for, and tells in its status how far they do.
+/// Applies the resource to all brokers and updates its status.
 ///
 /// # Errors
-/// The API server does not do its part.
+/// An API request failed.
 pub async fn reconcile<K: BrokerResource>(
     object: Arc<K>,
     kind: Arc<KindContext<K>>,
@@ -99,7 +100,7 @@ pub async fn reconcile<K: BrokerResource>(
     let result = converge(&*object, &kind).await?;
     update_status(&*object, context, &result).await?;
     Ok(match result.outcome.reason {
-        // That is for the controller: `crate::resync`.
+        // `controllers::resync` schedules the next comparison.
         Reason::Applied => Action::await_change(),
         Reason::BrokerUnreachable | Reason::BrokerRefused => {
             context.intervals.retry(failing_for(&*object, context))
@@ -108,29 +109,29 @@ pub async fn reconcile<K: BrokerResource>(
     })
 }
 
-/// What to do when the API server did not do its part.
+/// Logs a failed API request and schedules a retry.
 pub fn on_api_error<K: BrokerResource>(object: Arc<K>, error: &ApiError, kind: Arc<KindContext<K>>) -> Action {
     warn!(kind = K::NOUN, resource = key(&*object), %error, "tried again");
     super::after_api_error(error, kind.context.intervals)
 }
 
-/// What came of it on the brokers.
+/// The combined result over all brokers.
 struct ResourceOutcome {
     outcome: Outcome,
     brokers: usize,
     applied: usize,
-    /// What was changed where, in words.
+    /// A description of each change, with its broker.
     changes: Vec<String>,
 }
 
 impl ResourceOutcome {
-    /// No broker was asked.
+    /// Returns the outcome of a reconciliation that contacted no broker.
     fn blocked(reason: Reason, message: String) -> Self {
         Self { outcome: Outcome { reason, message }, brokers: 0, applied: 0, changes: Vec::new() }
     }
 }
 
-/// Dereference, validate, apply.
+/// Validates the spec, finds the brokers and applies the settings.
 async fn converge<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Result<ResourceOutcome, ApiError> {
     let settings = match object.settings() {
         Ok(settings) => settings,
@@ -154,12 +155,13 @@ async fn converge<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Resul
     let leaving = |address: &str| {
         brokers.addresses.iter().skip(brokers.staying).any(|leaving| leaving == address)
     };
-    // One that is to go may be gone already, and need not take what is new.
+    // A draining broker may already be gone, so its failures are ignored.
     results.retain(|(address, result)| result.is_ok() || !leaving(address));
     Ok(combine_results(K::NOUN, &results))
 }
 
-/// Asks every broker, some at once, and answers in the order of `addresses`.
+/// Runs `ask` on every broker with bounded concurrency. Returns results in the order of
+/// `addresses`.
 pub(super) async fn for_each_broker<'a, T: Send>(
     addresses: &'a [String],
     ask: impl Fn(&'a str) -> BoxFuture<'a, Result<T, AdminError>>,
@@ -196,7 +198,7 @@ fn combine_results(what: &str, results: &[(&str, Result<ApplyOutcome, AdminError
     ResourceOutcome { outcome: Outcome { reason, message }, brokers, applied, changes }
 }
 
-/// The first few, and how many more.
+/// Lists the first few items and counts the rest.
 fn summary(all: &[String]) -> String {
     let named: Vec<&str> = all.iter().take(NAMED_MAX).map(String::as_str).collect();
     match all.len() - named.len() {
@@ -205,7 +207,7 @@ fn summary(all: &[String]) -> String {
     }
 }
 
-/// The other resources that stand for the same thing.
+/// Returns the other resources with the same name on the same brokers.
 fn duplicates<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Vec<Arc<K>> {
     let name = object.name_on_brokers();
     let same = |other: &Arc<K>| {
@@ -217,14 +219,14 @@ fn duplicates<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Vec<Arc<K
     kind.known.state().into_iter().filter(same).collect()
 }
 
-/// The name of the oldest of them, if it is older than this one.
+/// Returns the name of the oldest duplicate, if it is older than `object`.
 fn owner<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Option<String> {
     let age = |object: &K| (object.creation_timestamp(), object.name_any());
     let oldest = duplicates(object, kind).into_iter().min_by_key(|other| age(other))?;
     (age(&oldest) < age(object)).then(|| oldest.name_any())
 }
 
-/// The name of one of them that is to stay.
+/// Returns the name of a duplicate that is not being deleted.
 fn successor<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Option<String> {
     let mut others = duplicates(object, kind).into_iter();
     others.find(|other| other.meta().deletion_timestamp.is_none()).map(|successor| successor.name_any())
@@ -233,13 +235,14 @@ fn successor<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Option<Str
 /// The brokers of a Broker.
 pub(super) struct BrokerTargets {
     pub(super) addresses: Vec<String>,
-    /// How many of them are to stay. The others, behind them, drain: their consumers go on, so they are to know what changes.
+    /// Number of leading addresses that remain. The rest are draining, but still serve consumers
+    /// and so still get updates.
     staying: usize,
-    /// How they are spoken with.
+    /// Opens connections to the brokers.
     pub(super) way: BrokerConnector,
 }
 
-/// The brokers. None: there is no such Broker.
+/// Returns the resource's brokers, or `None` if the Broker does not exist.
 pub(super) async fn brokers<K: BrokerResource>(
     object: &K,
     context: &Context,
@@ -254,7 +257,7 @@ pub(super) async fn brokers<K: BrokerResource>(
     Ok(Some(BrokerTargets { addresses, staying, way: broker_tls::way(&broker, context).await? }))
 }
 
-/// Writes the status if it says something new, and tells people what happened.
+/// Writes the status if it changed, and publishes events.
 async fn update_status<K: BrokerResource>(object: &K, context: &Context, result: &ResourceOutcome) -> Result<(), ApiError> {
     let generation = object.meta().generation.unwrap_or(0);
     let name = object.name_on_brokers();
@@ -298,8 +301,10 @@ fn elapsed(since_ms: Option<i64>, context: &Context) -> Duration {
     Duration::from_millis(u64::try_from(ms).unwrap_or(0))
 }
 
-/// Deletes what the resource stands for where that is asked for, then lets the resource go. That never hangs: what cannot be
-/// deleted within [`super::Pace::deletion_patience`] stays on the brokers, and an event says so.
+/// Applies the deletion policy, then removes the finalizer.
+///
+/// Deletion never hangs. After [`super::Intervals::deletion_timeout`] the topic or group is left on
+/// the brokers, and an event reports that.
 async fn delete<K: BrokerResource>(
     api: &Api<K>,
     object: &K,
@@ -344,21 +349,22 @@ async fn delete<K: BrokerResource>(
     Ok(Action::await_change())
 }
 
-/// What came of a deletion.
+/// The result of a deletion over all brokers.
 enum Deletion {
-    /// There was nothing to delete, or nobody to ask.
+    /// There was nothing to delete, or no broker.
     Nothing,
     Done,
-    /// A broker has messages, so nothing is deleted there, nor anywhere if it had them at the look before.
+    /// This broker has messages and keeps the topic. If the initial check found them, all brokers
+    /// keep it.
     NotEmpty(String),
-    /// This resource asks for the same thing, and gets it.
+    /// The named duplicate takes over the topic or group.
     Inherited(String),
     Failed(String),
 }
 
 async fn deletion<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Result<Deletion, ApiError> {
     let policy = object.deletion_policy();
-    // What belongs to another resource, or never was, is not deleted.
+    // Never delete a topic or group that another resource owns or that was never applied.
     if policy == DeletionPolicy::Retain
         || object.settings().is_err()
         || owner(object, kind).is_some()
@@ -394,7 +400,7 @@ async fn deletion<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Resul
         K::delete(name, only_empty, &mut broker).await
     };
     let results = for_each_broker(&addresses, |address| unresponsive.ask(address, delete(address)).boxed()).await;
-    // Something came since the look.
+    // A message arrived after the check.
     if let Some((address, _)) = results.iter().find(|(_, gone)| *gone == Ok(DeleteOutcome::NotEmpty)) {
         return Ok(Deletion::NotEmpty((*address).to_owned()));
     }

@@ -1,4 +1,4 @@
-//! Whether the brokers of a Broker are spoken with by TLS, and whom to believe there.
+//! Decides whether connections to brokers use TLS, and which CAs they trust.
 
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, ResourceExt};
@@ -9,10 +9,10 @@ use crate::admin::BrokerConnector;
 use crate::api::Broker;
 use crate::manifests::Authorities;
 
-/// What of the Secret tells whom to believe.
+/// The Secret key with the trusted CAs.
 const AUTHORITIES: &str = "ca.crt";
 
-/// How the brokers of `broker` are spoken with.
+/// Returns a connector for the brokers of `broker`.
 pub(super) async fn way(broker: &Broker, context: &Context) -> Result<BrokerConnector, ApiError> {
     let tls = match authorities(broker, context).await? {
         None => Ok(None),
@@ -25,8 +25,10 @@ pub(super) async fn way(broker: &Broker, context: &Context) -> Result<BrokerConn
     Ok(BrokerConnector { limits: context.limits, tls })
 }
 
-/// Whose signature the certificates of the brokers have. None: they do not speak TLS yet, or are not to any more. The Secret is not
-/// watched, so that no right to list them is needed: a new authority is noticed when something else is, or at the next resync.
+/// Returns the CAs of the brokers' certificates, or `None` if TLS is off or not yet rolled out.
+///
+/// The Secret is not watched, so the operator needs no permission to list Secrets. A new CA is
+/// noticed at the next reconciliation or resync.
 pub(super) async fn authorities(
     broker: &Broker,
     context: &Context,
@@ -38,7 +40,8 @@ pub(super) async fn authorities(
     let name = &tls.secret_name;
     let secret = api.get_opt(name).await.map_err(while_doing("read the Secret of a Broker"))?;
     let Some(secret) = secret else {
-        // Not to be taken for one without authorities: whoever believed them before would believe everybody.
+        // A missing Secret must not be treated like one without CAs: that would turn verification
+        // off.
         return Ok(Some(Authorities::Missing(format!(
             "there is no Secret {name}, which spec.tls of the Broker names"
         ))));

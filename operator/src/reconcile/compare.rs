@@ -1,11 +1,13 @@
-//! Whether an object in the cluster is as it should be.
+//! Compares live objects with desired ones.
 
 use serde_json::{Map, Value, json};
 
 use crate::quantity;
 
-/// Whether `live` has everything that `wanted` says. What else `live` has was decided by others: defaults, other programs. The API
-/// server writes amounts in its own way, so amounts are compared by value.
+/// Returns whether `live` contains everything in `wanted`.
+///
+/// Extra fields come from defaults or other programs and are ignored. Quantities are compared by
+/// value, because the API server normalizes them.
 #[must_use]
 pub(super) fn covers(live: &Value, wanted: &Value) -> bool {
     compare(live, wanted, false)
@@ -30,11 +32,11 @@ fn compare(live: &Value, wanted: &Value, amounts: bool) -> bool {
     }
 }
 
-/// By which field the items of a list are told apart, as the API server does it: the first that all of them have.
+/// Merge keys of list items, as in the API server. The first key that all items have is used.
 const KEYS: [&str; 5] = ["mountPath", "containerPort", "port", "name", "topologyKey"];
 
-/// What is to be taken out of `live` for its lists to have no more items than those of `wanted`, as a strategic merge patch. What another
-/// manager added to a list survives an apply. None: nothing.
+/// Returns a strategic merge patch that removes the list items that `wanted` lacks, if there are
+/// any. Items added by another field manager survive a plain apply.
 #[must_use]
 pub(super) fn surplus(live: &Value, wanted: &Value) -> Option<Value> {
     match (live, wanted) {

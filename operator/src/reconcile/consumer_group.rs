@@ -1,4 +1,4 @@
-//! A ConsumerGroup is a consumer group on every broker.
+//! Maps a ConsumerGroup to a consumer group on every broker.
 
 use std::sync::Arc;
 
@@ -87,7 +87,7 @@ impl BrokerResource for ConsumerGroup {
     }
 }
 
-/// Neither a list nor a formula: the broker's default list.
+/// Converts the retry spec. Without delays or backoff, the broker's default delays apply.
 fn retry_policy(retry: &Retry) -> Result<GroupRetryPolicy, String> {
     match (&retry.delays_ms, &retry.exponential) {
         (Some(_), Some(_)) => {

@@ -1,4 +1,4 @@
-//! The Secret of a User: given by somebody, or made once and never again.
+//! A User's Secret, which is either supplied or generated exactly once.
 
 use std::fmt;
 
@@ -16,10 +16,10 @@ use crate::manifests::MANAGED_BY;
 
 const ACCESS_KEY: &str = "accessKey";
 const SECRET_KEY: &str = "secretKey";
-/// Bytes drawn by lot for a secret key; twice as many characters.
+/// Random bytes in a generated secret key, which has twice as many characters.
 const SECRET_KEY_BYTES: usize = 24;
 
-/// What the Secret of a User has.
+/// The contents of a User's Secret.
 #[derive(Clone)]
 pub(super) struct Credentials {
     pub(super) secret_key: String,
@@ -34,16 +34,16 @@ impl fmt::Debug for Credentials {
 /// Why there are no credentials.
 #[derive(Debug)]
 pub(super) enum MissingCredentials {
-    /// There are none that could be used: it is no user.
+    /// No usable credentials exist, so the User is left out of the users file.
     Invalid(Outcome),
-    /// They cannot be had now, or the operator may not read this Secret: what is known of the User may stay.
+    /// The Secret is unavailable or forbidden to the operator. The User's existing entry may stay.
     Unreadable(ApiError),
 }
 
-/// The credentials of a User. Where none are given and none were made yet, they are made now.
+/// Returns a User's credentials, generating them if none were supplied or generated before.
 ///
 /// # Errors
-/// See [`Without`].
+/// See [`MissingCredentials`].
 pub(super) async fn credentials(user: &User, context: &Context) -> Result<Credentials, MissingCredentials> {
     let namespace = user.namespace().unwrap_or_default();
     let api: Api<Secret> = Api::namespaced(context.client.clone(), &namespace);
@@ -58,7 +58,7 @@ pub(super) async fn credentials(user: &User, context: &Context) -> Result<Creden
     let secret = match (found, &user.spec.secret_ref) {
         (Some(secret), Some(_given)) => secret,
         (Some(secret), None) if ownership(&secret, user) == Ownership::Current => secret,
-        // With an owner again it goes when the User does.
+        // Restore the owner, so that the Secret is deleted with the User.
         (Some(secret), None) if is_orphan(&secret, user) => {
             adopt(&api, &secret, user.controller_owner_ref(&())).await.map_err(MissingCredentials::Unreadable)?
         }
@@ -78,7 +78,7 @@ pub(super) async fn credentials(user: &User, context: &Context) -> Result<Creden
                         .await;
                     made
                 }
-                // A quota, or somebody else's rule about Secrets.
+                // A quota or an admission policy rejected the Secret.
                 Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
                     return Err(missing(format!(
                         "the Secret {name} cannot be made: {}",
@@ -94,7 +94,8 @@ pub(super) async fn credentials(user: &User, context: &Context) -> Result<Creden
         .ok_or_else(|| missing(format!("the Secret {name} has no text under {SECRET_KEY}")))
 }
 
-/// Whether it can be the name of a Secret. What cannot is not asked for: it would become part of a path.
+/// Returns whether `text` is a valid Secret name. An invalid name must not end up in a request
+/// path.
 fn is_name(text: &str) -> bool {
     let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let is_part = |part: &str| {
@@ -110,7 +111,7 @@ fn missing(message: String) -> MissingCredentials {
     MissingCredentials::Invalid(Outcome { reason: Reason::CredentialsMissing, message })
 }
 
-/// Whether the operator made it for a User of this name, and it has lost its owner.
+/// Returns whether the operator created the Secret for a User of this name and it lost its owner.
 fn is_orphan(secret: &Secret, user: &User) -> bool {
     let made = secret.labels().get(MANAGED_BY).is_some_and(|manager| manager == FIELD_MANAGER);
     made && ownership(secret, user) == Ownership::Orphan
@@ -118,12 +119,12 @@ fn is_orphan(secret: &Secret, user: &User) -> bool {
 
 fn read(secret: &Secret) -> Option<Credentials> {
     let bytes = secret.data.as_ref()?.get(SECRET_KEY)?;
-    // Editors and `echo` put a line end behind what is typed; no client has it in its secret key.
+    // Editors and `echo` append a newline, which is not part of any client's key.
     let text = std::str::from_utf8(&bytes.0).ok()?.trim_end_matches(['\n', '\r']);
     (!text.is_empty()).then(|| Credentials { secret_key: text.to_owned() })
 }
 
-/// None: there are no random numbers to be had.
+/// Generates the Secret. Returns `None` if the system has no random numbers.
 fn generate(user: &User, name: &str) -> Option<Secret> {
     let mut drawn = [0_u8; SECRET_KEY_BYTES];
     SystemRandom::new().fill(&mut drawn).ok()?;

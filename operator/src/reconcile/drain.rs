@@ -1,5 +1,7 @@
-//! Brokers that are to go: the last one first, and none before nothing is left in it. Nothing is remembered here: which brokers
-//! take no new messages is in the ConfigMap, what is left is asked anew each time, so another operator goes on where one stopped.
+//! Scale-down: removes brokers from the highest number down, each only after it has drained.
+//!
+//! This module keeps no state. The read-only brokers are listed in the ConfigMap and the drain
+//! report is fetched each time, so another operator can resume at any point.
 
 use kube::ResourceExt;
 use tracing::{info, warn};
@@ -10,19 +12,19 @@ use crate::admin::{AdminError, summary, drain_report};
 use crate::api::Broker;
 use crate::names::{broker_name, key};
 
-/// The annotation of a Broker with the name of a broker that is to go at once, whatever is left in it. Its volume stays if
-/// `spec.storage.reclaim` does not say otherwise.
+/// The Broker annotation that names a broker to remove without draining. Its volume follows
+/// `spec.storage.reclaim`.
 const ABANDON: &str = "waybill.dev/abandon";
 
-/// How many brokers there are to be now, and what is waited for.
+/// The current replica target of a scale-down, and what blocks it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct DrainState {
     pub(super) replicas: i32,
-    /// Why there are still more than asked for. None: there are not.
+    /// Why surplus brokers remain; `None` if there are none.
     pub(super) waits: Option<String>,
 }
 
-/// Decides about the last of `running` brokers, if there are more than the resource asks for.
+/// Decides whether the last of the `running` brokers can be removed, if it is surplus.
 pub(super) async fn step(broker: &Broker, context: &Context, running: i32) -> DrainState {
     let wanted = broker.spec.replicas;
     if running <= wanted {
@@ -43,7 +45,8 @@ pub(super) async fn step(broker: &Broker, context: &Context, running: i32) -> Dr
     let address = (context.address)(broker, last);
     for round in 0..2 {
         if round > 0 {
-            // What was on its way in when the broker became read only is counted the second time.
+            // The second check catches messages that were arriving when the broker became
+            // read-only.
             tokio::time::sleep(context.intervals.drain_recheck).await;
         }
         match ask(broker, &address, context).await {

@@ -1,4 +1,4 @@
-//! Events: what a person should know of a resource, once, when it happens.
+//! Publishes Kubernetes events about resources.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -16,38 +16,39 @@ use tracing::warn;
 
 use crate::api::FIELD_MANAGER;
 
-/// The most characters of a note: a quarter of the bytes that it can have.
+/// Maximum characters in a note: a quarter of its byte limit.
 const NOTE_MAX: usize = 250;
-/// The most characters of a resource's name in the name of an event: with the time behind it, a name has room for 253.
+/// Maximum characters of a resource name in an event name, which with its timestamp is limited to
+/// 253.
 const NAME_MAX: usize = 230;
-/// What happens again within this is counted at the event that is there, seconds.
+/// A repeat within this many seconds increments the existing event's count.
 const SERIES_WINDOW_S: i64 = 360;
-/// Events that are remembered for that, at most.
+/// Maximum number of events remembered for counting repeats.
 const REMEMBERED_MAX: usize = 4096;
 
-/// Tells people.
+/// An event publisher.
 #[derive(Clone)]
 pub struct Events {
     client: Client,
-    /// Which instance: the pod's name, as the system has it.
+    /// The reporting instance: the pod's host name.
     instance: String,
-    /// By a hash of all that an event says: a thousand resources have thousands of events when an operator starts, and to keep
-    /// those whole would need more memory than everything else that it keeps.
+    /// Recent events by content hash. A thousand resources produce thousands of events at startup,
+    /// and keeping them whole would take more memory than the rest of the operator.
     recorded: Arc<Mutex<HashMap<u64, RecordedEvent>>>,
 }
 
 /// An event that was written.
 #[derive(Debug, Clone, Copy)]
 struct RecordedEvent {
-    /// Nanoseconds, which are in its name.
+    /// Time of the first occurrence in nanoseconds, which is part of the event name.
     first: i128,
-    /// Seconds.
+    /// Time of the last occurrence in seconds.
     last_s: i64,
     times: i32,
 }
 
 impl Events {
-    /// Events that are written with `client`.
+    /// Creates a publisher that writes through `client`.
     #[must_use]
     pub fn new(client: Client) -> Self {
         let instance = std::env::var("HOSTNAME").ok().filter(|name| !name.is_empty());
@@ -58,7 +59,7 @@ impl Events {
         }
     }
 
-    /// Something went as it should.
+    /// Publishes an informational event.
     pub(super) async fn normal(
         &self,
         about: &impl Resource<DynamicType = ()>,
@@ -68,7 +69,7 @@ impl Events {
         self.publish(about, "Normal", reason, &note).await;
     }
 
-    /// Somebody should have a look.
+    /// Publishes an event that needs attention.
     pub(super) async fn warning(
         &self,
         about: &impl Resource<DynamicType = ()>,
@@ -78,7 +79,7 @@ impl Events {
         self.publish(about, "Warning", reason, &note).await;
     }
 
-    /// An event that cannot be written is logged and lost: nothing depends on it.
+    /// A failed write is only logged, because nothing depends on events.
     async fn publish(
         &self,
         about: &impl Resource<DynamicType = ()>,
@@ -113,7 +114,7 @@ impl Events {
                 .patch(&name(&about, again.first), &PatchParams::default(), &Patch::Merge(series))
                 .await
             {
-                // Somebody has removed it: it is told anew.
+                // The event was deleted, so create a new one.
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 patched => {
                     patched?;
@@ -155,7 +156,7 @@ impl Events {
     }
 }
 
-/// The name of an event about a resource, first told at this time.
+/// Returns the name of an event that first occurred at `first`.
 fn name(about: &ObjectReference, first: i128) -> String {
     let of: String =
         about.name.as_deref().unwrap_or(FIELD_MANAGER).chars().take(NAME_MAX).collect();

@@ -1,4 +1,4 @@
-//! The finalizer, only on resources whose deletion has something to do on brokers.
+//! The finalizer, set only on resources whose deletion affects the brokers.
 
 use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt};
@@ -12,10 +12,10 @@ pub(super) fn present(object: &impl ResourceExt) -> bool {
     object.finalizers().iter().any(|finalizer| finalizer == FINALIZER)
 }
 
-/// Adds or removes the finalizer; writes nothing if it is as it should be. Finalizers of others stay.
+/// Adds or removes the finalizer if necessary. Other finalizers are kept.
 ///
 /// # Errors
-/// The API server refuses, with a conflict if the resource has changed since it was read.
+/// The API server rejects the patch, with a conflict if the resource changed since it was read.
 pub(super) async fn set<K>(api: &Api<K>, object: &K, wanted: bool) -> Result<(), ApiError>
 where
     K: kube::Resource<DynamicType = ()> + Clone + std::fmt::Debug + DeserializeOwned,
@@ -32,7 +32,7 @@ where
     if wanted {
         finalizers.push(FINALIZER);
     }
-    // The version makes sure that nobody else's change of the list is undone.
+    // The resource version protects concurrent changes to the list.
     let patch = serde_json::json!({
         "metadata": { "resourceVersion": object.resource_version(), "finalizers": finalizers },
     });

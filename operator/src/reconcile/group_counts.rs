@@ -1,5 +1,6 @@
-//! What groups have before them, in the status of each ConsumerGroup. Brokers are asked for all their groups at once, again and again;
-//! only what is another number than before is written.
+//! Keeps the backlog counts in each ConsumerGroup's status current.
+//!
+//! Each broker is polled for all its groups in one request. Only changed counts are written.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -17,11 +18,11 @@ use crate::admin::counts;
 use crate::api::{ConditionStatus, ConsumerGroup, FIELD_MANAGER, GroupCounts, GroupStatus};
 use crate::names::key;
 
-/// Brokers (the resources) that are asked at once.
+/// Maximum Broker resources polled at once.
 const CONCURRENCY: usize = 16;
 
-/// Counts what the known groups have before them, every [`super::Pace::counting`], until `stop`; the first time a little sooner, for
-/// one operator may take over from another often.
+/// Updates the counts every [`super::Intervals::counting`] until `stop`. The first update comes
+/// sooner, because leadership may change often.
 pub(super) async fn run_group_counter(kind: Arc<KindContext<ConsumerGroup>>, stop: CancellationToken) {
     let every = kind.context.intervals.counting;
     let mut wait = every / 6;
@@ -35,7 +36,8 @@ pub(super) async fn run_group_counter(kind: Arc<KindContext<ConsumerGroup>>, sto
     }
 }
 
-/// Counts once. Where a broker does not answer, what was told of its groups stays: a part of them would look like all.
+/// Updates the counts once. If a broker does not respond, its groups keep their old counts, because
+/// a partial sum would look like the total.
 pub async fn count_groups(kind: &KindContext<ConsumerGroup>) {
     let mut of_broker: BTreeMap<(Option<String>, String), Vec<Arc<ConsumerGroup>>> =
         BTreeMap::new();
@@ -50,11 +52,11 @@ pub async fn count_groups(kind: &KindContext<ConsumerGroup>) {
             warn!(%error, "what groups have before them could not be told, it is tried again");
         }
     };
-    // One Broker whose brokers hang does not hold up the others.
+    // One unresponsive Broker must not delay the others.
     stream::iter(of_broker.into_values()).for_each_concurrent(CONCURRENCY, count).await;
 }
 
-/// The groups of one Broker.
+/// Updates the groups of one Broker.
 async fn count_broker_groups(groups: &[Arc<ConsumerGroup>], context: &Context) -> Result<(), ApiError> {
     let Some(first) = groups.first() else { return Ok(()) };
     let Some(BrokerTargets { addresses, way, .. }) = brokers(&**first, context).await? else {
@@ -83,7 +85,7 @@ async fn count_broker_groups(groups: &[Arc<ConsumerGroup>], context: &Context) -
     Ok(())
 }
 
-/// A consumer is a member of its group at many brokers; a message is on one.
+/// Members are not summed: a consumer appears on many brokers, while a message is on only one.
 fn add(all: &mut GroupCounts, of_broker: GroupCounts) {
     all.members = all.members.max(of_broker.members);
     all.lag = all.lag.saturating_add(of_broker.lag);
@@ -96,7 +98,7 @@ async fn update_status(
     counts: GroupCounts,
     context: &Context,
 ) -> Result<(), ApiError> {
-    // One that is not on the brokers as it should be has other things to tell, such as that the group is another resource's.
+    // A group that is not ready gets no counts. It may, for example, belong to another resource.
     let Some(reported) = &group.status else { return Ok(()) };
     let ready = status::ready(&reported.applied.conditions)
         .is_some_and(|ready| ready.status == ConditionStatus::True);
@@ -108,7 +110,7 @@ async fn update_status(
     let patch = json!({
         "apiVersion": ConsumerGroup::api_version(&()),
         "kind": ConsumerGroup::kind(&()),
-        // Only onto what was read: a status that is newer must not be undone.
+        // The resource version keeps this patch from undoing a newer status.
         "metadata": { "name": group.name_any(), "resourceVersion": group.resource_version() },
         "status": GroupStatus { counts, ..reported.clone() },
     });

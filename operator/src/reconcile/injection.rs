@@ -1,4 +1,4 @@
-//! Injected sidecars: which pods have one, which ask for one in vain, and the ConfigMaps that they read.
+//! Tracks pods that have or lack their injected sidecar, and manages the sidecars' ConfigMaps.
 
 use std::collections::BTreeSet;
 
@@ -22,28 +22,29 @@ use crate::manifests::{
 use crate::names::key;
 use crate::scope::Scope;
 
-/// A ConfigMap that nobody needs goes after so long: a pod may be on its way.
+/// Delay before an unused ConfigMap is deleted, because a pod may be about to start.
 const UNUSED_MS: i64 = 60_000;
-/// Pods with a sidecar that a status names.
+/// Maximum injected pods listed in a status.
 const NAMED_MAX: usize = 100;
-/// Pods without their sidecar that a status names.
+/// Maximum pods without their sidecar listed in a status.
 const MISSED_MAX: usize = 20;
 
-/// What there is to say of the injected sidecars of a Proxy.
+/// The observed state of a Proxy's injected sidecars.
 pub(super) struct InjectionReport {
     pub(super) status: InjectedStatus,
-    /// Running ones that have the configuration not yet, and why.
+    /// Running pods that do not have the configuration yet.
     pub(super) pending: Vec<String>,
-    /// Those that refuse it, and why.
+    /// Pods that reject the configuration, with their reasons.
     pub(super) refused: Vec<String>,
-    /// Namespaces in which it cannot be made, and why; it is made in the others all the same.
+    /// Why the ConfigMap could not be applied in some namespaces. The others are unaffected.
     pub(super) unapplied: Vec<(Reason, String)>,
 }
 
-/// Makes each namespace with injected pods have the configuration, and looks how far the pods have it.
+/// Applies the ConfigMap in each namespace with injected pods, and checks which pods have loaded
+/// it.
 ///
 /// # Errors
-/// See [`Refusal`].
+/// See [`ApplyError`].
 pub(super) async fn reconcile(
     proxy: &Proxy,
     proxies: &ProxyContext,
@@ -56,7 +57,7 @@ pub(super) async fn reconcile(
     let (mut hash, mut unapplied) = (String::new(), Vec::new());
     let namespaces: BTreeSet<String> = has.iter().filter_map(ResourceExt::namespace).collect();
     for namespace in &namespaces {
-        // It is the same in all of them.
+        // The configuration is the same in every namespace.
         let (object, configuration) = manifests::injected(proxy, namespace, sources)
             .map_err(|invalid| ApplyError::Refused(invalid.to_string()))?;
         hash = configuration.hash;
@@ -75,7 +76,7 @@ pub(super) async fn reconcile(
         seen.iter().map(|seen| state(seen, before, &hash, generation)).collect();
     let applied =
         reported.iter().filter(|state| state.configuration.as_deref() == Some(hash.as_str())).count();
-    // One that does not run yet reads the newest when it starts.
+    // A sidecar that is not running yet reads the latest configuration when it starts.
     let pending = seen
         .iter()
         .filter(|seen| seen.configuration.is_some() && seen.hash() != Some(hash.as_str()));
@@ -102,7 +103,7 @@ pub(super) async fn reconcile(
     Ok(InjectionReport { status, pending, refused, unapplied })
 }
 
-/// What a status says of an injected pod; of its application it says nothing.
+/// Returns the status entry of an injected pod. Problems of the application are not reported.
 fn state(seen: &ObservedPod, before: &[PodState], wanted_hash: &str, generation: i64) -> PodState {
     let name = key(&seen.pod);
     let before = before.iter().find(|state| state.name == name);
@@ -139,7 +140,7 @@ fn sidecar_of(pod: &Pod) -> Option<&Container> {
     pod.spec.as_ref()?.init_containers.iter().flatten().find(|container| container.name == SIDECAR)
 }
 
-/// The port at which a sidecar can be asked, once it runs.
+/// Returns the sidecar's admin port, once it has started.
 fn admin_port(pod: &Pod) -> Option<u16> {
     let statuses = pod.status.as_ref()?.init_container_statuses.iter().flatten();
     statuses.into_iter().find(|status| status.name == SIDECAR && status.started == Some(true))?;
@@ -147,7 +148,7 @@ fn admin_port(pod: &Pod) -> Option<u16> {
     u16::try_from(port).ok()
 }
 
-/// The pods that ask for a sidecar of this Proxy, may have one, and have not ended.
+/// Returns the live pods that request a sidecar from this Proxy and are allowed one.
 async fn requesting_pods(proxy: &Proxy, proxies: &ProxyContext) -> Result<Vec<Pod>, ApiError> {
     let (home, name) = (proxy.namespace().unwrap_or_default(), proxy.name_any());
     let client = &proxies.context.client;
@@ -172,7 +173,7 @@ async fn requesting_pods(proxy: &Proxy, proxies: &ProxyContext) -> Result<Vec<Po
     Ok(pods)
 }
 
-/// Whether a pod that asks for a sidecar means a Proxy in the namespace `home`.
+/// Returns whether a pod's labels refer to a Proxy in the namespace `home`.
 fn refers_to(pod: &impl ResourceExt, home: &str) -> bool {
     match pod.labels().get(INJECT_NAMESPACE) {
         Some(namespace) => namespace == home,
@@ -185,7 +186,7 @@ fn has_ended(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some() || matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// Makes the ConfigMap as it should be.
+/// Applies the ConfigMap and marks it as used.
 async fn apply_config_map(object: &Object, context: &Context) -> Result<(), ApplyError> {
     let live = objects::live(&context.client, object).await?;
     if live.as_ref().is_some_and(|live| !is_ours(live)) {
@@ -209,10 +210,10 @@ fn is_ours(live: &Value) -> bool {
     live["metadata"]["labels"][MANAGED_BY] == FIELD_MANAGER
 }
 
-/// Makes the ConfigMap be there before a pod that needs it. What is in it is looked after by [`keep`].
+/// Ensures that the ConfigMap exists before a pod needs it. [`reconcile`] keeps it current.
 ///
 /// # Errors
-/// It cannot be, and why, for people.
+/// A message for the user if the ConfigMap cannot be provided.
 pub(crate) async fn provide(
     proxy: &Proxy,
     namespace: &str,
@@ -252,10 +253,10 @@ async fn ensure(proxy: &Proxy, namespace: &str, context: &Context) -> Result<(),
     Ok(())
 }
 
-/// Takes away the ConfigMaps that no pod has needed for a minute, those of Proxies that are gone among them.
+/// Deletes the ConfigMaps that no pod has used for a minute, including those of deleted Proxies.
 ///
 /// # Errors
-/// The API server does not do its part, for one of them; the others are looked at all the same.
+/// An API request failed. A failure for one ConfigMap does not stop the sweep.
 pub async fn sweep(context: &Context, scope: &Scope) -> Result<(), ApiError> {
     let selector = format!("app.kubernetes.io/component={INJECTION},{MANAGED_BY}={FIELD_MANAGER}");
     let mut failed = Ok(());
@@ -291,7 +292,7 @@ async fn sweep_one(context: &Context, config_map: &ConfigMap) -> Result<(), ApiE
     }
 }
 
-/// Says since when a ConfigMap is not used, or that it is.
+/// Records since when a ConfigMap is unused; `None` marks it as used.
 async fn set_unused_since(
     context: &Context,
     config_map: &ConfigMap,
@@ -310,7 +311,7 @@ async fn set_unused_since(
     }
 }
 
-/// Deletes it, unless somebody has said meanwhile that it is used.
+/// Deletes the ConfigMap, unless it has been marked as used meanwhile.
 async fn delete(context: &Context, config_map: &ConfigMap) -> Result<(), ApiError> {
     shared_users::bind(config_map, context).await?;
     let preconditions = Preconditions {

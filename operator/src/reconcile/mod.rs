@@ -1,4 +1,5 @@
-//! From resources to what they ask for: dereference, validate, apply, tell. Nothing is written where nothing is to be changed.
+//! Reconciliation: resolve references, validate, apply, report. A converged resource causes no
+//! writes.
 
 mod backups;
 mod broker;
@@ -68,71 +69,72 @@ pub use rollouts::Rollouts;
 pub(crate) use unreadable::UnreadableReporter;
 pub use user::{on_user_error, reconcile_user};
 
-/// Tells the address (host:port) of the remoting port of a Broker's broker, by its number.
+/// Returns the remoting address (host:port) of a broker, given its Broker and number.
 pub type Address = Arc<dyn Fn(&Broker, i32) -> String + Send + Sync>;
 
-/// Asks a program at host:port, its admin port, which configuration it has in force; an error is for people.
+/// Fetches the effective configuration from an admin port (host:port). Errors are shown to users.
 pub type ConfigQuery =
     Arc<dyn Fn(String) -> BoxFuture<'static, Result<EffectiveConfig, String>> + Send + Sync>;
 
-/// What every reconciliation needs.
+/// State shared by all reconciliations.
 #[derive(Clone)]
 pub struct Context {
     /// The API server.
     pub client: Client,
-    /// The time, for conditions and for how long a deletion waits.
+    /// The clock for conditions and deletion timeouts.
     pub clock: Arc<dyn Clock>,
-    /// How long a broker is waited for.
+    /// Timeouts for broker requests.
     pub limits: Limits,
-    /// Which brokers are not worth being waited for by many.
+    /// Brokers that have timed out.
     pub unresponsive: UnresponsiveBrokers,
-    /// What is to go and cannot yet.
+    /// Deletions that have failed so far.
     pub pending_deletions: PendingDeletions,
-    /// Which Proxies have users that cannot be written.
+    /// Proxies whose users file cannot be written.
     pub unwritten_users: UnwrittenUsers,
-    /// Which Broker is being replaced by another version.
+    /// The Broker that is being upgraded.
     pub rollouts: Rollouts,
-    /// For how long this operator certainly leads.
+    /// Tracks whether this operator is certain to be the leader.
     pub fence: LeadershipFence,
-    /// Where brokers are.
+    /// Resolves broker addresses.
     pub address: Address,
-    /// How pods are asked which configuration they have.
+    /// Fetches a pod's effective configuration.
     pub configuration: ConfigQuery,
-    /// Which images pods have where their resource does not say it.
+    /// Default images.
     pub images: Images,
-    /// Which resources it looks after.
+    /// The managed namespaces.
     pub scope: Scope,
-    /// Who may reach brokers and proxies. None: no policies are made.
+    /// Network policy settings; `None` disables the policies.
     pub policies: Option<Arc<Policies>>,
-    /// What people are told.
+    /// The event publisher.
     pub events: Events,
-    /// What is counted.
+    /// The operator's metrics.
     pub metrics: Metrics,
-    /// When things are looked at again.
+    /// Polling and retry intervals.
     pub intervals: Intervals,
 }
 
-/// When things are looked at again without an event.
+/// Intervals and timeouts for work that no event triggers.
 #[derive(Debug, Clone, Copy)]
 pub struct Intervals {
-    /// All is well: brokers are compared again.
+    /// Interval between reconciliations of a healthy resource.
     pub resync: Duration,
-    /// The first try after a failure; each further one waits as long as it has failed.
+    /// Delay before the first retry. Each later retry waits as long as the failure has lasted.
     pub retry_min: Duration,
-    /// The longest time between two tries.
+    /// Maximum delay between retries.
     pub retry_max: Duration,
-    /// How long a deletion waits for brokers that do not answer or refuse, from this operator's first try on. Then the resource goes, and what it
-    /// stands for stays.
+    /// How long a deletion is retried on failing brokers, from this operator's first attempt. After
+    /// that, the resource is deleted and its topic or group stays.
     pub deletion_timeout: Duration,
-    /// Something is under way in the cluster (pods start, brokers drain): it is looked at again.
+    /// Polling interval while pods start or brokers drain.
     pub progress_poll: Duration,
-    /// Between two looks at a broker that is to go and has nothing left.
+    /// Delay between the two checks that confirm a broker has drained.
     pub drain_recheck: Duration,
-    /// Between two counts of what groups have before them.
+    /// Interval between updates of the group counts.
     pub counting: Duration,
-    /// How long what is under way may take when the operator is told to stop.
+    /// Time for work in progress to finish at shutdown.
     pub stopping: Duration,
-    /// How long the webhook answers after that: a Service needs about so long to notice that a pod is to go.
+    /// How long the webhook keeps serving at shutdown: about the time a Service needs to stop
+    /// routing to the pod.
     pub leaving: Duration,
 }
 
@@ -153,12 +155,12 @@ impl Default for Intervals {
 }
 
 impl Intervals {
-    /// When to try again what has failed for `failing`.
+    /// Schedules the retry of a failure that has lasted for `failing`.
     fn retry(&self, failing: Duration) -> Action {
         Action::requeue(failing.clamp(self.retry_min, self.retry_max))
     }
 
-    /// When to compare again; up to a quarter later, so that a thousand resources do not ask all at once.
+    /// Schedules the next resync, with up to 25% jitter so that resources are spread out.
     fn resync(&self, key: &str) -> Action {
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
@@ -167,11 +169,11 @@ impl Intervals {
     }
 }
 
-/// What the reconciliations of one kind need besides.
+/// The context for reconciling one kind.
 pub struct KindContext<K: kube::Resource<DynamicType = ()> + 'static> {
-    /// What all kinds need.
+    /// State shared by all kinds.
     pub context: Context,
-    /// All resources of the kind that are known.
+    /// The cached resources of this kind.
     pub known: Store<K>,
 }
 
@@ -181,7 +183,7 @@ impl<K: kube::Resource<DynamicType = ()> + 'static> fmt::Debug for KindContext<K
     }
 }
 
-/// The API server did not do what was asked of it. Tried again.
+/// A failed request to the API server. The reconciliation is retried.
 #[derive(Debug, thiserror::Error)]
 #[error("{doing}: {source}")]
 pub struct ApiError {
@@ -190,7 +192,8 @@ pub struct ApiError {
 }
 
 impl ApiError {
-    /// What the API server says, where the operator has no right to what it asked for; no other try helps then.
+    /// Returns the server's message if the operator lacks permission, in which case retrying does
+    /// not help.
     fn forbidden(&self) -> Option<&str> {
         match &self.source {
             kube::Error::Api(status) if status.code == 403 => Some(&status.message),
@@ -199,10 +202,10 @@ impl ApiError {
     }
 }
 
-/// When to try again what the API server did not do.
+/// Schedules the retry after a failed API request.
 fn after_api_error(error: &ApiError, intervals: Intervals) -> Action {
     match &error.source {
-        // It was read before it changed; the change is on its way here.
+        // The cached object was stale, and its update is about to arrive.
         kube::Error::Api(status) if status.code == 409 => Action::requeue(intervals.retry_min / 4),
         _other => Action::requeue(intervals.retry_min * 5),
     }
@@ -216,13 +219,13 @@ async fn broker_of(
 ) -> Result<Option<Broker>, ApiError> {
     match Api::namespaced(context.client.clone(), namespace).get_opt(name).await {
         Ok(broker) => Ok(broker),
-        // The definition of the kind is gone, and all Brokers with it: what is to be deleted must not wait for one.
+        // The CRD was deleted, and all Brokers with it. Deletions must not wait for one.
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
         Err(error) => Err(while_doing("look up the Broker")(error)),
     }
 }
 
-/// All resources of an API that this version can read.
+/// Lists the resources that this version can parse.
 async fn list<K>(api: Api<DeserializeGuard<K>>) -> Result<Vec<K>, kube::Error>
 where
     K: kube::Resource + Clone + fmt::Debug + DeserializeOwned,
@@ -236,7 +239,8 @@ where
         .collect())
 }
 
-/// What the quotas of a namespace limit, such as `limits.cpu`. None, where the operator may not read them.
+/// Returns the resources that a namespace's quotas limit, such as `limits.cpu`. The set is empty if
+/// the operator may not read quotas.
 async fn quotas(context: &Context, namespace: &str) -> Result<BTreeSet<String>, ApiError> {
     let api: Api<ResourceQuota> = Api::namespaced(context.client.clone(), namespace);
     let quotas =
@@ -249,7 +253,7 @@ async fn quotas(context: &Context, namespace: &str) -> Result<BTreeSet<String>, 
     Ok(hard.flat_map(BTreeMap::into_keys).collect())
 }
 
-/// Names what failed.
+/// Returns a function that labels an error with the failed operation.
 fn while_doing(doing: &'static str) -> impl FnOnce(kube::Error) -> ApiError {
     move |source| ApiError { doing, source }
 }

@@ -1,4 +1,4 @@
-//! Objects in the cluster, written only where they differ.
+//! Applies and deletes Kubernetes objects, writing only if they differ.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
@@ -13,26 +13,27 @@ use crate::hash;
 use crate::manifests::Object;
 use crate::names::key;
 
-/// The annotation with the hash of what was applied: tells that a field is to go, which a comparison cannot see.
+/// The annotation with the hash of the applied manifest. It reveals removed fields, which a
+/// comparison cannot detect.
 const APPLIED: &str = "waybill.dev/applied";
 
-/// What became of an object.
+/// The result of applying an object.
 #[derive(Debug)]
 pub(super) struct WriteOutcome {
-    /// As the API server has it.
+    /// The object as stored by the API server.
     pub(super) live: Value,
-    /// It was there and not as it was applied last: somebody changed it.
+    /// Whether the object had been modified externally since it was last applied.
     pub(super) drifted: bool,
 }
 
-/// Why an object is not as it should be.
+/// Why an object could not be applied.
 #[derive(Debug)]
 pub(super) enum ApplyError {
-    /// An object of the name is there, and belongs to somebody else.
+    /// An object with this name has another owner.
     Conflict(String),
-    /// The API server will not have it.
+    /// The API server rejected the object.
     Refused(String),
-    /// It could not be asked, or could not do it now.
+    /// The API server is unreachable or failed temporarily.
     Api(ApiError),
 }
 
@@ -42,28 +43,28 @@ impl From<ApiError> for ApplyError {
     }
 }
 
-/// The object as the API server has it, if it is there.
+/// Returns the live object, if it exists.
 ///
 /// # Errors
-/// It could not be asked.
+/// The API request failed.
 pub(super) async fn live(client: &Client, object: &Object) -> Result<Option<Value>, ApiError> {
     let (api, name) = api_of(client, object);
     let live = api.get_opt(name).await.map_err(while_doing("read an object"))?;
     Ok(live.map(|live| json!(live)))
 }
 
-/// Makes the object so, as the one field manager. Writes nothing if it is so already.
+/// Applies the object as the operator's field manager, unless it already matches.
 ///
 /// # Errors
-/// See [`Refusal`].
+/// See [`ApplyError`].
 pub(super) async fn apply(client: &Client, object: &Object) -> Result<WriteOutcome, ApplyError> {
     apply_over(client, object, live(client, object).await?).await
 }
 
-/// The same where it is known what is there.
+/// Like [`apply`], for a caller that has already read the live object.
 ///
 /// # Errors
-/// See [`Refusal`].
+/// See [`ApplyError`].
 pub(super) async fn apply_over(
     client: &Client,
     object: &Object,
@@ -106,7 +107,8 @@ pub(super) async fn apply_over(
     }
     let drifted = drifted && covers(&live, &wanted);
     if !covers(&live, &wanted) {
-        // The API server writes something in another way than it is compared here (a defect), or somebody changes it at once.
+        // Either the comparison misses a normalization by the API server (a bug), or another
+        // program changed the object at once.
         warn!(
             kind = object.resource.kind,
             name, "the API server does not keep this object as it was applied"
@@ -115,7 +117,8 @@ pub(super) async fn apply_over(
     Ok(WriteOutcome { live, drifted })
 }
 
-/// Whether the operator made it for a resource of this name, and it has no owner: `--cascade=orphan` left it behind, or it comes from a backup.
+/// Returns whether the operator created the object for a resource of this name and it lost its
+/// owner, through `--cascade=orphan` or a restore.
 fn is_orphan(live: &Value, wanted: &Value) -> bool {
     let owners = live.pointer("/metadata/ownerReferences").and_then(Value::as_array);
     let made = !live["metadata"]["annotations"][APPLIED].is_null()
@@ -123,10 +126,10 @@ fn is_orphan(live: &Value, wanted: &Value) -> bool {
     owners.is_none_or(Vec::is_empty) && made
 }
 
-/// Makes all objects so, in their order, and tells people of what somebody else had changed. The answer: as they are now.
+/// Applies the objects in order and reports drift. Returns the live objects.
 ///
 /// # Errors
-/// See [`Refusal`]; those after it are not tried.
+/// See [`ApplyError`]. The first failure skips the remaining objects.
 pub(super) async fn apply_all(
     owner: &impl kube::Resource<DynamicType = ()>,
     context: &Context,
@@ -143,7 +146,7 @@ pub(super) async fn apply_all(
     Ok(all)
 }
 
-/// Tells people that somebody had changed an object.
+/// Reports that an external change to an object was reverted.
 pub(super) async fn drift(
     owner: &impl kube::Resource<DynamicType = ()>,
     context: &Context,
@@ -155,11 +158,10 @@ pub(super) async fn drift(
     context.events.warning(owner, "DriftCorrected", note).await;
 }
 
-/// Deletes what belongs to `owner` (by uid) and is not wanted any more; what is not there, or somebody else's, is let be.
-/// The answer: whether there was something to delete.
+/// Deletes the object if it exists and has the expected owner UID. Returns whether it was deleted.
 ///
 /// # Errors
-/// The API server could not be asked, or does not do it.
+/// An API request failed.
 pub(super) async fn remove(client: &Client, object: &Object) -> Result<bool, ApiError> {
     let (api, name) = api_of(client, object);
     let Some(live) = api.get_opt(name).await.map_err(while_doing("read an object"))? else {
@@ -169,7 +171,7 @@ pub(super) async fn remove(client: &Client, object: &Object) -> Result<bool, Api
     if owner(&json!(live)) != owner(&object.value) || live.metadata.deletion_timestamp.is_some() {
         return Ok(false);
     }
-    // Only this very object, not another of the name that came in between.
+    // The UID protects a new object created under the same name meanwhile.
     let preconditions = Preconditions { uid: live.metadata.uid, resource_version: None };
     let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::background() };
     match api.delete(name, &params).await {
@@ -179,10 +181,10 @@ pub(super) async fn remove(client: &Client, object: &Object) -> Result<bool, Api
     }
 }
 
-/// Deletes this very pod, not another one of its name. What is gone already is as good.
+/// Deletes this pod, but not a successor with the same name. A missing pod is not an error.
 ///
 /// # Errors
-/// The API server does not do it.
+/// The API request failed.
 pub(super) async fn delete_pod(
     client: &Client,
     namespace: &str,

@@ -1,5 +1,7 @@
-//! Why pods do not come, in the words of Kubernetes. Much of it is only in events: what the API server answers to the controller of StatefulSets, and
-//! what a kubelet finds wrong with volumes.
+//! Finds Kubernetes' explanation for pods that do not start.
+//!
+//! Much of it appears only in events: pods that the API server rejects, and a kubelet's volume
+//! errors.
 
 use k8s_openapi::api::events::v1::Event;
 use k8s_openapi::jiff::Timestamp;
@@ -9,10 +11,10 @@ use tracing::warn;
 
 use super::Context;
 
-/// Events of one object that are looked at.
+/// Maximum events read per object.
 const EVENTS_MAX: u32 = 100;
 
-/// What helps, by what the words of Kubernetes have in them.
+/// Fragments of Kubernetes messages, each with its remedy.
 const ADVICE: [(&str, &str); 8] = [
     ("must specify", "a quota of the namespace wants all containers to say them: spec.resources"),
     ("exceeded quota", "raise the quota, or lower spec.resources"),
@@ -24,16 +26,17 @@ const ADVICE: [(&str, &str); 8] = [
     ("secret \"", "make the Secret, or name another"),
 ];
 
-/// What a controller hears when it is faster than the end of a pod of the same name.
+/// Errors that a controller gets while an old pod with the same name is still terminating.
 const TRANSIENT: [&str; 2] = ["already exists", "object is being deleted"];
 
-/// Returns `words` with what to do about them, where that is known.
+/// Returns `detail` with its remedy appended, if one is known.
 pub(super) fn with_advice(detail: &str) -> String {
     let advice = ADVICE.iter().find(|(part, _)| detail.contains(part));
     advice.map_or_else(|| detail.to_owned(), |(_, advice)| format!("{detail} ({advice})"))
 }
 
-/// Returns the note of the newest event about an object if that is a warning: what went well after a failure was its end.
+/// Returns the note of an object's newest event, if that is a warning. A later normal event means
+/// that the failure is over.
 pub(super) async fn newest_warning(
     context: &Context,
     namespace: &str,
@@ -46,7 +49,7 @@ pub(super) async fn newest_warning(
         .limit(EVENTS_MAX);
     let events = match api.list(&about).await {
         Ok(events) => events.items,
-        // Nothing depends on it; the right to list events is a new one.
+        // Events only add detail, and older installations lack the permission to list them.
         Err(error) => {
             warn!(%error, kind, name, "cannot list the events of an object");
             return None;
@@ -58,7 +61,7 @@ pub(super) async fn newest_warning(
     (!passes).then(|| note.trim().to_owned())
 }
 
-/// When an event happened last. Those of older clients have it in another field.
+/// Returns when an event last occurred. Older clients use a different field.
 fn last_seen(event: &Event) -> Option<Timestamp> {
     let series = event.series.as_ref().map(|series| series.last_observed_time.0);
     let last = event.deprecated_last_timestamp.as_ref().map(|time| time.0);

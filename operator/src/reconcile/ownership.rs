@@ -1,5 +1,7 @@
-//! Whose an object is. Owner references alone do not say it: tools that restore backups strip them, and so does `--cascade=orphan`. What is not
-//! recognised then is neither changed nor deleted, and whoever it lets in stays in.
+//! Determines and restores the owner of an object.
+//!
+//! Restore tools and `--cascade=orphan` strip owner references. An object that is not recognized
+//! afterwards would never be updated or deleted, so revoked users would keep their access.
 
 use std::fmt::Debug;
 
@@ -13,20 +15,20 @@ use serde_json::json;
 use super::{ApiError, while_doing};
 use crate::api::FIELD_MANAGER;
 
-/// To whom the owner references of an object lead.
+/// The target of an object's owner references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ownership {
-    /// To this very resource.
+    /// This resource.
     Current,
-    /// To an earlier resource of the same name, which is gone: there is only one of a name.
+    /// An earlier resource with the same name, which must have been deleted since names are unique.
     Former,
-    /// To nobody.
+    /// The object has no owner.
     Orphan,
-    /// To something else.
+    /// An unrelated resource.
     Other,
 }
 
-/// Returns to whom the references of `object` lead, seen from `owner`.
+/// Returns how `object` relates to `owner`.
 pub(super) fn ownership<K: Resource<DynamicType = ()>>(
     object: &impl ResourceExt,
     owner: &K,
@@ -44,10 +46,10 @@ pub(super) fn ownership<K: Resource<DynamicType = ()>>(
     }
 }
 
-/// Makes `owner` the one owner of `object`, so that both go together again. Returns the object as it is then.
+/// Makes `owner` the sole owner, so that `object` is deleted with it. Returns the updated object.
 ///
 /// # Errors
-/// The API server does not do it, or the object has changed since it was read.
+/// The API request failed, or the object changed since it was read.
 pub(super) async fn adopt<K>(
     api: &Api<K>,
     object: &K,

@@ -1,4 +1,4 @@
-//! Resources that somebody wants to be left alone for a while.
+//! Pauses the reconciliation of a resource.
 
 use std::fmt::Debug;
 
@@ -11,15 +11,16 @@ use serde_json::json;
 use super::{ApiError, Context, while_doing};
 use crate::api::{Condition, FIELD_MANAGER, HasConditions};
 
-/// The annotation that says it: `true`.
+/// The annotation that pauses a resource when set to `true`.
 const PAUSE: &str = "waybill.dev/pause";
-/// What messages of conditions begin with meanwhile.
+/// Prefix of condition messages during a pause.
 const PAUSED: &str = "paused by the annotation waybill.dev/pause; before: ";
 
-/// Whether nothing is to be changed for `object` now. Its conditions say so and stay as they are otherwise.
+/// Returns whether `object` is paused. If so, prefixes its condition messages and changes nothing
+/// else.
 ///
 /// # Errors
-/// The API server does not do its part.
+/// An API request failed.
 pub(super) async fn is_paused<K>(object: &K, context: &Context) -> Result<bool, ApiError>
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope>

@@ -1,4 +1,4 @@
-//! Resources that are to go and cannot yet.
+//! Tracks deletions that keep failing.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// Since when this operator has tried in vain to let a resource go, by its uid. When the API server was asked to delete it is told by another
-/// machine's clock; and after a restart the count begins anew, so that nobody is waited for less than was promised.
+/// The failed deletion attempts of this operator, by resource UID.
+///
+/// The deletion timestamp is not used, because it comes from another machine's clock. A restart
+/// resets the timer, so a deletion always gets the full timeout.
 #[derive(Debug, Clone, Default)]
 pub struct PendingDeletions(Arc<Mutex<HashMap<String, DeletionAttempts>>>);
 
@@ -18,7 +20,8 @@ struct DeletionAttempts {
 }
 
 impl PendingDeletions {
-    /// It was tried in vain: for how long by now. What was not tried for `forgotten` went in another way.
+    /// Records a failure and returns the time since the first. Entries idle for `forgotten` are
+    /// dropped, because their resources were removed by other means.
     pub(super) fn failed(&self, uid: &str, now_ms: i64, forgotten: Duration) -> Duration {
         let mut all = self.0.lock();
         let most = i64::try_from(forgotten.as_millis()).unwrap_or(i64::MAX);
@@ -29,7 +32,7 @@ impl PendingDeletions {
         Duration::from_millis(u64::try_from(now_ms.saturating_sub(tries.first_ms)).unwrap_or(0))
     }
 
-    /// It goes.
+    /// Forgets a finished deletion.
     pub(super) fn done(&self, uid: &str) {
         self.0.lock().remove(uid);
     }

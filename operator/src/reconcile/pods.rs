@@ -1,4 +1,4 @@
-//! How the pods of a resource are: ready, failing, and with which configuration.
+//! Observes the readiness, failures and configuration of a resource's pods.
 
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
@@ -14,30 +14,30 @@ use crate::api::{FIELD_MANAGER, PodState};
 use crate::manifests::CONFIGURATION;
 use crate::names::key;
 
-/// The annotation of pods with the time at which their kubelet was last hurried.
+/// The pod annotation with the time of the last triggered kubelet sync.
 const SYNC_TRIGGERED: &str = "waybill.dev/configuration-hurried";
-/// A pod that has still another configuration after this is hurried again, milliseconds.
+/// Milliseconds until the sync is triggered again for a pod with an outdated configuration.
 const RETRIGGER_MS: i64 = 5_000;
-/// A pod may wait so long for its volume and for a node before that is told as a failure, milliseconds.
+/// Milliseconds that a pod may wait for a node or volume before a failure is reported.
 const SCHEDULING_MS: i64 = 30_000;
-/// A pod that was told to end may take so much longer than it was given, milliseconds.
+/// Milliseconds that a terminating pod may exceed its grace period.
 const ENDING_MS: i64 = 30_000;
-/// Pods whose events are looked at in one reconciliation.
+/// Maximum pods whose events are read in one reconciliation.
 const EXPLAINED_MAX: usize = 3;
-/// Pods that are asked at once.
+/// Maximum pods queried at once.
 const QUERY_CONCURRENCY: usize = 8;
-/// The most characters of what a container said last.
+/// Maximum characters quoted from a container's termination message.
 const TERMINATION_MESSAGE_MAX: usize = 300;
 
-/// One pod, and what it says of itself.
+/// A pod and the configuration that it reports.
 #[derive(Debug, Clone)]
 pub(super) struct ObservedPod {
     pub(super) pod: Pod,
-    /// None: it was not asked, because it does not run.
+    /// `None` if the pod is not running and was not queried.
     pub(super) configuration: Option<Result<EffectiveConfig, String>>,
-    /// When it was looked at, milliseconds since 1970.
+    /// Time of the observation, in Unix milliseconds.
     at_ms: i64,
-    /// Why its containers are not made, if it waits for that too long.
+    /// Why the containers are not created, if that is overdue.
     obstacle: Option<String>,
 }
 
@@ -58,17 +58,17 @@ impl ObservedPod {
         self.pod.metadata.deletion_timestamp.is_some()
     }
 
-    /// The hash of the configuration in force.
+    /// Returns the hash of the effective configuration.
     pub(super) fn hash(&self) -> Option<&str> {
         self.configuration.as_ref()?.as_ref().ok().map(|effective| effective.hash.as_str())
     }
 
-    /// Why it refuses the file that it has now.
+    /// Returns why the pod rejects its current configuration file.
     pub(super) fn refusal(&self) -> Option<&str> {
         self.configuration.as_ref()?.as_ref().ok()?.error.as_deref()
     }
 
-    /// Why a pod that was told to end is still there, if it should have ended: nobody but its node can say that it has.
+    /// Explains why a terminating pod is overdue. Only its node can confirm that it has stopped.
     pub(super) fn overdue(&self) -> Option<String> {
         let due = self.pod.metadata.deletion_timestamp.as_ref()?.0;
         if self.at_ms.saturating_sub(due.as_millisecond()) < ENDING_MS {
@@ -87,7 +87,7 @@ impl ObservedPod {
         ))
     }
 
-    /// Whether it has a node and waits for its containers to be made for longer than usual.
+    /// Returns whether the pod is scheduled but its containers are overdue.
     fn waits_too_long(&self) -> bool {
         let Some(status) = &self.pod.status else { return false };
         let scheduled =
@@ -107,7 +107,7 @@ impl ObservedPod {
             && status.container_statuses.iter().flatten().any(waits)
     }
 
-    /// What is wrong with it and does not become right by waiting.
+    /// Returns a failure that waiting will not fix.
     pub(super) fn failure(&self) -> Option<String> {
         let status = self.pod.status.as_ref()?;
         if let Some(obstacle) = &self.obstacle {
@@ -135,7 +135,7 @@ impl ObservedPod {
             .find_map(container_failure)
     }
 
-    /// For the status of its resource. `before` is what was told of it last: what is not known now is as it was.
+    /// Returns the pod's status entry. Values that are unknown now are taken from `before`.
     pub(super) fn state(
         &self,
         before: Option<&PodState>,
@@ -161,7 +161,7 @@ impl ObservedPod {
     }
 }
 
-/// What a container's status says of a failure that repeats itself.
+/// Returns a recurring failure from a container's status.
 fn container_failure(container: &ContainerStatus) -> Option<String> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let reason = waiting.reason.as_deref().unwrap_or_default();
@@ -180,15 +180,16 @@ fn container_failure(container: &ContainerStatus) -> Option<String> {
     Some(format!("{}: {reason}: {detail}", container.name))
 }
 
-/// Waiting for its image or its volumes is what every container does first.
+/// Every container starts by waiting for its image and volumes.
 fn is_usual(reason: &str) -> bool {
     matches!(reason, "" | "ContainerCreating" | "PodInitializing")
 }
 
-/// The pods that `selector` tells, in the order of their names, each asked for its configuration at `port`.
+/// Returns the pods that match `selector`, sorted by name, with the configuration they report on
+/// `port`.
 ///
 /// # Errors
-/// The API server does not tell them.
+/// The pods cannot be listed.
 pub(super) async fn observe(
     context: &Context,
     namespace: &str,
@@ -207,7 +208,7 @@ pub(super) async fn observe(
     Ok(seen)
 }
 
-/// Asks all pods for their configuration, each at the port that `port` tells, and sorts them by namespace and name.
+/// Queries each pod's configuration on the port that `port` returns. Sorts by namespace and name.
 pub(super) async fn query_configurations(
     context: &Context,
     pods: Vec<Pod>,
@@ -230,7 +231,8 @@ pub(super) async fn query_configurations(
     seen
 }
 
-/// By the pod's own address, for its name may not be known everywhere yet. None: no container of it runs.
+/// Uses the pod's IP, because its name may not resolve yet. Returns `None` if no container is
+/// running.
 fn admin_address(pod: &Pod, port: u16) -> Option<String> {
     let status = pod.status.as_ref()?;
     let runs = |container: &ContainerStatus| {
@@ -248,18 +250,20 @@ fn admin_address(pod: &Pod, port: u16) -> Option<String> {
     Some(with_port(ip, port))
 }
 
-/// Annotates the pods that have another configuration than the one with this hash, so that the kubelet brings it to them at once
-/// and not within a minute. The kubelet may hear of the pod before it hears of the ConfigMap, so a pod that has still another one
-/// after a while is annotated again. The programs read their file again by themselves.
+/// Annotates pods whose configuration differs from `hash`, so that the kubelet refreshes it at once
+/// instead of within a minute.
+///
+/// The kubelet may see the pod change before the ConfigMap change, so a pod that stays outdated is
+/// annotated again. The programs reload the file themselves.
 ///
 /// # Errors
-/// The API server does not do it.
+/// An API request failed.
 pub(super) async fn trigger_sync(context: &Context, seen: &[ObservedPod], hash: &str) -> Result<(), ApiError> {
     let now = context.clock.now_ms();
     for seen in seen {
         let reported = |name: &str| seen.pod.annotations().get(name).map(String::as_str);
         let at = reported(SYNC_TRIGGERED).and_then(status::millis).unwrap_or(0);
-        // One that has refused what it was hurried for is not hurried again.
+        // Another sync does not help a pod that rejected this configuration.
         let done = reported(CONFIGURATION) == Some(hash)
             && (now - at < RETRIGGER_MS || seen.refusal().is_some());
         if done || seen.is_terminating() || seen.hash().is_none_or(|has| has == hash) {

@@ -1,4 +1,6 @@
-//! Network policies of Brokers and Proxies. A cluster that does not let the operator make them goes on without, and is told.
+//! Applies the network policies of Brokers and Proxies.
+//!
+//! If the cluster forbids that, the operator publishes a warning and continues without them.
 
 use kube::Resource;
 use tracing::warn;
@@ -8,10 +10,10 @@ use super::{ApiError, Context};
 use crate::manifests::Object;
 use crate::names::key;
 
-/// Makes the policy of `owner` so, or takes it away where none is wanted.
+/// Applies the policy of `owner`, or deletes it if it is not wanted.
 ///
 /// # Errors
-/// The API server does not do its part.
+/// An API request failed.
 pub(super) async fn reconcile(
     owner: &impl Resource<DynamicType = ()>,
     context: &Context,
@@ -26,7 +28,7 @@ pub(super) async fn reconcile(
         Ok(()) => return Ok(()),
         Err(ApplyError::Conflict(why) | ApplyError::Refused(why)) => why,
         Err(ApplyError::Api(error)) => match error.forbidden() {
-            // It could not have made one either.
+            // Without this permission, the operator cannot have created a policy either.
             Some(_why) if !wanted => return Ok(()),
             Some(why) => why.to_owned(),
             None => return Err(error),

@@ -1,4 +1,4 @@
-//! A Proxy is a Deployment and what belongs to it, and sidecars in pods of others.
+//! Reconciles a Proxy into a Deployment, its supporting objects and injected sidecars.
 
 use std::sync::Arc;
 
@@ -20,20 +20,21 @@ use crate::api::{InjectedStatus, PodState, Proxy, ProxyStatus, Reason, HasCondit
 use crate::manifests::{self, Object, PROXY, Policies, ProxyObjects};
 use crate::names::{self, key};
 
-/// Who owns the number of proxies from the moment that an autoscaler is to decide it until that does.
+/// The field manager that owns `replicas` until a new autoscaler takes over.
 const HANDOVER_MANAGER: &str = "waybill-operator-scale";
-/// Pods that a message names.
+/// Maximum pods named in a message.
 const NAMED_MAX: usize = 3;
-/// Pods that a status names.
+/// Maximum pods listed in a status.
 const STATES_MAX: usize = 100;
 
-/// Makes proxies and the configuration of sidecars as the resource says, and tells in its status how far they are.
+/// Reconciles a Proxy's pods and sidecar configuration, and updates its status.
 ///
 /// # Errors
-/// The API server does not do its part.
+/// An API request failed.
 pub async fn reconcile_proxy(proxy: Arc<Proxy>, proxies: Arc<ProxyContext>) -> Result<Action, ApiError> {
     if proxy.metadata.deletion_timestamp.is_some() {
-        // What it owns goes by itself, and what injected pods need when they do.
+        // Kubernetes garbage-collects the owned objects. Sidecar ConfigMaps are swept once their
+        // pods are gone.
         return Ok(Action::await_change());
     }
     let context = &proxies.context;
@@ -49,14 +50,14 @@ pub async fn reconcile_proxy(proxy: Arc<Proxy>, proxies: Arc<ProxyContext>) -> R
     update_status(&proxy, context, &result).await?;
     let injected = result.injected.as_ref().map(|injected| injected.reason);
     Ok(match result.outcome.reason {
-        // What is not its own may change without an event.
+        // Objects that the Proxy does not own may change without an event.
         Reason::PodsReady if injected.is_some_and(|reason| reason != Reason::InjectionMissed) => {
             Action::requeue(status::poll_interval(proxy.conditions(), context))
         }
-        // Whether its users can be written is found out beside.
+        // Another controller finds out whether the users file can be written.
         Reason::PodsReady if proxy.requires_authentication() => Action::requeue(context.intervals.retry_max),
         Reason::PodsReady => context.intervals.resync(&key(&*proxy)),
-        // How soon it gets there is seen only by asking.
+        // Only polling shows the progress.
         Reason::RollingOut | Reason::PodsNotReady | Reason::ConfigurationPending => {
             Action::requeue(status::poll_interval(proxy.conditions(), context))
         }
@@ -67,22 +68,22 @@ pub async fn reconcile_proxy(proxy: Arc<Proxy>, proxies: Arc<ProxyContext>) -> R
     })
 }
 
-/// What to do when the API server did not do its part.
+/// Logs a failed API request and schedules a retry.
 pub fn on_proxy_error(proxy: Arc<Proxy>, error: &ApiError, proxies: Arc<ProxyContext>) -> Action {
     warn!(resource = key(&*proxy), %error, "tried again");
     super::after_api_error(error, proxies.context.intervals)
 }
 
-/// What came of it.
+/// The result of one reconciliation.
 struct ProxyOutcome {
     outcome: Outcome,
-    /// What is wrong with injected sidecars.
+    /// A problem with the injected sidecars.
     injected: Option<Outcome>,
     status: ProxyStatus,
 }
 
 impl ProxyOutcome {
-    /// Nothing was made; what was told of pods is still so, as far as is known.
+    /// Returns the outcome when nothing was applied. The pods keep their reported state.
     fn blocked(proxy: &Proxy, reason: Reason, message: String) -> Self {
         Self {
             outcome: Outcome { reason, message },
@@ -92,7 +93,7 @@ impl ProxyOutcome {
     }
 }
 
-/// Dereference, validate, apply, look.
+/// Finds the brokers, validates the spec, applies the objects and observes the pods.
 async fn converge(proxy: &Proxy, proxies: &ProxyContext) -> Result<ProxyOutcome, ApplyError> {
     let context = &proxies.context;
     let Some(sources) = sources(proxy, context).await? else {
@@ -146,7 +147,7 @@ async fn converge(proxy: &Proxy, proxies: &ProxyContext) -> Result<ProxyOutcome,
     Ok(ProxyOutcome { outcome, injected: secondary, status })
 }
 
-/// Applies all objects; the answer is the Deployment as it is now.
+/// Applies all objects and returns the live Deployment.
 async fn apply(proxy: &Proxy, wanted: &ProxyObjects, context: &Context) -> Result<Value, ApplyError> {
     if proxy.spec.autoscaling.is_some()
         && let Some(deployment) = wanted.objects.last()
@@ -160,8 +161,10 @@ async fn apply(proxy: &Proxy, wanted: &ProxyObjects, context: &Context) -> Resul
     Ok(live.pop().unwrap_or(Value::Null))
 }
 
-/// What is applied no longer, and nobody else has said, goes to its default: the number of proxies would go to 1 until the autoscaler
-/// raises it. So it is said once in another name.
+/// Applies `replicas` once under another field manager.
+///
+/// A field that no manager applies reverts to its default, so the Deployment would otherwise drop
+/// to one pod until the autoscaler acts.
 async fn hand_over_replicas(deployment: &Object, context: &Context) -> Result<(), ApiError> {
     let Some(live) = objects::live(&context.client, deployment).await? else { return Ok(()) };
     let Some(replicas) = solely_owned_replicas(&live) else { return Ok(()) };
@@ -182,7 +185,7 @@ async fn hand_over_replicas(deployment: &Object, context: &Context) -> Result<()
     Ok(())
 }
 
-/// The number of replicas, if the operator alone has said it.
+/// Returns `replicas` if the operator is its only field manager.
 fn solely_owned_replicas(live: &Value) -> Option<i64> {
     let managers = live["metadata"]["managedFields"].as_array()?;
     let says = |manager: &Value| !manager["fieldsV1"]["f:spec"]["f:replicas"].is_null();
@@ -194,18 +197,18 @@ fn solely_owned_replicas(live: &Value) -> Option<i64> {
     (all == [crate::api::FIELD_MANAGER]).then(|| live["spec"]["replicas"].as_i64()).flatten()
 }
 
-/// How far the Deployment is.
+/// The observed state of a Deployment.
 #[derive(Debug, Clone, Default)]
 struct DeploymentState {
     wanted: i32,
     current: i32,
     ready: i32,
     updated: i32,
-    /// The controller of Deployments has seen the newest one.
+    /// Whether the Deployment controller has observed the latest generation.
     seen: bool,
-    /// A new pod does not come.
+    /// Whether the rollout has stalled.
     stopped: bool,
-    /// Why the API server refuses pods.
+    /// Why the API server rejects pods.
     refused: Option<String>,
 }
 
@@ -234,7 +237,7 @@ impl DeploymentState {
     }
 }
 
-/// What is most to be known of the proxies. `injected`: how many pods have a sidecar.
+/// Picks the most important state to report. `injected` is the number of pods with a sidecar.
 fn outcome(counts: &DeploymentState, seen: &[ObservedPod], hash: &str, injected: i32) -> Outcome {
     let DeploymentState { wanted, current, ready, updated, seen: known, stopped, refused: unapplied } =
         counts.clone();
@@ -276,13 +279,14 @@ fn outcome(counts: &DeploymentState, seen: &[ObservedPod], hash: &str, injected:
     Outcome { reason, message }
 }
 
-/// What is most to be known of injected sidecars, if something is wrong with them. They are in pods of others, so the Proxy is `Ready` all the same.
+/// Picks the most important problem of the injected sidecars. They run in application pods, so the
+/// Proxy stays `Ready`.
 fn injection_outcome(injected: &InjectionReport) -> Option<Outcome> {
     let InjectedStatus { missed, missed_pods, .. } = &injected.status;
     let (reason, message) = if !injected.refused.is_empty() {
         (Reason::ConfigurationRefused, summary(&injected.refused))
     } else if let Some((reason, _)) = injected.unapplied.first() {
-        // The pods of these namespaces would be told as pending for ever.
+        // Otherwise the pods in these namespaces would be reported as pending forever.
         let detail: Vec<String> = injected.unapplied.iter().map(|(_, detail)| detail.clone()).collect();
         (
             *reason,
@@ -307,7 +311,7 @@ fn injection_outcome(injected: &InjectionReport) -> Option<Outcome> {
     Some(Outcome { reason, message })
 }
 
-/// The first few, and how many more.
+/// Lists the first few items and counts the rest.
 fn summary(all: &[String]) -> String {
     let named: Vec<&str> = all.iter().take(NAMED_MAX).map(String::as_str).collect();
     match all.len() - named.len() {
@@ -316,7 +320,7 @@ fn summary(all: &[String]) -> String {
     }
 }
 
-/// Writes the status if it says something new, and tells people what happened.
+/// Writes the status if it changed, and publishes events.
 async fn update_status(proxy: &Proxy, context: &Context, result: &ProxyOutcome) -> Result<(), ApiError> {
     let (old, generation) = (proxy.conditions(), proxy.metadata.generation.unwrap_or(0));
     let now = ProxyStatus {

@@ -8,16 +8,16 @@ use crate::manifests::Sources;
 use crate::names;
 use crate::scope::Scope;
 
-/// What reconciliations of Proxies need.
+/// The context for reconciling Proxies.
 #[derive(Clone)]
 pub struct ProxyContext {
-    /// What all kinds need.
+    /// State shared by all kinds.
     pub context: Context,
-    /// Where injected pods may be.
+    /// The namespaces that may have injected pods.
     pub scope: Scope,
 }
 
-/// Where the brokers of a Proxy are. None: there is no such Broker.
+/// Returns how to reach a Proxy's brokers, or `None` if the Broker does not exist.
 pub(super) async fn sources(proxy: &Proxy, context: &Context) -> Result<Option<Sources>, ApiError> {
     if let Some(addresses) = &proxy.spec.name_servers {
         return Ok(Some(Sources { addresses: addresses.clone(), ..Sources::default() }));
@@ -26,7 +26,7 @@ pub(super) async fn sources(proxy: &Proxy, context: &Context) -> Result<Option<S
     let namespace = proxy.namespace().unwrap_or_default();
     let broker = super::broker_of(context, &namespace, &broker_ref.name).await?;
     let Some(broker) = broker else { return Ok(None) };
-    // Brokers that are to go still give out what they have.
+    // Draining brokers still deliver their messages.
     let existing = broker.status.as_ref().map_or(0, |status| status.replicas);
     let number = broker.spec.replicas.max(existing).max(1);
     let addresses = (0..number).map(|number| (context.address)(&broker, number)).collect();
@@ -34,7 +34,7 @@ pub(super) async fn sources(proxy: &Proxy, context: &Context) -> Result<Option<S
     Ok(Some(Sources { addresses, cluster: names::cluster_name(&namespace, &broker_ref.name), tls }))
 }
 
-/// The same, with the first broker of a Broker that is not there yet.
+/// Like [`sources`], but falls back to the first broker's address if the Broker does not exist yet.
 pub(super) async fn sources_or_first(
     proxy: &Proxy,
     context: &Context,

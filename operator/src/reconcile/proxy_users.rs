@@ -1,4 +1,4 @@
-//! The Secret with the users of a Proxy: written whole, from all Users that are for it.
+//! Writes a Proxy's users Secret, always as a whole, from all its Users.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,15 +24,16 @@ use crate::manifests::users::{self, OWNERS_FILE, USERS_FILE};
 use crate::manifests::{self, MANAGED_BY};
 use crate::names::key;
 
-/// The annotation of pods with the version of the Secret that they are to have.
+/// The pod annotation with the desired version of the Secret.
 const USERS_VERSION: &str = "waybill.dev/users";
 
-/// Why the users of Proxies cannot be written, by `namespace/name`. Their sidecars go on with those from before, so the Proxies report it.
+/// Failures to write users files, by the Proxy's `namespace/name`. The sidecars keep their previous
+/// users, so the Proxy reports the failure.
 #[derive(Debug, Clone, Default)]
 pub struct UnwrittenUsers(Arc<Mutex<HashMap<String, Outcome>>>);
 
 impl UnwrittenUsers {
-    /// Returns why those of this Proxy cannot be written.
+    /// Returns why this Proxy's users cannot be written.
     pub(super) fn of(&self, proxy: &Proxy) -> Option<Outcome> {
         self.0.lock().get(&key(proxy)).cloned()
     }
@@ -46,10 +47,10 @@ impl UnwrittenUsers {
     }
 }
 
-/// Writes the users of a Proxy into its Secret, if it asks for users or did so before.
+/// Writes a Proxy's users Secret, if it requires authentication or once did.
 ///
 /// # Errors
-/// The API server does not do its part. One Secret of a User that cannot be had holds up no other User.
+/// An API request failed. One User's unreadable Secret does not block the other Users.
 pub async fn reconcile_proxy_users(
     proxy: Arc<Proxy>,
     proxies: Arc<ProxyContext>,
@@ -91,7 +92,7 @@ pub async fn reconcile_proxy_users(
         let params = PatchParams::apply(FIELD_MANAGER).force();
         let written = match secrets.patch(&name, &params, &Patch::Apply(&wanted)).await {
             Ok(written) => written,
-            // Too many users for one Secret, or a rule about Secrets.
+            // The users exceed the size of a Secret, or an admission policy rejects it.
             Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 413 | 422) => {
                 let message = format!("Secret {name}: {}", status.message);
                 return Ok(unwritten(&proxy, context, Reason::ObjectRefused, message).await);
@@ -107,15 +108,15 @@ pub async fn reconcile_proxy_users(
     }
     done?;
     match unread {
-        // Rights come by hands.
+        // A person must grant the permission, so retry slowly.
         Some(error) if error.forbidden().is_some() => Ok(Action::requeue(context.intervals.retry_max)),
         Some(error) => Err(error),
         None => Ok(context.intervals.resync(&key(&*proxy))),
     }
 }
 
-/// Lets the kubelets notice at once: they look after a pod when its metadata changes, and else about once a minute. Pods that are not
-/// told so have the users a little later.
+/// Annotates the pods, so that kubelets refresh the Secret at once instead of about once a minute.
+/// A failure only delays the update.
 async fn trigger_sync(proxy: &Proxy, context: &Context, namespace: &str, version: &str) {
     let pods: Api<Pod> = Api::namespaced(context.client.clone(), namespace);
     let (home, name) = (proxy.namespace().unwrap_or_default(), proxy.name_any());
@@ -144,20 +145,20 @@ async fn trigger_sync(proxy: &Proxy, context: &Context, namespace: &str, version
     }
 }
 
-/// What to do when the API server did not do its part.
+/// Logs a failed API request and schedules a retry.
 pub fn on_proxy_users_error(proxy: Arc<Proxy>, error: &ApiError, proxies: Arc<ProxyContext>) -> Action {
     warn!(kind = "users of a Proxy", resource = key(&*proxy), %error, "tried again");
     after_api_error(error, proxies.context.intervals)
 }
 
-/// Whether the operator made a Secret that has no owner: it has the label, or the files.
+/// Returns whether the operator created an ownerless Secret, judging by its label or files.
 fn is_managed(secret: &Secret) -> bool {
     let labelled = secret.labels().get(MANAGED_BY).is_some_and(|manager| manager == FIELD_MANAGER);
     let has = |file: &str| secret.data.as_ref().is_some_and(|data| data.contains_key(file));
     labelled || (has(USERS_FILE) && has(OWNERS_FILE))
 }
 
-/// Reports that the users of a Proxy stay as they were.
+/// Reports that a Proxy's users could not be updated.
 async fn unwritten(proxy: &Proxy, context: &Context, reason: Reason, message: String) -> Action {
     let message = format!("changes of Users do not reach the proxies: {message}");
     warn!(resource = key(proxy), "{message}");

@@ -1,4 +1,7 @@
-//! One Broker at a time: an operator of another version wants other pods of all of them at once, and each has a pause when its pods are replaced.
+//! Upgrades one Broker at a time.
+//!
+//! A new operator version changes the pods of all Brokers at once, and replacing pods interrupts
+//! each of them briefly.
 
 use std::sync::Arc;
 
@@ -11,15 +14,17 @@ use crate::api::{Broker, ConditionStatus, HasConditions};
 use crate::manifests::Object;
 use crate::names::key;
 
-/// Who has not been seen for so long has no turn any more: its resource is gone, milliseconds.
+/// Milliseconds without a reconciliation after which the active Broker is assumed to be deleted.
 const FORGOTTEN_MS: i64 = 180_000;
 
-/// Whose pods are being replaced though nobody changed the resource. Others wait until they are ready; if they do not come, the others stay as they are.
+/// The Broker whose pods are being replaced without a spec change.
+///
+/// Other Brokers wait until those pods are ready, and stay untouched if they never are.
 #[derive(Debug, Clone, Default)]
 pub struct Rollouts(Arc<Mutex<Option<(String, i64)>>>);
 
 impl Rollouts {
-    /// Takes the turn for `broker`, or returns who has it.
+    /// Starts the rollout of `broker`, or returns the Broker that is already rolling out.
     fn try_start(&self, broker: &str, now_ms: i64) -> Result<(), String> {
         let mut active = self.0.lock();
         match &*active {
@@ -33,7 +38,7 @@ impl Rollouts {
         }
     }
 
-    /// Says that `broker` is still there, and whether its pods are ready and as they should be.
+    /// Records that `broker` still exists, and whether its pods are ready and up to date.
     pub(super) fn record_progress(&self, broker: &str, done: bool, now_ms: i64) {
         let mut active = self.0.lock();
         if active.as_ref().is_some_and(|(holder, _)| holder == broker) {
@@ -42,7 +47,7 @@ impl Rollouts {
     }
 }
 
-/// Returns for whom the pods of `broker` have to wait, if they would be replaced now and nobody has asked for it.
+/// Returns the Broker to wait for, if the pods of `broker` would be replaced without a spec change.
 pub(super) fn waits_for(
     broker: &Broker,
     context: &Context,

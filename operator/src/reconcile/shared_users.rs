@@ -1,5 +1,7 @@
-//! The users of a Proxy in other namespaces whose pods have its sidecars: a Secret beside the ConfigMap of the sidecars there. It belongs
-//! to that ConfigMap, so it goes with it, and nobody needs the right to list or delete Secrets.
+//! Copies a Proxy's users to the other namespaces that run its sidecars.
+//!
+//! Each copy is a Secret owned by the sidecar ConfigMap and deleted with it, so the operator needs
+//! no permission to list or delete Secrets.
 
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -20,9 +22,11 @@ use crate::manifests::users::{USERS_FILE, injected_users_secret, users_secret};
 use crate::manifests::{self, INJECTION, MANAGED_BY, PROXY_LABEL, PROXY_NAMESPACE};
 use crate::names::key;
 
-/// Brings the users of a Proxy, which are `file`, to all namespaces that may have them, and takes them from those that may not any more.
-/// Answers where something changed and what the Secret's version is now, and whether the API server did its part: one namespace where it
-/// does not holds up no other.
+/// Writes `file` to the namespaces that may have the users, and clears it in those that no longer
+/// may.
+///
+/// Returns each changed namespace with the Secret's new version, and any API error. A failure in
+/// one namespace does not block the others.
 pub(super) async fn distribute(
     proxy: &Proxy,
     file: &str,
@@ -49,10 +53,10 @@ pub(super) async fn distribute(
     (changed, done)
 }
 
-/// Makes the Secret be there before a pod that needs it. What is in it is looked after by [`spread`].
+/// Ensures that the Secret exists before a pod needs it. [`distribute`] keeps it current.
 ///
 /// # Errors
-/// See [`Refusal`].
+/// See [`ApplyError`].
 pub(super) async fn provide(
     proxy: &Proxy,
     map: &impl ResourceExt,
@@ -64,12 +68,12 @@ pub(super) async fn provide(
         .get_opt(&users_secret(&proxy.name_any()))
         .await
         .map_err(while_doing("read a Secret"))?;
-    // Whose Secret cannot be read now comes with the next change.
+    // Users whose Secret is unreadable now are added with the next update.
     let file = users_file::file(proxy, at_home.as_ref(), context).await?;
     put(proxy, map, Some(&file.text), context).await.map(drop)
 }
 
-/// The ConfigMaps of the sidecars of a Proxy in namespaces other than its own.
+/// Returns a Proxy's sidecar ConfigMaps outside its own namespace.
 async fn foreign_config_maps(
     proxy: &Proxy,
     proxies: &ProxyContext,
@@ -90,7 +94,8 @@ async fn foreign_config_maps(
     Ok(maps)
 }
 
-/// Makes the Secret so; without a file it has no users, and is not made if it is not there. Answers its version if that was a change.
+/// Applies the Secret and returns its version if it changed. Without `file`, an existing Secret is
+/// emptied and none is created.
 async fn put(
     proxy: &Proxy,
     map: &impl ResourceExt,
@@ -126,7 +131,8 @@ async fn put(
     }
 }
 
-/// The Secret goes with this ConfigMap. Without `blockOwnerDeletion`, which would need a further right.
+/// Returns an owner reference to the ConfigMap. `blockOwnerDeletion` is unset, because it needs
+/// another permission.
 fn owner(map: &impl ResourceExt) -> OwnerReference {
     OwnerReference {
         api_version: "v1".to_owned(),
@@ -137,7 +143,7 @@ fn owner(map: &impl ResourceExt) -> OwnerReference {
     }
 }
 
-/// Makes the users beside a ConfigMap that is about to be deleted go with it, also if their Secret has lost its owner.
+/// Ensures that the users Secret is deleted with this ConfigMap, even if it has lost its owner.
 pub(super) async fn bind(map: &ConfigMap, context: &Context) -> Result<(), ApiError> {
     let secrets: Api<Secret> =
         Api::namespaced(context.client.clone(), &map.namespace().unwrap_or_default());

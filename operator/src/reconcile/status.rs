@@ -1,4 +1,4 @@
-//! What resources tell of themselves.
+//! Builds conditions and writes statuses.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use super::{ApiError, Context, while_doing};
 use crate::api::{Condition, ConditionStatus, ConditionType, FIELD_MANAGER, Reason};
 use crate::names::key;
 
-/// What came of a reconciliation.
+/// The reason and message that a reconciliation reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Outcome {
     pub(super) reason: Reason,
     pub(super) message: String,
 }
 
-/// The conditions that tell `outcome`; equal to `before` if nothing is new.
+/// Returns the conditions for `outcome`. They equal `before` if nothing changed.
 pub(super) fn conditions(
     before: &[Condition],
     outcome: &Outcome,
@@ -32,7 +32,8 @@ pub(super) fn conditions(
     conditions_with(before, outcome, None, generation, now_ms)
 }
 
-/// The same, with one more that holds because of `beside`, about what is not the resource's own.
+/// Like [`conditions`], but `secondary` can make one more condition true, for objects that the
+/// resource does not own.
 pub(super) fn conditions_with(
     before: &[Condition],
     outcome: &Outcome,
@@ -63,12 +64,13 @@ pub(super) fn conditions_with(
         .to_vec()
 }
 
-/// The condition Ready.
+/// Returns the Ready condition.
 pub(super) fn ready(conditions: &[Condition]) -> Option<&Condition> {
     conditions.iter().find(|condition| condition.kind == ConditionType::Ready)
 }
 
-/// Soon at first, and the rarer the longer it is not ready: a pod whose admin port cannot be reached is asked for ever.
+/// Returns a polling interval that grows while the resource is not ready, because a pod with an
+/// unreachable admin port is polled forever.
 pub(super) fn poll_interval(conditions: &[Condition], context: &Context) -> Duration {
     let since = ready(conditions).and_then(|ready| millis(&ready.last_transition_time));
     let waited = since.map_or(0, |since| context.clock.now_ms().saturating_sub(since));
@@ -76,7 +78,7 @@ pub(super) fn poll_interval(conditions: &[Condition], context: &Context) -> Dura
     rarer.clamp(context.intervals.progress_poll, context.intervals.retry_max)
 }
 
-/// Writes a status. The answer: whether the resource is still there.
+/// Writes a status. Returns whether the resource still exists.
 pub(super) async fn write<K>(
     object: &K,
     context: &Context,
@@ -104,7 +106,7 @@ where
     }
 }
 
-/// Tells people when the reason is another one than it was.
+/// Logs and publishes an event if the reason changed.
 pub(super) async fn announce(
     object: &impl Resource<DynamicType = ()>,
     context: &Context,
@@ -124,12 +126,12 @@ pub(super) async fn announce(
     }
 }
 
-/// A time as Kubernetes writes it: whole seconds.
+/// Formats a Kubernetes timestamp, in whole seconds.
 pub(super) fn time(ms: i64) -> String {
     Timestamp::from_second(ms.div_euclid(1_000)).unwrap_or(Timestamp::UNIX_EPOCH).to_string()
 }
 
-/// Milliseconds of a time that Kubernetes wrote.
+/// Parses a Kubernetes timestamp into Unix milliseconds.
 pub(super) fn millis(time: &str) -> Option<i64> {
     time.parse::<Timestamp>().ok().map(|time| time.as_millisecond())
 }

@@ -1,4 +1,4 @@
-//! A Topic is a topic on every broker.
+//! Maps a Topic to a topic on every broker.
 
 use kube::ResourceExt;
 use waybill_protocol::names;

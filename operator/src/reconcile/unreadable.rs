@@ -1,4 +1,6 @@
-//! Resources that this version cannot read, because somebody uses what a newer one knows. They stay as they are, say so, and hold up no other.
+//! Reports resources that this version cannot parse, because they use a newer version's features.
+//!
+//! Such resources are left unchanged and do not block others.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -17,14 +19,14 @@ use super::status::{Outcome, conditions};
 use crate::api::{FIELD_MANAGER, Reason};
 use crate::names::key;
 
-/// Resources that are remembered, at most; others are reported at each of their changes.
+/// Maximum resources remembered. Further resources are reported on every change.
 const REMEMBERED_MAX: usize = 4096;
 
-/// Reports them, each generation once.
+/// Reports each generation of an unparsable resource once.
 #[derive(Clone)]
 pub(crate) struct UnreadableReporter {
     context: Context,
-    /// By uid.
+    /// The last reported generation, by UID.
     reported: Arc<Mutex<HashMap<String, i64>>>,
 }
 
@@ -33,7 +35,7 @@ impl UnreadableReporter {
         Self { context: context.clone(), reported: Arc::default() }
     }
 
-    /// Says in the status of a resource why nothing is done about it.
+    /// Explains in the resource's status why it is not reconciled.
     pub(crate) async fn report<K>(&self, object: &DeserializeGuard<K>, error: &str)
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope>

@@ -1,5 +1,6 @@
-//! A User is an entry in the file of each Proxy that it is for. Its own reconciliation makes the Secret and tells how far it is; the files
-//! are written by [`super::proxy_users`].
+//! Reconciles a User: creates its Secret and reports which Proxies have it.
+//!
+//! [`super::proxy_users`] writes the users files.
 
 use std::sync::Arc;
 
@@ -16,10 +17,11 @@ use crate::api::{Proxy, Reason, HasConditions, User, UserStatus};
 use crate::manifests::users::{self, KeyedUser};
 use crate::names::key;
 
-/// What came of it.
+/// The result of one reconciliation.
 struct UserOutcome {
     outcome: Outcome,
-    /// How many Proxies ask for it, and how many of them know it. None: as before.
+    /// The number of Proxies that need the user and the number that have it; `None` keeps the
+    /// reported counts.
     known: Option<(usize, usize)>,
 }
 
@@ -29,14 +31,14 @@ impl UserOutcome {
     }
 }
 
-/// Makes the credentials if none are given, and tells how far Proxies know the user.
+/// Generates credentials if none are supplied, and updates the User's status.
 ///
 /// # Errors
-/// The API server does not do its part.
+/// An API request failed.
 pub async fn reconcile_user(user: Arc<User>, kind: Arc<KindContext<User>>) -> Result<Action, ApiError> {
     let context = &kind.context;
     if user.meta().deletion_timestamp.is_some() {
-        // The files are written without it, and its Secret goes with it.
+        // The users files are rewritten without the User, and its Secret is garbage-collected.
         return Ok(Action::await_change());
     }
     let result = observe(&user, &kind).await?;
@@ -48,7 +50,7 @@ pub async fn reconcile_user(user: Arc<User>, kind: Arc<KindContext<User>>) -> Re
     })
 }
 
-/// What to do when the API server did not do its part.
+/// Logs a failed API request and schedules a retry.
 pub fn on_user_error(user: Arc<User>, error: &ApiError, kind: Arc<KindContext<User>>) -> Action {
     warn!(kind = "User", resource = key(&*user), %error, "tried again");
     after_api_error(error, kind.context.intervals)
@@ -111,7 +113,7 @@ async fn observe(user: &User, kind: &KindContext<User>) -> Result<UserOutcome, A
     Ok(UserOutcome { outcome, known: Some((proxies, applied)) })
 }
 
-/// An older User that has the same access key at the Proxy.
+/// Returns an older User with the same access key on this Proxy.
 fn find_older_user(user: &User, proxy: &Proxy, kind: &KindContext<User>) -> Option<String> {
     let namespace = user.namespace();
     let takes = |other: &Arc<User>| {

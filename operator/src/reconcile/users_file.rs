@@ -8,24 +8,24 @@ use super::{ApiError, Context, list, while_doing};
 use crate::api::{Proxy, User};
 use crate::manifests::users::{self, KeyedUser, OWNERS_FILE, USERS_FILE};
 
-/// The users of a Proxy as they are now.
+/// The current users of a Proxy.
 pub(super) struct UsersFile {
     pub(super) text: String,
-    /// Whose each entry is: [`users::owners`].
+    /// The origin of each entry; see [`users::owners`].
     pub(super) owners: String,
-    /// Secrets could not be had, for this reason. Who is in the file that there was has the secret key from there: a hiccup, or a right that is
-    /// missing, locks nobody out who was let in.
+    /// Why some Secrets were unreadable. Their Users keep the key from the previous file, so a
+    /// brief failure or a missing permission locks no one out.
     pub(super) unread: Option<ApiError>,
 }
 
-/// The file with the users of a Proxy, where `former` is the Secret with the one that there was.
+/// Builds a Proxy's users file. `former` is the Secret with the previous file.
 pub(super) async fn file(
     proxy: &Proxy,
     former: Option<&Secret>,
     context: &Context,
 ) -> Result<UsersFile, ApiError> {
     let namespace = proxy.namespace().unwrap_or_default();
-    // One that cannot be read is no user: what it may do is not known.
+    // An unparsable User is left out, because its permissions are unknown.
     let mut all: Vec<User> = list(Api::namespaced(context.client.clone(), &namespace))
         .await
         .map_err(while_doing("list Users"))?;
@@ -34,11 +34,11 @@ pub(super) async fn file(
     for user in users::of_proxy(&all, proxy) {
         match credentials(user, context).await {
             Ok(Credentials { secret_key }) => found.push((user, secret_key)),
-            // It is no user; its own status says why.
+            // The User is left out; its own status gives the reason.
             Err(MissingCredentials::Invalid(_outcome)) => {}
             Err(MissingCredentials::Unreadable(error)) => {
                 found.extend(former_key(user, former).map(|secret_key| (user, secret_key)));
-                // One that another try may mend is told before one that it does not.
+                // Prefer an error that a retry may fix.
                 unread =
                     unread.filter(|before: &ApiError| before.forbidden().is_none()).or(Some(error));
             }
@@ -49,7 +49,7 @@ pub(super) async fn file(
     Ok(UsersFile { text: users::file(&known), owners: users::owners(&known), unread })
 }
 
-/// The secret key that the file has of this very User, from the Secret that it still names.
+/// Returns the previous secret key, if it came from this same User and its current Secret.
 fn former_key(user: &User, former: Option<&Secret>) -> Option<String> {
     let former = former?;
     let owners = former.data.as_ref()?.get(OWNERS_FILE)?;
@@ -58,7 +58,7 @@ fn former_key(user: &User, former: Option<&Secret>) -> Option<String> {
         .flatten()
 }
 
-/// The file in a Secret.
+/// Returns the users file in a Secret.
 pub(super) fn file_of(secret: &Secret) -> Option<String> {
     let bytes = secret.data.as_ref()?.get(USERS_FILE)?;
     String::from_utf8(bytes.0.clone()).ok()

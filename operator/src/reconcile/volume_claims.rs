@@ -1,4 +1,4 @@
-//! The claims of a Broker's volumes. The template of a StatefulSet cannot be changed, so each claim is.
+//! Updates a Broker's volume claims individually, because the StatefulSet's template is immutable.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{ListParams, Patch, PatchParams};
@@ -13,11 +13,13 @@ use crate::names::LAST_APPLIED;
 use crate::names::broker_set;
 use crate::quantity;
 
-/// Gives the claims their labels, and asks for the size of the resource where a claim asks for less. They are found by their names, so those that were
-/// made from snapshots are among them, and those of brokers that are gone. Returns whether all volumes have that size.
+/// Labels the claims and expands those that are too small. Returns whether all volumes have the
+/// desired size.
+///
+/// Claims are found by name, which includes restored claims and those of removed brokers.
 ///
 /// # Errors
-/// The API server could not be asked, or the storage class does not let volumes grow.
+/// An API request failed, or the storage class does not allow expansion.
 pub(super) async fn reconcile(broker: &Broker, context: &Context) -> Result<bool, ApplyError> {
     if broker.spec.storage.ephemeral {
         return Ok(true);
@@ -57,7 +59,7 @@ pub(super) async fn reconcile(broker: &Broker, context: &Context) -> Result<bool
     Ok(grown)
 }
 
-/// Why the storage does not let a volume grow, in its words.
+/// Returns the storage's message if it cannot expand the volume.
 fn refused(claim: &PersistentVolumeClaim) -> Option<String> {
     let conditions = claim.status.as_ref()?.conditions.iter().flatten();
     let mut failed = conditions
@@ -65,7 +67,7 @@ fn refused(claim: &PersistentVolumeClaim) -> Option<String> {
     failed.next().map(|condition| condition.message.clone().unwrap_or_default())
 }
 
-/// Whether a StatefulSet gives the claim to a broker of this resource.
+/// Returns whether the claim is named after one of this resource's brokers.
 fn belongs_to(claim: &PersistentVolumeClaim, broker: &Broker) -> bool {
     let name = claim.name_any();
     let number = name.strip_prefix(&format!("data-{}-", broker_set(&broker.name_any())));
@@ -74,7 +76,7 @@ fn belongs_to(claim: &PersistentVolumeClaim, broker: &Broker) -> bool {
     })
 }
 
-/// Returns what is to be changed, as a merge patch.
+/// Returns the necessary changes as a merge patch.
 fn changes(claim: &PersistentVolumeClaim, broker: &Broker) -> Value {
     let mut changes = json!({});
     let name = broker.name_any();
@@ -83,7 +85,7 @@ fn changes(claim: &PersistentVolumeClaim, broker: &Broker) -> Value {
             changes["metadata"]["labels"][key] = json!(value);
         }
     }
-    // The template of an older operator gave it. Where somebody applies the claim its labels are theirs.
+    // An older operator's template set this label. A claim applied by a user keeps its labels.
     if claim.labels().get(INSTANCE) == Some(&name)
         && !claim.annotations().contains_key(LAST_APPLIED)
     {

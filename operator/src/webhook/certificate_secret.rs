@@ -1,4 +1,5 @@
-//! Keeps the webhook's certificates in a Secret, and tells the API server which authority to trust. Only the leader does.
+//! Stores the webhook's certificates in a Secret and publishes the CA bundle. Runs only on the
+//! leader.
 
 use std::collections::BTreeMap;
 
@@ -21,23 +22,23 @@ use crate::reconcile::Context;
 
 /// The certificate in the Secret.
 pub(super) const CERTIFICATE: &str = "tls.crt";
-/// Its key.
+/// The certificate's private key.
 pub(super) const KEY: &str = "tls.key";
-/// The authorities, for people.
+/// The CA bundle, for inspection.
 const AUTHORITIES: &str = "ca.crt";
-/// All of it, as it is read again.
+/// The full state, which the operator reads back.
 const STATE: &str = "state.json";
 
-/// Makes certificates where they are due, and the API server trust them. To be done again and again.
+/// Renews due certificates and publishes the CA bundle. Call this periodically.
 ///
 /// # Errors
-/// What could not be done, for people.
+/// A message that names the failed step.
 pub async fn reconcile_certificates(context: &Context, webhook: &Webhook) -> Result<(), String> {
     let certificates = make(context, webhook).await?;
     trust(context, webhook, &certificates.bundle()).await
 }
 
-/// The certificates in the Secret, made anew where that is due.
+/// Returns the certificates in the Secret, renewing them if due.
 async fn make(context: &Context, webhook: &Webhook) -> Result<Certificates, String> {
     let api: Api<Secret> = Api::namespaced(context.client.clone(), &webhook.namespace);
     let cannot = |doing: &str, error: kube::Error| {
@@ -51,7 +52,7 @@ async fn make(context: &Context, webhook: &Webhook) -> Result<Certificates, Stri
     let next = next.or(kept).ok_or_else(|| "there is no certificate".to_owned())?;
     let data = data_of(&next)?;
     let mut secret = live.unwrap_or_default();
-    // What somebody has broken of it is put back, not only what is due.
+    // Comparing all the data also repairs external edits.
     if secret.data.as_ref() == Some(&data) {
         return Ok(next);
     }
@@ -65,7 +66,8 @@ async fn make(context: &Context, webhook: &Webhook) -> Result<Certificates, Stri
     secret.data = Some(data);
     let params =
         PostParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PostParams::default() };
-    // With its version: of two that make certificates, one makes them, and the other reads those the next time.
+    // If two operators race, the resource version lets one win. The other reads its certificates
+    // next time.
     let written = if known {
         api.replace(&webhook.secret, &params, &secret).await
     } else {
@@ -80,7 +82,7 @@ async fn make(context: &Context, webhook: &Webhook) -> Result<Certificates, Stri
     Ok(next)
 }
 
-/// What is in the Secret.
+/// Returns the Secret's data.
 fn data_of(certificates: &Certificates) -> Result<BTreeMap<String, ByteString>, String> {
     let state = serde_json::to_string(certificates).map_err(|error| error.to_string())?;
     let data = [
@@ -97,7 +99,7 @@ fn read(secret: &Secret) -> Option<Certificates> {
     serde_json::from_slice(&state.0).ok()
 }
 
-/// Makes the API server trust these authorities at this webhook.
+/// Makes the API server trust `bundle` for this webhook.
 async fn trust(context: &Context, webhook: &Webhook, bundle: &str) -> Result<(), String> {
     let Some(name) = &webhook.configuration else { return Ok(()) };
     let resource = ApiResource::erase::<MutatingWebhookConfiguration>(&());
@@ -119,7 +121,7 @@ async fn trust(context: &Context, webhook: &Webhook, bundle: &str) -> Result<(),
     Ok(())
 }
 
-/// Whether there was something to change.
+/// Returns whether any entry changed.
 fn set_bundle(webhooks: &mut Value, webhook: &Webhook, bundle: &str) -> bool {
     let mut changed = false;
     for entry in webhooks.as_array_mut().into_iter().flatten() {

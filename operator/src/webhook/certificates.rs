@@ -1,5 +1,7 @@
-//! Certificates of the webhook: an authority of its own, and a certificate that it signs. Both are made anew long before they end,
-//! and the authority in two steps, so that nobody meets a certificate of an authority that it has not heard of. Pure but for keys.
+//! The webhook's own CA and serving certificate. Pure, except for key generation.
+//!
+//! Both are renewed long before they expire. A new CA is published first and signs later, so no
+//! client sees a certificate from an unknown CA.
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -9,18 +11,18 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
 const DAY_MS: i64 = 24 * 3_600 * 1_000;
-/// How long an authority is good.
+/// Lifetime of a CA.
 const AUTHORITY_MS: i64 = 365 * DAY_MS;
-/// How long a certificate is good.
+/// Lifetime of a serving certificate.
 const SERVING_MS: i64 = 90 * DAY_MS;
-/// A new authority signs nothing until the API server has surely heard of it.
+/// Time for a new CA to reach the API server before it signs anything.
 const PROPAGATION_MS: i64 = 3_600 * 1_000;
-/// Clocks of others may be behind.
+/// Allowance for clocks that run behind.
 const SKEW_MS: i64 = 5 * 60 * 1_000;
-/// The newest authority, and the one before.
+/// Number of trusted CAs: the newest and its predecessor.
 const AUTHORITIES: usize = 2;
 
-/// When something was made and when it ends, milliseconds.
+/// Creation and expiry time, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Validity {
     made: i64,
@@ -32,42 +34,42 @@ impl Validity {
         Self { made: now_ms, ends: now_ms + length_ms }
     }
 
-    /// Two thirds of it are over, or the clock is wrong.
+    /// Returns whether two thirds of the lifetime have passed, or the clock is wrong.
     fn is_due(self, now_ms: i64) -> bool {
         now_ms >= self.made + (self.ends - self.made) / 3 * 2 || now_ms + DAY_MS < self.made
     }
 }
 
-/// An authority that is trusted.
+/// A trusted CA.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Authority {
     span: Validity,
     pem: String,
 }
 
-/// All that is kept of the webhook's certificates, in a Secret.
+/// The webhook's certificate state, as stored in a Secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificates {
-    /// Those that are trusted, the newest first.
+    /// The trusted CAs, newest first.
     authorities: Vec<Authority>,
-    /// The key of the newest.
+    /// The private key of the newest CA.
     authority_key: String,
-    /// The certificate of the server, with its names.
+    /// The validity of the serving certificate.
     serving: Validity,
-    /// Which authority signed it: when that was made.
+    /// The creation time of the CA that signed the serving certificate.
     signed_by: i64,
     names: Vec<String>,
-    /// PEM.
+    /// In PEM format.
     pub certificate: String,
-    /// PEM.
+    /// In PEM format.
     pub key: String,
 }
 
 impl Certificates {
-    /// What `kept` is to become by now, for a server of these names. None: it is good as it is.
+    /// Returns the next state for a server with these names, or `None` if `kept` needs no change.
     ///
     /// # Errors
-    /// No certificate can be made: a defect.
+    /// Certificate generation failed, which is a bug.
     pub fn next(
         kept: Option<&Self>,
         names: &[String],
@@ -93,13 +95,13 @@ impl Certificates {
         Ok((next != *kept).then_some(next))
     }
 
-    /// PEM of all authorities that are trusted.
+    /// Returns all trusted CAs as PEM.
     #[must_use]
     pub fn bundle(&self) -> String {
         self.authorities.iter().map(|authority| authority.pem.as_str()).collect()
     }
 
-    /// Whether the server can go on with its certificate for now.
+    /// Returns whether the serving certificate is still usable.
     fn is_usable(&self, names: &[String], now_ms: i64) -> bool {
         let signer = self
             .authorities
@@ -127,7 +129,7 @@ impl Certificates {
         Ok(made)
     }
 
-    /// A new certificate of the newest authority.
+    /// Issues a serving certificate from the newest CA.
     fn sign(&mut self, newest: Validity, now_ms: i64) -> Result<(), rcgen::Error> {
         let authority = authority_params(newest)?;
         let issuer = Issuer::from_params(&authority, KeyPair::from_pem(&self.authority_key)?);
@@ -154,10 +156,10 @@ fn authority(now_ms: i64) -> Result<(Authority, String), rcgen::Error> {
     Ok((Authority { span, pem }, key.serialize_pem()))
 }
 
-/// The same for the same span, so that a certificate can be signed without reading that of the authority.
+/// The parameters depend only on `span`, so signing does not need to parse the CA's certificate.
 fn authority_params(span: Validity) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(Vec::new())?;
-    // Each has a name of its own: a certificate names the one that signed it.
+    // Each CA needs a unique name, because a certificate identifies its issuer by name.
     params.distinguished_name = named(&format!("waybill-operator authority {}", span.made));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];

@@ -1,5 +1,7 @@
-//! How much strangers can make the webhook keep. Whoever reaches its port may ask: the API server has no address that a network policy
-//! could name, and shares the port with every pod.
+//! Limits the memory that untrusted clients can make the webhook use.
+//!
+//! Any pod can reach the port, because the API server has no address that a network policy could
+//! name.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -12,22 +14,23 @@ use hyper::body::{Body, Incoming};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
-/// Connections from one address at the same time, so that one pod does not take all places; as many as an API server may open when a
-/// hundred pods come at once.
+/// Maximum connections per address, so that one pod cannot use them all. This is enough for an API
+/// server that admits a hundred pods at once.
 const OF_ONE_ADDRESS: usize = 192;
-/// Bytes of a question of which there may be one on each connection.
+/// Requests up to this many bytes may be read on every connection at once.
 const SMALL: u64 = 256 << 10;
-/// Larger ones that are read or answered at once; more wait.
+/// Maximum larger requests in progress; further ones wait.
 const LARGE_AT_ONCE: usize = 2;
-/// The largest question, bytes: the API server takes no pod of more than 3 MiB.
+/// Maximum request size in bytes. The API server accepts no pod above 3 MiB.
 const QUESTION_MAX: usize = 4 << 20;
-/// Questions that are looked into at once, whatever their size; more wait. In memory, text is a multiple of itself.
+/// Maximum requests of any size processed at once; further ones wait. Parsed JSON is several times
+/// larger than its text.
 const ANSWERED_AT_ONCE: usize = 8;
-/// Brackets, commas and colons outside of texts: each may become a value of a hundred bytes. A pod has some hundred, and a thousand
-/// environment variables make 4,000.
+/// Maximum brackets, commas and colons outside strings; each may become a value of 100 bytes. A
+/// typical pod has a few hundred, and 1,000 environment variables add 4,000.
 const STRUCTURE_MAX: usize = 64 << 10;
 
-/// Places for connections and questions.
+/// Limits on connections and requests.
 pub(super) struct Bounds {
     seats: Arc<Mutex<HashMap<IpAddr, usize>>>,
     large: Arc<Semaphore>,
@@ -44,7 +47,7 @@ impl Default for Bounds {
     }
 }
 
-/// A place for a connection, until it is dropped.
+/// A connection slot, released on drop.
 pub(super) struct Seat {
     seats: Arc<Mutex<HashMap<IpAddr, usize>>>,
     address: IpAddr,
@@ -62,14 +65,14 @@ impl Drop for Seat {
     }
 }
 
-/// A question as it came, and its place among the large ones, if it is one.
+/// A raw request body, with its permit if it is large.
 pub(super) struct Question {
     pub(super) body: Bytes,
     _place: Option<OwnedSemaphorePermit>,
 }
 
 impl Bounds {
-    /// A place for a connection from `address`. None: it has as many as one may have.
+    /// Returns a slot for a connection, or `None` if `address` is at its limit.
     pub(super) fn seat(&self, address: IpAddr) -> Option<Seat> {
         let address = address.to_canonical();
         let mut seats = self.seats.lock();
@@ -81,10 +84,10 @@ impl Bounds {
         Some(Seat { seats: self.seats.clone(), address })
     }
 
-    /// Reads a question; a large one when it is its turn.
+    /// Reads a request body. A large request first waits for a permit.
     ///
     /// # Errors
-    /// It is too large, or the connection broke; for people.
+    /// The body is too large, or the connection broke.
     pub(super) async fn read(&self, request: Request<Incoming>) -> Result<Question, String> {
         let large = request.body().size_hint().upper().is_none_or(|bytes| bytes > SMALL);
         let place = match large {
@@ -99,13 +102,13 @@ impl Bounds {
         Ok(Question { body, _place: place })
     }
 
-    /// The turn to look into a question.
+    /// Waits for a permit to process a request.
     pub(super) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
         self.answering.acquire().await.ok()
     }
 }
 
-/// Whether a question has no more parts than a pod may have.
+/// Returns whether the JSON text is within [`STRUCTURE_MAX`].
 pub(super) fn is_bounded(text: &[u8]) -> bool {
     let (mut parts, mut in_text, mut escaped) = (0_usize, false, false);
     for byte in text {

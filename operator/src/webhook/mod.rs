@@ -1,7 +1,8 @@
-//! Injection: a webhook that gives pods with the label `waybill.dev/inject` their sidecar.
+//! The webhook that injects a sidecar into pods labelled `waybill.dev/inject`.
 //!
-//! Every operator answers the API server's questions ([`serve`]); the leader keeps certificates ([`keep_certificates`]). A pod that
-//! cannot have a sidecar is let in without it, with a warning, and its Proxy says so.
+//! Every operator serves admission requests ([`serve`]); the leader also renews the certificates
+//! ([`run_certificate_renewal`]). A pod that cannot get a sidecar is admitted with a warning, and
+//! its Proxy reports it.
 
 mod certificate_secret;
 mod certificates;
@@ -25,17 +26,17 @@ pub use server::serve;
 
 use crate::reconcile::Context;
 
-/// How often it is looked whether certificates are due and trusted.
+/// Interval between checks of the certificates and the CA bundle.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Where the webhook is, and how it is trusted.
+/// The webhook's location and certificate settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Webhook {
     /// The namespace of its Service, and of the Secret.
     pub namespace: String,
     /// The name of its Service.
     pub service: String,
-    /// The MutatingWebhookConfiguration that is made to trust it, if one is.
+    /// The MutatingWebhookConfiguration that receives the CA bundle, if any.
     pub configuration: Option<String>,
     /// The Secret that its certificates are kept in.
     pub secret: String,
@@ -46,21 +47,22 @@ pub struct Webhook {
 /// Where a certificate comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
-    /// The operator makes it.
+    /// The operator generates the certificate.
     Own,
-    /// Somebody else does, such as cert-manager: `tls.crt` and `tls.key` are in this directory, and read again when they change.
+    /// Another program, such as cert-manager, puts `tls.crt` and `tls.key` in this directory. They
+    /// are reloaded on change.
     Directory(PathBuf),
 }
 
 impl Webhook {
-    /// The names that the API server may call it by.
+    /// Returns the host names that the API server may use.
     fn names(&self) -> Vec<String> {
         let name = format!("{}.{}.svc", self.service, self.namespace);
         vec![format!("{name}.cluster.local"), name]
     }
 }
 
-/// Makes certificates, and the API server trust them, until `stop`. Nothing, where somebody else does.
+/// Renews the certificates and the CA bundle until `stop`, unless they are managed externally.
 pub async fn run_certificate_renewal(context: Context, webhook: Webhook, stop: CancellationToken) {
     if webhook.source != Source::Own {
         return stop.cancelled().await;

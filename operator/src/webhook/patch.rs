@@ -1,4 +1,4 @@
-//! What is to be changed in a pod for it to have its sidecar. Pure.
+//! Builds the JSON patch that injects a sidecar; pure.
 
 use serde_json::{Value, json};
 
@@ -6,15 +6,17 @@ use crate::manifests::{ENDPOINTS, SIDECAR, Sidecar};
 
 const PULL_SECRETS: &str = "/spec/imagePullSecrets";
 
-/// The changes (RFC 6902) that give `pod` its sidecar: the sidecar as the first init container, its volume, the Secrets that its image is pulled with, and where it is found in
-/// the environment of each application container that does not say it. Nothing, if the pod has all of it: it may be asked about
-/// several times.
+/// Returns the RFC 6902 operations that inject the sidecar into `pod`.
+///
+/// They add the first init container, its volume and pull Secrets, and the endpoint variable for
+/// each application container that lacks it. Existing parts are skipped, because the webhook may be
+/// called repeatedly.
 #[must_use]
 pub fn patch(pod: &Value, sidecar: &Sidecar) -> Vec<Value> {
     let spec = &pod["spec"];
     let mut changes = Vec::new();
     if !has(&spec["initContainers"], SIDECAR) {
-        // The first: it runs when the others start, those that prepare something as well.
+        // Insert first, so that the other init containers can use the sidecar too.
         add_to(
             &mut changes,
             "/spec/initContainers",
@@ -28,7 +30,7 @@ pub fn patch(pod: &Value, sidecar: &Sidecar) -> Vec<Value> {
     }
     for secret in &sidecar.pull_secrets {
         if !has(&spec["imagePullSecrets"], secret) {
-            // The list may have been made by the change before.
+            // An earlier operation may have created the list.
             let made = changes.iter().any(|change| change["path"] == PULL_SECRETS);
             let existing = if made { &json!([]) } else { &spec["imagePullSecrets"] };
             add_to(&mut changes, PULL_SECRETS, existing, "-", &json!({ "name": secret }));
@@ -49,7 +51,7 @@ pub(super) fn has(list: &Value, name: &str) -> bool {
     list.as_array().is_some_and(|items| items.iter().any(|item| item["name"] == name))
 }
 
-/// Adds an item to a list that may not be there yet.
+/// Adds an item to a list, creating the list if necessary.
 fn add_to(changes: &mut Vec<Value>, path: &str, list: &Value, index: &str, item: &Value) {
     changes.push(if list.is_array() {
         json!({ "op": "add", "path": format!("{path}/{index}"), "value": item })

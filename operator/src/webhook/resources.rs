@@ -1,7 +1,8 @@
-//! What the container of an injected sidecar asks for and may have. Pure.
+//! Chooses the resource requests and limits of an injected sidecar; pure.
 //!
-//! Without requests the application's autoscaler would stop, and without limits a quota refuses the whole pod. Limits follow those of the
-//! application: who may use so much there sends and receives no more than a sidecar with as much can carry.
+//! Without requests, the application's autoscaler stops working; without limits, a quota rejects
+//! the pod. Limits follow the application's, because a sidecar with equal resources can carry all
+//! its traffic.
 
 use std::collections::BTreeSet;
 
@@ -15,9 +16,9 @@ use crate::quantity;
 struct Defaults {
     name: &'static str,
     request: &'static str,
-    /// Whether it is requested although the application does not request it.
+    /// Whether to request the resource even if the application does not.
     always: bool,
-    /// The least and the most that a limit is.
+    /// Minimum and maximum of the limit.
     limit: (i128, i128),
 }
 
@@ -30,7 +31,7 @@ const DEFAULTS: [Defaults; 3] = [
         always: true,
         limit: (128 * MEBIBYTE, 512 * MEBIBYTE),
     },
-    // Its log.
+    // For the sidecar's log.
     Defaults {
         name: "ephemeral-storage",
         request: "32Mi",
@@ -39,11 +40,12 @@ const DEFAULTS: [Defaults; 3] = [
     },
 ];
 
-/// Returns the resources of the sidecar in `pod`: what the Proxy says, and defaults for the rest. `ranged` are the resources that a LimitRange of
-/// the namespace is about: what is not said of them the API server adds, as the range allows it.
+/// Returns the sidecar's resources in `pod`: the Proxy's values, completed with defaults.
+///
+/// `ranged` names the resources that a LimitRange covers. The API server fills those in.
 pub(super) fn resources(specified: &Resources, pod: &Value, ranged: &BTreeSet<String>) -> Resources {
     let mut all = specified.clone();
-    // With amounts for the pod as a whole those of its containers must not exceed them, and need not be there.
+    // With pod-level resources, container values are optional and must not exceed them.
     if pod["spec"]["resources"].is_object() {
         return all;
     }
@@ -60,7 +62,7 @@ pub(super) fn resources(specified: &Resources, pod: &Value, ranged: &BTreeSet<St
         if let Some(limit) = limit {
             all.limits.insert(name.to_owned(), format_amount(name, limit));
         }
-        // A request that is absent is as high as the limit, and the pod stays guaranteed what it has.
+        // An absent request defaults to the limit, which keeps the pod in the Guaranteed QoS class.
         if !(guaranteed && limit.is_some()) && (always || sum(pod, "requests", name).is_some()) {
             all.requests.insert(name.to_owned(), request.to_owned());
         }
@@ -68,7 +70,7 @@ pub(super) fn resources(specified: &Resources, pod: &Value, ranged: &BTreeSet<St
     all
 }
 
-/// Returns the resources that LimitRanges decide about for each container.
+/// Returns the resources that LimitRanges constrain per container.
 pub(super) fn ranged(ranges: &[LimitRange]) -> BTreeSet<String> {
     let items = ranges.iter().filter_map(|range| range.spec.as_ref()).flat_map(|spec| &spec.limits);
     items
@@ -78,14 +80,14 @@ pub(super) fn ranged(ranges: &[LimitRange]) -> BTreeSet<String> {
         .collect()
 }
 
-/// The sum over the application's containers. None: one of them does not say it.
+/// Returns the sum over the application's containers, or `None` if one lacks the value.
 fn sum(pod: &Value, which: &str, name: &str) -> Option<i128> {
     let containers =
         pod["spec"]["containers"].as_array().filter(|containers| !containers.is_empty())?;
     containers.iter().map(|container| amount(&container["resources"][which][name])).sum()
 }
 
-/// Whether each container has a limit that it also requests.
+/// Returns whether each container has a limit that equals its request.
 fn is_fixed(pod: &Value, name: &str) -> bool {
     let fixed = |container: &Value| {
         let [request, limit] =
@@ -138,7 +140,7 @@ mod tests {
                 json!({ "requests": small, "limits": limits })
             );
         }
-        // One container of two without a limit: no quota asks for one.
+        // One container has no limit, so no quota can be requiring limits.
         let one = json!([{ "resources": { "limits": { "cpu": "1" } } }, {}]);
         assert_eq!(of(one, json!({}), &[]), json!({ "requests": small }));
         let disk = json!([{ "resources": { "requests": { "ephemeral-storage": "1Gi" } } }]);

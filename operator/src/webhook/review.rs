@@ -1,4 +1,4 @@
-//! Answers to the API server's questions about new pods. A pod is always let in; if it cannot have its sidecar, with a warning.
+//! Answers admission reviews. Every pod is admitted, with a warning if it cannot get its sidecar.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -16,13 +16,13 @@ use crate::metrics::Admission;
 use crate::reconcile::{Context, provide};
 use crate::scope::Scope;
 
-/// What kubelets write on pods that show what they run by files of their own.
+/// The annotation that marks the mirror of a static pod.
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
-/// Answers `review`, an AdmissionReview (v1).
+/// Answers an AdmissionReview (v1).
 ///
 /// # Errors
-/// It is none, so there is nothing to answer to.
+/// `review` is not an AdmissionReview.
 pub async fn answer(review: &Value, context: &Context, scope: &Scope) -> Result<Value, String> {
     let request = &review["request"];
     let uid = request["uid"].as_str().ok_or("there is no request.uid")?;
@@ -51,7 +51,7 @@ pub async fn answer(review: &Value, context: &Context, scope: &Scope) -> Result<
     )
 }
 
-/// What is to be changed in the pod; why it cannot have a sidecar otherwise.
+/// Returns the patch for the pod, or the reason it cannot get a sidecar.
 async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Vec<Value>, String> {
     let pod = &request["object"];
     if pod["kind"] != "Pod" || !pod["spec"]["containers"].is_array() {
@@ -60,10 +60,11 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Ve
     let namespace =
         request["namespace"].as_str().ok_or("the API server does not say its namespace")?;
     let label = |name: &str| pod["metadata"]["labels"][name].as_str();
-    // The configuration of the webhook asks for it; without it there is nothing to do.
+    // The webhook configuration selects on this label; without it there is nothing to do.
     let Some(name) = label(INJECT) else { return Ok(Vec::new()) };
     let home = label(INJECT_NAMESPACE).unwrap_or(namespace);
-    // Labels are looked at by the API server only after this, and these become part of a path.
+    // The API server validates labels only after admission, and these values go into a request
+    // path.
     if let Some(invalid) = [name, home].into_iter().find(|name| !is_name(name)) {
         return Err(format!("{invalid:?} is no name of a Proxy or a namespace"));
     }
@@ -83,7 +84,7 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Ve
     Ok(changes)
 }
 
-/// Whether a sidecar can be in such a pod.
+/// Checks that the pod can run a sidecar.
 fn check_pod(pod: &Value) -> Result<(), String> {
     if pod["spec"]["hostNetwork"] == true {
         return Err("its ports would be those of the node (hostNetwork)".to_owned());
@@ -94,7 +95,8 @@ fn check_pod(pod: &Value) -> Result<(), String> {
     if !pod["metadata"]["annotations"][MIRROR].is_null() {
         return Err("it is a static pod, which runs as its node's file says".to_owned());
     }
-    // The API server would refuse a pod with two containers of a name, and a sidecar could not start without its own volume.
+    // The API server rejects duplicate container names, and the sidecar needs its own volume to
+    // start.
     if has(&pod["spec"]["containers"], SIDECAR) {
         return Err(format!("a container of its own is called {SIDECAR}"));
     }
@@ -104,7 +106,8 @@ fn check_pod(pod: &Value) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether the ports are free that the sidecar would take before the application starts.
+/// Checks that the application does not use the sidecar's ports, which the sidecar would bind
+/// first.
 fn check_ports(pod: &Value, proxy: &Proxy) -> Result<(), String> {
     let injection = &proxy.spec.injection;
     let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
@@ -123,7 +126,7 @@ fn check_ports(pod: &Value, proxy: &Proxy) -> Result<(), String> {
     }
 }
 
-/// Whether it can be the name of a Proxy or a namespace.
+/// Returns whether `text` is a valid Proxy or namespace name.
 fn is_name(text: &str) -> bool {
     let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     (1..=63).contains(&text.len())
@@ -160,7 +163,7 @@ async fn proxy(
     Ok(proxy)
 }
 
-/// The sidecar as it suits this pod and its namespace.
+/// Builds the sidecar for this pod and namespace.
 async fn sidecar(
     proxy: &Proxy,
     namespace: &str,

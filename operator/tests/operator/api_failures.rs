@@ -1,4 +1,4 @@
-//! An API server that fails: everything is done in the end, once.
+//! Despite API server failures, every change is eventually applied exactly once.
 
 use serde_json::json;
 use waybill_operator::api::{Reason, Topic};

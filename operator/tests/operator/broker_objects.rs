@@ -1,4 +1,5 @@
-//! The objects of a Broker: the same each time, as the restricted Pod Security Standard wants them, and understood by brokers.
+//! A Broker's objects are deterministic, meet the restricted Pod Security Standard, and are valid
+//! for brokers.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -7,7 +8,7 @@ use waybill_operator::api::{Broker, ImagePullPolicy};
 use waybill_operator::manifests::{self, BrokerObjects, Images, ObservedBroker};
 use waybill_ops::config::Validate;
 
-/// Specifications of Brokers that are valid.
+/// Generates valid Broker specs.
 pub(crate) fn specs() -> impl Strategy<Value = Value> {
     let amount = prop::sample::select(vec!["1", "500m", "1.5", "2Gi", "1000m", "1024Mi"]);
     let amounts =
@@ -121,7 +122,7 @@ proptest! {
         }
         let set = &objects.set.value;
         prop_assert_eq!(&set["spec"]["replicas"], &spec["replicas"]);
-        // What it selects is what its pods are labelled with, whatever else is said of them.
+        // The selector matches the pod labels, whatever the overrides.
         for (key, value) in set["spec"]["selector"]["matchLabels"].as_object().expect("labels") {
             prop_assert_eq!(&set["spec"]["template"]["metadata"]["labels"][key], value);
         }
@@ -133,7 +134,7 @@ proptest! {
     }
 }
 
-/// The rules of the restricted Pod Security Standard that concern what is built here.
+/// Asserts the relevant rules of the restricted Pod Security Standard.
 fn restricted(pod: &Value) {
     assert_eq!(pod["securityContext"]["runAsNonRoot"], true);
     assert_ne!(pod["securityContext"]["runAsUser"], 0);
@@ -196,7 +197,7 @@ fn a_broker_in_recovery_is_let_be_and_its_pods_are_found_by_names_that_stay() {
         json!([{ "topologyKey": "rack" }])
     );
     assert_eq!(supporting(&objects, "PodDisruptionBudget")["spec"]["maxUnavailable"], 1);
-    // Longer than the broker itself takes.
+    // Longer than the broker's own shutdown.
     assert_eq!(template["terminationGracePeriodSeconds"], 40);
     let slow = built(json!({ "configuration": { "shutdownGraceSeconds": 100 } }));
     assert_eq!(slow.set.value["spec"]["template"]["spec"]["terminationGracePeriodSeconds"], 130);

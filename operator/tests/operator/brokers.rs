@@ -1,4 +1,4 @@
-//! A Broker becomes pods, and what it says of them is so.
+//! A Broker is reconciled into pods, and its status describes them accurately.
 
 use proptest::test_runner::{Config, TestRunner};
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use crate::rig::{Rig, START_MS, after};
 
 const SET: &str = "main-broker";
 
-/// The resource "main" with this specification; the rig has made one already.
+/// Replaces the spec of the Broker "main", which the rig has created.
 fn put(rig: &Rig, spec: &Value) {
     rig.api.put(&json!({ "apiVersion": "waybill.dev/v1alpha1", "kind": "Broker", "metadata": { "name": "main" }, "spec": spec }));
 }
@@ -80,7 +80,7 @@ fn a_converged_broker_causes_no_write() {
         runtime.block_on(async {
             let next = rig.settle().await;
             proptest::prop_assert_eq!(reported(&rig).0, Reason::PodsReady, "{:?}", reported(&rig));
-            // As a cluster of IPv4 alone has it.
+            // As on an IPv4-only cluster.
             rig.api.edit("services", "main-broker", |service| {
                 assert_eq!(service["spec"]["ipFamilyPolicy"], "PreferDualStack");
                 service["spec"]["ipFamilies"] = json!(["IPv4"]);
@@ -137,7 +137,7 @@ async fn what_somebody_changed_or_deleted_is_put_back_and_told() {
         "Service main-broker was changed by somebody and put back".to_owned(),
     );
     assert!(rig.api.events().contains(&drift), "{:?}", rig.api.events());
-    // Brokers that were added by hand may have taken messages, so they do not just go.
+    // Manually added brokers may have accepted messages, so they must drain.
     rig.settle().await;
     rig.api.edit("statefulsets", SET, |set| set["spec"]["replicas"] = json!(3));
     rig.broker().await;
@@ -233,7 +233,7 @@ async fn a_rollout_stops_at_the_first_pod_that_does_not_come_and_its_correction_
     );
 }
 
-/// An event of Kubernetes' own, so many seconds after the start.
+/// Adds a Kubernetes event, `at_s` seconds after the start.
 fn event(rig: &Rig, about: (&str, &str), kind: &str, note: &str, at_s: i64) {
     let at = k8s_openapi::jiff::Timestamp::from_millisecond(START_MS + at_s * 1_000)
         .expect("a time")
@@ -263,7 +263,7 @@ async fn a_pod_that_the_server_refuses_shows_its_words_and_what_helps() {
     let writes = rig.api.writes().len();
     rig.broker().await;
     assert_eq!(rig.api.writes().len(), writes);
-    // What went well after it was its end.
+    // A later normal event ends the failure.
     event(&rig, ("StatefulSet", SET), "Normal", "create Pod main-broker-0 successful", 3);
     rig.broker().await;
     assert_eq!(reported(&rig).0, Reason::RollingOut);
@@ -302,7 +302,7 @@ async fn a_pod_that_waits_for_its_volumes_or_for_its_node_says_what_ends_that() 
         "{message}"
     );
 
-    // Its node is lost: nobody says that it has ended.
+    // The node is lost, so nothing confirms that the pod has stopped.
     rig.api.edit("pods", "main-broker-0", |pod| {
         pod["metadata"]["finalizers"] = json!(["kept.example/here"])
     });
@@ -319,7 +319,7 @@ async fn a_pod_that_waits_for_its_volumes_or_for_its_node_says_what_ends_that() 
 async fn a_new_version_replaces_the_pods_of_one_broker_after_the_other() {
     let mut rig = rig(&json!({}));
     rig.settle().await;
-    // Another Broker, whose set nobody runs here: it is as if all of it were ready.
+    // A second Broker. Nothing runs its StatefulSet here, so it is treated as ready.
     rig.api.put(&json!({ "apiVersion": "waybill.dev/v1alpha1", "kind": "Broker", "metadata": { "name": "other" }, "spec": {} }));
     let other = async |rig: &Rig| {
         let broker = std::sync::Arc::new(rig.api.typed("brokers", "other"));
@@ -346,7 +346,7 @@ async fn a_new_version_replaces_the_pods_of_one_broker_after_the_other() {
     assert_eq!(rig.broker().await, after(10));
     assert_eq!(image(&rig, SET), "waybill-broker:1");
     assert!(reported(&rig).1.contains("default/other"), "{:?}", reported(&rig));
-    // What somebody asks for waits for nobody.
+    // A spec change does not wait for other Brokers.
     put(&rig, &json!({ "replicas": 2 }));
     rig.settle().await;
     assert_eq!(image(&rig, SET), "waybill-broker:2");
@@ -386,7 +386,7 @@ async fn backups_are_made_by_schedule_kept_for_a_while_and_become_volumes_again(
         rig.broker().await;
     }
     let kept = names(&rig);
-    // The newest is not whole yet, and does not push a good one out.
+    // The newest backup is incomplete and does not push out a good one.
     assert_eq!(kept.len(), 6, "{kept:?}");
     assert!(!kept.contains(&first[0]), "{kept:?}");
     let newest = kept.last().expect("some").clone();
@@ -456,7 +456,7 @@ async fn what_belongs_to_somebody_else_is_not_touched() {
 async fn what_was_left_behind_without_an_owner_is_taken_up_again() {
     let rig = rig(&json!({}));
     rig.settle().await;
-    // As `kubectl delete broker main --cascade=orphan` and another `kubectl apply` leave it.
+    // The state after `kubectl delete broker main --cascade=orphan` and a new `kubectl apply`.
     let kinds =
         ["serviceaccounts", "configmaps", "services", "poddisruptionbudgets", "statefulsets"];
     for kind in kinds {
@@ -481,7 +481,7 @@ async fn a_refusal_of_the_server_is_told_in_its_words_also_that_the_namespace_go
     assert!(message.starts_with("StatefulSet main-broker: "), "{message}");
     rig.settle().await;
     assert_eq!(reported(&rig).0, Reason::PodsReady);
-    // Nothing holds the resource back when it is deleted, and its end is none of the operator's work.
+    // The resource has no finalizer, so its deletion does not involve the operator.
     rig.api.delete("brokers", "main");
     assert!(rig.api.get("brokers", "main").is_none());
 }
@@ -527,7 +527,7 @@ async fn no_claim_looks_as_if_it_were_a_part_of_an_application_in_git() {
         (&labels(&rig)[INSTANCE], &labels(&rig)["waybill.dev/broker"]),
         (&Value::Null, &json!("main"))
     );
-    // As an older operator made them: the template cannot be changed, the claims can.
+    // Labels from an older operator. The template is immutable, but the claims are not.
     let older = json!(waybill_operator::manifests::labels("broker", "main"));
     rig.api.edit("statefulsets", SET, |set| {
         set["spec"]["volumeClaimTemplates"][0]["metadata"]["labels"] = older.clone()

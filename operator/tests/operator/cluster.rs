@@ -1,4 +1,5 @@
-//! What the rest of Kubernetes does with a StatefulSet: pods that come, get ready, are replaced one by one from the end, and go.
+//! Simulates the StatefulSet controller and the kubelet: pods start, become ready, are replaced
+//! from the highest number down, and stop.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,16 +15,16 @@ use crate::fake_api::FakeApi;
 
 const SET: &str = "main-broker";
 
-/// What is wrong with pods, by name: the status of their container.
+/// The pod faults that a test injects.
 pub(crate) type SharedPodFaults = Arc<Mutex<PodFaults>>;
 
 #[derive(Default)]
 pub(crate) struct PodFaults {
     /// The API server refuses new pods.
     pub(crate) refused: bool,
-    /// Pods of these revisions, by the image, fail so.
+    /// The container status of failing pods, by image.
     pub(crate) images: BTreeMap<String, Value>,
-    /// What pods say of their configuration, by the address at which they are asked, where they do not have the newest.
+    /// The configuration that outdated pods report, by admin address.
     pub(crate) configuration: BTreeMap<String, Result<EffectiveConfig, String>>,
 }
 
@@ -34,7 +35,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Pods have the newest configuration in force at once.
+    /// By default, pods report the latest configuration at once.
     pub(crate) fn asked(&self) -> ConfigQuery {
         let Self { api, pod_faults } = self.clone();
         Arc::new(move |address| {
@@ -50,7 +51,7 @@ impl Cluster {
         })
     }
 
-    /// One step of the controller of StatefulSets and of the kubelet. Whether there was something to do.
+    /// Runs one step of the controller and kubelet. Returns whether anything changed.
     pub(crate) fn step(&self) -> bool {
         let Some(set) = self.api.get("statefulsets", SET) else { return false };
         let spec = &set["spec"];
@@ -79,7 +80,7 @@ impl Cluster {
         let is_updated = |pod: &Value| {
             pod["metadata"]["labels"]["controller-revision-hash"] == revision.as_str()
         };
-        // As since Kubernetes 1.35: one that is not ready holds up all others, also if it is itself not what is asked for any more.
+        // Since Kubernetes 1.35, an unready pod blocks the rollout even if it is outdated itself.
         if !acted
             && pods.values().all(is_ready)
             && let Some((number, _)) = pods.iter().rev().find(|(_, pod)| !is_updated(pod))
@@ -132,7 +133,7 @@ fn is_ready(pod: &Value) -> bool {
     pod["status"]["conditions"][0]["status"] == "True"
 }
 
-/// Where the pod of this number is asked for its configuration.
+/// Returns the admin address of pod `number`.
 pub(crate) fn admin_of(number: i32) -> String {
     format!("10.0.0.{number}:10915")
 }

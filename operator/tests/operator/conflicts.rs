@@ -1,4 +1,4 @@
-//! Two resources for one thing.
+//! Two resources that claim the same name on the brokers.
 
 use serde_json::json;
 use waybill_operator::api::{ConditionType, Reason};
@@ -26,7 +26,7 @@ async fn the_older_resource_has_the_name() {
         (ConditionType::Degraded, Reason::NameConflict, message)
     );
 
-    // What it never had it does not take along.
+    // Deleting the resource that lost does not delete the topic.
     rig.api.delete(TOPICS, "another");
     rig.topic("another").await;
     assert!(rig.api.get(TOPICS, "another").is_none() && broker.topic("orders").is_some());
@@ -73,7 +73,7 @@ async fn what_another_resource_asks_for_too_stays_when_the_first_goes() {
     assert!(rig.api.events().contains(&reported), "{:?}", rig.api.events());
     rig.topic("another").await;
     assert_eq!(rig.reported(TOPICS, "another").1, Reason::Applied);
-    // Two that go together leave nothing.
+    // Deleting both resources together deletes the topic.
     rig.api.put(&topic("orders", json!({ "deletionPolicy": "Delete" })));
     rig.topic("orders").await;
     rig.api.delete(TOPICS, "another");

@@ -1,4 +1,4 @@
-//! Resources come to the brokers, once; what differs is put right.
+//! Resources are applied to the brokers once, and drift is corrected.
 
 use std::sync::Arc;
 
@@ -95,9 +95,9 @@ async fn what_differs_on_a_broker_is_put_back_and_told() {
     broker.broker.core().delete_topic("orders").await.expect("deleted");
     rig.topic("orders").await;
     assert_eq!(broker.topic("orders").expect("it is there again").read_queue_nums, 4);
-    // It is ready before and after: there is nothing new to tell in its status.
+    // The resource is ready before and after, so its status does not change.
     assert_eq!(rig.api.writes().len(), writes);
-    // A change that was asked for is no drift.
+    // A spec change is not drift.
     let events = rig.api.events().len();
     rig.api.put(&topic("orders", json!({ "queues": 5 })));
     rig.topic("orders").await;
@@ -110,7 +110,7 @@ async fn what_happens_again_is_counted_at_its_event() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     rig.api.put(&topic("orders", json!({ "queues": 4 })));
-    // One operator, which remembers what it has told.
+    // Use a single operator, which remembers its events.
     let kind = Arc::new(KindContext { context: rig.context(), known: reflector::store().0 });
     let put_back = async || {
         broker.set_queues("orders", 6).await;
@@ -133,7 +133,7 @@ async fn what_happens_again_is_counted_at_its_event() {
     put_back().await;
     let [thrice] = drifts().try_into().expect("one event");
     assert_eq!((&thrice["series"]["count"], &thrice["note"]), (&json!(3), &once["note"]));
-    // Events go after an hour.
+    // Events expire after an hour.
     rig.api.delete("events", thrice["metadata"]["name"].as_str().expect("a name"));
     put_back().await;
     let [anew] = drifts().try_into().expect("one event");
@@ -165,7 +165,7 @@ async fn a_topic_keeps_its_messages_as_long_as_it_says() {
 
     put(json!({ "messageType": "DELAY" })).await;
     assert_eq!(hours(), None, "taken back");
-    // Both ways to say that it has no time of its own are one.
+    // An absent attribute and -1 are equivalent.
     broker.set_attribute("orders", "reserve.time", Some("-1")).await;
     let changes = broker.changes();
     rig.topic("orders").await;
@@ -223,7 +223,7 @@ async fn brokers_that_come_later_get_it_and_one_that_is_away_is_waited_for() {
     assert_eq!((status.brokers, status.applied_brokers), (2, 1));
     assert!(broker.group("billing").is_some(), "the one that is there has it");
 
-    // The longer it fails, the rarer it is tried; and every try reads the same, so nothing is written.
+    // Retries slow down over time. Each gives the same message, so nothing is written.
     let writes = rig.api.writes().len();
     for (at, next) in [(5, 5), (20, 20), (1_000, 60)] {
         rig.clock.set(START_MS + at * 1_000);
@@ -236,7 +236,7 @@ async fn brokers_that_come_later_get_it_and_one_that_is_away_is_waited_for() {
     rig.group("billing").await;
     assert_eq!(rig.reported(GROUPS, "billing").1, Reason::Applied);
     assert!(second.group("billing").is_some());
-    // The times of conditions that did not turn are kept.
+    // Conditions that did not change keep their transition times.
     let since: Vec<_> = rig
         .status(GROUPS, "billing")
         .conditions

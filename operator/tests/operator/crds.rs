@@ -1,4 +1,4 @@
-//! The files in `crds/` are what the types say.
+//! The files in `crds/` match the types.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! What becomes of things on brokers when their resources are deleted; and that resources never stay for ever.
+//! Deletion policies take effect on the brokers, and deletions never hang.
 
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -187,7 +187,7 @@ async fn what_comes_between_the_look_and_the_deletion_keeps_the_topic() {
             seen.lock().push(asked.ext.get("onlyIfEmpty").map(str::to_owned));
             Command::response(own_response::TOPIC_NOT_EMPTY, "topic[orders] has messages")
         }
-        // It had none when it was looked at.
+        // The initial check finds no messages.
         _look => Command::response(response::TOPIC_NOT_EXIST, "no such topic"),
     })
     .await;
@@ -223,7 +223,8 @@ async fn the_definition_of_brokers_may_be_gone_before_a_topic() {
     let rig = Rig::new([broker.address.as_str()]);
     applied(&rig, json!({ "deletionPolicy": "Delete" })).await;
     rig.api.delete(TOPICS, "orders");
-    // As the API server answers about kinds that it does not know: "404 page not found", which is no Status that says NotFound.
+    // For an unknown kind the API server returns a plain "404 page not found", not a NotFound
+    // Status.
     rig.api.fail(Fault { method: "GET", path: "/brokers/main", code: 404, times: 1 });
     rig.topic("orders").await;
     assert!(rig.api.get(TOPICS, "orders").is_none(), "the resource goes");

@@ -1,4 +1,4 @@
-//! A broker that is to go takes nothing along.
+//! Scaling down loses no messages.
 
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -13,7 +13,7 @@ use crate::rig::{self, GROUPS, Rig, START_MS, TOPICS, TestBroker, after, unused_
 
 const SET: &str = "main-broker";
 
-/// Two brokers with topic "t" of one queue and group "g"; the second is to go.
+/// Two brokers with topic "t" (one queue) and group "g". The second broker is being removed.
 struct DrainRig {
     rig: Rig,
     remaining: TestBroker,
@@ -41,8 +41,8 @@ impl DrainRig {
         (reason, message)
     }
 
-    /// One reconciliation, by an operator that was started just now: none of them remembers anything. Answers how many brokers there are
-    /// to be.
+    /// Reconciles once with a fresh operator, which has no state. Returns the desired number of
+    /// brokers.
     async fn step(&self) -> i64 {
         self.rig.broker().await;
         self.rig.cluster().step();
@@ -51,7 +51,7 @@ impl DrainRig {
             .expect("a number")
     }
 
-    /// The brokers read their file again.
+    /// Makes the brokers reload their configuration.
     fn read_file(&self) {
         let config = self.rig.api.get("configmaps", SET).expect("it is there");
         let text = config["data"]["broker.yaml"].as_str().expect("text");
@@ -63,8 +63,8 @@ impl DrainRig {
         }
     }
 
-    /// What the broker that is to go gives out to group "g".
-    async fn receive(&self) -> Vec<DeliveryRef> {
+    /// Receives from the draining broker for group "g".
+    async fn receive(&self) -> Vec<HandleRef> {
         let pop = Pop {
             group: "g".into(),
             topic: "t".into(),
@@ -127,10 +127,10 @@ async fn the_last_broker_goes_when_nobody_waits_for_anything_in_it() {
     assert_eq!(two.step().await, 2);
     let left = "main-broker-1 is to go, and still has 1 unread, 3 in flight, 1 delayed, 1 of open transactions (in t)";
     assert_eq!(two.reported().1, left);
-    // It takes nothing any more, and the other one does.
+    // The draining broker rejects sends; the other accepts them.
     assert_eq!(two.draining.send_with("t", 0, "").await, response::NO_PERMISSION);
     assert_eq!(two.remaining.send_with("t", 0, "").await, response::SUCCESS);
-    // Deliveries and acknowledgements go on.
+    // Deliveries and acknowledgements continue.
     two.ack(&leased).await;
     two.ack(&two.receive().await).await;
     assert_eq!(two.step().await, 2);
@@ -138,7 +138,7 @@ async fn the_last_broker_goes_when_nobody_waits_for_anything_in_it() {
         two.reported().1,
         "main-broker-1 is to go, and still has 1 delayed, 1 of open transactions (in t)"
     );
-    // Somebody deletes the topic, with what is left.
+    // The topic is deleted with its remaining messages.
     two.draining.broker.core().delete_topic("t").await.expect("deleted");
     assert_eq!(two.step().await, 1);
     let drained =
@@ -212,7 +212,7 @@ async fn a_broker_that_is_to_go_hears_of_changes_and_may_be_gone_already() {
     assert_eq!(two.step().await, 2);
     let enabled = |broker: &TestBroker| broker.group("g").expect("it is there").consume_enable;
     assert!(!enabled(&two.draining) && two.draining.topic("orders").is_some());
-    // Else nobody could ever empty it.
+    // Otherwise the broker could never drain.
     two.rig.api.put(&rig::group("g", json!({})));
     two.rig.group("g").await;
     assert!(enabled(&two.remaining) && enabled(&two.draining));
@@ -234,7 +234,7 @@ async fn a_stateful_set_that_somebody_deletes_meanwhile_comes_back_with_the_brok
     two.step().await;
     two.read_file();
     assert_eq!(two.step().await, 2);
-    // With --cascade=orphan the pods stay, and the next set has them.
+    // With --cascade=orphan the pods stay, and the next StatefulSet adopts them.
     two.rig.api.delete("statefulsets", SET);
     assert_eq!(two.step().await, 2, "what is in it is not left behind");
     let file = two.rig.api.get("configmaps", SET).expect("it is there")["data"].to_string();

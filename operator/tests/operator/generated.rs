@@ -1,4 +1,4 @@
-//! Converged means silent, for whatever resources there can be.
+//! A converged resource causes no writes, whatever its spec.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
@@ -68,7 +68,7 @@ fn set<T: Into<Value>>(object: &mut Value, key: &str, value: Option<T>) {
     }
 }
 
-/// Applies one after the other to the same resource, and looks that a second reconciliation of each says and does nothing.
+/// Applies each spec to the same resource, and checks that a second reconciliation changes nothing.
 fn assert_no_writes(specs: impl Strategy<Value = Value>, plural: &'static str) {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)

@@ -80,11 +80,11 @@ fn a_converged_proxy_causes_no_write() {
             prop_assert_eq!(config.validate(), Ok(()));
             let deployment = rig.made("deployments");
             restricted(&deployment["spec"]["template"]["spec"]);
-            // As Kubernetes adds its own.
+            // Kubernetes adds fields of its own.
             rig.rig.api.edit("deployments", "edge-proxy", |deployment| {
                 deployment["spec"]["revisionHistoryLimit"] = json!(10)
             });
-            // As a cluster of both families has it.
+            // As on a dual-stack cluster.
             rig.rig.api.edit("services", "edge-proxy", |service| {
                 let spec = &mut service["spec"];
                 assert_eq!(spec["ipFamilyPolicy"], "PreferDualStack");

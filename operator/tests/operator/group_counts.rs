@@ -1,4 +1,4 @@
-//! What groups have before them is in their status, and is written when it is another number.
+//! A group's status shows its backlog, and is written only when a count changes.
 
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -18,7 +18,7 @@ async fn with_two_brokers() -> (Rig, TestBroker, TestBroker) {
     (rig, one, two)
 }
 
-/// A consumer asks for one message.
+/// Receives one message.
 async fn receive(broker: &TestBroker) {
     let pop = Pop {
         group: "Billing".into(),
@@ -50,7 +50,7 @@ async fn a_group_tells_what_is_before_it_on_all_brokers() {
         0,
         "told from the start"
     );
-    // From its first receive on it reads the topic.
+    // The first receive subscribes the group to the topic.
     receive(&one).await;
     receive(&two).await;
     for broker in [&one, &one, &two] {

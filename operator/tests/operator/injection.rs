@@ -1,4 +1,4 @@
-//! Sidecars in pods: what a pod gets, which may have one, and the ConfigMaps that they read.
+//! Sidecar injection: the patch, the eligible pods and the ConfigMaps.
 
 use serde_json::{Value, json};
 use waybill_operator::Scope;
@@ -15,7 +15,7 @@ pub(crate) fn pod(labels: Value, spec: Value) -> Value {
     json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "generateName": "app-", "labels": labels }, "spec": spec })
 }
 
-/// A question of the API server.
+/// Builds an AdmissionReview.
 pub(crate) fn review(namespace: &str, pod: &Value) -> Value {
     json!({
         "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview",
@@ -23,7 +23,7 @@ pub(crate) fn review(namespace: &str, pod: &Value) -> Value {
     })
 }
 
-/// The pod as it comes out, and the warnings.
+/// Returns the patched pod and the warnings.
 pub(crate) fn admitted(pod: &Value, answer: &Value) -> (Value, Vec<String>) {
     let response = &answer["response"];
     assert_eq!(
@@ -48,7 +48,7 @@ pub(crate) struct Webhook {
 }
 
 impl Webhook {
-    /// In front of a Proxy "edge" in the namespace "default".
+    /// Creates a webhook with a Proxy "edge" in the namespace "default".
     pub(crate) fn new(spec: Value) -> Self {
         let rig = ProxyRig::new();
         rig.put(spec);
@@ -66,7 +66,7 @@ impl Webhook {
         self.rig.rig.api.get_in(namespace, "configmaps", name)
     }
 
-    /// The pod runs, with its sidecar at this address.
+    /// Marks the pod as running, with its sidecar at this address.
     pub(crate) fn runs(&self, namespace: &str, name: &str, pod: &Value, ip: &str) {
         let mut pod = pod.clone();
         pod["metadata"]["name"] = json!(name);
@@ -106,8 +106,8 @@ async fn a_pod_gets_a_sidecar_that_starts_before_its_application_and_stops_after
     assert_eq!(sidecar["resources"]["requests"]["cpu"], "10m");
     let env = &pod["spec"]["containers"][0]["env"];
     assert_eq!(*env, json!([{ "name": "ROCKETMQ_ENDPOINTS", "value": "127.0.0.1:8081" }]));
-    // Nobody is asked who it is. When that is switched on, the users come into the volume of a pod that runs, where its sidecar looks for them
-    // when it starts again.
+    // Authentication is off. If it is enabled later, the users appear in the running pod's volume,
+    // where a restarted sidecar finds them.
     let users = json!({ "name": "edge-proxy-users", "optional": true });
     let sources = json!([{ "configMap": { "name": MAP } }, { "secret": users }]);
     assert_eq!(pod["spec"]["volumes"][0]["projected"]["sources"], sources);
@@ -123,7 +123,7 @@ async fn a_pod_gets_a_sidecar_that_starts_before_its_application_and_stops_after
     ] {
         assert!(text.contains(line), "{text}");
     }
-    // Asked again, after others have changed the pod, it adds only what they left open.
+    // Called again after other webhooks changed the pod, the webhook adds only the missing parts.
     let writes = webhook.rig.rig.api.writes().len();
     let (again, _) = webhook.ask("default", &pod).await;
     assert_eq!(again, pod);
@@ -147,7 +147,7 @@ async fn a_sidecar_has_what_quotas_autoscalers_registries_and_clusters_ask_for()
     assert_eq!(after["spec"]["imagePullSecrets"], json!([{ "name": "registry" }]));
     assert_eq!(sidecar["securityContext"]["runAsUser"], Value::Null, "the cluster may choose it");
 
-    // As a quota on limits makes people write it.
+    // Typical values under a quota on limits.
     let limits = json!({ "requests": { "cpu": "50m", "memory": "32Mi" }, "limits": { "cpu": "100m", "memory": "64Mi" } });
     let spec = json!({
         "securityContext": { "runAsUser": 0 }, "imagePullSecrets": [{ "name": "own" }],
@@ -165,7 +165,7 @@ async fn a_sidecar_has_what_quotas_autoscalers_registries_and_clusters_ask_for()
         "it does not run as root because the application does"
     );
 
-    // What a range decides is left to it.
+    // Resources covered by a LimitRange are left unset.
     webhook.rig.rig.api.put_whole(
         &json!({ "apiVersion": "v1", "kind": "LimitRange", "metadata": { "name": "range" },
         "spec": { "limits": [{ "type": "Container", "min": { "cpu": "100m" } }] } }),
@@ -244,7 +244,7 @@ async fn a_pod_that_cannot_have_a_sidecar_is_let_in_with_a_warning() {
         assert!(warnings.len() == 1 && warnings[0].contains(words), "{words}: {warnings:?}");
     }
     assert!(!webhook.rig.rig.api.writes().iter().any(|write| write.contains("configmaps")));
-    // Where it may.
+    // An allowed namespace.
     let (after, warnings) = webhook.ask("shop", &elsewhere("default")).await;
     assert_eq!(warnings, [] as [String; 0]);
     let sources = &after["spec"]["volumes"][0]["projected"]["sources"];
@@ -254,10 +254,10 @@ async fn a_pod_that_cannot_have_a_sidecar_is_let_in_with_a_warning() {
         json!({ "name": "waybill-sidecar-edge.default", "optional": true })
     );
     assert!(webhook.map("shop", "waybill-sidecar-edge.default").is_some());
-    // Without the label there is nothing to say.
+    // A pod without the label gets no warning.
     let unlabelled = pod(json!({ "app": "x" }), json!({ "containers": [{ "name": "app" }] }));
     assert_eq!(webhook.ask("default", &unlabelled).await, (unlabelled.clone(), Vec::new()));
-    // A namespace that is none of this operator's.
+    // A namespace outside the operator's scope.
     let only = Webhook {
         rig: ProxyRig { scope: Scope::Namespaces(vec!["shop".to_owned()]), ..webhook.rig },
     };
@@ -290,7 +290,7 @@ async fn switched_off_unreadable_and_unusable_proxies_hold_no_pod_up() {
     let (after, warnings) = webhook.ask("default", &plain()).await;
     assert!(after == plain() && warnings[0].contains("belongs to somebody else"), "{warnings:?}");
     webhook.rig.rig.api.delete("configmaps", MAP);
-    // A Broker that is not there yet is one whose name is known.
+    // The address of a Broker is known before it exists.
     webhook.rig.rig.api.delete("brokers", "main");
     let (after, warnings) = webhook.ask("default", &plain()).await;
     assert!(after != plain() && warnings.is_empty(), "{warnings:?}");
@@ -370,7 +370,7 @@ async fn injected_sidecars_get_changes_and_lose_their_configuration_when_nobody_
         ("PodsReady".to_owned(), &json!(2))
     );
 
-    // Used ones stay; one that nobody needs goes after a minute; one that is needed again in the meantime stays.
+    // A ConfigMap is deleted after a minute without use, unless a pod needs it again meanwhile.
     webhook.rig.sweep().await;
     webhook.rig.rig.api.delete("pods", "app-1");
     webhook.rig.sweep().await;
@@ -384,7 +384,7 @@ async fn injected_sidecars_get_changes_and_lose_their_configuration_when_nobody_
     webhook.rig.rig.clock.set(START_MS + 125_000);
     webhook.rig.sweep().await;
     assert!(webhook.map("default", MAP).is_none(), "it did not come");
-    // A Proxy that is gone leaves it to the pods that have it.
+    // The ConfigMap outlives the Proxy while pods use it.
     webhook.rig.rig.api.delete("proxies", "edge");
     webhook.rig.sweep().await;
     webhook.rig.rig.clock.set(START_MS + 300_000);

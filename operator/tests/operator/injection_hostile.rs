@@ -1,4 +1,4 @@
-//! Pods and namespaces that do not go with injection: they hold nobody up, neither themselves nor others.
+//! Pods and namespaces that conflict with injection block neither themselves nor others.
 
 use serde_json::{Value, json};
 
@@ -82,7 +82,7 @@ async fn a_namespace_that_does_not_take_the_configuration_keeps_it_from_no_other
     webhook.runs("default", "own", &pod, "10.2.0.3");
     webhook.rig.reconcile().await;
     webhook.rig.pods_run(&webhook.rig.configuration());
-    // Somebody in the first namespace makes it their own.
+    // Another owner takes over the ConfigMap in the first namespace.
     webhook.rig.rig.api.put_whole(&json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": elsewhere, "namespace": "a-first" }, "data": { "sidecar.yaml": "theirs" },
     }));

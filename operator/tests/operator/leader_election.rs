@@ -1,4 +1,4 @@
-//! Of several operators one works.
+//! Only one of several operators leads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,7 +18,7 @@ use waybill_ops::clock::{Clock, ManualClock};
 use crate::fake_api::{FakeApi, Fault};
 use crate::rig::START_MS;
 
-/// Operators that want to lead, and how many of them do.
+/// Candidates for leadership, and the number that currently lead.
 struct Candidates {
     api: FakeApi,
     leading: Arc<AtomicUsize>,
@@ -26,7 +26,7 @@ struct Candidates {
     began: Instant,
 }
 
-/// Goes with the time that the tests' runtime moves.
+/// A clock that follows the test runtime's paused time.
 struct PausedClock(Instant);
 
 impl Clock for PausedClock {
@@ -40,7 +40,7 @@ struct Candidate {
     task: JoinHandle<Result<(), LeadershipLost>>,
 }
 
-/// Counts itself as long as it is not dropped.
+/// Counts as one leader until dropped.
 struct LeaderGuard(Arc<AtomicUsize>);
 
 impl LeaderGuard {
@@ -99,7 +99,7 @@ async fn one_leads_and_another_takes_its_place_when_it_stops() {
     );
     first.stop.cancel();
     assert_eq!(first.task.await.expect("it ends"), Ok(()));
-    // It gave the lease up, so nobody waits for its end.
+    // The leader released the Lease, so its successor need not wait for it to expire.
     tokio::time::timeout(Duration::from_secs(5), all.led.notified())
         .await
         .expect("the other one leads");
@@ -145,7 +145,7 @@ async fn who_cannot_renew_stops_before_another_may_begin() {
     let all = Candidates::new();
     let first = all.start("one");
     all.led.notified().await;
-    // Two failures are no loss.
+    // Leadership survives two failed renewals.
     all.api.fail(Fault { method: "PATCH", path: "/leases", code: 500, times: 1 });
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(all.leading.load(Ordering::SeqCst), 1);
@@ -185,7 +185,7 @@ async fn who_may_have_lost_the_lease_writes_nothing_more() {
     tokio::time::sleep(Duration::from_secs(60)).await;
     write("leads").await.expect("it renews the lease");
 
-    // Its process stands still, with what it has decided to write.
+    // The process is suspended with a write pending.
     leading.abort();
     let _aborted = leading.await;
     tokio::time::advance(Duration::from_secs(8)).await;

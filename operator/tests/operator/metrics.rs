@@ -1,4 +1,4 @@
-//! What an operator counts, as it is shown on its admin port.
+//! The metrics on the operator's admin port.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +61,7 @@ async fn resources_are_counted_by_what_they_tell_and_reconciliations_by_how_they
             1.0,
         ),
     ];
-    // What a watch brings is there a moment after it was written.
+    // A watch delivers a change shortly after the write.
     rig.api
         .until("it is counted", |_api| {
             wanted.iter().all(|(name, number)| shown(&metrics).get(*name) == Some(number))

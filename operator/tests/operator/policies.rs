@@ -1,4 +1,4 @@
-//! Network policies: each Broker and Proxy has one, and who uses a Broker reaches it.
+//! Each Broker and Proxy gets a network policy, which admits the Broker's sidecars.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ fn protected() -> ProxyRig {
     rig
 }
 
-/// Who may reach a port of what the policy is about. None: everybody.
+/// Returns the peers allowed on a port; `None` means any.
 fn from(rig: &Rig, name: &str, port: u16) -> Option<Vec<Value>> {
     let policy = rig.api.get(POLICIES, name).expect("a policy");
     let rules = policy["spec"]["ingress"].as_array().expect("rules").clone();

@@ -1,4 +1,4 @@
-//! Proxies: what is made of them, and how changes get to running pods.
+//! The objects of a Proxy, and how changes reach running pods.
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ async fn a_proxy_is_a_deployment_with_all_that_belongs_to_it() {
     let container = &pod["containers"][0];
     assert_eq!(container["image"], "waybill-sidecar:1");
     assert_eq!(container["readinessProbe"]["httpGet"]["path"], "/readyz");
-    // Time for the Service to forget it, for its clients to acknowledge, and to end.
+    // Time for the Service to drop the pod, for clients to acknowledge, and for the exit.
     let grace = pod["terminationGracePeriodSeconds"].as_i64().expect("a number");
     assert_eq!(pod["volumes"][1]["secret"]["secretName"], "cert");
     let config: SidecarConfig =
@@ -268,7 +268,7 @@ async fn a_switch_reaches_running_pods_without_a_restart_and_the_status_says_whi
         [rig.status()["configuration"].clone(), rig.status()["configuration"].clone()]
     );
 
-    // Once, and again only after a while.
+    // The sync is triggered once, and repeated only after a delay.
     rig.assert_no_writes().await;
     rig.says("10.1.0.0:8082", &after);
     rig.rig.clock.set(START_MS + 6_000);
@@ -341,7 +341,7 @@ async fn brokers_that_come_and_go_are_asked_without_a_restart() {
         "{}",
         rig.configuration()
     );
-    // One that is drained is asked until it is gone.
+    // A draining broker stays in the list until it is gone.
     rig.rig.scale(1);
     rig.rig.api.edit("brokers", "main", |broker| broker["status"]["replicas"] = json!(2));
     rig.reconcile().await;
@@ -404,7 +404,7 @@ async fn what_a_sidecar_would_refuse_is_told_by_its_field_and_nothing_is_changed
         assert!(message.contains(field), "{spec}: {message}");
         assert_eq!(rig.configuration(), before);
     }
-    // The correction needs nobody's hands.
+    // A corrected spec is applied without manual help.
     rig.put(json!({ "batch": { "enableBatchAck": true } }));
     rig.reconcile().await;
     assert!(rig.configuration().contains("enableBatchAck: true\n"));
@@ -432,7 +432,7 @@ async fn an_autoscaler_decides_the_number_of_proxies_alone() {
         .filter(|write| write.ends_with("/deployments/edge-proxy"))
         .count();
     assert_eq!(handed, 3, "made, handed over, changed");
-    // Utilization is of what is requested.
+    // Utilization is relative to the request.
     let pod = rig.made("deployments")["spec"]["template"]["spec"].clone();
     assert_eq!(pod["containers"][0]["resources"]["requests"]["cpu"], "100m");
     rig.rig.api.edit("deployments", "edge-proxy", |deployment| {
@@ -518,7 +518,7 @@ pub(crate) fn yaml(text: &str) -> Value {
     serde_yaml::from_str(text).expect("YAML")
 }
 
-/// The rules of the restricted Pod Security Standard that concern what is built here.
+/// Asserts the relevant rules of the restricted Pod Security Standard.
 pub(crate) fn restricted(pod: &Value) {
     for field in ["hostNetwork", "hostPID", "hostIPC"] {
         assert!(pod[field].is_null());

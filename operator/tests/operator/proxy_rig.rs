@@ -1,4 +1,4 @@
-//! A Proxy "edge", and the rest of Kubernetes as far as it concerns it.
+//! A Proxy "edge" and the simulated cluster around it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub(crate) const PROXIES: &str = "proxies";
 
 pub(crate) struct ProxyRig {
     pub(crate) rig: Rig,
-    /// What sidecars say at these addresses; at others nobody is.
+    /// The configuration that sidecars report, by address. Other addresses are unreachable.
     pub(crate) effective: Arc<Mutex<BTreeMap<String, EffectiveConfig>>>,
     pub(crate) scope: Scope,
 }
@@ -47,7 +47,7 @@ impl ProxyRig {
         context
     }
 
-    /// What a person applies.
+    /// Applies a spec, as a user would.
     pub(crate) fn put(&self, mut spec: Value) {
         if spec["brokerRef"].is_null() && spec["nameServers"].is_null() {
             spec["brokerRef"] = json!({ "name": "main" });
@@ -90,7 +90,7 @@ impl ProxyRig {
         self.made("configmaps")["data"]["sidecar.yaml"].as_str().expect("text").to_owned()
     }
 
-    /// All pods of the Deployment are there and ready, and have this configuration.
+    /// Marks all pods of the Deployment as ready with this configuration.
     pub(crate) fn pods_run(&self, text: &str) {
         let deployment = self.made("deployments");
         let replicas = deployment["spec"]["replicas"].as_i64().unwrap_or(1);
@@ -121,13 +121,13 @@ impl ProxyRig {
         });
     }
 
-    /// The sidecar at this address has this configuration in force.
+    /// Makes the sidecar at this address report this configuration.
     pub(crate) fn says(&self, address: &str, text: &str) {
         let effective = EffectiveConfig { hash: hash::of(text), error: None, needs_restart: Vec::new() };
         self.effective.lock().insert(address.to_owned(), effective);
     }
 
-    /// Nothing is written, whatever happens next.
+    /// Asserts that further reconciliation writes nothing.
     pub(crate) async fn assert_no_writes(&self) {
         let (writes, events) = (self.rig.api.writes().len(), self.rig.api.events().len());
         self.reconcile().await;

@@ -1,4 +1,4 @@
-//! Brokers, an API server, and what the operator does between them when it is told to.
+//! Brokers, a fake API server, and an operator that tests drive step by step.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +81,7 @@ impl TestBroker {
         self.broker.core().catalog().group(name).map(|group| group.config.clone())
     }
 
-    /// The counts of the requests that create or change topics and groups: they rise also if nothing changes.
+    /// Returns the counts of create and update requests for topics and groups, including no-ops.
     pub(crate) fn changes(&self) -> Vec<String> {
         let mut text = String::new();
         let registry = self.broker.metrics().registry();
@@ -94,7 +94,7 @@ impl TestBroker {
         text.lines().filter(counts).map(str::to_owned).collect()
     }
 
-    /// Somebody changes a topic behind the operator's back.
+    /// Changes a topic without the operator's knowledge.
     pub(crate) async fn set_queues(&self, name: &str, queues: i32) {
         let set = |old: Option<&TopicConfig>| {
             Ok(TopicConfig {
@@ -106,7 +106,7 @@ impl TestBroker {
         self.broker.core().put_topic(name, set).await.expect("set");
     }
 
-    /// Somebody changes an attribute of a topic behind the operator's back; None takes it away.
+    /// Changes a topic attribute without the operator's knowledge; `None` removes it.
     pub(crate) async fn set_attribute(&self, name: &str, key: &str, value: Option<&str>) {
         let set = |old: Option<&TopicConfig>| {
             let mut config = old.cloned().expect("it is there");
@@ -123,7 +123,8 @@ impl TestBroker {
         assert_eq!(self.send_with(topic, 0, "").await, response::SUCCESS);
     }
 
-    /// Sends a message with these flags and further properties (`NAME\u{1}value\u{2}`); answers the code of the answer.
+    /// Sends a message with these flags and extra properties (`NAME\u{1}value\u{2}`). Returns the
+    /// response code.
     pub(crate) async fn send_with(&self, topic: &str, sys_flag: i32, more: &str) -> i32 {
         let header = SendMessageRequestHeader {
             producer_group: "p".into(),
@@ -149,12 +150,12 @@ impl Drop for TestBroker {
     }
 }
 
-/// Somebody who answers every request with `code`.
+/// Starts a server that answers every request with `code`.
 pub(crate) async fn refuse_all(code: i32, remark: &'static str) -> String {
     answer_all(move |_asked| Command::response(code, remark)).await
 }
 
-/// Somebody who answers as the test says.
+/// Starts a server that answers with the given function.
 pub(crate) async fn answer_all(answer: impl Fn(&Command) -> Command + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
@@ -174,7 +175,7 @@ pub(crate) async fn answer_all(answer: impl Fn(&Command) -> Command + Send + 'st
     address
 }
 
-/// An address where nobody is.
+/// Returns an address with no listener.
 pub(crate) async fn unused_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     listener.local_addr().expect("an address").to_string()
@@ -188,7 +189,7 @@ pub(crate) struct Rig {
     pub(crate) pending_deletions: PendingDeletions,
     pub(crate) unwritten_users: UnwrittenUsers,
     pub(crate) rollouts: Rollouts,
-    /// The image of brokers whose resource names none.
+    /// The default broker image.
     pub(crate) broker_image: String,
     pub(crate) policies: Option<Arc<Policies>>,
 }
@@ -214,7 +215,7 @@ impl Rig {
         rig
     }
 
-    /// The Broker "main" has so many replicas.
+    /// Sets the replicas of the Broker "main".
     pub(crate) fn scale(&self, replicas: usize) {
         self.api.put(&broker("main", replicas));
     }
@@ -255,7 +256,7 @@ impl Rig {
         }
     }
 
-    /// The rest of Kubernetes, as far as pods go.
+    /// Returns the simulated cluster that runs the pods.
     pub(crate) fn cluster(&self) -> Cluster {
         Cluster { api: self.api.clone(), pod_faults: self.pod_faults.clone() }
     }
@@ -270,7 +271,7 @@ impl Rig {
         reconcile_broker(broker, Arc::new(self.context())).await
     }
 
-    /// Reconciliations of the Broker "main" and what the rest of Kubernetes does, until both do nothing any more.
+    /// Reconciles the Broker "main" and steps the cluster until both are idle.
     pub(crate) async fn settle(&self) -> Action {
         for _round in 0..20 {
             let writes = self.api.writes().len();
@@ -290,12 +291,12 @@ impl Rig {
         self.reconcile_this(self.api.typed::<K>(plural, name)).await
     }
 
-    /// One of a resource as it was read at some time.
+    /// Reconciles a possibly stale copy of a resource.
     pub(crate) async fn reconcile_this<K: BrokerResource>(&self, object: K) -> Result<Action, ApiError> {
         reconcile(Arc::new(object), Arc::new(self.kind())).await
     }
 
-    /// What reconciliations of a kind know.
+    /// Returns the context for reconciling kind `K`.
     fn kind<K: BrokerResource>(&self) -> KindContext<K> {
         let (known, mut writer) = reflector::store();
         let plural = K::plural(&());
@@ -306,7 +307,7 @@ impl Rig {
         KindContext { context: self.context(), known }
     }
 
-    /// Counts once what groups have before them.
+    /// Updates the group counts once.
     pub(crate) async fn count_groups(&self) {
         count_groups(&self.kind()).await;
     }
@@ -324,7 +325,8 @@ impl Rig {
             .expect("a status")
     }
 
-    /// Which condition holds, and why. Of a Proxy or Broker another one may hold beside `Ready`, and is the one that is told.
+    /// Returns the true condition and its reason. If another is true beside `Ready`, returns that
+    /// one.
     pub(crate) fn reported(&self, plural: &str, name: &str) -> (ConditionType, Reason, String) {
         let status = &self.api.get(plural, name).expect("it is there")["status"];
         let conditions: Vec<Condition> =
@@ -347,7 +349,7 @@ pub(crate) fn broker(name: &str, replicas: usize) -> Value {
             "spec": { "replicas": replicas } })
 }
 
-/// What a person writes; `spec` without the reference to the Broker "main".
+/// Builds a Topic from `spec`, adding the reference to the Broker "main".
 pub(crate) fn topic(name: &str, spec: Value) -> Value {
     resource("Topic", name, spec)
 }
@@ -363,7 +365,7 @@ fn resource(kind: &str, name: &str, mut spec: Value) -> Value {
     json!({ "apiVersion": "waybill.dev/v1alpha1", "kind": kind, "metadata": { "name": name }, "spec": spec })
 }
 
-/// What the operator does next when nothing happens.
+/// Returns the action that requeues after `seconds`.
 pub(crate) fn after(seconds: u64) -> Action {
     Action::requeue(Duration::from_secs(seconds))
 }

@@ -1,4 +1,5 @@
-//! Sidecars in other namespaces that ask for users: they have them there, if the Proxy says so, and as long as they are needed.
+//! Users are copied to other namespaces only if the Proxy allows it, and only while sidecars need
+//! them.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::fake_api::Fault;
 use crate::injection::{admitted, pod, review};
 use crate::proxy_rig::{PROXIES, ProxyRig};
 
-/// Of the ConfigMap and of the Secret.
+/// The name of both the ConfigMap and the Secret.
 const NAME: &str = "waybill-sidecar-edge.default";
 
 fn spec(namespaces: Value, share: bool) -> Value {
@@ -43,14 +44,14 @@ impl SharedUsersRig {
                          "spec": { "brokerRef": { "name": "main" }, "secretRef": { "name": format!("{name}-given") } } }));
     }
 
-    /// What the controller of the users does.
+    /// Reconciles the users file once.
     async fn write(&self) {
         let proxies = ProxyContext { context: self.rig.context(), scope: self.rig.scope.clone() };
         let proxy = Arc::new(self.rig.rig.api.typed(PROXIES, "edge"));
         reconcile_proxy_users(proxy, Arc::new(proxies)).await.expect("the API server is well");
     }
 
-    /// A pod of a namespace asks for a sidecar; the pod, and the warnings.
+    /// Requests a sidecar for a pod in `namespace`. Returns the pod and the warnings.
     async fn ask(&self, namespace: &str) -> (Value, Vec<String>) {
         let labels =
             json!({ "waybill.dev/inject": "edge", "waybill.dev/inject-namespace": "default" });
@@ -65,7 +66,7 @@ impl SharedUsersRig {
         self.rig.rig.api.get_in(namespace, plural, NAME)
     }
 
-    /// The access keys of the users that sidecars in "shop" know; none: there is no file.
+    /// Returns the access keys available in "shop", or `None` without a file.
     fn known(&self) -> Option<Vec<String>> {
         let secret = self.made("secrets", "shop").expect("it is there");
         let file: k8s_openapi::ByteString =
@@ -90,7 +91,7 @@ async fn users_are_there_before_the_pod_and_follow_those_of_the_proxy() {
     let text = map["data"]["sidecar.yaml"].as_str().expect("text");
     assert!(text.contains("usersFilePath: \"/etc/waybill/users.yaml\"\n"), "{text}");
     assert_eq!(shared.known().as_deref(), Some(&["alice".to_owned()][..]));
-    // It goes with the ConfigMap, which goes when no pod has needed it for a minute.
+    // The Secret is deleted with the ConfigMap, after a minute without use.
     let owners =
         shared.made("secrets", "shop").expect("it is there")["metadata"]["ownerReferences"].clone();
     assert_eq!(owners.as_array().map(Vec::len), Some(1));
@@ -127,7 +128,8 @@ async fn a_proxy_that_does_not_share_them_gives_them_to_nobody() {
     shared.ask("shop").await;
     assert!(shared.known().is_some());
 
-    // Withdrawn, from the namespace or from all: the keys go, and no pod gets a sidecar that could not ask.
+    // Withdrawing the users removes the keys, and no pod gets a sidecar that could not
+    // authenticate.
     for withdrawn in
         [spec(json!(["bank"]), true), spec(json!(["shop"]), false), spec(json!([]), true)]
     {

@@ -1,4 +1,4 @@
-//! TLS between brokers and those who ask them: what pods get, when sidecars follow, and how the operator itself speaks.
+//! TLS to brokers: pod settings, when sidecars switch, and the operator's own connections.
 
 use std::path::Path;
 
@@ -11,13 +11,13 @@ use waybill_ops::config::sidecar::Config as SidecarConfig;
 use crate::proxy_rig::ProxyRig;
 use crate::rig::{Rig, TOPICS, TestBroker, topic};
 
-/// A certificate for 127.0.0.1 that is its own authority: PEM, and its key.
+/// Returns a self-signed certificate for 127.0.0.1 and its key, as PEM.
 fn certificate() -> (String, String) {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
     (made.cert.pem(), made.signing_key.serialize_pem())
 }
 
-/// A broker that takes nothing but TLS, and its authority.
+/// Starts a TLS-only broker and returns it with its CA.
 async fn broker(dir: &Path) -> (TestBroker, String) {
     let (certificate, key) = certificate();
     let (certificate_path, key_path) = (dir.join("tls.crt"), dir.join("tls.key"));
@@ -42,7 +42,7 @@ fn put_secret(rig: &Rig, authority: Option<&str>) {
     );
 }
 
-/// What a person applies.
+/// Applies a spec, as a user would.
 fn put_broker(rig: &Rig, replicas: usize, tls: Value) {
     let mut resource = crate::rig::broker("main", replicas);
     if !tls.is_null() {
@@ -92,7 +92,7 @@ async fn brokers_have_the_certificate_and_are_said_to_speak_tls_once_all_do() {
         "{volumes:?}"
     );
 
-    // A mode restarts nobody, and what restarts brokers later makes nobody turn back to plain text.
+    // A mode change restarts no pods, and later restarts cause no fallback to plain text.
     let before = template();
     put_broker(&rig, 2, json!({ "secretName": "cert", "mode": "Enforcing" }));
     rig.settle().await;
@@ -176,7 +176,7 @@ async fn sidecars_follow_the_broker_and_get_its_authority_but_never_its_key() {
         "nobody is restarted, and no Secret is mounted"
     );
 
-    // A renewed authority arrives; one that is gone does not make anybody be believed.
+    // A renewed CA is distributed; a missing one does not turn verification off.
     let (renewed, _) = certificate();
     put_secret(rig, Some(&renewed));
     proxies.reconcile().await;
@@ -208,7 +208,7 @@ async fn what_follows_from_the_broker_cannot_be_said_beside() {
         assert_eq!(reason, "InvalidSpec");
         assert!(message.contains(key) && message.contains("spec.tls of the Broker"), "{message}");
     }
-    // Name servers elsewhere have no Broker that would tell.
+    // External name servers have no Broker to take the TLS setting from.
     proxies.put(json!({ "nameServers": ["names:9876"], "configuration": { "tlsEnable": true } }));
     proxies.reconcile().await;
     assert!(proxies.configuration().contains("tlsEnable: true"), "{}", proxies.configuration());

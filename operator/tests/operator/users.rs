@@ -84,7 +84,7 @@ impl Users {
         self.try_proxy(name).await.expect("the API server is well")
     }
 
-    /// Both, until nothing is left to do.
+    /// Runs both reconcilers until they are idle.
     async fn settle(&self) {
         for _round in 0..3 {
             for proxy in self.names(PROXIES) {
@@ -273,7 +273,7 @@ async fn an_access_key_belongs_to_the_older_user() {
     assert_eq!(users.file("edge").expect("a file")["users"][0]["superUser"], json!(true));
 }
 
-/// What tools that restore backups do to an object, and `--cascade=orphan`.
+/// Strips metadata, as restore tools and `--cascade=orphan` do.
 fn strip(users: &Users, secret: &str, labels: bool) {
     users.rig.api.edit(SECRETS, secret, |object| {
         object["metadata"].as_object_mut().expect("metadata").remove("ownerReferences");
@@ -372,7 +372,7 @@ async fn what_sidecars_would_not_take_does_not_reach_them() {
     let users = Users::new();
     users.put(&proxy("edge", true));
     users.put(&user("good", json!({})));
-    // As if the definition of the kind were an older one.
+    // An older CRD might have accepted this.
     users.put(&user("bad", json!({ "permissions": [{ "topic": "a*b", "actions": ["PUB"] }] })));
     users.settle().await;
     assert_eq!(users.reported("bad"), (ConditionType::Degraded, Reason::InvalidSpec));
@@ -444,7 +444,7 @@ async fn a_secret_that_the_operator_may_not_read_holds_up_no_other_user() {
     }
     assert_eq!(users.reported("later"), (ConditionType::Ready, Reason::Applied));
 
-    // Its key is that of the Secret that it names, and of nobody before it.
+    // The key comes from the Secret that the User names now, never from an earlier one.
     users.put(&user("shop", json!({ "secretRef": { "name": "another" } })));
     users.rig.api.delete(USERS, "later");
     users.put(&user("heir", json!({ "accessKey": "later", "secretRef": { "name": "mine" } })));
@@ -458,7 +458,7 @@ async fn a_user_without_a_secret_to_be_had_keeps_no_other_from_its_proxies() {
     users.put(&proxy("edge", true));
     users.put(&user("former", json!({})));
     users.settle().await;
-    // As if the definition of the kind were an older one: what is no name must not become part of a path.
+    // An older CRD might accept invalid names, which must not end up in a request path.
     for (name, secret) in
         [("blank", "a b"), ("query", "?limit=1"), ("path", "../secrets/edge-proxy-users")]
     {

@@ -1,4 +1,4 @@
-//! The webhook as the API server meets it: by HTTPS, with an authority that it was told.
+//! The webhook as the API server uses it: over HTTPS, with the published CA.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,7 +33,7 @@ pub(crate) fn webhook(source: Source) -> Webhook {
     }
 }
 
-/// As the chart makes it, with an entry of somebody else.
+/// Returns the chart's webhook configuration, plus an unrelated entry.
 pub(crate) fn configuration() -> Value {
     let entry = |name: &str, service: &str| json!({ "name": name, "sideEffects": "NoneOnDryRun", "clientConfig": { "service": { "namespace": "default", "name": service, "path": "/inject" } } });
     json!({
@@ -42,7 +42,7 @@ pub(crate) fn configuration() -> Value {
     })
 }
 
-/// One question, as the API server asks it.
+/// Sends one admission request, as the API server would.
 pub(crate) async fn ask(
     port: u16,
     bundle: &str,
@@ -52,7 +52,8 @@ pub(crate) async fn ask(
     ask_over(port, bundle, path, body, "close").await
 }
 
-/// The same; `connection` says what is to become of the connection. There is no answer before the server has closed it.
+/// Sends a request with the given `Connection` header. Returns only after the server closes the
+/// connection.
 async fn ask_over(
     port: u16,
     bundle: &str,
@@ -169,17 +170,17 @@ async fn the_api_server_gets_its_answers_by_https_from_an_authority_that_it_was_
             "{path} {body}"
         );
     }
-    // It is not for those who speak something else, and goes on.
+    // The server rejects other protocols and keeps running.
     let mut plain = TcpStream::connect(("127.0.0.1", server.port)).await.expect("a connection");
     plain.write_all(b"POST /inject HTTP/1.1\r\n\r\n").await.expect("sent");
     let _closed = plain.read_to_end(&mut Vec::new()).await;
     assert_eq!(ask(server.port, &bundle, "/other", "").await.expect("an answer").0, 404);
 
-    // All is well: nothing is written.
+    // A converged state causes no writes.
     let writes = rig.rig.api.writes().len();
     reconcile_certificates(&rig.context(), &kept).await.expect("certificates");
     assert_eq!(rig.rig.api.writes().len(), writes);
-    // What was lost comes back.
+    // A lost CA bundle is restored.
     rig.rig.api.put_whole(&configuration());
     reconcile_certificates(&rig.context(), &kept).await.expect("certificates");
     let entries = rig

@@ -1,4 +1,5 @@
-//! Certificates of the webhook over the years: at every moment one that whoever trusts the bundle of some minutes ago accepts.
+//! Over years of rotation, a bundle that is a few minutes old always accepts the current
+//! certificate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ fn names() -> Vec<String> {
     vec![NAME.to_owned()]
 }
 
-/// Whether whoever trusts `bundle` accepts `certificate` at this time.
+/// Returns whether a client that trusts `bundle` accepts `certificate` at this time.
 fn accepts(bundle: &str, certificate: &str, at_ms: i64) -> bool {
     let mut roots = RootCertStore::empty();
     for authority in CertificateDer::pem_slice_iter(bundle.as_bytes()) {

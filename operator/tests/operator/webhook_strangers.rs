@@ -1,4 +1,4 @@
-//! Whoever reaches the webhook's port beside the API server: it keeps answering, and keeps little of what they send.
+//! With untrusted clients on its port, the webhook keeps serving and buffers little of their data.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,7 +10,7 @@ use crate::injection::{plain, review};
 use crate::proxy_rig::ProxyRig;
 use crate::webhook::{Server, ask, configuration, webhook};
 
-/// A server that the API server trusts, and the authority.
+/// Starts a server that the API server trusts, and returns it with its CA.
 async fn serving(rig: &ProxyRig) -> (Server, String) {
     rig.rig.clock.set(SystemClock::new().now_ms());
     rig.put(json!({}));
@@ -42,7 +42,7 @@ async fn questions_that_no_pod_could_be_are_not_kept() {
     assert!(code == 400 && words.contains("too many parts"), "{code} {words}");
     let mut larger = review("default", &plain());
     larger["request"]["object"]["metadata"]["annotations"]["big"] = json!("x".repeat(4 << 20));
-    // Who sends more than is read may find the connection gone instead.
+    // A client that sends too much may see the connection close instead.
     assert!(asked(larger.to_string()).await.map_or(true, |(code, _)| code == 400));
     assert_eq!(asked(review("default", &plain()).to_string()).await.expect("an answer").0, 200);
     server.stop().await;

@@ -1,4 +1,4 @@
-//! The operator as it runs: watches and controllers.
+//! The whole operator, with its watches and controllers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,7 +98,7 @@ async fn a_resource_that_this_version_cannot_read_says_so_and_holds_up_no_other(
     operator.rig.api.until("it says so", says).await;
     let (_, reason, message) = operator.rig.reported(TOPICS, "newer");
     assert!(reason == Reason::InvalidSpec && message.contains("OF_TOMORROW"), "{message}");
-    // One that was read before is not deleted on the brokers because it cannot be read any more.
+    // A resource that becomes unparsable is not deleted from the brokers.
     operator
         .rig
         .api

@@ -1,8 +1,8 @@
-//! Patches: JSON merge, and server-side apply as far as one manager goes that never meets another one's fields.
+//! JSON merge patches, and server-side apply without conflicts between managers.
 
 use serde_json::{Map, Value};
 
-/// Takes away what the manager applied `before` and does not any more, and merges what it applies now.
+/// Removes the fields that the manager no longer applies, and merges the current ones.
 pub(super) fn apply(object: &mut Value, before: &Value, now: &Value) {
     withdraw(object, before, now);
     merge(object, now);

@@ -1,4 +1,4 @@
-//! Requests as kube sends them, and their answers.
+//! Handles the HTTP requests that kube sends.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -141,7 +141,7 @@ impl FakeApi {
         Some(fault.code)
     }
 
-    /// One line for each change, until the watches are to end.
+    /// Streams one line per change until the watches are closed.
     fn watch(&self, route: &Route) -> Answer {
         let from: u64 =
             route.query.get("resourceVersion").and_then(|text| text.parse().ok()).unwrap_or(0);

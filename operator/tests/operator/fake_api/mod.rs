@@ -1,5 +1,5 @@
-//! An API server in this process: it lists, watches, creates, patches (merge and server-side apply, with the status apart),
-//! deletes (with finalizers), and fails when it is told to. It knows no schemas.
+//! An in-process API server without schemas. It supports list, watch, create, merge patch,
+//! server-side apply, status subresources, deletion with finalizers, and injected failures.
 
 mod apply;
 mod http;
@@ -19,16 +19,16 @@ use self::store::{Key, State};
 #[derive(Clone)]
 pub(crate) struct FakeApi {
     state: Arc<Mutex<State>>,
-    /// Rises with every change, and when watches are to end.
+    /// Increases on every change, and when watches must close.
     changed: Arc<watch::Sender<u64>>,
     clock: Arc<ManualClock>,
 }
 
-/// A request that is to be answered with a failure.
+/// An injected request failure.
 #[derive(Clone, Debug)]
 pub(crate) struct Fault {
     pub(crate) method: &'static str,
-    /// What the path holds.
+    /// A substring of the path.
     pub(crate) path: &'static str,
     pub(crate) code: u16,
     pub(crate) times: usize,
@@ -48,7 +48,7 @@ impl FakeApi {
         Client::new(service, "default")
     }
 
-    /// What a person with `kubectl apply` does: the specification is another one, all else stays.
+    /// Replaces the spec and keeps everything else, like `kubectl apply`.
     pub(crate) fn put(&self, wanted: &Value) {
         let key = Key::of(wanted);
         self.change(|state, now| {
@@ -58,13 +58,13 @@ impl FakeApi {
         });
     }
 
-    /// Puts an object there as it is, in place of what was there.
+    /// Replaces the whole object.
     pub(crate) fn put_whole(&self, object: &Value) {
         let key = Key::of(object);
         self.change(|state, now| drop(state.put(key, object.clone(), now)));
     }
 
-    /// Changes an object in place, as somebody else.
+    /// Edits an object as an external client would.
     pub(crate) fn edit(&self, plural: &str, name: &str, edit: impl FnOnce(&mut Value)) {
         let key = Key::named(plural, "default", name);
         self.change(|state, now| {
@@ -91,12 +91,12 @@ impl FakeApi {
         self.state.lock().list(plural, None)
     }
 
-    /// Reads it as its type.
+    /// Returns the object as type `K`.
     pub(crate) fn typed<K: serde::de::DeserializeOwned>(&self, plural: &str, name: &str) -> K {
         serde_json::from_value(self.get(plural, name).expect("it is there")).expect("its type")
     }
 
-    /// The requests that changed something or were to, without events.
+    /// Returns all attempted writes, except events.
     pub(crate) fn writes(&self) -> Vec<String> {
         self.state
             .lock()
@@ -123,7 +123,7 @@ impl FakeApi {
         self.state.lock().faults.iter().map(|fault| fault.times).sum()
     }
 
-    /// Forgets what happened before, and ends all watches: they are told 410 when they come back.
+    /// Discards the history and closes all watches, which get 410 when they resume.
     pub(crate) fn lose_history(&self) {
         self.change(|state, _now| state.forget());
     }
@@ -134,7 +134,7 @@ impl FakeApi {
         self.until("a fault", |api| api.faults_left() < before).await;
     }
 
-    /// Waits until `done`, looking again at every change.
+    /// Waits until `done` is true, checking after every change.
     pub(crate) async fn until(&self, what: &str, done: impl Fn(&Self) -> bool) {
         let mut changes = self.changed.subscribe();
         let waiting = async {

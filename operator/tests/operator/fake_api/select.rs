@@ -1,14 +1,14 @@
-//! Selectors of lists and watches, as far as the operator uses them.
+//! The list and watch selectors that the operator uses.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// Which objects are meant.
+/// A label and field selector.
 #[derive(Clone, Default)]
 pub(super) struct Selector {
     labels: Vec<Requirement>,
-    /// Fields, what they are about, and whether they must be that or must not.
+    /// Field path, value, and whether the two must be equal or differ.
     fields: Vec<(String, String, bool)>,
 }
 
@@ -66,7 +66,7 @@ fn requirements(text: &str) -> Vec<Requirement> {
     all
 }
 
-/// What a query says: percent signs, and plus signs for blanks.
+/// Decodes percent escapes and plus signs in a query.
 fn decoded(text: &str) -> String {
     let mut bytes = Vec::new();
     let mut rest = text.bytes();

@@ -1,4 +1,4 @@
-//! What the server keeps: objects, their history, and what was asked of it.
+//! The server's state: objects, their history and the request log.
 
 use std::collections::BTreeMap;
 
@@ -47,13 +47,13 @@ pub(super) struct State {
     objects: BTreeMap<Key, Value>,
     pub(super) version: u64,
     pub(super) history: Vec<Change>,
-    /// Watches from before this version are told that it is gone.
+    /// Watches from before this version get 410 Gone.
     pub(super) forgotten: u64,
-    /// Rises when watches are to end.
+    /// Increases when watches must close.
     pub(super) epoch: u64,
     pub(super) writes: Vec<String>,
     pub(super) faults: Vec<Fault>,
-    /// What each manager applied last, by object and whether it was its status.
+    /// The last manifest applied, by object, manager and whether it was for the status.
     applied: BTreeMap<(Key, String, bool), Value>,
     created: u64,
 }
@@ -74,7 +74,7 @@ impl State {
         self.objects.iter().filter(|(key, _)| here(key)).map(|(_, object)| object.clone()).collect()
     }
 
-    /// Creates or replaces. What does not change anything is no change.
+    /// Creates or replaces an object. An identical object is not recorded as a change.
     pub(super) fn put(&mut self, key: Key, mut object: Value, now_ms: i64) -> Value {
         let before = self.objects.get(&key).cloned();
         let meta = match &before {
@@ -108,7 +108,7 @@ impl State {
         object
     }
 
-    /// Server-side apply of one manager; `status` says which half of the object it is about.
+    /// Runs a server-side apply; `status` selects the status subresource.
     pub(super) fn apply(
         &mut self,
         key: &Key,
@@ -151,7 +151,7 @@ impl State {
         Some(object)
     }
 
-    /// What is to be deleted goes when nobody holds it back.
+    /// Removes an object marked for deletion once it has no finalizers.
     fn finish_deletion(&mut self, key: &Key) {
         let Some(object) = self.objects.get(key) else { return };
         let meta = &object["metadata"];
