@@ -92,7 +92,7 @@ impl Watches<'_> {
             + Send
             + 'static,
     {
-        let apis: Vec<Api<K>> = self.proxies.scope.apis(&self.proxies.context.client);
+        let apis: Vec<Api<PartialObjectMeta<K>>> = self.proxies.scope.apis(&self.proxies.context.client);
         match apis.into_iter().nth(self.number) {
             Some(api) => {
                 let labels = watcher::Config::default().labels(&proxy_objects());
@@ -118,7 +118,7 @@ impl Watches<'_> {
             + Send
             + 'static,
     {
-        let apis: Vec<Api<K>> = self.proxies.scope.apis(&self.proxies.context.client);
+        let apis: Vec<Api<PartialObjectMeta<K>>> = self.proxies.scope.apis(&self.proxies.context.client);
         // A per-namespace controller knows only the Proxies in its own namespace.
         let home = match &self.proxies.scope {
             Scope::Cluster => None,

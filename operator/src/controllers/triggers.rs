@@ -8,14 +8,14 @@ use std::fmt::Debug;
 use futures::{Stream, StreamExt, future, stream};
 use kube::core::{DeserializeGuard, PartialObjectMeta};
 use kube::runtime::reflector::ObjectRef;
-use kube::runtime::{WatchStreamExt, metadata_watcher, watcher};
+use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Resource};
 use serde::de::DeserializeOwned;
 use tracing::warn;
 
 /// Watches the metadata of objects and yields the resources that they affect.
 pub(crate) fn by_metadata<K, O, I>(
-    api: Api<O>,
+    api: Api<PartialObjectMeta<O>>,
     config: watcher::Config,
     concerned: impl Fn(PartialObjectMeta<O>) -> I + Send + 'static,
 ) -> impl Stream<Item = ObjectRef<K>> + Send + 'static
@@ -24,7 +24,7 @@ where
     O: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
     I: IntoIterator<Item = ObjectRef<K>, IntoIter: Send> + 'static,
 {
-    event::<O, _>(metadata_watcher(api, config))
+    touched_objects::<O, _>(watcher(api, config))
         .flat_map(move |object| stream::iter(concerned(object)))
 }
 
@@ -39,7 +39,7 @@ where
     O: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
     I: IntoIterator<Item = ObjectRef<K>, IntoIter: Send> + 'static,
 {
-    event::<O, _>(watcher(api, watcher::Config::default()))
+    touched_objects::<O, _>(watcher(api, watcher::Config::default()))
         .filter_map(|object| future::ready(object.0.ok()))
         .flat_map(move |object| stream::iter(concerned(object)))
 }
