@@ -18,7 +18,7 @@ use tracing::{debug, info, warn};
 use waybill_ops::clock::Clock;
 
 use crate::api::FIELD_MANAGER;
-use crate::leadership_fence::{RenewalAttempt, LeadershipFence};
+use crate::leadership_fence::{LeadershipFence, RenewalAttempt};
 
 /// The name of the Lease.
 pub const LEASE: &str = "waybill-operator";

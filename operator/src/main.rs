@@ -20,13 +20,15 @@ use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 use waybill_net::listen::listen;
-use waybill_operator::admin::{self, UnresponsiveBrokers, Limits};
+use waybill_operator::admin::{self, Limits, UnresponsiveBrokers};
 use waybill_operator::api::ImagePullPolicy;
 use waybill_operator::leader_election::{Election, Timing};
 use waybill_operator::leadership_fence::LeadershipFence;
 use waybill_operator::manifests::{Images, Policies};
 use waybill_operator::metrics::Metrics;
-use waybill_operator::reconcile::{Context, PendingDeletions, Events, Intervals, Rollouts, UnwrittenUsers};
+use waybill_operator::reconcile::{
+    Context, Events, Intervals, PendingDeletions, Rollouts, UnwrittenUsers,
+};
 use waybill_operator::webhook::{self, Source, Webhook};
 use waybill_operator::{Scope, crds, names, run};
 use waybill_ops::admin::Admin;
@@ -243,7 +245,8 @@ async fn start(args: RunArgs) -> Result<(), String> {
     );
     let leading = {
         let stop = stop.clone();
-        let fence = if args.leader_election { election.fence() } else { LeadershipFence::default() };
+        let fence =
+            if args.leader_election { election.fence() } else { LeadershipFence::default() };
         let client = fence.guard(context.client.clone());
         let context = Context { events: Events::new(client.clone()), client, fence, ..context };
         async move {
@@ -251,7 +254,8 @@ async fn start(args: RunArgs) -> Result<(), String> {
                 context.metrics.set_leading();
                 let certificates = async {
                     if let Some(webhook) = webhook {
-                        webhook::run_certificate_renewal(context.clone(), webhook, stop.clone()).await;
+                        webhook::run_certificate_renewal(context.clone(), webhook, stop.clone())
+                            .await;
                     }
                 };
                 futures::future::join(run(scope, context.clone(), stop.clone()), certificates)

@@ -107,7 +107,8 @@ impl Default for Metrics {
 impl Metrics {
     /// Adds everything to `registry`.
     pub fn register(&self, registry: &mut Registry) {
-        let Self { leading, reconciliations, durations, requests, admissions, resources } = self.clone();
+        let Self { leading, reconciliations, durations, requests, admissions, resources } =
+            self.clone();
         registry.register(
             "waybill_operator_leading",
             "1 while this operator is the one that works",
@@ -119,7 +120,12 @@ impl Metrics {
             reconciliations,
         );
         let help = "Time that a reconciliation took";
-        registry.register_with_unit("waybill_operator_reconciliation", help, Unit::Seconds, durations);
+        registry.register_with_unit(
+            "waybill_operator_reconciliation",
+            help,
+            Unit::Seconds,
+            durations,
+        );
         registry.register(
             "waybill_operator_api_requests",
             "Requests to the API server, by method and code of the answer",
@@ -168,9 +174,13 @@ impl Metrics {
                 let result = work.await;
                 let outcome = if result.is_ok() { "done" } else { "failed" };
                 reconciliations
-                    .get_or_create(&ReconciliationLabels { controller: controller.clone(), outcome })
+                    .get_or_create(&ReconciliationLabels {
+                        controller: controller.clone(),
+                        outcome,
+                    })
                     .inc();
-                durations.get_or_create(&ControllerLabels { controller })
+                durations
+                    .get_or_create(&ControllerLabels { controller })
                     .observe(began.elapsed().as_secs_f64());
                 result
             }
@@ -186,7 +196,9 @@ impl Metrics {
         self.resources.lock().push(Box::new(move |numbers| {
             for object in known.state() {
                 let (state, reason) = state_of(&*object);
-                *numbers.entry(ResourceLabels { kind: K::kind(&()), state, reason }).or_default() += 1;
+                *numbers
+                    .entry(ResourceLabels { kind: K::kind(&()), state, reason })
+                    .or_default() += 1;
             }
         }));
     }

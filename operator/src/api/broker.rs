@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{Condition, ImagePullPolicy, PodOverrides, PodState, Resources, HasConditions};
+use super::{Condition, HasConditions, ImagePullPolicy, PodOverrides, PodState, Resources};
 
 /// Brokers that share their topics and groups, each a pod with its own volume.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, CustomResource, KubeSchema)]

@@ -18,7 +18,7 @@ pub use broker::{
     Backup, Broker, BrokerSpec, BrokerStatus, BrokerTls, Flush, Reclaim, Restore, Retention,
     Storage, TlsMode,
 };
-pub use condition::{Condition, ConditionStatus, ConditionType, Reason, HasConditions};
+pub use condition::{Condition, ConditionStatus, ConditionType, HasConditions, Reason};
 pub use consumer_group::{
     ConsumerGroup, ConsumerGroupSpec, GroupCounts, GroupDeletionPolicy, GroupStatus, Leases, Retry,
     RetryExponential,

@@ -7,7 +7,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{BrokerRef, Condition, ImagePullPolicy, PodOverrides, PodState, Resources, HasConditions};
+use super::{
+    BrokerRef, Condition, HasConditions, ImagePullPolicy, PodOverrides, PodState, Resources,
+};
 
 /// Sidecars shared by clients, and the template for sidecars injected into pods.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, CustomResource, KubeSchema)]

@@ -13,7 +13,7 @@ use super::resync::resync;
 use super::triggers::by_resource;
 use super::watch::{controller_of_many, log_watch_errors};
 use crate::api::Broker;
-use crate::reconcile::{Context, KindContext, BrokerResource, on_api_error, reconcile};
+use crate::reconcile::{BrokerResource, Context, KindContext, on_api_error, reconcile};
 use crate::scope::Scope;
 
 /// Reconciles the resources of kind `K` in `scope` until `stop`.
@@ -48,7 +48,10 @@ pub(super) async fn run_resource_controller<K: BrokerResource>(
             }))
             .graceful_shutdown_on(stop.clone().cancelled_owned());
         let reconcile = context.metrics.counted(K::kind(&()), reconcile::<K>);
-        future::join(log_watch_errors(controller.run(reconcile, on_api_error::<K>, kind)), background)
+        future::join(
+            log_watch_errors(controller.run(reconcile, on_api_error::<K>, kind)),
+            background,
+        )
     }))
     .await;
 }

@@ -39,12 +39,17 @@ fn owning_broker<K: Resource<DynamicType = ()>>(
 }
 
 /// Reconciles the Brokers in `scope` until `stop`.
-pub(super) async fn run_broker_controller(scope: &Scope, context: &Context, stop: &CancellationToken) {
+pub(super) async fn run_broker_controller(
+    scope: &Scope,
+    context: &Context,
+    stop: &CancellationToken,
+) {
     let mut sets = scope.apis::<PartialObjectMeta<StatefulSet>>(&context.client).into_iter();
     let mut configs = scope.apis::<PartialObjectMeta<ConfigMap>>(&context.client).into_iter();
     let mut services = scope.apis::<PartialObjectMeta<Service>>(&context.client).into_iter();
     let mut accounts = scope.apis::<PartialObjectMeta<ServiceAccount>>(&context.client).into_iter();
-    let mut budgets = scope.apis::<PartialObjectMeta<PodDisruptionBudget>>(&context.client).into_iter();
+    let mut budgets =
+        scope.apis::<PartialObjectMeta<PodDisruptionBudget>>(&context.client).into_iter();
     let mut policies = scope.apis::<PartialObjectMeta<NetworkPolicy>>(&context.client).into_iter();
     let controllers =
         scope.apis::<DeserializeGuard<Broker>>(&context.client).into_iter().map(|api| {
@@ -82,7 +87,10 @@ pub(super) async fn run_broker_controller(scope: &Scope, context: &Context, stop
     future::join_all(controllers).await;
 }
 
-fn watch_owned<K>(controller: Controller<Broker>, api: Option<Api<PartialObjectMeta<K>>>) -> Controller<Broker>
+fn watch_owned<K>(
+    controller: Controller<Broker>,
+    api: Option<Api<PartialObjectMeta<K>>>,
+) -> Controller<Broker>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
 {

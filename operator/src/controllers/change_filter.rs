@@ -33,8 +33,9 @@ impl<M: PartialEq, S: PartialEq> ChangeFilter<M, S> {
     ) -> bool {
         let mut seen = self.0.lock();
         let key = key(resource);
-        let concerns =
-            seen.get(&key).is_none_or(|(before, last_status)| *before != relevant || *last_status == status);
+        let concerns = seen
+            .get(&key)
+            .is_none_or(|(before, last_status)| *before != relevant || *last_status == status);
         seen.insert(key, (relevant, status));
         concerns
     }

@@ -32,7 +32,11 @@ use crate::scope::Scope;
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 
 /// Reconciles the Proxies in `scope` until `stop`.
-pub(crate) async fn run_proxy_controller(scope: &Scope, context: &Context, stop: &CancellationToken) {
+pub(crate) async fn run_proxy_controller(
+    scope: &Scope,
+    context: &Context,
+    stop: &CancellationToken,
+) {
     let proxies = Arc::new(ProxyContext { context: context.clone(), scope: scope.clone() });
     let apis = scope.apis::<DeserializeGuard<Proxy>>(&context.client).into_iter().enumerate();
     let controllers = apis.map(|(number, api)| {
@@ -92,7 +96,8 @@ impl Watches<'_> {
             + Send
             + 'static,
     {
-        let apis: Vec<Api<PartialObjectMeta<K>>> = self.proxies.scope.apis(&self.proxies.context.client);
+        let apis: Vec<Api<PartialObjectMeta<K>>> =
+            self.proxies.scope.apis(&self.proxies.context.client);
         match apis.into_iter().nth(self.number) {
             Some(api) => {
                 let labels = watcher::Config::default().labels(&proxy_objects());
@@ -118,7 +123,8 @@ impl Watches<'_> {
             + Send
             + 'static,
     {
-        let apis: Vec<Api<PartialObjectMeta<K>>> = self.proxies.scope.apis(&self.proxies.context.client);
+        let apis: Vec<Api<PartialObjectMeta<K>>> =
+            self.proxies.scope.apis(&self.proxies.context.client);
         // A per-namespace controller knows only the Proxies in its own namespace.
         let home = match &self.proxies.scope {
             Scope::Cluster => None,

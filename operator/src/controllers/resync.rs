@@ -43,8 +43,11 @@ where
             }
             let due = select(&known, |resource| bucket_of(&key(resource)) == bucket);
             soon = u32::saturating_sub(soon, 1);
-            let wait =
-                if soon == 0 { pause } else { INITIAL_SPACING * u32::try_from(due.len()).unwrap_or(BUCKETS) };
+            let wait = if soon == 0 {
+                pause
+            } else {
+                INITIAL_SPACING * u32::try_from(due.len()).unwrap_or(BUCKETS)
+            };
             Some((stream::iter(due), ((bucket + 1) % BUCKETS, soon, wait)))
         }
     })

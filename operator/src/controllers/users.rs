@@ -23,7 +23,11 @@ use crate::scope::Scope;
 ///
 /// Secrets are not watched, so the operator needs no permission to list them. A changed Secret is
 /// read at the next resync, or when its User changes.
-pub(crate) async fn run_user_controllers(scope: &Scope, context: &Context, stop: &CancellationToken) {
+pub(crate) async fn run_user_controllers(
+    scope: &Scope,
+    context: &Context,
+    stop: &CancellationToken,
+) {
     let all = Arc::new(ProxyContext { context: context.clone(), scope: scope.clone() });
     let users = scope.apis::<DeserializeGuard<User>>(&context.client).into_iter();
     let pairs = users.zip(scope.apis::<DeserializeGuard<Proxy>>(&context.client));
@@ -36,11 +40,8 @@ pub(crate) async fn run_user_controllers(scope: &Scope, context: &Context, stop:
         let filter = ChangeFilter::default();
         let user_controller = user_controller
             .reconcile_on(by_resource(proxies, move |proxy: Proxy| {
-                let concerns = filter.concerns_others(
-                    &proxy,
-                    proxy.metadata.generation,
-                    proxy.status.clone(),
-                );
+                let concerns =
+                    filter.concerns_others(&proxy, proxy.metadata.generation, proxy.status.clone());
                 if concerns { users_of(&known_users, &proxy) } else { Vec::new() }
             }))
             .graceful_shutdown_on(stop.clone().cancelled_owned());

@@ -60,8 +60,8 @@ where
     let (known, writer) = reflector::store();
     let listed = Arc::<Notify>::default();
     let notify = listed.clone();
-    let changed =
-        reflector(writer, watch_readable(api, known.clone(), context)).try_filter_map(move |event| {
+    let changed = reflector(writer, watch_readable(api, known.clone(), context)).try_filter_map(
+        move |event| {
             let changed = match event {
                 watcher::Event::Apply(object) => Some(object),
                 watcher::Event::InitDone => {
@@ -73,7 +73,8 @@ where
                 }
             };
             future::ready(Ok(changed))
-        });
+        },
+    );
     let controller = Controller::for_stream(changed, known);
     (controller.with_config(Config::default().concurrency(CONCURRENCY)), listed)
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::broker_keys::{self, SHUTDOWN_GRACE};
 use super::{
-    IP_FAMILIES, Images, InvalidSpec, BROKER_LABEL, Object, RESTART_CONFIGURATION, labels,
+    BROKER_LABEL, IP_FAMILIES, Images, InvalidSpec, Object, RESTART_CONFIGURATION, labels,
     labels_without_owner, metadata, object, pods,
 };
 use crate::api::{Broker, Flush, ImagePullPolicy, Reclaim, TlsMode};
@@ -114,7 +114,10 @@ pub fn broker(
 }
 
 /// Builds the configuration that all pods share. Per-pod settings go on the command line.
-fn configuration(broker: &Broker, observed: &ObservedBroker) -> Result<BTreeMap<String, Value>, InvalidSpec> {
+fn configuration(
+    broker: &Broker,
+    observed: &ObservedBroker,
+) -> Result<BTreeMap<String, Value>, InvalidSpec> {
     let spec = &broker.spec;
     for (key, value) in &spec.configuration {
         broker_keys::check(key, value)?;
@@ -271,7 +274,10 @@ fn stateful_set(
 fn claim(broker: &Broker, observed: &ObservedBroker) -> Result<Value, InvalidSpec> {
     let storage = &broker.spec.storage;
     if quantity::parse(&storage.size).is_none_or(|size| size <= 0) {
-        return Err(InvalidSpec::new("spec.storage.size", format!("is {:?}, no size", storage.size)));
+        return Err(InvalidSpec::new(
+            "spec.storage.size",
+            format!("is {:?}, no size", storage.size),
+        ));
     }
     // The template is immutable, so existing claims are expanded individually.
     let size = observed.volume_size.as_ref().unwrap_or(&storage.size);
@@ -285,7 +291,11 @@ fn claim(broker: &Broker, observed: &ObservedBroker) -> Result<Value, InvalidSpe
     Ok(claim)
 }
 
-fn container(broker: &Broker, images: &Images, observed: &ObservedBroker) -> Result<Value, InvalidSpec> {
+fn container(
+    broker: &Broker,
+    images: &Images,
+    observed: &ObservedBroker,
+) -> Result<Value, InvalidSpec> {
     let spec = &broker.spec;
     let image = spec.image.as_ref().unwrap_or(&images.broker);
     if image.is_empty() {

@@ -10,7 +10,7 @@ use super::proxy::{image, pull_policy};
 use super::proxy_configuration::configuration;
 use super::users::injected_users_secret;
 use super::{
-    Configuration, INSTANCE, Images, InvalidSpec, PROXY_LABEL, Object, Role, Sources,
+    Configuration, INSTANCE, Images, InvalidSpec, Object, PROXY_LABEL, Role, Sources,
     labels_without_owner, object, pods,
 };
 use crate::api::{Proxy, Resources};
@@ -99,8 +99,7 @@ pub fn sidecar(
     // The users are always mounted: authentication may be enabled later, a pod's volumes are
     // immutable, and a restarted sidecar would need the file. With authentication on, the pod waits
     // for the Secret.
-    let users =
-        json!({ "name": injected_users_secret(proxy, namespace), "optional": !proxy.requires_authentication() });
+    let users = json!({ "name": injected_users_secret(proxy, namespace), "optional": !proxy.requires_authentication() });
     let sources = json!([{ "configMap": { "name": name } }, { "secret": users }]);
     let volume =
         json!({ "name": SIDECAR, "projected": { "sources": sources, "defaultMode": 0o444 } });

@@ -28,8 +28,11 @@ pub(super) fn merge(ours: Value, specified: &Value) -> Value {
                 return Value::Array(ours);
             };
             let same = |one: &Value, other: &Value| one.get(key) == other.get(key);
-            let further: Vec<Value> =
-                specified.iter().filter(|item| !ours.iter().any(|it| same(it, item))).cloned().collect();
+            let further: Vec<Value> = specified
+                .iter()
+                .filter(|item| !ours.iter().any(|it| same(it, item)))
+                .cloned()
+                .collect();
             let joined =
                 ours.into_iter().map(|item| match specified.iter().find(|it| same(it, &item)) {
                     Some(specified) => merge(item, specified),

@@ -112,8 +112,9 @@ pub fn configuration(
     sources: &Sources,
 ) -> Result<Configuration, InvalidSpec> {
     let keys = collect_keys(proxy, role, sources)?;
-    let config: Config = serde_json::from_value(json!(keys))
-        .map_err(|error| InvalidSpec::new("spec.configuration", format!("cannot be read: {error}")))?;
+    let config: Config = serde_json::from_value(json!(keys)).map_err(|error| {
+        InvalidSpec::new("spec.configuration", format!("cannot be read: {error}"))
+    })?;
     config.validate().map_err(|invalid| {
         InvalidSpec::new(field(&invalid.key), format!("cannot be: {}", invalid.reason))
     })?;
@@ -149,7 +150,11 @@ impl Configuration {
 }
 
 /// Returns all keys that have a value.
-fn collect_keys(proxy: &Proxy, role: Role, sources: &Sources) -> Result<BTreeMap<String, Value>, InvalidSpec> {
+fn collect_keys(
+    proxy: &Proxy,
+    role: Role,
+    sources: &Sources,
+) -> Result<BTreeMap<String, Value>, InvalidSpec> {
     let spec = &proxy.spec;
     let mut keys: BTreeMap<String, Value> = BTreeMap::new();
     if spec.broker_ref.is_some() && spec.configuration.contains_key("tlsEnable") {

@@ -72,8 +72,10 @@ pub fn concerns(user: &User, proxy: &Proxy) -> bool {
 /// Returns a Proxy's Users, sorted by access key. Of Users with the same key, the oldest wins.
 #[must_use]
 pub fn of_proxy<'a>(users: &'a [User], proxy: &Proxy) -> Vec<&'a User> {
-    let mut found: Vec<&User> =
-        users.iter().filter(|user| concerns(user, proxy) && validation_error(user).is_none()).collect();
+    let mut found: Vec<&User> = users
+        .iter()
+        .filter(|user| concerns(user, proxy) && validation_error(user).is_none())
+        .collect();
     found.sort_by_key(|user| age(user));
     let mut taken = BTreeSet::new();
     found.retain(|user| taken.insert(user.access_key()));

@@ -44,7 +44,8 @@ async fn apply_plan(
     context: &Context,
 ) -> Result<Option<String>, kube::Error> {
     let api = api(broker, context);
-    let existing = api.list(&ListParams::default().labels(&selector(&broker.name_any()))).await?.items;
+    let existing =
+        api.list(&ListParams::default().labels(&selector(&broker.name_any()))).await?.items;
     let plan = plan(broker, backup, brokers, &existing, context.clock.now_ms());
     for snapshot in plan.make {
         let snapshot: DynamicObject =

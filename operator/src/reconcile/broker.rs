@@ -16,8 +16,8 @@ use super::pods::{self, ObservedPod};
 use super::rollouts::waits_for;
 use super::status::{self, Outcome};
 use super::{ApiError, Context, backups, list, policies, quotas, volume_claims, while_doing};
-use crate::api::{Broker, BrokerStatus, Proxy, Reason, HasConditions};
-use crate::manifests::{self, Policies, ObservedBroker};
+use crate::api::{Broker, BrokerStatus, HasConditions, Proxy, Reason};
+use crate::manifests::{self, ObservedBroker, Policies};
 use crate::names::{BROKER_ADMIN_PORT, broker_set, key};
 
 /// Reconciles a Broker's pods and updates its status.
@@ -50,21 +50,25 @@ pub async fn reconcile_broker(
         Err(Interruption::ApplyError(ApplyError::Refused(message))) => {
             BrokerOutcome::stopped(before, Reason::ObjectRefused, message)
         }
-        Err(Interruption::Invalid(message)) => BrokerOutcome::stopped(before, Reason::InvalidSpec, message),
+        Err(Interruption::Invalid(message)) => {
+            BrokerOutcome::stopped(before, Reason::InvalidSpec, message)
+        }
     };
     update_status(&broker, &context, &result).await?;
     let intervals = context.intervals;
     Ok(match result.outcome.reason {
         // No event signals that the wait is over, so poll.
-        Reason::PodsReady if result.waits || !result.grown => Action::requeue(intervals.progress_poll * 5),
+        Reason::PodsReady if result.waits || !result.grown => {
+            Action::requeue(intervals.progress_poll * 5)
+        }
         Reason::PodsReady => intervals.resync(&key(&*broker)),
         Reason::DrainingBroker => Action::requeue(intervals.progress_poll),
         Reason::RollingOut | Reason::PodsNotReady | Reason::ConfigurationPending => {
             Action::requeue(status::poll_interval(broker.conditions(), &context))
         }
-        Reason::RolloutStopped | Reason::ConfigurationRefused => {
-            Action::requeue(status::poll_interval(broker.conditions(), &context).max(intervals.progress_poll * 5))
-        }
+        Reason::RolloutStopped | Reason::ConfigurationRefused => Action::requeue(
+            status::poll_interval(broker.conditions(), &context).max(intervals.progress_poll * 5),
+        ),
         _degraded => Action::requeue(intervals.retry_max),
     })
 }
@@ -180,9 +184,14 @@ impl BrokerOutcome {
 }
 
 /// Validates the spec, builds and applies the objects, and drains surplus brokers.
-async fn converge(broker: &Broker, context: &Context, before: &StatefulSetState) -> Result<BrokerOutcome, Interruption> {
+async fn converge(
+    broker: &Broker,
+    context: &Context,
+    before: &StatefulSetState,
+) -> Result<BrokerOutcome, Interruption> {
     let namespace = broker.namespace().unwrap_or_default();
-    let observed = ObservedBroker { quotas: quotas(context, &namespace).await?, ..before.observed() };
+    let observed =
+        ObservedBroker { quotas: quotas(context, &namespace).await?, ..before.observed() };
     let build = |replicas| {
         manifests::broker(broker, &context.images, &observed, replicas)
             .map_err(|invalid| Interruption::Invalid(invalid.to_string()))
@@ -245,8 +254,13 @@ async fn reconcile_policy(broker: &Broker, context: &Context) -> Result<(), ApiE
     let namespace = broker.namespace().unwrap_or_default();
     let Some(wanted) = context.policies.as_ref().filter(|policies| policies.applies_to(&namespace))
     else {
-        return policies::reconcile(broker, context, &Policies::default().of_broker(broker, &[]), false)
-            .await;
+        return policies::reconcile(
+            broker,
+            context,
+            &Policies::default().of_broker(broker, &[]),
+            false,
+        )
+        .await;
     };
     let mut proxies: Vec<Proxy> = Vec::new();
     for api in context.scope.apis(&context.client) {
@@ -275,8 +289,9 @@ async fn delete_stuck_pod(
     {
         return Ok(());
     }
-    let stuck =
-        |seen: &&ObservedPod| !updated(seen) && !seen.ready() && !seen.is_terminating() && seen.failure().is_some();
+    let stuck = |seen: &&ObservedPod| {
+        !updated(seen) && !seen.ready() && !seen.is_terminating() && seen.failure().is_some()
+    };
     match pods.iter().filter(stuck).max_by_key(|seen| number_of(&seen.name())) {
         Some(seen) => objects::delete_pod(&context.client, namespace, &seen.pod).await,
         None => Ok(()),
@@ -322,7 +337,10 @@ fn outcome(
     } else if counts.current > desired {
         (Reason::RollingOut, format!("{} of {} pods go", counts.current - desired, counts.current))
     } else if !seen || updated < desired || counts.current < desired {
-        (Reason::RollingOut, format!("{updated} of {desired} pods are as they should be, {counted}"))
+        (
+            Reason::RollingOut,
+            format!("{updated} of {desired} pods are as they should be, {counted}"),
+        )
     } else if ready < desired {
         let unready = names_where(&|pod| !pod.ready());
         (Reason::PodsNotReady, format!("{counted}, not {}", unready.join(", ")))
@@ -351,7 +369,11 @@ fn speaks_tls(broker: &Broker, reason: Reason) -> bool {
     broker.spec.tls.is_some() && (before || all)
 }
 
-async fn update_status(broker: &Broker, context: &Context, result: &BrokerOutcome) -> Result<(), ApiError> {
+async fn update_status(
+    broker: &Broker,
+    context: &Context,
+    result: &BrokerOutcome,
+) -> Result<(), ApiError> {
     let before = broker.status.as_ref();
     let generation = broker.metadata.generation.unwrap_or(0);
     let old = broker.conditions();
@@ -363,7 +385,8 @@ async fn update_status(broker: &Broker, context: &Context, result: &BrokerOutcom
     let pods = match &result.pods {
         None => reported.to_vec(),
         Some(pods) => {
-            let mut pods: Vec<&ObservedPod> = pods.iter().filter(|pod| !pod.is_terminating()).collect();
+            let mut pods: Vec<&ObservedPod> =
+                pods.iter().filter(|pod| !pod.is_terminating()).collect();
             pods.sort_by_key(|pod| number_of(&pod.name()));
             let reported_for = |name: &str| reported.iter().find(|reported| reported.name == name);
             pods.iter()

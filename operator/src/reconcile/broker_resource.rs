@@ -17,7 +17,9 @@ use tracing::warn;
 use super::status::{self, Outcome};
 use super::{ApiError, Context, KindContext, broker_tls, finalizer};
 use crate::admin::{AdminError, ApplyOutcome, BrokerConnector, Connection, DeleteOutcome};
-use crate::api::{AppliedStatus, BrokerRef, ConditionStatus, DeletionPolicy, Reason, HasConditions};
+use crate::api::{
+    AppliedStatus, BrokerRef, ConditionStatus, DeletionPolicy, HasConditions, Reason,
+};
 use crate::names::key;
 
 /// Maximum brokers contacted at once for one resource.
@@ -77,7 +79,10 @@ pub trait BrokerResource:
         broker: &mut Connection,
     ) -> impl Future<Output = Result<DeleteOutcome, AdminError>> + Send;
     /// Runs the kind's background work until `stop`.
-    fn background(_kind: Arc<KindContext<Self>>, _stop: CancellationToken) -> impl Future<Output = ()> + Send {
+    fn background(
+        _kind: Arc<KindContext<Self>>,
+        _stop: CancellationToken,
+    ) -> impl Future<Output = ()> + Send {
         async {}
     }
 }
@@ -110,7 +115,11 @@ pub async fn reconcile<K: BrokerResource>(
 }
 
 /// Logs a failed API request and schedules a retry.
-pub fn on_api_error<K: BrokerResource>(object: Arc<K>, error: &ApiError, kind: Arc<KindContext<K>>) -> Action {
+pub fn on_api_error<K: BrokerResource>(
+    object: Arc<K>,
+    error: &ApiError,
+    kind: Arc<KindContext<K>>,
+) -> Action {
     warn!(kind = K::NOUN, resource = key(&*object), %error, "tried again");
     super::after_api_error(error, kind.context.intervals)
 }
@@ -132,7 +141,10 @@ impl ResourceOutcome {
 }
 
 /// Validates the spec, finds the brokers and applies the settings.
-async fn converge<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Result<ResourceOutcome, ApiError> {
+async fn converge<K: BrokerResource>(
+    object: &K,
+    kind: &KindContext<K>,
+) -> Result<ResourceOutcome, ApiError> {
     let settings = match object.settings() {
         Ok(settings) => settings,
         Err(reason) => return Ok(ResourceOutcome::blocked(Reason::InvalidSpec, reason)),
@@ -147,11 +159,14 @@ async fn converge<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Resul
         let message = format!("there is no Broker {} in this namespace", object.broker_ref().name);
         return Ok(ResourceOutcome::blocked(Reason::BrokerNotFound, message));
     };
-    let (settings, way) = (&settings, &brokers.way);
-    let apply = |address| async move { K::apply(settings, &mut way.open(address).await?).await };
+    let (settings, connector) = (&settings, &brokers.connector);
+    let apply =
+        |address| async move { K::apply(settings, &mut connector.open(address).await?).await };
     let unresponsive = &kind.context.unresponsive;
-    let mut results =
-        for_each_broker(&brokers.addresses, |address| unresponsive.ask(address, apply(address)).boxed()).await;
+    let mut results = for_each_broker(&brokers.addresses, |address| {
+        unresponsive.ask(address, apply(address)).boxed()
+    })
+    .await;
     let leaving = |address: &str| {
         brokers.addresses.iter().skip(brokers.staying).any(|leaving| leaving == address)
     };
@@ -173,7 +188,10 @@ pub(super) async fn for_each_broker<'a, T: Send>(
     stream::iter(results).buffered(BROKER_CONCURRENCY).collect().await
 }
 
-fn combine_results(what: &str, results: &[(&str, Result<ApplyOutcome, AdminError>)]) -> ResourceOutcome {
+fn combine_results(
+    what: &str,
+    results: &[(&str, Result<ApplyOutcome, AdminError>)],
+) -> ResourceOutcome {
     let (mut changes, mut refused, mut unreachable) = (Vec::new(), Vec::new(), Vec::new());
     for (address, result) in results {
         match result {
@@ -229,7 +247,9 @@ fn owner<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Option<String>
 /// Returns the name of a duplicate that is not being deleted.
 fn successor<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Option<String> {
     let mut others = duplicates(object, kind).into_iter();
-    others.find(|other| other.meta().deletion_timestamp.is_none()).map(|successor| successor.name_any())
+    others
+        .find(|other| other.meta().deletion_timestamp.is_none())
+        .map(|successor| successor.name_any())
 }
 
 /// The brokers of a Broker.
@@ -239,7 +259,7 @@ pub(super) struct BrokerTargets {
     /// and so still get updates.
     staying: usize,
     /// Opens connections to the brokers.
-    pub(super) way: BrokerConnector,
+    pub(super) connector: BrokerConnector,
 }
 
 /// Returns the resource's brokers, or `None` if the Broker does not exist.
@@ -254,11 +274,19 @@ pub(super) async fn brokers<K: BrokerResource>(
     let numbers = 0..broker.spec.replicas.max(existing);
     let addresses = numbers.map(|number| (context.address)(&broker, number)).collect();
     let staying = usize::try_from(broker.spec.replicas).unwrap_or(0);
-    Ok(Some(BrokerTargets { addresses, staying, way: broker_tls::way(&broker, context).await? }))
+    Ok(Some(BrokerTargets {
+        addresses,
+        staying,
+        connector: broker_tls::connector(&broker, context).await?,
+    }))
 }
 
 /// Writes the status if it changed, and publishes events.
-async fn update_status<K: BrokerResource>(object: &K, context: &Context, result: &ResourceOutcome) -> Result<(), ApiError> {
+async fn update_status<K: BrokerResource>(
+    object: &K,
+    context: &Context,
+    result: &ResourceOutcome,
+) -> Result<(), ApiError> {
     let generation = object.meta().generation.unwrap_or(0);
     let name = object.name_on_brokers();
     let before = object.status();
@@ -335,7 +363,8 @@ async fn delete<K: BrokerResource>(
         }
         Deletion::Failed(failures) => {
             let now = context.clock.now_ms();
-            let waited = context.pending_deletions.failed(&uid, now, context.intervals.deletion_timeout * 2);
+            let waited =
+                context.pending_deletions.failed(&uid, now, context.intervals.deletion_timeout * 2);
             if waited < context.intervals.deletion_timeout {
                 warn!(kind = K::NOUN, resource = key(object), "cannot be deleted yet: {failures}");
                 return Ok(context.intervals.retry(waited));
@@ -362,7 +391,10 @@ enum Deletion {
     Failed(String),
 }
 
-async fn deletion<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Result<Deletion, ApiError> {
+async fn deletion<K: BrokerResource>(
+    object: &K,
+    kind: &KindContext<K>,
+) -> Result<Deletion, ApiError> {
     let policy = object.deletion_policy();
     // Never delete a topic or group that another resource owns or that was never applied.
     if policy == DeletionPolicy::Retain
@@ -374,16 +406,19 @@ async fn deletion<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Resul
     if let Some(successor) = successor(object, kind) {
         return Ok(Deletion::Inherited(successor));
     }
-    let Some(BrokerTargets { addresses, way, .. }) =
+    let Some(BrokerTargets { addresses, connector, .. }) =
         brokers(object, &kind.context).await?.filter(|known| !known.addresses.is_empty())
     else {
         return Ok(Deletion::Nothing);
     };
-    let (way, unresponsive) = (&way, &kind.context.unresponsive);
+    let (connector, unresponsive) = (&connector, &kind.context.unresponsive);
     let name = &object.name_on_brokers();
     if policy == DeletionPolicy::DeleteIfEmpty {
-        let ask = |address| async move { K::is_empty(name, &mut way.open(address).await?).await };
-        let results = for_each_broker(&addresses, |address| unresponsive.ask(address, ask(address)).boxed()).await;
+        let ask =
+            |address| async move { K::is_empty(name, &mut connector.open(address).await?).await };
+        let results =
+            for_each_broker(&addresses, |address| unresponsive.ask(address, ask(address)).boxed())
+                .await;
         if let Some((address, _)) = results.iter().find(|(_, empty)| *empty == Ok(false)) {
             return Ok(Deletion::NotEmpty((*address).to_owned()));
         }
@@ -393,15 +428,19 @@ async fn deletion<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Resul
     }
     let (only_empty, fence) = (policy == DeletionPolicy::DeleteIfEmpty, &kind.context.fence);
     let delete = |address| async move {
-        let mut broker = way.open(address).await?;
+        let mut broker = connector.open(address).await?;
         if !fence.holds() {
             return Err(AdminError::Unreachable("another operator may lead now".to_owned()));
         }
         K::delete(name, only_empty, &mut broker).await
     };
-    let results = for_each_broker(&addresses, |address| unresponsive.ask(address, delete(address)).boxed()).await;
+    let results =
+        for_each_broker(&addresses, |address| unresponsive.ask(address, delete(address)).boxed())
+            .await;
     // A message arrived after the check.
-    if let Some((address, _)) = results.iter().find(|(_, gone)| *gone == Ok(DeleteOutcome::NotEmpty)) {
+    if let Some((address, _)) =
+        results.iter().find(|(_, gone)| *gone == Ok(DeleteOutcome::NotEmpty))
+    {
         return Ok(Deletion::NotEmpty((*address).to_owned()));
     }
     Ok(failures(&results).map_or(Deletion::Done, Deletion::Failed))

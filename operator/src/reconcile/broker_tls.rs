@@ -13,13 +13,16 @@ use crate::manifests::Authorities;
 const AUTHORITIES: &str = "ca.crt";
 
 /// Returns a connector for the brokers of `broker`.
-pub(super) async fn way(broker: &Broker, context: &Context) -> Result<BrokerConnector, ApiError> {
+pub(super) async fn connector(
+    broker: &Broker,
+    context: &Context,
+) -> Result<BrokerConnector, ApiError> {
     let tls = match authorities(broker, context).await? {
         None => Ok(None),
         Some(Authorities::Missing(reason)) => Err(reason),
-        Some(Authorities::Unverified) => connector(&Trust::AnyCertificate).map(Some),
+        Some(Authorities::Unverified) => tls_connector(&Trust::AnyCertificate).map(Some),
         Some(Authorities::Pem(text)) => {
-            connector(&Trust::Authorities(text.into_bytes())).map(Some)
+            tls_connector(&Trust::Authorities(text.into_bytes())).map(Some)
         }
     };
     Ok(BrokerConnector { limits: context.limits, tls })
@@ -54,13 +57,13 @@ pub(super) async fn authorities(
     };
     Ok(Some(match String::from_utf8(text.0.clone()) {
         Err(_binary) => unusable("it is no text".to_owned()),
-        Ok(text) => match connector(&Trust::Authorities(text.clone().into_bytes())) {
+        Ok(text) => match tls_connector(&Trust::Authorities(text.clone().into_bytes())) {
             Err(reason) => unusable(reason),
             Ok(_usable) => Authorities::Pem(text),
         },
     }))
 }
 
-fn connector(trust: &Trust) -> Result<Connector, String> {
+fn tls_connector(trust: &Trust) -> Result<Connector, String> {
     Connector::new(trust).map_err(|error| error.to_string())
 }

@@ -10,7 +10,7 @@ use waybill_protocol::remoting::{
 };
 
 use super::group_counts::run_group_counter;
-use super::{KindContext, BrokerResource};
+use super::{BrokerResource, KindContext};
 use crate::admin::{AdminError, ApplyOutcome, Connection, DeleteOutcome, GroupSettings, group};
 use crate::api::{
     AppliedStatus, BrokerRef, ConsumerGroup, DeletionPolicy, GroupDeletionPolicy, GroupStatus,

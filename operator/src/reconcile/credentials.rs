@@ -44,7 +44,10 @@ pub(super) enum MissingCredentials {
 ///
 /// # Errors
 /// See [`MissingCredentials`].
-pub(super) async fn credentials(user: &User, context: &Context) -> Result<Credentials, MissingCredentials> {
+pub(super) async fn credentials(
+    user: &User,
+    context: &Context,
+) -> Result<Credentials, MissingCredentials> {
     let namespace = user.namespace().unwrap_or_default();
     let api: Api<Secret> = Api::namespaced(context.client.clone(), &namespace);
     let name = user.secret_name();
@@ -60,13 +63,18 @@ pub(super) async fn credentials(user: &User, context: &Context) -> Result<Creden
         (Some(secret), None) if ownership(&secret, user) == Ownership::Current => secret,
         // Restore the owner, so that the Secret is deleted with the User.
         (Some(secret), None) if is_orphan(&secret, user) => {
-            adopt(&api, &secret, user.controller_owner_ref(&())).await.map_err(MissingCredentials::Unreadable)?
+            adopt(&api, &secret, user.controller_owner_ref(&()))
+                .await
+                .map_err(MissingCredentials::Unreadable)?
         }
         (Some(_other), None) => {
             let message = format!(
                 "the Secret {name} is there and belongs to somebody else: name it in spec.secretRef, or remove it"
             );
-            return Err(MissingCredentials::Invalid(Outcome { reason: Reason::ObjectConflict, message }));
+            return Err(MissingCredentials::Invalid(Outcome {
+                reason: Reason::ObjectConflict,
+                message,
+            }));
         }
         (None, Some(_given)) => return Err(missing(format!("there is no Secret {name}"))),
         (None, None) => match generate(user, &name) {
@@ -85,7 +93,9 @@ pub(super) async fn credentials(user: &User, context: &Context) -> Result<Creden
                         status.message
                     )));
                 }
-                Err(error) => return Err(MissingCredentials::Unreadable(while_doing("make a Secret")(error))),
+                Err(error) => {
+                    return Err(MissingCredentials::Unreadable(while_doing("make a Secret")(error)));
+                }
             },
             None => return Err(missing("the system gives no random numbers".to_owned())),
         },

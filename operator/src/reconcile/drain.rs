@@ -8,7 +8,7 @@ use tracing::{info, warn};
 use waybill_protocol::remoting::LeftBody;
 
 use super::{Context, broker_tls};
-use crate::admin::{AdminError, summary, drain_report};
+use crate::admin::{AdminError, drain_report, summary};
 use crate::api::Broker;
 use crate::names::{broker_name, key};
 
@@ -67,12 +67,15 @@ pub(super) async fn step(broker: &Broker, context: &Context, running: i32) -> Dr
 }
 
 fn scale_down(replicas: i32, wanted: i32, name: &str) -> DrainState {
-    DrainState { replicas, waits: (replicas > wanted).then(|| format!("{name} goes, others follow")) }
+    DrainState {
+        replicas,
+        waits: (replicas > wanted).then(|| format!("{name} goes, others follow")),
+    }
 }
 
 async fn ask(broker: &Broker, address: &str, context: &Context) -> Result<LeftBody, AdminError> {
-    let way = broker_tls::way(broker, context)
+    let connector = broker_tls::connector(broker, context)
         .await
         .map_err(|error| AdminError::Unreachable(error.to_string()))?;
-    drain_report(&mut way.open(address).await?).await
+    drain_report(&mut connector.open(address).await?).await
 }

@@ -105,9 +105,14 @@ impl Events {
         let api: Api<Event> = Api::namespaced(self.client.clone(), &namespace);
         let key = hash(&(&about.kind, &namespace, &about.name, &about.uid, kind, reason, &note));
         let before = self.recorded.lock().get(&key).copied();
-        if let Some(before) = before.filter(|before| now.as_second() - before.last_s < SERIES_WINDOW_S) {
-            let again =
-                RecordedEvent { last_s: now.as_second(), times: before.times.saturating_add(1), ..before };
+        if let Some(before) =
+            before.filter(|before| now.as_second() - before.last_s < SERIES_WINDOW_S)
+        {
+            let again = RecordedEvent {
+                last_s: now.as_second(),
+                times: before.times.saturating_add(1),
+                ..before
+            };
             let series =
                 json!({ "series": { "count": again.times, "lastObservedTime": MicroTime(now) } });
             match api
@@ -123,7 +128,8 @@ impl Events {
                 }
             }
         }
-        let recorded = RecordedEvent { first: now.as_nanosecond(), last_s: now.as_second(), times: 1 };
+        let recorded =
+            RecordedEvent { first: now.as_nanosecond(), last_s: now.as_second(), times: 1 };
         let event = Event {
             metadata: ObjectMeta {
                 name: Some(name(&about, recorded.first)),

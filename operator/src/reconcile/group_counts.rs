@@ -12,7 +12,7 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::broker_resource::{BrokerTargets, BrokerResource, brokers, for_each_broker};
+use super::broker_resource::{BrokerResource, BrokerTargets, brokers, for_each_broker};
 use super::{ApiError, Context, KindContext, status, while_doing};
 use crate::admin::counts;
 use crate::api::{ConditionStatus, ConsumerGroup, FIELD_MANAGER, GroupCounts, GroupStatus};
@@ -23,7 +23,10 @@ const CONCURRENCY: usize = 16;
 
 /// Updates the counts every [`super::Intervals::counting`] until `stop`. The first update comes
 /// sooner, because leadership may change often.
-pub(super) async fn run_group_counter(kind: Arc<KindContext<ConsumerGroup>>, stop: CancellationToken) {
+pub(super) async fn run_group_counter(
+    kind: Arc<KindContext<ConsumerGroup>>,
+    stop: CancellationToken,
+) {
     let every = kind.context.intervals.counting;
     let mut wait = every / 6;
     loop {
@@ -57,13 +60,16 @@ pub async fn count_groups(kind: &KindContext<ConsumerGroup>) {
 }
 
 /// Updates the groups of one Broker.
-async fn count_broker_groups(groups: &[Arc<ConsumerGroup>], context: &Context) -> Result<(), ApiError> {
+async fn count_broker_groups(
+    groups: &[Arc<ConsumerGroup>],
+    context: &Context,
+) -> Result<(), ApiError> {
     let Some(first) = groups.first() else { return Ok(()) };
-    let Some(BrokerTargets { addresses, way, .. }) = brokers(&**first, context).await? else {
+    let Some(BrokerTargets { addresses, connector, .. }) = brokers(&**first, context).await? else {
         return Ok(());
     };
-    let way = &way;
-    let ask = |address| async move { counts(&mut way.open(address).await?).await };
+    let connector = &connector;
+    let ask = |address| async move { counts(&mut connector.open(address).await?).await };
     let mut all: HashMap<String, GroupCounts> = HashMap::new();
     let ask = |address| context.unresponsive.ask(address, ask(address)).boxed();
     for (address, answer) in for_each_broker(&addresses, ask).await {

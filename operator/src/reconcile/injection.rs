@@ -74,8 +74,10 @@ pub(super) async fn reconcile(
     let before = proxy.status.as_ref().map_or(&[][..], |status| &status.injected.pods);
     let mut reported: Vec<PodState> =
         seen.iter().map(|seen| state(seen, before, &hash, generation)).collect();
-    let applied =
-        reported.iter().filter(|state| state.configuration.as_deref() == Some(hash.as_str())).count();
+    let applied = reported
+        .iter()
+        .filter(|state| state.configuration.as_deref() == Some(hash.as_str()))
+        .count();
     // A sidecar that is not running yet reads the latest configuration when it starts.
     let pending = seen
         .iter()
@@ -278,7 +280,8 @@ async fn sweep_one(context: &Context, config_map: &ConfigMap) -> Result<(), ApiE
     let namespace = config_map.namespace().unwrap_or_default();
     let pods: Api<PartialObjectMeta<Pod>> = Api::namespaced(context.client.clone(), &namespace);
     let running = "status.phase!=Succeeded,status.phase!=Failed";
-    let requesting_pods = ListParams::default().labels(&format!("{INJECT}={proxy}")).fields(running);
+    let requesting_pods =
+        ListParams::default().labels(&format!("{INJECT}={proxy}")).fields(running);
     let listed = pods.list(&requesting_pods).await.map_err(while_doing("list pods"))?;
     let used = listed.items.iter().any(|pod| refers_to(pod, home));
     let since = config_map.annotations().get(UNUSED_SINCE).and_then(|since| status::millis(since));

@@ -48,7 +48,7 @@ use kube::{Api, Client};
 use serde::de::DeserializeOwned;
 use waybill_ops::clock::Clock;
 
-use crate::admin::{UnresponsiveBrokers, EffectiveConfig, Limits};
+use crate::admin::{EffectiveConfig, Limits, UnresponsiveBrokers};
 use crate::api::Broker;
 use crate::leadership_fence::LeadershipFence;
 use crate::manifests::{Images, Policies};

@@ -26,8 +26,9 @@ impl PendingDeletions {
         let mut all = self.0.lock();
         let most = i64::try_from(forgotten.as_millis()).unwrap_or(i64::MAX);
         all.retain(|_, tries| now_ms.saturating_sub(tries.last_ms) <= most);
-        let tries =
-            all.entry(uid.to_owned()).or_insert(DeletionAttempts { first_ms: now_ms, last_ms: now_ms });
+        let tries = all
+            .entry(uid.to_owned())
+            .or_insert(DeletionAttempts { first_ms: now_ms, last_ms: now_ms });
         tries.last_ms = now_ms;
         Duration::from_millis(u64::try_from(now_ms.saturating_sub(tries.first_ms)).unwrap_or(0))
     }

@@ -77,7 +77,9 @@ impl ObservedPod {
         let finalizers =
             self.pod.metadata.finalizers.iter().flatten().cloned().collect::<Vec<_>>().join(", ");
         if !finalizers.is_empty() {
-            return Some(format!("should have ended by {due}, and its finalizers hold it: {finalizers}"));
+            return Some(format!(
+                "should have ended by {due}, and its finalizers hold it: {finalizers}"
+            ));
         }
         let node =
             self.pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or("its node");
@@ -172,7 +174,11 @@ fn container_failure(container: &ContainerStatus) -> Option<String> {
     let detail = match last {
         Some(last) => {
             let message = last.message.as_deref().unwrap_or_default().trim();
-            let from = message.char_indices().rev().nth(TERMINATION_MESSAGE_MAX - 1).map_or(0, |(at, _)| at);
+            let from = message
+                .char_indices()
+                .rev()
+                .nth(TERMINATION_MESSAGE_MAX - 1)
+                .map_or(0, |(at, _)| at);
             format!("it ended with {}: {}", last.exit_code, message.get(from..).unwrap_or_default())
         }
         None => waiting.message.clone().unwrap_or_default(),
@@ -258,7 +264,11 @@ fn admin_address(pod: &Pod, port: u16) -> Option<String> {
 ///
 /// # Errors
 /// An API request failed.
-pub(super) async fn trigger_sync(context: &Context, seen: &[ObservedPod], hash: &str) -> Result<(), ApiError> {
+pub(super) async fn trigger_sync(
+    context: &Context,
+    seen: &[ObservedPod],
+    hash: &str,
+) -> Result<(), ApiError> {
     let now = context.clock.now_ms();
     for seen in seen {
         let reported = |name: &str| seen.pod.annotations().get(name).map(String::as_str);

@@ -16,7 +16,7 @@ use super::pods::{self, ObservedPod};
 use super::proxy_sources::{ProxyContext, sources};
 use super::status::{self, Outcome};
 use super::{ApiError, Context, policies, quotas, while_doing};
-use crate::api::{InjectedStatus, PodState, Proxy, ProxyStatus, Reason, HasConditions};
+use crate::api::{HasConditions, InjectedStatus, PodState, Proxy, ProxyStatus, Reason};
 use crate::manifests::{self, Object, PROXY, Policies, ProxyObjects};
 use crate::names::{self, key};
 
@@ -31,7 +31,10 @@ const STATES_MAX: usize = 100;
 ///
 /// # Errors
 /// An API request failed.
-pub async fn reconcile_proxy(proxy: Arc<Proxy>, proxies: Arc<ProxyContext>) -> Result<Action, ApiError> {
+pub async fn reconcile_proxy(
+    proxy: Arc<Proxy>,
+    proxies: Arc<ProxyContext>,
+) -> Result<Action, ApiError> {
     if proxy.metadata.deletion_timestamp.is_some() {
         // Kubernetes garbage-collects the owned objects. Sidecar ConfigMaps are swept once their
         // pods are gone.
@@ -44,8 +47,12 @@ pub async fn reconcile_proxy(proxy: Arc<Proxy>, proxies: Arc<ProxyContext>) -> R
     let result = match converge(&proxy, &proxies).await {
         Ok(result) => result,
         Err(ApplyError::Api(error)) => return Err(error),
-        Err(ApplyError::Conflict(message)) => ProxyOutcome::blocked(&proxy, Reason::ObjectConflict, message),
-        Err(ApplyError::Refused(message)) => ProxyOutcome::blocked(&proxy, Reason::ObjectRefused, message),
+        Err(ApplyError::Conflict(message)) => {
+            ProxyOutcome::blocked(&proxy, Reason::ObjectConflict, message)
+        }
+        Err(ApplyError::Refused(message)) => {
+            ProxyOutcome::blocked(&proxy, Reason::ObjectRefused, message)
+        }
     };
     update_status(&proxy, context, &result).await?;
     let injected = result.injected.as_ref().map(|injected| injected.reason);
@@ -55,14 +62,17 @@ pub async fn reconcile_proxy(proxy: Arc<Proxy>, proxies: Arc<ProxyContext>) -> R
             Action::requeue(status::poll_interval(proxy.conditions(), context))
         }
         // Another controller finds out whether the users file can be written.
-        Reason::PodsReady if proxy.requires_authentication() => Action::requeue(context.intervals.retry_max),
+        Reason::PodsReady if proxy.requires_authentication() => {
+            Action::requeue(context.intervals.retry_max)
+        }
         Reason::PodsReady => context.intervals.resync(&key(&*proxy)),
         // Only polling shows the progress.
         Reason::RollingOut | Reason::PodsNotReady | Reason::ConfigurationPending => {
             Action::requeue(status::poll_interval(proxy.conditions(), context))
         }
         Reason::RolloutStopped | Reason::ConfigurationRefused => Action::requeue(
-            status::poll_interval(proxy.conditions(), context).max(context.intervals.progress_poll * 5),
+            status::poll_interval(proxy.conditions(), context)
+                .max(context.intervals.progress_poll * 5),
         ),
         _degraded => Action::requeue(context.intervals.retry_max),
     })
@@ -104,7 +114,9 @@ async fn converge(proxy: &Proxy, proxies: &ProxyContext) -> Result<ProxyOutcome,
     let quotas = quotas(context, &proxy.namespace().unwrap_or_default()).await?;
     let wanted = match manifests::proxy(proxy, &sources, &context.images, &quotas) {
         Ok(wanted) => wanted,
-        Err(invalid) => return Ok(ProxyOutcome::blocked(proxy, Reason::InvalidSpec, invalid.to_string())),
+        Err(invalid) => {
+            return Ok(ProxyOutcome::blocked(proxy, Reason::InvalidSpec, invalid.to_string()));
+        }
     };
     let deployment = apply(proxy, &wanted, context).await?;
     let concerns =
@@ -148,7 +160,11 @@ async fn converge(proxy: &Proxy, proxies: &ProxyContext) -> Result<ProxyOutcome,
 }
 
 /// Applies all objects and returns the live Deployment.
-async fn apply(proxy: &Proxy, wanted: &ProxyObjects, context: &Context) -> Result<Value, ApplyError> {
+async fn apply(
+    proxy: &Proxy,
+    wanted: &ProxyObjects,
+    context: &Context,
+) -> Result<Value, ApplyError> {
     if proxy.spec.autoscaling.is_some()
         && let Some(deployment) = wanted.objects.last()
     {
@@ -239,15 +255,21 @@ impl DeploymentState {
 
 /// Picks the most important state to report. `injected` is the number of pods with a sidecar.
 fn outcome(counts: &DeploymentState, seen: &[ObservedPod], hash: &str, injected: i32) -> Outcome {
-    let DeploymentState { wanted, current, ready, updated, seen: known, stopped, refused: unapplied } =
-        counts.clone();
+    let DeploymentState {
+        wanted,
+        current,
+        ready,
+        updated,
+        seen: known,
+        stopped,
+        refused: unapplied,
+    } = counts.clone();
     let of_pods = |of: &dyn Fn(&ObservedPod) -> Option<String>| -> Vec<String> {
         seen.iter().filter_map(|pod| Some(format!("{}: {}", pod.name(), of(pod)?))).collect()
     };
     let mut failures = of_pods(&ObservedPod::failure);
     failures.extend(unapplied.map(|detail| with_advice(&detail)));
-    let why =
-        if failures.is_empty() { String::new() } else { format!("; {}", summary(&failures)) };
+    let why = if failures.is_empty() { String::new() } else { format!("; {}", summary(&failures)) };
     let refused = of_pods(&|pod| pod.refusal().map(str::to_owned));
     let behind = seen.iter().filter(|pod| pod.configuration.is_some() && pod.hash() != Some(hash));
     let pending: Vec<String> = behind.map(ObservedPod::name).collect();
@@ -287,7 +309,8 @@ fn injection_outcome(injected: &InjectionReport) -> Option<Outcome> {
         (Reason::ConfigurationRefused, summary(&injected.refused))
     } else if let Some((reason, _)) = injected.unapplied.first() {
         // Otherwise the pods in these namespaces would be reported as pending forever.
-        let detail: Vec<String> = injected.unapplied.iter().map(|(_, detail)| detail.clone()).collect();
+        let detail: Vec<String> =
+            injected.unapplied.iter().map(|(_, detail)| detail.clone()).collect();
         (
             *reason,
             format!(
@@ -321,7 +344,11 @@ fn summary(all: &[String]) -> String {
 }
 
 /// Writes the status if it changed, and publishes events.
-async fn update_status(proxy: &Proxy, context: &Context, result: &ProxyOutcome) -> Result<(), ApiError> {
+async fn update_status(
+    proxy: &Proxy,
+    context: &Context,
+    result: &ProxyOutcome,
+) -> Result<(), ApiError> {
     let (old, generation) = (proxy.conditions(), proxy.metadata.generation.unwrap_or(0));
     let now = ProxyStatus {
         observed_generation: generation,

@@ -72,7 +72,8 @@ pub async fn reconcile_proxy_users(
         match ownership(found, &*proxy) {
             Ownership::Current => {}
             whose
-                if whose == Ownership::Former || (whose == Ownership::Orphan && is_managed(found)) =>
+                if whose == Ownership::Former
+                    || (whose == Ownership::Orphan && is_managed(found)) =>
             {
                 live = Some(adopt(&secrets, found, proxy.controller_owner_ref(&())).await?);
             }
@@ -99,7 +100,8 @@ pub async fn reconcile_proxy_users(
             }
             Err(error) => return Err(while_doing("write the users of a Proxy")(error)),
         };
-        trigger_sync(&proxy, context, &namespace, &written.resource_version().unwrap_or_default()).await;
+        trigger_sync(&proxy, context, &namespace, &written.resource_version().unwrap_or_default())
+            .await;
     }
     context.unwritten_users.set(&proxy, None);
     let (changed, done) = shared_users::distribute(&proxy, &file, &proxies).await;
@@ -109,7 +111,9 @@ pub async fn reconcile_proxy_users(
     done?;
     match unread {
         // A person must grant the permission, so retry slowly.
-        Some(error) if error.forbidden().is_some() => Ok(Action::requeue(context.intervals.retry_max)),
+        Some(error) if error.forbidden().is_some() => {
+            Ok(Action::requeue(context.intervals.retry_max))
+        }
         Some(error) => Err(error),
         None => Ok(context.intervals.resync(&key(&*proxy))),
     }
@@ -146,7 +150,11 @@ async fn trigger_sync(proxy: &Proxy, context: &Context, namespace: &str, version
 }
 
 /// Logs a failed API request and schedules a retry.
-pub fn on_proxy_users_error(proxy: Arc<Proxy>, error: &ApiError, proxies: Arc<ProxyContext>) -> Action {
+pub fn on_proxy_users_error(
+    proxy: Arc<Proxy>,
+    error: &ApiError,
+    proxies: Arc<ProxyContext>,
+) -> Action {
     warn!(kind = "users of a Proxy", resource = key(&*proxy), %error, "tried again");
     after_api_error(error, proxies.context.intervals)
 }

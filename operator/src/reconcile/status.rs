@@ -43,11 +43,14 @@ pub(super) fn conditions_with(
 ) -> Vec<Condition> {
     let now = time(now_ms);
     let condition = |kind: ConditionType| {
-        let secondary =
-            secondary.filter(|secondary| secondary.reason.holds(kind) && !outcome.reason.holds(kind));
+        let secondary = secondary
+            .filter(|secondary| secondary.reason.holds(kind) && !outcome.reason.holds(kind));
         let reported = secondary.unwrap_or(outcome);
-        let status =
-            if reported.reason.holds(kind) { ConditionStatus::True } else { ConditionStatus::False };
+        let status = if reported.reason.holds(kind) {
+            ConditionStatus::True
+        } else {
+            ConditionStatus::False
+        };
         let since = before.iter().find(|old| old.kind == kind && old.status == status);
         Condition {
             kind,

@@ -13,7 +13,7 @@ use super::credentials::{MissingCredentials, credentials};
 use super::status::{self, Outcome};
 use super::users_file::file_of;
 use super::{ApiError, Context, KindContext, after_api_error, list, while_doing};
-use crate::api::{Proxy, Reason, HasConditions, User, UserStatus};
+use crate::api::{HasConditions, Proxy, Reason, User, UserStatus};
 use crate::manifests::users::{self, KeyedUser};
 use crate::names::key;
 
@@ -35,7 +35,10 @@ impl UserOutcome {
 ///
 /// # Errors
 /// An API request failed.
-pub async fn reconcile_user(user: Arc<User>, kind: Arc<KindContext<User>>) -> Result<Action, ApiError> {
+pub async fn reconcile_user(
+    user: Arc<User>,
+    kind: Arc<KindContext<User>>,
+) -> Result<Action, ApiError> {
     let context = &kind.context;
     if user.meta().deletion_timestamp.is_some() {
         // The users files are rewritten without the User, and its Secret is garbage-collected.
@@ -63,7 +66,9 @@ async fn observe(user: &User, kind: &KindContext<User>) -> Result<UserOutcome, A
     }
     let credentials = match credentials(user, context).await {
         Ok(credentials) => credentials,
-        Err(MissingCredentials::Invalid(outcome)) => return Ok(UserOutcome { outcome, known: Some((0, 0)) }),
+        Err(MissingCredentials::Invalid(outcome)) => {
+            return Ok(UserOutcome { outcome, known: Some((0, 0)) });
+        }
         Err(MissingCredentials::Unreadable(error)) => match error.forbidden() {
             Some(why) => {
                 let message = format!("the Secret {} cannot be read: {why}", user.secret_name());
@@ -86,7 +91,8 @@ async fn observe(user: &User, kind: &KindContext<User>) -> Result<UserOutcome, A
             "no Proxy that it is for asks for users (spec.accessControl.authentication)".to_owned();
         return Ok(UserOutcome::unapplied(Reason::ProxyNotFound, message));
     }
-    if let Some(older) = authenticating.iter().find_map(|proxy| find_older_user(user, proxy, kind)) {
+    if let Some(older) = authenticating.iter().find_map(|proxy| find_older_user(user, proxy, kind))
+    {
         let message = format!("User {older} has the access key {} there", user.access_key());
         return Ok(UserOutcome::unapplied(Reason::NameConflict, message));
     }
@@ -126,7 +132,11 @@ fn find_older_user(user: &User, proxy: &Proxy, kind: &KindContext<User>) -> Opti
     kind.known.state().iter().find(|other| takes(other)).map(|other| other.name_any())
 }
 
-async fn update_status(user: &User, context: &Context, result: &UserOutcome) -> Result<(), ApiError> {
+async fn update_status(
+    user: &User,
+    context: &Context,
+    result: &UserOutcome,
+) -> Result<(), ApiError> {
     let generation = user.meta().generation.unwrap_or(0);
     let before = user.status.as_ref();
     let old = user.conditions();

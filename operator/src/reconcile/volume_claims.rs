@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::objects::ApplyError;
 use super::{Context, while_doing};
 use crate::api::{Broker, FIELD_MANAGER};
-use crate::manifests::{self, INSTANCE, BROKER_LABEL};
+use crate::manifests::{self, BROKER_LABEL, INSTANCE};
 use crate::names::LAST_APPLIED;
 use crate::names::broker_set;
 use crate::quantity;

@@ -43,7 +43,11 @@ const DEFAULTS: [Defaults; 3] = [
 /// Returns the sidecar's resources in `pod`: the Proxy's values, completed with defaults.
 ///
 /// `ranged` names the resources that a LimitRange covers. The API server fills those in.
-pub(super) fn resources(specified: &Resources, pod: &Value, ranged: &BTreeSet<String>) -> Resources {
+pub(super) fn resources(
+    specified: &Resources,
+    pod: &Value,
+    ranged: &BTreeSet<String>,
+) -> Resources {
     let mut all = specified.clone();
     // With pod-level resources, container values are optional and must not exceed them.
     if pod["spec"]["resources"].is_object() {
@@ -54,7 +58,8 @@ pub(super) fn resources(specified: &Resources, pod: &Value, ranged: &BTreeSet<St
         .filter(|resource| resource.always)
         .all(|resource| is_fixed(pod, resource.name));
     for Defaults { name, request, always, limit: (least, most) } in DEFAULTS {
-        let is_specified = specified.requests.contains_key(name) || specified.limits.contains_key(name);
+        let is_specified =
+            specified.requests.contains_key(name) || specified.limits.contains_key(name);
         if is_specified || ranged.contains(name) {
             continue;
         }

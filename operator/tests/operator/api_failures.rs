@@ -19,7 +19,11 @@ async fn whatever_request_fails_the_next_try_does_it() {
             let failed = rig.reconcile::<Topic>(TOPICS, "orders").await;
             assert!(failed.is_err(), "{code} to {method} {path} went unnoticed");
             rig.topic("orders").await;
-            assert_eq!(rig.reported(TOPICS, "orders").1, Reason::Applied, "{code} to {method} {path}");
+            assert_eq!(
+                rig.reported(TOPICS, "orders").1,
+                Reason::Applied,
+                "{code} to {method} {path}"
+            );
             rig.api.delete(TOPICS, "orders");
             rig.topic("orders").await;
             assert!(rig.api.get(TOPICS, "orders").is_none() && broker.topic("orders").is_none());

@@ -323,13 +323,13 @@ fn what_cannot_be_is_refused_by_its_field() {
         ),
     ] {
         let resource = broker(json!({ field: value }));
-        let invalid =
-            manifests::broker(&resource, &images(), &ObservedBroker::default(), 1).expect_err("refused");
+        let invalid = manifests::broker(&resource, &images(), &ObservedBroker::default(), 1)
+            .expect_err("refused");
         assert_eq!(invalid.field, reported, "{invalid}");
     }
     let none = Images { broker: String::new(), ..images() };
-    let invalid =
-        manifests::broker(&broker(json!({})), &none, &ObservedBroker::default(), 1).expect_err("refused");
+    let invalid = manifests::broker(&broker(json!({})), &none, &ObservedBroker::default(), 1)
+        .expect_err("refused");
     assert_eq!(invalid.field, "spec.image");
 }
 
@@ -347,7 +347,8 @@ fn operator_and_broker_agree_at_the_ends_of_ranges() {
             for value in values.as_array().expect("a list") {
                 let file = json!({ key: value });
                 let resource = broker(json!({ "configuration": file }));
-                let objects = manifests::broker(&resource, &images(), &ObservedBroker::default(), 1);
+                let objects =
+                    manifests::broker(&resource, &images(), &ObservedBroker::default(), 1);
                 assert_eq!(objects.is_ok(), valid, "operator: {key} {value}");
                 let config = serde_json::from_value::<BrokerConfig>(file);
                 let accepted = config.is_ok_and(|config| config.validate().is_ok());

@@ -357,7 +357,10 @@ async fn a_new_version_replaces_the_pods_of_one_broker_after_the_other() {
     ready(&rig);
     other(&rig).await;
     rig.settle().await;
-    assert_eq!((image(&rig, SET), reported(&rig).0), (json!("waybill-broker:3"), Reason::PodsReady));
+    assert_eq!(
+        (image(&rig, SET), reported(&rig).0),
+        (json!("waybill-broker:3"), Reason::PodsReady)
+    );
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use waybill_operator::reconcile::{KindContext, reconcile};
 use waybill_protocol::remoting::GroupRetryPolicyType;
 
 use crate::rig::{
-    GROUPS, Rig, START_MS, TOPICS, TestBroker, after, group, unused_address, refuse_all, topic,
+    GROUPS, Rig, START_MS, TOPICS, TestBroker, after, group, refuse_all, topic, unused_address,
 };
 
 const STATUS_OF_ORDERS: &str =
@@ -151,7 +151,10 @@ async fn a_topic_keeps_its_messages_as_long_as_it_says() {
         rig.topic("orders").await;
     };
     put(json!({ "messageType": "DELAY", "retention": { "hours": 12 } })).await;
-    assert_eq!((hours().as_deref(), rig.reported(TOPICS, "orders").1), (Some("12"), Reason::Applied));
+    assert_eq!(
+        (hours().as_deref(), rig.reported(TOPICS, "orders").1),
+        (Some("12"), Reason::Applied)
+    );
     assert_eq!(broker.topic("orders").expect("it is there").attributes["message.type"], "DELAY");
 
     for somebody in [Some("6"), Some("-1"), None] {
@@ -178,7 +181,10 @@ async fn a_topic_keeps_its_messages_as_long_as_it_says() {
     assert!(message.contains(said), "{message}");
     assert_eq!(hours().as_deref(), Some("-1"), "nothing was changed");
     put(json!({ "messageType": "DELAY", "retention": { "hours": 72 } })).await;
-    assert_eq!((hours().as_deref(), rig.reported(TOPICS, "orders").1), (Some("72"), Reason::Applied));
+    assert_eq!(
+        (hours().as_deref(), rig.reported(TOPICS, "orders").1),
+        (Some("72"), Reason::Applied)
+    );
 }
 
 #[tokio::test]

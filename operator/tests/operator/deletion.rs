@@ -10,7 +10,8 @@ use waybill_protocol::remoting::codes::{own_response, request, response};
 
 use crate::fake_api::{FakeApi, Fault};
 use crate::rig::{
-    GROUPS, Rig, START_MS, TOPICS, TestBroker, after, answer_all, group, unused_address, refuse_all, topic,
+    GROUPS, Rig, START_MS, TOPICS, TestBroker, after, answer_all, group, refuse_all, topic,
+    unused_address,
 };
 
 async fn applied(rig: &Rig, spec: Value) {

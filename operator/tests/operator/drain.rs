@@ -64,7 +64,7 @@ impl DrainRig {
     }
 
     /// Receives from the draining broker for group "g".
-    async fn receive(&self) -> Vec<HandleRef> {
+    async fn receive(&self) -> Vec<DeliveryRef> {
         let pop = Pop {
             group: "g".into(),
             topic: "t".into(),
@@ -79,13 +79,18 @@ impl DrainRig {
             attempt_id: None,
             subscribed_topics: None,
         };
-        let answer =
-            self.draining.broker.core().pop(&pop, &CancellationToken::new()).await.expect("messages");
-        let handle = |queue, offset| HandleRef { queue, offset, pop_time_ms: answer.pop_time_ms };
+        let answer = self
+            .draining
+            .broker
+            .core()
+            .pop(&pop, &CancellationToken::new())
+            .await
+            .expect("messages");
+        let handle = |queue, offset| DeliveryRef { queue, offset, pop_time_ms: answer.pop_time_ms };
         answer.messages.iter().map(|message| handle(message.queue, message.offset)).collect()
     }
 
-    async fn ack(&self, handles: &[HandleRef]) {
+    async fn ack(&self, handles: &[DeliveryRef]) {
         self.draining.broker.core().ack("g", "t", handles).await.expect("acknowledged");
     }
 }
@@ -109,7 +114,10 @@ async fn the_last_broker_goes_when_nobody_waits_for_anything_in_it() {
     let leased = two.receive().await;
     assert_eq!(leased.len(), 3);
     two.draining.send("t").await;
-    assert_eq!(two.draining.send_with("t", 0, "TIMER_DELAY_SEC\u{1}600\u{2}").await, response::SUCCESS);
+    assert_eq!(
+        two.draining.send_with("t", 0, "TIMER_DELAY_SEC\u{1}600\u{2}").await,
+        response::SUCCESS
+    );
     assert_eq!(
         two.draining.send_with("t", sys_flag::TRANSACTION_PREPARED, "TRAN_MSG\u{1}true\u{2}").await,
         response::SUCCESS

@@ -5,7 +5,7 @@ use tokio_util::sync::CancellationToken;
 use waybill_broker::core::Pop;
 use waybill_operator::api::{GroupCounts, GroupStatus};
 
-use crate::rig::{GROUPS, Rig, START_MS, TOPICS, TestBroker, group, unused_address, topic};
+use crate::rig::{GROUPS, Rig, START_MS, TOPICS, TestBroker, group, topic, unused_address};
 
 async fn with_two_brokers() -> (Rig, TestBroker, TestBroker) {
     let (one, two) =

@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use waybill_broker::{Broker, BrokerConfig, Peer};
 use waybill_operator::Scope;
-use waybill_operator::admin::{UnresponsiveBrokers, Limits};
+use waybill_operator::admin::{Limits, UnresponsiveBrokers};
 use waybill_operator::api::{
     AppliedStatus, Condition, ConditionType, ConsumerGroup, ImagePullPolicy, Reason, Topic,
 };
@@ -21,8 +21,8 @@ use waybill_operator::leadership_fence::LeadershipFence;
 use waybill_operator::manifests::{Images, Policies};
 use waybill_operator::metrics::Metrics;
 use waybill_operator::reconcile::{
-    ApiError, Context, PendingDeletions, Events, KindContext, BrokerResource, Intervals, Rollouts, UnwrittenUsers,
-    count_groups, reconcile, reconcile_broker,
+    ApiError, BrokerResource, Context, Events, Intervals, KindContext, PendingDeletions, Rollouts,
+    UnwrittenUsers, count_groups, reconcile, reconcile_broker,
 };
 use waybill_ops::clock::ManualClock;
 use waybill_protocol::remoting::codes::{request, response};
@@ -292,7 +292,10 @@ impl Rig {
     }
 
     /// Reconciles a possibly stale copy of a resource.
-    pub(crate) async fn reconcile_this<K: BrokerResource>(&self, object: K) -> Result<Action, ApiError> {
+    pub(crate) async fn reconcile_this<K: BrokerResource>(
+        &self,
+        object: K,
+    ) -> Result<Action, ApiError> {
         reconcile(Arc::new(object), Arc::new(self.kind())).await
     }
 

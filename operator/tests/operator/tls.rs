@@ -146,7 +146,11 @@ async fn the_operator_speaks_tls_with_brokers_and_believes_only_whom_the_authori
     assert!(broker.topic("orders").is_some());
     put_secret(&rig, None);
     broker.set_queues("orders", 3).await;
-    assert_eq!(reported().await.0, Reason::Applied, "without an authority every broker is believed");
+    assert_eq!(
+        reported().await.0,
+        Reason::Applied,
+        "without an authority every broker is believed"
+    );
 }
 
 #[tokio::test]

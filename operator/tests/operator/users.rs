@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 use waybill_operator::Scope;
 use waybill_operator::api::{ConditionStatus, ConditionType, Proxy, Reason, User, UserStatus};
 use waybill_operator::manifests::users::{USERS_FILE, users_secret};
-use waybill_operator::reconcile::{ApiError, KindContext, ProxyContext, reconcile_proxy_users, reconcile_user};
+use waybill_operator::reconcile::{
+    ApiError, KindContext, ProxyContext, reconcile_proxy_users, reconcile_user,
+};
 use waybill_ops::access;
 
 use crate::fake_api::Fault;
@@ -67,7 +69,8 @@ impl Users {
             ));
         }
         let user: User = self.rig.api.typed(USERS, name);
-        reconcile_user(Arc::new(user), Arc::new(KindContext { context: self.rig.context(), known })).await
+        reconcile_user(Arc::new(user), Arc::new(KindContext { context: self.rig.context(), known }))
+            .await
     }
 
     async fn user(&self, name: &str) -> Action {
