@@ -46,7 +46,7 @@ impl Default for Timing {
 
 /// Another operator took over, or may have, because the API server was unreachable for too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("another operator leads, or may lead, now")]
+#[error("leadership lost: another operator may be the leader")]
 pub struct LeadershipLost;
 
 /// One operator's part in the election.
@@ -115,7 +115,7 @@ impl Election {
             () = stop.cancelled() => return Ok(()),
             attempt = self.acquire(&mut seen) => attempt,
         };
-        info!(identity = self.identity, "leads");
+        info!(identity = self.identity, "became the leader");
         self.fence.record_renewal(&renewed);
         let mut work = std::pin::pin!(work(stop.child_token()));
         loop {
@@ -160,7 +160,7 @@ impl Election {
                         known = Some(holder);
                     }
                 }
-                Ok(Err(error)) => debug!(%error, "the lease could not be taken"),
+                Ok(Err(error)) => debug!(%error, "cannot acquire the leader lease, retrying"),
                 Err(_elapsed) => warn!("the API server does not answer"),
             }
             sleep(self.timing.poll).await;
@@ -234,9 +234,9 @@ impl Election {
             self.api.patch(LEASE, &params, &Patch::Merge(patch)).await.map(drop)
         };
         match timeout(self.timing.renew, release).await {
-            Ok(Ok(())) => info!("leads no more"),
-            Ok(Err(error)) => warn!(%error, "the lease could not be given up"),
-            Err(_elapsed) => warn!("the lease could not be given up in time"),
+            Ok(Ok(())) => info!("released the leader lease"),
+            Ok(Err(error)) => warn!(%error, "cannot release the leader lease"),
+            Err(_elapsed) => warn!("timed out releasing the leader lease"),
         }
     }
 }

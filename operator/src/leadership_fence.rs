@@ -88,7 +88,7 @@ impl LeadershipFence {
             async move {
                 if request.method() != Method::GET && !fence.holds() {
                     return Err(kube::Error::Service(
-                        "another operator leads, or may lead, now".into(),
+                        "leadership lost: another operator may be the leader".into(),
                     ));
                 }
                 client.send(request).await

@@ -123,7 +123,7 @@ enum PodUsers {
 }
 
 fn service(text: &str) -> Result<(String, String), String> {
-    let (namespace, name) = text.split_once('/').ok_or("it is NAMESPACE/NAME")?;
+    let (namespace, name) = text.split_once('/').ok_or("expected NAMESPACE/NAME")?;
     Ok((namespace.to_owned(), name.to_owned()))
 }
 
@@ -134,7 +134,7 @@ fn policies(text: &str) -> Result<Policies, String> {
 fn pull_policy(text: &str) -> Result<ImagePullPolicy, String> {
     let all = [ImagePullPolicy::Always, ImagePullPolicy::IfNotPresent, ImagePullPolicy::Never];
     let known = all.into_iter().find(|policy| policy.as_str() == text);
-    known.ok_or_else(|| "allowed are Always, IfNotPresent and Never".to_owned())
+    known.ok_or_else(|| "expected Always, IfNotPresent or Never".to_owned())
 }
 
 fn main() -> ExitCode {
@@ -171,7 +171,7 @@ async fn start(args: RunArgs) -> Result<(), String> {
     let metrics = Metrics::default();
     let client = to_api_server(&metrics)
         .await
-        .map_err(|error| format!("no way to the API server: {error}"))?;
+        .map_err(|error| format!("cannot create a client for the API server: {error}"))?;
     let mut asked_to_stop = Box::pin(signal::shutdown_requested());
     // The admin port stays ready for as long as the webhook serves: a Service with no other
     // endpoint still sends requests here.

@@ -111,12 +111,12 @@ impl Metrics {
             self.clone();
         registry.register(
             "waybill_operator_leading",
-            "1 while this operator is the one that works",
+            "1 while this operator is the leader",
             leading,
         );
         registry.register(
             "waybill_operator_reconciliations",
-            "Reconciliations, by whether the API server did its part",
+            "Reconciliations, by whether their API requests succeeded",
             reconciliations,
         );
         let help = "Time that a reconciliation took";
@@ -128,12 +128,12 @@ impl Metrics {
         );
         registry.register(
             "waybill_operator_api_requests",
-            "Requests to the API server, by method and code of the answer",
+            "Requests to the API server, by method and status code",
             requests,
         );
         registry.register(
             "waybill_operator_admissions",
-            "New pods that the API server asked about, by what became of them",
+            "Admission requests for new pods, by outcome",
             admissions,
         );
         registry.register_collector(Box::new(ResourceCollector(resources)));
@@ -248,7 +248,7 @@ impl Collector for ResourceCollector {
         for count in self.0.lock().iter() {
             count(&mut numbers);
         }
-        let help = "Resources that this operator looks after, by what they tell of themselves";
+        let help = "Resources that this operator manages, by their reported state";
         let mut family = encoder.encode_descriptor(
             "waybill_operator_resources",
             help,

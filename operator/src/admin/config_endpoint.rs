@@ -45,7 +45,7 @@ struct FileState {
 pub async fn configuration(address: &str) -> Result<EffectiveConfig, String> {
     let body = get(address, "/config").await?;
     let answer: ConfigResponse = serde_json::from_slice(&body)
-        .map_err(|error| format!("its configuration cannot be read: {error}"))?;
+        .map_err(|error| format!("cannot parse its configuration: {error}"))?;
     Ok(EffectiveConfig {
         hash: answer.file.hash,
         error: answer.file.error,
@@ -81,14 +81,14 @@ async fn request(address: &str, path: &str) -> std::io::Result<Vec<u8>> {
 
 fn body_of(answer: Vec<u8>) -> Result<Vec<u8>, String> {
     let Some(end) = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n") else {
-        return Err("its answer is no HTTP".to_owned());
+        return Err("the response is not HTTP".to_owned());
     };
     let (head, body) = answer.split_at(end);
     let line =
         String::from_utf8_lossy(head.split(|byte| *byte == b'\r').next().unwrap_or_default())
             .into_owned();
     if line.split(' ').nth(1) != Some("200") {
-        return Err(format!("it answers {line}"));
+        return Err(format!("unexpected response: {line}"));
     }
     Ok(body.get(4..).unwrap_or_default().to_vec())
 }

@@ -14,7 +14,7 @@ pub(crate) fn summary(report: &LeftBody) -> String {
         (report.unread, "unread"),
         (report.in_flight, "in flight"),
         (report.delayed, "delayed"),
-        (report.half, "of open transactions"),
+        (report.half, "in open transactions"),
         (report.dead_letters, "dead letters"),
     ];
     let parts: Vec<String> = counts

@@ -20,7 +20,7 @@ use super::{Condition, HasConditions, ImagePullPolicy, PodOverrides, PodState, R
     derive = "PartialEq",
     doc = "Brokers that share their topics and groups, each a pod with its own volume.",
     validation = Rule::new("self.metadata.name.matches('^[a-z]([a-z0-9-]{0,38}[a-z0-9])?$')")
-        .message("the name is 1 to 40 letters, digits and '-', and begins with a letter: names of hosts are made of it"),
+        .message("the name is 1 to 40 letters, digits and '-', and begins with a letter, because it is used in host names"),
     // Compares with the actual volumes, so a size that the storage class rejected can be reverted.
     validation = Rule::new("!has(oldSelf.status) || !has(oldSelf.status.volumeSize) || quantity(self.spec.storage.size).compareTo(quantity(oldSelf.status.volumeSize)) >= 0")
         .message("size cannot be made smaller than the volumes are").field_path(".spec.storage.size"),
@@ -37,7 +37,7 @@ use super::{Condition, HasConditions, ImagePullPolicy, PodOverrides, PodState, R
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!has(self.announcedHost) || self.replicas <= 1 || self.announcedHost.contains('{pod}')")
-    .message("announcedHost of several brokers has {pod} in it: each announces one of its own"))]
+    .message("announcedHost must contain {pod} if there are several brokers, so that each announces its own host"))]
 pub struct BrokerSpec {
     /// Number of brokers. On scale-down, the highest-numbered brokers stop accepting messages, and
     /// each is removed once it has drained.
@@ -80,7 +80,7 @@ pub struct BrokerSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253), regex(pattern = r"^([A-Za-z0-9.:-]|\{pod\})+$"))]
     #[x_kube(validation = Rule::new("!self.startsWith('127.') && !(self in ['0.0.0.0', '::', '::1', 'localhost'])")
-        .message("others cannot reach a broker there"))]
+        .message("other pods cannot reach a broker at this address"))]
     pub announced_host: Option<String>,
     /// TLS for the brokers' remoting port. If absent, brokers use plain text.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -17,9 +17,9 @@ use super::{AppliedStatus, BrokerRef, Condition, HasConditions};
     namespaced,
     status = "GroupStatus",
     derive = "PartialEq",
-    doc = "A consumer group, which every broker of the named Broker gets.",
+    doc = "A consumer group on every broker of the referenced Broker.",
     validation = Rule::new("has(self.spec.groupName) || self.metadata.name.matches('^[a-z0-9-]{1,120}$')")
-        .message("a name with dots or of more than 120 characters cannot be that of a group: give spec.groupName"),
+        .message("a name with dots or of more than 120 characters is not a valid group name: set spec.groupName"),
     printcolumn(name = "Group", type_ = "string", json_path = ".status.name"),
     printcolumn(name = "Broker", type_ = "string", json_path = ".spec.brokerRef.name"),
     printcolumn(name = "Orderly", type_ = "boolean", json_path = ".spec.orderly"),
@@ -35,10 +35,10 @@ use super::{AppliedStatus, BrokerRef, Condition, HasConditions};
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.groupName) == has(oldSelf.groupName) && (!has(self.groupName) || self.groupName == oldSelf.groupName)")
-    .message("groupName cannot be changed: make another ConsumerGroup"))]
+    .message("groupName cannot be changed: create another ConsumerGroup"))]
 pub struct ConsumerGroupSpec {
     /// The Broker that this resource is applied to. Cannot be changed.
-    #[x_kube(validation = Rule::new("self == oldSelf").message("brokerRef cannot be changed: make another ConsumerGroup"))]
+    #[x_kube(validation = Rule::new("self == oldSelf").message("brokerRef cannot be changed: create another ConsumerGroup"))]
     pub broker_ref: BrokerRef,
     /// The group's name on the brokers; if absent, the name of the resource. Letters, digits, `_`, `-`, `%` and `|`. Cannot be
     /// changed.
@@ -81,7 +81,7 @@ pub enum GroupDeletionPolicy {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!has(self.delaysMs) || !has(self.exponential)")
-    .message("there is delaysMs or exponential, not both"))]
+    .message("set delaysMs or exponential, not both"))]
 pub struct Retry {
     /// Number of attempts after the first. After the last attempt, the message is dead-lettered.
     #[serde(default = "max_times")]
@@ -99,7 +99,7 @@ pub struct Retry {
 /// Exponential backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("self.initialMs <= self.maxMs").message("initialMs is at most maxMs"))]
+#[x_kube(validation = Rule::new("self.initialMs <= self.maxMs").message("initialMs must be at most maxMs"))]
 pub struct RetryExponential {
     /// The first delay, in milliseconds.
     #[serde(default = "initial_ms")]

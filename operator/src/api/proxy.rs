@@ -23,9 +23,9 @@ use super::{
     namespaced,
     status = "ProxyStatus",
     derive = "PartialEq",
-    doc = "Sidecars that clients share, and the template of those that are injected into pods.",
+    doc = "Sidecars shared by clients, and the template for sidecars injected into pods.",
     validation = Rule::new("self.metadata.name.matches('^[a-z]([a-z0-9-]{0,38}[a-z0-9])?$')")
-        .message("the name is 1 to 40 letters, digits and '-', and begins with a letter: the name of a Service is made of it"),
+        .message("the name is 1 to 40 letters, digits and '-', and begins with a letter: it is used in a Service name"),
     scale(
         spec_replicas_path = ".spec.replicas",
         status_replicas_path = ".status.replicas",
@@ -41,7 +41,7 @@ use super::{
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.brokerRef) != has(self.nameServers)")
-    .message("there is brokerRef or nameServers, and not both"))]
+    .message("set either brokerRef or nameServers, and not both"))]
 pub struct ProxySpec {
     /// Number of proxies; 0 to use only injected sidecars. Ignored with `autoscaling`.
     #[serde(default = "replicas")]
@@ -185,7 +185,7 @@ pub enum ServiceType {
 /// Scales the proxies by CPU usage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("self.minReplicas <= self.maxReplicas").message("minReplicas is at most maxReplicas"))]
+#[x_kube(validation = Rule::new("self.minReplicas <= self.maxReplicas").message("minReplicas must be at most maxReplicas"))]
 pub struct Autoscaling {
     /// Minimum number of proxies.
     #[serde(default = "min_replicas")]
@@ -300,7 +300,7 @@ pub struct ProxyTls {
 /// The sidecar injected into pods whose `waybill.dev/inject` label names the Proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("self.port != self.adminPort").message("port and adminPort differ"))]
+#[x_kube(validation = Rule::new("self.port != self.adminPort").message("port and adminPort must differ"))]
 pub struct Injection {
     /// Whether sidecars are injected.
     #[serde(default = "yes")]

@@ -17,9 +17,9 @@ use super::{AppliedStatus, BrokerRef, Condition, DeletionPolicy, HasConditions};
     namespaced,
     status = "AppliedStatus",
     derive = "PartialEq",
-    doc = "A topic, which every broker of the named Broker gets.",
+    doc = "A topic on every broker of the referenced Broker.",
     validation = Rule::new("has(self.spec.topicName) || self.metadata.name.matches('^[a-z0-9-]{1,127}$')")
-        .message("a name with dots or of more than 127 characters cannot be that of a topic: give spec.topicName"),
+        .message("a name with dots or of more than 127 characters is not a valid topic name: set spec.topicName"),
     printcolumn(name = "Topic", type_ = "string", json_path = ".status.name"),
     printcolumn(name = "Broker", type_ = "string", json_path = ".spec.brokerRef.name"),
     printcolumn(name = "Type", type_ = "string", json_path = ".spec.messageType"),
@@ -31,12 +31,12 @@ use super::{AppliedStatus, BrokerRef, Condition, DeletionPolicy, HasConditions};
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.topicName) == has(oldSelf.topicName) && (!has(self.topicName) || self.topicName == oldSelf.topicName)")
-    .message("topicName cannot be changed: make another Topic"))]
+    .message("topicName cannot be changed: create another Topic"))]
 #[x_kube(validation = Rule::new("!has(self.writeQueues) || self.writeQueues <= self.queues")
-    .message("writeQueues is at most queues"))]
+    .message("writeQueues must be at most queues"))]
 pub struct TopicSpec {
     /// The Broker that this resource is applied to. Cannot be changed.
-    #[x_kube(validation = Rule::new("self == oldSelf").message("brokerRef cannot be changed: make another Topic"))]
+    #[x_kube(validation = Rule::new("self == oldSelf").message("brokerRef cannot be changed: create another Topic"))]
     pub broker_ref: BrokerRef,
     /// The topic's name on the brokers; if absent, the name of the resource. Letters, digits, `_`, `-`, `%` and `|`. Cannot be
     /// changed.

@@ -17,9 +17,9 @@ use super::{BrokerRef, Condition, HasConditions};
     namespaced,
     status = "UserStatus",
     derive = "PartialEq",
-    doc = "Who may send and consume through Proxies that ask for users, and what.",
+    doc = "A client identity and its permissions, for Proxies that require authentication.",
     validation = Rule::new("has(self.spec.accessKey) || size(self.metadata.name) <= 128")
-        .message("a name of more than 128 characters cannot be an access key: give spec.accessKey"),
+        .message("a name of more than 128 characters cannot be an access key: set spec.accessKey"),
     printcolumn(name = "Access Key", type_ = "string", json_path = ".status.accessKey"),
     printcolumn(name = "Secret", type_ = "string", json_path = ".status.secretName"),
     printcolumn(name = "Super", type_ = "boolean", json_path = ".spec.superUser"),
@@ -30,7 +30,7 @@ use super::{BrokerRef, Condition, HasConditions};
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.brokerRef) != has(self.proxyRef)")
-    .message("there is brokerRef or proxyRef, and not both"))]
+    .message("set either brokerRef or proxyRef, and not both"))]
 pub struct UserSpec {
     /// Adds the user to all Proxies that refer to this Broker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -81,7 +81,7 @@ pub struct SecretRef {
 /// A permission on a topic or a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("has(self.topic) != has(self.group)").message("there is topic or group, and not both"))]
+#[x_kube(validation = Rule::new("has(self.topic) != has(self.group)").message("set either topic or group, and not both"))]
 #[x_kube(validation = Rule::new("!has(self.topic) || (has(self.actions) && size(self.actions) > 0)")
     .message("a topic needs actions: PUB, SUB or both"))]
 #[x_kube(validation = Rule::new("!has(self.group) || !has(self.actions) || self.actions.all(action, action == 'SUB')")

@@ -30,7 +30,7 @@ pub async fn run(scope: Scope, context: Context, stop: CancellationToken) {
     let topics = run_resource_controller::<Topic>(&scope, &context, &stop);
     let groups = run_resource_controller::<ConsumerGroup>(&scope, &context, &stop);
     let users = run_user_controllers(&scope, &context, &stop);
-    info!(?scope, "operator runs");
+    info!(?scope, "operator started");
     let too_long = async {
         stop.cancelled().await;
         tokio::time::sleep(context.intervals.stopping).await;
@@ -38,6 +38,6 @@ pub async fn run(scope: Scope, context: Context, stop: CancellationToken) {
     tokio::select! {
         _ended = future::join5(brokers, proxies, topics, groups, users) => {}
         // A controller that never got its first list does not end by itself.
-        () = too_long => warn!("stopped before everything under way was done"),
+        () = too_long => warn!("stopped before all work in progress had finished"),
     }
 }

@@ -180,7 +180,7 @@ async fn run_sweeper(scope: &Scope, context: &Context, stop: &CancellationToken)
             () = tokio::time::sleep(SWEEP_EVERY) => {}
         }
         if let Err(error) = sweep(context, scope).await {
-            warn!(%error, "unneeded ConfigMaps could not be looked for, it is tried again");
+            warn!(%error, "cannot sweep unused ConfigMaps, retrying");
         }
     }
 }

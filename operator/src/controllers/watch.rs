@@ -148,7 +148,7 @@ pub(super) async fn log_watch_errors<T, E, Q>(
     results
         .for_each(|result| async move {
             if let Err(controller::Error::QueueError(error)) = result {
-                warn!(%error, "a watch failed, it is set up again");
+                warn!(%error, "a watch failed, retrying");
             }
         })
         .await;

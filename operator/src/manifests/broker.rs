@@ -187,7 +187,7 @@ fn check_combination(all: &BTreeMap<String, Value>) -> Result<(), InvalidSpec> {
         return Err(InvalidSpec::new("spec.configuration.maxMessageSize", reason));
     }
     if segment / 2 < 4 << 20 && number("maxMessageSize").is_none() {
-        let reason = format!("is {segment}: say a maxMessageSize of at most half of that, too");
+        let reason = format!("is {segment}: also set maxMessageSize to at most half of that");
         return Err(InvalidSpec::new("spec.configuration.mappedFileSizeCommitLog", reason));
     }
     if number("logBytesMax").is_some_and(|bytes| bytes != 0 && bytes < 4 * segment) {
@@ -276,7 +276,7 @@ fn claim(broker: &Broker, observed: &ObservedBroker) -> Result<Value, InvalidSpe
     if quantity::parse(&storage.size).is_none_or(|size| size <= 0) {
         return Err(InvalidSpec::new(
             "spec.storage.size",
-            format!("is {:?}, no size", storage.size),
+            format!("is {:?}, not a valid size", storage.size),
         ));
     }
     // The template is immutable, so existing claims are expanded individually.

@@ -14,21 +14,21 @@ fn reserved_hint(name: &str) -> Option<&'static str> {
     Some(match name {
         "brokerName" => "it is the name of the pod",
         "brokerClusterName" => "it is made of the namespace and the name of the Broker",
-        "brokerIP1" => "say it with spec.announcedHost",
+        "brokerIP1" => "use spec.announcedHost",
         "bindAddress" => "pods listen on all addresses",
         "listenPort" => "it is always 10911",
         "announcedPort" => "it is always 10911",
-        "tlsServerMode" => "say it with spec.tls.mode",
-        "tlsServerCertPath" => "say it with spec.tls.secretName",
-        "tlsServerKeyPath" => "say it with spec.tls.secretName",
+        "tlsServerMode" => "use spec.tls.mode",
+        "tlsServerCertPath" => "use spec.tls.secretName",
+        "tlsServerKeyPath" => "use spec.tls.secretName",
         "adminListen" => "it is always port 10915",
         "storePathRootDir" => "it is on the volume",
-        "flushDiskType" => "say it with spec.flush",
-        "fileReservedTime" => "say it with spec.retention.hours",
-        "diskMaxUsedSpaceRatio" => "say it with spec.retention.diskMaxPercent",
-        "logBytesMax" => "say it with spec.retention.logBytesMax",
-        "readOnlyBrokers" => "the operator names those that are to go",
-        "batchMaxEntries" => "say it with spec.batchMaxEntries",
+        "flushDiskType" => "use spec.flush",
+        "fileReservedTime" => "use spec.retention.hours",
+        "diskMaxUsedSpaceRatio" => "use spec.retention.diskMaxPercent",
+        "logBytesMax" => "use spec.retention.logBytesMax",
+        "readOnlyBrokers" => "the operator lists the draining brokers there",
+        "batchMaxEntries" => "use spec.batchMaxEntries",
         _ => return None,
     })
 }
@@ -46,7 +46,7 @@ pub(super) fn is_dynamic(name: &str) -> bool {
 pub(super) fn check(name: &str, value: &Value) -> Result<(), InvalidSpec> {
     let deserializes = || serde_json::from_value::<BrokerConfig>(json!({ name: value })).is_ok();
     let reason = match (find(name), reserved_hint(name)) {
-        (None, _) => "is no key of the broker; docs/configuration-broker.md lists all".to_owned(),
+        (None, _) => "is not a broker key; docs/configuration-broker.md lists all keys".to_owned(),
         (Some(_), Some(hint)) => format!("cannot be set here: {hint}"),
         (Some(key), None) if key.allowed.accepts(value) && deserializes() => return Ok(()),
         (Some(key), None) => format!("is {value}; use {}", key.expected()),

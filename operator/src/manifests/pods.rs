@@ -70,14 +70,14 @@ pub(crate) fn resources(field: &str, resources: &Resources) -> Result<Option<Val
     for (which, amounts) in [("requests", &resources.requests), ("limits", &resources.limits)] {
         for (name, amount) in amounts {
             let field = || format!("{field}.{which}.{name}");
-            let value = quantity::parse(amount)
-                .filter(|value| *value >= 0)
-                .ok_or_else(|| InvalidSpec::new(field(), format!("is {amount:?}, no amount")))?;
+            let value = quantity::parse(amount).filter(|value| *value >= 0).ok_or_else(|| {
+                InvalidSpec::new(field(), format!("is {amount:?}, not a valid quantity"))
+            })?;
             let least = resources.requests.get(name).and_then(|request| quantity::parse(request));
             if which == "limits" && least.is_some_and(|least| least > value) {
                 return Err(InvalidSpec::new(
                     field(),
-                    format!("is {amount}, less than what is requested"),
+                    format!("is {amount}, less than the request"),
                 ));
             }
         }

@@ -21,35 +21,29 @@ const TLS_WATCH_MS: i64 = 60_000;
 
 /// Keys that `spec.configuration` must not set, each with a hint.
 const RESERVED_KEYS: [(&str, &str); 23] = [
-    ("namesrvAddr", "it is said by spec.brokerRef or spec.nameServers"),
-    ("grpcServerHost", "the operator decides it"),
-    ("grpcServerPort", "the operator decides it; for injected sidecars it is spec.injection.port"),
-    ("adminServerHost", "the operator decides it"),
-    (
-        "adminServerPort",
-        "the operator decides it; for injected sidecars it is spec.injection.adminPort",
-    ),
-    ("tlsCertPath", "it is said by spec.tls"),
-    ("tlsKeyPath", "it is said by spec.tls"),
-    ("tlsClientTrustCertPath", "it is spec.tls of the Broker"),
-    ("authenticationEnabled", "it is spec.accessControl.authentication"),
-    ("authorizationEnabled", "it is spec.accessControl.authorization"),
-    ("usersFilePath", "the operator decides it"),
-    ("grpcShutdownTimeSeconds", "it is spec.shutdown.graceSeconds"),
-    ("shutdownNoticeSeconds", "it is spec.shutdown.noticeSeconds"),
-    ("shutdownPolicy", "it is spec.shutdown.policy and spec.injection.shutdownPolicy"),
-    ("enableProxyAutoRenew", "it is spec.renewal.enableProxyAutoRenew"),
-    (
-        "enableGrpcChannelReceiptHandleRenew",
-        "it is spec.renewal.enableGrpcChannelReceiptHandleRenew",
-    ),
-    ("defaultInvisibleTimeMills", "it is spec.renewal.defaultInvisibleTimeMills"),
-    ("renewAheadTimeMillis", "it is spec.renewal.renewAheadTimeMillis"),
-    ("renewMaxTimeMillis", "it is spec.renewal.renewMaxTimeMillis"),
-    ("maxRenewRetryTimes", "it is spec.renewal.maxRenewRetryTimes"),
-    ("enableBatchAck", "it is spec.batch.enableBatchAck"),
-    ("enableBatchChangeInvisibleTime", "it is spec.batch.enableBatchChangeInvisibleTime"),
-    ("batchChangeInvisibleTimeMaxNum", "it is spec.batch.maxEntries"),
+    ("namesrvAddr", "use spec.brokerRef or spec.nameServers"),
+    ("grpcServerHost", "the operator sets it"),
+    ("grpcServerPort", "the operator sets it; for injected sidecars use spec.injection.port"),
+    ("adminServerHost", "the operator sets it"),
+    ("adminServerPort", "the operator sets it; for injected sidecars use spec.injection.adminPort"),
+    ("tlsCertPath", "use spec.tls"),
+    ("tlsKeyPath", "use spec.tls"),
+    ("tlsClientTrustCertPath", "use spec.tls of the Broker"),
+    ("authenticationEnabled", "use spec.accessControl.authentication"),
+    ("authorizationEnabled", "use spec.accessControl.authorization"),
+    ("usersFilePath", "the operator sets it"),
+    ("grpcShutdownTimeSeconds", "use spec.shutdown.graceSeconds"),
+    ("shutdownNoticeSeconds", "use spec.shutdown.noticeSeconds"),
+    ("shutdownPolicy", "use spec.shutdown.policy and spec.injection.shutdownPolicy"),
+    ("enableProxyAutoRenew", "use spec.renewal.enableProxyAutoRenew"),
+    ("enableGrpcChannelReceiptHandleRenew", "use spec.renewal.enableGrpcChannelReceiptHandleRenew"),
+    ("defaultInvisibleTimeMills", "use spec.renewal.defaultInvisibleTimeMills"),
+    ("renewAheadTimeMillis", "use spec.renewal.renewAheadTimeMillis"),
+    ("renewMaxTimeMillis", "use spec.renewal.renewMaxTimeMillis"),
+    ("maxRenewRetryTimes", "use spec.renewal.maxRenewRetryTimes"),
+    ("enableBatchAck", "use spec.batch.enableBatchAck"),
+    ("enableBatchChangeInvisibleTime", "use spec.batch.enableBatchChangeInvisibleTime"),
+    ("batchChangeInvisibleTimeMaxNum", "use spec.batch.maxEntries"),
 ];
 
 /// The ConfigMap entry with the CAs of the brokers' certificates.
@@ -116,7 +110,7 @@ pub fn configuration(
         InvalidSpec::new("spec.configuration", format!("cannot be read: {error}"))
     })?;
     config.validate().map_err(|invalid| {
-        InvalidSpec::new(field(&invalid.key), format!("cannot be: {}", invalid.reason))
+        InvalidSpec::new(field(&invalid.key), format!("is invalid: {}", invalid.reason))
     })?;
     let lines: String = keys.iter().map(|(key, value)| format!("{key}: {value}\n")).collect();
     let whose = format!("{}/{}", proxy.namespace().unwrap_or_default(), proxy.name_any());
@@ -205,7 +199,7 @@ fn collect_keys(
     set("grpcShutdownTimeSeconds", json!(spec.shutdown.grace_seconds));
     if proxy.requires_authentication() {
         if !spec.injection.namespaces.is_empty() && !spec.injection.share_users {
-            let reason = "together with spec.accessControl.authentication it takes spec.injection.shareUsers: sidecars in other namespaces need the secret keys of the users there";
+            let reason = "together with spec.accessControl.authentication requires spec.injection.shareUsers: sidecars in other namespaces need the secret keys of the users there";
             return Err(InvalidSpec::new("spec.injection.namespaces", reason));
         }
         // Injected sidecars have the file beside their configuration.

@@ -29,12 +29,12 @@ pub(super) async fn reconcile(
         Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 404 | 422) => {
             Ok(Some(failed(&status.message)))
         }
-        Err(error) => Err(while_doing("back a Broker up")(error)),
+        Err(error) => Err(while_doing("back up a Broker")(error)),
     }
 }
 
 fn failed(why: &str) -> Outcome {
-    Outcome { reason: Reason::ObjectRefused, message: format!("no backup is made: {why}") }
+    Outcome { reason: Reason::ObjectRefused, message: format!("backup failed: {why}") }
 }
 
 async fn apply_plan(
@@ -106,7 +106,7 @@ pub(super) async fn restore(broker: &Broker, context: &Context) -> Result<(), Ap
             Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
                 return Err(ApplyError::Refused(status.message));
             }
-            Err(error) => return Err(while_doing("make a claim from a snapshot")(error).into()),
+            Err(error) => return Err(while_doing("create a claim from a snapshot")(error).into()),
         }
     }
     Ok(())

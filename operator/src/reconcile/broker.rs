@@ -75,7 +75,7 @@ pub async fn reconcile_broker(
 
 /// Logs a failed API request and schedules a retry.
 pub fn on_broker_error(broker: Arc<Broker>, error: &ApiError, context: Arc<Context>) -> Action {
-    warn!(resource = key(&*broker), %error, "tried again");
+    warn!(resource = key(&*broker), %error, "reconciliation failed, retrying");
     super::after_api_error(error, context.intervals)
 }
 
@@ -235,8 +235,7 @@ async fn converge(
     let done = waits.is_none() && outcome.reason == Reason::PodsReady;
     context.rollouts.record_progress(&key(broker), done, context.clock.now_ms());
     if let Some(other) = &waits {
-        outcome.message =
-            format!("{}; they are replaced when those of Broker {other} are", outcome.message);
+        outcome.message = format!("{}; their upgrade waits for Broker {other}", outcome.message);
     }
     Ok(BrokerOutcome {
         outcome,
@@ -335,12 +334,12 @@ fn outcome(
     } else if let Some(waits) = &drained.waits {
         (Reason::DrainingBroker, waits.clone())
     } else if counts.current > desired {
-        (Reason::RollingOut, format!("{} of {} pods go", counts.current - desired, counts.current))
-    } else if !seen || updated < desired || counts.current < desired {
         (
             Reason::RollingOut,
-            format!("{updated} of {desired} pods are as they should be, {counted}"),
+            format!("{} of {} pods are being removed", counts.current - desired, counts.current),
         )
+    } else if !seen || updated < desired || counts.current < desired {
+        (Reason::RollingOut, format!("{updated} of {desired} pods are up to date, {counted}"))
     } else if ready < desired {
         let unready = names_where(&|pod| !pod.ready());
         (Reason::PodsNotReady, format!("{counted}, not {}", unready.join(", ")))
@@ -351,7 +350,7 @@ fn outcome(
         } else {
             (
                 Reason::ConfigurationPending,
-                format!("not known to have the configuration yet: {}", behind.join(", ")),
+                format!("configuration not yet confirmed by: {}", behind.join(", ")),
             )
         }
     };

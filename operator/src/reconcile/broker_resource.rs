@@ -120,7 +120,7 @@ pub fn on_api_error<K: BrokerResource>(
     error: &ApiError,
     kind: Arc<KindContext<K>>,
 ) -> Action {
-    warn!(kind = K::NOUN, resource = key(&*object), %error, "tried again");
+    warn!(kind = K::NOUN, resource = key(&*object), %error, "reconciliation failed, retrying");
     super::after_api_error(error, kind.context.intervals)
 }
 
@@ -302,7 +302,7 @@ async fn update_status<K: BrokerResource>(
         before.observed_generation == generation && before.brokers == now.brokers
     }) && status::ready(old).is_some_and(|was| was.status == ConditionStatus::True);
     if settled && !result.changes.is_empty() {
-        let note = format!("{} {name} was put back: {}", K::NOUN, summary(&result.changes));
+        let note = format!("{} {name} was restored: {}", K::NOUN, summary(&result.changes));
         warn!(resource = key(object), "{note}");
         context.events.warning(object, "DriftCorrected", note).await;
     }
@@ -355,7 +355,7 @@ async fn delete<K: BrokerResource>(
         }
         Deletion::Inherited(successor) => {
             let note = format!(
-                "{} {name} stays on the brokers: {} {successor} stands for it",
+                "{} {name} stays on the brokers: {} {successor} also manages it",
                 K::NOUN,
                 K::kind(&())
             );

@@ -56,7 +56,7 @@ pub(super) async fn authorities(
         Authorities::Missing(format!("{AUTHORITIES} of the Secret {name}: {reason}"))
     };
     Ok(Some(match String::from_utf8(text.0.clone()) {
-        Err(_binary) => unusable("it is no text".to_owned()),
+        Err(_binary) => unusable("the value is not UTF-8 text".to_owned()),
         Ok(text) => match tls_connector(&Trust::Authorities(text.clone().into_bytes())) {
             Err(reason) => unusable(reason),
             Ok(_usable) => Authorities::Pem(text),

@@ -91,7 +91,7 @@ impl BrokerResource for ConsumerGroup {
 fn retry_policy(retry: &Retry) -> Result<GroupRetryPolicy, String> {
     match (&retry.delays_ms, &retry.exponential) {
         (Some(_), Some(_)) => {
-            Err("spec.retry has delaysMs and exponential, one of them is allowed".to_owned())
+            Err("spec.retry has both delaysMs and exponential; set only one".to_owned())
         }
         (Some(delays), None) => Ok(GroupRetryPolicy {
             customized_retry_policy: Some(CustomizedRetryPolicy { next: delays.clone() }),

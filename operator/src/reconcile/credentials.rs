@@ -69,7 +69,7 @@ pub(super) async fn credentials(
         }
         (Some(_other), None) => {
             let message = format!(
-                "the Secret {name} is there and belongs to somebody else: name it in spec.secretRef, or remove it"
+                "the Secret {name} already exists and has another owner: name it in spec.secretRef, or remove it"
             );
             return Err(MissingCredentials::Invalid(Outcome {
                 reason: Reason::ObjectConflict,
@@ -82,22 +82,24 @@ pub(super) async fn credentials(
                 Ok(made) => {
                     context
                         .events
-                        .normal(user, "CredentialsMade", format!("the Secret {name} is made"))
+                        .normal(user, "CredentialsMade", format!("created the Secret {name}"))
                         .await;
                     made
                 }
                 // A quota or an admission policy rejected the Secret.
                 Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
                     return Err(missing(format!(
-                        "the Secret {name} cannot be made: {}",
+                        "the Secret {name} cannot be created: {}",
                         status.message
                     )));
                 }
                 Err(error) => {
-                    return Err(MissingCredentials::Unreadable(while_doing("make a Secret")(error)));
+                    return Err(MissingCredentials::Unreadable(while_doing("create a Secret")(
+                        error,
+                    )));
                 }
             },
-            None => return Err(missing("the system gives no random numbers".to_owned())),
+            None => return Err(missing("the system's random number generator failed".to_owned())),
         },
     };
     read(&secret)

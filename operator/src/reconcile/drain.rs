@@ -34,10 +34,11 @@ pub(super) async fn step(broker: &Broker, context: &Context, running: i32) -> Dr
     let name = broker_name(&broker.name_any(), last);
     let stays = |why: String| DrainState {
         replicas: running,
-        waits: Some(format!("{name} is to go, and {why}")),
+        waits: Some(format!("{name} is draining and {why}")),
     };
     if broker.annotations().get(ABANDON).is_some_and(|abandoned| *abandoned == name) {
-        let note = format!("{name} goes as it is: the annotation {ABANDON} says so");
+        let note =
+            format!("{name} is removed without draining, as the annotation {ABANDON} requests");
         warn!(resource = key(broker), "{note}");
         context.events.warning(broker, "BrokerAbandoned", note).await;
         return scale_down(last, wanted, &name);
@@ -51,16 +52,16 @@ pub(super) async fn step(broker: &Broker, context: &Context, running: i32) -> Dr
         }
         match ask(broker, &address, context).await {
             Ok(report) if report.takes_more() => {
-                return stays("does not know yet that it takes no new messages".to_owned());
+                return stays("is not read-only yet".to_owned());
             }
             Ok(report) if !report.is_nothing() => {
                 return stays(format!("still has {}", summary(&report)));
             }
             Ok(_nothing) => {}
-            Err(error) => return stays(format!("does not say what is left in it: {error}")),
+            Err(error) => return stays(format!("does not report its remaining messages: {error}")),
         }
     }
-    let note = format!("nothing is left in {name}: it goes");
+    let note = format!("{name} has drained and is being removed");
     info!(resource = key(broker), "{note}");
     context.events.normal(broker, "BrokerDrained", note).await;
     scale_down(last, wanted, &name)
@@ -69,7 +70,8 @@ pub(super) async fn step(broker: &Broker, context: &Context, running: i32) -> Dr
 fn scale_down(replicas: i32, wanted: i32, name: &str) -> DrainState {
     DrainState {
         replicas,
-        waits: (replicas > wanted).then(|| format!("{name} goes, others follow")),
+        waits: (replicas > wanted)
+            .then(|| format!("{name} is being removed; more brokers will follow")),
     }
 }
 

@@ -52,7 +52,7 @@ pub async fn count_groups(kind: &KindContext<ConsumerGroup>) {
     }
     let count = |groups: Vec<Arc<ConsumerGroup>>| async move {
         if let Err(error) = count_broker_groups(&groups, &kind.context).await {
-            warn!(%error, "what groups have before them could not be told, it is tried again");
+            warn!(%error, "cannot update the group counts, retrying");
         }
     };
     // One unresponsive Broker must not delay the others.
@@ -78,7 +78,7 @@ async fn count_broker_groups(
                 .into_iter()
                 .for_each(|(group, of_broker)| add(all.entry(group).or_default(), of_broker)),
             Err(error) => {
-                debug!(address, %error, "a broker does not count");
+                debug!(address, %error, "cannot fetch the group counts of a broker");
                 return Ok(());
             }
         }
@@ -124,9 +124,9 @@ async fn update_status(
     match api.patch_status(&group.name_any(), &params, &Patch::Apply(patch)).await {
         Ok(_told) => Ok(()),
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {
-            debug!(resource = key(group), "it has changed meanwhile, it is counted again");
+            debug!(resource = key(group), "group changed while being counted, retrying");
             Ok(())
         }
-        Err(error) => Err(while_doing("tell what a group has before it")(error)),
+        Err(error) => Err(while_doing("write the counts of a group")(error)),
     }
 }

@@ -114,10 +114,11 @@ fn state(seen: &ObservedPod, before: &[PodState], wanted_hash: &str, generation:
         .and_then(|asked| asked.as_ref().ok())
         .map_or(&[][..], |effective| &effective.needs_restart);
     let problem = match asked {
-        Some(Err(error)) => Some(format!("its sidecar cannot be asked: {error}")),
-        _answered if !restart.is_empty() => {
-            Some(format!("these count when the pod is made anew: {}", restart.join(", ")))
-        }
+        Some(Err(error)) => Some(format!("cannot query its sidecar: {error}")),
+        _answered if !restart.is_empty() => Some(format!(
+            "these keys take effect when the pod is recreated: {}",
+            restart.join(", ")
+        )),
         _answered => None,
     };
     let applied = seen.hash() == Some(wanted_hash);
@@ -205,7 +206,7 @@ async fn apply_config_map(object: &Object, context: &Context) -> Result<(), Appl
 }
 
 fn taken(namespace: &str, name: &str) -> ApplyError {
-    ApplyError::Conflict(format!("ConfigMap {namespace}/{name} belongs to somebody else"))
+    ApplyError::Conflict(format!("ConfigMap {namespace}/{name} has another owner"))
 }
 
 fn is_ours(live: &Value) -> bool {
@@ -246,7 +247,7 @@ async fn ensure(proxy: &Proxy, namespace: &str, context: &Context) -> Result<(),
     }
     if proxy.requires_authentication() && home != namespace {
         if !proxy.shares_users_with(namespace) {
-            let detail = "its sidecars ask for users, and spec.injection.shareUsers does not let this namespace have them";
+            let detail = "the Proxy requires authentication, but spec.injection.shareUsers does not share its users with this namespace";
             return Err(ApplyError::Refused(detail.to_owned()));
         }
         let map = api.get(&name).await.map_err(while_doing("read a ConfigMap"))?;
@@ -326,7 +327,7 @@ async fn delete(context: &Context, config_map: &ConfigMap) -> Result<(), ApiErro
         Api::namespaced(context.client.clone(), &config_map.namespace().unwrap_or_default());
     match api.delete(&config_map.name_any(), &params).await {
         Ok(_deleted) => {
-            info!(config_map = key(config_map), "nobody needs it any more, it is deleted");
+            info!(config_map = key(config_map), "deleted an unused ConfigMap");
             Ok(())
         }
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),

@@ -79,7 +79,7 @@ pub(super) async fn apply_over(
         let owner = "/metadata/ownerReferences/0/uid";
         if live.pointer(owner) != wanted.pointer(owner) && !is_orphan(&live, &wanted) {
             return Err(ApplyError::Conflict(format!(
-                "{} {name} belongs to somebody else",
+                "{} {name} has another owner",
                 object.resource.kind
             )));
         }
@@ -153,7 +153,7 @@ pub(super) async fn drift(
     object: &Object,
 ) {
     let (kind, name) = (&object.resource.kind, name_of(object));
-    let note = format!("{kind} {name} was changed by somebody and put back");
+    let note = format!("{kind} {name} was changed externally and restored");
     warn!(resource = key(owner), "{note}");
     context.events.warning(owner, "DriftCorrected", note).await;
 }

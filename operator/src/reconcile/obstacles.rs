@@ -16,14 +16,14 @@ const EVENTS_MAX: u32 = 100;
 
 /// Fragments of Kubernetes messages, each with its remedy.
 const ADVICE: [(&str, &str); 8] = [
-    ("must specify", "a quota of the namespace wants all containers to say them: spec.resources"),
+    ("must specify", "a quota of the namespace requires these values: set spec.resources"),
     ("exceeded quota", "raise the quota, or lower spec.resources"),
-    ("violates PodSecurity", "spec.pod asks for more than the namespace lets pods have"),
+    ("violates PodSecurity", "spec.pod requests more privileges than the namespace allows"),
     ("runAsUser", "leave users to the cluster: spec.pod.securityContext: {}"),
     ("fsGroup", "leave groups to the cluster: spec.pod.securityContext: {}"),
     ("security context constraint", "leave users to the cluster: spec.pod.securityContext: {}"),
-    ("no PriorityClass", "make it, or name another in spec.pod.priorityClassName"),
-    ("secret \"", "make the Secret, or name another"),
+    ("no PriorityClass", "create it, or name another in spec.pod.priorityClassName"),
+    ("secret \"", "create the Secret, or name another"),
 ];
 
 /// Errors that a controller gets while an old pod with the same name is still terminating.

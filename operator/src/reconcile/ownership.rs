@@ -69,5 +69,5 @@ where
     let patch = Patch::Merge(json!({ "metadata": metadata }));
     api.patch(&object.name_any(), &params, &patch)
         .await
-        .map_err(while_doing("take up an object without an owner"))
+        .map_err(while_doing("adopt an object without an owner"))
 }

@@ -50,7 +50,11 @@ where
         .map_err(while_doing("write the status"))?;
     context
         .events
-        .normal(object, "Paused", "nothing is changed until the annotation is gone".to_owned())
+        .normal(
+            object,
+            "Paused",
+            "reconciliation is paused until the annotation is removed".to_owned(),
+        )
         .await;
     Ok(true)
 }

@@ -78,13 +78,13 @@ impl ObservedPod {
             self.pod.metadata.finalizers.iter().flatten().cloned().collect::<Vec<_>>().join(", ");
         if !finalizers.is_empty() {
             return Some(format!(
-                "should have ended by {due}, and its finalizers hold it: {finalizers}"
+                "should have ended by {due}, but is blocked by finalizers: {finalizers}"
             ));
         }
         let node =
             self.pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or("its node");
         Some(format!(
-            "should have ended by {due}, and {node} does not say that it has. It goes on when the node is back. If the node is lost and certainly off: \
+            "should have ended by {due}, and {node} has not confirmed that. The rollout resumes when the node is back. If the node is lost and certainly off: \
              kubectl taint node {node} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
         ))
     }
@@ -113,7 +113,7 @@ impl ObservedPod {
     pub(super) fn failure(&self) -> Option<String> {
         let status = self.pod.status.as_ref()?;
         if let Some(obstacle) = &self.obstacle {
-            return Some(format!("its containers cannot be made: {}", with_advice(obstacle)));
+            return Some(format!("its containers cannot be created: {}", with_advice(obstacle)));
         }
         let conditions = status.conditions.iter().flatten();
         let unschedulable = conditions.into_iter().find(|condition| {
@@ -125,7 +125,7 @@ impl ObservedPod {
         });
         if let Some(condition) = unschedulable {
             return Some(format!(
-                "no node takes it: {}",
+                "cannot be scheduled: {}",
                 condition.message.as_deref().unwrap_or_default()
             ));
         }
@@ -179,7 +179,11 @@ fn container_failure(container: &ContainerStatus) -> Option<String> {
                 .rev()
                 .nth(TERMINATION_MESSAGE_MAX - 1)
                 .map_or(0, |(at, _)| at);
-            format!("it ended with {}: {}", last.exit_code, message.get(from..).unwrap_or_default())
+            format!(
+                "exited with code {}: {}",
+                last.exit_code,
+                message.get(from..).unwrap_or_default()
+            )
         }
         None => waiting.message.clone().unwrap_or_default(),
     };

@@ -80,7 +80,7 @@ pub async fn reconcile_proxy(
 
 /// Logs a failed API request and schedules a retry.
 pub fn on_proxy_error(proxy: Arc<Proxy>, error: &ApiError, proxies: Arc<ProxyContext>) -> Action {
-    warn!(resource = key(&*proxy), %error, "tried again");
+    warn!(resource = key(&*proxy), %error, "reconciliation failed, retrying");
     super::after_api_error(error, proxies.context.intervals)
 }
 
@@ -279,19 +279,19 @@ fn outcome(counts: &DeploymentState, seen: &[ObservedPod], hash: &str, injected:
     } else if known && (stopped || (!failures.is_empty() && ready < wanted)) {
         (
             Reason::RolloutStopped,
-            format!("{updated} of {wanted} pods are as they should be, {ready} are ready{why}"),
+            format!("{updated} of {wanted} pods are up to date, {ready} are ready{why}"),
         )
     } else if !known || updated < wanted || current > updated {
         (
             Reason::RollingOut,
-            format!("{updated} of {wanted} pods are as they should be, {ready} are ready"),
+            format!("{updated} of {wanted} pods are up to date, {ready} are ready"),
         )
     } else if ready < wanted {
         (Reason::PodsNotReady, pods)
     } else if !pending.is_empty() {
         (
             Reason::ConfigurationPending,
-            format!("not known to have the configuration yet: {}", summary(&pending)),
+            format!("configuration not yet confirmed by: {}", summary(&pending)),
         )
     } else if injected > 0 {
         (Reason::PodsReady, format!("{pods}; {injected} pods have a sidecar"))
@@ -313,20 +313,16 @@ fn injection_outcome(injected: &InjectionReport) -> Option<Outcome> {
             injected.unapplied.iter().map(|(_, detail)| detail.clone()).collect();
         (
             *reason,
-            format!(
-                "injected sidecars keep the configuration that they have: {}",
-                summary(&detail)
-            ),
+            format!("injected sidecars keep their current configuration: {}", summary(&detail)),
         )
     } else if *missed > 0 {
         let message = format!(
-            "{missed} pods came without their sidecar, make them anew: {}",
+            "{missed} pods started without their sidecar; recreate them: {}",
             summary(missed_pods)
         );
         (Reason::InjectionMissed, message)
     } else if !injected.pending.is_empty() {
-        let message =
-            format!("not known to have the configuration yet: {}", summary(&injected.pending));
+        let message = format!("configuration not yet confirmed by: {}", summary(&injected.pending));
         (Reason::ConfigurationPending, message)
     } else {
         return None;

@@ -80,7 +80,7 @@ pub async fn reconcile_proxy_users(
             _others if !proxy.requires_authentication() => return Ok(Action::await_change()),
             _others => {
                 let message =
-                    format!("the Secret {name} is there and belongs to somebody else: remove it");
+                    format!("the Secret {name} already exists and has another owner: remove it");
                 return Ok(unwritten(&proxy, context, Reason::ObjectConflict, message).await);
             }
         }
@@ -143,7 +143,7 @@ async fn trigger_sync(proxy: &Proxy, context: &Context, namespace: &str, version
             if let Err(error) =
                 pods.patch_metadata(&pod.name_any(), &params, &Patch::Merge(patch)).await
             {
-                warn!(%error, pod = pod.name_any(), "a pod could not be told of changed users");
+                warn!(%error, pod = pod.name_any(), "cannot notify a pod of changed users");
             }
         }
     }
@@ -155,7 +155,7 @@ pub fn on_proxy_users_error(
     error: &ApiError,
     proxies: Arc<ProxyContext>,
 ) -> Action {
-    warn!(kind = "users of a Proxy", resource = key(&*proxy), %error, "tried again");
+    warn!(kind = "users of a Proxy", resource = key(&*proxy), %error, "reconciliation failed, retrying");
     after_api_error(error, proxies.context.intervals)
 }
 

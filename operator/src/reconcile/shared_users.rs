@@ -111,7 +111,7 @@ async fn put(
         None => {}
         Some(live) if live.labels().get(MANAGED_BY).map(String::as_str) != Some(FIELD_MANAGER) => {
             return Err(ApplyError::Conflict(format!(
-                "Secret {namespace}/{name} belongs to somebody else"
+                "Secret {namespace}/{name} has another owner"
             )));
         }
         Some(live) if covers(&json!(live), &wanted) && file_of(&live).as_deref() == file => {

@@ -39,7 +39,7 @@ impl BrokerResource for Topic {
             (self.spec.queues, self.spec.write_queues.unwrap_or(self.spec.queues));
         if write_queues > read_queues {
             return Err(format!(
-                "spec.writeQueues is {write_queues}, at most spec.queues, {read_queues}, is allowed"
+                "spec.writeQueues is {write_queues}, but must be at most spec.queues ({read_queues})"
             ));
         }
         let perm = match self.spec.permission {

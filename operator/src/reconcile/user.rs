@@ -55,7 +55,7 @@ pub async fn reconcile_user(
 
 /// Logs a failed API request and schedules a retry.
 pub fn on_user_error(user: Arc<User>, error: &ApiError, kind: Arc<KindContext<User>>) -> Action {
-    warn!(kind = "User", resource = key(&*user), %error, "tried again");
+    warn!(kind = "User", resource = key(&*user), %error, "reconciliation failed, retrying");
     after_api_error(error, kind.context.intervals)
 }
 
@@ -88,7 +88,8 @@ async fn observe(user: &User, kind: &KindContext<User>) -> Result<UserOutcome, A
         .collect();
     if authenticating.is_empty() {
         let message =
-            "no Proxy that it is for asks for users (spec.accessControl.authentication)".to_owned();
+            "no matching Proxy requires authentication (spec.accessControl.authentication)"
+                .to_owned();
         return Ok(UserOutcome::unapplied(Reason::ProxyNotFound, message));
     }
     if let Some(older) = authenticating.iter().find_map(|proxy| find_older_user(user, proxy, kind))

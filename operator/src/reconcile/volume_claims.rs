@@ -36,7 +36,7 @@ pub(super) async fn reconcile(broker: &Broker, context: &Context) -> Result<bool
         });
         if let Some(why) = refused(claim) {
             return Err(ApplyError::Refused(format!(
-                "PersistentVolumeClaim {name} does not grow: {why}"
+                "PersistentVolumeClaim {name} cannot be expanded: {why}"
             )));
         }
         if patch == json!({}) {

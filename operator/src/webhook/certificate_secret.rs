@@ -47,7 +47,7 @@ async fn make(context: &Context, webhook: &Webhook) -> Result<Certificates, Stri
     let live = api.get_opt(&webhook.secret).await.map_err(|error| cannot("read", error))?;
     let kept = live.as_ref().and_then(read);
     let next = Certificates::next(kept.as_ref(), &webhook.names(), context.clock.now_ms())
-        .map_err(|error| format!("no certificate can be made: {error}"))?;
+        .map_err(|error| format!("cannot generate a certificate: {error}"))?;
     let anew = next.is_some();
     let next = next.or(kept).ok_or_else(|| "there is no certificate".to_owned())?;
     let data = data_of(&next)?;
@@ -77,7 +77,7 @@ async fn make(context: &Context, webhook: &Webhook) -> Result<Certificates, Stri
     if anew {
         info!(secret = webhook.secret, "the webhook has new certificates");
     } else {
-        warn!(secret = webhook.secret, "the webhook's Secret was changed by somebody and put back");
+        warn!(secret = webhook.secret, "the webhook's Secret was changed externally and restored");
     }
     Ok(next)
 }

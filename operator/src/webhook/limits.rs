@@ -97,8 +97,7 @@ impl Bounds {
             false => None,
         };
         let body = Limited::new(request.into_body(), QUESTION_MAX).collect().await;
-        let body =
-            body.map_err(|error| format!("the question cannot be read: {error}"))?.to_bytes();
+        let body = body.map_err(|error| format!("cannot read the request: {error}"))?.to_bytes();
         Ok(Question { body, _place: place })
     }
 

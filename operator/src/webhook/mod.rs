@@ -69,7 +69,7 @@ pub async fn run_certificate_renewal(context: Context, webhook: Webhook, stop: C
     }
     loop {
         if let Err(error) = reconcile_certificates(&context, &webhook).await {
-            warn!("{error}; tried again");
+            warn!("{error}; retrying");
         }
         tokio::select! {
             () = stop.cancelled() => return,

@@ -41,7 +41,7 @@ pub async fn answer(review: &Value, context: &Context, scope: &Scope) -> Result<
             warn!(
                 namespace = request["namespace"].as_str(),
                 pod = name,
-                "a pod stays without a sidecar: {reason}"
+                "cannot inject a sidecar: {reason}"
             );
             response["warnings"] = json!([format!("waybill: this pod has no sidecar: {reason}")]);
         }
@@ -55,10 +55,9 @@ pub async fn answer(review: &Value, context: &Context, scope: &Scope) -> Result<
 async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Vec<Value>, String> {
     let pod = &request["object"];
     if pod["kind"] != "Pod" || !pod["spec"]["containers"].is_array() {
-        return Err("what the API server asks about is no pod".to_owned());
+        return Err("the object under review is not a pod".to_owned());
     }
-    let namespace =
-        request["namespace"].as_str().ok_or("the API server does not say its namespace")?;
+    let namespace = request["namespace"].as_str().ok_or("the request has no namespace")?;
     let label = |name: &str| pod["metadata"]["labels"][name].as_str();
     // The webhook configuration selects on this label; without it there is nothing to do.
     let Some(name) = label(INJECT) else { return Ok(Vec::new()) };
@@ -66,7 +65,7 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Ve
     // The API server validates labels only after admission, and these values go into a request
     // path.
     if let Some(invalid) = [name, home].into_iter().find(|name| !is_name(name)) {
-        return Err(format!("{invalid:?} is no name of a Proxy or a namespace"));
+        return Err(format!("{invalid:?} is not a valid Proxy or namespace name"));
     }
     check_pod(pod)?;
     let proxy = proxy(home, name, namespace, context, scope).await?;
@@ -79,7 +78,7 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Ve
     };
     if request["dryRun"] != true && changes.iter().any(is_new) {
         provide(&proxy, namespace, context).await?;
-        info!(namespace, proxy = name, "a pod gets a sidecar");
+        info!(namespace, proxy = name, "injecting a sidecar");
     }
     Ok(changes)
 }
@@ -93,15 +92,15 @@ fn check_pod(pod: &Value) -> Result<(), String> {
         return Err("it is not for Linux".to_owned());
     }
     if !pod["metadata"]["annotations"][MIRROR].is_null() {
-        return Err("it is a static pod, which runs as its node's file says".to_owned());
+        return Err("it is a static pod, defined by a file on its node".to_owned());
     }
     // The API server rejects duplicate container names, and the sidecar needs its own volume to
     // start.
     if has(&pod["spec"]["containers"], SIDECAR) {
-        return Err(format!("a container of its own is called {SIDECAR}"));
+        return Err(format!("one of its containers is called {SIDECAR}"));
     }
     if has(&pod["spec"]["volumes"], SIDECAR) && !has(&pod["spec"]["initContainers"], SIDECAR) {
-        return Err(format!("a volume of its own is called {SIDECAR}"));
+        return Err(format!("one of its volumes is called {SIDECAR}"));
     }
     Ok(())
 }
@@ -120,7 +119,7 @@ fn check_ports(pod: &Value, proxy: &Proxy) -> Result<(), String> {
         .find(|port| [injection.port, injection.admin_port].map(i64::from).contains(port))
     {
         Some(port) => Err(format!(
-            "a container of its own has port {port}: give the sidecar another (spec.injection)"
+            "one of its containers has port {port}: give the sidecar another (spec.injection)"
         )),
         None => Ok(()),
     }
@@ -143,7 +142,7 @@ async fn proxy(
     scope: &Scope,
 ) -> Result<Proxy, String> {
     if !scope.has(home) || !scope.has(namespace) {
-        return Err("the operator does not look after this namespace".to_owned());
+        return Err("the operator does not manage this namespace".to_owned());
     }
     let proxies: Api<Proxy> = Api::namespaced(context.client.clone(), home);
     let proxy = match proxies.get_opt(name).await {

@@ -39,7 +39,7 @@ async fn the_smallest_broker_becomes_a_pod_and_then_nothing_is_written_any_more(
     rig.broker().await;
     assert_eq!(
         reported(&rig),
-        (Reason::RollingOut, "0 of 1 pods are as they should be, 0 of 1 pods are ready".into())
+        (Reason::RollingOut, "0 of 1 pods are up to date, 0 of 1 pods are ready".into())
     );
     rig.settle().await;
     assert_eq!(
@@ -134,7 +134,7 @@ async fn what_somebody_changed_or_deleted_is_put_back_and_told() {
     assert!(rig.api.get("poddisruptionbudgets", SET).is_some());
     let drift = (
         "DriftCorrected".to_owned(),
-        "Service main-broker was changed by somebody and put back".to_owned(),
+        "Service main-broker was changed externally and restored".to_owned(),
     );
     assert!(rig.api.events().contains(&drift), "{:?}", rig.api.events());
     // Manually added brokers may have accepted messages, so they must drain.
@@ -449,7 +449,7 @@ async fn what_belongs_to_somebody_else_is_not_touched() {
     rig.broker().await;
     assert_eq!(
         reported(&rig),
-        (Reason::ObjectConflict, "ConfigMap main-broker belongs to somebody else".into())
+        (Reason::ObjectConflict, "ConfigMap main-broker has another owner".into())
     );
     assert_eq!(rig.api.get("configmaps", SET).expect("it is there")["data"], json!({ "a": "b" }));
     assert!(rig.api.get("statefulsets", SET).is_none());

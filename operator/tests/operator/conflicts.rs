@@ -68,7 +68,7 @@ async fn what_another_resource_asks_for_too_stays_when_the_first_goes() {
     assert!(rig.api.get(TOPICS, "orders").is_none() && broker.topic("orders").is_some());
     let reported = (
         "Retained".to_owned(),
-        "topic orders stays on the brokers: Topic another stands for it".to_owned(),
+        "topic orders stays on the brokers: Topic another also manages it".to_owned(),
     );
     assert!(rig.api.events().contains(&reported), "{:?}", rig.api.events());
     rig.topic("another").await;

@@ -90,7 +90,7 @@ async fn what_differs_on_a_broker_is_put_back_and_told() {
     let writes = rig.api.writes().len();
     rig.topic("orders").await;
     assert_eq!(broker.topic("orders").expect("it is there").read_queue_nums, 4);
-    let drift = format!("topic orders was put back: {}: it had other settings", broker.address);
+    let drift = format!("topic orders was restored: {}: it had other settings", broker.address);
     assert!(rig.api.events().contains(&("DriftCorrected".into(), drift)), "{:?}", rig.api.events());
     broker.broker.core().delete_topic("orders").await.expect("deleted");
     rig.topic("orders").await;

@@ -127,13 +127,10 @@ async fn the_last_broker_goes_when_nobody_waits_for_anything_in_it() {
     assert_eq!(two.step().await, 2);
     let (reason, message) = two.reported();
     assert_eq!(reason, Reason::DrainingBroker);
-    assert_eq!(
-        message,
-        "main-broker-1 is to go, and does not know yet that it takes no new messages"
-    );
+    assert_eq!(message, "main-broker-1 is draining and is not read-only yet");
     two.read_file();
     assert_eq!(two.step().await, 2);
-    let left = "main-broker-1 is to go, and still has 1 unread, 3 in flight, 1 delayed, 1 of open transactions (in t)";
+    let left = "main-broker-1 is draining and still has 1 unread, 3 in flight, 1 delayed, 1 in open transactions (in t)";
     assert_eq!(two.reported().1, left);
     // The draining broker rejects sends; the other accepts them.
     assert_eq!(two.draining.send_with("t", 0, "").await, response::NO_PERMISSION);
@@ -144,13 +141,13 @@ async fn the_last_broker_goes_when_nobody_waits_for_anything_in_it() {
     assert_eq!(two.step().await, 2);
     assert_eq!(
         two.reported().1,
-        "main-broker-1 is to go, and still has 1 delayed, 1 of open transactions (in t)"
+        "main-broker-1 is draining and still has 1 delayed, 1 in open transactions (in t)"
     );
     // The topic is deleted with its remaining messages.
     two.draining.broker.core().delete_topic("t").await.expect("deleted");
     assert_eq!(two.step().await, 1);
     let drained =
-        ("BrokerDrained".to_owned(), "nothing is left in main-broker-1: it goes".to_owned());
+        ("BrokerDrained".to_owned(), "main-broker-1 has drained and is being removed".to_owned());
     assert!(two.rig.api.events().contains(&drained), "{:?}", two.rig.api.events());
     two.rig.settle().await;
     assert_eq!(two.reported(), (Reason::PodsReady, "1 of 1 pods are ready".into()));
@@ -167,7 +164,7 @@ async fn messages_that_no_group_has_ever_read_are_waited_for() {
     two.step().await;
     two.read_file();
     assert_eq!(two.step().await, 2);
-    assert_eq!(two.reported().1, "main-broker-1 is to go, and still has 1 unread (in unread)");
+    assert_eq!(two.reported().1, "main-broker-1 is draining and still has 1 unread (in unread)");
 }
 
 #[tokio::test]
@@ -180,7 +177,7 @@ async fn a_broker_that_does_not_answer_stays_and_one_that_is_abandoned_goes() {
     assert_eq!(reason, Reason::DrainingBroker);
     assert_eq!(
         message,
-        "main-broker-1 is to go, and does not say what is left in it: connection refused"
+        "main-broker-1 is draining and does not report its remaining messages: connection refused"
     );
     assert_eq!(two.rig.broker().await, after(2));
     let name = |name: &str| {
@@ -248,7 +245,7 @@ async fn a_stateful_set_that_somebody_deletes_meanwhile_comes_back_with_the_brok
     let file = two.rig.api.get("configmaps", SET).expect("it is there")["data"].to_string();
     assert!(file.contains("readOnlyBrokers"), "it goes on draining: {file}");
     two.step().await;
-    assert_eq!(two.reported().1, "main-broker-1 is to go, and still has 1 unread (in t)");
+    assert_eq!(two.reported().1, "main-broker-1 is draining and still has 1 unread (in t)");
     two.ack(&two.receive().await).await;
     assert_eq!(two.step().await, 1);
 }

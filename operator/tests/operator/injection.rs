@@ -236,8 +236,8 @@ async fn a_pod_that_cannot_have_a_sidecar_is_let_in_with_a_warning() {
         ("bank", elsewhere("default"), "does not have bank"),
         ("default", host, "hostNetwork"),
         ("default", windows, "Linux"),
-        ("default", pod(wants(), json!({})), "no pod"),
-        ("default", json!("nonsense"), "no pod"),
+        ("default", pod(wants(), json!({})), "not a pod"),
+        ("default", json!("nonsense"), "not a pod"),
     ] {
         let (after, warnings) = webhook.ask(namespace, &pod).await;
         assert_eq!(after, pod, "it is as it was");
@@ -262,7 +262,7 @@ async fn a_pod_that_cannot_have_a_sidecar_is_let_in_with_a_warning() {
         rig: ProxyRig { scope: Scope::Namespaces(vec!["shop".to_owned()]), ..webhook.rig },
     };
     let (_, warnings) = only.ask("default", &plain()).await;
-    assert!(warnings[0].contains("does not look after"), "{warnings:?}");
+    assert!(warnings[0].contains("does not manage"), "{warnings:?}");
 }
 
 #[tokio::test]
@@ -288,7 +288,7 @@ async fn switched_off_unreadable_and_unusable_proxies_hold_no_pod_up() {
         &json!({ "kind": "ConfigMap", "metadata": { "name": MAP }, "data": { "mine": "" } }),
     );
     let (after, warnings) = webhook.ask("default", &plain()).await;
-    assert!(after == plain() && warnings[0].contains("belongs to somebody else"), "{warnings:?}");
+    assert!(after == plain() && warnings[0].contains("has another owner"), "{warnings:?}");
     webhook.rig.rig.api.delete("configmaps", MAP);
     // The address of a Broker is known before it exists.
     webhook.rig.rig.api.delete("brokers", "main");

@@ -22,11 +22,11 @@ async fn a_pod_that_a_sidecar_would_break_comes_as_it_is() {
     for (pod, words) in [
         (
             with(json!({ "containers": container("waybill-sidecar", 80) })),
-            "a container of its own is called",
+            "one of its containers is called",
         ),
         (
             with(json!({ "volumes": [{ "name": "waybill-sidecar", "emptyDir": {} }] })),
-            "a volume of its own is called",
+            "one of its volumes is called",
         ),
         (with(json!({ "containers": container("app", 8081) })), "port 8081"),
         (with(json!({ "containers": container("app", 8082) })), "port 8082"),
@@ -62,7 +62,7 @@ async fn labels_that_are_no_names_reach_no_path() {
         let (after, warnings) = webhook.ask("default", &asks).await;
         assert_eq!(after, asks, "it is as it was");
         assert!(
-            warnings.len() == 1 && warnings[0].contains("is no name"),
+            warnings.len() == 1 && warnings[0].contains("is not a valid"),
             "{name:?} {namespace:?}: {warnings:?}"
         );
     }

@@ -156,7 +156,7 @@ async fn a_secret_of_somebody_else_is_not_touched() {
     let (admitted, warnings) = shared.ask("shop").await;
     assert!(admitted["spec"]["initContainers"].is_null(), "it would have no users");
     assert!(
-        warnings[0].contains("Secret shop/waybill-sidecar-edge.default belongs to somebody else"),
+        warnings[0].contains("Secret shop/waybill-sidecar-edge.default has another owner"),
         "{warnings:?}"
     );
     shared.write().await;
