@@ -51,7 +51,7 @@ DASHBOARDS = {
         ("Clients watched", "short", [("waybill_broker_clients_watched{$pods}", "{{pod}}")]),
     ]),
     "groups": ("Waybill / Consumer groups", "rocketmq_consumer_lag_messages", [
-        ("row", "What is not done"),
+        ("row", "Backlog"),
         ("Lag", "short", [("sum by (topic, consumer_group) (rocketmq_consumer_lag_messages{$pods})", "{{consumer_group}} · {{topic}}")]),
         ("Ready", "short", [("sum by (topic, consumer_group) (rocketmq_consumer_ready_messages{$pods})", "{{consumer_group}} · {{topic}}")]),
         ("In flight", "short", [("sum by (topic, consumer_group) (rocketmq_consumer_inflight_messages{$pods})", "{{consumer_group}} · {{topic}}")]),
@@ -61,12 +61,12 @@ DASHBOARDS = {
             ("sum by (topic, consumer_group) (waybill_consumer_blocked_messages{$pods})", "{{consumer_group}} · {{topic}}")]),
         ("Delivered", "cps", [
             ("sum by (topic, consumer_group) (rate(rocketmq_messages_out_total{$pods}[$__rate_interval]))", "{{consumer_group}} · {{topic}}")]),
-        ("row", "What went wrong"),
-        ("Dead letters that were not sent back", "short", [("sum by (consumer_group) (waybill_consumer_dead_letters{$pods})", "{{consumer_group}}")]),
-        ("Dead letters, new and sent back", "cps", [
+        ("row", "Failures"),
+        ("Dead letters not redriven", "short", [("sum by (consumer_group) (waybill_consumer_dead_letters{$pods})", "{{consumer_group}}")]),
+        ("Dead letters, new and redriven", "cps", [
             ("sum by (consumer_group) (rate(rocketmq_send_to_dlq_messages_total{$pods}[$__rate_interval]))", "new: {{consumer_group}}"),
             ("sum by (consumer_group) (rate(waybill_broker_dead_letters_redriven_total{$pods}[$__rate_interval]))", "sent back: {{consumer_group}}")]),
-        ("Leases of clients that are gone", "cps", [
+        ("Leases of lost clients", "cps", [
             ("sum by (pod) (rate(waybill_broker_leases_of_gone_clients_total{$pods}[$__rate_interval]))", "{{pod}}")]),
     ]),
     "sidecar": ("Waybill / Proxies and sidecars", "waybill_sidecar_connections", [
@@ -76,7 +76,7 @@ DASHBOARDS = {
         ("Calls that failed", "cps", [
             ('sum by (request_code, response_code) (rate(waybill_rpc_calls_total{$pods,response_code!~"OK|MESSAGE_NOT_FOUND|MULTIPLE_RESULTS"}[$__rate_interval]))',
              "{{request_code}} → {{response_code}}")]),
-        ("Time to answer a send, 99 of 100", "ms", [
+        ("Time to answer a send, p99", "ms", [
             ('histogram_quantile(0.99, sum by (le, pod) (rate(rocketmq_rpc_latency_bucket{$pods,request_code="SendMessage"}[$__rate_interval])))', "{{pod}}")]),
         ("Messages in and out", "cps", [
             ("sum(rate(waybill_sidecar_messages_in_total{$pods}[$__rate_interval]))", "in"),
@@ -84,14 +84,14 @@ DASHBOARDS = {
             ("sum(rate(waybill_messages_undelivered_total{$pods}[$__rate_interval]))", "given back: the client had gone")]),
         ("Receives that wait", "short", [("waybill_receives_waiting{$pods}", "{{pod}}")]),
         ("row", "Leases"),
-        ("Held for clients", "short", [
+        ("Leases of clients", "short", [
             ("sum by (pod) (waybill_sidecar_receipts_held{$pods})", "renewed: {{pod}}"),
             ("sum by (pod) (waybill_sidecar_receipts_kept{$pods})", "not renewed: {{pod}}")]),
         ("Renewed, and lost", "cps", [
             ("sum(rate(waybill_sidecar_receipts_renewed_total{$pods}[$__rate_interval]))", "renewed"),
             ("sum(rate(waybill_sidecar_receipts_late_total{$pods}[$__rate_interval]))", "ended before"),
             ("sum by (cause) (rate(waybill_sidecar_receipts_failed_total{$pods}[$__rate_interval]))", "failed: {{cause}}")]),
-        ("The renewal due longest has waited", "s", [("waybill_sidecar_receipts_oldest_due_seconds{$pods}", "{{pod}}")]),
+        ("Renewal delay", "s", [("waybill_sidecar_receipts_oldest_due_seconds{$pods}", "{{pod}}")]),
         ("Leases in one request", "short", [
             ("sum by (kind) (rate(waybill_sidecar_lease_request_entries_sum{$pods}[$__rate_interval]))"
              " / sum by (kind) (rate(waybill_sidecar_lease_request_entries_count{$pods}[$__rate_interval]))", "{{kind}}")]),
@@ -105,24 +105,24 @@ DASHBOARDS = {
         ("Memory", "bytes", [("process_resident_memory_bytes{$pods}", "{{pod}}")]),
         ("CPU", "percentunit", [("rate(process_cpu_seconds_total{$pods}[$__rate_interval])", "{{pod}}")]),
         ("Refused by access control", "cps", [("sum by (reason) (rate(waybill_access_refused_total{$pods}[$__rate_interval]))", "{{reason}}")]),
-        ("Configuration in force", "bool", [("waybill_config_in_force{$pods}", "{{pod}}")]),
+        ("Effective configuration", "bool", [("waybill_config_in_force{$pods}", "{{pod}}")]),
     ]),
     "operator": ("Waybill / Operator", "waybill_operator_leading", [
         ("row", "Resources"),
         ("Ready", "short", [('sum by (kind) (waybill_operator_resources{$pods,state="ready"})', "{{kind}}")]),
-        ("Under way", "short", [('sum by (kind, reason) (waybill_operator_resources{$pods,state=~"progressing|new"})', "{{kind}} {{reason}}")]),
-        ("Somebody has to do something", "short", [('sum by (kind, reason) (waybill_operator_resources{$pods,state="degraded"})', "{{kind}} {{reason}}")]),
+        ("Progressing", "short", [('sum by (kind, reason) (waybill_operator_resources{$pods,state=~"progressing|new"})', "{{kind}} {{reason}}")]),
+        ("Degraded", "short", [('sum by (kind, reason) (waybill_operator_resources{$pods,state="degraded"})', "{{kind}} {{reason}}")]),
         ("row", "Work"),
         ("Reconciliations", "cps", [
             ("sum by (controller, outcome) (rate(waybill_operator_reconciliations_total{$pods}[$__rate_interval]))", "{{controller}} {{outcome}}")]),
-        ("Time of a reconciliation, 99 of 100", "s", [
+        ("Time of a reconciliation, p99", "s", [
             ("histogram_quantile(0.99, sum by (le, controller) (rate(waybill_operator_reconciliation_seconds_bucket{$pods}[$__rate_interval])))",
              "{{controller}}")]),
         ("Requests to the API server", "cps", [
             ("sum by (method, code) (rate(waybill_operator_api_requests_total{$pods}[$__rate_interval]))", "{{method}} {{code}}")]),
-        ("New pods asked about", "cps", [("sum by (answer) (rate(waybill_operator_admissions_total{$pods}[$__rate_interval]))", "{{answer}}")]),
+        ("Pod admissions", "cps", [("sum by (answer) (rate(waybill_operator_admissions_total{$pods}[$__rate_interval]))", "{{answer}}")]),
         ("row", "Process"),
-        ("Which one works", "bool", [("waybill_operator_leading{$pods}", "{{pod}}")]),
+        ("Leader", "bool", [("waybill_operator_leading{$pods}", "{{pod}}")]),
         ("Memory", "bytes", [("process_resident_memory_bytes{$pods}", "{{pod}}")]),
         ("CPU", "percentunit", [("rate(process_cpu_seconds_total{$pods}[$__rate_interval])", "{{pod}}")]),
     ]),

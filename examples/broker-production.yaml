@@ -1,5 +1,5 @@
-# Three brokers with volumes of their own, each on a node and in a zone of its own where there are enough. Broker n is reached as
-# production-broker-n.production-broker.<namespace>.svc:10911, whatever address its pod has.
+# Three brokers, each with its own volume, spread over nodes and zones where possible. Broker n has
+# the stable address production-broker-n.production-broker.<namespace>.svc:10911.
 apiVersion: waybill.dev/v1alpha1
 kind: Broker
 metadata:
@@ -7,18 +7,18 @@ metadata:
 spec:
   replicas: 3
   storage:
-    # Bytes a second × 72 hours ÷ 0.75: docs/retention.md. It may grow later where the storage class allows it.
+    # Bytes per second × 72 hours ÷ 0.75 (docs/retention.md). Can grow if the storage class allows.
     size: 20Gi
-    # Volumes outlive the Broker; `Delete` would take them along.
+    # Volumes outlive the Broker; `Delete` would remove them with it.
     reclaim: Retain
-  # Answer when it is on disk.
+  # Confirm writes only after they are on disk.
   flush: Sync
   retention:
     hours: 72
     diskMaxPercent: 75
-  # The most acks or lease changes in one request from a proxy.
+  # Maximum acknowledgements or lease extensions in one request from a proxy.
   batchMaxEntries: 1024
-  # Anything else of docs/configuration-broker.md.
+  # Any other key from docs/configuration-broker.md.
   configuration:
     timerMaxDelaySec: 604800
   resources:

@@ -1,4 +1,4 @@
-# Messages that are delivered later: producers give each the time at which it is due.
+# Delayed messages: the producer sets the time at which each is delivered.
 # e2e: needs quickstart.yaml
 apiVersion: waybill.dev/v1alpha1
 kind: Topic
@@ -8,6 +8,6 @@ spec:
   brokerRef:
     name: main
   messageType: DELAY
-  # A reminder that nobody took goes a day after it was due.
+  # An unconsumed reminder is deleted a day after it was due.
   retention:
     hours: 24

@@ -1,4 +1,5 @@
-# Messages in order: those of one message group are delivered one after the other, each when the one before it is acknowledged.
+# Ordered messages: within a message group, each is delivered after the previous one is
+# acknowledged.
 # e2e: needs quickstart.yaml
 apiVersion: waybill.dev/v1alpha1
 kind: Topic
@@ -20,5 +21,5 @@ spec:
   orderly: true
   retry:
     maxTimes: 5
-    # Milliseconds before each further attempt; meanwhile the messages behind it wait.
+    # Milliseconds before each redelivery. Later messages in the message group wait.
     delaysMs: [1000, 5000, 30000]

@@ -1,6 +1,7 @@
-# An application with a sidecar in each of its pods: it connects to 127.0.0.1:8081, which ROCKETMQ_ENDPOINTS says as well. The sidecar
-# is ready before the application starts, and stops after it. The application here is Waybill's command line: ten messages a second,
-# sent and received. Put your own image in its place.
+# An application with a sidecar in each pod. It connects to 127.0.0.1:8081, which is also in
+# ROCKETMQ_ENDPOINTS. The sidecar is ready before the application starts, and stops after it. This
+# example runs the waybill command to send and receive ten messages per second; replace it with your
+# own image.
 # e2e: needs quickstart.yaml
 apiVersion: apps/v1
 kind: Deployment

@@ -1,4 +1,4 @@
-# A Job with a sidecar: the sidecar ends when the Job's own container has ended, so the Job completes.
+# A Job with a sidecar. The sidecar stops when the main container exits, so the Job completes.
 # e2e: needs quickstart.yaml
 apiVersion: batch/v1
 kind: Job

@@ -1,5 +1,5 @@
-# Two groups that decide about their leases themselves, before the configuration of the proxies. A change is effective within seconds,
-# without a restart of anything, for what is given out afterwards.
+# Two groups that override the proxies' lease settings. A change takes effect for new deliveries
+# within seconds, without a restart.
 # e2e: needs quickstart.yaml
 apiVersion: waybill.dev/v1alpha1
 kind: ConsumerGroup
@@ -9,7 +9,7 @@ spec:
   brokerRef:
     name: main
   leases:
-    # Short leases, renewed for as long as the consumer works; at most 256 renewals in one request to a broker.
+    # Short leases, renewed while the consumer works; at most 256 renewals per broker request.
     renew: true
     invisibleMs: 30000
     batchMax: 256

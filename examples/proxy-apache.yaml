@@ -1,4 +1,5 @@
-# Proxies before brokers of Apache RocketMQ, found through its name servers: docs/interop.md says what works and what does not.
+# Proxies in front of Apache RocketMQ brokers, found through their name servers. See docs/interop.md
+# for what is supported.
 apiVersion: waybill.dev/v1alpha1
 kind: Proxy
 metadata:

@@ -1,4 +1,5 @@
-# Proxies whose number follows their use of CPU (the cluster needs a metrics server for that), with batched acks and renewals.
+# Proxies that scale with CPU usage and batch acknowledgements and renewals. Autoscaling needs a
+# metrics server in the cluster.
 # e2e: needs quickstart.yaml
 apiVersion: waybill.dev/v1alpha1
 kind: Proxy
@@ -14,7 +15,8 @@ spec:
   resources:
     requests: {cpu: 100m, memory: 64Mi}
     limits: {memory: 512Mi}
-  # Many acks or renewals in one request to a broker. These, and all of `renewal`, change without a restart.
+  # Several acknowledgements or renewals per broker request. Changes here and in `renewal` need no
+  # restart.
   batch:
     enableBatchAck: true
     enableBatchChangeInvisibleTime: true
@@ -24,6 +26,6 @@ spec:
     defaultInvisibleTimeMills: 60000
     renewAheadTimeMillis: 10000
   shutdown:
-    # Clients keep what they hold and acknowledge it through another proxy.
+    # Clients keep their leases and acknowledge through another proxy.
     policy: Leave
     graceSeconds: 30

@@ -1,4 +1,5 @@
-# The smallest useful set: one broker, one proxy, a topic and a consumer group. Clients connect to main-proxy:8081.
+# The smallest useful set: one broker, one proxy, a topic and a consumer group. Clients connect to
+# main-proxy:8081.
 apiVersion: waybill.dev/v1alpha1
 kind: Broker
 metadata:

@@ -1,4 +1,5 @@
-# A proxy that asks clients who they are, and two users: one for the shop, whose secret key the operator makes, and one that may only look.
+# A proxy that requires authentication, and two users: the shop, whose secret key the operator
+# generates, and a read-only user.
 # e2e: needs quickstart.yaml
 #
 # The credentials of a user are in a Secret, here `shop-credentials`:
@@ -19,13 +20,13 @@ kind: User
 metadata:
   name: shop
 spec:
-  # Only this proxy knows it; brokerRef instead means all that stand before a broker.
+  # Applies to this Proxy only. Use brokerRef instead for all Proxies of a Broker.
   proxyRef:
     name: guarded
   permissions:
     - topic: orders
       actions: [PUB, SUB]
-    # All topics whose names begin so.
+    # All topics with this prefix.
     - topic: orders-*
       actions: [PUB]
     - group: billing
@@ -51,7 +52,7 @@ spec:
     - topic: "*"
       actions: [SUB]
     - group: audit-*
-    # The more exact name decides.
+    # The more specific name wins.
     - topic: salaries
       actions: [SUB]
       decision: DENY

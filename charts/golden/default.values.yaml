@@ -1,2 +1,2 @@
-# Nothing said: what `helm install` gives.
+# No overrides: the result of a plain `helm install`.
 {}

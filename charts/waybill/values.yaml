@@ -1,121 +1,132 @@
-# Values of the chart. The line above a value says what it is for; README.md is made from these lines, and values.schema.json
-# refuses what is not here.
+# Chart values. The table in README.md is generated from the comment above each value, and
+# values.schema.json rejects unknown values.
 
 image:
-  # Registry and path before the name of each image, such as registry.example/waybill; empty: the names alone
+  # Registry and path prefix of all images, such as registry.example/waybill; empty for no prefix
   registry: ""
-  # Tag of all images; empty: the version of the chart
+  # Tag of all images; defaults to the chart's version
   tag: ""
-  # When images are pulled: Always, IfNotPresent or Never; of the operator and of the pods that it makes
+  # Pull policy of the operator and the pods it creates: Always, IfNotPresent or Never
   pullPolicy: IfNotPresent
-  # Secrets with which images are pulled, such as [{name: registry}]: each must be in every namespace with pods of Waybill or an injected sidecar
+  # Image pull Secrets, such as [{name: registry}]. Each must exist in every namespace with Waybill
+  # pods or injected sidecars
   pullSecrets: []
 
 operator:
-  # Image of the operator, if it is not REGISTRY/waybill-operator:TAG
+  # Operator image; defaults to REGISTRY/waybill-operator:TAG
   image: ""
-  # How many there are: one is at work, the others take over when it goes; each answers the webhook
+  # Number of operator pods. One leads and the others stand by; all serve the webhook
   replicas: 2
-  # Lines of the log: text or json
+  # Log format: text or json
   logFormat: json
-  # What is logged, as in RUST_LOG
+  # Log filter, in RUST_LOG syntax
   logLevel: info
-  # What it asks for and may use; it needs about 15 MiB, and 6 MiB more for a thousand Topics and as many ConsumerGroups
+  # Requests and limits. The operator needs about 15 MiB, plus 6 MiB for 1,000 Topics and 1,000
+  # ConsumerGroups
   resources:
     requests: {cpu: 10m, memory: 64Mi}
     limits: {memory: 256Mi}
-  # Further arguments
+  # Additional command-line arguments
   extraArgs: []
-  # Further labels of its pods
+  # Additional pod labels
   podLabels: {}
-  # Further annotations of its pods
+  # Additional pod annotations
   podAnnotations: {}
-  # Annotations of its ServiceAccount
+  # Annotations of the ServiceAccount
   serviceAccountAnnotations: {}
-  # Which nodes, by label
+  # Labels that a node must have
   nodeSelector: {}
-  # Taints that it tolerates
+  # Tolerations
   tolerations: []
-  # Affinity; empty: pods of the operator keep away from each other's node where they can
+  # Affinity; by default, operator pods prefer different nodes
   affinity: {}
   # Priority class
   priorityClassName: ""
-  # Whether it uses the network of its node, where the API server reaches no pods: ports 10925 and webhook.port are the node's then
+  # Use the node's network, if the API server cannot reach pods. Ports 10925 and webhook.port are
+  # then opened on the node
   hostNetwork: false
-  # Seconds until it is killed when it is told to stop
+  # Seconds that a stopping operator has before it is killed
   terminationGracePeriodSeconds: 20
 
 broker:
-  # Image of brokers whose Broker names none, if it is not REGISTRY/waybill-broker:TAG
+  # Image for Brokers that name none; defaults to REGISTRY/waybill-broker:TAG
   image: ""
 
 sidecar:
-  # Image of proxies and injected sidecars whose Proxy names none, if it is not REGISTRY/waybill-sidecar:TAG
+  # Image for Proxies that name none, and their injected sidecars; defaults to
+  # REGISTRY/waybill-sidecar:TAG
   image: ""
 
-# Who chooses the users that pods of brokers run as: operator (65532), cluster, or auto: the cluster where it is OpenShift
+# Source of the user ID of broker pods: operator (65532), cluster, or auto (cluster on OpenShift)
 podUsers: auto
 
-# Namespaces whose resources the operator looks after; empty: all. With names, it gets rights in these namespaces only
+# Namespaces that the operator manages and has permissions in; empty means all
 watchNamespaces: []
 
 rbac:
-  # Make the operator's roles; without, make them yourself from docs/kubernetes.md#rights
+  # Create the operator's roles. If false, create them yourself from
+  # docs/kubernetes-security.md#permissions
   create: true
-  # Let the cluster's roles view, edit and admin read and write Waybill's resources
+  # Add Waybill's resources to the cluster roles view, edit and admin
   aggregate: true
 
 webhook:
-  # Add sidecars to pods labelled waybill.dev/inject; without, no rights on admission webhooks are asked for
+  # Inject sidecars into pods labelled waybill.dev/inject. If false, the operator gets no
+  # permissions on admission webhooks
   enabled: true
   # Port of the operator that the API server must reach
   port: 9443
-  # Seconds that the API server waits; then the pod is made without a sidecar
+  # Seconds that the API server waits before it creates the pod without a sidecar
   timeoutSeconds: 5
-  # Namespaces without injection, beside kube-system, kube-public, kube-node-lease and the operator's own
+  # Namespaces without injection, in addition to kube-system, kube-public, kube-node-lease and the
+  # operator's own
   excludedNamespaces: []
   certManager:
-    # Let cert-manager make the webhook's certificate; without, the operator makes and rotates one with a CA of its own
+    # Get the webhook's certificate from cert-manager. If false, the operator issues and rotates one
+    # with its own CA
     enabled: false
-    # The issuer; without a name, the chart makes one with an authority of its own
+    # The issuer. Without a name, the chart creates one with its own CA
     issuerRef: {name: "", kind: Issuer, group: cert-manager.io}
 
 networkPolicies:
-  # Make network policies for the operator, and let it make one for each Broker and Proxy, which stays when the chart goes
+  # Create network policies for the operator, which then creates one for each Broker and Proxy.
+  # Those stay after the chart is uninstalled
   enabled: true
-  # Only Brokers and Proxies of these namespaces get one; empty: all
+  # Namespaces whose Brokers and Proxies get a policy; empty means all
   namespaces: []
-  # Who else may reach the remoting port of brokers (10911), as in the from of a network policy. Whoever can is trusted
+  # Additional network policy peers allowed on the brokers' remoting port (10911). Brokers trust
+  # every peer that can connect
   brokersFrom: []
-  # Who may reach the gRPC port of proxies (8081), as in the from of a network policy; empty: everybody
+  # Network policy peers allowed on the proxies' gRPC port (8081); empty means any
   proxiesFrom: []
-  # Who may read metrics, as in the from of a network policy; empty: all pods of the cluster
+  # Network policy peers allowed to read metrics; empty means all pods in the cluster
   monitoringFrom: []
 
 monitoring:
-  # Make a ServiceMonitor for the operator; needs the definitions of the Prometheus operator, as all monitors and rules do
+  # Create a ServiceMonitor for the operator. All monitors and rules need the Prometheus operator's
+  # CRDs
   serviceMonitor: false
-  # Make PodMonitors for brokers, proxies and injected sidecars
+  # Create PodMonitors for brokers, proxies and injected sidecars
   podMonitors: false
-  # Time between two looks
+  # Scrape interval
   interval: 30s
-  # Further labels of monitors and rules, by which Prometheus finds them
+  # Additional labels by which Prometheus selects the monitors and rules
   labels: {}
   rules:
-    # Make a PrometheusRule of files/alerts
+    # Create a PrometheusRule from files/alerts
     enabled: false
-    # What stands before docs/alerts.md in the runbook link of each alert, such as https://git.example/waybill/
+    # Prefix for docs/alerts.md in each alert's runbook link, such as https://git.example/waybill/
     runbookPrefix: ""
   dashboards:
-    # Make a ConfigMap with the dashboards of files/dashboards
+    # Create a ConfigMap with the dashboards in files/dashboards
     enabled: false
-    # Labels by which Grafana's sidecar finds it
+    # Labels by which Grafana's sidecar selects the ConfigMap
     labels: {grafana_dashboard: "1"}
 
 quickstart:
-  # Make a Broker, a Proxy, a Topic and a ConsumerGroup to try it
+  # Create a Broker, a Proxy, a Topic and a ConsumerGroup for trying Waybill
   enabled: false
-  # Where; the operator must look after this namespace
+  # Namespace of these resources, which the operator must manage
   namespace: default
   # Name of Broker and Proxy: clients connect to NAME-proxy.NAMESPACE.svc:8081
   name: main

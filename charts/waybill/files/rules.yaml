@@ -1,4 +1,4 @@
-# Custom resources: read them, set finalizers, own what is made from them, tell their status.
+# Custom resources: read them, set finalizers, own their objects, write their status.
 - apiGroups: [waybill.dev]
   resources: [brokers, proxies, topics, consumergroups, users]
   verbs: [get, list, watch]
@@ -11,7 +11,8 @@
 - apiGroups: [waybill.dev]
   resources: [brokers/finalizers, proxies/finalizers, users/finalizers]
   verbs: [update]
-# What Brokers and Proxies are made of. It goes with them; only what stands for a part that is not wanted any more is deleted.
+# The objects of Brokers and Proxies. Kubernetes garbage-collects them, so the operator deletes only
+# optional parts that are no longer wanted.
 - apiGroups: [apps]
   resources: [statefulsets, deployments]
   verbs: [get, list, watch, create, patch]
@@ -30,26 +31,26 @@
 - apiGroups: [autoscaling]
   resources: [horizontalpodautoscalers]
   verbs: [get, list, watch, create, patch, delete]
-# Pods: tell them of a new configuration, and take away one of a rollout that did not come.
+# Pods: annotate them on a configuration change, and delete one that blocks a rollout.
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, patch, delete]
-# Volumes of brokers that are to grow, their backups, and those that are made from one.
+# Broker volumes: expand, back up and restore.
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
   verbs: [list, create, patch]
 - apiGroups: [snapshot.storage.k8s.io]
   resources: [volumesnapshots]
   verbs: [list, create, delete]
-# Access keys of Users, and the authority of a Broker's certificate. No list: only those whose name is known.
+# Keys of Users and the CA of a Broker's certificate. Secrets are read by name, never listed.
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, create, patch]
-# What people are told, and what Kubernetes tells of pods that do not come.
+# Events: publish the operator's, and read why pods do not start.
 - apiGroups: [events.k8s.io]
   resources: [events]
   verbs: [list, create, patch]
-# What containers of a namespace may and must ask for: what the operator makes keeps to it.
+# Quotas and limit ranges, which the operator's containers must satisfy.
 - apiGroups: [""]
   resources: [limitranges, resourcequotas]
   verbs: [list]

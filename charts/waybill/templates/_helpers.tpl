@@ -1,10 +1,10 @@
-{{/* The chart's names are fixed: one release in a namespace, and the operator finds what is its own by these names. */}}
+{{/* Names are fixed: a namespace has one release, and the operator finds its objects by name. */}}
 
 {{- define "waybill.operator" -}}
 waybill-operator
 {{- end }}
 
-{{/* Name of objects that belong to no namespace. */}}
+{{/* Name of cluster-scoped objects. */}}
 {{- define "waybill.clusterName" -}}
 waybill-{{ .Release.Namespace }}
 {{- end }}
@@ -19,11 +19,11 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 app.kubernetes.io/part-of: waybill
-{{- /* Flux adds `+` and a number to the version, which no label may have. */}}
+{{- /* Flux appends `+` and a number to the version, which is invalid in a label. */}}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 | trimSuffix "-" }}
 {{- end }}
 
-{{/* An image: (list $ "operator" "waybill-operator"): what the values name, or the registry, the name and the tag. */}}
+{{/* The configured image, or REGISTRY/NAME:TAG. Takes (list $ "operator" "waybill-operator"). */}}
 {{- define "waybill.image" -}}
 {{- $root := index . 0 -}}
 {{- $given := (index $root.Values (index . 1)).image -}}
@@ -35,12 +35,12 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- end -}}
 {{- end }}
 
-{{/* Who may read metrics. */}}
+{{/* Peers allowed to read metrics. */}}
 {{- define "waybill.monitoringFrom" -}}
 {{- .Values.networkPolicies.monitoringFrom | default (list (dict "namespaceSelector" dict)) | toYaml -}}
 {{- end }}
 
-{{/* What monitors and rules are labelled with. */}}
+{{/* Labels of monitors and rules. */}}
 {{- define "waybill.monitoringLabels" -}}
 {{ include "waybill.labels" . }}
 {{- with .Values.monitoring.labels }}

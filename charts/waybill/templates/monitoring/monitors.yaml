@@ -50,7 +50,7 @@ spec:
       interval: {{ $root.Values.monitoring.interval }}
       {{- if ne $name "waybill-injected" }}
       relabelings:
-        # Which Broker or Proxy a pod is of.
+        # The Broker or Proxy that a pod belongs to.
         - sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_instance]
           targetLabel: instance_name
       {{- end }}

@@ -13,7 +13,7 @@ spec:
   policyTypes: [Ingress]
   ingress:
     {{- if .Values.webhook.enabled }}
-    # The API server, which is no pod and has no address that is known beforehand.
+    # For the API server, which is not a pod and has no predictable address.
     - ports:
         - port: webhook
     {{- end }}

@@ -42,7 +42,7 @@ spec:
       {{- end }}
       terminationGracePeriodSeconds: {{ .Values.operator.terminationGracePeriodSeconds }}
       securityContext:
-        # The user is that of the image, or the cluster's choice.
+        # The image or the cluster picks the user.
         runAsNonRoot: true
         seccompProfile:
           type: RuntimeDefault

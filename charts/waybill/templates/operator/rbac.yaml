@@ -3,7 +3,7 @@
 {{- $operator := include "waybill.operator" . }}
 {{- $clusterName := include "waybill.clusterName" . }}
 {{- $subjects := list (dict "kind" "ServiceAccount" "name" $operator "namespace" .Release.Namespace) | toYaml }}
-{{- /* What it does where it looks after resources: docs/kubernetes.md#rights says what each is for. */}}
+{{- /* Permissions in the managed namespaces. files/rules.yaml gives the reason for each. */}}
 {{- $ownCertificate := and .Values.webhook.enabled (not .Values.webhook.certManager.enabled) }}
 {{- $rules := .Files.Get "files/rules.yaml" }}
 {{- if .Values.watchNamespaces }}
@@ -58,7 +58,7 @@ subjects:
 ---
 {{- end }}
 {{- if $ownCertificate }}
-# The one object outside namespaces that it changes: the certificate of its own webhook.
+# The only cluster-scoped object that the operator changes: its webhook's CA bundle.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -85,7 +85,7 @@ subjects:
   {{- $subjects | nindent 2 }}
 ---
 {{- end }}
-# In its own namespace: which of its replicas is at work, and the webhook's certificate.
+# In the operator's own namespace: leader election and the webhook's certificate.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -94,7 +94,7 @@ metadata:
   labels:
     {{- $labels | nindent 4 }}
 rules:
-  # What does not exist yet has no name that a rule could be limited to.
+  # Permission to create cannot be limited by name.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [create]
@@ -127,7 +127,7 @@ subjects:
   {{- $subjects | nindent 2 }}
 {{- if .Values.rbac.aggregate }}
 ---
-# Who may view or edit a namespace may view or edit Waybill's resources in it.
+# Users who may view or edit a namespace may also view or edit Waybill's resources in it.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

@@ -12,7 +12,8 @@ metadata:
 spec:
   selfSigned: {}
 ---
-# An authority of its own: a certificate that signed itself would be trusted by the API server before the operators serve it.
+# A separate CA: the API server would switch to a renewed self-signed certificate before the
+# operators serve it.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:

@@ -10,11 +10,12 @@ metadata:
     cert-manager.io/inject-ca-from: {{ .Release.Namespace }}/{{ include "waybill.operator" . }}-webhook
   {{- end }}
 webhooks:
-  {{- /* An operator that died a moment ago may still be asked. A pod that therefore came without its sidecar is asked about once more. */}}
+  {{- /* A request may go to an operator that just died, so a missed pod gets a second try. */}}
   {{- range $name := list "inject" "inject-again" }}
   - name: {{ $name }}.waybill.dev
     admissionReviewVersions: [v1]
-    # No caBundle here, not even an empty one: who makes the certificate puts it in, and an upgrade must not take it out.
+    # No caBundle, not even an empty one: the certificate's issuer sets it, and an upgrade must not
+    # remove it.
     clientConfig:
       service:
         namespace: {{ $.Release.Namespace }}
@@ -23,7 +24,7 @@ webhooks:
         path: /inject
     # A pod without a sidecar is better than no pod; the Proxy's status lists those that were missed.
     failurePolicy: Ignore
-    # It keeps the sidecar's configuration in the pod's namespace.
+    # The webhook writes the sidecar's configuration to the pod's namespace.
     sideEffects: NoneOnDryRun
     reinvocationPolicy: IfNeeded
     timeoutSeconds: {{ $.Values.webhook.timeoutSeconds }}
