@@ -1,7 +1,7 @@
-//! Fixed work whose instructions are counted: `bench/run --instructions` runs this under callgrind.
+//! Fixed workloads for counting instructions. `bench/run --instructions` runs them under callgrind.
 //!
-//! `instructions <path>` prepares, and then takes the path so many times inside [`measured`], which is where callgrind counts.
-//! `instructions list` names the paths and says how often each is taken.
+//! `instructions <path>` sets up, then repeats the code path inside [`measured`], where callgrind
+//! counts. `instructions list` prints the paths and their repeat counts.
 #![allow(
     clippy::print_stdout,
     clippy::unwrap_used,
@@ -29,7 +29,7 @@ use waybill_protocol::remoting::{
     SendMessageRequestHeader, SubscriptionGroupConfig,
 };
 
-/// How often a path is taken.
+/// The number of times that a path runs.
 const CALLS: usize = 1024;
 const POP: usize = 32;
 const BODY: usize = 1024;
@@ -38,7 +38,7 @@ const NOW_MS: i64 = 1_800_000_000_000;
 const INVISIBLE_MS: i64 = 60_000;
 const DELAY_MS: i64 = 60_000;
 
-/// Its name, how often it is taken, and what prepares and takes it.
+/// A path's name, its repeat count, and the function that sets it up and runs it.
 type Path = (&'static str, usize, fn());
 
 const PATHS: [Path; 14] = [
@@ -67,15 +67,15 @@ fn main() {
     }
 }
 
-/// Callgrind counts from its beginning to its end.
+/// Callgrind counts the instructions inside this function.
 #[inline(never)]
 fn measured(work: &mut dyn FnMut()) {
     work();
-    // Without something after it, the call would become a jump, and callgrind would not see this end.
+    // Prevent a tail call, which would hide the end of this function from callgrind.
     black_box(());
 }
 
-/// Counts so many calls of `work`.
+/// Measures [`CALLS`] calls of `work`.
 fn repeated(mut work: impl FnMut()) {
     measured(&mut || (0..CALLS).for_each(|_| work()));
 }
@@ -102,7 +102,7 @@ fn send_request() -> Command {
         .with_body(vec![b'x'; BODY])
 }
 
-/// The same, to be delivered later.
+/// Builds a send request for a delayed message.
 fn delay_request() -> Command {
     let mut header = send_header();
     let raw = header.properties.get_or_insert_default();
@@ -190,7 +190,7 @@ fn handle_parse() {
     repeated(|| drop(black_box(black_box(&text).parse::<ReceiptHandle>().unwrap())));
 }
 
-/// Queues of wanted messages that never end.
+/// Endless queues of messages that all match the filter.
 struct Endless;
 
 impl Source for Endless {
@@ -211,7 +211,7 @@ impl Source for Endless {
     }
 }
 
-/// Takes all messages, 32 at a time; the leases.
+/// Pops all messages, 32 at a time. Returns the deliveries.
 fn pops(ledger: &mut Ledger) -> Vec<DeliveryRef> {
     let (mut taken, mut changes) = (Vec::with_capacity(CALLS), Vec::<LedgerChange>::new());
     let args = PopArgs {
@@ -272,13 +272,13 @@ fn ledger_change() {
     });
 }
 
-/// A broker without sockets, its clock standing still, one request at a time.
+/// A broker without sockets and with a stopped clock, which handles one request at a time.
 struct Rig {
     broker: Arc<Broker>,
     peer: Peer,
 }
 
-/// Opens a broker, prepares handles in it, and counts what is done with them.
+/// Opens a broker, prepares receipt handles, and measures the work done with them.
 fn broker(
     prepare: impl AsyncFn(&Rig) -> Vec<ReceiptHandle>,
     work: impl AsyncFn(&Rig, &[ReceiptHandle]),
@@ -318,7 +318,7 @@ impl Rig {
         }
     }
 
-    /// Takes all messages, 32 at a time; the handles of the whole.
+    /// Pops all messages, 32 at a time. Returns their handles.
     async fn pop(&self) -> Vec<ReceiptHandle> {
         let mut handles = Vec::new();
         for _ in 0..CALLS / POP {

@@ -1,4 +1,4 @@
-//! What the lease ledger costs by itself: processor time of each ack, change and pop, with few and with many open leases.
+//! Measures the ledger alone: CPU time per ack, change and pop, with few and with many leases.
 //!
 //! `cargo run --release -p waybill-broker --example lease_bench [rounds, default 7]`
 #![allow(
@@ -17,7 +17,7 @@ use waybill_broker::rows::lease::{LEASE_VALUE_MAX, write_lease};
 const QUEUES: u32 = 8;
 const MINUTE: i64 = 60_000;
 
-/// Endless queues of wanted messages, of so many message groups in turn.
+/// Endless queues of matching messages that cycle through a number of message groups.
 struct Endless {
     groups: u32,
 }
@@ -40,7 +40,7 @@ impl Source for Endless {
     }
 }
 
-/// A ledger with open leases, and the next of a fixed sequence of numbers without order.
+/// A ledger with open leases, and the state of a fixed pseudo-random sequence.
 struct Bench {
     ledger: Ledger,
     source: Endless,
@@ -126,8 +126,9 @@ impl Bench {
     }
 }
 
-/// Nanoseconds of processor time for one call of `f`, over so many calls. What else the machine does is not counted, though it
-/// takes its share of the caches.
+/// Returns the mean CPU time of `f` over `calls` calls, in nanoseconds.
+///
+/// Other processes are not counted, although they compete for the caches.
 fn time(calls: usize, mut f: impl FnMut()) -> f64 {
     let used = || -> f64 {
         // The kernel brings the count up to date when the thread yields.
@@ -142,10 +143,10 @@ fn time(calls: usize, mut f: impl FnMut()) -> f64 {
     (used() - before) / calls as f64
 }
 
-/// One round of everything, by the names of [`NAMES`].
+/// Runs each measurement once, in the order of [`NAMES`].
 fn round(open: usize) -> [f64; 7] {
     let mut bench = Bench::new(open, false);
-    // All within the minute that the leases last, so that every change and ack meets a live lease.
+    // Stay within the one-minute leases, so that every change and ack finds a live lease.
     let calls = (open / 2).min(20_000);
     let change = time(calls, || bench.change());
     let together: Vec<ChangeArgs> = bench.open[open / 4..]

@@ -1,5 +1,7 @@
-//! How close the store comes to the disk: 256 tasks append 1 KiB messages and wait for each to be durable, alternated with a plain loop
-//! that appends the same bytes in the same groups to preallocated files and syncs after each.
+//! Compares the store's throughput with the raw disk's.
+//!
+//! 256 tasks append 1 KiB messages and wait for each to be durable. Rounds alternate with a plain
+//! loop that appends the same bytes in the same groups to preallocated files, syncing each group.
 //!
 //! `cargo run --release -p waybill-broker --example store_bench [rounds, default 20]`
 #![allow(
@@ -19,7 +21,7 @@ use waybill_broker::store::{Batch, Disk, EntryMeta, Options, QueueKey, RealDisk,
 
 const TASKS: u32 = 256;
 const PAYLOAD: usize = 1024;
-/// Short, so that what else the machine does falls on both.
+/// Rounds are short, so that background load affects both sides equally.
 const ROUND: Duration = Duration::from_millis(200);
 const FILE_BYTES: u64 = 64 * 1024 * 1024;
 
@@ -72,7 +74,7 @@ fn main() {
     store.close().unwrap();
 }
 
-/// Every task appends and waits, again and again, for a round.
+/// Runs one round, in which every task repeatedly appends and waits.
 async fn append(store: &Store) -> Round {
     let stop = Arc::new(AtomicBool::new(false));
     let (before, cpu, started) = (store.stats(), cpu_seconds(), Instant::now());

@@ -1,5 +1,5 @@
-//! Bad bodies of batch requests through the listener, one after the other over one connection: each gets a clear code, none
-//! changes anything, and the connection goes on.
+//! Malformed batch bodies, sent over one connection. Each gets a clear code and changes nothing,
+//! and the connection stays usable.
 
 use std::sync::Arc;
 
@@ -56,7 +56,7 @@ async fn bad_bodies_get_a_clear_code_and_the_connection_goes_on() {
     assert_eq!(rig.broker.core().store().stats().records, records, "nothing was written");
     assert!(rig.pop("g", "t", 1, 1_000).await.is_empty(), "the lease is as it was");
 
-    // The same connection, and what the bodies were made of.
+    // The valid originals still work on the same connection.
     let answer = ask(&client, Kind::Change.command(change_body(&got[0], 90_000, 1))).await;
     let changed: BatchChangeInvisibleResult = answer.json().unwrap();
     assert_eq!(changed.entries[0].code, response::SUCCESS);
@@ -107,7 +107,7 @@ fn change_body(got: &Got, invisible_time: i64, entries: usize) -> Vec<u8> {
     BatchChangeInvisibleBody { entries: vec![entry; entries] }.to_json().to_vec()
 }
 
-/// The ack of as many messages, of which only the first is there.
+/// Builds an ack for `messages` messages, of which only the first exists.
 fn ack_body(got: &Got, messages: usize) -> Vec<u8> {
     let mut bit_set = BitSet::new();
     for bit in 0..messages {
@@ -126,9 +126,9 @@ fn ack_body(got: &Got, messages: usize) -> Vec<u8> {
     BatchAckBody { broker_name: "broker-a".into(), acks: vec![ack] }.to_json().to_vec()
 }
 
-/// What is wrong, and a body with it, made of a good one.
+/// Derives malformed bodies from a good one, each with a description of its defect.
 fn broken(kind: Kind, good: &str, got: &Got) -> Vec<(&'static str, Vec<u8>)> {
-    // Names of the list, of a 32-bit number, of a 64-bit number and of a text.
+    // The keys of the list, a 32-bit number, a 64-bit number and a string.
     let (list, int, long, text) = match kind {
         Kind::Change => ("entries", "queueId", "invisibleTime", "extraInfo"),
         Kind::Ack => ("acks", "q", "pt", "c"),

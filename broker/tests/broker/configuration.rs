@@ -1,4 +1,4 @@
-//! The page about the configuration says what the code does.
+//! The configuration page matches the code.
 
 use waybill_broker::BrokerConfig;
 use waybill_ops::config::Live;
@@ -37,7 +37,7 @@ fn every_key_is_documented_with_its_default_and_no_other() {
     assert_eq!(in_page, in_code);
 }
 
-/// Another value for every key.
+/// Returns a configuration with a non-default value for every key.
 fn all_others() -> BrokerConfig {
     let mut all = serde_json::to_value(BrokerConfig::default()).unwrap();
     for (key, value) in all.as_object_mut().unwrap() {

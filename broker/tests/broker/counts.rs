@@ -1,4 +1,4 @@
-//! Counts of groups, held against what happened.
+//! Checks the message counts of groups against a model.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// A message as this test knows it.
+/// The model's view of a message.
 #[derive(Debug, Clone)]
 struct Open {
     got: Got,
@@ -45,9 +45,9 @@ struct Open {
 
 #[derive(Debug, Default)]
 struct Model {
-    /// Never given out.
+    /// The number of messages never delivered.
     fresh: u64,
-    /// Given out and not done, by id.
+    /// Messages delivered but not finished, by id.
     open: BTreeMap<String, Open>,
     dead: u64,
 }
@@ -85,7 +85,7 @@ async fn live(ops: Vec<Op>) {
         ..Default::default()
     };
     rig.group_with(group).await;
-    // From its first receive on it is a reader of the topic.
+    // The first receive makes the group a reader of the topic.
     assert!(rig.pop("g", "t", 1, 1_000).await.is_empty());
     let (mut model, mut sent) = (Model::default(), 0);
     for op in ops {
@@ -106,7 +106,7 @@ async fn live(ops: Vec<Op>) {
                     let until = got.handle.pop_time + got.handle.invisible_time;
                     model.open.insert(got.id(), Open { got, until, given_back: false });
                 }
-                // Those whose attempts were used up may have gone to the dead letters with this pop.
+                // This pop may have dead-lettered the messages that had no attempts left.
                 let ready: Vec<String> = model
                     .open
                     .iter()
@@ -147,7 +147,8 @@ async fn live(ops: Vec<Op>) {
                     let command =
                         change(&open.got, ms, if given_back { "client" } else { "extension" });
                     rig.ok(command).await;
-                    // After its last failure it does not come again, so it does not wait either.
+                    // A message is not redelivered after its last failure, so it does not count as
+                    // waiting.
                     let is_dead = given_back && open.got.attempt() == ATTEMPTS;
                     (open.until, open.given_back) =
                         (if is_dead { now } else { now + ms }, given_back);
@@ -197,7 +198,7 @@ proptest! {
     }
 }
 
-/// A queue that nobody asked for a message yet is behind, too.
+/// A queue that has never been popped also adds to the lag.
 #[tokio::test]
 async fn queues_that_were_added_count() {
     let rig = Rig::new();

@@ -1,5 +1,6 @@
-//! C37: kill -9 under load, many times: what was answered OK is there, what was acknowledged does not return. Segments and the
-//! distance between checkpoints are small, so that crashes meet both.
+//! Repeated kill -9 under load: successful sends survive, and acknowledged messages never return.
+//!
+//! Segments and checkpoint intervals are small, so that crashes hit rollovers and checkpoints.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,15 +19,15 @@ use waybill_protocol::remoting::{
 const CYCLES: u32 = 200;
 /// Short, so that messages of a dead consumer are back within a few cycles.
 const INVISIBLE_MS: i64 = 1_000;
-/// The bar for a start is two seconds; a crowded machine gets more.
+/// The target for a start is two seconds; this limit allows for a loaded machine.
 const START_MAX: Duration = Duration::from_secs(20);
-/// How long what was answered OK may take to come in the end, once nothing kills the broker any more.
+/// The time allowed after the last crash for all successfully sent messages to arrive.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 struct Ledger {
     sent: HashSet<String>,
-    /// An ack for it was sent; whether it counts is only known if it was answered.
+    /// Messages with an ack that got no response, and so may or may not have taken effect.
     maybe_acked: HashSet<String>,
     acked: HashSet<String>,
     returned: Vec<String>,
@@ -34,7 +35,7 @@ struct Ledger {
 }
 
 impl Ledger {
-    /// Whether something was answered OK of which nobody knows whether it is done.
+    /// Returns true if a successfully sent message is still unaccounted for.
     fn is_missing_any(&self) -> bool {
         self.sent.iter().any(|id| !self.acked.contains(id) && !self.maybe_acked.contains(id))
     }
@@ -74,7 +75,7 @@ async fn two_hundred_crashes_lose_nothing_and_bring_nothing_back() {
                     .map(|_| tokio::spawn(consume_in_batches(client.clone(), Arc::clone(&ledger)))),
             )
             .collect();
-        // Another moment in each cycle, from the very start of the load to its middle.
+        // Vary the crash time per cycle, from the start of the load to its middle.
         tokio::time::sleep(Duration::from_millis(5 + u64::from(cycle * 7 % 60))).await;
         broker.kill();
         for task in load {
@@ -130,7 +131,7 @@ async fn send_without_end(client: Client, name: String, ledger: Arc<Mutex<Ledger
 async fn consume_without_end(client: Client, ledger: Arc<Mutex<Ledger>>) {
     while let Some(got) = pop(&client, &ledger).await {
         for (n, got) in got.iter().enumerate() {
-            // Some are left alone, to be delivered again, and some are extended first.
+            // Some messages are left for redelivery, and some are extended first.
             if n % 4 == 1 && extend(&client, got).await.is_none() {
                 return;
             }
@@ -141,7 +142,7 @@ async fn consume_without_end(client: Client, ledger: Arc<Mutex<Ledger>>) {
     }
 }
 
-/// The same with one request for many messages: half of them extended, then three of four acknowledged.
+/// Consumes with batch requests: extends half of the messages, then acknowledges three in four.
 async fn consume_in_batches(client: Client, ledger: Arc<Mutex<Ledger>>) {
     while let Some(got) = pop(&client, &ledger).await {
         let extended: Vec<&Got> = got.iter().step_by(2).collect();
@@ -164,7 +165,7 @@ async fn pop(client: &Client, ledger: &Mutex<Ledger>) -> Option<Vec<Got>> {
     let mut seen = ledger.lock();
     for message in &got {
         seen.deliveries += 1;
-        // Whatever became of an earlier ack, it did not take effect.
+        // The redelivery shows that any earlier ack did not take effect.
         seen.maybe_acked.remove(&message.id());
         if seen.acked.contains(&message.id()) {
             let id = message.id();
@@ -178,7 +179,7 @@ async fn ack(client: &Client, got: &Got, ledger: &Mutex<Ledger>) -> Option<()> {
     ledger.lock().maybe_acked.insert(got.id());
     match ack_over(client, "g", "t", &got.handle).await? {
         response::SUCCESS => drop(ledger.lock().acked.insert(got.id())),
-        // It was delivered to another task of this test since.
+        // The message has since been delivered to another task of this test.
         response::NO_MESSAGE => drop(ledger.lock().maybe_acked.remove(&got.id())),
         code => panic!("{code}"),
     }
@@ -263,11 +264,11 @@ async fn extend(client: &Client, got: &Got) -> Option<()> {
     Some(())
 }
 
-/// Takes everything that is left. A message whose ack was sent but not answered may be either there or done.
+/// Consumes all remaining messages. One whose ack got no response may or may not be among them.
 async fn drain(client: &Client, ledger: &Mutex<Ledger>) {
     let quiet = Duration::from_millis(2 * INVISIBLE_MS.unsigned_abs());
     let (began, mut last_seen) = (Instant::now(), Instant::now());
-    // Something may still be held by those who were cut off; and a machine that stands still makes it quiet, too.
+    // Silence proves little: old leases may still be running, or the machine may have stalled.
     while last_seen.elapsed() < quiet
         || (began.elapsed() < PATIENCE && ledger.lock().is_missing_any())
     {
@@ -278,6 +279,6 @@ async fn drain(client: &Client, ledger: &Mutex<Ledger>) {
     }
     let mut seen = ledger.lock();
     let unanswered: Vec<String> = seen.maybe_acked.difference(&seen.acked).cloned().collect();
-    // Sent, not answered, and not there any more: it took effect.
+    // These acks got no response but must have taken effect, since the messages did not return.
     seen.acked.extend(unanswered);
 }

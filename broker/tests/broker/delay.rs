@@ -1,4 +1,4 @@
-//! Delayed messages through the public requests, with a clock that is moved by hand.
+//! Delayed messages, tested through requests with a manual clock.
 
 use crate::support::{Got, Rig, START_MS};
 use waybill_broker::store::{Batch, Keyspace};
@@ -156,7 +156,7 @@ async fn all_levels_and_all_properties() {
     assert_eq!(rig.drain_in_order("g", "t").await, ids, "in the order of their time");
 }
 
-/// What is delayed of a deleted topic is gone with it, and keeps nothing in the log until it would have been due.
+/// A topic's delayed messages are deleted with it, and do not pin the log until their due time.
 #[tokio::test]
 async fn a_deleted_topic_leaves_nothing_that_waits() {
     let rig = rig().await;
@@ -181,7 +181,7 @@ async fn a_deleted_topic_leaves_nothing_that_waits() {
 }
 
 #[tokio::test]
-async fn c20_limits() {
+async fn delays_past_the_limits() {
     let rig = rig().await;
     let max = 3 * DAY;
     for (id, at) in
@@ -244,10 +244,10 @@ async fn never_early_and_at_the_step_after_which_is_half_the_precision_away_at_m
 }
 
 #[tokio::test]
-async fn c21_what_fell_due_while_the_broker_was_down_comes_in_order() {
+async fn what_fell_due_while_the_broker_was_down_comes_in_order() {
     let mut rig = rig_with(1, 10).await;
     let count = 3_000_i64;
-    // Not in the order of their time.
+    // Send them out of due order.
     for n in 0..count {
         let n = n * 7 % count;
         send_at(&rig, &format!("m{n:05}"), START_MS + SECOND + n * 10).await;
@@ -258,7 +258,7 @@ async fn c21_what_fell_due_while_the_broker_was_down_comes_in_order() {
     assert_eq!(seen.len(), 500);
     rig = rig.reopen();
     assert_eq!(delayed(&rig), 2_500);
-    // One batch, and the broker stops.
+    // The broker stops after one batch.
     rig.clock.set(START_MS + DAY);
     assert_eq!(
         rig.broker.core().deliver_due().await.unwrap(),
@@ -274,8 +274,8 @@ async fn c21_what_fell_due_while_the_broker_was_down_comes_in_order() {
     assert_eq!(delayed(&rig), 0);
 }
 
-/// C21: a day's delayed messages fell due while the broker was down. What is sent and what falls due now does not wait until all of them
-/// are in their queues, and they come in the order of their time all the same.
+/// A day's delayed messages fell due while the broker was down. New sends and newly due messages do
+/// not wait for this backlog, which still arrives in due order.
 #[tokio::test]
 async fn what_fell_due_while_the_broker_was_down_does_not_hold_up_new_traffic() {
     let mut rig = rig_with(1, 10).await;
@@ -294,7 +294,7 @@ async fn what_fell_due_while_the_broker_was_down_does_not_hold_up_new_traffic() 
         Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(send_new.body);
     let (mut seen, mut steps) = (Vec::new(), 0);
     while seen.len() < count as usize {
-        // Between two batches of them, what is sent is there at once, and what fell due meanwhile with the next batch.
+        // Between backlog batches, a send arrives at once, a newly due message with the next batch.
         rig.ok(Rig::send_command("new", &format!("now-{steps}"), None, "now")).await;
         rig.ok(send_new.clone()).await;
         rig.clock.advance(10);
@@ -336,7 +336,7 @@ async fn the_broker_does_it_by_itself() {
     let house = tokio::spawn(std::sync::Arc::clone(&rig.broker).run_housekeeping());
     send_at(&rig, "m", START_MS + SECOND).await;
     rig.clock.advance(SECOND);
-    // What is due sooner than what the broker waits for wakes it.
+    // A message with an earlier due time wakes the timer.
     send_at(&rig, "n", START_MS + SECOND + 10).await;
     rig.clock.advance(10);
     let mut got = Vec::new();
@@ -483,7 +483,7 @@ async fn recalls_without_effect_are_refused() {
     assert_eq!(arrived(&rig).await, [""; 0]);
 }
 
-/// However many are due at the same time, the one that is recalled is found, and nobody else goes with it.
+/// A recall removes exactly one message, however many share its due time.
 #[tokio::test]
 async fn one_of_many_of_the_same_time() {
     let rig = rig().await;
@@ -567,7 +567,7 @@ async fn a_batch_may_hold_delayed_messages() {
     assert_eq!(arrived(&rig).await, ["later"]);
 }
 
-/// What is delayed is for a date, so it follows the clock on the wall, forward and back.
+/// A due time is a date, so it follows the wall clock forward and back.
 #[tokio::test]
 async fn a_delayed_message_comes_when_the_date_is_there() {
     let rig = rig_with(1, 10).await;
@@ -592,7 +592,7 @@ async fn a_delayed_message_comes_when_the_date_is_there() {
     assert_eq!(arrived(&rig).await, ["at two again"]);
 }
 
-/// Whoever may send to a topic knows its name and the ids of messages; that must not do to take back what others have sent.
+/// Every producer knows the topic and message ids, which must not suffice to recall others' sends.
 #[tokio::test]
 async fn a_recall_handle_cannot_be_made_by_hand() {
     let rig = rig().await;
@@ -615,7 +615,7 @@ async fn a_recall_handle_cannot_be_made_by_hand() {
     assert_eq!(arrived(&rig).await, ["m"]);
 }
 
-/// Handles that an older version gave out have no signature, and stay good for what was there then.
+/// Unsigned handles from an older version stay valid for the messages stored at that time.
 #[tokio::test]
 async fn handles_from_before_there_were_signatures_stay_good() {
     let rig = rig().await;

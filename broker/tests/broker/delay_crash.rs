@@ -1,6 +1,7 @@
-//! C21: kill -9 while delayed messages are sent, moved to their queues and recalled, many times: each is in its queue once, none
-//! before its time, what was recalled is in none, and as many are said to wait as do. Segments and the distance between checkpoints are small, so that crashes meet
-//! both.
+//! Repeated kill -9 while delayed messages are sent, delivered and recalled.
+//!
+//! Each message enters its queue once and never early, a recalled one never does, and the counts
+//! stay exact. Segments and checkpoint intervals are small, so that crashes hit both.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -19,22 +20,22 @@ use waybill_protocol::remoting::{
 };
 
 const CYCLES: u32 = 60;
-/// How long what was answered OK may take to come in the end, once nothing kills the broker any more.
+/// The time allowed after the last crash for all successfully sent messages to arrive.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 struct Seen {
-    /// When each is due; kept before the send, which may be stored without an answer.
+    /// Due times, recorded before sending because a send may be stored without a response.
     due: HashMap<String, i64>,
     sent: HashSet<String>,
     recalled: HashSet<String>,
-    /// Where each was seen: queue and offset.
+    /// The queues and offsets at which each message was seen.
     places: HashMap<String, HashSet<(i32, i64)>>,
     wrong: Vec<String>,
 }
 
 impl Seen {
-    /// Sent, to come, and not seen yet.
+    /// Returns the expected messages that have not arrived yet.
     fn missing(&self) -> Vec<&String> {
         self.sent
             .iter()
@@ -83,13 +84,13 @@ async fn each_delayed_message_is_in_its_queue_once() {
             waiting += check_counts(&store);
         }
     }
-    // Hundreds, on a machine that has nothing else to do.
+    // An idle machine reaches hundreds.
     assert!(waiting > 10, "{waiting} waited");
     let broker = BrokerProcess::start(&store, &config);
     let client = Client::connect(broker.address).await;
     let (began, mut last) = (Instant::now(), Instant::now());
     let all_came = || ledger.lock().missing().is_empty();
-    // Something may still be held by those who were cut off; and a machine that stands still makes it quiet, too.
+    // Silence proves little: old leases may still be running, or the machine may have stalled.
     while last.elapsed() < Duration::from_secs(2) || (began.elapsed() < PATIENCE && !all_came()) {
         if consume(&client, &ledger).await.expect("an answer") > 0 {
             last = Instant::now();
@@ -117,7 +118,7 @@ async fn each_delayed_message_is_in_its_queue_once() {
     broker.terminate();
 }
 
-/// Opens a copy of the store, whose counts must be those of its rows; how many there are.
+/// Checks on a copy of the store that the counts match the rows. Returns the total.
 fn check_counts(store: &Path) -> u64 {
     let image = crate::support::files::temp_dir();
     crate::support::files::copy(store, image.path());
@@ -131,7 +132,7 @@ fn check_counts(store: &Path) -> u64 {
     counted.values().sum()
 }
 
-/// Delays from nothing to longer than a cycle, so that messages are due at every moment, also while the broker is down.
+/// Sends with delays from zero to over a cycle, so that some fall due while the broker is down.
 async fn send_without_end(client: Client, name: String, ledger: Ledger) {
     for n in 0.. {
         let id = format!("{name}-{n}");
@@ -168,11 +169,11 @@ async fn recall(client: &Client, id: String, handle: String, ledger: &Ledger) ->
     };
     match client.call(Command::request(request::RECALL_MESSAGE).with_header(&header)).await {
         Some(answer) if answer.code == response::SUCCESS => drop(ledger.lock().recalled.insert(id)),
-        // It was due meanwhile.
+        // The message fell due in the meantime.
         Some(answer)
             if matches!(answer.code, response::ILLEGAL_OPERATION | response::QUERY_NOT_FOUND) => {}
         Some(answer) => panic!("{} {:?}", answer.code, answer.remark),
-        // It may have taken effect: then it never comes, and nothing is wrong with that.
+        // The recall may have taken effect, so the message need not arrive.
         None => {
             ledger.lock().sent.remove(&id);
             return None;
@@ -185,7 +186,7 @@ async fn consume_without_end(client: Client, ledger: Ledger) {
     while consume(&client, &ledger).await.is_some() {}
 }
 
-/// One pop, everything acknowledged; how many that were.
+/// Pops once and acknowledges everything. Returns the number of messages.
 async fn consume(client: &Client, ledger: &Ledger) -> Option<usize> {
     let Some(answer) = pop_over(client, "g", 16, 1_000, 200).await? else { return Some(0) };
     let (got, now) = (crate::support::got(&answer), now_ms());

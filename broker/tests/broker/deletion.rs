@@ -1,4 +1,4 @@
-//! Deleting what is in use: nothing hangs, nothing of the deleted comes back.
+//! Deleting topics and groups that are in use: nothing hangs, and nothing deleted returns.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use waybill_protocol::remoting::{
 };
 
 const ROUNDS: usize = 60;
-/// Far more than all rounds need; a deadlock never ends.
+/// This is far more than all rounds need, so only a deadlock exceeds it.
 const LIMIT: Duration = Duration::from_secs(60);
 
 async fn one_attempt_only(rig: &Rig) {
@@ -25,7 +25,7 @@ async fn one_attempt_only(rig: &Rig) {
     rig.group_with(group).await;
 }
 
-/// Pops whose messages go to the dead-letter topic, beside deletions of their topic and of their group.
+/// Pops that dead-letter messages race with deletions of their topic and group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn deleting_topics_and_groups_beside_dead_letters_hangs_nothing() {
     let rig = Arc::new(Rig::new());
@@ -75,7 +75,8 @@ async fn deleting_topics_and_groups_beside_dead_letters_hangs_nothing() {
     );
 }
 
-/// A message that is sent while its topic is deleted as an empty one: the one or the other, never both. Plain, delayed, or half of a transaction.
+/// When a send races with a delete-if-empty, only one of them succeeds. This applies to plain,
+/// delayed and half messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn what_was_sent_keeps_a_topic_that_is_to_go_only_if_it_is_empty() {
     let rig = Arc::new(Rig::new());
@@ -124,7 +125,7 @@ async fn what_was_sent_keeps_a_topic_that_is_to_go_only_if_it_is_empty() {
     assert_eq!(rig.call(delete).await.code, response::SUCCESS, "what is not there is empty");
 }
 
-/// A client that found nothing at first is known as the holder of what it gets later, also after a restart.
+/// A client whose first poll was empty is the holder of its later leases, even after a restart.
 #[tokio::test]
 async fn a_holder_is_remembered_from_its_first_empty_poll_on() {
     let rig = Rig::new();
@@ -143,7 +144,7 @@ async fn a_holder_is_remembered_from_its_first_empty_poll_on() {
     assert_eq!(leases.iter().map(|lease| lease.holder.as_str()).collect::<Vec<_>>(), ["client-1"]);
 }
 
-/// Names that come and go must not fill the memory.
+/// Short-lived names must not accumulate in memory.
 #[tokio::test]
 async fn what_is_deleted_leaves_no_metrics() {
     let rig = Rig::new();

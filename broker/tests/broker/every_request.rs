@@ -1,4 +1,4 @@
-//! A row for every request the broker knows: asked as a client asks, and answered in substance, not only with SUCCESS.
+//! One case for every supported request, checking the response's content as well as its code.
 
 use crate::support::{Got, Rig};
 use serde_json::{Value, json};
@@ -15,10 +15,10 @@ use waybill_protocol::remoting::{
     SubscriptionGroupConfig, UNIQUE_KEY_QUERY, VouchBody, queue_table,
 };
 
-/// Requests that are answered.
+/// The number of supported requests.
 const ROWS: u32 = 46;
 
-/// A request for something new that is added to `dispatch` needs a row here.
+/// Every request added to `dispatch` needs a case here.
 #[tokio::test]
 async fn every_request_is_answered_in_substance() {
     let known: Vec<_> = request::ALL.iter().chain(own::ALL).collect();
@@ -33,8 +33,11 @@ async fn every_request_is_answered_in_substance() {
     assert_eq!(rows, ROWS);
 }
 
-/// Asks with this code and checks the answer and what it did; false if there is no row. Each finds topic "t" with one queue of
-/// the messages m000 to m002, which group "g" holds for a minute.
+/// Sends the request with this code and checks its response and effect. Returns false if the code
+/// has no case.
+///
+/// Each case starts with topic "t", whose one queue has m000 to m002, leased to group "g" for a
+/// minute.
 async fn row(code: i32) -> bool {
     let (rig, got) = Rig::with_messages(3).await;
     let ask = Command::request(code);
@@ -533,7 +536,8 @@ async fn topics(rig: &Rig, code: i32) {
             let refused = rig.call(Rig::send_command("t", "late", None, "x")).await;
             assert_eq!(refused.code, response::TOPIC_NOT_EXIST);
         }
-        // What a name server would forget; the broker, which is its own, forgets a topic when the topic is deleted there.
+        // This is a name server request. The broker is its own name server, and drops the route
+        // only when the topic itself is deleted.
         _ => {
             rig.ok(with(ask, &[("topic", "t"), ("clusterName", "DefaultCluster")])).await;
             assert_eq!(config("t").await.code, response::SUCCESS);

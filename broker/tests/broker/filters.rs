@@ -1,4 +1,4 @@
-//! Filters through the requests of a real broker. Case C27.
+//! Filters, tested through the requests of a real broker.
 
 use crate::support::{Got, Rig};
 use waybill_protocol::message::properties;
@@ -54,10 +54,10 @@ fn metrics(rig: &Rig) -> String {
     text
 }
 
-/// C27: odd names, values that look like something else, and conditions of every kind; each group sees exactly what it asked for, a
-/// missing property is NULL, and what is left over is nobody's lag.
+/// Covers odd names, misleading values and every kind of condition. Each group receives exactly its
+/// matches, a missing property is NULL, and filtered messages do not count as lag.
 #[tokio::test]
-async fn c27_odd_names_and_values() {
+async fn odd_names_and_values() {
     let rig = rig().await;
     send_with(&rig, "1", &[("a/b/c", "x"), ("code", "007"), ("flag", "true"), ("n", "5")]).await;
     send_with(
@@ -106,9 +106,9 @@ async fn c27_odd_names_and_values() {
     }
 }
 
-/// C27: two tags with one hash; only the exact one comes, and nothing of the other is left waiting.
+/// Of two tags with the same hash, only the exact match is delivered, and the other leaves no lag.
 #[tokio::test]
-async fn c27_tags_with_equal_hashes() {
+async fn tags_with_equal_hashes() {
     let rig = rig().await;
     for (id, tag) in [("1", "AaAa"), ("2", "BBBB"), ("3", "AaBB"), ("4", "AaAa"), ("5", "aaaa")] {
         rig.send_tagged("t", id, tag).await;
@@ -126,7 +126,7 @@ async fn c27_tags_with_equal_hashes() {
     );
 }
 
-/// Members that subscribe to different topics are shown, whichever of them they ask for, for as long as they do.
+/// Members with different topics are reported while they differ, whichever topic they poll.
 #[tokio::test]
 async fn members_with_different_topics_are_reported() {
     let rig = rig().await;
@@ -168,9 +168,9 @@ async fn members_with_different_topics_are_reported() {
     );
 }
 
-/// C27: two members of a group with different filters are shown, for as long as both ask.
+/// Two members of a group with different filters are reported for as long as both poll.
 #[tokio::test]
-async fn c27_members_with_different_filters_are_reported() {
+async fn members_with_different_filters_are_reported() {
     let rig = rig().await;
     let line = "waybill_consumer_differing_filters{topic=\"t\",consumer_group=\"g\"} 2";
     found(&rig, asked(&rig, "g", "one", "TAG", "A||B")).await;

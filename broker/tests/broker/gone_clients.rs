@@ -1,4 +1,4 @@
-//! A client dies together with its sidecar: what it held comes back after `clientGoneAfter`, not after its leases.
+//! When a client dies with its sidecar, its leases are released early, after `clientGoneAfter`.
 
 use crate::support::{Rig, got};
 use waybill_protocol::remoting::codes::{own, response};
@@ -35,7 +35,7 @@ async fn vouch(rig: &Rig, sidecar: &str, alive: &[&str], gone: &[&str]) -> Vouch
     rig.ok(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await.json().unwrap()
 }
 
-/// Lets the time pass as a running broker would see it pass; how many leases were given back.
+/// Advances time as a running broker would see it. Returns the number of leases released.
 async fn pass(rig: &Rig, seconds: i64) -> u64 {
     let mut released = 0;
     for _ in 0..seconds {

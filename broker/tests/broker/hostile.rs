@@ -1,4 +1,4 @@
-//! Malformed input beside a good client, a disk that fills up, and SIGTERM under load: all with the real process.
+//! Tests of the real process: malformed input, a full disk, and SIGTERM under load.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -18,14 +18,14 @@ use waybill_protocol::remoting::{
 };
 
 const MALFORMED: u64 = 100_000;
-/// Malformed frames before the memory is looked at.
+/// The number of malformed frames sent before the baseline memory measurement.
 const WARM_UP: u64 = 40_000;
-/// How much more memory a broker may have after [`MALFORMED`] frames more. With a leak of 100 bytes for each it has.
+/// The allowed memory growth over [`MALFORMED`] frames. A leak of 100 bytes per frame exceeds it.
 const GROWTH_KIB_MAX: u64 = 8 * 1024;
 const RESUME_WITHIN: Duration = Duration::from_secs(60);
-/// Messages that are stored before the broker is told to stop.
+/// The number of messages stored before the broker is stopped.
 const UNDER_LOAD: u64 = 200;
-/// After which a stop ends by force, and less than that: far more than what is in hand needs.
+/// The grace period before a forced stop, and a shorter limit. Both far exceed a normal drain.
 const STOP_GRACE_S: u64 = 60;
 const STOP_MAX: Duration = Duration::from_secs(45);
 
@@ -67,7 +67,7 @@ async fn pop_and_ack(client: &Client, max: i32) -> usize {
     got.len()
 }
 
-/// A small generator of its own, so that a run can be repeated.
+/// A small seeded generator, so that runs are repeatable.
 struct Random(u64);
 
 impl Random {
@@ -82,7 +82,7 @@ impl Random {
     }
 }
 
-/// A frame that is well-formed as a frame, with fields that are missing, absurd or of the wrong kind.
+/// Builds a well-formed frame whose fields are missing, absurd or of the wrong type.
 fn absurd_request(random: &mut Random) -> Command {
     const CODES: [i32; 17] = [
         10, 310, 320, 36, 200_050, 200_051, 200_053, 200_054, 200_151, 200_153, 105, 17, 200, 34,
@@ -129,7 +129,7 @@ fn absurd_request(random: &mut Random) -> Command {
     command.with_body(bodies[random.below(5) as usize].to_vec())
 }
 
-/// Bytes that are no frame, or lie about their length.
+/// Builds bytes that are not a frame, or that state a false length.
 fn garbage(random: &mut Random) -> Vec<u8> {
     let mut bytes = BytesMut::new();
     match random.below(5) {
@@ -181,14 +181,14 @@ async fn attack(address: SocketAddr, seed: u64, frames: u64) -> u64 {
     answered
 }
 
-/// What came of an attack.
+/// The outcome of an attack.
 struct Attacked {
     answered: u64,
     sent: u64,
     received: u64,
 }
 
-/// So many malformed frames over four connections, with a good client beside them.
+/// Sends malformed frames over four connections while a good client keeps working.
 async fn attack_beside_a_good_client(
     address: SocketAddr,
     client: &Client,
@@ -223,14 +223,14 @@ async fn attack_beside_a_good_client(
     Attacked { answered, sent, received }
 }
 
-/// C29 and the fault list of the issue.
+/// Malformed frames neither disturb other clients nor leak memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_frames_hurt_nobody_but_their_sender() {
     let dir = tempfile::tempdir().unwrap();
     let broker = BrokerProcess::start(dir.path(), &[]);
     let client = Client::connect(broker.address).await;
     prepare(&client).await;
-    // The same before the memory is looked at: the heap of a process grows to what its load needs, and stays there.
+    // Warm up before measuring: the heap grows to fit the load, then stays at that size.
     attack_beside_a_good_client(broker.address, &client, 7, WARM_UP).await;
     let before = broker.resident_kib();
     let Attacked { answered, sent, received } =
@@ -247,7 +247,8 @@ async fn malformed_frames_hurt_nobody_but_their_sender() {
 /// A broker in a mount namespace of its own, on a small disk.
 fn on_a_small_disk(dir: &std::path::Path, mib: u32) -> BrokerProcess {
     let config = dir.join("broker.yaml");
-    // What fills the disk is not the broker's: it is not to make room by dropping messages, which it does within seconds.
+    // Other files fill the disk. Keep retention from freeing space, which it would do within
+    // seconds.
     std::fs::write(
         &config,
         "mappedFileSizeCommitLog: 4194304\nmaxMessageSize: 1048576\nindexCheckpointBytes: 1048576\ndiskMaxUsedSpaceRatio: 100\n",
@@ -267,8 +268,8 @@ async fn a_full_disk_refuses_sends_and_heals_by_itself() {
     let broker = on_a_small_disk(dir.path(), 32);
     let client = Client::connect(broker.address).await;
     prepare(&client).await;
-    // Small, so that a segment takes long to fill: by then the broker has noticed, also on a busy machine, that there is no next one,
-    // and keeps the rest of this one for what goes on.
+    // Small messages fill a segment slowly. Even on a busy machine, the broker then notices in time
+    // that there is no next segment, and keeps the rest of this one for state changes.
     let body = "x".repeat(2_500);
     let mut stored = 0;
     for n in 0..64 {
@@ -282,7 +283,7 @@ async fn a_full_disk_refuses_sends_and_heals_by_itself() {
     let filler = broker.inside(&dir.path().join("store/filler"));
     let mut file = std::fs::File::create(&filler).expect("the small disk is reachable");
     while file.write_all(&[0; 65_536]).is_ok() {}
-    // What was reserved for the log is still there; then comes the end.
+    // Sends succeed until the space reserved for the log runs out.
     let refused = loop {
         let answer = client
             .call(Rig::send_command("t", &format!("m{stored}"), None, &body))
@@ -336,7 +337,7 @@ async fn a_full_disk_refuses_sends_and_heals_by_itself() {
     assert_eq!(received, stored + 1, "everything answered OK arrives");
 }
 
-/// C37, the clean half of it.
+/// This is the clean counterpart of the kill -9 tests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sigterm_under_load_answers_what_is_in_hand_and_exits_cleanly() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,6 +1,8 @@
-//! For every defect that is known of upstream's key-value path for pop consumption, a test that this broker does not have it.
-//! Defects of parts that this broker does not have (a revive service, a lease cache with a flusher, locks with a time limit,
-//! light message queues) are shown by what they made users see.
+//! One test for each known defect of Apache RocketMQ's key-value pop path.
+//!
+//! The comments describe the defects, with Apache's issue numbers where known. This broker has no
+//! revive service, flushed lease cache, expiring locks or light message queues, so defects in those
+//! are tested by their symptoms.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -31,7 +33,7 @@ async fn rig_with(count: usize) -> Rig {
     rig
 }
 
-/// The same of an ordered group, all in one message group.
+/// Sets up an ordered group, with all messages in one message group.
 async fn ordered_with(count: usize) -> Rig {
     let rig = Rig::new();
     rig.topic("t", 1).await;
@@ -47,7 +49,7 @@ async fn ordered_with(count: usize) -> Rig {
     rig
 }
 
-/// #10276: of a new row and an old one with equal keys, the deletion of the old one takes both.
+/// #10276: when a new row and an old one have the same key, deleting the old one loses both.
 #[tokio::test]
 async fn a_lease_changed_to_its_own_deadline_is_kept_over_a_restart() {
     let rig = rig_with(1).await;
@@ -61,7 +63,7 @@ async fn a_lease_changed_to_its_own_deadline_is_kept_over_a_restart() {
     assert_eq!(rig.pop("g", "t", 1, 60_000).await[0].attempt(), 2);
 }
 
-/// An ack with a wrong handle is answered with success; failures of the store are not reported.
+/// An ack with a wrong handle succeeds, and store failures are not reported.
 #[tokio::test]
 async fn an_ack_that_did_nothing_is_not_a_success() {
     let rig = rig_with(1).await;
@@ -95,15 +97,15 @@ async fn an_old_handle_does_not_end_the_newer_delivery() {
     assert_eq!(rig.ack("g", "t", &second.handle).await, response::NO_MESSAGE);
 }
 
-/// #10736, case C12: what is acknowledged while the leases are written to the index comes back with a restart, here one after
-/// an end without goodbye.
+/// #10736: a message acknowledged while leases are being flushed returns after a restart. Here the
+/// restart follows a crash.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_acknowledged_near_a_checkpoint_and_near_its_deadline_stays_away() {
     const MESSAGES: usize = 6_000;
     let rig = Rig::with(|config| {
         config.flush_disk_type = FlushDiskType::Async;
         config.index_checkpoint_bytes = CHECKPOINT_BYTES; // one every few hundred acks
-        config.mapped_file_size_commit_log = 1 << 20; // an end without goodbye copies them
+        config.mapped_file_size_commit_log = 1 << 20; // a simulated crash copies the segments
         config.max_message_size = 1 << 16;
     });
     rig.topic("t", 4).await;
@@ -122,7 +124,7 @@ async fn what_is_acknowledged_near_a_checkpoint_and_near_its_deadline_stays_away
             }
             continue;
         }
-        // From fifty milliseconds before the end of the lease to fifty after it.
+        // Ack times range from 50 ms before the deadline to 50 ms after it.
         rig.clock.advance(50 + (round * 7) % 101);
         for got in got {
             delivered += 1;
@@ -146,10 +148,10 @@ async fn what_is_acknowledged_near_a_checkpoint_and_near_its_deadline_stays_away
 
 const CHECKPOINT_BYTES: u64 = 64 << 10;
 
-/// Another broker on what the first one has in its files at this moment; a killed process leaves the same.
+/// Opens another broker on a copy of the current files, as a killed process would leave them.
 async fn crash(rig: Rig) -> Rig {
     let store = rig.broker.core().store().clone();
-    // While the index is being written, a copy of its files is not what they were at any one moment.
+    // A copy taken during a checkpoint would not be a consistent snapshot.
     let settled = async {
         while {
             let stats = store.stats();
@@ -167,7 +169,7 @@ async fn crash(rig: Rig) -> Rig {
     Rig { dir, broker, ..rig }
 }
 
-/// A lock that ends by itself after two minutes lets two pops take the same messages; a loop runs on without the lock.
+/// A lock expires after two minutes while its loop keeps running, so two pops get one message.
 #[tokio::test(flavor = "multi_thread")]
 async fn pops_at_the_same_time_never_share_a_message() {
     let rig = Arc::new(rig_with(400).await);
@@ -182,7 +184,7 @@ async fn pops_at_the_same_time_never_share_a_message() {
     assert_eq!((ids.len(), ids.iter().collect::<HashSet<_>>().len()), (400, 400));
 }
 
-/// A poll is not woken for messages to be delivered again (v1 retry topics, the default).
+/// A redelivery does not wake a waiting poll (with v1 retry topics, the default).
 #[tokio::test]
 async fn a_poll_that_waits_gets_what_is_given_back() {
     let rig = rig_with(1).await;
@@ -195,7 +197,7 @@ async fn a_poll_that_waits_gets_what_is_given_back() {
     assert_eq!(got(&answer)[0].attempt(), 2);
 }
 
-/// A pop that fails inside is never answered.
+/// A pop that fails internally gets no response.
 #[tokio::test]
 async fn a_pop_on_a_broken_store_is_answered() {
     let rig = rig_with(1).await;
@@ -204,7 +206,7 @@ async fn a_pop_on_a_broken_store_is_answered() {
     assert_eq!(answer.code, response::SERVICE_NOT_AVAILABLE);
 }
 
-/// Lengths of keys are counted in characters: names that are not ASCII break them.
+/// Key lengths are counted in characters, so non-ASCII names corrupt keys.
 #[tokio::test]
 async fn names_that_are_not_ascii_are_refused_and_harm_nobody() {
     let rig = rig_with(1).await;
@@ -219,7 +221,7 @@ async fn names_that_are_not_ascii_are_refused_and_harm_nobody() {
     assert_eq!(rig.pop("g", "t", 1, 10_000).await.len(), 1);
 }
 
-/// #9956: what is to be delivered again is put elsewhere, under a wrong offset or not at all, and is lost.
+/// #9956: a message to redeliver is copied under a wrong offset, or not at all, and is lost.
 #[tokio::test]
 async fn a_message_is_delivered_again_from_where_it_lies_as_often_as_needed() {
     let rig = rig_with(3).await;
@@ -238,7 +240,7 @@ async fn a_message_is_delivered_again_from_where_it_lies_as_often_as_needed() {
     }
 }
 
-/// What is delivered again gets a topic that nobody asked for, and the number of the queue in place of the start offset.
+/// A redelivered message gets an unexpected topic, and the queue id as its start offset.
 #[tokio::test]
 async fn what_is_delivered_again_has_its_own_topic_and_start_offset() {
     let rig = Rig::new();
@@ -274,7 +276,7 @@ async fn what_is_delivered_again_has_its_own_topic_and_start_offset() {
     assert!(rig.pop("g", "t", 32, 10_000).await.is_empty());
 }
 
-/// A disk whose writes fail when told.
+/// A disk whose writes fail on demand.
 #[derive(Debug, Default)]
 struct Failing(AtomicBool);
 
@@ -287,7 +289,7 @@ impl Disk for Failing {
     }
 }
 
-/// #7914: a message is lost when the write fails by which it is delivered again, or put among the dead letters.
+/// #7914: a message is lost if the write that redelivers or dead-letters it fails.
 #[tokio::test]
 async fn a_failed_write_of_a_redelivery_or_a_dead_letter_loses_nothing() {
     for attempts_left in [true, false] {
@@ -341,7 +343,7 @@ async fn a_failed_write_of_a_redelivery_or_a_dead_letter_loses_nothing() {
     }
 }
 
-/// FIFO: a change answers a handle of zeros; without order info the offset is committed one too far.
+/// FIFO: a change returns a handle of zeros; without order info, the commit skips one offset.
 #[tokio::test]
 async fn an_ordered_group_gets_usable_handles_and_loses_nothing() {
     let rig = ordered_with(4).await;
@@ -357,7 +359,7 @@ async fn an_ordered_group_gets_usable_handles_and_loses_nothing() {
     assert_eq!(rig.drain_in_order("g", "t").await, ["m1", "m2", "m3"]);
 }
 
-/// FIFO: who waits for a message that is held back tries for the lock without a pause.
+/// FIFO: a poll for a blocked message spins on the lock.
 #[tokio::test]
 async fn a_poll_of_an_ordered_group_sleeps_while_the_head_is_held() {
     let rig = Arc::new(ordered_with(2).await);
@@ -385,7 +387,7 @@ async fn a_poll_of_an_ordered_group_sleeps_while_the_head_is_held() {
     assert_eq!(got(&waiting.await.unwrap())[0].id(), "m1");
 }
 
-/// #9695: pops go by the offset that pull consumers commit; first seen with ordered groups.
+/// #9695: pops follow the offset committed by pull consumers; first seen with ordered groups.
 #[tokio::test]
 async fn a_pull_consumers_offset_does_not_move_pops() {
     for ordered in [false, true] {
@@ -408,8 +410,10 @@ async fn commit(rig: &Rig, commit_offset: i64) {
     rig.ok(Command::request(request::UPDATE_CONSUMER_OFFSET).with_header(&header)).await;
 }
 
-/// #9370: a reset leaves the offset of pull consumers behind, and leases of old pops. Here INVOKE_BROKER_TO_RESET_OFFSET leaves neither
-/// (`reset.rs`); the requests by which a broker asks clients to move their own offsets are not answered.
+/// #9370: a reset leaves pull offsets and old leases behind.
+///
+/// Here INVOKE_BROKER_TO_RESET_OFFSET resets both (see `reset.rs`). The requests that ask clients
+/// to reset their own offsets are not supported.
 #[tokio::test]
 async fn clients_are_not_asked_to_move_a_group() {
     let rig = rig_with(1).await;
@@ -421,7 +425,7 @@ async fn clients_are_not_asked_to_move_a_group() {
     }
 }
 
-/// The bounds differ: ACK takes the offset one past the last message, CHANGE does not.
+/// The bounds differ: ACK accepts the offset after the last message, but CHANGE does not.
 #[tokio::test]
 async fn the_offset_past_the_last_message_is_nobodys() {
     let rig = rig_with(2).await;
@@ -433,7 +437,7 @@ async fn the_offset_past_the_last_message_is_nobodys() {
     assert_eq!(rig.pop("g", "t", 1, 60_000).await[0].id(), "m2", "it was not taken for done");
 }
 
-/// Where a new group begins depends on what happens to be in memory.
+/// The starting point of a new group depends on the data that happens to be in memory.
 #[tokio::test]
 async fn a_new_group_begins_at_the_same_message_before_and_after_a_restart() {
     for init_mode in [0, 1] {
@@ -451,7 +455,7 @@ async fn a_new_group_begins_at_the_same_message_before_and_after_a_restart() {
     }
 }
 
-/// #9888: polls that are under way when the store closes crash.
+/// #9888: pending polls crash when the store closes.
 #[tokio::test]
 async fn polls_are_answered_when_the_broker_stops() {
     let rig = rig_with(0).await;

@@ -1,4 +1,4 @@
-//! Leases as a client sees them, through the remoting requests of a real broker on a real store, with a clock that is moved.
+//! Leases as a client sees them, tested through requests to a real broker with a manual clock.
 
 use crate::support::{Got, Rig};
 use waybill_protocol::message::properties;
@@ -20,7 +20,8 @@ fn by_id<'a>(got: &'a [Got], id: &str) -> &'a Got {
     got.iter().find(|got| got.id() == id).expect("it was delivered")
 }
 
-/// C01: shorten one lease, ack it with either handle; it never returns, the others do, with the attempt raised.
+/// A shortened lease can be acknowledged with either handle. That message never returns, while the
+/// others are redelivered with a higher attempt.
 #[tokio::test]
 async fn an_ack_with_either_handle_of_a_changed_lease_is_final() {
     for use_new_handle in [true, false] {
@@ -235,7 +236,7 @@ async fn a_deleted_and_recreated_topic_shows_nothing_of_the_old_one() {
     assert_eq!(rig.drain_ids("g", "t").await, ["new"]);
 }
 
-/// A clock that is set wrong, and right again, ends no lease early or late, be it while the broker runs or while it is off.
+/// Setting the wall clock moves no deadline, whether the broker is running or stopped.
 #[tokio::test]
 async fn setting_the_date_changes_no_lease() {
     for (step, restarts) in

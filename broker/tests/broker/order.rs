@@ -1,4 +1,4 @@
-//! Ordered consumption through the requests of a real broker on a real store: the unit of order is the message group. Case C17.
+//! Ordered consumption within message groups, tested through requests to a real broker.
 
 use crate::support::{Got, Rig, got};
 use waybill_protocol::remoting::codes::response;
@@ -21,9 +21,10 @@ fn ids(got: &[Got]) -> Vec<String> {
     got.iter().map(Got::id).collect()
 }
 
-/// C17: a hundred messages of one group; twenty cold starts in the middle, with a batch in hand each time that is lost with the client.
+/// A hundred messages of one group stay in order across twenty cold starts, each of which loses a
+/// client and its current batch.
 #[tokio::test]
-async fn c17_one_group_comes_in_order_through_twenty_cold_starts() {
+async fn one_group_comes_in_order_through_twenty_cold_starts() {
     let mut rig = rig(4).await;
     let all: Vec<String> = (1..=100).map(|n| format!("m{n:03}")).collect();
     for id in &all {
@@ -32,7 +33,7 @@ async fn c17_one_group_comes_in_order_through_twenty_cold_starts() {
     let mut done = Vec::new();
     for start in 0..20 {
         if start > 0 {
-            // What was lost comes first, and nothing else until it is done.
+            // The lost batch comes first, and blocks the rest until it is done.
             let again = rig.pop("g", "t", 7, 10_000).await;
             assert_eq!(ids(&again), all[done.len()..(done.len() + 2).min(100)], "start {start}");
             for got in &again {
@@ -58,9 +59,9 @@ async fn c17_one_group_comes_in_order_through_twenty_cold_starts() {
     assert!(rig.pop("g", "t", 32, 10_000).await.is_empty());
 }
 
-/// C17: a client takes three of a group for 10 s, extends only the first to 20 s, and asks again at 12 s.
+/// A client leases three messages for 10 s, extends the first to 20 s, and polls again at 12 s.
 #[tokio::test]
-async fn c17_extending_the_first_keeps_the_later_ones_back() {
+async fn extending_the_first_keeps_the_later_ones_back() {
     let mut rig = rig(1).await;
     for id in ["1", "2", "3"] {
         rig.send_in_group("t", id, "orders").await;
@@ -80,7 +81,7 @@ async fn c17_extending_the_first_keeps_the_later_ones_back() {
     );
 }
 
-/// The head of one group is tried again and again; the other group of the same queue goes on, and its successors wait for it alone.
+/// A repeatedly retried head blocks its own successors, but not another group in the queue.
 #[tokio::test]
 async fn the_retry_of_a_head_blocks_its_group_only() {
     let mut rig = rig(1).await;
@@ -108,7 +109,7 @@ async fn the_retry_of_a_head_blocks_its_group_only() {
     );
 }
 
-/// Fewer queues and more again: what is in them stays in order, and held back while an earlier one is held.
+/// Removing and adding queues keeps the order, and a leased message still blocks its successors.
 #[tokio::test]
 async fn order_is_kept_when_the_number_of_queues_changes() {
     let mut rig = rig(4).await;
@@ -126,7 +127,7 @@ async fn order_is_kept_when_the_number_of_queues_changes() {
     assert_eq!(rig.drain_in_order("g", "t").await, ["2", "3", "4", "5"]);
 }
 
-/// A receive is repeated after its answer was lost: the same batch as the same delivery, also from a broker that started meanwhile.
+/// A receive repeated after a lost response gets the same delivery, even across a broker restart.
 #[tokio::test]
 async fn a_repeated_receive_gets_the_same_batch() {
     for orderly in [true, false] {

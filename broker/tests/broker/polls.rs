@@ -1,4 +1,4 @@
-//! Who waits: long polls that nobody wakes but the end of a lease or a change of one, and those who only want to be told.
+//! Long polls that only an expired or changed lease can wake, and notifications.
 
 use crate::support::{POLL_MS, Rig};
 use waybill_broker::limits;
@@ -48,7 +48,7 @@ async fn a_long_poll_is_answered_when_a_lease_that_was_shortened_ends() {
     let (answer, ()) = tokio::join!(rig.poll("g", "t", 1), async {
         rig.until_waiting("g", "t", 1).await;
         rig.change("g", "t", &held.handle, 300).await.unwrap();
-        // The poll, which is in the same task, has its turn: it sets its timer anew.
+        // Let the poll, which runs in the same task, reset its timer.
         tokio::task::yield_now().await;
         rig.clock.advance(300);
     });
@@ -133,7 +133,8 @@ async fn an_arrival_is_told_to_all_who_asked_and_its_wake_up_stays_with_the_poll
         rig.poll("g", "t", 1),
         async {
             rig.until_waiting("g", "t", 3).await;
-            // Two messages, so that there is one to tell of even if the poll takes the other first.
+            // Send two, so that the notification finds one even if the poll receives the other
+            // first.
             rig.send("t", "a").await;
             rig.send("t", "b").await;
         }
@@ -161,7 +162,7 @@ async fn what_is_given_back_and_what_runs_out_is_told() {
     }
 }
 
-/// A poll of another queue looks again before that end; who waits to be told has to look, too.
+/// A poll of another queue has an earlier timer, but the notification must be woken as well.
 #[tokio::test]
 async fn an_end_that_comes_nearer_is_told_although_another_queue_has_one_before_it() {
     let rig = Rig::new();
@@ -214,7 +215,7 @@ async fn those_who_wait_to_be_told_count_and_too_many_are_told_so() {
     );
     assert!(answers.iter().all(|answer| told(answer) == (true, Some(false))), "{answers:?}");
     assert_eq!(polled.code, response::SUCCESS);
-    // All of them have left.
+    // No request is waiting any more.
     rig.until_waiting("g", "t", 0).await;
     let rig = Rig::with(|config| config.max_pop_polling_size = 1);
     rig.topic("t", 1).await;
@@ -232,7 +233,7 @@ async fn those_who_wait_to_be_told_count_and_too_many_are_told_so() {
     assert_eq!(told(&answer), (true, Some(false)));
 }
 
-/// Neither a long `pollTime` nor a time of asking that is yet to come makes a request wait longer than the bound.
+/// Neither a long `pollTime` nor a future `bornTime` makes a request wait past the limit.
 #[tokio::test]
 async fn no_request_waits_longer_than_the_bound() {
     const HOUR_MS: i64 = 3_600_000;
@@ -250,7 +251,7 @@ async fn no_request_waits_longer_than_the_bound() {
                 tokio::join!(rig.woken(Command::request(kind).with_header(&header)), async {
                     rig.until_waiting("g", "t", 1).await;
                     rig.clock.advance(limits::POLL_MS_MAX);
-                    // Makes it look at the clock, for nobody moves the one that its timer goes by.
+                    // Wake the poll so that it reads the manual clock; its timer runs on real time.
                     rig.change("g", "t", &held.handle, HOUR_MS).await.unwrap();
                 });
             match kind {

@@ -1,4 +1,4 @@
-//! Finding messages: by id, by key, by place, between two times, within bounds; and what is said of them.
+//! Finding messages by id, key, position and time range within limits, and describing them.
 
 use crate::support::{Rig, START_MS};
 use serde_json::{Value, json};
@@ -73,7 +73,7 @@ async fn keys_are_words_and_the_newest_comes_first() {
     assert!(rig.broker.core().query(&Query { topic: "absent".into(), ..between }).await.is_err());
 }
 
-/// Ids of the official clients say when they were made: everything stored well before is not even looked at.
+/// The official clients' ids contain a creation time, so much older messages are not scanned.
 #[tokio::test]
 async fn an_id_narrows_the_search_by_its_time() {
     let rig = rig().await;
@@ -111,7 +111,7 @@ async fn the_brokers_id_says_where_a_message_lies() {
     assert_eq!(found(&rig, &for_id(&forged)).await, [""; 0]);
 }
 
-/// What was deleted is not found, neither by its place nor under a new topic of the same name.
+/// A deleted message is found neither by position nor under a new topic of the same name.
 #[tokio::test]
 async fn a_topic_that_is_made_again_shows_nothing_of_the_old_one() {
     let rig = rig().await;
@@ -142,10 +142,10 @@ async fn a_topic_that_is_made_again_shows_nothing_of_the_old_one() {
     assert_eq!(rig.drain_ids("g", "t").await, ["b"]);
 }
 
-/// One search ends at its bound and says where; going on there finds the rest.
+/// A search that reaches its limit reports where it stopped, and resuming there finds the rest.
 #[tokio::test]
 async fn a_search_is_bounded_and_can_be_gone_on_with() {
-    // It takes many messages, and what is searched need not be on disk.
+    // The test needs many messages, and they do not have to be durable.
     let rig = Rig::with(|config| config.flush_disk_type = FlushDiskType::Async);
     rig.topic("t", 3).await;
     send(&rig, "needle", "rare", &[]).await;
@@ -227,7 +227,7 @@ async fn a_message_is_described_through_its_life() {
     assert_eq!(describe(&rig, "absent").await["messages"], json!([]));
 }
 
-/// Delayed messages and halves are found before they are in any queue.
+/// Delayed and half messages are found before they are in any queue.
 #[tokio::test]
 async fn what_waits_is_described_too() {
     let rig = rig().await;
@@ -238,7 +238,7 @@ async fn what_waits_is_described_too() {
     assert_eq!((&message["state"], &message["due"]), (&json!("Timing"), &json!(due)));
     assert!(message["offset"].is_null(), "{message}");
     assert_eq!(found(&rig, &for_id("later")).await, [""; 0], "a query finds what is in a queue");
-    // Many of another topic that are due before it.
+    // Add many messages of another topic that are due earlier.
     rig.topic("noise", 1).await;
     let sooner = format!("{}\u{1}{}", properties::TIMER_DELIVER_MS, START_MS + 1);
     let noise: Vec<_> = (0..1_024)

@@ -1,4 +1,4 @@
-//! How many queues a topic has: taking queues away hides no message, and who decides when a send creates the topic.
+//! Queue counts: removing queues hides no message, and auto-created topics get the right count.
 
 use std::sync::Arc;
 
@@ -58,7 +58,7 @@ async fn a_queue_that_holds_unread_messages_cannot_be_taken_away() {
     assert_eq!(queues(&rig, "t").await, (4, 4), "nothing was changed");
     assert_eq!(set_queues(&rig, 4, 1).await, Ok(()), "fewer queues to write to hide nothing");
 
-    // Given out is not yet done, and that is known after a restart, too.
+    // A delivered message is still unfinished, also after a restart.
     let got = rig.pop("g", "t", 32, 60_000).await;
     assert_eq!(got.len(), 3);
     let rig = rig.reopen();
@@ -112,7 +112,7 @@ async fn queues_that_are_written_to_go_on_being_read() {
     rig.ok(send_to(7, "a")).await;
 }
 
-/// Senders beside the change: all that was answered OK could be read before the queue went away.
+/// Sends race with the change: every accepted message is readable before its queue is removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_send_slips_into_a_queue_that_goes_away() {
     let rig =

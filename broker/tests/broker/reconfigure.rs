@@ -1,4 +1,4 @@
-//! Keys that a running broker takes.
+//! Configuration keys that take effect without a restart.
 
 use crate::support::{Rig, config};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Dead letters that go back: once, to the group that gave up on them, as the messages that they were.
+//! Dead letters are redriven once, unchanged, and only to the group that dead-lettered them.
 
 use crate::support::{Got, LIMIT, Rig};
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ fn ids(answer: &Value, field: &str) -> Vec<String> {
         .collect()
 }
 
-/// Group "g" gives up after one attempt on these messages of topic "t".
+/// Has group "g" dead-letter these messages of topic "t" after one attempt.
 async fn dead(messages: &[&str]) -> Rig {
     let rig = Rig::new();
     rig.topic("t", 2).await;
@@ -44,7 +44,7 @@ async fn dead(messages: &[&str]) -> Rig {
     rig
 }
 
-/// Lets everything that there is for the group die.
+/// Dead-letters all messages available to the group.
 async fn die(rig: &Rig, count: usize) {
     assert_eq!(rig.pop("g", "t", 32, 1_000).await.len(), count);
     rig.clock.advance(1_000);
@@ -92,7 +92,7 @@ async fn a_letter_goes_back_as_the_message_that_it_was() {
     assert_eq!(letters(&rig).await, 0);
 }
 
-/// It was for one group, so the others that read the topic do not get it again.
+/// Other groups that read the topic do not receive the message again.
 #[tokio::test]
 async fn only_the_group_that_gave_up_gets_it() {
     let rig = dead(&["a", "b"]).await;
@@ -145,7 +145,7 @@ async fn one_some_or_those_of_before() {
     assert_eq!(rig.drain_ids("g", "t").await, ["a", "b", "c", "d", "e"]);
 }
 
-/// Who reads the dead letters as a topic sees one that died twice, too.
+/// A group that reads the dead-letter topic also sees a message that was dead-lettered twice.
 #[tokio::test]
 async fn what_dies_again_is_a_letter_for_everybody() {
     let rig = dead(&["a"]).await;
@@ -219,7 +219,7 @@ async fn messages_of_a_group_go_back_to_their_queue_in_order() {
     assert_eq!(rig.drain_in_order("g", "t").await, ["a", "b", "c"]);
 }
 
-/// Redrives at the same time move each letter once.
+/// Concurrent redrives move each dead letter once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn at_the_same_time_each_letter_goes_back_once() {
     let names: Vec<String> = (0..30).map(|n| format!("m{n:02}")).collect();

@@ -1,4 +1,4 @@
-//! The remoting requests beside pop and ack: batches, routes, topics, groups, clients, offsets, and what is refused.
+//! Requests other than pop and ack: batches, routes, topics, groups, clients, offsets, bad input.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use waybill_protocol::remoting::{
     TopicRouteData, UpdateConsumerOffsetRequestHeader,
 };
 
-/// Clients of the remoting protocol keep the handle of a delivery in the message's properties, and some send it on.
+/// Remoting clients keep the receipt handle in a property, and some resend the message with it.
 #[tokio::test]
 async fn a_message_that_is_sent_on_does_not_carry_the_handle_of_its_delivery() {
     let rig = Rig::new();
@@ -308,7 +308,7 @@ async fn leases_are_listed_with_their_holder() {
     assert!(text.contains("\"changes\":1") && text.contains("\"truncated\":false"), "{text}");
 }
 
-/// How each lease came to its end is known, also after the broker was started again.
+/// Each lease records the origin of its deadline, also across a restart.
 #[tokio::test]
 async fn leases_say_by_whom_they_were_changed() {
     let (rig, got) = Rig::with_messages(6).await;
@@ -447,7 +447,7 @@ async fn leases_are_found_by_what_is_said_of_them() {
     assert_eq!(rig.call(wrong).await.code, response::INVALID_PARAMETER);
 }
 
-/// A script whose variable is empty must not be shown, or go on to end, the leases of everybody.
+/// A script with an empty variable must not list, and then release, the leases of all clients.
 #[tokio::test]
 async fn an_empty_name_does_not_stand_for_all() {
     let (rig, _got) = Rig::with_messages(1).await;
@@ -620,7 +620,7 @@ fn metrics(rig: &Rig) -> String {
     text
 }
 
-/// A volume that went away: a new store in its place would make everybody believe that there was never a message.
+/// If the volume disappears, a fresh store would hide the loss of all messages.
 #[tokio::test]
 async fn a_store_that_is_gone_is_not_replaced_by_an_empty_one() {
     let rig = Rig::new();
@@ -635,7 +635,7 @@ async fn a_store_that_is_gone_is_not_replaced_by_an_empty_one() {
         }
     };
     tokio::time::timeout(Duration::from_secs(20), failed).await.expect("it is noticed");
-    // Longer than between two tries.
+    // Wait longer than the retry interval.
     tokio::time::sleep(Duration::from_millis(2_500)).await;
     assert!(rig.broker.ready().is_err());
     assert_ne!(rig.call(Rig::send_command("t", "n", None, "n")).await.code, response::SUCCESS);

@@ -1,4 +1,4 @@
-//! A group that goes on elsewhere: where, what becomes of what its members hold, and what survives.
+//! Offset resets: the new position, the effect on open leases, and durability.
 
 use crate::support::{Got, LIMIT, Rig, START_MS};
 use waybill_protocol::remoting::codes::{request, response};
@@ -17,7 +17,7 @@ fn ask(timestamp: i64, queue: Option<i32>, offset: Option<i64>) -> Command {
     )
 }
 
-/// The offsets that a reset answers, by queue.
+/// Sends a reset. Returns the new offsets by queue.
 async fn reset(rig: &Rig, command: Command) -> Vec<(i32, u64)> {
     let answer = rig.ok(command).await;
     let rows: Vec<(MessageQueue, u64)> = queue_table::read("offsetTable", &answer.body).unwrap();
@@ -25,7 +25,7 @@ async fn reset(rig: &Rig, command: Command) -> Vec<(i32, u64)> {
     rows.into_iter().map(|(queue, offset)| (queue.queue_id, offset)).collect()
 }
 
-/// Topic "t" of one queue with a message each ten seconds: m0 at START_MS.
+/// Creates topic "t" with one queue and a message every ten seconds, starting with m0 at START_MS.
 async fn a_message_each_ten_seconds(count: usize) -> Rig {
     let rig = Rig::new();
     rig.topic("t", 1).await;
@@ -87,8 +87,8 @@ async fn a_reset_survives_a_restart_also_of_a_group_that_never_read() {
     assert_eq!(taken(&rig).await, ["m4"], "no lease of before the reset came back");
 }
 
-/// What is documented for messages that are held: behind the new place they come again, before it they are done, and whatever their
-/// holders do with their handles changes nothing.
+/// As documented, leased messages after the new offset are redelivered, those before it are done,
+/// and the old handles have no effect.
 #[tokio::test]
 async fn handles_of_before_a_reset_name_nothing() {
     let rig = a_message_each_ten_seconds(4).await;
@@ -165,7 +165,7 @@ async fn committed_offsets_follow() {
     );
 }
 
-/// Many store times, many probes: what the search finds is what a look at each message finds.
+/// The search agrees with a linear scan for many store times and probes.
 #[tokio::test]
 async fn offsets_by_time_are_exact() {
     let rig = Rig::new();

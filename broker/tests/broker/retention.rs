@@ -1,4 +1,4 @@
-//! How long messages are kept, through requests: by age and by disk, and what is promised stays.
+//! Retention by age and by disk usage, tested through requests. Pinned messages are kept.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -22,13 +22,13 @@ use waybill_protocol::remoting::{
 
 const HOUR: i64 = 3_600_000;
 const SEGMENT: u64 = 1 << 20;
-/// Messages of this many bytes; ten of them fill a segment.
+/// The message size. Ten messages fill a segment.
 const BODY: usize = 100_000;
 
 fn small(config: &mut BrokerConfig) {
     config.mapped_file_size_commit_log = SEGMENT;
     config.max_message_size = 256 << 10;
-    // The disk of the machine that the tests run on is none of theirs.
+    // Ignore the disk usage of the machine that runs the tests.
     config.disk_max_used_space_ratio = 100;
 }
 
@@ -36,7 +36,7 @@ fn rig() -> Rig {
     Rig::with(small)
 }
 
-/// Sends `count` messages of which ten fill a segment; their numbers go on from `from`.
+/// Sends `count` messages of [`BODY`] bytes, numbered from `from`.
 async fn fill(rig: &Rig, topic: &str, from: usize, count: usize) {
     for n in from..from + count {
         let command = Rig::send_command(topic, &format!("m{n:04}"), None, &"x".repeat(BODY));
@@ -60,7 +60,7 @@ async fn bounds(rig: &Rig, topic: &str) -> (i64, i64) {
     )
 }
 
-/// What nobody has to wait for: segments that went.
+/// Runs retention now. Returns the number of segments dropped.
 async fn dropped(rig: &Rig) -> usize {
     rig.broker.truncate_log().await.unwrap().dropped
 }
@@ -109,7 +109,7 @@ async fn messages_go_when_they_are_old_and_offsets_go_on() {
     assert_eq!(metric(&rig, "waybill_retention_messages_dropped_total{cause=\"age\"}"), min + 1);
     assert_eq!(dropped(&rig).await, 0, "what is young stays");
 
-    // The same after a restart, and after one without the index.
+    // The result is the same after a restart, with or without the index.
     let rig = rig.reopen();
     assert_eq!(bounds(&rig, "t").await, (min, next));
     rig.broker.close();
@@ -137,7 +137,7 @@ async fn what_is_held_by_a_consumer_stays_and_can_be_acknowledged() {
     let RetentionReport { dropped, pinned, pinned_by, .. } =
         rig.broker.truncate_log().await.unwrap();
     assert_eq!((dropped, pinned_by), (0, Some(PinReason::Lease)));
-    // Of what only stays for this, nothing more is given out.
+    // Messages that only this lease keeps in the log are no longer delivered.
     let young = counts(&rig, "g");
     assert_eq!((young.in_flight, young.ready), (1, 0));
     assert!(young.lag < 20, "{young:?}");
@@ -158,7 +158,7 @@ async fn what_is_held_by_a_consumer_stays_and_can_be_acknowledged() {
     assert_eq!(metric(&rig, "waybill_retention_segments_held_back{promised=\"lease\"}"), 0);
 }
 
-/// A stream of new groups, or a group that is moved back, must not hold for ever what is to go.
+/// New groups and offset resets must not keep expired messages pinned forever.
 #[tokio::test]
 async fn on_what_is_to_go_no_group_begins() {
     let rig = rig();
@@ -230,7 +230,7 @@ async fn what_is_before_a_held_message_goes() {
     assert!(went.dropped >= 2 && went.pinned >= 1, "{went:?}");
     let (min, _) = bounds(&rig, "t").await;
     assert!(min > 15 && min <= 35, "{min}");
-    // Given back, it comes again as it was.
+    // After a release, the message is redelivered unchanged.
     let held = held.unwrap();
     rig.change("g", "t", &held.handle, 0).await.unwrap();
     let again = rig.pop("g", "t", 1, HOUR).await.remove(0);
@@ -263,7 +263,7 @@ async fn what_is_held_by_nobody_any_more_goes_and_groups_go_on_after_it() {
                 Counts { lag: (next - min) as u64, ..Counts::default() }
             );
         }
-        // It is done, as is everything that is gone.
+        // A dropped message counts as done.
         assert_eq!(rig.ack("g", "t", &old[0].handle).await, response::SUCCESS);
         assert_eq!(rig.change("g", "t", &old[0].handle, HOUR).await, Err(response::NO_MESSAGE));
         let rig = rig.reopen();
@@ -275,7 +275,7 @@ async fn what_is_held_by_nobody_any_more_goes_and_groups_go_on_after_it() {
     }
 }
 
-/// Holds a message in the store, as delayed ones and halves of transactions are.
+/// Parks a message in the store, like a delayed or half message.
 async fn hold(rig: &Rig, keyspace: Keyspace) -> u64 {
     let core = rig.broker.core();
     let mut batch = Batch::new();
@@ -304,7 +304,8 @@ async fn what_is_delayed_or_undecided_stays() {
     }
 }
 
-/// Where space is short, what was delayed lies in what goes first. Its consumers have a while to take it all the same.
+/// A delayed message lies in the oldest segments, which are dropped first when space is short.
+/// Consumers still get some time to receive it.
 #[tokio::test]
 async fn what_came_into_its_queue_late_can_be_received() {
     let rig = Rig::with(|config| {
@@ -332,7 +333,7 @@ async fn what_came_into_its_queue_late_can_be_received() {
     assert_eq!(dropped(&rig).await, 0, "so it is after a restart");
     let ids = rig.drain_ids("g", "t").await;
     assert!(ids.len() == 61 && ids.contains(&"late".to_owned()), "{ids:?}");
-    // Nobody holds them any more either.
+    // The leases have expired as well.
     rig.clock.advance(HOUR);
     assert!(dropped(&rig).await >= 2);
 }
@@ -359,7 +360,7 @@ async fn topics_that_are_deleted_and_made_again_show_nothing_old() {
     assert_eq!(rig.drain_ids("g", "t").await, Vec::<String>::new());
 }
 
-/// A disk of which so much is used, beside the log.
+/// A disk with a configurable amount of data besides the log.
 #[derive(Debug)]
 struct FakeDisk {
     others: AtomicU64,
@@ -389,7 +390,7 @@ async fn a_disk_that_fills_up_takes_the_oldest_and_not_what_is_promised() {
     let rig = Rig { dir, clock, broker, peer: Peer::local() };
     rig.topic("t", 1).await;
     rig.group("g").await;
-    // Eight segments, and the one that is kept ready.
+    // The log has eight segments, plus the reserved one.
     fill(&rig, "t", 0, 75).await;
     assert_eq!(rig.broker.truncate_log().await.unwrap(), RetentionReport::default());
     fill(&rig, "t", 75, 40).await;
@@ -404,13 +405,13 @@ async fn a_disk_that_fills_up_takes_the_oldest_and_not_what_is_promised() {
     until_removed(&rig).await;
     assert_eq!(dropped(&rig).await, 0, "there is room again");
 
-    // Somebody holds the oldest: nothing goes.
+    // A lease on the oldest message pins the whole log.
     let held = rig.pop("g", "t", 1, HOUR).await.remove(0);
     disk.others.store(14 * SEGMENT, Ordering::SeqCst);
     let went = rig.broker.truncate_log().await.unwrap();
     assert_eq!((went.dropped, went.pinned_by), (0, Some(PinReason::Lease)));
     assert!(went.pinned >= 3);
-    // Others have filled it: a twentieth, two segments, may always be there.
+    // When other files fill the disk, the log may still use a twentieth of it: two segments.
     disk.others.store(30 * SEGMENT, Ordering::SeqCst);
     assert_eq!(rig.ack("g", "t", &held.handle).await, response::SUCCESS);
     assert!(dropped(&rig).await >= 5);
@@ -419,7 +420,7 @@ async fn a_disk_that_fills_up_takes_the_oldest_and_not_what_is_promised() {
     assert_eq!(dropped(&rig).await, 0);
 }
 
-/// Until the files of what went are gone.
+/// Waits until the files of dropped segments are removed.
 async fn until_removed(rig: &Rig) {
     let core = rig.broker.core();
     let removed = async {
@@ -455,7 +456,7 @@ async fn the_log_is_kept_short_by_itself() {
     house.await.unwrap();
 }
 
-/// Many leases over many queues: the first of all is found, wherever it is.
+/// The oldest of many leases pins the log, whichever queue it is in.
 #[tokio::test]
 async fn the_first_of_many_leases_counts() {
     let rig = rig();
@@ -476,7 +477,7 @@ async fn the_first_of_many_leases_counts() {
         }
     }
     rig.clock.advance(80 * HOUR);
-    // The last of the small ones of one queue is left.
+    // Keep only the last small message of one queue leased.
     let kept = handles[&2]
         .iter()
         .filter(|got| got.message.body.len() < 100)
@@ -520,7 +521,7 @@ async fn a_topic_can_keep_its_messages_for_a_shorter_time() {
     let rig = rig.reopen();
     assert_eq!(rig.broker.apply_topic_retention().await.unwrap(), 0);
     rig.clock.advance(2 * HOUR);
-    // What is held stays, and what comes after it.
+    // The leased message and all later ones are kept.
     let mut got = Vec::new();
     while got.len() < 200 {
         got.extend(rig.pop("g", "short", 32, HOUR).await);
@@ -569,7 +570,7 @@ async fn a_topic_cannot_keep_its_messages_longer_than_the_broker() {
     let mut shorter = rig.broker.effective_config().as_ref().clone();
     shorter.file_reserved_time = 24;
     rig.broker.reconfigure(&shorter).unwrap();
-    // What it has it may keep, so that other settings can still be changed; but it gets it no more.
+    // An existing value is tolerated so that other settings can change, but cannot be set again.
     assert_eq!(put(2, "").await.code, response::SUCCESS);
     assert_eq!(put(2, "+reserve.time=72").await.code, response::SUCCESS);
     assert_eq!(put(2, "+reserve.time=48").await.code, response::INVALID_PARAMETER);
@@ -582,7 +583,7 @@ fn dead_letters(rig: &Rig) -> u64 {
     rig.broker.core().dead_letters("g")
 }
 
-/// Nobody could read while the broker was off, and nobody had more time to because somebody set the clock.
+/// Neither downtime nor a clock set forward gives consumers time to read.
 #[tokio::test]
 async fn time_off_and_clocks_set_forward_drop_nothing() {
     let mut rig = rig();
@@ -599,7 +600,7 @@ async fn time_off_and_clocks_set_forward_drop_nothing() {
     assert!(rig.pop("g", "t", 3, 1_000).await.is_empty());
     fill(&rig, "t", 3, 60).await;
     rig.clock.advance(10 * HOUR);
-    // Four days off, a year by a wrong clock while it runs, and back.
+    // The broker is down for four days; then its clock jumps a year ahead and back.
     rig.broker.close();
     rig.clock.advance(96 * HOUR);
     rig = rig.reopen();
@@ -660,7 +661,7 @@ async fn what_goes_unread_is_told_before_and_when_it_goes() {
     assert_eq!(rig.broker.forecast_unread().await.unwrap(), []);
 }
 
-/// The space of a topic that is deleted comes back with the next look, as far as nothing else lies before its messages.
+/// The next pass frees a deleted topic's space, unless other messages precede it in the log.
 #[tokio::test]
 async fn the_space_of_deleted_topics_comes_back() {
     let rig = rig();

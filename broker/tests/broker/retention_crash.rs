@@ -1,5 +1,7 @@
-//! kill -9 while messages are sent, consumed, acknowledged and dropped: the log stays short, offsets are never given out twice, what was
-//! acknowledged does not return, and what somebody holds stays.
+//! Repeated kill -9 while messages are sent, consumed, acknowledged and dropped.
+//!
+//! The log stays short, offsets are never reused, acknowledged messages never return, and leased
+//! messages are kept.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -15,13 +17,13 @@ use waybill_protocol::remoting::codes::response;
 const CYCLES: u32 = 25;
 const SEGMENT: u64 = 1 << 20;
 const LOG_MAX: u64 = 4 * SEGMENT;
-/// What each of four tasks sends in one life of the broker, at most: a fast machine would write more in a life than what the log may
-/// be long says anything about.
+/// The most sends per cycle by each of four tasks. Without this limit, a fast machine would write
+/// so much in one cycle that the check of the log size would be meaningless.
 const SENDS: u32 = 250;
 
 #[derive(Default)]
 struct Seen {
-    /// Offsets that a send was answered with, by queue.
+    /// The offsets of successful sends, by queue.
     offsets: HashMap<i32, HashSet<i64>>,
     acked: HashSet<String>,
     wrong: Vec<String>,
@@ -67,9 +69,9 @@ async fn crashes_while_messages_are_dropped_break_no_promise() {
                     .map(|_| tokio::spawn(consume_without_end(client.clone(), Arc::clone(&seen)))),
             )
             .collect();
-        // Long enough for the broker to look at its log, and different each time.
+        // Wait long enough for a retention pass, and vary the time per cycle.
         tokio::time::sleep(Duration::from_millis(1_000 + u64::from(cycle * 13 % 200))).await;
-        // For a while somebody holds the oldest message that a group can have.
+        // For a while, lease the oldest message available to a group.
         if cycle == CYCLES / 2 {
             held = pop(&client, "holder", 3_600_000, 1).await.unwrap_or_default().pop();
             assert!(held.is_some());
@@ -89,7 +91,7 @@ async fn crashes_while_messages_are_dropped_break_no_promise() {
         let seen = seen.lock();
         assert!(seen.wrong.is_empty(), "in cycle {cycle}: {:?}", seen.wrong);
     }
-    // How long the log was meanwhile is a matter of chance: what somebody held at a start waits for ten seconds.
+    // The log size so far depends on timing: leases that were open at a start last ten seconds.
     let broker = BrokerProcess::start(&store, &config);
     until_short(&store).await;
     broker.kill();
@@ -106,7 +108,7 @@ async fn crashes_while_messages_are_dropped_break_no_promise() {
     assert!(seen.acked.len() > 100 && sent > 1_000);
 }
 
-/// Where the log starts.
+/// Returns the start of the log.
 fn start_of_log(store: &Path) -> u64 {
     let files = std::fs::read_dir(store.join("log")).unwrap();
     let bases =
@@ -114,7 +116,7 @@ fn start_of_log(store: &Path) -> u64 {
     bases.min().unwrap()
 }
 
-/// Waits until the log is as short as it is to be.
+/// Waits until the log is within its size limit.
 async fn until_short(store: &Path) {
     let short = async {
         while log_bytes(store) > 4 * LOG_MAX {
@@ -128,10 +130,10 @@ async fn until_short(store: &Path) {
     );
 }
 
-/// What the files of the log take.
+/// Returns the total size of the log files.
 fn log_bytes(store: &Path) -> u64 {
     let files = std::fs::read_dir(store.join("log")).unwrap();
-    // One may go meanwhile.
+    // A file may be removed during the listing.
     files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
 }
 
@@ -143,7 +145,7 @@ async fn send_many(client: Client, name: String, seen: Arc<Mutex<Seen>>) {
             return;
         };
         if answer.code != response::SUCCESS {
-            // While somebody holds the oldest, the log is too long; nothing else may refuse.
+            // Only a log kept too long by a lease is a valid reason to reject a send.
             seen.lock().wrong.push(format!("{} {:?}", answer.code, answer.remark));
             return;
         }
@@ -160,7 +162,8 @@ async fn send_many(client: Client, name: String, seen: Arc<Mutex<Seen>>) {
 
 async fn consume_without_end(client: Client, seen: Arc<Mutex<Seen>>) {
     while let Some(got) = pop(&client, "g", 1_000, 16).await {
-        // Of all at once: the lease of one may run out while others are acknowledged, and then somebody else may be done with it.
+        // Check all messages at once: while some are acknowledged, another's lease may expire, and
+        // a different task may finish it.
         {
             let mut seen = seen.lock();
             seen.deliveries += got.len() as u64;
@@ -175,7 +178,7 @@ async fn consume_without_end(client: Client, seen: Arc<Mutex<Seen>>) {
             }
             match ack_over(&client, "g", "t", &got.handle).await {
                 Some(response::SUCCESS) => drop(seen.lock().acked.insert(got.id())),
-                // It ran out, and is with the other or was dropped.
+                // The lease expired, and the message was redelivered or dropped.
                 Some(response::NO_MESSAGE) => {}
                 Some(code) => panic!("{code}"),
                 None => return,

@@ -1,5 +1,4 @@
-//! Consumption retry through the requests of a real broker on a real store, with a clock that is moved: when a message comes back,
-//! what decides it, how its attempts are counted, and where it ends. Cases C18 and C19.
+//! Redelivery times, attempt counts and dead letters, tested through requests with a manual clock.
 
 use crate::support::{Got, Rig};
 use waybill_broker::core::DeliveryStep;
@@ -16,7 +15,7 @@ fn group(retry_max_times: i32) -> SubscriptionGroupConfig {
     SubscriptionGroupConfig { group_name: "g".into(), retry_max_times, ..Default::default() }
 }
 
-/// A topic "t" with one queue, a group "g" and one that looks at its dead letters.
+/// Creates topic "t" with one queue, group "g", and a group that reads its dead letters.
 async fn rig(config: SubscriptionGroupConfig) -> Rig {
     let rig = Rig::with(|config| config.client_gone_after = 30_000);
     rig.topic("t", 1).await;
@@ -31,7 +30,7 @@ async fn one(rig: &Rig) -> Option<Got> {
     got.pop()
 }
 
-/// What must be the same in each delivery.
+/// Returns the fields that must be equal in every delivery.
 fn identity(got: &Got) -> (String, String, String, i64, i64, i32, i64) {
     let message = &got.message;
     (
@@ -51,8 +50,8 @@ async fn the_only_dead_letter(rig: &Rig) -> Got {
     dead.remove(0)
 }
 
-/// The documented ladder of an unordered group, step by step: 16 retries after 10 s, 30 s, 1 min … 2 h, never a millisecond early, and
-/// after the seventeenth delivery the dead-letter topic. The broker starts anew in every wait.
+/// An unordered group follows the documented schedule: 16 retries after 10 s, 30 s, 1 min … 2 h,
+/// never early, then a dead letter after the 17th delivery. The broker restarts in every wait.
 #[tokio::test]
 async fn the_ladder_of_sixteen_steps() {
     let config = group(16);
@@ -89,11 +88,11 @@ async fn the_ladder_of_sixteen_steps() {
 /// A way in which a delivery fails.
 #[derive(Debug, Clone, Copy)]
 enum Failure {
-    /// The client says so, and when it wants the message again.
+    /// The client reports the failure with a retry delay.
     Answer,
-    /// Nobody says anything.
+    /// The lease expires.
     TimeOut,
-    /// The client dies; its sidecar tells the broker that it is gone.
+    /// The client dies, and its sidecar reports it as lost.
     DeadClient,
     /// The client dies together with its sidecar, so that nobody vouches for it any more.
     DeadSidecar,
@@ -117,7 +116,7 @@ async fn pass(rig: &Rig, seconds: i64) {
     }
 }
 
-/// Lets a delivery fail; afterwards the message can be taken again, or is dead.
+/// Fails a delivery. Afterwards the message can be received again or is dead-lettered.
 async fn fail(rig: &Rig, got: &Got, how: Failure) {
     match how {
         Failure::Answer => {
@@ -129,7 +128,7 @@ async fn fail(rig: &Rig, got: &Got, how: Failure) {
         }
         Failure::DeadClient => {
             vouch(rig, &["client-1"], &[]).await;
-            // The sidecar extends what its client holds, so that the end of the lease decides nothing here.
+            // The sidecar renews its client's leases, so the deadline plays no part here.
             rig.change("g", "t", &got.handle, 3_600_000).await.expect("it is held");
             vouch(rig, &[], &["client-1"]).await;
             rig.change("g", "t", &got.handle, 0).await.expect("the sidecar gives it back");
@@ -142,8 +141,8 @@ async fn fail(rig: &Rig, got: &Got, how: Failure) {
     }
 }
 
-/// Three retries are four deliveries, however they fail, in every mixture of ways; then one copy is in the dead-letter topic and says
-/// where it comes from.
+/// Three retries mean four deliveries for any mix of failures. The dead-letter topic then has one
+/// copy, which names its origin.
 #[tokio::test]
 async fn attempts_are_counted_the_same_however_they_fail() {
     use Failure::{Answer, DeadClient, DeadSidecar, TimeOut};
@@ -176,13 +175,13 @@ async fn attempts_are_counted_the_same_however_they_fail() {
     }
 }
 
-/// Moves to the dead-letter topics what a running broker moves by itself.
+/// Runs the dead-lettering that a running broker does in the background.
 async fn end_last_attempts(rig: &Rig) {
     while let DeliveryStep::Moved(_) = rig.broker.core().end_last_attempts().await.unwrap() {}
 }
 
-/// Nobody asks for messages after the last failure, and a restart makes no difference. Whoever gives the message back for ten minutes does
-/// not keep it from its end for so long.
+/// Dead-lettering needs no poll and survives a restart. A ten-minute retry delay on the last
+/// failure does not postpone it.
 #[tokio::test]
 async fn a_dead_letter_is_there_at_once_whether_anybody_polls_or_not() {
     use Failure::{Answer, DeadClient, DeadSidecar, TimeOut};
@@ -221,9 +220,9 @@ async fn a_dead_letter_is_there_at_once_whether_anybody_polls_or_not() {
     }
 }
 
-/// C18: limits of one and three attempts with clients that do nothing, for three minutes.
+/// Limits of one and three attempts apply while clients stay idle for three minutes.
 #[tokio::test]
-async fn c18_the_limit_is_kept_when_messages_run_out_of_time() {
+async fn the_limit_is_kept_when_messages_run_out_of_time() {
     for limit in [1, 3] {
         let rig = rig(group(limit - 1)).await;
         rig.send_tagged("t", "m", "tag").await;
@@ -239,9 +238,9 @@ async fn c18_the_limit_is_kept_when_messages_run_out_of_time() {
     }
 }
 
-/// C18: a client gives a message up twice, and once more after a restart.
+/// A client dead-letters a message twice, and once more after a restart.
 #[tokio::test]
-async fn c18_a_second_forward_adds_no_copy() {
+async fn a_second_forward_adds_no_copy() {
     let mut rig = rig(group(16)).await;
     rig.send_tagged("t", "m", "tag").await;
     let got = one(&rig).await.expect("a message");
@@ -280,8 +279,8 @@ fn send_back(got: &Got, delay_level: i32, handle: bool) -> Command {
     Command::request(request::CONSUMER_SEND_MSG_BACK).with_header(&header)
 }
 
-/// With the handle of the delivery the message itself comes again: level 0 when the group's policy says, another when the level says;
-/// after so many retries as the consumer allows it is dead at once.
+/// With a receipt handle, the original message is redelivered: after the group's retry delay for
+/// level 0, or else after the level's delay. At the consumer's retry limit it is dead-lettered.
 #[tokio::test]
 async fn what_is_sent_back_with_its_handle_comes_again_after_its_level() {
     let rig = rig(group(16)).await;
@@ -305,7 +304,7 @@ async fn what_is_sent_back_with_its_handle_comes_again_after_its_level() {
     );
 }
 
-/// Consumers of 4.x have no handles. A copy comes into the retry topic of their group, and knows how often it was tried.
+/// 4.x consumers have no handles, so a copy with the attempt count goes to the group's retry topic.
 #[tokio::test]
 async fn what_is_sent_back_without_a_handle_comes_again_in_the_retry_topic() {
     let rig = rig(group(16)).await;
@@ -339,7 +338,7 @@ async fn what_is_sent_back_without_a_handle_comes_again_in_the_retry_topic() {
     );
 }
 
-/// Nobody has it yet, whatever position a client names.
+/// An undelivered message cannot be sent back, whatever position the client names.
 #[tokio::test]
 async fn what_was_not_delivered_cannot_be_sent_back() {
     let rig = rig(group(16)).await;
@@ -369,8 +368,8 @@ async fn what_was_not_delivered_cannot_be_sent_back() {
     }
 }
 
-/// A place in the log says nothing of who may have what lies there: another topic's messages, those that the group has not come to, and
-/// what never came into a queue are not copied for it.
+/// Knowing a log position grants no access. A group cannot copy messages of another topic, messages
+/// it has not reached, or messages that never entered a queue.
 #[tokio::test]
 async fn what_the_group_cannot_have_received_cannot_be_sent_back() {
     let rig = rig(group(16)).await;
@@ -419,7 +418,7 @@ async fn what_the_group_cannot_have_received_cannot_be_sent_back() {
     rig.ok(Command::request(request::END_TRANSACTION).with_header(&end)).await;
     assert_eq!(rig.drain_ids("g", "t").await, ["unread"]);
     refused(half_sent.queue_offset, "rolled back").await;
-    // What it has received it may send back, whoever holds it now.
+    // A group may send back a message it has received, regardless of the current holder.
     let back = ConsumerSendMsgBackRequestHeader {
         offset: place(&unread),
         group: "g".into(),
@@ -431,9 +430,9 @@ async fn what_the_group_cannot_have_received_cannot_be_sent_back() {
     assert_eq!(the_only_dead_letter(&rig).await.id(), "unread");
 }
 
-/// C19: a hundred messages are put back for 3 s; then three rounds of a back-off of 1 s, 5 s and 10 s.
+/// A hundred messages are released with a delay of 3 s, then back off for 1 s, 5 s and 10 s.
 #[tokio::test]
-async fn c19_what_is_put_back_comes_when_it_was_asked_for_and_as_it_was() {
+async fn what_is_put_back_comes_when_it_was_asked_for_and_as_it_was() {
     let rig = rig(group(16)).await;
     for n in 0..100 {
         rig.send_tagged("t", &format!("m{n:03}"), "tag").await;
@@ -466,8 +465,9 @@ async fn c19_what_is_put_back_comes_when_it_was_asked_for_and_as_it_was() {
     }
 }
 
-/// The interval of a SimpleConsumer is what is left of the invisible duration; a change counts from its call, at once, in either
-/// direction; and it is refused once the time is over or a result is there.
+/// A SimpleConsumer's retry delay is the rest of the invisible duration. A change in either
+/// direction takes effect at once and counts from the call. It is rejected once the lease has
+/// expired or the delivery has a result.
 #[tokio::test]
 async fn a_change_counts_from_the_call_and_ends_with_the_delivery() {
     let rig = rig(group(16)).await;
@@ -494,7 +494,7 @@ async fn a_change_counts_from_the_call_and_ends_with_the_delivery() {
     );
 }
 
-/// A message comes back when its own time is over, whatever the others of its queue do.
+/// A message is redelivered at its own deadline, regardless of others in its queue.
 #[tokio::test]
 async fn redelivery_waits_for_no_other_message() {
     let rig = rig(group(16)).await;
@@ -515,7 +515,7 @@ async fn redelivery_waits_for_no_other_message() {
     }
 }
 
-/// A message whose producer gave it no id (a plain remoting producer may not) is known by its place: so it is in the dead letter.
+/// A plain remoting producer may omit the id. The dead letter then names the message by position.
 #[tokio::test]
 async fn a_dead_letter_of_a_message_without_an_id_names_its_place() {
     let rig = rig(group(0)).await;

@@ -1,6 +1,6 @@
-//! A disk whose syncs take longer than anybody waits: what is answered, what is held, and how much is kept in memory meanwhile.
+//! Responses, leases and memory use when syncs take longer than any client waits.
 //!
-//! A sync here ends when the test lets it, and the clock is moved by hand, so nothing depends on how fast the machine is.
+//! The tests control both the end of each sync and the clock, so machine speed does not matter.
 
 use std::fs::File;
 use std::io;
@@ -18,7 +18,7 @@ use waybill_protocol::remoting::codes::response;
 const LEASE_MS: i64 = 10_000;
 const PENDING_MAX: u64 = 64 << 10;
 
-/// A disk whose syncs wait while it is held.
+/// A disk whose syncs can be blocked.
 #[derive(Debug, Default)]
 struct SlowDisk {
     held: Mutex<bool>,
@@ -43,7 +43,7 @@ impl Disk for SlowDisk {
     }
 }
 
-/// One queue with `count` messages, on a disk that can be held.
+/// Creates one queue with `count` messages on a disk that can be blocked.
 async fn rig_with(count: usize) -> (Arc<Rig>, Arc<SlowDisk>) {
     let dir = Arc::new(tempfile::tempdir().unwrap());
     let (clock, disk) = (Arc::new(ManualClock::new(START_MS)), Arc::new(SlowDisk::default()));
@@ -61,7 +61,7 @@ async fn rig_with(count: usize) -> (Arc<Rig>, Arc<SlowDisk>) {
     (Arc::new(rig), disk)
 }
 
-/// Lets everything that is asked get as far as it can without the disk.
+/// Lets all pending requests run until they need the disk.
 async fn as_far_as_it_gets() {
     for _ in 0..200 {
         tokio::task::yield_now().await;
@@ -94,7 +94,7 @@ async fn what_was_renewed_in_time_is_given_to_nobody_however_long_the_sync_takes
         "no answer before it is on the disk"
     );
 
-    // The leases as they were are over, and another consumer asks.
+    // The original deadlines pass, and another consumer polls.
     rig.clock.advance(30_000);
     let other = {
         let rig = rig.clone();
@@ -149,7 +149,7 @@ async fn what_waits_is_bounded_and_what_was_answered_is_there_afterwards() {
     assert_eq!(rig.drain_ids("g", "t").await, stored);
     rig.send("t", "after").await;
 
-    // And after a crash: nothing of what was answered was in memory only.
+    // A crash shows that every response was backed by the disk.
     let rig = Arc::try_unwrap(rig).unwrap_or_else(|_| panic!("nobody asks any more")).reopen();
     rig.group("another").await;
     let mut all = stored;
@@ -162,7 +162,7 @@ async fn an_answer_that_nobody_waited_for_counts_all_the_same() {
     let (rig, disk) = rig_with(3).await;
     let held = rig.pop("g", "t", 3, LEASE_MS).await;
     disk.hold(true);
-    // Whoever asks gives up, as a sidecar does after its time: the ack of one, a send, the renewal of another.
+    // The callers of an ack, a send and a renewal time out, as a sidecar would.
     let given_up: [tokio::task::JoinHandle<bool>; 3] = [
         tokio::spawn({
             let (rig, handle) = (rig.clone(), held[0].handle.clone());
@@ -185,7 +185,7 @@ async fn an_answer_that_nobody_waited_for_counts_all_the_same() {
         assert!(asked.await.unwrap_err().is_cancelled(), "it was still waiting");
     }
     disk.hold(false);
-    // What comes later is on the disk later; then the ack is asked again, and hears that it is done.
+    // A later send proves that the earlier writes are durable. A repeated ack then succeeds.
     in_time(rig.send("t", "later")).await;
     assert_eq!(in_time(rig.ack("g", "t", &held[0].handle)).await, response::SUCCESS);
     rig.clock.advance(LEASE_MS + 1);

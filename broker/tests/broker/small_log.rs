@@ -1,4 +1,4 @@
-//! A log in small files: what would not fit into one is refused or split before anything is changed.
+//! With small segments, oversized changes are rejected or split before they take effect.
 
 use std::path::Path;
 
@@ -68,7 +68,7 @@ async fn a_batch_that_does_not_fit_into_a_file_is_refused_and_leaves_no_gap() {
     assert_eq!(rig.pop("g", "t", 2, 60_000).await.len(), 2);
 }
 
-/// Four letters in a file of the log are too many; each dies and goes back all the same, once.
+/// Four messages do not fit in a segment, yet each is dead-lettered and redriven exactly once.
 #[tokio::test]
 async fn letters_that_do_not_fit_into_a_file_together_die_and_go_back_one_after_the_other() {
     let rig = rig().await;
@@ -97,7 +97,7 @@ async fn letters_that_do_not_fit_into_a_file_together_die_and_go_back_one_after_
     assert_eq!(counted(&rig).await, [4, 0]);
 }
 
-/// Topic "t" has 6,000 messages, all of them held by group "g". Half of a file is room for some 5,400 rows.
+/// Leases all 6,000 messages of topic "t" to group "g". Half a segment fits about 5,400 rows.
 async fn with_many_leases() -> Rig {
     let rig = rig().await;
     let items: Vec<_> = (0..1_000)
@@ -134,7 +134,7 @@ fn leases(rig: &Rig) -> usize {
     rig.broker.core().store().scan(Keyspace::Lease, &[]).unwrap().len()
 }
 
-/// Messages of the group: all that are not done, and those that are held.
+/// Returns the group's numbers of unfinished and of leased messages.
 fn lag_and_held(rig: &Rig) -> (u64, u64) {
     let (_, _, counts) =
         rig.broker.core().group_counts().into_iter().find(|(topic, ..)| topic == "t").unwrap();
@@ -164,7 +164,7 @@ async fn many_leases_are_forgotten_in_more_than_one_step() {
     assert_eq!(leases(&rig), 0);
 }
 
-/// Wherever a crash cuts the log, a reset has happened or it has not; and what was begun is ended by the next start.
+/// A reset is atomic wherever a crash cuts the log: the next start completes a partial one.
 #[tokio::test]
 async fn a_reset_in_steps_is_whole_after_a_crash() {
     let rig = with_many_leases().await;
@@ -196,7 +196,7 @@ async fn a_reset_in_steps_is_whole_after_a_crash() {
     assert!(seen[0] >= 1 && seen[1] >= 11, "{seen:?}");
 }
 
-/// What a crash leaves of a log whose last writes did not come to the disk.
+/// Cuts the log at `end`, like a crash that loses the last writes.
 fn cut_log(dir: &Path, end: u64) {
     for file in std::fs::read_dir(dir.join("log")).unwrap() {
         let path = file.unwrap().path();

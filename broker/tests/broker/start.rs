@@ -1,5 +1,5 @@
-//! A start after an end without goodbye, with as much to read again as the default settings allow: 64 MiB of log that is not in
-//! the index, and a hundred thousand leases.
+//! Start-up after a crash with the longest replay that the defaults allow: 64 MiB of unindexed log,
+//! and a hundred thousand leases.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,9 +13,10 @@ use waybill_protocol::remoting::{Command, SendMessageRequestHeader};
 const LEASES: usize = 100_000;
 /// Messages of one request.
 const BATCH: usize = 1_000;
-/// Just below what makes the broker write the index.
+/// This is just below the checkpoint threshold.
 const TAIL_BYTES: u64 = 62 << 20;
-/// The bar is two seconds; a crowded machine gets more, and a start that reads everything twice does not pass for good.
+/// The target is two seconds. This limit allows for a loaded machine, but should still catch a
+/// start that reads everything twice.
 const START_MAX: Duration = Duration::from_secs(10);
 
 #[tokio::test]
@@ -25,7 +26,7 @@ async fn a_start_with_a_full_tail_and_a_hundred_thousand_leases_is_quick() {
         config.mapped_file_size_commit_log = defaults.mapped_file_size_commit_log;
         config.index_checkpoint_bytes = defaults.index_checkpoint_bytes;
         config.flush_disk_type = FlushDiskType::Async;
-        // All of them are held by one group in four queues.
+        // One group leases all messages, in four queues.
         config.pop_inflight_message_threshold = 0;
     });
     rig.topic("t", 4).await;
@@ -43,7 +44,7 @@ async fn a_start_with_a_full_tail_and_a_hundred_thousand_leases_is_quick() {
         let stats = rig.broker.core().store().stats();
         stats.log_end - stats.log_indexed
     };
-    // The index may be written meanwhile, for memory or because thirty seconds are over; then the tail begins anew.
+    // Memory use or the 30 s interval may trigger a checkpoint, which restarts the tail.
     for n in 0..4_000 {
         if tail() >= TAIL_BYTES {
             break;

@@ -1,4 +1,4 @@
-//! The timer's decisions against a model of the store: never early, in order of time, within bounds, and each message once.
+//! Checks the timer against a model store: never early, in due order, bounded, each message once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,17 +7,17 @@ use waybill_broker::core::delay::{RecallError, Timer, TimerStep};
 use waybill_broker::store::{ParkedMessage, QueueKey};
 
 const START_MS: u64 = 1_800_000_000_000;
-/// Messages of the last step that go with a batch of a backlog.
+/// The number of newly due messages that join each backlog batch.
 const FRESH: usize = 2;
 
 #[derive(Debug, Clone)]
 enum Event {
-    /// A message is committed that is due in so many milliseconds. The timer is told later.
+    /// Commits a message with this delay in milliseconds, without notifying the timer yet.
     Hold(u64),
-    /// The timer is told of one of those.
+    /// Notifies the timer of one committed message.
     Tell(usize),
     Advance(u64),
-    /// One batch of at most so many rows, whose write may fail.
+    /// Moves one batch of at most this many rows. The write may fail.
     Batch(usize, bool),
     /// A recall of one of the messages begins.
     Recall(usize),
@@ -114,7 +114,7 @@ impl Model {
         }
     }
 
-    /// One batch; false if there was nothing to do.
+    /// Moves one batch. Returns false if there was nothing to do.
     fn batch(&mut self, max: usize, fails: bool) -> bool {
         let TimerStep::Rows { from, until_ms, fresh } = self.timer.next_step(self.now) else {
             return false;
@@ -179,7 +179,7 @@ impl Model {
             key.0 <= step && !self.untold.contains(key) && !self.recalling.contains(key)
         });
         assert_eq!(left, None, "late");
-        // What it waits for is the first that is left, at a step that is not before it.
+        // The timer waits for the first remaining message, at a step not before its due time.
         let TimerStep::Wait(at) = self.timer.next_step(self.now) else {
             panic!("there is nothing to do")
         };
@@ -255,11 +255,11 @@ fn what_is_due_now_does_not_wait_for_a_backlog() {
         "two with the first batch, one with the second"
     );
     assert_eq!(model.moved.len(), 8 + 3, "and the backlog goes on beside them");
-    // One that comes while the last step is done already.
+    // This message arrives after the current step was processed.
     let late = hold(&mut model, 0);
     assert!(model.batch(4, false));
     assert!(model.moved.contains(&late));
-    // After a failed write everything is looked at again, and nothing is moved twice.
+    // After a failed write, all rows are scanned again and none is moved twice.
     assert!(model.batch(4, true));
     model.until_nothing_is_due();
     assert_eq!(model.moved.len(), 44);

@@ -16,7 +16,7 @@ use waybill_protocol::remoting::{self, Command};
 
 const LONG: Duration = Duration::from_secs(30);
 
-/// A broker with a certificate for `localhost`, which is its own authority.
+/// A broker with a self-signed certificate for `localhost`.
 struct Rig {
     broker: Arc<Broker>,
     config: BrokerConfig,
@@ -47,7 +47,7 @@ impl Rig {
         Self { broker, config, port, dir, stop }
     }
 
-    /// Believes the certificate that is in the file now.
+    /// Returns a connector that trusts the current certificate file.
     fn connector(&self) -> Connector {
         Connector::new(&Trust::File(self.dir.path().join("tls.crt"))).unwrap()
     }
@@ -66,7 +66,7 @@ impl Rig {
         stream.map(|stream| Talk::over(stream.into())).map_err(|error| error.to_string())
     }
 
-    /// The value of a metric, 0 if it is not shown.
+    /// Returns the value of a metric, or 0 if it is absent.
     fn counted(&self, metric: &str) -> u64 {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(
@@ -91,7 +91,7 @@ impl Drop for Rig {
 
 fn write_certificate(dir: &Path) {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    // The key first: a reader between the two sees a pair that does not fit, and keeps what it has.
+    // Write the key first. A reload in between sees a mismatched pair and keeps the old one.
     for (name, text) in
         [("tls.key", made.signing_key.serialize_pem()), ("tls.crt", made.cert.pem())]
     {
@@ -112,11 +112,11 @@ impl Talk {
         Self { read, write, buffer: BytesMut::new() }
     }
 
-    /// Asks for the topics. None: the broker ends the connection.
+    /// Requests the topics. Returns `None` if the broker closes the connection.
     async fn ask(&mut self) -> Option<Command> {
         timeout(LONG, async {
             let mut frame = BytesMut::new();
-            // A remark longer than a TLS record, so that frames and records do not begin together.
+            // The remark is longer than a TLS record, so that frame and record boundaries differ.
             let mut command = Command::request(request::GET_ALL_TOPIC_CONFIG);
             command.remark = Some("x".repeat(40_000));
             remoting::encode(&command, &mut frame);
@@ -154,7 +154,7 @@ async fn tls_and_plain_text_are_served_on_one_port() {
         assert!(plain.is_answered().await && tls.is_answered().await);
     }
     assert_eq!(rig.counted("waybill_broker_tls_connections_total"), 1);
-    // It says that it ends, so that nobody takes it for a cut.
+    // The broker closes TLS cleanly, so that the client does not see a broken connection.
     rig.stop.cancel();
     assert_eq!(tls.ends().await.unwrap(), 0);
     assert_eq!(plain.ends().await.unwrap(), 0);
@@ -191,14 +191,14 @@ async fn a_bad_handshake_is_counted_and_costs_nobody_else_anything() {
     let _reset = timeout(LONG, garbage.read_to_end(&mut rest)).await.expect("the broker closes it");
     assert_eq!(rig.counted(failed), 1);
 
-    // These begin and say no more.
+    // These connections start a handshake and then stall.
     let mut silent = Vec::new();
     for begin in [&b"\x16"[..], b"\x16\x03\x01\x02"].iter().cycle().take(300) {
         let mut socket = rig.socket().await;
         socket.write_all(begin).await.unwrap();
         silent.push(socket);
     }
-    // And these say nothing.
+    // These connections send nothing.
     for _ in 0..10 {
         silent.push(rig.socket().await);
     }
@@ -206,7 +206,7 @@ async fn a_bad_handshake_is_counted_and_costs_nobody_else_anything() {
     drop(silent);
     assert!(rig.tls(&rig.connector()).await.unwrap().is_answered().await);
 
-    // Whoever does not believe the certificate says so and goes.
+    // A client that does not trust the certificate sends an alert and disconnects.
     let elsewhere = tempfile::tempdir().unwrap();
     write_certificate(elsewhere.path());
     let another = Connector::new(&Trust::File(elsewhere.path().join("tls.crt"))).unwrap();

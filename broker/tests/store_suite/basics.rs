@@ -1,4 +1,4 @@
-//! One thing after the other.
+//! Basic operations, without concurrency or failures.
 
 use std::time::Duration;
 
@@ -116,7 +116,7 @@ fn a_payload_that_looks_like_a_message_is_not_one() {
     let mut model = Model::default();
     model.commit(&store, &[append(1, b"the real one")]);
     let real = model.queues[&queue(1, 0)][0].position;
-    // The very bytes of the append, as a client that knows the format would send them.
+    // Use the exact bytes of the Append operation as a payload, as a forger would.
     let (path, at) = locate(dir.path(), real);
     let forged = std::fs::read(path).unwrap()[at..at + 40 + 12].to_vec();
     model.commit(&store, &[append(1, &forged)]);
@@ -150,7 +150,7 @@ fn a_dropped_topic_is_forgotten_before_and_after_a_checkpoint() {
         store.close().unwrap();
         let store = open(dir.path());
         check(&store, &model);
-        // Offsets start anew.
+        // Offsets start over.
         model.commit(&store, &[append(8, b"new")]);
         model.check(&store, 0..0);
         model.drop_topic(&store, 8);
@@ -188,7 +188,7 @@ fn what_cannot_be_committed_changes_nothing() {
         Err(StoreError::TooLarge { bytes: 65_512, max: 65_504 })
     ));
     model.check(&store, 0..0);
-    // What a refused batch would have claimed is free.
+    // The offsets of a rejected batch stay free.
     model.commit(
         &store,
         &[append(2, b""), append(3, b""), append(1, &vec![1; 65_536 - 32 - 40 - 40 - 80])],

@@ -1,4 +1,4 @@
-//! Committing together, in order, and failing honestly.
+//! Group commit, ordering, and the reporting of failures.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -121,7 +121,7 @@ fn short_writes_are_continued() {
     model.check(&open(dir.path()), 0..0);
 }
 
-/// A failed write or sync fails everybody, takes nothing more, and re-opening finds all that was answered.
+/// A failed write or sync fails all pending and later batches. Reopening finds all committed ones.
 fn failure(break_it: fn(&TestDisk) -> &AtomicBool) {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::default());
@@ -195,7 +195,7 @@ fn what_a_failed_sync_may_have_kept_from_the_disk_is_written_again_when_opening(
     assert_eq!(store.bounds(queue(2, 0)), (0, 1), "the system still shows it");
     let end = store.stats().log_end;
     assert!(end - durable > 5000);
-    // The header of the next segment may be among it.
+    // The written bytes may include the next segment's header.
     assert!(disk.written.load(Ordering::SeqCst) - written >= end - durable);
     assert!(disk.syncs.load(Ordering::SeqCst) > syncs);
     assert_eq!(store.stats().log_durable, end);

@@ -1,4 +1,4 @@
-//! Files that are not as they were left.
+//! Damaged files.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use waybill_broker::store::{Batch, EntryMeta, Health, Keyspace, Store, StoreErro
 
 use crate::support::*;
 
-/// A store with records that were each committed alone, not checkpointed; and where each ended.
+/// Commits each batch separately, without a checkpoint. Also returns the end of each record.
 fn store_of(dir: &Path, batches: &[&[Change]]) -> (Store, Vec<Model>, Vec<u64>) {
     let store = open(dir);
     let mut models = vec![Model::default()];
@@ -49,7 +49,7 @@ fn a_log_cut_anywhere_keeps_what_is_before() {
     }
 }
 
-/// A store whose last two records were written and synced together; and where these start.
+/// Commits the last two records as one group. Also returns their positions.
 fn two_together(dir: &Path) -> (Store, Model, [u64; 2]) {
     let disk = Arc::new(TestDisk::default());
     let store = open_on(dir, &disk);
@@ -85,7 +85,7 @@ fn a_torn_group_is_thrown_away_and_nothing_of_it_ever_comes_back() {
     let store = open(image.path());
     model.check(&store, 0..0);
     assert_eq!(store.bounds(queue(3, 0)), (0, 0));
-    // This record ends exactly where the third had started, and says the same about itself.
+    // This record ends exactly where the third one started, and has the same header fields.
     let position = wait(store.submit(one_append(3, 0, b"new"))).unwrap().positions[0];
     assert_eq!(position, two + 40);
     assert_eq!(store.stats().log_end, three);
@@ -97,7 +97,7 @@ fn a_torn_group_is_thrown_away_and_nothing_of_it_ever_comes_back() {
 
 #[test]
 fn a_record_that_was_lost_from_an_unfinished_group_is_no_corruption_wherever_the_group_lies() {
-    // The group goes over the end of a segment.
+    // The group crosses a segment boundary.
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::default());
     let store = open_on(dir.path(), &disk);
@@ -128,7 +128,7 @@ fn a_record_that_was_lost_from_an_unfinished_group_is_no_corruption_wherever_the
     assert_eq!(open(again.path()).bounds(queue(3, 0)), (0, 1));
 }
 
-/// Opening must be refused, naming the file and the position, with nothing changed.
+/// Checks that opening fails, names the file and the position, and changes nothing.
 fn refused(dir: &Path, position: u64) {
     let before = log_contents(dir);
     match Store::open(options(dir)).err() {
@@ -141,7 +141,7 @@ fn refused(dir: &Path, position: u64) {
         other => panic!("{other:?} for damage at {position}"),
     }
     assert_eq!(log_contents(dir), before, "nothing is changed");
-    // The lock was given back.
+    // The lock was released.
     assert!(matches!(Store::open(options(dir)), Err(StoreError::Corrupt { .. })));
 }
 
@@ -156,7 +156,7 @@ fn damage_before_a_later_sync_is_refused() {
         edit(image.path(), position, |bytes| bytes[0] ^= 0x40);
         refused(image.path(), ends[record]);
     }
-    // The end of a segment that looks as if it had been left early.
+    // The damage makes a segment look as if the writer had skipped its end.
     let other = temp_dir();
     let big = [append(1, &[3; 30_000])];
     let (_store, _, other_ends) = store_of(other.path(), &[&big, &big, &big]);
@@ -167,7 +167,7 @@ fn damage_before_a_later_sync_is_refused() {
     let image = crash_image(dir.path());
     edit(image.path(), ends[1], |bytes| bytes[..(ends[2] - ends[1]) as usize].fill(0));
     refused(image.path(), ends[1]);
-    // Closing proves the last one, too.
+    // Closing marks the last record as durable, too.
     store.close().unwrap();
     let image = crash_image(dir.path());
     fs::remove_dir_all(image.path().join("index")).unwrap();
@@ -262,7 +262,7 @@ fn damage_of_the_index_found_while_running_fails_the_store_and_is_mended_by_open
     for ((keyspace, key), value) in &model.keys {
         batch.put(*keyspace, key, value);
     }
-    // In pieces: a segment is small here.
+    // Use several batches, because segments are small here.
     drop(batch);
     for chunk in model.keys.clone().into_iter().collect::<Vec<_>>().chunks(500) {
         let mut batch = Batch::new();
@@ -275,7 +275,7 @@ fn damage_of_the_index_found_while_running_fails_the_store_and_is_mended_by_open
     let table =
         fs::read_dir(dir.path().join("index/tables")).unwrap().next().unwrap().unwrap().path();
     let mut bytes = fs::read(&table).unwrap();
-    // The first block: opening does not read it.
+    // Damage the first block, which opening does not read.
     bytes[100..2000].fill(0x55);
     fs::write(&table, bytes).unwrap();
     let store = open(dir.path());

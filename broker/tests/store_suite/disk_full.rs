@@ -1,4 +1,4 @@
-//! No space: what is refused, what goes on, and that it ends by itself.
+//! A full disk: messages are rejected, state changes continue, and recovery is automatic.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,7 @@ fn messages_are_refused_first_state_goes_on_and_all_resumes_by_itself() {
     let mut model = Model::default();
     eventually("the next segment", || log_files(dir.path()).len() == 2);
     disk.full.store(true, Ordering::SeqCst);
-    // The next segment is there already, so this is still good.
+    // The next segment is already reserved, so this still succeeds.
     store.admit(Admit::Append).unwrap();
     model.commit(&store, &[append(1, &[1; 40_000])]);
     model.commit(&store, &[append(1, &[1; 40_000])]);
@@ -31,7 +31,7 @@ fn messages_are_refused_first_state_goes_on_and_all_resumes_by_itself() {
     }
     assert!(state_changes > 20, "{state_changes}");
     assert!(matches!(store.admit(Admit::State), Err(StoreError::DiskFull)));
-    // What had been admitted before still fits.
+    // A change that was admitted earlier still fits.
     model.commit(&store, &[put(b"admitted before", &[2; 500])]);
     model.check(&store, 0..0);
     let image = crash_image(dir.path());
@@ -66,7 +66,7 @@ fn a_batch_without_room_changes_nothing_and_blocks_nothing() {
     model.check(&store, 0..0);
 }
 
-/// For owners who count on a change when they have submitted it: what is submitted after one that was refused may build on it.
+/// An owner may rely on a batch as soon as it is submitted, so later batches may depend on it.
 #[test]
 fn where_refusals_are_fatal_nothing_behind_a_refused_batch_is_committed() {
     let dir = temp_dir();
@@ -92,7 +92,7 @@ fn where_refusals_are_fatal_nothing_behind_a_refused_batch_is_committed() {
         batch
     };
     let commits = [store.submit(big()), store.submit(behind())].map(wait);
-    // The second may have come with the first, or when it had failed.
+    // The second batch arrived either in the same group or after the failure.
     let [Err(StoreError::DiskFull), Err(StoreError::DiskFull | StoreError::Failed(_))] = commits
     else {
         panic!("{commits:?}");
@@ -219,7 +219,7 @@ fn a_full_index_loses_nothing_and_catches_up_by_itself() {
     model.commit(&store, &[append(1, b"after"), put(b"after", b"1")]);
     model.check(&store, 0..0);
 
-    // Closing with a full index says so, and loses nothing either.
+    // Closing reports the full disk, and loses nothing.
     disk.index_full.store(true, Ordering::SeqCst);
     assert!(matches!(store.close(), Err(StoreError::Index(_))));
     disk.index_full.store(false, Ordering::SeqCst);

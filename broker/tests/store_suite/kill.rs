@@ -1,4 +1,4 @@
-//! `kill -9` while commits are under way: whatever was answered is there afterwards.
+//! `kill -9` during commits: every completed commit survives.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader};
@@ -26,7 +26,9 @@ fn payload(worker: u32, offset: u64) -> Vec<u8> {
     (0..len).map(|at| (at ^ offset) as u8).collect()
 }
 
-/// Commits until it is killed, saying what was answered. A test only in name: [`what_was_answered_survives_kill_9`] runs it.
+/// Commits until killed, printing each completed commit.
+///
+/// This is not a real test: [`what_was_answered_survives_kill_9`] runs it as a child process.
 #[test]
 fn child() {
     let Ok(dir) = std::env::var(DIR) else { return };
@@ -60,7 +62,7 @@ fn child() {
             })
         })
         .collect();
-    // The log is never longer than some segments.
+    // Keep the log truncated to a few segments.
     runtime.spawn(async move {
         loop {
             let held = store.oldest_parked().await.unwrap();
@@ -79,7 +81,7 @@ fn lease(worker: u32, offset: u64) -> Vec<u8> {
     [&worker.to_be_bytes()[..], &offset.to_be_bytes()[..]].concat()
 }
 
-/// Runs the child until it has answered this much, and kills it; what it said was answered.
+/// Kills the child after it has reported `answers` commits, which are added to `acknowledged`.
 fn run_and_kill(dir: &Path, answers: usize, acknowledged: &mut HashMap<u32, u64>) {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "kill::child", "--nocapture", "--test-threads=1"])
@@ -90,12 +92,12 @@ fn run_and_kill(dir: &Path, answers: usize, acknowledged: &mut HashMap<u32, u64>
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut seen = 0;
     for line in lines {
-        // The last line may be torn: then it was not said.
+        // Ignore a torn last line.
         let Ok(line) = line else { break };
         let words: Vec<_> = line.split(' ').collect();
         let ["ok", worker, offset] = words[..] else { continue };
         let (Ok(worker), Ok(offset)) = (worker.parse(), offset.parse::<u64>()) else { continue };
-        // A torn number is a shorter one, and lower.
+        // A torn number has fewer digits, so it is lower.
         let last = acknowledged.entry(worker).or_insert(offset);
         *last = offset.max(*last);
         seen += 1;

@@ -1,4 +1,4 @@
-//! Tests of the store through its public side: what was committed is there, whatever happened to the process and the files.
+//! Tests of the store's public interface: commits survive crashes and damaged files.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,

@@ -1,4 +1,5 @@
-//! Random lives of a store, compared with a model: batches, checkpoints, re-opening, crashes, cuts, flipped bytes, a lost index.
+//! Random store histories checked against a model: batches, checkpoints, reopening, crashes, lost
+//! writes, flipped bytes and a lost index.
 
 use proptest::prelude::*;
 use waybill_broker::store::{EntryMeta, Keyspace, Options, Store, StoreError};
@@ -9,24 +10,24 @@ use crate::support::*;
 enum Step {
     Commit(Vec<Change>),
     DropTopic(u32),
-    /// The log is to start where so many thousandths of it are.
+    /// Truncates the log at this point, in thousandths of its length.
     Shorten(u64),
-    /// Closed and opened.
+    /// Closes and reopens the store.
     Reopen,
     /// The process dies and the store is opened again.
     Crash,
-    /// The index is gone as well.
+    /// The process dies and the index is lost.
     CrashWithoutIndex,
-    /// The machine dies while this many thousandths of the log, and nothing of the index, are on its disk.
+    /// The machine dies with only this many thousandths of the log on disk, and no index.
     Cut(u64),
-    /// So many thousandths of the records are in the log; the index may be ahead.
+    /// Only this many thousandths of the records survive. The index may be ahead.
     CutBetweenRecords(usize),
-    /// A byte of the log changes; at so many thousandths of it.
+    /// Corrupts the byte at this point, in thousandths of the log.
     Flip(u64, u8),
 }
 
 fn change() -> impl Strategy<Value = Change> {
-    // Of other rows among those of held messages nothing is known, and so the log could not be shortened.
+    // Arbitrary rows in the keyspaces of parked messages would pin the whole log.
     let free: Vec<_> = Keyspace::ALL
         .into_iter()
         .filter(|keyspace| !matches!(keyspace, Keyspace::Timer | Keyspace::Half))
@@ -82,7 +83,7 @@ fn store_options(dir: &std::path::Path, checkpoint_bytes: u64) -> Options {
     options
 }
 
-/// What the store held after each record, and where that record ended.
+/// The store's contents after each record, with the end of that record.
 type History = Vec<(u64, Model)>;
 
 fn kept_before(history: &History, position: u64) -> usize {
@@ -105,7 +106,7 @@ proptest! {
             match step {
                 Step::Commit(changes) => {
                     model.commit(&store, &changes);
-                    // Links alone are no record where nothing is held.
+                    // A batch of only links writes no record if nothing is parked.
                     let end = store.stats().log_end;
                     if end > history.last().unwrap().0 {
                         history.push((end, model));
@@ -119,7 +120,8 @@ proptest! {
                     let end = store.stats().log_end;
                     model.shorten(&store, model.start + (end - model.start) * at / 1000);
                     model.check(&store, 0..0);
-                    // What the log says now is not cut off any more: it was on the disk before the segments went.
+                    // No crash can lose the current log: it was synced before the segments were
+                    // removed.
                     history = vec![(store.stats().log_end, model)];
                 }
                 Step::Reopen => {
@@ -165,8 +167,8 @@ proptest! {
                     let before = log_contents(image.path());
                     match Store::open(store_options(image.path(), checkpoint_bytes)) {
                         Ok(found) => {
-                            // Either it was in the index already, or it was the last record and nothing says that it was on the disk, or
-                            // it means nothing.
+                            // The byte was already indexed, or in a last record not yet marked
+                            // durable, or unused.
                             let kept = if found.stats().log_end == end { history.len() - 1 } else { kept_before(&history, position) };
                             prop_assert!(kept + 2 >= history.len());
                             history[kept].1.check(&found, position.saturating_sub(30_000)..position + 1);

@@ -1,4 +1,4 @@
-//! A log that starts later: what lies before is gone, everything else is there, whatever happens on the way and to the index.
+//! Truncation drops only the old messages, despite crashes, concurrent changes or a lost index.
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +17,8 @@ fn big(topic: u32) -> Change {
     append(topic, &[7; 20_000])
 }
 
-/// Messages of three topics, a topic whose messages are all old, rows that are old, changed and deleted, in about eight segments.
+/// Fills about eight segments with messages of three topics, a topic that has only old messages,
+/// and old, changed and deleted rows.
 fn fill(store: &Store) -> Model {
     let mut model = Model::default();
     model.commit(
@@ -64,7 +65,7 @@ fn what_lies_before_is_gone_and_everything_else_is_there_also_without_the_index(
     );
     let expected: Vec<_> = before.iter().copied().filter(|base| *base >= model.start).collect();
     assert!(expected.len() < before.len());
-    // One more may have been made ready since.
+    // Another segment may have been reserved since.
     assert!(bases(dir.path()).starts_with(&expected), "the files before are gone, and no other");
     assert!(matches!(store.read(gone), Err(StoreError::NotFound(_))));
     assert_eq!(store.bounds(queue(9, 0)), (2, 2));
@@ -78,7 +79,7 @@ fn what_lies_before_is_gone_and_everything_else_is_there_also_without_the_index(
             "what is known about the segments is found again"
         );
         let mut model = model.clone();
-        // An emptied queue goes on where it was.
+        // An emptied queue keeps its next offset.
         model.commit(&again, &[append(9, b"new"), append(1, b"new"), put(b"y", b"1")]);
         assert_eq!(again.bounds(queue(9, 0)), (2, 3));
         model.check(&again, 0..0);
@@ -99,14 +100,14 @@ fn it_is_shortened_again_and_again_and_nothing_is_lost() {
         model.commit(&store, &[big(1), big(4)]);
     }
     assert!(store.stats().segments <= 4);
-    // All of it, as far as that goes.
+    // Truncate as far as possible.
     model.shorten(&store, u64::MAX);
     model.check(&store, 0..0);
     store.close().unwrap();
     model.check(&open(dir.path()), 0..0);
 }
 
-/// The ends of the records from a position on, by opening copies of the log that end earlier and earlier.
+/// Finds the ends of the records in `from..to` by opening ever shorter copies of the log.
 fn record_ends(dir: &Path, from: u64, to: u64) -> Vec<u64> {
     let mut ends = Vec::new();
     for position in (from..=to).step_by(8) {
@@ -135,7 +136,7 @@ fn a_crash_at_any_step_leaves_a_log_that_is_complete() {
     let to = store.stats().log_end;
     eventually("the index has it", || store.stats().log_indexed == to);
 
-    // The machine dies before all of it is in the log; the index is as it was, ahead of the log, or not there.
+    // The machine dies during the writes, leaving the index unchanged, ahead of the log or missing.
     let steps = record_ends(dir.path(), from, to);
     assert!(steps.len() > 4, "{steps:?}");
     for (image, step) in steps
@@ -165,7 +166,7 @@ fn a_crash_at_any_step_leaves_a_log_that_is_complete() {
         model.check(&again, 0..0);
     }
 
-    // It dies while the files are removed.
+    // The machine dies while the files are being removed.
     let old: Vec<_> = log_files(dir.path()).into_iter().filter(|(base, _)| *base < start).collect();
     assert!(old.len() > 2);
     for removed in 0..=old.len() {
@@ -176,7 +177,7 @@ fn a_crash_at_any_step_leaves_a_log_that_is_complete() {
             let again = open(image.path());
             after.check(&again, 0..0);
             again.close().unwrap();
-            // The rest goes without anybody asking for it.
+            // The remaining files are removed automatically.
             let again = open(image.path());
             eventually("the rest is removed", || again.stats().log_start == start);
             after.check(&again, 0..0);
@@ -198,7 +199,7 @@ fn a_log_whose_first_segments_are_missing_without_its_saying_so_is_refused() {
         assert_eq!(log_contents(image.path()), left);
     };
     images().into_iter().for_each(refuse_without_first);
-    // One more than it says.
+    // Remove one more segment than the log start allows.
     let wanted = store.stats().log_end / 2;
     model.shorten(&store, wanted);
     images().into_iter().for_each(refuse_without_first);
@@ -237,7 +238,7 @@ fn what_is_held_stays_and_goes_with_its_queue() {
         assert!(model.start > 0 && model.start <= position && position < model.start + 64 * 1024);
         model.check(&store, 0..0);
         model.check(&open(without_index(dir.path()).path()), 0..0);
-        // In its queue it is as new as the others, and goes as they do.
+        // Once in its queue, the message ages and expires like a newly sent one.
         let newest = |store: &Store| store.segments()[0].newest_ms.unwrap();
         assert_eq!(newest(&store), 20_000);
         let key = ParkedMessage::key(5, position);
@@ -282,7 +283,7 @@ fn a_held_message_whose_row_moves_while_they_are_looked_at_stays() {
             let store = store.clone();
             async move { store.oldest_parked().await }
         });
-        // It has read the first rows of the first keyspace.
+        // The search has now read the first rows of the first keyspace.
         tokio::task::yield_now().await;
         let mut batch = Batch::new();
         batch.delete(Keyspace::Half, &key);
@@ -389,7 +390,8 @@ fn rows_that_change_meanwhile_keep_their_last_value() {
     model.keys.clear();
 }
 
-/// Runs to its end what needs the store's work, which is done by hand; `meanwhile` is told before each piece of work how many there were.
+/// Drives `work` to completion on a manual store, calling `meanwhile` with each step's number
+/// first.
 fn by_hand<T>(store: &Store, work: impl Future<Output = T>, mut meanwhile: impl FnMut(usize)) -> T {
     let mut work = std::pin::pin!(work);
     let mut done = 0;
@@ -405,8 +407,10 @@ fn by_hand<T>(store: &Store, work: impl Future<Output = T>, mut meanwhile: impl 
     }))
 }
 
-/// Shortens a log over and over, and makes a change at another step each time; `expected` makes it in the model. Everything must be as
-/// the model says, with the index and without.
+/// Truncates a log repeatedly, making a change at a different step each time.
+///
+/// `expected` applies the change to the model, which the store must match with and without its
+/// index.
 fn at_any_step(
     change: impl Fn(&Store) -> Commit,
     expected: impl Fn(&mut Model),
@@ -493,7 +497,7 @@ fn without_room_nothing_goes_and_it_works_again_later() {
     let disk = Arc::new(TestDisk::without_sync());
     let store = open_on(dir.path(), &disk);
     let mut model = fill(&store);
-    // More rows than what is left of the segments that are there has room for.
+    // Write more rows than the free space of the existing segments can take.
     for n in 0..200_u32 {
         model.commit(&store, &[put(&n.to_be_bytes(), &[1; 2000])]);
     }
@@ -548,7 +552,7 @@ fn the_index_forgets_what_is_gone() {
         model.shorten(&store, 70_000);
         size()
     };
-    // Each time there is something to write, and after some times tables are merged.
+    // Each round has something to checkpoint, and several rounds trigger a compaction.
     for _ in 0..12 {
         for _ in 0..3 {
             model.commit(&store, &[append(1, &[1; 40_000])]);

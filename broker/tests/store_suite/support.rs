@@ -1,4 +1,4 @@
-//! A disk that fails when told, a model of what the store should hold, and ways to harm its files.
+//! A disk that fails on demand, a model of the store's contents, and helpers that damage files.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,12 +16,13 @@ use waybill_broker::store::{
 };
 
 pub(crate) use super::files::temp_dir;
-/// On a disk.
+/// Creates a temporary directory on a real disk.
 pub(crate) fn disk_dir() -> TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
-/// Small segments, no checkpoint unless asked for, and no sync: a crash is a copy of the files, or a killed process.
+/// Returns options with small segments, no automatic checkpoints and no syncs. Tests simulate a
+/// crash by copying the files or killing the process, so syncs are not needed.
 pub(crate) fn options(dir: &Path) -> Options {
     let mut options = Options::new(dir);
     options.segment_bytes = 64 * 1024;
@@ -45,7 +46,7 @@ pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(work)
 }
 
-/// Has the log start at the segment of `to`, or earlier where a held message lies.
+/// Truncates the log to the segment of `to`, or to an earlier one with a parked message.
 pub(crate) fn shorten(store: &Store, to: u64) -> Result<Truncation, StoreError> {
     block_on(async {
         let held = store.oldest_parked().await?;
@@ -54,7 +55,7 @@ pub(crate) fn shorten(store: &Store, to: u64) -> Result<Truncation, StoreError> 
     })
 }
 
-/// Waits for something that another thread brings about.
+/// Waits for another thread to make `condition` true.
 pub(crate) fn eventually(what: &str, condition: impl Fn() -> bool) {
     let (_never, done) = std::sync::mpsc::channel::<()>();
     for _ in 0..10_000 {
@@ -66,12 +67,12 @@ pub(crate) fn eventually(what: &str, condition: impl Fn() -> bool) {
     panic!("{what} did not happen");
 }
 
-/// A disk that fails when told.
+/// A disk that fails on demand.
 #[derive(Debug, Default)]
 pub(crate) struct TestDisk {
     pub(crate) fail_sync: AtomicBool,
     pub(crate) fail_write: AtomicBool,
-    /// Syncs do nothing: enough where a crash is a copy of the files, and much faster.
+    /// Skips syncs, which is much faster and suffices when a crash is a copy of the files.
     pub(crate) no_sync: AtomicBool,
     /// Every write stops after a few bytes.
     pub(crate) short_writes: AtomicBool,
@@ -94,13 +95,13 @@ impl TestDisk {
         Self { no_sync: true.into(), ..Self::default() }
     }
 
-    /// Makes every sync wait until the answer is dropped.
+    /// Blocks all syncs until the returned guard is dropped.
     pub(crate) fn hold(&self) -> Held<'_> {
         *self.held.lock() = true;
         Held(self)
     }
 
-    /// Syncs that are waiting.
+    /// Returns the number of blocked syncs.
     pub(crate) fn waiting(&self) -> u64 {
         self.waiting.load(Ordering::SeqCst)
     }
@@ -165,19 +166,19 @@ pub(crate) fn open_on(dir: &Path, disk: &Arc<TestDisk>) -> Store {
     Store::open(options).unwrap()
 }
 
-/// One change, as the model knows it.
+/// One change to both the store and the model.
 #[derive(Clone)]
 pub(crate) enum Change {
     Put(Keyspace, Vec<u8>, Vec<u8>),
     Delete(Keyspace, Vec<u8>),
-    /// Appends with the queue's next offset, after leaving out this many.
+    /// Appends at the queue's next offset, after skipping the given number of offsets.
     Append {
         queue: QueueKey,
         skip: u64,
         meta: EntryMeta,
         payload: Vec<u8>,
     },
-    /// Holds a message for a queue until that time.
+    /// Parks a message for a queue until the given time.
     Hold {
         keyspace: Keyspace,
         time_ms: u64,
@@ -185,9 +186,9 @@ pub(crate) enum Change {
         meta: EntryMeta,
         payload: Vec<u8>,
     },
-    /// Links one of the messages that were held before, by number (modulo), to its queue, and deletes its row.
+    /// Links a previously parked message, chosen by index modulo their count, and deletes its row.
     Link(usize),
-    /// Lets one of them go.
+    /// Unparks a previously parked message.
     LetGo(usize),
 }
 
@@ -230,20 +231,20 @@ pub(crate) struct Message {
     pub(crate) payload: Vec<u8>,
 }
 
-/// What the store should hold.
+/// The expected contents of the store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Model {
     pub(crate) keys: BTreeMap<(Keyspace, Vec<u8>), Vec<u8>>,
     pub(crate) queues: BTreeMap<QueueKey, Vec<Message>>,
-    /// Payloads of what is held, by keyspace and key.
+    /// The payloads of parked messages, by keyspace and key.
     pub(crate) held: BTreeMap<(Keyspace, Vec<u8>), Vec<u8>>,
-    /// What comes next in queues that retention has emptied.
+    /// The next offsets of the queues that retention has emptied.
     pub(crate) emptied: BTreeMap<QueueKey, u64>,
-    /// Where the log starts.
+    /// The start of the log.
     pub(crate) start: u64,
 }
 
-/// Where a payload of a batch went.
+/// The destination of a payload in a batch.
 enum Placed {
     Queue(QueueKey, usize),
     Held(Keyspace, ParkedMessage, Vec<u8>),
@@ -316,7 +317,7 @@ impl Model {
         }
     }
 
-    /// One of the messages that were held before this batch, which is not held any longer.
+    /// Removes and returns a message that was parked before this batch.
     fn take_held(&mut self, at: usize) -> Option<(Keyspace, ParkedMessage, Vec<u8>)> {
         let (keyspace, key) = self.held.keys().nth(at.checked_rem(self.held.len())?).cloned()?;
         let payload = self.held.remove(&(keyspace, key.clone())).unwrap();
@@ -324,7 +325,7 @@ impl Model {
         Some((keyspace, ParkedMessage::read(&key, &value).unwrap(), payload))
     }
 
-    /// Moves one of the messages that were held before this batch to its queue.
+    /// Moves a message that was parked before this batch to its queue.
     fn link(&mut self, at: usize, batch: &mut Batch) {
         let Some((keyspace, row, payload)) = self.take_held(at) else { return };
         let messages = self.queues.entry(row.queue).or_default();
@@ -342,7 +343,7 @@ impl Model {
         self.emptied.retain(|queue, _| queue.topic != topic);
     }
 
-    /// Shortens the log, and forgets here what is gone by that.
+    /// Truncates the log and removes the dropped messages from the model.
     pub(crate) fn shorten(&mut self, store: &Store, to: u64) {
         let start = shorten(store, to).unwrap().start;
         assert!(start >= self.start);
@@ -404,7 +405,7 @@ impl Model {
         }
     }
 
-    /// Compares what is between two of the keys, or beside them.
+    /// Compares range reads with bounds at and next to existing keys.
     fn check_ranges(&self, store: &Store, keyspace: Keyspace, rows: &[(&Vec<u8>, &Vec<u8>)]) {
         let mut bounds: Vec<_> =
             rows.iter().step_by(1 + rows.len() / 5).map(|(key, _)| key.to_vec()).collect();
@@ -487,7 +488,7 @@ pub(crate) fn log_files(dir: &Path) -> Vec<(u64, PathBuf)> {
     files
 }
 
-/// The file that has a log position, and where in it.
+/// Returns the file and the file offset of a log position.
 pub(crate) fn locate(dir: &Path, position: u64) -> (PathBuf, usize) {
     let (base, path) =
         log_files(dir).into_iter().rev().find(|(base, _)| *base <= position).unwrap();
@@ -505,11 +506,11 @@ pub(crate) fn edit(dir: &Path, position: u64, change: impl FnOnce(&mut [u8])) {
 /// Bytes of a segment's header.
 const SEGMENT_HEADER: usize = 32;
 
-/// Cuts the log off at a position; answers which of the records that end at `ends` are whole nevertheless. Zeros that are missing are
-/// no loss.
+/// Cuts the log at `position`. Returns how far the records that end at `ends` remain complete;
+/// missing zeros do not count as a loss.
 pub(crate) fn cut(dir: &Path, position: u64, ends: &[u64]) -> usize {
     let (path, at) = locate(dir, position);
-    // The header of a segment is on the disk before the segment has its name.
+    // A segment's header is durable before the file is renamed into the log.
     let (position, at) =
         (position + SEGMENT_HEADER.saturating_sub(at) as u64, at.max(SEGMENT_HEADER));
     let bytes = fs::read(&path).unwrap();

@@ -1,4 +1,4 @@
-//! A batch gives the answers and leaves the state that the same single requests would, crashes in between included.
+//! A batch has the same results and effects as its single requests, even across crashes.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ enum Op {
     },
     Change(Vec<Change>),
     Ack(Vec<(Which, Naming)>),
-    /// More than [`ENTRIES_MAX`] that could all be done: refused whole.
+    /// A batch of more than [`ENTRIES_MAX`] valid entries, which is rejected as a whole.
     TooMany {
         ack: bool,
     },
@@ -42,8 +42,8 @@ struct Change {
     suspend: bool,
 }
 
-/// A handle that was given out, counted from the latest; or one whose pop time is wrong, another's offset, one that names
-/// no delivery at all, or one of another broker.
+/// Selects an issued handle, counting back from the latest, or an invalid one: with a wrong pop
+/// time, with another message's offset, naming no delivery, or from another broker.
 #[derive(Clone, Debug)]
 enum Which {
     Given(usize),
@@ -56,12 +56,12 @@ enum Which {
 /// The group and topic that an entry names.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Naming {
-    /// None, where that means those of the header; its own otherwise.
+    /// The correct names, left empty where the header supplies them.
     Own,
     /// Another group, which has received the same messages.
     OtherGroup,
     OtherTopic,
-    /// The topic of the group's retries in Apache's brokers. This broker keeps retries where the messages are.
+    /// The group's retry topic on Apache's brokers. This broker retries messages in place.
     Retries,
     /// A group that does not exist.
     NoGroup,
@@ -119,7 +119,7 @@ fn change() -> impl Strategy<Value = Change> {
     )
 }
 
-/// Some entries; now and then, some of them twice, with `again` instead of what they were.
+/// Generates entries, sometimes with duplicates that use `again` as their value.
 fn some<T: Clone + std::fmt::Debug>(
     entry: impl Strategy<Value = T>,
     again: impl Fn(&mut T) + Clone,
@@ -147,7 +147,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Two brokers with the same life, but that one is asked in batches.
+/// Two brokers that get the same operations, one in batches and one as single requests.
 struct Twins {
     batched: Rig,
     single: Rig,
@@ -213,7 +213,8 @@ impl Twins {
                 let ours = self.batched.pop("g", "t", *max, *invisible_ms).await;
                 let theirs = self.single.pop("g", "t", *max, *invisible_ms).await;
                 assert_eq!(told(&ours), told(&theirs));
-                // The other group holds the same messages, so that an entry that names it could do harm there.
+                // The other group holds the same messages, so that an entry that names it could do
+                // harm there.
                 for rig in [&self.batched, &self.single] {
                     rig.pop("other", "t", *max, *invisible_ms).await;
                 }
@@ -227,7 +228,8 @@ impl Twins {
                 self.single.clock.advance(*ms);
             }
             Op::Crash => {
-                // Progress that nobody waits for may be on its way to the log. A message that is stored is behind it.
+                // Progress rows may still be on their way to the log. A completed send comes after
+                // them.
                 for rig in [&self.batched, &self.single] {
                     rig.send("settled", "behind everything").await;
                 }
@@ -252,7 +254,7 @@ impl Twins {
         assert_eq!(answer.entries.len(), entries.len());
         for ((change, entry), result) in changes.iter().zip(entries).zip(&answer.entries) {
             if change.naming != Naming::Own {
-                // A single request has no header beside it that it could differ from.
+                // A single request cannot contradict a batch header, so it has no equivalent.
                 assert_eq!(result.code, response::MESSAGE_ILLEGAL, "{entry:?}");
                 continue;
             }
@@ -293,7 +295,7 @@ impl Twins {
     }
 
     async fn ack(&self, entries: &[(Which, Naming)]) {
-        // An entry of a batch of acks does not name the broker.
+        // A batch ack entry does not name the broker.
         let entries: Vec<_> = entries
             .iter()
             .map(|(which, naming)| match which {
@@ -317,7 +319,7 @@ impl Twins {
         }
     }
 
-    /// What is refused whole changes nothing, as the leases say that are compared after each step.
+    /// A rejected batch changes nothing, which the comparison of leases after each step verifies.
     async fn too_many(&self, ack: bool) {
         let handles: Vec<_> = (0..=ENTRIES_MAX).map(|n| self.handle(&Which::Given(n))).collect();
         let command = if ack {
@@ -336,7 +338,7 @@ impl Twins {
 
 fn rig() -> Rig {
     Rig::within(temp_dir(), |config| {
-        // What is compared is what the log holds; whether the disk has it yet is the subject of the tests with kill -9.
+        // This test compares log contents. The kill -9 tests cover durability.
         config.flush_disk_type = FlushDiskType::Async;
         config.batch_max_entries = ENTRIES_MAX;
         // A crash copies the segment.
@@ -350,7 +352,7 @@ fn template() -> ReceiptHandle {
 }
 
 fn told(got: &[Got]) -> Vec<(String, i32, String)> {
-    // Where a message lies in the log differs: a batch takes less of it.
+    // Log positions differ, because a batch uses less of the log.
     let place = |handle: &ReceiptHandle| {
         ReceiptHandle { commit_log_offset: None, ..handle.clone() }.to_string()
     };
@@ -364,7 +366,7 @@ async fn leases(rig: &Rig, group: &str) -> String {
     String::from_utf8(answer.body.to_vec()).unwrap()
 }
 
-/// Another broker on a copy of what the first one left on disk, which does not get to say goodbye.
+/// Opens another broker on a copy of the first one's files, without a clean shutdown.
 fn crash(rig: &Rig) -> Rig {
     let dir = temp_dir();
     copy(rig.dir.path(), dir.path());
@@ -386,7 +388,7 @@ fn live(ordered: bool, ops: &[Op]) {
         for op in ops {
             twins.step(op).await;
         }
-        // In the end, the same is left to be read.
+        // At the end, both brokers have the same messages left.
         twins.step(&Op::Crash).await;
         twins.step(&Op::Wait(1_000)).await;
         for _ in 0..60 {

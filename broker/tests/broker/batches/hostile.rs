@@ -1,4 +1,4 @@
-//! Batches that nobody should send.
+//! Invalid and hostile batches.
 
 use super::support::Rig;
 use super::{ack_entry, batch_ack, batch_change, entry, upstream_batch_ack};
@@ -63,7 +63,7 @@ async fn a_broken_body_changes_nothing_and_says_so() {
     assert!(rig.drain_ids("g", "t").await.is_empty(), "the lease is as it was");
 }
 
-/// An entry that is wrong by itself is answered by itself.
+/// An invalid entry fails without affecting the others.
 #[tokio::test]
 async fn absurd_entries_fail_alone() {
     let (rig, got) = Rig::with_messages(2).await;
@@ -112,7 +112,7 @@ async fn a_missing_topic_or_group_is_named() {
     }
     let long = "x".repeat(40_000);
     assert_ne!(rig.call(with(&long, &long)).await.code, response::SUCCESS);
-    // A count that lies: one ack whose bits reach far beyond what was popped.
+    // One ack whose bits reach far beyond the popped messages.
     let far: Vec<i64> = (0..1_500).collect();
     let answer = rig.call(batch_ack(vec![ack_entry("g", "t", &got[0].handle, &far)])).await;
     assert_eq!(answer.code, response::MESSAGE_ILLEGAL);

@@ -1,4 +1,4 @@
-//! Many acknowledgements or changes of the invisible duration in one request (issue case C07, C08).
+//! Many acknowledgements or changes of the invisible duration in one request.
 
 mod equal;
 mod hostile;

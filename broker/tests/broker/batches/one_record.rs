@@ -1,4 +1,4 @@
-//! One record in the log, one answer per entry.
+//! A batch is one record in the log, with one result per entry.
 
 use super::support::Rig;
 use super::{ack_entry, batch_ack, batch_change, entry, upstream_batch_ack};
@@ -8,7 +8,7 @@ use waybill_protocol::remoting::{
     BatchChangeInvisibleEntry, BatchChangeInvisibleResult, EntryCodes, SubscriptionGroupConfig,
 };
 
-/// C08, as far as the broker is concerned.
+/// The response identifies the failed entry if the request asks for per-entry results.
 #[tokio::test]
 async fn a_batch_ack_says_which_entry_failed_if_it_is_asked() {
     let (rig, got) = Rig::with_messages(8).await;
@@ -42,7 +42,7 @@ async fn a_batch_ack_of_an_upstream_peer_gets_the_upstream_answer() {
     assert_eq!(rig.drain_ids("g", "t").await, ["m002"]);
 }
 
-/// C07, as far as the broker is concerned: one record and one sync for the whole batch, one answer for each entry.
+/// The whole batch takes one record and one sync, and each entry gets its own result.
 #[tokio::test]
 async fn a_batch_change_is_one_record_and_bad_entries_fail_alone() {
     let (rig, got) = Rig::with_messages(100).await;
@@ -93,7 +93,7 @@ async fn suspend_gives_back_without_counting() {
     assert_eq!(again[0].attempt(), 1);
 }
 
-/// Acks of several topics are one record for each.
+/// Acks for several topics take one record per topic.
 #[tokio::test]
 async fn a_batch_ack_over_topics_answers_in_the_order_of_the_request() {
     let rig = Rig::new();
@@ -129,8 +129,8 @@ async fn a_batch_ack_over_topics_answers_in_the_order_of_the_request() {
     assert_eq!(rig.drain_ids("g", "c").await, ["c1", "c2"]);
 }
 
-/// None of them is waited for before the next is given to the store. Where the machine is busy the store may be done with one before the
-/// next comes, but not each time; if they were waited for, no sync would ever be shared.
+/// All records are submitted before any is awaited. On a busy machine, the store may sometimes
+/// finish one before the next arrives. If each were awaited, no sync would ever be shared.
 #[tokio::test]
 async fn acks_of_several_topics_share_a_sync() {
     let rig = Rig::new();
@@ -157,7 +157,7 @@ async fn acks_of_several_topics_share_a_sync() {
     panic!("each of a hundred batches had a sync for each topic");
 }
 
-/// The upstream defect: of two rows with one key the deletion of the old one takes the new one along.
+/// In Apache RocketMQ the old and new rows then share a key, so deleting the old one loses both.
 #[tokio::test]
 async fn a_lease_extended_to_the_millisecond_at_which_it_ends_anyway_is_kept() {
     let (rig, got) = Rig::with_messages(2).await;
@@ -191,7 +191,7 @@ async fn an_ordered_group_gets_its_messages_in_order_after_a_batch_gave_them_bac
     }
     let got = rig.pop("g", "t", 3, 60_000).await;
     assert_eq!(got.len(), 3, "a batch of one message group is taken together");
-    // The head stays, so the others must not overtake it although they are visible.
+    // The head stays leased, so the others must not overtake it although they are visible.
     let entries = got[1..].iter().map(|got| entry(&got.handle, 0)).collect();
     rig.ok(batch_change(entries)).await;
     assert!(rig.pop("g", "t", 3, 60_000).await.is_empty());

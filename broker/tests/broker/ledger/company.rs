@@ -1,10 +1,10 @@
-//! Messages that kill their holders, and those that were only beside them.
+//! Poison messages, which kill their holders, and the harmless messages leased with them.
 
 use crate::ledger::support::{Topic, World, attempts, offsets, refs};
 use proptest::prelude::*;
 use waybill_broker::core::delivery::ledger::DeliveryRef;
 
-/// What became of the messages of one group.
+/// The outcome for the messages of one group.
 #[derive(Default)]
 struct Outcome {
     done: Vec<(u32, u64)>,
@@ -13,8 +13,8 @@ struct Outcome {
     killed: usize,
 }
 
-/// Clients one after the other, each of which holds as many messages as it is given, up to `cache`, and works on the oldest `threads` of
-/// them. Each message of `killers` ends the client before it has finished any of these.
+/// Runs clients in sequence. Each receives up to `cache` messages and processes the oldest
+/// `threads` of them. A message in `killers` kills the client before any of these finish.
 fn live(w: &mut World, cache: usize, threads: usize, killers: &[(u32, u64)]) -> Outcome {
     let mut outcome = Outcome::default();
     for client in 1.. {
@@ -62,7 +62,7 @@ fn live(w: &mut World, cache: usize, threads: usize, killers: &[(u32, u64)]) -> 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// The killer is a dead letter after about as many deliveries as any message gets, and everything else is done.
+    /// The poison message is dead-lettered after about the usual attempts. All others finish.
     #[test]
     fn a_killer_takes_nobody_along(
         counts in proptest::collection::vec(0..60_usize, 1..4), at in any::<prop::sample::Index>(), cache in 1..64_usize,
@@ -83,7 +83,7 @@ proptest! {
     }
 }
 
-/// Also if there are several, and although they die of each other.
+/// The same applies to several poison messages, although they get blamed for each other.
 #[test]
 fn several_killers_take_nobody_along() {
     let mut w = World::new(Topic::with(&[200]), false);
@@ -95,7 +95,8 @@ fn several_killers_take_nobody_along() {
     assert_eq!(outcome.done.len(), 196);
 }
 
-/// What is held alone counts as it always did, and the dead letter says how many died of it. What failed in another way says nothing.
+/// A message leased alone uses up attempts normally, and its dead letter records the number of
+/// holder deaths. After other failures, the dead letter has no such property.
 #[test]
 fn a_dead_letter_says_that_its_holders_died() {
     for died in [true, false] {
@@ -115,7 +116,8 @@ fn a_dead_letter_says_that_its_holders_died() {
     }
 }
 
-/// Clients that always have their hands full: after a minute one of them gets nothing new until it can take what must be held alone.
+/// If all clients stay busy, one of them gets no new messages after a minute, until it can receive
+/// the suspect message alone.
 #[test]
 fn a_suspect_does_not_wait_for_ever_for_a_client_with_free_hands() {
     let mut w = World::new(Topic::with(&[4_000]), false);

@@ -1,4 +1,4 @@
-//! The lease ledger: each rule by itself, rows in the store, and a long random life beside a simple model.
+//! The lease ledger: single rules, stored rows, and long random histories checked against a model.
 
 mod company;
 mod model;

@@ -1,4 +1,4 @@
-//! Random lives of a ledger beside the oracle.
+//! Random ledger histories, checked against the oracle.
 
 use crate::ledger::oracle::Oracle;
 use crate::ledger::support::{Topic, World};
@@ -49,7 +49,7 @@ enum Op {
     Wait(i64),
 }
 
-/// One that was given out (the latest are more likely), or a made-up one.
+/// An issued handle, with recent ones more likely, or an invented one.
 #[derive(Clone, Debug)]
 enum Handle {
     Given(usize),
@@ -129,7 +129,7 @@ impl Life {
         }
     }
 
-    /// What only the ledger knows: its next offset, and whether it keeps the message as deferred.
+    /// Returns facts that only the ledger has: its next offset, and if the message is deferred.
     fn place(&self, lease: DeliveryRef) -> (Option<u64>, bool) {
         let ledger = &self.world.ledger;
         (
@@ -229,7 +229,7 @@ impl Life {
         popped.messages.len() + popped.dead.len() + usize::from(popped.more)
     }
 
-    /// A batch answers and does the same as single calls on a copy, and both what the oracle says.
+    /// Checks that a batch equals single calls on a copy, and that both match the oracle.
     fn ack(&mut self, leases: &[DeliveryRef]) {
         let mut copy = self.world.clone();
         let outcomes = self.world.with(|w, changes| w.ledger.ack_many(w.now, leases, changes));
@@ -262,7 +262,7 @@ impl Life {
         assert_eq!(copy.rows, self.world.rows);
     }
 
-    /// Whatever happened: after the longest lease has run out, everything undone comes, and once acked, nothing does.
+    /// Checks that all unfinished messages arrive once the leases expire, and none after its ack.
     fn end(&mut self) {
         for queue in &mut self.world.topic.queues {
             queue

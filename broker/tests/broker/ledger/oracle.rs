@@ -1,7 +1,7 @@
-//! What a group may see of a topic, kept as plainly as possible: one state per message, no index, no cleverness.
+//! The simplest possible model of one group on one topic: one state per message, and no index.
 //!
-//! It does not foretell which messages a pop takes, since several answers are right. It says of each answer whether it was allowed
-//! and whether it was complete.
+//! The oracle does not predict a pop's messages, since several results are valid. It checks that
+//! each result is allowed and complete.
 
 use crate::ledger::support::{Topic, lease_ref};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,20 +17,20 @@ pub(crate) struct Held {
     pub(crate) attempts: u32,
     pub(crate) uncounted: bool,
     pub(crate) holder: u32,
-    /// The name of the receive that took it.
+    /// The attempt id of the receive that leased the message.
     pub(crate) attempt: u32,
     /// Its client has changed the invisible duration.
     pub(crate) heard: bool,
-    /// Its holder died, and holds it no more.
+    /// The lease was released because its holder died.
     pub(crate) released: bool,
-    /// Holders that died; `lethal`: one of them held nothing else.
+    /// The number of holders that died. `lethal` is true if one of them had no other lease.
     pub(crate) deaths: u32,
     pub(crate) lethal: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum State {
-    /// Never given out (in its present life).
+    /// The message was never delivered, or not since a reset.
     Fresh,
     Open(Held),
     Done,
@@ -42,7 +42,7 @@ type Id = (u32, u64);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Oracle {
     pub(crate) states: BTreeMap<Id, State>,
-    /// Latest pop time of each message, over all its lives.
+    /// The latest pop time of each message, across resets.
     popped: BTreeMap<Id, i64>,
     pub(crate) given: Vec<DeliveryRef>,
 }
@@ -66,7 +66,7 @@ impl Oracle {
             .count()
     }
 
-    /// What an ack must answer (but for `wake`); `next` as the ledger says, `deferred` whether the ledger has it as such.
+    /// Returns the expected ack outcome, ignoring `wake`. `next` and `deferred` are the ledger's.
     pub(crate) fn ack(
         &mut self,
         lease: DeliveryRef,
@@ -85,7 +85,7 @@ impl Oracle {
         }
     }
 
-    /// What a change must answer.
+    /// Returns the expected outcome of a change.
     pub(crate) fn change(
         &mut self,
         now: i64,
@@ -114,7 +114,7 @@ impl Oracle {
         }
     }
 
-    /// A holder died that held `with` messages in all.
+    /// Records the death of a holder that had `with` leases in total.
     pub(crate) fn release(&mut self, now: i64, holder: u32, with: u32, invisible: i64) -> usize {
         let mut changed = 0;
         for state in self.states.values_mut() {
@@ -137,7 +137,8 @@ impl Oracle {
         changed
     }
 
-    /// A restart forgets by how much the pop time of a message that is done ran ahead of the clock. (No restart is that fast.)
+    /// Forgets how far the pop times of finished messages ran ahead of the clock, as a restart
+    /// does. No real restart is fast enough for this to matter.
     pub(crate) fn restart(&mut self, now: i64) {
         for (id, latest) in &mut self.popped {
             if !matches!(self.states.get(id), Some(State::Open(_))) {
@@ -152,7 +153,7 @@ impl Oracle {
         }
     }
 
-    /// Checks the answer to a pop, and takes note of it. `ledger` is as it was left by the pop.
+    /// Checks and records the result of a pop. `ledger` is the state after the pop.
     pub(crate) fn pop(
         &mut self,
         args: &PopArgs,
@@ -215,7 +216,8 @@ impl Oracle {
             if ledger.is_ordered() {
                 let group = topic.queues[id.0 as usize].all[id.1 as usize].group;
                 assert!(!busy.contains(&(id.0, group)), "{id:?}: its group is held by somebody");
-                // Predecessors that this pop took are live by now, so what is left undone and not live was jumped.
+                // This pop's own messages are live by now, so any other unfinished predecessor was
+                // skipped.
                 assert!(
                     self.waiting(topic, id.0, now)
                         .all(|(offset, of)| of != group || offset >= id.1),
@@ -263,7 +265,7 @@ impl Oracle {
             let limit = args.in_flight_max.max(before.in_flight(queue, now));
             assert!(self.in_flight(queue, now) <= limit, "in-flight limit");
         }
-        // With how many others a message may be held whose holder died is another test's business.
+        // Another test covers the lease limits for messages whose holder died.
         let suspects = ledger.has_suspects()
             || before.states.values().any(|s| matches!(s, State::Open(h) if h.deaths > 0));
         let full = popped.messages.len() + popped.dead.len() >= args.max;
@@ -272,7 +274,7 @@ impl Oracle {
         }
     }
 
-    /// A pop that was not full left nothing that it could have taken.
+    /// Checks that a pop with spare capacity left no deliverable message behind.
     fn check_complete(
         &self,
         args: &PopArgs,
@@ -312,7 +314,7 @@ impl Oracle {
         }
     }
 
-    /// Whether a message with no attempts left stays before this one in its group, because there is no room for dead letters.
+    /// Returns true if an exhausted predecessor blocks this message for lack of dead-letter space.
     fn behind_exhausted(&self, args: &PopArgs, topic: &Topic, queue: u32, offset: u64) -> bool {
         let of = |offset: u64| topic.queues[queue as usize].all[offset as usize].group;
         !args.dead_letter
@@ -322,7 +324,7 @@ impl Oracle {
             })
     }
 
-    /// Messages that a pop passed for good: filtered out or gone.
+    /// Records the messages that a pop skipped permanently because they are filtered or dropped.
     fn note_skipped(&mut self, now: i64, topic: &Topic, ledger: &Ledger, answered: &BTreeSet<Id>) {
         for (id, state) in &mut self.states {
             let passed = ledger.next(id.0).is_some_and(|next| id.1 < next)
@@ -338,8 +340,10 @@ impl Oracle {
         }
     }
 
-    /// What a receive of this name by this client took before and has to be given again, in order: unless the client has said
-    /// something about one of them, all that is wanted, as far as it goes, and none before its predecessor.
+    /// Returns the messages that a repeated receive must deliver again, in order.
+    ///
+    /// These are the matching messages of the first receive, up to the limit and none before its
+    /// predecessor, unless the client has since acted on one of them.
     fn lost_answer(&self, args: &PopArgs, topic: &Topic, ordered: bool) -> Vec<Id> {
         let mut lost = Vec::new();
         let open = |queue: u32| {
@@ -384,7 +388,7 @@ impl Oracle {
         self.held(id.0, id.1).is_none_or(|held| counted(&held) == 0 && held.deaths == 0)
     }
 
-    /// (queue, group) of which somebody holds a message, some left out.
+    /// Returns the (queue, group) pairs that have a live lease, ignoring the excluded leases.
     fn busy_groups(
         &self,
         topic: &Topic,
@@ -398,7 +402,7 @@ impl Oracle {
         live.map(|(id, _)| (id.0, topic.queues[id.0 as usize].all[id.1 as usize].group)).collect()
     }
 
-    /// (offset, group) of all messages of the queue that are wanted, not done, and held by nobody.
+    /// Returns (offset, group) for the queue's matching messages that are neither done nor leased.
     fn waiting(
         &self,
         topic: &Topic,
@@ -414,7 +418,7 @@ impl Oracle {
             .map(move |(id, _)| (id.1, topic.queues[queue as usize].all[id.1 as usize].group))
     }
 
-    /// Wanted messages that are not done.
+    /// Counts the matching messages that are not done.
     pub(crate) fn undone(&self, topic: &Topic) -> usize {
         self.states
             .iter()
@@ -425,7 +429,7 @@ impl Oracle {
     }
 }
 
-/// Whether a receive of this name by this client took it.
+/// Returns true if the lease came from a receive with this attempt id and client.
 fn is_of(held: &Held, args: &PopArgs) -> bool {
     args.attempt != 0
         && args.holder != 0

@@ -54,7 +54,7 @@ fn a_group_that_nobody_holds_is_not_counted_as_blocked() {
 
 #[test]
 fn extending_the_first_keeps_the_later_ones_back() {
-    // C17: three of one group for 10 s, the first extended to 20 s.
+    // Three messages of one group are leased for 10 s, and the first is extended to 20 s.
     let mut w = world(&[A, A, A]);
     w.args.invisible_ms = 10_000;
     let handles = refs(&w.pop());

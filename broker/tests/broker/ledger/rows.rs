@@ -1,4 +1,4 @@
-//! Rows in the store: what is written is read back, and nothing else is taken.
+//! Stored rows round-trip, and all other bytes are rejected.
 
 use proptest::prelude::*;
 use waybill_broker::core::delivery::ledger::{ChangedBy, Lease, MAX_COUNT, MAX_MS, Progress};
@@ -112,7 +112,7 @@ proptest! {
         prop_assert_eq!(key(a).cmp(&key(b)), a.cmp(&b));
     }
 
-    /// Each row has one form: whatever is read is written again as the same bytes.
+    /// The encoding is canonical: any accepted row is encoded back to the same bytes.
     #[test]
     fn any_bytes_are_refused_or_are_the_one_form(head in prop_oneof![0x10..0x14_u8, 0x20..0x24_u8], tail in proptest::collection::vec(prop_oneof![0..3_u8, any::<u8>()], 0..24)) {
         let value: Vec<u8> = std::iter::once(head).chain(tail).collect();
@@ -128,7 +128,7 @@ proptest! {
     }
 }
 
-/// The form on disk must not change unnoticed: bytes worked out by hand.
+/// The expected bytes are spelled out, so that the format on disk cannot change unnoticed.
 #[test]
 fn a_lease_has_this_form() {
     let lease = Lease {
@@ -152,7 +152,7 @@ fn a_lease_has_this_form() {
         [0x13, 0xe8, 0x07, 0x05, 0x80, 0x01, 2, 1, 0xac, 0x02, 1, 2, 3, 4]
     );
     assert_eq!(value_of(&COMMON).len(), 15, "what most leases look like");
-    // Two bytes more once it is known who changed it; the numbers are for ever.
+    // The origin of a change adds two bytes. Its numbers must never change.
     let plain = value_of(&COMMON);
     for (number, by) in ChangedBy::ALL.into_iter().enumerate() {
         let value = value_of(&Lease { changed_by: by, renewals: 7, ..COMMON });
@@ -161,7 +161,7 @@ fn a_lease_has_this_form() {
             (0x14, &plain[1..], &[number as u8, 7][..])
         );
     }
-    // Four more for the name of the receive.
+    // The attempt id adds four bytes.
     let named = value_of(&Lease { attempt: 0x0a0b_0c0d, ..COMMON });
     assert_eq!(
         (named[0], &named[1..15], &named[15..]),
@@ -175,7 +175,7 @@ fn a_lease_has_this_form() {
     );
 }
 
-/// What only newer programs know is in rows of another version, so that all others can still be read by older ones.
+/// Only rows with newer fields use a new version, so that older programs can read all others.
 #[test]
 fn a_lease_with_further_fields_has_this_form() {
     let plain = value_of(&COMMON);

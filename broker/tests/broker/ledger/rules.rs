@@ -82,7 +82,7 @@ fn a_change_keeps_the_pop_time_and_counts_from_now() {
 
 #[test]
 fn the_first_handle_stays_valid_over_changes() {
-    // C01: shorten, then ack with the old handle, which is the new one, too.
+    // Shorten the lease, then ack with the old handle, which equals the new one.
     let mut w = world(10);
     let handles = refs(&w.pop());
     w.now = 1010;
@@ -165,7 +165,7 @@ fn suspend_does_not_count_the_delivery() {
 
 #[test]
 fn attempts_end_exactly_at_the_limit() {
-    // C18 for groups with 1 and 3 attempts, failing by time-out.
+    // Groups with 1 and 3 attempts, whose leases expire.
     for limit in [1, 3] {
         let mut w = world(2);
         w.args.max_attempts = limit;
@@ -349,7 +349,7 @@ fn the_oldest_deadline_comes_first() {
     assert_eq!(offsets(&w.pop_max(2)), [1, 2]);
 }
 
-/// Pops one by one from three full queues in which everything comes back at once; counts (queue, kind) of what was taken.
+/// Pops singly from three full queues with instant redelivery. Counts results by queue and kind.
 fn busy(rounds: usize, mut w: World) -> [[usize; 2]; 3] {
     w.args.max_attempts = u32::MAX;
     w.args.invisible_ms = 1;
@@ -367,7 +367,8 @@ fn busy(rounds: usize, mut w: World) -> [[usize; 2]; 3] {
 fn neither_kind_nor_queue_starves() {
     let counts = busy(1200, World::new(Topic::with(&[2000, 2000, 2000]), false));
     for queue in counts {
-        // Three quarters redeliveries, one quarter new, a third of both in each queue; the first pops find nothing to redeliver.
+        // Expect three quarters redeliveries and one quarter new messages, spread evenly over the
+        // queues. The first pops have nothing to redeliver.
         assert!((295..=305).contains(&queue[0]) && (98..=102).contains(&queue[1]), "{counts:?}");
     }
 }
@@ -399,7 +400,7 @@ fn the_next_deadline_misses_nothing_after_the_pop_that_found_nothing() {
     assert_eq!(w.ledger.next_deadline(w.now, 0..2), Some(1030));
     assert_eq!(w.ledger.next_deadline(w.now, 0..1), Some(1100));
     assert_eq!(w.ledger.next_deadline(w.now, 1..1), None);
-    // Something else lets time go on past the deadline; the poll of 1000 must still be told of it.
+    // Another call advances time past the deadline. The poll from time 1000 must still see it.
     w.now = 1050;
     w.ack(DeliveryRef { queue: 0, offset: 0, pop_time_ms: 1 });
     assert_eq!(w.ledger.next_deadline(1000, 0..2), Some(1030));
@@ -409,7 +410,7 @@ fn the_next_deadline_misses_nothing_after_the_pop_that_found_nothing() {
 
 #[test]
 fn batches_answer_each_entry_as_single_calls_would() {
-    // C08: good ones, a stale one, a copy, a stranger.
+    // The batch has valid handles, a stale one, a duplicate and an unknown one.
     let mut w = world(6);
     let old = refs(&w.pop_max(1));
     w.now += 100;

@@ -1,4 +1,4 @@
-//! A topic without a store, and short ways to ask a ledger.
+//! A fake topic, and helpers for calling a ledger.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ pub(crate) struct Topic {
 }
 
 impl Topic {
-    /// Queues with so many messages each, all to be delivered, without group.
+    /// Creates queues of the given lengths. All messages match and have no message group.
     pub(crate) fn with(counts: &[usize]) -> Self {
         let mut topic = Self::default();
         for (queue, count) in counts.iter().enumerate() {
@@ -84,7 +84,7 @@ impl Source for Topic {
     }
 }
 
-/// What the store would hold: key → value of both keyspaces.
+/// The rows that the store would contain, in both keyspaces.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Rows {
     leases: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -136,7 +136,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// At 1000; pops of up to 32 messages for 100 ms, three attempts, no limits.
+    /// Starts at time 1000, with pops of up to 32 messages for 100 ms, three attempts, no limits.
     pub(crate) fn new(topic: Topic, ordered: bool) -> Self {
         let args = PopArgs {
             now_ms: 0,
@@ -155,7 +155,7 @@ impl World {
         Self { now: 1000, ledger: Ledger::new(ordered), topic, rows: Rows::default(), args }
     }
 
-    /// Calls the ledger, applies the changes to the rows and checks that both still say the same.
+    /// Calls the ledger, applies the changes to the rows, and checks that the two still agree.
     pub(crate) fn with<T>(&mut self, f: impl FnOnce(&mut Self, &mut Vec<LedgerChange>) -> T) -> T {
         let mut changes = Vec::new();
         let answer = f(self, &mut changes);
@@ -227,7 +227,7 @@ impl World {
         self.with(|world, changes| world.ledger.change(world.now, args, changes))
     }
 
-    /// Everything in memory is lost; the rows are not.
+    /// Rebuilds the ledger from the rows.
     pub(crate) fn restart(&mut self, ordered: bool) {
         self.ledger = self.rows.restore(ordered);
     }

@@ -1,4 +1,4 @@
-//! Where the stores of tests are, and what a crash of the machine leaves of one.
+//! Temporary store directories, and copies that simulate a machine crash.
 #![allow(dead_code, clippy::unwrap_used, clippy::panic, unreachable_pub, missing_docs)]
 
 use std::fs;
@@ -7,7 +7,7 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-/// In memory where there is such a place: waiting for disks is most of what many openings cost.
+/// Creates a directory in memory if possible, because disk waits dominate the cost of reopening.
 pub fn temp_dir() -> TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
@@ -21,7 +21,7 @@ pub fn copy(from: &Path, to: &Path) {
         if entry.file_type().unwrap().is_dir() {
             copy(&entry.path(), &target);
         } else if let Err(error) = fs::copy(entry.path(), target) {
-            // The thread that reserves segments may just have given one its name.
+            // The thread that reserves segments may just have renamed the file.
             assert_eq!(error.kind(), io::ErrorKind::NotFound, "{error}");
         }
     }

@@ -1,4 +1,4 @@
-//! A broker in this process whose clock is moved by hand, and the requests that tests send it.
+//! An in-process broker with a manual clock, and the requests that tests send to it.
 #![allow(
     dead_code,
     clippy::unwrap_used,
@@ -28,9 +28,9 @@ use waybill_protocol::remoting::{
 };
 
 pub const START_MS: i64 = 1_800_000_000_000;
-/// How long a poll of [`Rig::poll`] may wait; if nothing wakes it, it looks again only at its end.
+/// The wait of [`Rig::poll`]. Unless woken, a poll checks for messages only when this time is up.
 pub const POLL_MS: i64 = 60_000;
-/// Far more than something that is woken needs, and less than a poll may wait.
+/// A timeout far above the time a woken request needs, and below [`POLL_MS`].
 pub const LIMIT: Duration = Duration::from_secs(20);
 
 pub struct Rig {
@@ -61,7 +61,7 @@ pub fn config(dir: &std::path::Path) -> BrokerConfig {
     BrokerConfig {
         store_path_root_dir: dir.to_owned(),
         mapped_file_size_commit_log: 16 << 20,
-        // The disk of the machine that the tests run on is none of theirs.
+        // Ignore the disk usage of the machine that runs the tests.
         disk_max_used_space_ratio: 100,
         ..BrokerConfig::default()
     }
@@ -85,7 +85,7 @@ impl Rig {
         Self { dir, clock, broker, peer: Peer::local() }
     }
 
-    /// One whose topic "t" has one queue of `count` messages, all of them held by group "g" for a minute.
+    /// Creates topic "t" with `count` messages in one queue, all leased to group "g" for a minute.
     pub async fn with_messages(count: usize) -> (Self, Vec<Got>) {
         let rig = Self::new();
         rig.topic("t", 1).await;
@@ -100,7 +100,7 @@ impl Rig {
         (rig, got)
     }
 
-    /// Stops the broker and opens another on the same directory, at the same time of the clock.
+    /// Stops the broker and opens another on the same directory, without advancing the clock.
     pub fn reopen(self) -> Self {
         self.broker.close();
         let config = self.broker.config().clone();
@@ -166,7 +166,7 @@ impl Rig {
         self.ok(Self::send_command(topic, id, None, id)).await.header().unwrap()
     }
 
-    /// A message of a message group, in the queue that all of its group go to.
+    /// Sends a message to the queue of its message group.
     pub async fn send_in_group(&self, topic: &str, id: &str, message_group: &str) {
         let mut command = Self::send_command(topic, id, None, id);
         let mut header = SendMessageRequestHeader::decode_v2(&command.ext).unwrap();
@@ -218,7 +218,7 @@ impl Rig {
         self.call(Command::request(request::POP_MESSAGE).with_header(&header)).await
     }
 
-    /// A pop that waits, and has to be woken.
+    /// Sends a long poll that must be woken.
     pub async fn poll(&self, group: &str, topic: &str, max: i32) -> Command {
         let header = PopMessageRequestHeader {
             poll_time: POLL_MS,
@@ -227,12 +227,12 @@ impl Rig {
         self.woken(Command::request(request::POP_MESSAGE).with_header(&header)).await
     }
 
-    /// The answer to a request that may wait for [`POLL_MS`], and has to be woken.
+    /// Sends a request that may wait for [`POLL_MS`], and expects it to be woken.
     pub async fn woken(&self, command: Command) -> Command {
         tokio::time::timeout(LIMIT, self.call(command)).await.expect("what waits was not woken")
     }
 
-    /// Until so many wait.
+    /// Waits until `count` requests are waiting.
     pub async fn until_waiting(&self, group: &str, topic: &str, count: usize) {
         let waiting = async {
             while self.broker.core().polling(group, topic).unwrap() != count {
@@ -289,7 +289,7 @@ impl Rig {
         })
     }
 
-    /// Takes and acknowledges one message after the other.
+    /// Receives and acknowledges messages one at a time.
     pub async fn drain_in_order(&self, group: &str, topic: &str) -> Vec<String> {
         let mut ids = Vec::new();
         while let Some(got) = self.pop(group, topic, 1, 3_600_000).await.pop() {
@@ -312,7 +312,7 @@ impl Rig {
     }
 }
 
-/// Builds handles from the answer as the Java client does: by the index of a message's offset among its queue's.
+/// Builds handles from a pop response like the Java client, by each offset's index in its queue.
 pub fn got(answer: &Command) -> Vec<Got> {
     assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
     let header: PopMessageResponseHeader = answer.header().unwrap();

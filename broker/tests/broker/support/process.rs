@@ -38,7 +38,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_waybill-broker");
 pub struct BrokerProcess {
     child: Child,
     pub address: SocketAddr,
-    /// From the start of the process until it listened.
+    /// The time from starting the process until it listened.
     pub startup: Duration,
     log: Arc<Mutex<Vec<String>>>,
 }
@@ -48,7 +48,7 @@ impl BrokerProcess {
         Self::spawn(Process::new(BINARY), dir, more)
     }
 
-    /// The same on a disk of `mib` MiB, mounted at `dir` where only this broker sees it. See [`small_disks_can_be_had`].
+    /// Starts a broker with a private disk of `mib` MiB at `dir`. See [`small_disks_can_be_had`].
     pub fn start_in_namespace(dir: &Path, mib: u32, more: &[&str]) -> Self {
         let mut process = on_small_disk(dir, mib);
         process.arg(BINARY);
@@ -101,13 +101,13 @@ impl BrokerProcess {
         self.child.id()
     }
 
-    /// SIGKILL, and waits for the end.
+    /// Sends SIGKILL and waits for the exit.
     pub fn kill(mut self) {
         self.child.kill().expect("it can be killed");
         self.child.wait().expect("it ends");
     }
 
-    /// SIGTERM; answers the exit status and how long it took.
+    /// Sends SIGTERM. Returns the exit status and the time until the exit.
     pub fn terminate(mut self) -> (std::process::ExitStatus, Duration) {
         let began = Instant::now();
         let pid = rustix::process::Pid::from_child(&self.child);
@@ -128,7 +128,7 @@ impl BrokerProcess {
     }
 }
 
-/// Runs the program that is added to it with a disk of `mib` MiB at `at`, in a mount namespace of its own.
+/// Builds a command prefix that mounts a disk of `mib` MiB at `at` in a private mount namespace.
 fn on_small_disk(at: &Path, mib: u32) -> Process {
     let mut process = Process::new("unshare");
     if !rustix::process::geteuid().is_root() {
@@ -139,8 +139,9 @@ fn on_small_disk(at: &Path, mib: u32) -> Process {
     process
 }
 
-/// Whether this machine lets a test have a disk of its own: it takes root or user namespaces, which containers often refuse. Says
-/// so if it does not.
+/// Returns true if tests can mount a private disk, and prints a notice otherwise.
+///
+/// Mounting needs root or user namespaces, which containers often deny.
 pub fn small_disks_can_be_had() -> bool {
     let at = tempfile::tempdir().expect("a directory");
     let said = match on_small_disk(at.path(), 1).arg("true").output() {
@@ -159,10 +160,10 @@ impl Drop for BrokerProcess {
     }
 }
 
-/// Who waits for which answer; `None` once the connection ended and no answer can come any more.
+/// The pending calls by request id, or `None` once the connection has ended.
 type Waiting = Arc<Mutex<Option<HashMap<i32, oneshot::Sender<Command>>>>>;
 
-/// One connection with any number of requests under way.
+/// One connection with any number of concurrent requests.
 #[derive(Clone)]
 pub struct Client {
     writer: Arc<tokio::sync::Mutex<OwnedWriteHalf>>,
@@ -190,8 +191,8 @@ impl Client {
                     }
                 }
             }
-            // Dropping the senders tells every waiting call that its answer will not come; a later call is told at once,
-            // for a write to a connection that the other side has closed may well succeed.
+            // Dropping the senders fails all pending calls. Later calls must fail at once, because
+            // a write to a connection that the peer has closed may still succeed.
             *answers.lock() = None;
         });
         Self {
@@ -201,7 +202,7 @@ impl Client {
         }
     }
 
-    /// The answer, or `None` if the connection ended before it came.
+    /// Returns the response, or `None` if the connection ends first.
     pub async fn call(&self, mut command: Command) -> Option<Command> {
         command.opaque = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
@@ -213,7 +214,7 @@ impl Client {
     }
 }
 
-/// Makes topic "t", and groups that give up on nothing.
+/// Creates topic "t" and groups that never dead-letter.
 pub async fn prepare(client: &Client, queues: i32, groups: &[&str]) {
     let topic = CreateTopicRequestHeader::new("t", queues);
     let mut commands = vec![Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&topic)];
@@ -233,7 +234,7 @@ pub async fn prepare(client: &Client, queues: i32, groups: &[&str]) {
     }
 }
 
-/// A pop over a connection from topic "t"; the answer if there are messages in it. `None` if none came.
+/// Pops from topic "t" over a connection. Returns `None` if no response arrives.
 pub async fn pop_over(
     client: &Client,
     group: &str,
@@ -255,7 +256,7 @@ pub async fn pop_over(
     Some(Some(answer).filter(|answer| answer.code != response::POLLING_TIMEOUT))
 }
 
-/// An ack over a connection; answers the response code, if an answer came.
+/// Acknowledges over a connection. Returns the response code, if a response arrives.
 pub async fn ack_over(
     client: &Client,
     group: &str,

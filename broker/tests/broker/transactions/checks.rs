@@ -1,4 +1,4 @@
-//! Questions to producers about transactions that are open for long.
+//! Transaction checks, which ask producers about long-open transactions.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use waybill_protocol::remoting::{
 
 use super::*;
 
-/// A producer that keeps what it is asked.
+/// A producer that records the checks it receives.
 struct Producer {
     asked: Arc<Mutex<Vec<Command>>>,
 }
@@ -90,7 +90,7 @@ async fn questions_come_at_their_times_and_end() {
             at.push(second);
         }
         if second % 50 == 0 {
-            // How often it was asked outlives a restart; the producer has to come back.
+            // The check count survives a restart, but the producer must reconnect.
             rig = rig.reopen();
             producer = Producer::new(&rig, "c", &[GROUP], true).await;
         }
@@ -101,7 +101,7 @@ async fn questions_come_at_their_times_and_end() {
     assert_eq!(answer.code, response::ILLEGAL_OPERATION);
     assert!(answer.remark.unwrap_or_default().contains("nobody said"));
     assert_eq!(delivered(&rig).await, [""; 0]);
-    // What was given up can be looked at.
+    // Abandoned half messages can be inspected.
     let given_up = rig.pop("g", "TRANS_CHECK_MAX_TIME_TOPIC", 32, 60_000).await;
     assert_eq!(
         given_up.iter().map(|got| (got.id(), &got.message.body[..])).collect::<Vec<_>>(),
@@ -113,7 +113,7 @@ async fn questions_come_at_their_times_and_end() {
     );
 }
 
-/// A producer that is here but reads too slowly to be told did not hear the question; it was not asked.
+/// A check that could not be sent to a slow producer is not counted.
 #[tokio::test]
 async fn what_could_not_be_told_is_no_question() {
     let rig = rig_with(|config| config.transaction_check_max = 2).await;
@@ -131,7 +131,7 @@ async fn what_could_not_be_told_is_no_question() {
     assert_eq!(delivered(&rig).await, ["m"]);
 }
 
-/// C25 (c): the producer commits while it is being asked, and then answers the question otherwise.
+/// The producer commits during a check, and then responds to the check with another decision.
 #[tokio::test]
 async fn an_answer_that_comes_after_the_decision_changes_nothing() {
     let rig = rig().await;

@@ -1,4 +1,6 @@
-//! kill -9 around decisions: what was answered holds, each message comes once or never. And a whole transaction over TCP in real time.
+//! Decisions across kill -9: a confirmed decision stands, and each message arrives once or never.
+//!
+//! One more test runs a whole transaction over TCP in real time.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -17,9 +19,9 @@ const CYCLES: u32 = 60;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Known {
-    /// The decision was sent, and not answered.
+    /// The decision was sent but got no response.
     Asked(i32),
-    /// The decision was answered OK.
+    /// The broker confirmed the decision.
     Held(i32),
 }
 
@@ -29,7 +31,7 @@ struct Ledger {
     decided: HashMap<String, Known>,
 }
 
-/// Sends halves and decides about most of them, in every order, until the connection ends.
+/// Sends half messages and decides most of them, in varying order, until the connection ends.
 async fn transact(client: Client, name: String, ledger: std::sync::Arc<Mutex<Ledger>>) {
     for n in 0.. {
         let id = format!("{name}-{n}");
@@ -48,7 +50,7 @@ async fn transact(client: Client, name: String, ledger: std::sync::Arc<Mutex<Led
     }
 }
 
-/// Everything that can be had, acknowledged; how often each came.
+/// Receives and acknowledges all messages. Returns the number of deliveries of each.
 async fn drain(client: &Client) -> HashMap<String, u32> {
     let mut seen = HashMap::new();
     while let Some(answer) = pop_over(client, "g", 32, 600_000, 0).await.expect("an answer") {
@@ -79,7 +81,7 @@ async fn sixty_crashes_change_no_decision() {
         if cycle == 0 {
             prepare(&client, 2, &["g"]).await;
         }
-        // What was in hand at the crash is decided one way or the other now, and not both.
+        // Each transaction that was open at the crash now gets exactly one decision.
         let pending: Vec<_> = {
             let ledger = ledger.lock();
             let open = ledger.sent.iter().filter(|(id, _)| !judged.contains(*id));
@@ -128,7 +130,7 @@ async fn sixty_crashes_change_no_decision() {
                 ))
             })
             .collect();
-        // Another moment in each cycle.
+        // Vary the crash time per cycle.
         tokio::time::sleep(Duration::from_millis(5 + u64::from(cycle * 7 % 40))).await;
         broker.kill();
         for task in load {
@@ -155,11 +157,11 @@ async fn sixty_crashes_change_no_decision() {
     println!(
         "{CYCLES} cycles of kill -9: {commits} commits came once, {rollbacks} rollbacks never"
     );
-    // Thousands, on a machine that has nothing else to do.
+    // An idle machine reaches thousands.
     assert!(commits > 10 && rollbacks > 10, "the load was no load");
 }
 
-/// A producer on a connection of its own, in real time: it is asked after a moment, and its answer is the decision.
+/// A producer gets a check over its own connection in real time, and its response decides.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_question_comes_over_the_producers_connection() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Commit, rollback, and that the first of them holds.
+//! Commit and rollback. The first decision is final.
 
 use super::*;
 
@@ -66,7 +66,7 @@ async fn offsets_are_given_at_the_commit_and_tags_are_known() {
     assert_eq!(got, [("b".to_owned(), 0), ("a".to_owned(), 1)]);
 }
 
-/// C25: two ends at once, both orders, the same again, with and without a restart between any two steps.
+/// Covers concurrent, opposite and repeated decisions, with and without restarts between steps.
 #[tokio::test]
 async fn the_first_decision_holds_also_across_restarts() {
     for (first, second) in
@@ -173,7 +173,7 @@ async fn nobody_ends_what_is_not_his() {
     assert_eq!(delivered(&rig).await, ["m"]);
 }
 
-/// Whoever may not decide does not hear either what was decided, not even that it is done.
+/// A client that may not decide a transaction learns neither its outcome nor that it has ended.
 #[tokio::test]
 async fn what_was_decided_is_told_to_its_owner_only() {
     let mut rig = rig().await;
@@ -236,7 +236,7 @@ async fn what_cannot_be_a_half_is_refused_and_not_stored() {
     assert!(rig.broker.core().open_halves().is_empty());
 }
 
-/// Deleting and re-creating a topic never shows what was sent to the old one.
+/// A recreated topic never shows messages that were sent to the old one.
 #[tokio::test]
 async fn a_transaction_ends_with_its_topic() {
     let rig = rig().await;

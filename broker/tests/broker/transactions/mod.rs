@@ -1,4 +1,4 @@
-//! Transactions through the requests that clients and sidecars send, on a clock that is moved by hand.
+//! Transactions, tested with a manual clock through the requests of clients and sidecars.
 
 mod checks;
 mod crash;
@@ -13,10 +13,10 @@ use waybill_protocol::remoting::{
 
 const COMMIT: i32 = sys_flag::TRANSACTION_COMMIT;
 const ROLLBACK: i32 = sys_flag::TRANSACTION_ROLLBACK;
-/// The producer group of all halves.
+/// The producer group of all half messages.
 const GROUP: &str = "p";
 
-/// A half of topic "t", with one more property.
+/// Builds a half message for topic "t" with one extra property.
 fn half_with(id: &str, name: &str, value: &str) -> Command {
     let plain = Rig::send_command("t", id, Some("tag"), id);
     let mut header = SendMessageRequestHeader::decode_v2(&plain.ext).unwrap();
@@ -71,7 +71,7 @@ async fn decide(rig: &Rig, sent: &SendMessageResponseHeader, decision: i32) -> i
     rig.call(end(sent, decision)).await.code
 }
 
-/// What group "g" can still get, all of it at once.
+/// Receives all messages still available to group "g".
 async fn delivered(rig: &Rig) -> Vec<String> {
     rig.drain_ids("g", "t").await
 }
