@@ -63,19 +63,19 @@ fn positions_grow_over_segments_and_only_they_are_read() {
 }
 
 #[test]
-fn what_is_held_is_in_no_queue_until_it_is_linked_and_is_written_once() {
+fn what_is_parked_is_in_no_queue_until_it_is_linked_and_is_written_once() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = Model::default();
     let meta = EntryMeta { tag_hash: 9, store_time_ms: 1 };
-    let hold = |time_ms, payload: &[u8]| Change::Hold {
+    let park = |time_ms, payload: &[u8]| Change::Park {
         keyspace: Keyspace::Timer,
         time_ms,
         queue: queue(1, 3),
         meta,
         payload: payload.to_vec(),
     };
-    model.commit(&store, &[hold(20, &[2; 9000]), hold(10, b"first"), append(1, b"ordinary")]);
+    model.commit(&store, &[park(20, &[2; 9000]), park(10, b"first"), append(1, b"ordinary")]);
     model.check(&store, 0..0);
     assert_eq!(store.bounds(queue(1, 3)), (0, 0));
     let rows = store.range(Keyspace::Timer, b"", &ParkedMessage::key(20, 0), 10).unwrap();

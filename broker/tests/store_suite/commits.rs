@@ -20,13 +20,13 @@ fn those_who_wait_share_a_sync() {
     let store = open_on(dir.path(), &disk);
     eventually("the next segment", || log_files(dir.path()).len() == 2);
     let before = disk.syncs.load(Ordering::SeqCst);
-    let held = disk.hold();
+    let blocked = disk.block_syncs();
     let first = store.submit(put_batch("0", "0"));
     eventually("the sync of the first", || disk.waiting() == 1);
     let others: Vec<_> =
         (1..=255).map(|at| store.submit(put_batch(&at.to_string(), "x"))).collect();
     assert!(store.stats().pending_bytes > 256 * 40);
-    drop(held);
+    drop(blocked);
     for commit in std::iter::once(first).chain(others) {
         wait(commit).unwrap();
     }
@@ -45,7 +45,7 @@ fn what_is_not_durable_is_not_shown() {
     eventually("the next segment", || log_files(dir.path()).len() == 2);
     let mut model = Model::default();
     model.commit(&store, &[append(1, b"before"), put(b"a", b"before")]);
-    let held = disk.hold();
+    let blocked = disk.block_syncs();
     let mut batch = Batch::new();
     batch.append(queue(1, 0), 1, EntryMeta::default(), b"waits");
     batch.put(Keyspace::Lease, b"a", b"waits");
@@ -54,7 +54,7 @@ fn what_is_not_durable_is_not_shown() {
     let position = store.stats().log_end + 40;
     model.check(&store, 0..0);
     assert!(matches!(store.read(position), Err(StoreError::NotFound(_))));
-    drop(held);
+    drop(blocked);
     assert_eq!(wait(commit).unwrap().positions, [position]);
     assert_eq!(&store.read(position).unwrap()[..], b"waits");
     assert_eq!(store.get(Keyspace::Lease, b"a").unwrap().as_deref(), Some(&b"waits"[..]));
@@ -130,13 +130,13 @@ fn failure(break_it: fn(&TestDisk) -> &AtomicBool) {
     let mut model = Model::default();
     model.commit(&store, &[put(b"before", b"x"), append(1, b"before")]);
 
-    let held = disk.hold();
+    let blocked = disk.block_syncs();
     let first = store.submit(put_batch("held", "x"));
     eventually("the sync", || disk.waiting() == 1 || break_it(&disk).load(Ordering::SeqCst));
     let waiting: Vec<_> =
         (0..10).map(|at| store.submit(put_batch(&format!("waiting {at}"), "x"))).collect();
     break_it(&disk).store(true, Ordering::SeqCst);
-    drop(held);
+    drop(blocked);
     let _ = wait(first);
     for commit in waiting {
         assert!(matches!(wait(commit), Err(StoreError::Failed(_))));

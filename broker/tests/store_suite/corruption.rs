@@ -56,12 +56,12 @@ fn two_together(dir: &Path) -> (Store, Model, [u64; 2]) {
     eventually("the next segment", || log_files(dir).len() == 2);
     let mut model = Model::default();
     model.commit(&store, &[append(1, b"before"), put(b"a", b"1")]);
-    let held = disk.hold();
+    let blocked = disk.block_syncs();
     let plug = store.submit(one_append(2, 0, b"plug"));
     eventually("the sync", || disk.waiting() == 1);
     let together =
         [store.submit(one_append(3, 0, b"two")), store.submit(one_append(3, 1, b"three"))];
-    drop(held);
+    drop(blocked);
     let position = wait(plug).unwrap().positions[0];
     let plug =
         Message { offset: 0, position, meta: EntryMeta::default(), payload: b"plug".to_vec() };
@@ -105,12 +105,12 @@ fn a_record_that_was_lost_from_an_unfinished_group_is_no_corruption_wherever_the
     model.commit(&store, &[append(1, &[1; 60_000])]);
     eventually("the next segment", || log_files(dir.path()).len() == 2);
     let end = store.stats().log_end;
-    let held = disk.hold();
+    let blocked = disk.block_syncs();
     let plug = store.submit(one_append(1, 1, b"plug"));
     eventually("the sync", || disk.waiting() == 1);
     let together =
         [store.submit(one_append(2, 0, &[2; 4000])), store.submit(one_append(3, 0, &[3; 4000]))];
-    drop(held);
+    drop(blocked);
     wait(plug).unwrap();
     let [first, second] = together.map(|commit| wait(commit).unwrap().positions[0]);
     assert!(first < 65_536 && second > 65_536);

@@ -65,9 +65,9 @@ fn child() {
     // Keep the log truncated to a few segments.
     runtime.spawn(async move {
         loop {
-            let held = store.oldest_parked().await.unwrap();
+            let parked = store.oldest_parked().await.unwrap();
             let cut = store
-                .plan_truncation(held, store.stats().log_end.saturating_sub(2_500_000))
+                .plan_truncation(parked, store.stats().log_end.saturating_sub(2_500_000))
                 .await
                 .unwrap();
             store.truncate(cut).await.unwrap();

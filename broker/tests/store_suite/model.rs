@@ -11,7 +11,7 @@ enum Step {
     Commit(Vec<Change>),
     DropTopic(u32),
     /// Truncates the log at this point, in thousandths of its length.
-    Shorten(u64),
+    Truncate(u64),
     /// Closes and reopens the store.
     Reopen,
     /// The process dies and the store is opened again.
@@ -56,10 +56,10 @@ fn change() -> impl Strategy<Value = Change> {
         }),
         2 => (any::<bool>(), 0..9u64, 0..3u32, meta, payload).prop_map(|(half, time_ms, topic, meta, payload)| {
             let keyspace = if half { Keyspace::Half } else { Keyspace::Timer };
-            Change::Hold { keyspace, time_ms, queue: queue(topic, 0), meta, payload }
+            Change::Park { keyspace, time_ms, queue: queue(topic, 0), meta, payload }
         }),
         2 => any::<usize>().prop_map(Change::Link),
-        1 => any::<usize>().prop_map(Change::LetGo),
+        1 => any::<usize>().prop_map(Change::Unpark),
     ]
 }
 
@@ -67,7 +67,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         30 => prop::collection::vec(change(), 1..6).prop_map(Step::Commit),
         1 => (0..3u32).prop_map(Step::DropTopic),
-        3 => (0..1200u64).prop_map(Step::Shorten),
+        3 => (0..1200u64).prop_map(Step::Truncate),
         2 => Just(Step::Reopen),
         2 => Just(Step::Crash),
         1 => Just(Step::CrashWithoutIndex),
@@ -116,9 +116,9 @@ proptest! {
                     model.drop_topic(&store, topic);
                     history.push((store.stats().log_end, model));
                 }
-                Step::Shorten(at) => {
+                Step::Truncate(at) => {
                     let end = store.stats().log_end;
-                    model.shorten(&store, model.start + (end - model.start) * at / 1000);
+                    model.truncate(&store, model.start + (end - model.start) * at / 1000);
                     model.check(&store, 0..0);
                     // No crash can lose the current log: it was synced before the segments were
                     // removed.

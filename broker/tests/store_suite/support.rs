@@ -47,10 +47,10 @@ pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Truncates the log to the segment of `to`, or to an earlier one with a parked message.
-pub(crate) fn shorten(store: &Store, to: u64) -> Result<Truncation, StoreError> {
+pub(crate) fn truncate(store: &Store, to: u64) -> Result<Truncation, StoreError> {
     block_on(async {
-        let held = store.oldest_parked().await?;
-        let cut = store.plan_truncation(held, to).await?;
+        let parked = store.oldest_parked().await?;
+        let cut = store.plan_truncation(parked, to).await?;
         store.truncate(cut).await
     })
 }
@@ -85,7 +85,7 @@ pub(crate) struct TestDisk {
     pub(crate) syncs: AtomicU64,
     /// Bytes that were written.
     pub(crate) written: AtomicU64,
-    held: Mutex<bool>,
+    blocked: Mutex<bool>,
     released: Condvar,
     waiting: AtomicU64,
 }
@@ -96,9 +96,9 @@ impl TestDisk {
     }
 
     /// Blocks all syncs until the returned guard is dropped.
-    pub(crate) fn hold(&self) -> Held<'_> {
-        *self.held.lock() = true;
-        Held(self)
+    pub(crate) fn block_syncs(&self) -> SyncBlock<'_> {
+        *self.blocked.lock() = true;
+        SyncBlock(self)
     }
 
     /// Returns the number of blocked syncs.
@@ -107,11 +107,11 @@ impl TestDisk {
     }
 }
 
-pub(crate) struct Held<'a>(&'a TestDisk);
+pub(crate) struct SyncBlock<'a>(&'a TestDisk);
 
-impl Drop for Held<'_> {
+impl Drop for SyncBlock<'_> {
     fn drop(&mut self) {
-        *self.0.held.lock() = false;
+        *self.0.blocked.lock() = false;
         self.0.released.notify_all();
     }
 }
@@ -134,13 +134,13 @@ impl Disk for TestDisk {
 
     fn sync(&self, file: &File) -> io::Result<()> {
         self.syncs.fetch_add(1, Ordering::SeqCst);
-        let mut held = self.held.lock();
+        let mut blocked = self.blocked.lock();
         self.waiting.fetch_add(1, Ordering::SeqCst);
-        while *held {
-            self.released.wait(&mut held);
+        while *blocked {
+            self.released.wait(&mut blocked);
         }
         self.waiting.fetch_sub(1, Ordering::SeqCst);
-        drop(held);
+        drop(blocked);
         error_if(&self.fail_sync, io::ErrorKind::Other)?;
         if self.no_sync.load(Ordering::SeqCst) { Ok(()) } else { RealDisk.sync(file) }
     }
@@ -179,7 +179,7 @@ pub(crate) enum Change {
         payload: Vec<u8>,
     },
     /// Parks a message for a queue until the given time.
-    Hold {
+    Park {
         keyspace: Keyspace,
         time_ms: u64,
         queue: QueueKey,
@@ -189,7 +189,7 @@ pub(crate) enum Change {
     /// Links a previously parked message, chosen by index modulo their count, and deletes its row.
     Link(usize),
     /// Unparks a previously parked message.
-    LetGo(usize),
+    Unpark(usize),
 }
 
 impl std::fmt::Debug for Change {
@@ -208,7 +208,7 @@ impl std::fmt::Debug for Change {
                     payload.len()
                 )
             }
-            Self::Hold { keyspace, time_ms, queue, payload, .. } => {
+            Self::Park { keyspace, time_ms, queue, payload, .. } => {
                 write!(
                     f,
                     "hold {keyspace:?} {time_ms} {}/{} {} bytes",
@@ -218,7 +218,7 @@ impl std::fmt::Debug for Change {
                 )
             }
             Self::Link(at) => write!(f, "link {at}"),
-            Self::LetGo(at) => write!(f, "let go {at}"),
+            Self::Unpark(at) => write!(f, "let go {at}"),
         }
     }
 }
@@ -237,7 +237,7 @@ pub(crate) struct Model {
     pub(crate) keys: BTreeMap<(Keyspace, Vec<u8>), Vec<u8>>,
     pub(crate) queues: BTreeMap<QueueKey, Vec<Message>>,
     /// The payloads of parked messages, by keyspace and key.
-    pub(crate) held: BTreeMap<(Keyspace, Vec<u8>), Vec<u8>>,
+    pub(crate) parked: BTreeMap<(Keyspace, Vec<u8>), Vec<u8>>,
     /// The next offsets of the queues that retention has emptied.
     pub(crate) emptied: BTreeMap<QueueKey, u64>,
     /// The start of the log.
@@ -247,7 +247,7 @@ pub(crate) struct Model {
 /// The destination of a payload in a batch.
 enum Placed {
     Queue(QueueKey, usize),
-    Held(Keyspace, ParkedMessage, Vec<u8>),
+    Parked(Keyspace, ParkedMessage, Vec<u8>),
 }
 
 impl Model {
@@ -278,7 +278,7 @@ impl Model {
                     });
                     placed.push(Placed::Queue(*queue, messages.len() - 1));
                 }
-                Change::Hold { keyspace, time_ms, queue, meta, payload } => {
+                Change::Park { keyspace, time_ms, queue, meta, payload } => {
                     batch.park(*keyspace, *time_ms, *queue, *meta, payload);
                     let EntryMeta { tag_hash, store_time_ms } = *meta;
                     let len = payload.len() as u32;
@@ -290,11 +290,11 @@ impl Model {
                         queue: *queue,
                         store_time_ms,
                     };
-                    placed.push(Placed::Held(*keyspace, row, payload.clone()));
+                    placed.push(Placed::Parked(*keyspace, row, payload.clone()));
                 }
                 Change::Link(at) => self.link(*at, &mut batch),
-                Change::LetGo(at) => {
-                    if let Some((keyspace, row, _)) = self.take_held(*at) {
+                Change::Unpark(at) => {
+                    if let Some((keyspace, row, _)) = self.take_parked(*at) {
                         batch.unpark(keyspace, &row);
                     }
                 }
@@ -307,27 +307,28 @@ impl Model {
                 Placed::Queue(queue, at) => {
                     self.queues.get_mut(&queue).unwrap()[at].position = position
                 }
-                Placed::Held(keyspace, row, payload) => {
+                Placed::Parked(keyspace, row, payload) => {
                     let row = ParkedMessage { position, ..row };
                     let key = ParkedMessage::key(row.time_ms, position).to_vec();
                     self.keys.insert((keyspace, key.clone()), row.value().to_vec());
-                    self.held.insert((keyspace, key), payload);
+                    self.parked.insert((keyspace, key), payload);
                 }
             }
         }
     }
 
     /// Removes and returns a message that was parked before this batch.
-    fn take_held(&mut self, at: usize) -> Option<(Keyspace, ParkedMessage, Vec<u8>)> {
-        let (keyspace, key) = self.held.keys().nth(at.checked_rem(self.held.len())?).cloned()?;
-        let payload = self.held.remove(&(keyspace, key.clone())).unwrap();
+    fn take_parked(&mut self, at: usize) -> Option<(Keyspace, ParkedMessage, Vec<u8>)> {
+        let (keyspace, key) =
+            self.parked.keys().nth(at.checked_rem(self.parked.len())?).cloned()?;
+        let payload = self.parked.remove(&(keyspace, key.clone())).unwrap();
         let value = self.keys.remove(&(keyspace, key.clone())).unwrap();
         Some((keyspace, ParkedMessage::read(&key, &value).unwrap(), payload))
     }
 
     /// Moves a message that was parked before this batch to its queue.
     fn link(&mut self, at: usize, batch: &mut Batch) {
-        let Some((keyspace, row, payload)) = self.take_held(at) else { return };
+        let Some((keyspace, row, payload)) = self.take_parked(at) else { return };
         let messages = self.queues.entry(row.queue).or_default();
         let free = self.emptied.get(&row.queue).copied().unwrap_or(0);
         let offset = messages.last().map_or(free, |message| message.offset + 1);
@@ -344,8 +345,8 @@ impl Model {
     }
 
     /// Truncates the log and removes the dropped messages from the model.
-    pub(crate) fn shorten(&mut self, store: &Store, to: u64) {
-        let start = shorten(store, to).unwrap().start;
+    pub(crate) fn truncate(&mut self, store: &Store, to: u64) {
+        let start = truncate(store, to).unwrap().start;
         assert!(start >= self.start);
         self.forget_before(start);
         eventually("the old segments are removed", || store.stats().log_start == start);
@@ -362,7 +363,7 @@ impl Model {
                 .unwrap_or(messages.len());
             messages.drain(..gone);
         }
-        for (_, key) in self.held.keys() {
+        for (_, key) in self.parked.keys() {
             assert!(
                 u64::from_be_bytes(key[8..].try_into().unwrap()) >= start,
                 "a held message is gone"
@@ -399,7 +400,7 @@ impl Model {
         for (queue, messages) in &self.queues {
             self.check_queue(store, *queue, messages, &harmed);
         }
-        for ((_, key), payload) in &self.held {
+        for ((_, key), payload) in &self.parked {
             let position = u64::from_be_bytes(key[8..].try_into().unwrap());
             check_payload(store, position, payload, &harmed);
         }

@@ -58,7 +58,7 @@ fn what_lies_before_is_gone_and_everything_else_is_there_also_without_the_index(
     let before = bases(dir.path());
     let gone = model.queues[&queue(9, 0)][0].position;
     let wanted = model.queues[&queue(3, 0)][5].position;
-    model.shorten(&store, wanted);
+    model.truncate(&store, wanted);
     assert!(
         model.start > 0 && model.start <= wanted && wanted < model.start + 64 * 1024,
         "it starts at a segment"
@@ -87,13 +87,13 @@ fn what_lies_before_is_gone_and_everything_else_is_there_also_without_the_index(
 }
 
 #[test]
-fn it_is_shortened_again_and_again_and_nothing_is_lost() {
+fn it_is_truncated_again_and_again_and_nothing_is_lost() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = fill(&store);
     for round in 0..6 {
         let end = store.stats().log_end;
-        model.shorten(&store, end - 100_000);
+        model.truncate(&store, end - 100_000);
         model.check(&store, 0..0);
         model.check(&open(without_index(dir.path()).path()), 0..0);
         model.commit(&store, &[big(1), big(2), append(round, b"x"), put(&[round as u8], b"v")]);
@@ -101,7 +101,7 @@ fn it_is_shortened_again_and_again_and_nothing_is_lost() {
     }
     assert!(store.stats().segments <= 4);
     // Truncate as far as possible.
-    model.shorten(&store, u64::MAX);
+    model.truncate(&store, u64::MAX);
     model.check(&store, 0..0);
     store.close().unwrap();
     model.check(&open(dir.path()), 0..0);
@@ -129,7 +129,7 @@ fn a_crash_at_any_step_leaves_a_log_that_is_complete() {
     let store = open_on(dir.path(), &disk);
     let before = fill(&store);
     let (from, wanted) = (store.stats().log_end, before.queues[&queue(3, 0)][5].position);
-    let start = shorten(&store, wanted).unwrap().start;
+    let start = truncate(&store, wanted).unwrap().start;
     let mut after = before.clone();
     after.forget_before(start);
     after.check(&store, 0..0);
@@ -161,7 +161,7 @@ fn a_crash_at_any_step_leaves_a_log_that_is_complete() {
             assert!(min == messages[0].offset || min == new_min, "{queue:?} {min}");
         }
         let mut model = before.clone();
-        model.shorten(&again, wanted);
+        model.truncate(&again, wanted);
         assert_eq!(model, after);
         model.check(&again, 0..0);
     }
@@ -201,12 +201,12 @@ fn a_log_whose_first_segments_are_missing_without_its_saying_so_is_refused() {
     images().into_iter().for_each(refuse_without_first);
     // Remove one more segment than the log start allows.
     let wanted = store.stats().log_end / 2;
-    model.shorten(&store, wanted);
+    model.truncate(&store, wanted);
     images().into_iter().for_each(refuse_without_first);
 }
 
-fn hold(keyspace: Keyspace, time_ms: u64, payload: &[u8]) -> Change {
-    Change::Hold {
+fn park(keyspace: Keyspace, time_ms: u64, payload: &[u8]) -> Change {
+    Change::Park {
         keyspace,
         time_ms,
         queue: queue(5, 0),
@@ -216,7 +216,7 @@ fn hold(keyspace: Keyspace, time_ms: u64, payload: &[u8]) -> Change {
 }
 
 #[test]
-fn what_is_held_stays_and_goes_with_its_queue() {
+fn what_is_parked_stays_and_goes_with_its_queue() {
     for keyspace in [Keyspace::Timer, Keyspace::Half] {
         let dir = temp_dir();
         let store = open(dir.path());
@@ -224,7 +224,7 @@ fn what_is_held_stays_and_goes_with_its_queue() {
         for _ in 0..4 {
             model.commit(&store, &[big(1), big(1), big(1)]);
         }
-        model.commit(&store, &[hold(keyspace, 5, b"held")]);
+        model.commit(&store, &[park(keyspace, 5, b"held")]);
         let position = ParkedMessage::read(
             &store.scan(keyspace, b"").unwrap()[0].0,
             &store.scan(keyspace, b"").unwrap()[0].1,
@@ -234,7 +234,7 @@ fn what_is_held_stays_and_goes_with_its_queue() {
             model.commit(&store, &[big(1), big(1), big(1)]);
         }
         assert_eq!(block_on(store.oldest_parked()).unwrap().lowest(), Some((position, keyspace)));
-        model.shorten(&store, u64::MAX);
+        model.truncate(&store, u64::MAX);
         assert!(model.start > 0 && model.start <= position && position < model.start + 64 * 1024);
         model.check(&store, 0..0);
         model.check(&open(without_index(dir.path()).path()), 0..0);
@@ -250,7 +250,7 @@ fn what_is_held_stays_and_goes_with_its_queue() {
         assert_eq!(newest(&store), 99_999);
         assert_eq!(newest(&open(without_index(dir.path()).path())), 99_999);
         assert_eq!(block_on(store.oldest_parked()).unwrap().lowest(), None);
-        let start = shorten(&store, u64::MAX).unwrap().start;
+        let start = truncate(&store, u64::MAX).unwrap().start;
         assert!(start > position);
         assert_eq!(store.bounds(queue(5, 0)), (1, 1));
         let mut again = Batch::new();
@@ -265,20 +265,20 @@ fn what_is_held_stays_and_goes_with_its_queue() {
 }
 
 #[test]
-fn a_held_message_whose_row_moves_while_they_are_looked_at_stays() {
+fn a_parked_message_whose_row_moves_while_they_are_looked_at_stays() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = Model::default();
-    model.commit(&store, &[hold(Keyspace::Half, 5, b"moves")]);
+    model.commit(&store, &[park(Keyspace::Half, 5, b"moves")]);
     let (key, value) = store.scan(Keyspace::Half, b"").unwrap().remove(0);
     let position = ParkedMessage::read(&key, &value).unwrap().position;
     for _ in 0..4 {
         model.commit(&store, &[big(1), big(1), big(1)]);
     }
     for time_ms in 0..1000 {
-        model.commit(&store, &[hold(Keyspace::Timer, 1000 + time_ms, b"others")]);
+        model.commit(&store, &[park(Keyspace::Timer, 1000 + time_ms, b"others")]);
     }
-    let held = block_on(async {
+    let parked = block_on(async {
         let looking = tokio::spawn({
             let store = store.clone();
             async move { store.oldest_parked().await }
@@ -292,11 +292,11 @@ fn a_held_message_whose_row_moves_while_they_are_looked_at_stays() {
         eventually("the row moves", || {
             store.get(Keyspace::Timer, &ParkedMessage::key(1, position)).unwrap().is_some()
         });
-        let held = looking.await.unwrap();
+        let parked = looking.await.unwrap();
         (&mut moved).await.unwrap();
-        held
+        parked
     });
-    assert_eq!(held.unwrap().lowest(), Some((position, Keyspace::Timer)));
+    assert_eq!(parked.unwrap().lowest(), Some((position, Keyspace::Timer)));
 }
 
 #[test]
@@ -306,7 +306,7 @@ fn nothing_goes_while_the_index_cannot_be_written() {
     let store = open_on(dir.path(), &disk);
     let mut model = fill(&store);
     disk.index_full.store(true, Ordering::SeqCst);
-    let start = shorten(&store, u64::MAX).unwrap().start;
+    let start = truncate(&store, u64::MAX).unwrap().start;
     assert!(start > 0);
     eventually("it is tried", || store.stats().failed_checkpoints > 3);
     assert_eq!(bases(dir.path())[0], 0);
@@ -318,17 +318,17 @@ fn nothing_goes_while_the_index_cannot_be_written() {
 }
 
 #[test]
-fn a_message_that_is_held_after_they_were_looked_at_stays() {
+fn a_message_that_is_parked_after_they_were_looked_at_stays() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = fill(&store);
-    let held = block_on(store.oldest_parked()).unwrap();
-    assert_eq!(held.lowest(), None);
-    model.commit(&store, &[hold(Keyspace::Timer, 5, b"new")]);
+    let parked = block_on(store.oldest_parked()).unwrap();
+    assert_eq!(parked.lowest(), None);
+    model.commit(&store, &[park(Keyspace::Timer, 5, b"new")]);
     for _ in 0..4 {
         model.commit(&store, &[big(1), big(1), big(1)]);
     }
-    let cut = block_on(store.plan_truncation(held, u64::MAX)).unwrap();
+    let cut = block_on(store.plan_truncation(parked, u64::MAX)).unwrap();
     let start = block_on(store.truncate(cut)).unwrap().start;
     assert!(start > 0);
     model.forget_before(start);
@@ -336,12 +336,12 @@ fn a_message_that_is_held_after_they_were_looked_at_stays() {
 }
 
 #[test]
-fn of_rows_in_another_form_among_held_ones_nothing_is_known_and_nothing_goes() {
+fn of_rows_in_another_form_among_parked_ones_nothing_is_known_and_nothing_goes() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = fill(&store);
     model.commit(&store, &[Change::Put(Keyspace::Timer, b"?".to_vec(), b"?".to_vec())]);
-    model.shorten(&store, u64::MAX);
+    model.truncate(&store, u64::MAX);
     assert_eq!(model.start, 0);
     model.check(&store, 0..0);
 }
@@ -367,7 +367,7 @@ fn rows_that_change_meanwhile_keep_their_last_value() {
         });
         for _ in 0..20 {
             let end = store.stats().log_end;
-            shorten(&store, end.saturating_sub(64 * 1024)).unwrap();
+            truncate(&store, end.saturating_sub(64 * 1024)).unwrap();
         }
         stop.store(true, Ordering::SeqCst);
         writer.join().unwrap()
@@ -392,7 +392,11 @@ fn rows_that_change_meanwhile_keep_their_last_value() {
 
 /// Drives `work` to completion on a manual store, calling `meanwhile` with each step's number
 /// first.
-fn by_hand<T>(store: &Store, work: impl Future<Output = T>, mut meanwhile: impl FnMut(usize)) -> T {
+fn drive_manually<T>(
+    store: &Store,
+    work: impl Future<Output = T>,
+    mut meanwhile: impl FnMut(usize),
+) -> T {
     let mut work = std::pin::pin!(work);
     let mut done = 0;
     block_on(std::future::poll_fn(|context| {
@@ -428,11 +432,11 @@ fn at_any_step(
         let store = Store::open(options).unwrap();
         let mut changing = None;
         let all = async {
-            let held = store.oldest_parked().await?;
-            let cut = store.plan_truncation(held, u64::MAX).await?;
+            let parked = store.oldest_parked().await?;
+            let cut = store.plan_truncation(parked, u64::MAX).await?;
             store.truncate(cut).await
         };
-        let start = by_hand(&store, all, |done| {
+        let start = drive_manually(&store, all, |done| {
             steps = done + 1;
             if done == step {
                 changing = Some(change(&store));
@@ -485,9 +489,9 @@ fn rows_that_change_at_any_step_keep_their_last_value() {
 fn one_at_a_time() {
     let dir = temp_dir();
     let store = open(dir.path());
-    let held = block_on(store.oldest_parked()).unwrap();
+    let parked = block_on(store.oldest_parked()).unwrap();
     assert!(matches!(block_on(store.oldest_parked()), Err(StoreError::Busy)));
-    drop(held);
+    drop(parked);
     assert!(block_on(store.oldest_parked()).is_ok());
 }
 
@@ -502,13 +506,13 @@ fn without_room_nothing_goes_and_it_works_again_later() {
         model.commit(&store, &[put(&n.to_be_bytes(), &[1; 2000])]);
     }
     disk.full.store(true, Ordering::SeqCst);
-    assert!(matches!(shorten(&store, u64::MAX), Err(StoreError::DiskFull)));
+    assert!(matches!(truncate(&store, u64::MAX), Err(StoreError::DiskFull)));
     assert_eq!(store.stats().log_start, 0);
     model.check(&store, 0..0);
     model.check(&open(without_index(dir.path()).path()), 0..0);
     disk.full.store(false, Ordering::SeqCst);
     eventually("there is room", || store.admit(waybill_broker::store::Admit::Append).is_ok());
-    model.shorten(&store, u64::MAX);
+    model.truncate(&store, u64::MAX);
     assert!(model.start > 0);
     model.check(&store, 0..0);
 }
@@ -525,12 +529,12 @@ fn without_waiting_for_the_disk_nothing_goes_before_the_disk_says_that_it_may() 
     let mut model = fill(&store);
     let end = store.stats().log_end;
     eventually("it is on the disk", || store.stats().log_durable == end);
-    let held = disk.hold();
-    let start = shorten(&store, end).unwrap().start;
+    let blocked = disk.block_syncs();
+    let start = truncate(&store, end).unwrap().start;
     assert!(start > 0);
     eventually("the disk is asked", || disk.waiting() > 0);
     assert_eq!(bases(dir.path())[0], 0);
-    drop(held);
+    drop(blocked);
     eventually("they are removed", || bases(dir.path())[0] == start);
     model.forget_before(start);
     model.check(&store, 0..0);
@@ -549,7 +553,7 @@ fn the_index_forgets_what_is_gone() {
         model.commit(&store, &vec![append(1, &[1; 300]); 60]);
     }
     let grown = {
-        model.shorten(&store, 70_000);
+        model.truncate(&store, 70_000);
         size()
     };
     // Each round has something to checkpoint, and several rounds trigger a compaction.
@@ -557,7 +561,7 @@ fn the_index_forgets_what_is_gone() {
         for _ in 0..3 {
             model.commit(&store, &[append(1, &[1; 40_000])]);
         }
-        model.shorten(&store, u64::MAX);
+        model.truncate(&store, u64::MAX);
     }
     assert!(size() < grown / 4, "{} of {grown} bytes are left", size());
     model.check(&store, 0..0);
