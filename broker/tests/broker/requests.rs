@@ -328,7 +328,7 @@ async fn unknown_codes_missing_fields_and_absurd_numbers_get_an_answer() {
         assert_eq!(
             (answer.code, answer.opaque),
             (response::INVALID_PARAMETER, 78),
-            "C29: queueId {absurd:?}"
+            "queueId {absurd:?}"
         );
         assert!(answer.remark.unwrap().contains("queueId"));
     }

@@ -234,7 +234,7 @@ pub async fn prepare(client: &Client, queues: i32, groups: &[&str]) {
     }
 }
 
-/// Pops from topic "t" over a connection. Returns `None` if no response arrives.
+/// Pops from topic "t". Returns `None` without a response, and `Some(None)` without messages.
 pub async fn pop_over(
     client: &Client,
     group: &str,
