@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::files::{copy, temp_dir};
-use super::support::{Got, Rig};
 use super::{ack_entry, batch_ack, batch_change, entry};
+use crate::support::files::{copy, temp_dir};
+use crate::support::{Got, Rig};
 use proptest::prelude::*;
 use waybill_broker::FlushDiskType;
 use waybill_protocol::handle::ReceiptHandle;

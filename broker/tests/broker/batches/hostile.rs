@@ -1,7 +1,7 @@
 //! Invalid and hostile batches.
 
-use super::support::Rig;
 use super::{ack_entry, batch_ack, batch_change, entry, upstream_batch_ack};
+use crate::support::Rig;
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{
     BatchChangeInvisibleResult, BatchChangeInvisibleTimeRequestHeader, Command,

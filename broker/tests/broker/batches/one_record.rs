@@ -1,7 +1,7 @@
 //! A batch is one record in the log, with one result per entry.
 
-use super::support::Rig;
 use super::{ack_entry, batch_ack, batch_change, entry, upstream_batch_ack};
+use crate::support::Rig;
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{

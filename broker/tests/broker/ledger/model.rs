@@ -30,6 +30,7 @@ enum Op {
     LedgerChange(Vec<(Handle, i64, bool)>),
     Release {
         holder: u32,
+        with: u32,
         invisible: i64,
     },
     Judge {

@@ -12,8 +12,8 @@ use waybill_protocol::remoting::{
     self, CheckTransactionStateRequestHeader, HeartbeatData, JsonBody, ProducerData,
 };
 
-use super::process::{BrokerProcess, Client, ack_over, pop_over, prepare};
 use super::*;
+use crate::support::process::{BrokerProcess, Client, ack_over, pop_over, prepare};
 
 const CYCLES: u32 = 60;
 
