@@ -17,13 +17,13 @@ use waybill_protocol::remoting::{
     GroupRetryPolicyType, JsonBody, SubscriptionGroupConfig,
 };
 
+use crate::apache_handles::{Entered, Moving, nothing_there};
 use crate::clock::{ProcessClock, Wall};
 use crate::disk::SimDisk;
-use crate::moving::{Entered, Moving, nothing_there};
-use crate::museum::{Bug, Exhibit};
+use crate::known_bugs::{Bug, Exhibit};
 use crate::plan::GROUPS;
 use crate::sim::Sim;
-use crate::slow;
+use crate::slow_disks;
 
 /// The topic of all messages.
 pub const TOPIC: &str = "t";
@@ -261,7 +261,7 @@ async fn commit(sim: Arc<Sim>, broker: Arc<Broker>, disk: Arc<SimDisk>, bell: Ar
     loop {
         // Now and then by itself: whether there is room again.
         let _ = tokio::time::timeout(SPACE_RETRY, bell.notified()).await;
-        let takes = if disk.is_slow() { slow::SYNC_MS } else { 0..=sim.plan.sync_ms };
+        let takes = if disk.is_slow() { slow_disks::SYNC_MS } else { 0..=sim.plan.sync_ms };
         sim.sleep_within(takes).await;
         broker.core().store().work();
     }

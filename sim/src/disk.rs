@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use waybill_broker::store::{Disk, RealDisk};
 
-use crate::museum::Bug;
+use crate::known_bugs::Bug;
 use crate::sim::Sim;
 
 const SECTOR: u64 = 512;

@@ -17,7 +17,7 @@ pub fn seed(seed: u64) {
 }
 
 fn draw() -> u64 {
-    crate::dice::mix(STATE.fetch_add(crate::dice::STEP, Ordering::SeqCst))
+    crate::rng::mix(STATE.fetch_add(crate::rng::STEP, Ordering::SeqCst))
 }
 
 /// What the C library has under this name fills `buffer` with random bytes.

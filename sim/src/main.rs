@@ -1,6 +1,6 @@
 //! Runs seeds, each in a process of its own.
 
-mod seen;
+mod coverage;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -10,9 +10,9 @@ use std::time::Instant;
 
 use clap::{Parser, ValueEnum};
 use parking_lot::Mutex;
-use waybill_sim::museum::Bug;
+use waybill_sim::known_bugs::Bug;
 
-use seen::Seen;
+use coverage::Seen;
 use waybill_sim::run::run;
 
 /// So many seeds are enough to see everything.

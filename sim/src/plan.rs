@@ -1,6 +1,6 @@
 //! What a run is made of: drawn from its seed before it begins.
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// The consumer groups: of push consumers, and of simple ones.
 pub const GROUPS: [&str; 2] = ["pushers", "simples"];

@@ -10,16 +10,16 @@ use waybill_protocol::remoting::{Command, PopMessageRequestHeader};
 
 use crate::broker::BrokerNode;
 use crate::client::{Client, Kind, produce};
-use crate::dice::Dice;
+use crate::expectations::{READERS, keep, promise};
 use crate::faults::World;
-use crate::museum::Bug;
+use crate::known_bugs::Bug;
+use crate::maintenance::upkeep;
 use crate::net::Net;
 use crate::plan::{CONSUME_TIMEOUT_MS, GROUPS, Plan};
-use crate::promises::{READERS, keep, promise};
+use crate::rng::Dice;
 use crate::sidecar::{LONGEST_STEP_MS, RENEW_MAX_MS, SidecarNode};
 use crate::sim::Sim;
-use crate::slow::slow_disks;
-use crate::upkeep::upkeep;
+use crate::slow_disks::slow_disks;
 
 /// Reads the dead letters.
 const AUDITORS: &str = "auditors";

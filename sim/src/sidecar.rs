@@ -21,7 +21,7 @@ use waybill_sidecar::receipts::{Changer, DrainPolicy, Policy, Receipts};
 use waybill_sidecar::session::Sessions;
 
 use crate::clock::{ProcessClock, Wall};
-use crate::museum::{Bug, WrongChanger};
+use crate::known_bugs::{Bug, WrongChanger};
 use crate::net::{Net, SimTransport};
 use crate::plan::Plan;
 use crate::sim::Sim;

@@ -9,8 +9,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::audit::Audit;
-use crate::dice::Dice;
 use crate::plan::Plan;
+use crate::rng::Dice;
 
 /// When every run begins, milliseconds since 1970.
 pub const BEGIN_MS: i64 = 1_800_000_000_000;

@@ -5,8 +5,8 @@
 
 pub mod client;
 pub mod lease;
+mod maintenance;
 mod order;
-mod upkeep;
 pub mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::plan::Plan;
 use client::Held;
 use lease::Story;
+use maintenance::Upkeep;
 use order::Order;
-use upkeep::Upkeep;
 
 /// A message: broker, topic, queue, offset.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

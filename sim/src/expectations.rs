@@ -16,7 +16,7 @@ use waybill_protocol::remoting::{
 };
 
 use crate::broker::{BrokerNode, PROMISED};
-use crate::dice::Dice;
+use crate::rng::Dice;
 use crate::sim::Sim;
 
 /// Reads them in the end.
