@@ -1,5 +1,5 @@
-//! Makes the real broker look like Apache's, as far as its handles go: each change of a lease gives a new handle and ends the one
-//! before, an ack that finds no lease is answered OK and does nothing, and nobody watches over clients.
+//! Makes the real broker treat handles as Apache's does: each lease change replaces the handle, an
+//! ack without a lease succeeds with no effect, and client liveness is not tracked.
 
 use std::collections::BTreeMap;
 
@@ -15,29 +15,29 @@ use waybill_protocol::remoting::{
 /// A message of a group: group, queue, offset.
 type Message = (String, i32, i64);
 
-/// The newest delivery of a message: its pop time as the real broker knows it, and the one in its newest handle.
+/// The pop times of a message's latest delivery: in the real broker, and in the latest handle.
 #[derive(Debug, Clone, Copy)]
 struct Moved {
     inner: i64,
     outer: i64,
 }
 
-/// The handles that are out. As on Apache's disk, they survive a restart.
+/// Tracks the current handles. As on Apache's brokers, they survive a restart.
 #[derive(Debug, Default)]
 pub struct Moving {
     moved: Mutex<BTreeMap<Message, Moved>>,
 }
 
-/// What becomes of a request at the door.
+/// The result of intercepting a request.
 pub enum Entered {
-    /// The real broker is asked.
+    /// Pass this request to the real broker.
     Ask(Command),
-    /// It is answered here, and nothing is done.
+    /// Send this response without involving the broker.
     Answered(Command),
 }
 
 impl Moving {
-    /// Puts the handle that the real broker knows into a request.
+    /// Rewrites a request to use the handle that the real broker knows.
     pub fn enter(&self, command: Command) -> Entered {
         let refuse = |command: &Command, code: i32| {
             Entered::Answered(as_java(
@@ -72,11 +72,11 @@ impl Moving {
         }
     }
 
-    /// The handle for the real broker; nothing if a newer one has taken its place.
+    /// Returns the real broker's handle, or `None` if this one has been replaced.
     fn inner(&self, group: &str, text: &str) -> Option<String> {
         let Ok(mut handle) = text.parse::<ReceiptHandle>() else { return Some(text.to_owned()) };
         let key = (group.to_owned(), handle.queue_id, handle.offset);
-        // Of a delivery whose answer was never seen here nothing has moved.
+        // A delivery whose response never passed through here still has its original handle.
         let Some(moved) = self.moved.lock().get(&key).copied() else {
             return Some(text.to_owned());
         };
@@ -87,7 +87,7 @@ impl Moving {
         Some(handle.to_string())
     }
 
-    /// Makes the real broker's answer Apache's. `now` is what the broker's clock shows.
+    /// Rewrites the real broker's response to look like Apache's. `now` is the broker's time.
     pub fn leave(&self, now: i64, asked: &Command, answer: Command) -> Command {
         let answer = as_java(answer);
         match asked.code {
@@ -150,7 +150,7 @@ pub fn nothing_there(answer: &Command) -> bool {
     matches!(answer.code, response::NO_MESSAGE | response::MESSAGE_ILLEGAL)
 }
 
-/// All brokers of Apache are, and say so.
+/// Apache's brokers identify themselves as Java.
 fn as_java(mut answer: Command) -> Command {
     answer.language = Language::Java;
     answer

@@ -1,4 +1,4 @@
-//! A broker machine: the real broker, which may be killed and started again, on a disk whose power may be cut.
+//! A broker machine: the real broker, which can be killed and restarted, on a simulated disk.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,13 +25,13 @@ use crate::plan::GROUPS;
 use crate::sim::Sim;
 use crate::slow_disks;
 
-/// The topic of all messages.
+/// The topic of ordinary messages.
 pub const TOPIC: &str = "t";
 /// The topic of delayed messages and of transactions.
 pub const PROMISED: &str = "promised";
-/// Bytes of a log segment: small, so that runs go over many.
+/// Log segment size, small enough that a run spans many segments.
 const SEGMENT: u64 = 64 << 10;
-/// How often a broker looks whether there is room again.
+/// Interval between a broker's checks for free space.
 const SPACE_RETRY: Duration = Duration::from_secs(2);
 
 /// A broker machine.
@@ -39,9 +39,9 @@ pub struct BrokerNode {
     sim: Arc<Sim>,
     /// The broker's name.
     pub name: String,
-    /// Where it listens.
+    /// The broker's address.
     pub address: String,
-    /// The clock on its wall.
+    /// The machine's wall clock.
     pub wall: Arc<Wall>,
     /// Its disk.
     pub disk: Arc<SimDisk>,
@@ -49,7 +49,7 @@ pub struct BrokerNode {
     running: Mutex<Option<Running>>,
     starts: AtomicU64,
     exhibit: Arc<Exhibit>,
-    /// Only if the broker is like Apache's.
+    /// Present if the broker imitates Apache's handles.
     moving: Option<Moving>,
 }
 
@@ -61,7 +61,7 @@ struct Running {
 }
 
 impl BrokerNode {
-    /// A machine whose broker is not started.
+    /// Creates a machine without starting its broker.
     #[must_use]
     pub fn new(sim: &Arc<Sim>, number: usize, dir: PathBuf, bug: Option<Bug>) -> Arc<Self> {
         let name = format!("broker-{number}");
@@ -79,16 +79,16 @@ impl BrokerNode {
         })
     }
 
-    /// Starts the broker, which recovers what the last one left. Tries again if the disk fails.
+    /// Starts the broker, which recovers its store. Retries if the disk fails.
     pub async fn start(&self) {
         let mut tries = 0;
         while tries < 5 {
             match self.try_start() {
                 Ok(()) => return,
                 Err(error) => {
-                    // Without room it may refuse for as long as that lasts.
+                    // The broker may refuse to start for as long as the disk is full.
                     tries += usize::from(!self.disk.is_full());
-                    // Where the disk is differs from run to run.
+                    // The directory differs between runs and must not appear in the trace.
                     let error = error.to_string().replace(&*self.dir.to_string_lossy(), "<dir>");
                     self.sim.say(&self.name, format_args!("DOES NOT START {error}"));
                 }
@@ -111,7 +111,7 @@ impl BrokerNode {
                 self.sim.plan.gone_after_ms.cast_unsigned()
             },
             max_message_size: 4096,
-            // The disk of the machine that simulates is none of the simulated ones.
+            // Keep the host's real disk usage from affecting the run.
             disk_max_used_space_ratio: 100,
             ..BrokerConfig::default()
         };
@@ -135,7 +135,7 @@ impl BrokerNode {
         Ok(())
     }
 
-    /// Ends the broker as `kill -9` does. Whether it ran.
+    /// Kills the broker like `kill -9`. Returns whether it was running.
     pub async fn kill(&self) -> bool {
         let Some(mut running) = self.running.lock().take() else { return false };
         self.sim.say(&self.name, format_args!("KILLED"));
@@ -144,13 +144,13 @@ impl BrokerNode {
         true
     }
 
-    /// Which process it is, from 1; `None` if none runs.
+    /// Returns the number of the running process, starting at 1, or `None` if it is down.
     #[must_use]
     pub fn process(&self) -> Option<u64> {
         self.running.lock().as_ref().map(|_| self.starts.load(Ordering::SeqCst))
     }
 
-    /// Hands a request to the broker. The answer comes, unless the broker is killed before.
+    /// Passes a request to the broker, which responds unless it is killed first.
     pub fn deliver(
         self: &Arc<Self>,
         peer: Peer,
@@ -213,14 +213,14 @@ impl BrokerNode {
         Some(answer)
     }
 
-    /// An ack that did nothing is answered OK.
+    /// Tells the auditor about a confirmed ack that had no effect.
     fn note_hollow(&self, asked: &Command, code: i32) {
         if asked.code == request::ACK_MESSAGE && code == response::SUCCESS {
             self.sim.audit().hollow_ok(&self.name, asked);
         }
     }
 
-    /// Asks the broker from its own machine.
+    /// Sends a request to the broker, bypassing the network.
     pub async fn ask(self: &Arc<Self>, command: Command) -> Option<Command> {
         let answer = self.deliver(Peer::local(), command)?;
         answer.await.ok()
@@ -230,7 +230,7 @@ impl BrokerNode {
         self.sim.plan.message_groups > 0
     }
 
-    /// Makes the topic and the consumer groups.
+    /// Creates the topics and the consumer groups.
     pub async fn prepare(self: &Arc<Self>, groups: &[&str]) {
         let topic = CreateTopicRequestHeader {
             attributes: self.in_order().then(|| "+message.type=FIFO".to_owned()),
@@ -256,10 +256,10 @@ impl BrokerNode {
     }
 }
 
-/// Commits what waits, a while after it has arrived.
+/// Commits pending batches after a random delay.
 async fn commit(sim: Arc<Sim>, broker: Arc<Broker>, disk: Arc<SimDisk>, bell: Arc<Notify>) {
     loop {
-        // Now and then by itself: whether there is room again.
+        // Also wake periodically, to check for free space.
         let _ = tokio::time::timeout(SPACE_RETRY, bell.notified()).await;
         let takes = if disk.is_slow() { slow_disks::SYNC_MS } else { 0..=sim.plan.sync_ms };
         sim.sleep_within(takes).await;
@@ -267,11 +267,11 @@ async fn commit(sim: Arc<Sim>, broker: Arc<Broker>, disk: Arc<SimDisk>, bell: Ar
     }
 }
 
-/// Writes to the index now and then.
+/// Takes checkpoints at random intervals.
 async fn checkpoint(sim: Arc<Sim>, broker: Arc<Broker>, disk: Arc<SimDisk>) {
     loop {
         sim.sleep_within(3_000..=20_000).await;
-        // The index has no room either; the store's own thread would try again later.
+        // The index has no space either. The store's real thread would retry later.
         if disk.is_full() {
             continue;
         }
@@ -301,7 +301,7 @@ fn make_group(name: &str, attempts: i32, in_order: bool) -> Command {
     Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(group.to_json())
 }
 
-/// A bug of the museum: that groups consume in order does not survive a restart.
+/// Injects a known bug: groups lose their ordered setting in a restart.
 async fn forget_order(broker: Arc<Broker>, attempts: i32) {
     for group in GROUPS {
         broker.handle(&Peer::local(), make_group(group, attempts, false)).await;

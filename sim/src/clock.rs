@@ -1,4 +1,4 @@
-//! Wall clocks, one for each machine, which may be set wrong.
+//! A wall clock for each machine, which faults can set wrong.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -7,7 +7,7 @@ use waybill_ops::clock::Clock;
 
 use crate::sim::{BEGIN_MS, Sim};
 
-/// The wall clock of a machine: the true time and how much it is wrong.
+/// A machine's wall clock, as an offset from the true time.
 #[derive(Debug, Default)]
 pub struct Wall(AtomicI64);
 
@@ -18,8 +18,8 @@ impl Wall {
     }
 }
 
-/// The clock of one process: as `waybill_ops::clock::SystemClock` it follows the wall clock forward, and runs on when that is set
-/// back.
+/// The clock of one process. Like `waybill_ops::clock::SystemClock`, it follows forward steps of
+/// the wall clock and ignores backward ones.
 pub struct ProcessClock {
     sim: Arc<Sim>,
     wall: Arc<Wall>,
@@ -27,7 +27,7 @@ pub struct ProcessClock {
 }
 
 impl ProcessClock {
-    /// A clock that begins with the time of the wall.
+    /// Creates a clock that starts at the wall clock's time.
     #[must_use]
     pub fn new(sim: &Arc<Sim>, wall: &Arc<Wall>) -> Self {
         Self { sim: sim.clone(), wall: wall.clone(), most: AtomicI64::new(i64::MIN) }

@@ -1,8 +1,8 @@
-//! What the seeds of a run have seen: a fault that never happens proves nothing.
+//! Tracks the events that the seeds covered, since a fault that never happens proves nothing.
 
 use std::collections::BTreeMap;
 
-/// What a thousand seeds must have seen.
+/// The events that a thousand seeds must cover.
 const EVERYTHING: [&str; 33] = [
     "acked_in_calm",
     "acks_in_drain",
@@ -39,24 +39,24 @@ const EVERYTHING: [&str; 33] = [
     "slow_disks",
 ];
 
-/// In how many seeds what was seen.
+/// The number of seeds in which each event occurred.
 #[derive(Debug, Default)]
 pub(crate) struct Seen(BTreeMap<String, u64>);
 
 impl Seen {
-    /// One more seed, which said this of itself.
+    /// Adds one seed's line of event counts.
     pub(crate) fn add(&mut self, counts: &str) {
         for what in counts.split(' ').filter_map(|count| Some(count.split_once('=')?.0)) {
             *self.0.entry(what.to_owned()).or_default() += 1;
         }
     }
 
-    /// In a line.
+    /// Formats the coverage as one line.
     pub(crate) fn told(&self) -> String {
         self.0.iter().map(|(what, seeds)| format!("{what} {seeds}")).collect::<Vec<_>>().join(", ")
     }
 
-    /// What no seed has seen, of what many must see.
+    /// Returns the required events that no seed covered.
     pub(crate) fn missed(&self) -> Vec<&'static str> {
         EVERYTHING.into_iter().filter(|what| !self.0.contains_key(*what)).collect()
     }

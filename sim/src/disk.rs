@@ -1,8 +1,9 @@
-//! A disk that tells apart what was written from what is durable.
+//! A disk that distinguishes written data from durable data.
 //!
-//! The files are real ones (in memory). For every sector that was written and not synced, its durable content is remembered; when
-//! the power goes, chance decides for each such sector which of the two it has: so writes are torn. A sync that fails leaves
-//! sectors that look written and are not, and that no later sync makes durable, as real systems do.
+//! The files are real, on a memory file system. The disk remembers the durable content of each
+//! unsynced sector. A power cut keeps or reverts each such sector at random, which tears writes. As
+//! on real systems, a failed sync leaves sectors that look written but that no later sync makes
+//! durable.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -29,16 +30,16 @@ struct Sector {
 
 #[derive(Debug, Default)]
 struct State {
-    /// By number of the file, kept open.
+    /// Open files and their unsynced sectors, by inode.
     files: BTreeMap<u64, (File, BTreeMap<u64, Sector>)>,
     fail_next_sync: bool,
     /// Syncs take long.
     slow: bool,
-    /// There is no room for a new segment of the log.
+    /// There is no space for a new log segment.
     full: bool,
-    /// A segment was refused because of that.
+    /// An allocation has failed since the disk became full.
     refused: bool,
-    /// Told when a sync begins, which then never ends.
+    /// Notified when the next sync starts. That sync never completes.
     stop_at_sync: Option<Arc<Notify>>,
 }
 
@@ -57,36 +58,36 @@ impl std::fmt::Debug for SimDisk {
 }
 
 impl SimDisk {
-    /// A disk that does what it says, unless the bug is one of syncs.
+    /// Creates a disk that behaves correctly unless `bug` concerns syncs.
     #[must_use]
     pub fn new(sim: &Arc<Sim>, name: &str, bug: Option<Bug>) -> Self {
         Self { sim: sim.clone(), name: name.to_owned(), state: Mutex::default(), bug }
     }
 
-    /// The next sync fails.
+    /// Makes the next sync fail.
     pub fn fail_next_sync(&self) {
         self.state.lock().fail_next_sync = true;
     }
 
-    /// There is no room any more, or there is again. What is reserved already can be written.
+    /// Sets whether the disk is full. Space that is already allocated stays writable.
     pub fn fill(&self, full: bool) {
         let mut state = self.state.lock();
         (state.full, state.refused) = (full, false);
     }
 
-    /// Whether somebody was refused for lack of room.
+    /// Whether an allocation has failed for lack of space.
     #[must_use]
     pub fn has_refused(&self) -> bool {
         self.state.lock().refused
     }
 
-    /// Whether there is no room.
+    /// Whether the disk is full.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.state.lock().full
     }
 
-    /// Syncs take long from now on, or no longer.
+    /// Sets whether syncs are slow.
     pub fn slow_down(&self, slow: bool) {
         self.state.lock().slow = slow;
     }
@@ -97,20 +98,20 @@ impl SimDisk {
         self.state.lock().slow
     }
 
-    /// Waits until something is written and about to be synced. That sync fails; the machine is to be stopped there.
+    /// Waits for the next sync and fails it, so that the caller can kill the machine mid-commit.
     pub async fn written_not_synced(&self) {
         let written = Arc::new(Notify::new());
         self.state.lock().stop_at_sync = Some(written.clone());
         written.notified().await;
     }
 
-    /// No sync fails any more.
+    /// Cancels pending sync failures.
     pub fn heal(&self) {
         let mut state = self.state.lock();
         (state.fail_next_sync, state.stop_at_sync) = (false, None);
     }
 
-    /// The power goes: what is not durable is there, sector by sector, or not.
+    /// Cuts the power, keeping or reverting each unsynced sector at random.
     pub fn cut_power(&self) {
         let mut state = self.state.lock();
         let (mut kept, mut lost) = (0, 0);
@@ -182,7 +183,7 @@ impl Disk for SimDisk {
             for sector in sectors.values_mut() {
                 sector.dirty = false;
             }
-            // Some made it all the same.
+            // Some sectors reach the disk despite the failure.
             let mut made: Vec<u64> = sectors.keys().copied().collect();
             made.retain(|_| self.sim.dice().chance(500));
             for number in made {

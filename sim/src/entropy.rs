@@ -1,7 +1,7 @@
-//! The random numbers of this process, made from the seed of the run.
+//! Derives this process's system randomness from the seed.
 //!
-//! Hash maps of the standard library and the choices of `tokio::select!` begin with bytes from the system. The standard library
-//! asks for them through a weak symbol, so that they can be taken from elsewhere; here they are.
+//! Standard hash maps and `tokio::select!` are seeded by the operating system. The standard library
+//! calls `getrandom` through a weak symbol, which this module overrides.
 #![allow(
     unsafe_code,
     reason = "a symbol of the C library is defined here, and it is given a pointer"
@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 static STATE: AtomicU64 = AtomicU64::new(0);
 
-/// Begins anew. What was drawn before by this thread stays drawn: use a new thread for a run, and one process for one run.
+/// Resets the generator. Threads cache randomness, so each run needs a new thread and a process of
+/// its own.
 pub fn seed(seed: u64) {
     STATE.store(seed, Ordering::SeqCst);
 }
@@ -20,7 +21,7 @@ fn draw() -> u64 {
     crate::rng::mix(STATE.fetch_add(crate::rng::STEP, Ordering::SeqCst))
 }
 
-/// What the C library has under this name fills `buffer` with random bytes.
+/// Replaces the C library's `getrandom`, filling `buffer` from the seed.
 ///
 /// # Safety
 /// `buffer` must be valid for writes of `length` bytes.
@@ -30,7 +31,7 @@ pub unsafe extern "C" fn getrandom(
     length: libc::size_t,
     _flags: libc::c_uint,
 ) -> libc::ssize_t {
-    // SAFETY: the caller says that so many bytes may be written there.
+    // SAFETY: the caller guarantees that `buffer` is valid for `length` bytes.
     let bytes = unsafe { std::slice::from_raw_parts_mut(buffer.cast::<u8>(), length) };
     for chunk in bytes.chunks_mut(8) {
         chunk.copy_from_slice(&draw().to_le_bytes()[..chunk.len()]);

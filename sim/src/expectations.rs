@@ -1,8 +1,11 @@
-//! Delayed messages and transactions, sent to brokers as producers of the remoting protocol do, and what was promised of them: a delayed
-//! message comes once and not before its time, unless it was recalled; a half comes once if its producer was told that it is committed,
-//! and never if it is rolled back or nobody decides; the first decision holds.
+//! Sends delayed and half messages over remoting, and checks what becomes of them.
 //!
-//! Nobody reads their topics until the faults are over, so that whatever is there then is seen.
+//! - A delayed message arrives once and not early, unless it was recalled.
+//! - A half message arrives once after a confirmed commit, and never if it is rolled back or
+//!   undecided.
+//! - The first decision on a transaction is final.
+//!
+//! The topic is read only after the faults end, so that the check sees every message.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,40 +22,40 @@ use crate::broker::{BrokerNode, PROMISED};
 use crate::rng::Dice;
 use crate::sim::Sim;
 
-/// Reads them in the end.
+/// The consumer group that reads the messages at the end.
 pub const READERS: &str = "readers";
-/// The producer of halves.
+/// The producer group.
 const PRODUCERS: &str = "producers";
-/// Tries of a decision whose answer was lost.
+/// Maximum tries for a decision whose response is lost.
 const TRIES: usize = 8;
-/// The longest delay that is asked for, milliseconds.
+/// The longest delay requested.
 const DELAY_MAX_MS: i64 = 25_000;
-/// Clocks may be set back by so much in all, and so much later is what a delay ends at.
+/// The total by which clocks may be set back, making delayed messages late.
 const LATE_MS: i64 = 120_000;
 
-/// How often a message may come.
+/// How often a message may arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Comes {
-    /// It was promised.
+    /// The delivery was confirmed.
     Once,
-    /// It was promised that it does not.
+    /// The message was recalled, rolled back or never decided.
     Never,
-    /// Nobody was told.
+    /// The response was lost.
     AtMostOnce,
 }
 
-/// What was promised of a message, by its body.
+/// The guarantee given for one message. Its `Debug` form appears in the trace.
 #[derive(Debug)]
 pub struct Promise {
     comes: Comes,
-    /// Not before this time of its broker's clock.
+    /// The earliest allowed arrival, by the broker's clock.
     due_ms: i64,
 }
 
-/// What was promised, by body.
+/// The guarantees, by message body.
 pub type Promises = BTreeMap<String, Promise>;
 
-/// Sends delayed messages and halves while there are faults, and says what was promised of each.
+/// Sends delayed and half messages during the faults. Returns the guarantee for each.
 pub async fn promise(sim: Arc<Sim>, brokers: Vec<Arc<BrokerNode>>, seed: u64) -> Promises {
     let mut dice = Dice::new(seed);
     let count = sim.plan.promises;
@@ -72,7 +75,7 @@ pub async fn promise(sim: Arc<Sim>, brokers: Vec<Arc<BrokerNode>>, seed: u64) ->
     promises
 }
 
-/// A send, as a producer of the remoting protocol does it.
+/// Builds a send request as a remoting producer would.
 fn send(sim: &Sim, body: &str, more: &[(&str, &str)], flags: i32) -> Command {
     let mut raw = String::new();
     properties::set(&mut raw, properties::UNIQ_KEY, body);
@@ -95,7 +98,7 @@ fn send(sim: &Sim, body: &str, more: &[(&str, &str)], flags: i32) -> Command {
         .with_body(body.to_owned().into_bytes())
 }
 
-/// The code of an answer, if there is one that says how it ended.
+/// Returns the response code if it is conclusive.
 fn decided(answer: Option<&Command>) -> Option<i32> {
     const HOW_IT_ENDED: [i32; 4] = [
         response::SUCCESS,
@@ -131,7 +134,8 @@ async fn delayed(sim: &Sim, broker: &Arc<BrokerNode>, dice: &mut Dice, body: &st
             sim.audit().note("recalled");
             Comes::Never
         }
-        // Too late, or not there any more: nobody else recalls it. (A clock that is set back makes it due twice.)
+        // The recall came too late. "Not found" means the same, since only this task recalls. (A
+        // clock that is set back passes the due time twice.)
         Some(_) => Comes::Once,
         None => Comes::AtMostOnce,
     };
@@ -149,7 +153,7 @@ async fn half(sim: &Sim, broker: &Arc<BrokerNode>, dice: &mut Dice, body: &str) 
         true => (sys_flag::TRANSACTION_COMMIT, sys_flag::TRANSACTION_ROLLBACK),
         false => (sys_flag::TRANSACTION_ROLLBACK, sys_flag::TRANSACTION_COMMIT),
     };
-    // Nobody decides about what nobody knows to be there, and now and then about what is.
+    // Unconfirmed half messages stay undecided, and so do some confirmed ones.
     let Some(sent) = sent.filter(|_| !dice.chance(150)) else {
         return Promise { comes: Comes::Never, due_ms: 0 };
     };
@@ -194,7 +198,7 @@ async fn half(sim: &Sim, broker: &Arc<BrokerNode>, dice: &mut Dice, body: &str) 
     Promise { comes, due_ms: 0 }
 }
 
-/// Reads what came, and holds it against what was promised. The faults are over.
+/// Reads the topic after the faults and compares the arrivals with the guarantees.
 pub async fn keep(sim: &Arc<Sim>, brokers: &[Arc<BrokerNode>], promises: Promises) {
     let mut came: BTreeMap<String, u32> = BTreeMap::new();
     let end = sim.now() + DELAY_MAX_MS + LATE_MS;

@@ -1,4 +1,4 @@
-//! What goes wrong, and when.
+//! Fault injection.
 
 use std::sync::Arc;
 
@@ -10,34 +10,34 @@ use crate::net::{Cut, Net};
 use crate::sidecar::SidecarNode;
 use crate::sim::Sim;
 
-/// After something failed, everybody needs a while to find back: connections, routes, telemetry.
+/// Time for connections, routes and telemetry to recover after a fault.
 const AFTERMATH_MS: i64 = 8_000;
 
-/// Everybody in a run.
+/// All participants of a run.
 pub struct World {
-    /// What they share.
+    /// The shared state.
     pub sim: Arc<Sim>,
     /// The network.
     pub net: Arc<Net>,
     /// The sidecars.
     pub sidecars: Vec<Arc<SidecarNode>>,
-    /// The consumers that live: their id, what they are, and what ends them.
+    /// The live consumers.
     pub consumers: Vec<Consumer>,
-    /// How many consumers there have been.
+    /// The number of consumers started so far.
     pub born: usize,
 }
 
-/// A consumer that lives.
+/// A live consumer.
 pub struct Consumer {
     id: String,
     kind: Kind,
     group: &'static str,
-    /// Dropped when it is killed.
+    /// Dropping this kills the consumer.
     _life: JoinSet<()>,
 }
 
 impl World {
-    /// A new consumer.
+    /// Starts a consumer.
     pub fn consumer(&mut self, kind: Kind, group: &'static str) {
         self.born += 1;
         let id = format!("{}-{}", if kind == Kind::Push { "push" } else { "simple" }, self.born);
@@ -49,7 +49,7 @@ impl World {
         self.consumers.push(Consumer { id, kind, group, _life: life });
     }
 
-    /// Lets faults happen for as long as the plan says.
+    /// Injects faults for the planned period.
     pub async fn suffer(&mut self) {
         let sim = self.sim.clone();
         let end = sim.now() + sim.plan.chaos_ms;
@@ -79,7 +79,7 @@ impl World {
         }
     }
 
-    /// Ends all faults; everybody is there.
+    /// Ends all faults and waits for the brokers to be up.
     pub async fn heal(&mut self) {
         self.sim.say("all", format_args!("HEALED"));
         self.sim.heal();
@@ -87,7 +87,7 @@ impl World {
         for broker in self.net.brokers() {
             broker.disk.heal();
             broker.disk.fill(false);
-            // What is being started again will be up within its down time.
+            // A killed broker restarts by itself after its downtime.
             for _ in 0..200 {
                 if broker.process().is_some() {
                     break;
@@ -103,11 +103,11 @@ impl World {
 
     async fn kill_broker(&self, power: bool) {
         let broker = self.any_broker();
-        // Half of the time in the middle of a commit: what is written may be there afterwards, or not, or in part.
+        // Half of the kills hit a commit, whose writes may survive fully, partly or not at all.
         if self.sim.dice().chance(500) {
             let soon = std::time::Duration::from_secs(3);
             self.sim.audit().trouble(&[&broker.name], 3_000 + AFTERMATH_MS);
-            // If nothing is written for so long, the broker is idle when it is killed.
+            // If nothing is written in time, the broker is killed while idle.
             let _ = tokio::time::timeout(soon, broker.disk.written_not_synced()).await;
             broker.disk.heal();
         }
@@ -142,7 +142,7 @@ impl World {
         });
     }
 
-    /// Another one takes its place.
+    /// Kills a consumer and starts a replacement.
     fn kill_client(&mut self) {
         if self.consumers.is_empty() {
             return;
@@ -211,7 +211,7 @@ impl World {
     }
 
     fn step_broker_clock(&self) {
-        // With handles that change, everybody tells by its own clock whether a lease is over; they are taken to agree.
+        // With Apache's handles each node judges expiry by its own clock, so the clocks must agree.
         if self.sim.plan.moving {
             return;
         }

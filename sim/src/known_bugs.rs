@@ -1,7 +1,7 @@
-//! Bugs that brokers and proxies of the field have had, put in again: what shows that the auditor would see them.
+//! Bugs that real brokers and proxies have had, injected to prove that the auditor detects them.
 //!
-//! Each is a thin wrong layer around the real broker, a wrong disk below it, or a wrong layer between the real sidecar and its brokers, so
-//! that no production code knows of them.
+//! Each is a thin faulty layer around the broker, in its disk, or between sidecar and broker.
+//! Production code knows nothing of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,45 +25,46 @@ use waybill_sidecar::batching::Initiator;
 use waybill_sidecar::config::Config;
 use waybill_sidecar::receipts::{Change, ChangeError, Changer};
 
-/// How long a wrong layer keeps in memory what it has answered already, milliseconds.
+/// How long a faulty layer buffers a request that it has already confirmed.
 const BUFFERED_MS: u64 = 1_500;
-/// How long after a change an ack meets it, milliseconds.
+/// An ack this soon after a change counts as racing with it.
 const MEETS_MS: i64 = 1_500;
 
-/// A bug of the field.
+/// A known bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ValueEnum)]
 pub enum Bug {
-    /// Requests are answered before what they changed is on the disk.
+    /// Requests are confirmed before their changes are durable.
     AnsweredBeforeDurable,
-    /// A sync that failed is taken for one that was done.
+    /// A failed sync is treated as successful.
     FailedSyncIgnored,
     /// An ack is answered OK and kept in memory for a while before it is written.
     AckBuffered,
     /// A renewal is answered OK and kept in memory for a while before it is written.
     RenewalBuffered,
-    /// An ack is matched by offset only, so that a handle of a past delivery ends the newer one.
+    /// Acks match by offset only, so a stale handle ends a newer delivery.
     OldHandleAcksNewDelivery,
-    /// A lease whose deadline is set to what it is already is deleted: written and removed under the same key.
+    /// Setting a lease's deadline to its current value deletes the lease, because the same key is
+    /// written and removed.
     EqualDeadlinesErase,
-    /// A renewal that meets the ack of its message writes the lease again.
+    /// A renewal that races with an ack restores the lease.
     RenewalBringsLeaseBack,
-    /// The results of a batch come in another order than its entries.
+    /// The results of a batch are in a different order than its entries.
     BatchOrderMixedUp,
     /// One result is given for all entries of a batch.
     OneResultForBatch,
-    /// What a client holds is returned although it only moved to another sidecar.
+    /// A client's leases are released although it only moved to another sidecar.
     MovedClientReturned,
-    /// A renewal sets the count of deliveries back.
+    /// A renewal resets the attempt count.
     CountResetByRenewal,
-    /// The count of deliveries does not survive a crash.
+    /// The attempt count does not survive a crash.
     CountLostInCrash,
-    /// The lock of a queue goes away under a pop, and another pop gets the same messages.
+    /// A queue's lock is lost during a pop, so another pop gets the same messages.
     PopLockDropped,
-    /// A change of a lease that is over is answered OK, with zeros.
+    /// A change of an ended lease is answered OK, with zeros.
     ChangeOfNothingAnsweredOk,
-    /// That a group consumes in order does not survive a restart.
+    /// A group's ordered setting does not survive a restart.
     OrderForgottenInRestart,
-    /// When renewal is switched off, what was given out to be renewed is renewed no more.
+    /// Switching renewal off also stops renewing the leases delivered before.
     FlipStopsRenewal,
 }
 
@@ -74,17 +75,17 @@ type Message = (String, i32, i64);
 struct Memory {
     /// Pop time and deadline of the newest delivery.
     newest: BTreeMap<Message, (i64, i64)>,
-    /// When it was changed last.
+    /// The time of each lease's last change.
     changed: BTreeMap<Message, i64>,
     /// Messages whose lease was renewed.
     renewed: BTreeSet<Message>,
     /// Deliveries before the broker was started.
     before_start: BTreeMap<Message, i32>,
-    /// The latest answer with messages, and who asked.
+    /// The latest non-empty pop response, with its group and client.
     latest_pop: Option<(String, Option<String>, Command)>,
 }
 
-/// The real broker behind a layer that may be wrong.
+/// A layer around the real broker that injects a bug.
 #[derive(Debug)]
 pub struct Exhibit {
     bug: Option<Bug>,
@@ -92,24 +93,24 @@ pub struct Exhibit {
 }
 
 impl Exhibit {
-    /// A layer with that bug, or none.
+    /// Creates the layer. Without a bug it is transparent.
     #[must_use]
     pub fn new(bug: Option<Bug>) -> Self {
         Self { bug, memory: Mutex::default() }
     }
 
-    /// Whether groups are to lose their order when the broker starts again.
+    /// Whether groups lose their ordered setting in a restart.
     #[must_use]
     pub fn forgets_order(&self) -> bool {
         self.bug == Some(Bug::OrderForgottenInRestart)
     }
 
-    /// The broker was started anew.
+    /// Clears the layer's state after a broker restart.
     pub fn started(&self) {
         *self.memory.lock() = Memory::default();
     }
 
-    /// Answers a request as the broker does, but for the bug.
+    /// Handles a request as the broker does, except for the bug.
     pub async fn handle(
         self: Arc<Self>,
         broker: &Arc<Broker>,
@@ -167,7 +168,7 @@ impl Exhibit {
         }
     }
 
-    /// Does it a while later; a broker that is killed before has forgotten it.
+    /// Applies a request after a delay. It is lost if the broker is killed first.
     fn later(&self, broker: &Arc<Broker>, peer: &Peer, command: Command) {
         let (broker, peer) = (Arc::downgrade(broker), peer.clone());
         tokio::spawn(async move {
@@ -178,7 +179,7 @@ impl Exhibit {
         });
     }
 
-    /// The answer to a change that is not made yet; only for the newest delivery while it lives.
+    /// Fakes the response to a change that is not applied yet, if its lease is current and live.
     fn early_change(&self, now: i64, command: &Command) -> Option<Command> {
         let header: ChangeInvisibleTimeRequestHeader = command.header().ok()?;
         let handle: ReceiptHandle = header.extra_info.parse().ok()?;
@@ -193,7 +194,7 @@ impl Exhibit {
         Some(Command::response(response::SUCCESS, "").with_header(&answer).reply_to(command))
     }
 
-    /// The request with the handle of the newest delivery of its message.
+    /// Rewrites an ack to use the handle of the message's latest delivery.
     fn with_newest_handle(&self, command: Command) -> Command {
         let Ok(mut header) = command.header::<AckMessageRequestHeader>() else { return command };
         let Ok(mut handle) = header.extra_info.parse::<ReceiptHandle>() else { return command };
@@ -211,7 +212,7 @@ impl Exhibit {
         self.memory.lock().changed.get(&key).is_some_and(|changed| now - changed < MEETS_MS)
     }
 
-    /// What another pop of the same group was answered just now.
+    /// Returns the response that another client of the same group has just received.
     fn take_latest(&self, command: &Command) -> Option<Command> {
         let header: PopMessageRequestHeader = command.header().ok()?;
         let mut memory = self.memory.lock();
@@ -230,7 +231,7 @@ impl Exhibit {
         Some((key, newest))
     }
 
-    /// Makes the answer wrong.
+    /// Corrupts the response according to the bug.
     fn tamper(&self, bug: Bug, command: &Command, answer: Command) -> Command {
         match (bug, command.code) {
             (Bug::BatchOrderMixedUp, request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
@@ -303,7 +304,7 @@ impl Exhibit {
         answer.with_body(body.freeze())
     }
 
-    /// Remembers what the wrong layers need to know.
+    /// Records the state that the bugs depend on.
     fn note(&self, command: &Command, answer: &Command, now: i64) {
         if answer.code != response::SUCCESS {
             return;
@@ -345,13 +346,13 @@ impl Exhibit {
     }
 }
 
-/// OK to an ack that is not made yet.
+/// Fakes the response to an ack that is not applied yet.
 fn early_ack(command: &Command) -> Option<Command> {
     (command.code == request::ACK_MESSAGE)
         .then(|| Command::response(response::SUCCESS, "").reply_to(command))
 }
 
-/// The ack of the delivery that a change is about.
+/// Builds the ack for the delivery that a change refers to.
 fn ack_of(command: &Command) -> Option<Command> {
     let header: ChangeInvisibleTimeRequestHeader = command.header().ok()?;
     Some(Command::request(request::ACK_MESSAGE).with_header(&AckMessageRequestHeader {
@@ -363,14 +364,14 @@ fn ack_of(command: &Command) -> Option<Command> {
     }))
 }
 
-/// [`Bug::FlipStopsRenewal`]: what renews looks at the switch as it is now.
+/// [`Bug::FlipStopsRenewal`]: renewals obey the current value of the switch.
 pub struct WrongChanger {
     real: MessageService,
     config: Arc<Live<Config>>,
 }
 
 impl WrongChanger {
-    /// In front of the real one.
+    /// Wraps the real service.
     #[must_use]
     pub fn new(real: MessageService, config: Arc<Live<Config>>) -> Self {
         Self { real, config }

@@ -1,4 +1,5 @@
-//! Deterministic simulation: the real broker and the real sidecar under simulated time, network and disk. See `sim/README.md`.
+//! Deterministic simulation: the real broker and the real sidecar under simulated time, network and
+//! disk. See `sim/README.md`.
 
 pub mod apache_handles;
 pub mod audit;

@@ -15,31 +15,31 @@ use waybill_sim::known_bugs::Bug;
 use coverage::Seen;
 use waybill_sim::run::run;
 
-/// So many seeds are enough to see everything.
+/// A run of this many seeds must cover every event.
 const ENOUGH: u64 = 1_000;
 
 /// Runs the real broker and the real sidecar under simulated time, network and disk.
 #[derive(Parser)]
 struct Args {
-    /// One seed: its trace goes to standard output.
+    /// Run one seed and print its trace.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Seeds from A up to, but without, B.
+    /// Run the seeds from A up to but excluding B.
     #[arg(long, value_parser = range, value_name = "A..B")]
     seeds: Option<std::ops::Range<u64>>,
-    /// A bug of the field to put in.
+    /// A known bug to inject.
     #[arg(long)]
     bug: Option<Bug>,
-    /// Runs at the same time; 0 = one for each processor.
+    /// Number of parallel runs; 0 means one per processor.
     #[arg(long, default_value_t = 0)]
     jobs: usize,
-    /// Where the traces of failed runs go.
+    /// Directory for the traces of failed runs.
     #[arg(long, default_value = "target/sim")]
     traces: PathBuf,
-    /// Ends with the first failure.
+    /// Stop at the first failure.
     #[arg(long)]
     first: bool,
-    /// Only tells how it ended.
+    /// Print only the result.
     #[arg(long)]
     quiet: bool,
 }
@@ -58,7 +58,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// One run in this process.
+/// Runs one seed in this process.
 fn one(seed: u64, args: &Args) -> ExitCode {
     if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
@@ -72,12 +72,12 @@ fn one(seed: u64, args: &Args) -> ExitCode {
         text.push_str(&format!("BROKEN {violation}\n"));
     }
     text.push_str(&format!("{}\n", report.counted));
-    // Nobody reads it any more: nothing to do about that.
+    // A closed pipe is not an error.
     let _ = out.write_all(text.as_bytes());
     if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Many runs, each in a process of its own: what a process keeps between runs would make the second differ from the first.
+/// Runs each seed in its own process, so that no global state carries over between runs.
 fn many(seeds: std::ops::Range<u64>, args: &Args) -> ExitCode {
     let began = Instant::now();
     let program = std::env::current_exe().expect("this program");
@@ -121,7 +121,7 @@ fn many(seeds: std::ops::Range<u64>, args: &Args) -> ExitCode {
     if failed.is_empty() && missed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// One run in another process. Whether every promise was kept.
+/// Runs one seed in a child process. Returns whether it passed.
 fn child(program: &Path, seed: u64, args: &Args, seen: &Mutex<Seen>) -> bool {
     let mut command = Command::new(program);
     command.args(["--seed", &seed.to_string()]).stdin(Stdio::null());

@@ -1,6 +1,6 @@
-//! What operators do while everything runs: the renewal switch is flipped, sidecars are stopped in good order.
+//! Routine maintenance during a run: toggling the renewal switch and draining sidecars.
 //!
-//! None of this is a fault: who is served by a sidecar may count on everything until its calls are cut at the end of a drain.
+//! Neither counts as a fault. Clients keep every guarantee until a drain cuts off their calls.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use waybill_sidecar::receipts::DrainPolicy;
 use crate::sidecar::SidecarNode;
 use crate::sim::Sim;
 
-/// Goes on until faults are over.
+/// Runs until the period of faults ends.
 pub async fn upkeep(sim: Arc<Sim>, sidecars: Vec<Arc<SidecarNode>>) {
     let end = sim.plan.chaos_ms;
     if sim.plan.upkeep_every_ms == 0 {

@@ -1,4 +1,4 @@
-//! The network: what goes between sidecars and brokers, and between clients and sidecars, may be slow, lost or cut.
+//! The simulated network between clients, sidecars and brokers, with delays, loss and cuts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use waybill_sidecar::backend::{Transport, TransportError};
 use crate::broker::BrokerNode;
 use crate::sim::Sim;
 
-/// How long a connection may take to be made.
+/// Connection timeout.
 const CONNECT_MS: i64 = 1_500;
 
 /// How a link fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
-    /// Connections are refused, and those there are break.
+    /// New connections are refused and existing ones break.
     Refused,
-    /// Nothing comes through and nobody is told.
+    /// Traffic is dropped silently.
     Silent,
 }
 
@@ -44,7 +44,7 @@ pub struct Net {
 }
 
 impl Net {
-    /// A network that works.
+    /// Creates a network without faults.
     #[must_use]
     pub fn new(sim: &Arc<Sim>, brokers: Vec<Arc<BrokerNode>>) -> Arc<Self> {
         Arc::new(Self {
@@ -61,7 +61,7 @@ impl Net {
         &self.brokers
     }
 
-    /// Cuts the link between two, or mends it.
+    /// Cuts the link between two nodes, or restores it with `None`.
     pub fn cut(&self, from: &str, to: &str, cut: Option<Cut>) {
         self.sim.say("net", format_args!("{from} <-> {to}: {cut:?}"));
         let link = (from.to_owned(), to.to_owned());
@@ -71,19 +71,19 @@ impl Net {
         };
     }
 
-    /// How the link between two fails, if it does.
+    /// Returns the fault on the link between two nodes, if any.
     #[must_use]
     pub fn state(&self, from: &str, to: &str) -> Option<Cut> {
         self.cuts.lock().get(&(from.to_owned(), to.to_owned())).copied()
     }
 
-    /// Mends everything.
+    /// Restores all links.
     pub fn heal(&self) {
         self.cuts.lock().clear();
     }
 }
 
-/// How one process of a sidecar reaches brokers.
+/// The transport from one sidecar process to the brokers.
 pub struct SimTransport {
     net: Arc<Net>,
     sidecar: String,
@@ -92,20 +92,20 @@ pub struct SimTransport {
 }
 
 impl SimTransport {
-    /// Reaches them until `dead` is set: then nothing comes back any more.
+    /// Creates the transport. Once `dead` is set, calls never return.
     #[must_use]
     pub fn new(net: &Arc<Net>, sidecar: &str, dead: Arc<AtomicBool>) -> Self {
         Self { net: net.clone(), sidecar: sidecar.to_owned(), dead, connections: Mutex::default() }
     }
 
-    /// The process ends: brokers see its connections close.
+    /// Closes all connections, as the end of the process would.
     pub fn close(&self) {
         for connection in std::mem::take(&mut *self.connections.lock()).into_values() {
             connection.peer.closed.cancel();
         }
     }
 
-    /// The connection to a broker's process, made if need be.
+    /// Returns the connection to the broker's current process, opening it if needed.
     fn connect(&self, broker: &BrokerNode) -> Option<Peer> {
         let process = broker.process()?;
         let mut connections = self.connections.lock();
@@ -130,7 +130,7 @@ impl SimTransport {
         }
     }
 
-    /// Sends a request on its way.
+    /// Sends a request and returns the receiver for its response.
     async fn depart(
         &self,
         address: &str,
@@ -175,7 +175,7 @@ impl SimTransport {
 
 type Arrival = oneshot::Sender<Result<Command, TransportError>>;
 
-/// The way of a request to a broker, and of the answer back.
+/// Carries a request to a broker and its response back.
 async fn fly(
     net: Arc<Net>,
     sidecar: String,
@@ -189,7 +189,7 @@ async fn fly(
         return keep_waiting(arrival, patience).await;
     }
     let broken = || Err(TransportError::Connection("reset".into()));
-    // A send that nobody listens to is no failure.
+    // The caller may have stopped waiting, so errors from `send` are ignored.
     let Some(answer) = broker.deliver(peer, request) else {
         let _ = arrival.send(broken());
         return;
@@ -204,14 +204,14 @@ async fn fly(
     let _ = arrival.send(Ok(answer));
 }
 
-/// What was lost: who waits is not told.
+/// Leaves the sender of a lost request or response waiting until its timeout.
 async fn keep_waiting(arrival: Arrival, patience: Duration) {
     tokio::time::sleep(patience).await;
     drop(arrival);
 }
 
 impl Net {
-    /// One direction. Whether it arrives.
+    /// Simulates one direction. Returns whether the command arrives.
     async fn leg(&self, sidecar: &str, broker: &str, what: &str) -> bool {
         let sim = &self.sim;
         sim.sleep_within(0..=sim.plan.delay_ms).await;

@@ -1,30 +1,32 @@
-//! What a run is made of: drawn from its seed before it begins.
+//! The parameters of a run, drawn from its seed.
 
 use crate::rng::Dice;
 
-/// The consumer groups: of push consumers, and of simple ones.
+/// The groups of the push consumers and of the simple consumers.
 pub const GROUPS: [&str; 2] = ["pushers", "simples"];
-/// What the group's `consumeTimeoutMinute` of 1 comes to, in milliseconds.
+/// The groups' `consumeTimeoutMinute` of 1, in milliseconds.
 pub const CONSUME_TIMEOUT_MS: i64 = 60_000;
 
-/// The shape of a run. Durations in milliseconds, chances in thousandths.
+/// The parameters of a run. Durations are in milliseconds, probabilities in thousandths.
+///
+/// The field names appear in the trace.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// Brokers.
     pub brokers: usize,
     /// Sidecars.
     pub sidecars: usize,
-    /// Push consumers, whose leases the sidecar keeps.
+    /// Push consumers, whose leases the sidecar manages.
     pub push: usize,
-    /// Simple consumers, which keep their leases themselves.
+    /// Simple consumers, which manage their own leases.
     pub simple: usize,
     /// Messages to send.
     pub messages: usize,
     /// Queues of the topic on each broker.
     pub queues: i32,
-    /// How long faults happen.
+    /// Length of the period with faults.
     pub chaos_ms: i64,
-    /// Time between two faults, at most. 0: no faults at all.
+    /// Maximum interval between faults, or 0 for no faults.
     pub fault_every_ms: i64,
     /// Longest delay of a message between sidecar and broker, in each direction.
     pub delay_ms: i64,
@@ -40,26 +42,26 @@ pub struct Plan {
     pub batch: bool,
     /// `defaultInvisibleTimeMills`.
     pub lease_ms: i64,
-    /// Longest work of a consumer on a message.
+    /// Maximum time a consumer works on a message.
     pub work_ms: i64,
-    /// Deliveries a message gets.
+    /// Maximum deliveries per message.
     pub attempts: i32,
-    /// Groups consume in order, and messages are of so many message groups. 0: no order.
+    /// Number of message groups, or 0 for unordered consumption.
     pub message_groups: i64,
-    /// Brokers give handles that change, as Apache's do, and watch over nobody.
+    /// Whether brokers imitate Apache's: changes replace handles, and liveness is not tracked.
     pub moving: bool,
-    /// Time between two flips of the renewal switch or drains of sidecars, at most. 0: none.
+    /// Maximum interval between renewal switch changes or sidecar drains, or 0 for none.
     pub upkeep_every_ms: i64,
-    /// Delayed messages and halves of transactions to send.
+    /// Delayed and half messages to send.
     pub promises: usize,
-    /// Bytes that each message has more than it needs, so that a run goes over several segments of the log.
+    /// Extra bytes per message, so that a run spans several log segments.
     pub padding: usize,
-    /// Disks are slow now and then.
+    /// Whether disks are slow at times.
     pub slow_disks: bool,
 }
 
 impl Plan {
-    /// The plan of a seed.
+    /// Draws a plan.
     #[must_use]
     pub fn of(dice: &mut Dice) -> Self {
         let calm = dice.chance(150);

@@ -1,8 +1,8 @@
-//! The numbers that decide what happens in a run: a function of the seed and nothing else.
+//! The random numbers that drive a run. They depend only on the seed.
 
 use std::ops::RangeInclusive;
 
-/// What the state grows by at each draw.
+/// The state's increment per draw.
 pub const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// Scatters the bits of a number.
@@ -14,36 +14,36 @@ pub fn mix(state: u64) -> u64 {
     bits ^ (bits >> 31)
 }
 
-/// Dice.
+/// A seeded random number generator.
 #[derive(Debug)]
 pub struct Dice(u64);
 
 impl Dice {
-    /// Dice of a seed.
+    /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(mix(seed))
     }
 
-    /// The next number.
+    /// Returns the next number.
     pub fn draw(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(STEP);
         mix(self.0)
     }
 
-    /// A number within a range.
+    /// Returns a number in `range`.
     pub fn within(&mut self, range: RangeInclusive<i64>) -> i64 {
         let width =
             range.end().saturating_sub(*range.start()).max(0).cast_unsigned().saturating_add(1);
         range.start() + (self.draw() % width).cast_signed()
     }
 
-    /// True so many times out of a thousand.
+    /// Returns true with a probability of `per_mille` in 1,000.
     pub fn chance(&mut self, per_mille: i64) -> bool {
         self.within(0..=999) < per_mille
     }
 
-    /// One of several.
+    /// Returns a random element.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
         let last = i64::try_from(from.len()).unwrap_or(1).max(1) - 1;
         &from[usize::try_from(self.within(0..=last)).unwrap_or(0)]

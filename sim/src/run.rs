@@ -21,26 +21,27 @@ use crate::sidecar::{LONGEST_STEP_MS, RENEW_MAX_MS, SidecarNode};
 use crate::sim::Sim;
 use crate::slow_disks::slow_disks;
 
-/// Reads the dead letters.
+/// The consumer group that reads the dead letters.
 const AUDITORS: &str = "auditors";
-/// What is held when faults are over comes back within the longest lease there can be, `clientGoneAfter`, and this.
+/// After the faults, every lease must end within the longest lease plus `clientGoneAfter` plus this
+/// margin.
 const BOUND_MS: i64 = 30_000;
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Report {
     /// Everything that happened, line by line.
     pub trace: String,
-    /// Broken promises.
+    /// Violated guarantees.
     pub violations: Vec<String>,
-    /// How much happened.
+    /// The event counts.
     pub counted: String,
 }
 
-/// Runs a seed in a thread of its own. `dir` is for the disks, and is removed.
+/// Runs a seed on a new thread. `dir` stores the disks and is removed afterwards.
 ///
 /// # Panics
-/// If the run itself cannot be made.
+/// If the run cannot be set up.
 #[must_use]
 pub fn run(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     let dir = dir.to_owned();
@@ -53,7 +54,7 @@ pub fn run(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
             .expect("a runtime");
         let report = runtime.block_on(live(seed, bug, &dir));
         drop(runtime);
-        // In memory; what cannot be removed now is removed with the machine.
+        // The directory is in memory, so leftovers disappear at the next reboot.
         let _ = std::fs::remove_dir_all(&dir);
         report
     });
@@ -62,7 +63,7 @@ pub fn run(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
 
 async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     let mut dice = Dice::new(seed);
-    // Not drawn: what all other seeds do stays as it was.
+    // Derived from the seed, because one more draw would change the run of every seed.
     let plan = Plan { slow_disks: seed % 4 == 3, ..Plan::of(&mut dice) };
     let sim = Sim::new(plan.clone(), dice);
     sim.say("plan", format_args!("seed {seed} {bug:?} {plan:?}"));
@@ -108,7 +109,7 @@ async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     Report { trace: sim.trace(), violations, counted }
 }
 
-/// Waits until every message is done; a promise is broken if that takes too long.
+/// Waits until every message is finished. Taking too long is a violation.
 async fn settle(sim: &Arc<Sim>, net: &Arc<Net>) {
     let lease = CONSUME_TIMEOUT_MS.max(RENEW_MAX_MS + LONGEST_STEP_MS);
     let end = sim.now() + lease + sim.plan.gone_after_ms + BOUND_MS;

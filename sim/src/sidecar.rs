@@ -1,4 +1,5 @@
-//! A sidecar: the real one from the gRPC server down, which may be killed, or stopped in good order, and started again.
+//! A sidecar machine: the real sidecar from the gRPC server down, which can be killed, drained and
+//! restarted.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,15 +27,16 @@ use crate::net::{Net, SimTransport};
 use crate::plan::Plan;
 use crate::sim::Sim;
 
-/// `renewMaxTimeMillis`: a message that got lost on its way to a client that lives is renewed until then.
+/// `renewMaxTimeMillis`. A message lost on its way to a live client is renewed for this long.
 pub const RENEW_MAX_MS: i64 = 40_000;
 /// The longest lease that a renewal gives.
 pub const LONGEST_STEP_MS: i64 = 15_000;
 /// `grpcShutdownTimeSeconds`.
 const GRACE: Duration = Duration::from_secs(8);
-/// How long those who were served by a sidecar that has ended need to find another one.
+/// Time for the clients of a stopped sidecar to find another.
 const AFTERMATH_MS: i64 = 8_000;
-/// What the configuration file is, and what it says with the renewal switch on and off: as with a mounted ConfigMap a link is turned.
+/// The configuration file. As with a mounted ConfigMap it is a symlink, here to one file with
+/// renewal on or another with renewal off.
 const FILE: &str = "sidecar.yaml";
 
 type Incoming = Result<DuplexStream, std::io::Error>;
@@ -45,7 +47,7 @@ pub struct SidecarNode {
     net: Arc<Net>,
     /// Its name.
     pub name: String,
-    /// The clock on its wall.
+    /// The machine's wall clock.
     pub wall: Arc<Wall>,
     dir: PathBuf,
     bug: Option<Bug>,
@@ -59,20 +61,20 @@ struct Running {
     transport: Arc<SimTransport>,
     dead: Arc<AtomicBool>,
     receipts: Receipts,
-    /// Nothing is given out any more.
+    /// Stops deliveries.
     draining: CancellationToken,
-    /// Calls end.
+    /// Ends the calls.
     calls_stop: CancellationToken,
-    /// Everything ends.
+    /// Ends all tasks.
     stop: CancellationToken,
     tasks: Vec<AbortHandle>,
 }
 
 impl SidecarNode {
-    /// A machine whose sidecar is not started. Its configuration file is in `dir`.
+    /// Creates a machine with its configuration in `dir`, without starting its sidecar.
     ///
     /// # Panics
-    /// If there is no memory for the file.
+    /// If the files cannot be written.
     #[must_use]
     pub fn new(
         sim: &Arc<Sim>,
@@ -102,7 +104,7 @@ impl SidecarNode {
         Arc::new(node)
     }
 
-    /// Turns the link that is the configuration file.
+    /// Points the configuration symlink at the file for `renew`.
     fn point_at(&self, renew: bool) {
         let new = self.dir.join("new");
         std::os::unix::fs::symlink(renew.to_string(), &new).expect("a link in memory");
@@ -110,7 +112,7 @@ impl SidecarNode {
         self.sim.audit().switch_may_be(&self.name, renew);
     }
 
-    /// The renewal switch is set the other way in the configuration file. The sidecar sees that a while later.
+    /// Toggles the renewal switch in the file. The sidecar notices a little later.
     pub fn flip(&self) {
         let now = std::fs::read_link(self.dir.join(FILE)).expect("a link in memory");
         let renew = now != Path::new("true");
@@ -122,7 +124,7 @@ impl SidecarNode {
     /// Starts the sidecar.
     ///
     /// # Panics
-    /// If the run itself cannot be made.
+    /// If the sidecar cannot be set up.
     pub async fn start(&self) {
         let addresses: Vec<_> =
             self.net.brokers().iter().map(|broker| broker.address.clone()).collect();
@@ -137,7 +139,7 @@ impl SidecarNode {
             clear_invisible_ms: config.invisible_time_ms_when_clear,
             request_timeout_ms: config.backend_connect_timeout_ms
                 + 2 * config.backend_request_timeout_ms,
-            // Short ones, so that a run sees many renewals.
+            // Short steps, so that a run has many renewals.
             renew_steps_ms: vec![self.sim.plan.lease_ms, LONGEST_STEP_MS],
             renew_max_time_ms: RENEW_MAX_MS,
             ..Policy::default()
@@ -177,7 +179,7 @@ impl SidecarNode {
         let (incoming, connections) = mpsc::channel::<Incoming>(64);
         let ends = calls_stop.clone().cancelled_owned();
         let serving = tokio::spawn(async move {
-            // However it ends.
+            // The server's result does not matter.
             let _ = served
                 .router
                 .serve_with_incoming_shutdown(ReceiverStream::new(connections), ends)
@@ -206,7 +208,7 @@ impl SidecarNode {
         self.sim.say(&self.name, format_args!("STARTED {start}"));
     }
 
-    /// Ends the sidecar as `kill -9` does. Whether it ran. What goes on inside reaches nobody any more.
+    /// Kills the sidecar like `kill -9`, isolating its remaining tasks. Returns whether it ran.
     pub fn kill(&self) -> bool {
         let Some(running) = self.running.lock().take() else { return false };
         self.sim.say(&self.name, format_args!("KILLED"));
@@ -215,7 +217,7 @@ impl SidecarNode {
         true
     }
 
-    /// Ends the sidecar as SIGTERM does, in the steps of `App::run`. Whether it came to its end by itself.
+    /// Drains the sidecar as `App::run` does on SIGTERM. Returns whether the drain completed.
     pub async fn drain(&self, policy: DrainPolicy) -> bool {
         let started = self.starts.load(Ordering::SeqCst);
         let (receipts, draining, calls_stop) = {
@@ -239,9 +241,9 @@ impl SidecarNode {
             .trouble(&[&self.name], GRACE.as_millis().try_into().unwrap_or(0) + AFTERMATH_MS);
         calls_stop.cancel();
         let cut = self.sim.now();
-        // Streams end when their calls do; then what is held is looked at.
+        // Wait for the streams to end before looking at the remaining leases.
         let _ = timeout_at(deadline - Duration::from_secs(1), self.calls_ended()).await;
-        // What clients held that were gone before goes on its way, whatever the policy.
+        // Leases of clients that left earlier are released under either policy.
         let on_the_way = receipts.stats().returning;
         let report =
             receipts.drain(policy, deadline.saturating_duration_since(Instant::now())).await;
@@ -302,7 +304,7 @@ impl SidecarNode {
         }
     }
 
-    /// Takes a connection. False if nobody listens. `wire` ends with the sidecar.
+    /// Accepts a connection, or returns false if not listening. `wire` ends with the sidecar.
     pub fn accept(&self, server_end: DuplexStream, wire: AbortHandle) -> bool {
         let mut running = self.running.lock();
         let Some(running) = running.as_mut().filter(|running| !running.calls_stop.is_cancelled())
@@ -313,7 +315,7 @@ impl SidecarNode {
         running.incoming.try_send(Ok(server_end)).is_ok()
     }
 
-    /// Whether it runs.
+    /// Whether the sidecar is running.
     #[must_use]
     pub fn is_up(&self) -> bool {
         self.running.lock().is_some()
@@ -331,7 +333,7 @@ fn end(running: &Running) {
     running.transport.close();
 }
 
-/// What is not in the file.
+/// Applies the settings that are not in the file.
 fn adjust(config: &mut Config, (brokers, plan): &(String, Plan)) {
     *config = Config {
         namesrv_addr: brokers.clone(),
@@ -347,7 +349,7 @@ fn adjust(config: &mut Config, (brokers, plan): &(String, Plan)) {
     };
 }
 
-/// Tells the auditor which way the switch is.
+/// Reports the effective renewal switch to the auditor.
 async fn follow(sim: Arc<Sim>, name: String, config: Arc<Live<Config>>) {
     let mut generations = config.subscribe();
     loop {

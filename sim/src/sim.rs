@@ -1,4 +1,4 @@
-//! What all parts of a run share: the time, the dice, the trace, the auditor.
+//! The shared state of a run: time, random numbers, trace and auditor.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use crate::rng::Dice;
 /// When every run begins, milliseconds since 1970.
 pub const BEGIN_MS: i64 = 1_800_000_000_000;
 
-/// What all parts of a run share.
+/// The shared state of a run.
 pub struct Sim {
-    /// The shape of the run.
+    /// The parameters of the run.
     pub plan: Plan,
     dice: Mutex<Dice>,
     trace: Mutex<String>,
@@ -27,7 +27,7 @@ pub struct Sim {
 }
 
 impl Sim {
-    /// A run at its beginning. Must be called within the runtime, whose time stands still.
+    /// Starts a run. Must be called within a runtime whose clock is paused.
     #[must_use]
     pub fn new(plan: Plan, dice: Dice) -> Arc<Self> {
         Arc::new(Self {
@@ -46,7 +46,7 @@ impl Sim {
         i64::try_from(self.began.elapsed().as_millis()).unwrap_or(i64::MAX)
     }
 
-    /// The dice.
+    /// The random number generator.
     pub fn dice(&self) -> MutexGuard<'_, Dice> {
         self.dice.lock()
     }
@@ -61,7 +61,7 @@ impl Sim {
     /// Writes a line into the trace.
     pub fn say(&self, who: &str, what: std::fmt::Arguments<'_>) {
         let mut trace = self.trace.lock();
-        // A string takes everything.
+        // Writing to a string cannot fail.
         let _ = writeln!(trace, "{:>8} {who:<12} {what}", self.now());
         tracing::debug!("{who} {what}");
     }
@@ -72,20 +72,20 @@ impl Sim {
         self.trace.lock().clone()
     }
 
-    /// Waits.
+    /// Sleeps in simulated time.
     pub async fn sleep(&self, ms: i64) {
         if ms > 0 {
             tokio::time::sleep(Duration::from_millis(ms.cast_unsigned())).await;
         }
     }
 
-    /// Waits for a time out of a range.
+    /// Sleeps for a random time in `range`.
     pub async fn sleep_within(&self, range: std::ops::RangeInclusive<i64>) {
         let ms = self.dice().within(range);
         self.sleep(ms).await;
     }
 
-    /// From now on nothing fails any more.
+    /// Ends the period of faults.
     pub fn heal(&self) {
         self.healed.store(true, Ordering::SeqCst);
     }

@@ -1,6 +1,6 @@
-//! Disks that are slow for a while: each sync takes from a fifth of a second to two seconds.
+//! Makes disks slow for a while, with syncs of 0.2 to 2 seconds.
 //!
-//! This is no fault either. Whoever waits is answered late, and what is kept for somebody is kept all the same.
+//! This does not count as a fault: responses are late, but every lease guarantee still applies.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::sim::Sim;
 /// How long a sync of a slow disk takes, in milliseconds.
 pub const SYNC_MS: RangeInclusive<i64> = 200..=2_000;
 
-/// Goes on until faults are over.
+/// Runs until the period of faults ends.
 pub async fn slow_disks(sim: Arc<Sim>, brokers: Vec<Arc<BrokerNode>>) {
     if !sim.plan.slow_disks {
         return;

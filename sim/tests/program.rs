@@ -1,9 +1,9 @@
-//! The program itself: what a seed is worth, and what the auditor is worth.
+//! Tests that the simulation is deterministic and that the auditor detects the known bugs.
 #![allow(missing_docs)]
 
 use std::process::Command;
 
-/// Runs the program; its output, and whether every promise was kept.
+/// Runs the program. Returns its output and whether it passed.
 fn sim(args: &[&str]) -> (String, bool) {
     let output = Command::new(env!("CARGO_BIN_EXE_waybill-sim"))
         .args(args)
@@ -28,7 +28,7 @@ fn a_seed_gives_the_same_trace_byte_for_byte() {
     assert_eq!(different.len(), 20, "and another seed another one");
 }
 
-/// Each bug of the museum, and within how many seeds, from 0 on, the auditor sees it.
+/// Each known bug, and the number of seeds from 0 within which the auditor must detect it.
 const CAUGHT_WITHIN: [(&str, u64); 16] = [
     ("answered-before-durable", 40),
     ("failed-sync-ignored", 150),
@@ -57,7 +57,7 @@ fn every_bug_of_the_museum_is_caught_in_time() {
         let (told, kept) = sim(&["--bug", bug, "--seeds", &seeds, "--first", "--traces", &traces]);
         let last = told.lines().last().unwrap_or_default();
         println!("{bug}: {last}");
-        // A run that broke off proves nothing: the auditor has to say which promise was broken.
+        // A crashed run proves nothing: the auditor must name the violation.
         if kept || !told.contains("BROKEN") {
             missed.push(bug);
         }

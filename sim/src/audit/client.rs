@@ -1,21 +1,22 @@
-//! What clients are told: compared with what brokers said, and with what clients may count on while nothing fails.
+//! Checks the responses that clients get against those of the brokers, and against the guarantees
+//! that apply while nothing fails.
 
 use waybill_protocol::handle::ReceiptHandle;
 
 use super::{Audit, Place};
 use crate::plan::CONSUME_TIMEOUT_MS;
 
-/// A message that a client works on, and counts on having for itself.
+/// A message that a client is working on and expects to have exclusively.
 #[derive(Debug)]
 pub struct Held {
     client: String,
     pop_time: i64,
     since: i64,
-    /// The sidecars through which the client was served meanwhile.
+    /// The sidecars that have served the client since the delivery.
     sidecars: Vec<String>,
 }
 
-/// One delivery as its client has it.
+/// One delivery as its client sees it.
 #[derive(Debug, Clone)]
 pub struct Got {
     /// The consumer group.
@@ -27,13 +28,13 @@ pub struct Got {
 }
 
 impl Audit {
-    /// What counts as asked for later than now.
+    /// Returns the current step. Later requests have higher steps.
     #[must_use]
     pub fn step(&self) -> u64 {
         self.step
     }
 
-    /// A client has a message whose lease is kept for it.
+    /// Records that a client has a message whose lease the sidecar manages.
     pub fn holds(&mut self, client: &str, sidecar: &str, got: &Got) {
         let held = Held {
             client: client.to_owned(),
@@ -45,7 +46,7 @@ impl Audit {
         self.held.insert((got.place.clone(), got.group.clone()), held);
     }
 
-    /// A message is renewed: counts it if the switch of its sidecar is off by now.
+    /// Counts a renewal that happens after the sidecar's renewal switch was turned off.
     pub(super) fn renewal_asked(&mut self, place: &Place, group: &str) {
         let held = self.held.get(&(place.clone(), group.to_owned()));
         let sidecar = held.and_then(|held| held.sidecars.first());
@@ -54,10 +55,10 @@ impl Audit {
         }
     }
 
-    /// A client speaks through another sidecar.
+    /// Records that a client has moved to another sidecar.
     pub fn moved(&mut self, client: &str, sidecar: &str) {
         if self.moving {
-            // The other one does not know which handles have taken the place of which.
+            // The new sidecar does not know which handles were replaced.
             return self.died(client);
         }
         for held in self.held.values_mut().filter(|held| held.client == client) {
@@ -65,8 +66,8 @@ impl Audit {
         }
     }
 
-    /// A client is about to give a message back or to acknowledge it, and no longer counts on having it.
-    /// Whether nothing has failed since it got it.
+    /// Records that a client is about to release or acknowledge a message. Returns whether its path
+    /// was free of faults since the delivery.
     pub fn lets_go(&mut self, client: &str, got: &Got) -> bool {
         let key = (got.place.clone(), got.group.clone());
         let Some(held) = self
@@ -81,18 +82,18 @@ impl Audit {
         calm
     }
 
-    /// Whether something has failed on the way of a client since then.
+    /// Whether a fault has hit the client's path since `since`.
     #[must_use]
     pub fn disturbed(&self, since: i64, client: &str, sidecar: &str, got: &Got) -> bool {
         self.excused(since, &[client, sidecar, &got.place.broker])
     }
 
-    /// A client is dead.
+    /// Records a client's death.
     pub fn died(&mut self, client: &str) {
         self.held.retain(|_, held| held.client != client);
     }
 
-    /// A broker gave a message to somebody.
+    /// Checks that a delivery does not take a message from a client that is still working on it.
     pub(super) fn given_to_another(
         &mut self,
         place: &Place,
@@ -113,7 +114,7 @@ impl Audit {
         ));
     }
 
-    /// A client was told OK to its ack of what it held all the time, and nothing has failed: so it is done.
+    /// Checks that an ack confirmed on a fault-free path took effect.
     pub fn acked_in_calm(&mut self, client: &str, sidecar: &str, got: &Got) {
         self.note("acked_in_calm");
         if self.story(&got.place, &got.group).popped_for(got.handle.pop_time)
@@ -133,7 +134,7 @@ impl Audit {
         }
     }
 
-    /// A client was told OK to an ack.
+    /// Checks that a broker backs the OK that a client got for an ack.
     pub fn ack_told(&mut self, client: &str, got: &Got) {
         let most = self.attempts;
         if !self.story(&got.place, &got.group).may_be_over(most) {
@@ -144,7 +145,7 @@ impl Audit {
         }
     }
 
-    /// A client was told that its handle is invalid although nothing has failed.
+    /// Reports a handle that was rejected although nothing failed.
     pub fn refused_in_calm(&mut self, client: &str, got: &Got, code: i32) {
         let place = &got.place;
         self.violation(format!(
@@ -152,7 +153,7 @@ impl Audit {
         ));
     }
 
-    /// A client was told OK to a change that it asked for after that step.
+    /// Checks that a broker backs the OK for a change requested after step `asked_after`.
     pub fn change_told(&mut self, client: &str, got: &Got, asked_after: u64) {
         let pop_time = got.handle.pop_time;
         if !self.story(&got.place, &got.group).changed_since(asked_after, pop_time) {

@@ -1,4 +1,4 @@
-//! What is known of one message and one consumer group.
+//! The history of one message in one consumer group.
 
 /// A deadline that a request set, or may have set, between two steps.
 #[derive(Debug)]
@@ -6,31 +6,31 @@ struct Promise {
     asked: u64,
     /// `None`: not answered yet.
     answered: Option<u64>,
-    /// It was answered that it is so.
+    /// Whether the broker confirmed the deadline.
     sure: bool,
-    /// By the broker's clock. As long as it is not answered: the earliest it can be.
+    /// By the broker's clock. Until the response arrives, the earliest possible value.
     deadline: i64,
 }
 
-/// One delivery as the broker answered it.
+/// One delivery as the broker reported it.
 #[derive(Debug)]
 pub struct Delivery {
-    /// Its pop time: what names it.
+    /// The pop time, which identifies the delivery.
     pub pop_time: i64,
-    /// For how long it was asked for, milliseconds.
+    /// The requested invisible duration, in milliseconds.
     pub popped_for: i64,
-    /// Which delivery it is, from 1.
+    /// The attempt number, starting at 1.
     pub attempt: i32,
-    /// The client it was for.
+    /// The receiving client.
     pub holder: Option<String>,
     promises: Vec<Promise>,
-    /// The true time of what was last answered: that it is alive.
+    /// The true time at which the lease was last known to be live.
     alive: i64,
-    /// Somebody asked that the delivery is not to be counted.
+    /// Whether a change asked not to count this delivery as an attempt.
     uncounted: bool,
 }
 
-/// What is known of a message for a group.
+/// The auditor's knowledge of one message in one group.
 #[derive(Debug, Default)]
 pub struct Story {
     /// The newest delivery.
@@ -41,12 +41,12 @@ pub struct Story {
     pub acked: bool,
     /// An ack that did nothing was answered OK.
     pub hollow: bool,
-    /// A forward to the dead letters reached the broker, and whether it was answered OK.
+    /// Set once a dead-letter request reaches the broker; true once it is confirmed.
     forwarded: Option<bool>,
 }
 
 impl Story {
-    /// The message is done for the group, or may be.
+    /// Whether the group has, or may have, finished the message.
     #[must_use]
     pub fn is_done(&self) -> bool {
         let newest = self.last.as_ref().map_or(i64::MIN, |last| last.pop_time);
@@ -55,14 +55,14 @@ impl Story {
             || self.ack_asked.iter().any(|pop_time| *pop_time >= newest)
     }
 
-    /// What was not answered until now never will be.
+    /// Closes the pending requests, which will never get a response.
     pub fn cut(&mut self, step: u64) {
         for promise in self.last.iter_mut().flat_map(|last| &mut last.promises) {
             promise.answered.get_or_insert(step);
         }
     }
 
-    /// The broker answers a pop. What is wrong with that.
+    /// Records a delivery and returns the violations it causes.
     pub fn delivered(
         &mut self,
         asked: u64,
@@ -76,7 +76,7 @@ impl Story {
                 return vec![format!("the same delivery {} was given out twice", new.pop_time)];
             }
             if new.pop_time < last.pop_time {
-                // An answer that took long; the delivery is over already.
+                // A late response for a delivery that has already been superseded.
                 return wrong;
             }
             let earliest = last.earliest_end();
@@ -128,8 +128,8 @@ impl Story {
         }
     }
 
-    /// The broker answers a change that reached it at the true time `at`: with a deadline, or that nothing was changed. An answer that says
-    /// neither is none.
+    /// Records the response to a change that arrived at the true time `at`: a deadline, or `None`
+    /// if nothing changed. Inconclusive responses are not recorded.
     pub fn change_answered(
         &mut self,
         (asked, step, at): (u64, u64, i64),
@@ -153,7 +153,7 @@ impl Story {
         }
     }
 
-    /// For how long a delivery was asked for.
+    /// Returns the invisible duration requested for a delivery.
     #[must_use]
     pub fn popped_for(&self, pop_time: i64) -> Option<i64> {
         self.last.as_ref().filter(|last| last.pop_time == pop_time).map(|last| last.popped_for)
@@ -164,7 +164,7 @@ impl Story {
         self.ack_asked.push(pop_time);
     }
 
-    /// The broker answers an ack with OK. What is wrong with that.
+    /// Records a confirmed ack and returns the violation it causes, if any.
     pub fn ack_answered(&mut self, pop_time: i64, most_attempts: i32) -> Option<String> {
         self.acked = true;
         let last = self.last.as_ref()?;
@@ -178,17 +178,17 @@ impl Story {
         })
     }
 
-    /// A forward reached the broker.
+    /// A dead-letter request reached the broker.
     pub fn forward_asked(&mut self) {
         self.forwarded.get_or_insert(false);
     }
 
-    /// The broker answers a forward with OK.
+    /// The broker confirmed a dead-letter request.
     pub fn forward_answered(&mut self) {
         self.forwarded = Some(true);
     }
 
-    /// Whether a change of this delivery was answered with OK since that step, or is under way.
+    /// Whether a change requested after that step was confirmed, or the delivery is not the latest.
     #[must_use]
     pub fn changed_since(&self, asked_after: u64, pop_time: i64) -> bool {
         self.last.as_ref().is_none_or(|last| {
@@ -197,7 +197,7 @@ impl Story {
         })
     }
 
-    /// Whether an ack was answered with OK, or the message may be dead.
+    /// Whether an ack was confirmed, or the message may have been dead-lettered.
     #[must_use]
     pub fn may_be_over(&self, most_attempts: i32) -> bool {
         self.acked
@@ -208,7 +208,7 @@ impl Story {
 }
 
 impl Delivery {
-    /// The earliest deadline that can hold now: of all that may have been the last word.
+    /// Returns the earliest of the deadlines that may be the current one.
     #[must_use]
     pub fn earliest_end(&self) -> i64 {
         let superseded = |promise: &Promise| {
@@ -224,18 +224,18 @@ impl Delivery {
     }
 }
 
-/// A message in the answer to a pop.
+/// A message in a pop response.
 #[derive(Debug)]
 pub struct Popped<'a> {
     /// Its pop time.
     pub pop_time: i64,
     /// Its invisible duration, from its pop time on.
     pub invisible: i64,
-    /// The invisible duration that was asked for.
+    /// The requested invisible duration.
     pub wanted_ms: i64,
-    /// Which delivery it is, from 1.
+    /// The attempt number, starting at 1.
     pub attempt: i32,
-    /// The client that asked.
+    /// The receiving client.
     pub holder: Option<&'a str>,
     /// The true time at which its lease began, or a little before.
     pub since: i64,

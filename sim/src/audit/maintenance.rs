@@ -1,4 +1,4 @@
-//! What must hold while operators flip the renewal switch and stop sidecars in good order.
+//! Guarantees that apply while the renewal switch changes and sidecars drain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,14 +6,14 @@ use super::Audit;
 use super::client::Got;
 use crate::plan::CONSUME_TIMEOUT_MS;
 
-/// A position of the switch at one sidecar, and until when it may have been the one in force.
+/// A value of one sidecar's renewal switch, and the last time it may have been effective.
 #[derive(Debug)]
 struct Position {
     renew: bool,
     until: i64,
 }
 
-/// What the auditor knows of operators.
+/// The renewal switch and drain state of each sidecar.
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
     positions: BTreeMap<String, Vec<Position>>,
@@ -21,13 +21,13 @@ pub(super) struct Upkeep {
 }
 
 impl Audit {
-    /// A sidecar's configuration says so from now on; when it sees that is not known.
+    /// Records a new value in a sidecar's file. The sidecar applies it at an unknown later time.
     pub fn switch_may_be(&mut self, sidecar: &str, renew: bool) {
         let positions = self.upkeep.positions.entry(sidecar.to_owned()).or_default();
         positions.push(Position { renew, until: i64::MAX });
     }
 
-    /// A sidecar has its switch this way.
+    /// Records a sidecar's effective value.
     pub fn switch_is(&mut self, sidecar: &str, renew: bool) {
         let now = self.now;
         let positions = self.upkeep.positions.entry(sidecar.to_owned()).or_default();
@@ -42,7 +42,7 @@ impl Audit {
         }
     }
 
-    /// Which way the switch of a sidecar is, if that is sure.
+    /// Returns a sidecar's effective value, if it is certain.
     pub(super) fn switch_of(&self, sidecar: &str) -> Option<bool> {
         let open = |position: &&Position| position.until == i64::MAX;
         let mut ways =
@@ -51,7 +51,7 @@ impl Audit {
         ways.all(|way| way == first).then_some(first)
     }
 
-    /// A push consumer received a message through a sidecar that it asked at `since`: the lease is what the switch promises.
+    /// Checks that a push consumer's lease, requested at `since`, matches the renewal switch.
     pub fn promised(&mut self, client: &str, sidecar: &str, since: i64, got: &Got) {
         let Some(lease) = self.story(&got.place, &got.group).popped_for(got.handle.pop_time) else {
             return;
@@ -75,7 +75,7 @@ impl Audit {
         }
     }
 
-    /// A sidecar was told to stop and still serves its clients (true), or does so no longer.
+    /// Records whether a sidecar is draining.
     pub fn drains(&mut self, sidecar: &str, drains: bool) {
         if drains {
             self.upkeep.draining.insert(sidecar.to_owned());
@@ -84,19 +84,19 @@ impl Audit {
         }
     }
 
-    /// Whether a sidecar gives nothing out any more and still takes acks.
+    /// Whether a sidecar has stopped delivering but still accepts acks.
     #[must_use]
     pub fn is_draining(&self, sidecar: &str) -> bool {
         self.upkeep.draining.contains(sidecar)
     }
 
-    /// Whether anything has failed since then, anywhere.
+    /// Whether any fault has had effects since `since`.
     #[must_use]
     pub fn anything_failed(&self, since: i64) -> bool {
         self.troubles.iter().any(|trouble| trouble.until >= since)
     }
 
-    /// Whether anything has failed since then besides this one's own end.
+    /// Like `anything_failed`, ignoring the shutdown of the node `name`.
     #[must_use]
     pub fn anything_failed_but(&self, since: i64, name: &str) -> bool {
         self.troubles.iter().any(|trouble| trouble.until >= since && trouble.hit != [name])

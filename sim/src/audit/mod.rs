@@ -1,7 +1,8 @@
-//! The auditor: hears what brokers are asked and what they answer, and what clients are told, and says which promise was broken.
+//! The auditor: observes the traffic of brokers and clients, and reports violated guarantees.
 //!
-//! It knows nothing of how broker and sidecar are made. [`wire`] reads remoting commands, [`lease`] keeps what is known of each
-//! message and consumer group, [`client`] hears what clients see, [`order`] knows message groups, [`upkeep`] what operators do.
+//! It knows nothing of the internals of broker or sidecar. [`wire`] decodes remoting commands,
+//! [`lease`] tracks each message per group, [`client`] checks what clients see, `order` checks
+//! message groups, and `maintenance` covers configuration changes and drains.
 
 pub mod client;
 pub mod lease;
@@ -17,7 +18,7 @@ use lease::Story;
 use maintenance::Upkeep;
 use order::Order;
 
-/// A message: broker, topic, queue, offset.
+/// The location that identifies a message.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     /// The broker that has it.
@@ -36,19 +37,19 @@ impl std::fmt::Display for Place {
     }
 }
 
-/// What the auditor knows of a broker.
+/// A broker's view of which clients are alive.
 #[derive(Debug, Default)]
 struct BrokerFacts {
-    /// By its own clock, when each client was last heard of.
+    /// Each client's last activity, by the broker's clock.
     heard: BTreeMap<String, i64>,
-    /// Clients that were silent for so long that what they held may have been returned, and when that was over (true time).
+    /// Clients that may have counted as lost, and the true time until which they did.
     silences: Vec<(String, i64)>,
-    /// By client, the sidecars that vouched for it since the broker started, and when, by its clock.
+    /// For each client, when each sidecar last vouched for it since startup, by the broker's clock.
     vouchers: BTreeMap<String, BTreeMap<String, i64>>,
 }
 
 impl BrokerFacts {
-    /// A client is heard of, at this time of the broker's clock and this true time.
+    /// Records a client's activity at the broker's time `clock` and the true time `now`.
     fn heard(&mut self, client: &str, clock: i64, now: i64, gone_after: i64) {
         let before = self.heard.insert(client.to_owned(), clock);
         if before.is_some_and(|before| before + gone_after <= clock) {
@@ -61,7 +62,8 @@ impl BrokerFacts {
         self.vouchers.entry(client.to_owned()).or_default().insert(sidecar.to_owned(), clock);
     }
 
-    /// A sidecar says that a client is gone. If no other one vouches for it, what it holds may be returned with the next sweep.
+    /// A sidecar reports a client as gone. Unless another sidecar vouches for it, the next sweep
+    /// may release its leases.
     fn said_gone(
         &mut self,
         sidecar: &str,
@@ -76,7 +78,8 @@ impl BrokerFacts {
         }
     }
 
-    /// By the broker's clock, from when on what a client held may be returned, if its lease was alive at the true time `since`.
+    /// Returns the broker time from which it may release a lease of `holder` that was live at the
+    /// true time `since`.
     fn returned(&self, holder: &str, since: i64, gone_after: i64) -> i64 {
         if self.silences.iter().any(|(client, until)| client == holder && *until >= since) {
             return i64::MIN;
@@ -85,17 +88,17 @@ impl BrokerFacts {
     }
 }
 
-/// A broker sweeps once a second, and what it does takes a while.
+/// A broker sweeps once a second, and releasing takes some more time.
 const SWEPT_WITHIN_MS: i64 = 3_000;
 
 /// Longer than any run.
 const NEVER_MS: i64 = 1 << 40;
 
-/// A time during which something on a path did not work.
+/// The period during which a fault has effects.
 #[derive(Debug)]
 struct Trouble {
     until: i64,
-    /// Names of those it hit; a link is named by both of its ends.
+    /// The affected nodes. A link is named by both of its ends.
     hit: Vec<String>,
 }
 
@@ -104,36 +107,36 @@ struct Trouble {
 pub struct Audit {
     /// Milliseconds since the beginning of the run.
     pub now: i64,
-    /// Counts what happens; tells before from after.
+    /// A logical clock that orders events.
     step: u64,
     attempts: i32,
-    /// Longer than any run if nobody watches over clients.
+    /// Longer than any run if brokers do not track client liveness.
     gone_after_ms: i64,
     lease_ms: i64,
-    /// Handles change, and with its sidecar a client loses what tells them apart.
+    /// Whether changes replace handles, so that a client depends on its sidecar's record of them.
     moving: bool,
     order: Order,
     upkeep: Upkeep,
     brokers: BTreeMap<String, BrokerFacts>,
     bodies: BTreeMap<Place, String>,
-    /// Bodies that a producer was told are stored.
+    /// Bodies of the messages whose send was confirmed.
     sent: BTreeSet<String>,
     stories: BTreeMap<(Place, String), Story>,
     /// Bodies in the dead-letter topic of each group.
     dead: BTreeSet<(String, String)>,
     troubles: Vec<Trouble>,
     held: BTreeMap<(Place, String), Held>,
-    /// Acks of past deliveries that were answered OK: broken promises, unless the message was dead by then, after deliveries
-    /// whose answers never left the broker.
+    /// Findings such as a confirmed ack of a stale delivery. Each is a violation unless the message
+    /// turns out to be dead-lettered, after deliveries whose responses never left the broker.
     suspicions: Vec<(Place, String, String)>,
-    /// Broken promises.
+    /// Violated guarantees.
     violations: Vec<String>,
-    /// How often what happened.
+    /// Event counts, by name.
     counted: BTreeMap<&'static str, u64>,
 }
 
 impl Audit {
-    /// Knows nothing yet.
+    /// Creates the auditor for a run.
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
         Self {
@@ -158,23 +161,23 @@ impl Audit {
         }
     }
 
-    /// Broken promises so far.
+    /// Returns the violations so far.
     #[must_use]
     pub fn violations(&self) -> &[String] {
         &self.violations
     }
 
-    /// A promise was broken.
+    /// Records a violation.
     pub fn violation(&mut self, what: String) {
         self.violations.push(format!("at {} ms: {what}", self.now));
     }
 
-    /// Counts what happens.
+    /// Counts an event.
     pub fn note(&mut self, what: &'static str) {
         *self.counted.entry(what).or_default() += 1;
     }
 
-    /// How often what has happened, in a line that a program can read.
+    /// Formats the event counts as one line of `name=count` pairs.
     #[must_use]
     pub fn counts(&self) -> String {
         self.counted
@@ -189,24 +192,24 @@ impl Audit {
         self.step
     }
 
-    /// A producer was told that a message is stored.
+    /// Records a confirmed send.
     pub fn sent(&mut self, body: &str) {
         self.note("sent");
         self.sent.insert(body.to_owned());
     }
 
-    /// A broker was started; `clock` is what its clock shows.
+    /// Records a broker's start at its time `clock`.
     pub fn broker_started(&mut self, broker: &str, clock: i64) {
         let facts = self.brokers.entry(broker.to_owned()).or_default();
         facts.vouchers.clear();
-        // Everybody gets the full time again.
+        // A restart resets every client's timeout.
         for heard in facts.heard.values_mut() {
             *heard = clock;
         }
     }
 
-    /// A broker was killed: what it had not answered by now may have been done, or not, and is not done later.
-    /// `clock` is what its clock showed.
+    /// Records that a broker was killed at its time `clock`. Pending requests may or may not have
+    /// taken effect, but cannot do so later.
     pub fn broker_killed(&mut self, broker: &str, clock: i64) {
         let step = self.next_step();
         let (now, gone_after) = (self.now, self.gone_after_ms);
@@ -221,13 +224,13 @@ impl Audit {
         }
     }
 
-    /// Something does not work from now on for so long.
+    /// Records a fault that affects the nodes `hit` for the next `for_ms`.
     pub fn trouble(&mut self, hit: &[&str], for_ms: i64) {
         let hit = hit.iter().map(|name| (*name).to_owned()).collect();
         self.troubles.push(Trouble { until: self.now + for_ms, hit });
     }
 
-    /// Whether anything on the way between these did not work since then.
+    /// Whether a fault has affected the path between `parties` since `since`.
     fn excused(&self, since: i64, parties: &[&str]) -> bool {
         self.troubles.iter().any(|trouble| {
             trouble.until >= since && trouble.hit.iter().all(|hit| parties.contains(&hit.as_str()))
@@ -240,7 +243,7 @@ impl Audit {
         self.dead.insert((group.to_owned(), body.to_owned()));
     }
 
-    /// The dead letters are known now.
+    /// Resolves the suspicions, now that all dead letters are known.
     pub fn conclude(&mut self) {
         for (place, group, wrong) in std::mem::take(&mut self.suspicions) {
             let dead = self
@@ -253,7 +256,7 @@ impl Audit {
         }
     }
 
-    /// Messages that were sent and are not known to be done, with what is known of them.
+    /// Describes the sent messages that are not known to be finished.
     #[must_use]
     pub fn undone(&self, groups: &[&str]) -> Vec<String> {
         let places: BTreeMap<&str, &Place> =

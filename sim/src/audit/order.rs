@@ -1,10 +1,10 @@
-//! Message groups: within one, no message is given out before its predecessors are done.
+//! Checks that no message is delivered before its predecessors in its message group are finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Audit, Place};
 
-/// Which message group each message is of.
+/// The members of each message group.
 #[derive(Debug, Default)]
 pub(super) struct Order {
     /// Offsets of a message group in one queue, by broker, topic, queue and name.
@@ -12,7 +12,7 @@ pub(super) struct Order {
 }
 
 impl Order {
-    /// A message of a message group lies there.
+    /// Records that a message belongs to a message group.
     pub(super) fn is_in(&mut self, place: &Place, message_group: &str) {
         self.offsets.entry(key(place, message_group)).or_default().insert(place.offset);
     }
@@ -28,7 +28,7 @@ fn key(place: &Place, message_group: &str) -> (String, String, i32, String) {
 }
 
 impl Audit {
-    /// A broker gave out a message of a message group; `together`: offsets that came before it in the same answer.
+    /// Checks the order of a delivery. `together` has the earlier offsets of the same response.
     pub(super) fn in_order(
         &mut self,
         place: &Place,
@@ -40,7 +40,7 @@ impl Audit {
         for offset in self.order.before(place, message_group) {
             let before = Place { offset, ..place.clone() };
             let story = self.story(&before, group);
-            // Given out later still, by an answer that overtook this one: it was open for that, and not for this one.
+            // A later delivery's response overtook this one, so its state proves nothing here.
             let overtaken = story.last.as_ref().is_some_and(|last| last.pop_time > pop_time);
             if story.is_done() || overtaken || together.contains(&offset) {
                 continue;
@@ -49,7 +49,7 @@ impl Audit {
                 "at {} ms: {place} for {group}: given out although its predecessor {before} in {message_group} is not done",
                 self.now
             );
-            // Unless that is a dead letter.
+            // This is allowed if the predecessor was dead-lettered.
             self.suspicions.push((before, group.to_owned(), wrong));
         }
     }

@@ -1,4 +1,4 @@
-//! What brokers are asked and what they answer, read from the commands themselves.
+//! Decodes and checks the requests and responses of brokers.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -30,7 +30,7 @@ struct Target {
     pop_time: i64,
 }
 
-/// A request that reached a broker, as far as the auditor cares.
+/// The relevant parts of a request that reached a broker.
 #[derive(Debug)]
 pub struct Asked {
     step: u64,
@@ -51,7 +51,7 @@ enum What {
 }
 
 impl Audit {
-    /// A request reached a broker whose clock shows `clock`. Answers how to remember it, and how to say it.
+    /// Records a request at the broker's time `clock`. Returns its record and its trace line.
     pub fn asked(&mut self, broker: &str, clock: i64, command: &Command) -> (Asked, String) {
         let step = self.next_step();
         let what = read(broker, command).unwrap_or(What::Other);
@@ -75,7 +75,7 @@ impl Audit {
                     let popped_for =
                         self.story(&target.place, &target.group).popped_for(target.pop_time);
                     let kept = popped_for == Some(CONSUME_TIMEOUT_MS);
-                    // Clients of push consumers ask for less, and so does whoever returns or lets go.
+                    // Retry delays of push consumers and releases are shorter than any renewal.
                     if target.group == GROUPS[0] && invisible >= LEAST_RENEWAL_MS {
                         self.renewal_asked(&target.place, &target.group);
                     }
@@ -125,7 +125,7 @@ impl Audit {
         (Asked { step, at: self.now, broker: broker.to_owned(), what }, said)
     }
 
-    /// A broker whose clock shows `clock` answers. How to say it.
+    /// Records a response at the broker's time `clock` and returns its trace line.
     pub fn answered(&mut self, asked: &Asked, clock: i64, answer: &Command) -> String {
         let step = self.next_step();
         let mut said = format!("-> {}", answer.code);
@@ -234,7 +234,7 @@ impl Audit {
             };
             let facts = self.brokers.get(&asked.broker);
             let gone_after = self.gone_after_ms;
-            // By then nobody has vouched for the holder for long enough, or since the broker started.
+            // A lease may end early once no sidecar has vouched for its holder for long enough.
             let excuse = |holder: &str, since: i64| {
                 facts.map_or(i64::MAX, |facts| facts.returned(holder, since, gone_after))
             };
@@ -243,7 +243,7 @@ impl Audit {
                 self.violation(format!("{place} for {group}: {wrong}"));
             }
             if let Some(message_group) = properties::get(&message.properties, properties::SHARDING_KEY)
-                // Who reads the dead letters takes them in any order.
+                // Dead letters are read in any order.
                 && GROUPS.contains(&group)
             {
                 self.order.is_in(&place, message_group);
@@ -300,7 +300,7 @@ impl Audit {
                     }
                     Some(pop_time + invisible)
                 }
-                // Only these say that nothing was changed.
+                // Only these codes guarantee that nothing changed.
                 response::NO_MESSAGE | response::TOPIC_NOT_EXIST | response::MESSAGE_ILLEGAL => {
                     None
                 }
@@ -315,7 +315,7 @@ impl Audit {
         }
     }
 
-    /// A broker like Apache's answered OK to an ack that did nothing.
+    /// Records that an Apache-like broker confirmed an ack that had no effect.
     pub fn hollow_ok(&mut self, broker: &str, command: &Command) {
         self.note("hollow_acks");
         if let Some(What::Ack { targets, .. }) = read(broker, command) {
@@ -337,7 +337,7 @@ impl Audit {
         }
     }
 
-    /// A place has always the same message.
+    /// Checks that a location always has the same message.
     fn is_in(&mut self, place: Place, body: &str) {
         if let Some(known) = self.bodies.get(&place) {
             if known != body {
@@ -364,7 +364,7 @@ fn read(broker: &str, command: &Command) -> Option<What> {
     Some(match command.code {
         request::SEND_MESSAGE_V2 => {
             let header = SendMessageRequestHeader::decode_v2(&command.ext).ok()?;
-            // They are in no queue yet.
+            // Delayed and half messages are in no queue yet.
             if header.topic == PROMISED {
                 return None;
             }
@@ -431,7 +431,7 @@ fn read(broker: &str, command: &Command) -> Option<What> {
     })
 }
 
-/// What a change asks for: invisible duration and suspend, for each of its entries.
+/// Returns the invisible duration and suspend flag of each entry of a change.
 fn changes(command: &Command) -> Vec<(i64, bool)> {
     if command.code == request::CHANGE_MESSAGE_INVISIBLETIME {
         let header: ChangeInvisibleTimeRequestHeader = command.header().unwrap_or_default();

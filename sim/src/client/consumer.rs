@@ -1,4 +1,4 @@
-//! Receives messages, works on them, and acknowledges them, or does not.
+//! A consumer that acknowledges, extends, releases or abandons its messages at random.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,16 +12,16 @@ use crate::audit::Place;
 use crate::audit::client::Got;
 use crate::broker::TOPIC;
 
-/// How a consumer keeps its leases.
+/// The kinds of consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// The sidecar keeps them.
+    /// The sidecar manages the leases.
     Push,
-    /// It keeps them itself.
+    /// The consumer manages its own leases.
     Simple,
 }
 
-/// Tries of an ack.
+/// Maximum tries per ack.
 const ACK_TRIES: usize = 4;
 
 /// Consumes until it is dropped, which is how a client is killed.
@@ -43,7 +43,7 @@ struct Consumer {
 }
 
 impl Consumer {
-    /// Consumes through one sidecar until it fails (false) or it is time to go to another.
+    /// Consumes through one sidecar. Returns false on failure, true when it chooses to move on.
     async fn serve(self: &Arc<Self>, works: &mut JoinSet<()>) -> bool {
         let sim = &self.client.sim;
         let kind = match self.kind {
@@ -169,13 +169,13 @@ impl Consumer {
             (dice.within(0..=most), dice.within(0..=99))
         };
         if self.kind == Kind::Simple && way < 20 {
-            // At once, by the duration it has: an extension that changes nothing, if nothing takes time.
+            // Extend at once by the same duration. If no time has passed, the deadline stays equal.
             let same = got.handle.invisible_time;
             self.change(&mut got, same).await;
         }
         sim.sleep(work).await;
         match way {
-            // Never happens once faults are over, so that everything is done in the end.
+            // Only while faults last, so that every message is finished eventually.
             0..12 if !sim.is_healed() => {
                 sim.audit().lets_go(&self.client.id, &got);
                 let wait = sim.dice().within(0..=3_000);
@@ -192,7 +192,7 @@ impl Consumer {
         }
     }
 
-    /// Messages of several receives with one ack: of some the lease may be over.
+    /// Acknowledges the messages of several receives in one call. Some leases may have expired.
     async fn ack_together(self: Arc<Self>, gots: Vec<Got>) {
         let sim = &self.client.sim;
         sim.sleep_within(0..=2_000).await;

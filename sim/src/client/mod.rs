@@ -1,4 +1,4 @@
-//! Clients: they speak gRPC with sidecars over connections in memory.
+//! gRPC clients, connected to sidecars in memory.
 
 mod consumer;
 mod producer;
@@ -28,7 +28,7 @@ type Rpc = MessagingServiceClient<Channel>;
 /// How long a client waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// What a client is made of.
+/// The parts that producers and consumers share.
 #[derive(Clone)]
 pub struct Client {
     sim: Arc<Sim>,
@@ -36,12 +36,12 @@ pub struct Client {
     sidecars: Vec<Arc<SidecarNode>>,
     /// The client id.
     pub id: String,
-    /// The sidecar it speaks through, and the connection.
+    /// The index of the current sidecar, and the connection to it.
     at: Arc<Mutex<(usize, Option<Rpc>)>>,
 }
 
 impl Client {
-    /// A client that speaks through one of the sidecars, first through number `first`.
+    /// Creates a client that starts at sidecar number `first`.
     #[must_use]
     pub fn new(
         sim: &Arc<Sim>,
@@ -55,13 +55,13 @@ impl Client {
         Self { sim, net, sidecars, id: id.to_owned(), at }
     }
 
-    /// The sidecar it speaks through.
+    /// Returns the name of the current sidecar.
     #[must_use]
     pub fn sidecar(&self) -> String {
         self.sidecars[self.at.lock().0].name.clone()
     }
 
-    /// Speaks through the next sidecar that is up; all calls from now on.
+    /// Switches all later calls to the next running sidecar.
     fn move_on(&self) {
         let mut at = self.at.lock();
         for step in 1..=self.sidecars.len() {
@@ -95,7 +95,7 @@ impl Client {
         request
     }
 
-    /// Opens a telemetry stream and says who the client is. The stream is open as long as what is answered lives.
+    /// Opens a telemetry stream and sends the settings. Dropping the result closes the stream.
     async fn open(&self, settings: Settings) -> Option<tokio::task::JoinSet<()>> {
         let (commands, outgoing) = tokio::sync::mpsc::channel(4);
         let command = v2::TelemetryCommand {

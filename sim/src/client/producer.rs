@@ -1,11 +1,11 @@
-//! Sends messages, each once, and remembers which ones it was told are stored.
+//! A producer that sends each message once and records the confirmed ones.
 
 use waybill_protocol::grpc::v2::{self, Code};
 
 use super::{Client, PATIENCE, code, resource};
 use crate::broker::TOPIC;
 
-/// Sends so many messages, within the time of the faults.
+/// Sends `messages` messages, spread over the period of faults.
 pub async fn produce(client: Client, messages: usize) {
     let sim = client.sim.clone();
     let pause = sim.plan.chaos_ms / i64::try_from(messages).unwrap_or(1).max(1);

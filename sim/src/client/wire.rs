@@ -1,4 +1,4 @@
-//! A connection of a client to a sidecar: two ends, and what carries bytes between them.
+//! A simulated connection between a client and a sidecar.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use crate::net::{Cut, Net};
 use crate::sidecar::SidecarNode;
 use crate::sim::Sim;
 
-/// Bytes on their way in one direction.
+/// Buffer size for each direction.
 const ROOM: usize = 64 * 1024;
 
-/// A channel that connects when it is used, and again when the connection is lost.
+/// Returns a channel that connects on first use and reconnects after a failure.
 pub(super) fn channel(
     sim: &Arc<Sim>,
     net: &Arc<Net>,
@@ -66,7 +66,7 @@ struct Wire {
 }
 
 impl Wire {
-    /// Carries until one side closes; then the other sees it closed, too.
+    /// Forwards bytes until one side closes, then closes the other.
     async fn carry(self, near: DuplexStream, far: DuplexStream) {
         let (near_reader, near_writer) = split(near);
         let (far_reader, far_writer) = split(far);
