@@ -17,30 +17,30 @@ type Message = (String, i32, i64);
 
 /// The pop times of a message's latest delivery: in the real broker, and in the latest handle.
 #[derive(Debug, Clone, Copy)]
-struct Moved {
+struct PopTimes {
     inner: i64,
     outer: i64,
 }
 
 /// Tracks the current handles. As on Apache's brokers, they survive a restart.
 #[derive(Debug, Default)]
-pub struct Moving {
-    moved: Mutex<BTreeMap<Message, Moved>>,
+pub struct HandleReplacer {
+    moved: Mutex<BTreeMap<Message, PopTimes>>,
 }
 
 /// The result of intercepting a request.
-pub enum Entered {
+pub enum Interception {
     /// Pass this request to the real broker.
-    Ask(Command),
+    Forward(Command),
     /// Send this response without involving the broker.
-    Answered(Command),
+    Respond(Command),
 }
 
-impl Moving {
+impl HandleReplacer {
     /// Rewrites a request to use the handle that the real broker knows.
-    pub fn enter(&self, command: Command) -> Entered {
+    pub fn intercept_request(&self, command: Command) -> Interception {
         let refuse = |command: &Command, code: i32| {
-            Entered::Answered(as_java(
+            Interception::Respond(as_java(
                 Command::response(code, "not by this handle").reply_to(command),
             ))
         };
@@ -50,25 +50,25 @@ impl Moving {
             | request::BATCH_ACK_MESSAGE => refuse(&command, response::REQUEST_CODE_NOT_SUPPORTED),
             request::ACK_MESSAGE => {
                 let Ok(mut header) = command.header::<AckMessageRequestHeader>() else {
-                    return Entered::Ask(command);
+                    return Interception::Forward(command);
                 };
                 match self.inner(&header.consumer_group, &header.extra_info) {
                     Some(handle) => header.extra_info = handle,
                     None => return refuse(&command, response::SUCCESS),
                 }
-                Entered::Ask(command.with_header(&header))
+                Interception::Forward(command.with_header(&header))
             }
             request::CHANGE_MESSAGE_INVISIBLETIME => {
                 let Ok(mut header) = command.header::<ChangeInvisibleTimeRequestHeader>() else {
-                    return Entered::Ask(command);
+                    return Interception::Forward(command);
                 };
                 match self.inner(&header.consumer_group, &header.extra_info) {
                     Some(handle) => header.extra_info = handle,
                     None => return refuse(&command, response::NO_MESSAGE),
                 }
-                Entered::Ask(command.with_header(&header))
+                Interception::Forward(command.with_header(&header))
             }
-            _ => Entered::Ask(command),
+            _ => Interception::Forward(command),
         }
     }
 
@@ -88,16 +88,16 @@ impl Moving {
     }
 
     /// Rewrites the real broker's response to look like Apache's. `now` is the broker's time.
-    pub fn leave(&self, now: i64, asked: &Command, answer: Command) -> Command {
+    pub fn rewrite_response(&self, now: i64, asked: &Command, answer: Command) -> Command {
         let answer = as_java(answer);
         match asked.code {
             request::POP_MESSAGE if answer.code == response::SUCCESS => {
                 self.note_pop(asked, &answer)
             }
             request::CHANGE_MESSAGE_INVISIBLETIME if answer.code == response::SUCCESS => {
-                return self.move_on(now, asked, answer);
+                return self.replace_handle(now, asked, answer);
             }
-            request::ACK_MESSAGE if nothing_there(&answer) => {
+            request::ACK_MESSAGE if found_no_lease(&answer) => {
                 return as_java(Command::response(response::SUCCESS, "").reply_to(asked));
             }
             _ => {}
@@ -114,7 +114,7 @@ impl Moving {
         };
         for message in StoredMessage::decode_all(answer.body.clone()).unwrap_or_default() {
             let key = (header.consumer_group.clone(), message.queue_id, message.queue_offset);
-            let new = Moved { inner: popped.pop_time, outer: popped.pop_time };
+            let new = PopTimes { inner: popped.pop_time, outer: popped.pop_time };
             let known = self.moved.lock().get(&key).map_or(i64::MIN, |moved| moved.inner);
             if new.inner > known {
                 self.moved.lock().insert(key, new);
@@ -122,8 +122,8 @@ impl Moving {
         }
     }
 
-    fn move_on(&self, now: i64, asked: &Command, answer: Command) -> Command {
-        let (Ok(header), Ok(mut told)) = (
+    fn replace_handle(&self, now: i64, asked: &Command, answer: Command) -> Command {
+        let (Ok(header), Ok(mut changed)) = (
             asked.header::<ChangeInvisibleTimeRequestHeader>(),
             answer.header::<ChangeInvisibleTimeResponseHeader>(),
         ) else {
@@ -132,21 +132,21 @@ impl Moving {
         let mut all = self.moved.lock();
         let moved = all
             .entry((header.consumer_group, header.queue_id, header.offset))
-            .or_insert(Moved { inner: told.pop_time, outer: told.pop_time });
-        if moved.inner != told.pop_time {
+            .or_insert(PopTimes { inner: changed.pop_time, outer: changed.pop_time });
+        if moved.inner != changed.pop_time {
             return answer;
         }
-        let deadline = told.pop_time + told.invisible_time;
+        let deadline = changed.pop_time + changed.invisible_time;
         moved.outer = now.max(moved.outer + 1);
-        told.pop_time = moved.outer;
-        told.invisible_time = deadline - moved.outer;
-        answer.with_header(&told)
+        changed.pop_time = moved.outer;
+        changed.invisible_time = deadline - moved.outer;
+        answer.with_header(&changed)
     }
 }
 
 /// Whether an ack found no lease to end.
 #[must_use]
-pub fn nothing_there(answer: &Command) -> bool {
+pub fn found_no_lease(answer: &Command) -> bool {
     matches!(answer.code, response::NO_MESSAGE | response::MESSAGE_ILLEGAL)
 }
 

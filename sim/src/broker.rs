@@ -17,10 +17,10 @@ use waybill_protocol::remoting::{
     GroupRetryPolicyType, JsonBody, SubscriptionGroupConfig,
 };
 
-use crate::apache_handles::{Entered, Moving, nothing_there};
-use crate::clock::{ProcessClock, Wall};
+use crate::apache_handles::{HandleReplacer, Interception, found_no_lease};
+use crate::clock::{ProcessClock, WallClock};
 use crate::disk::SimDisk;
-use crate::known_bugs::{Bug, Exhibit};
+use crate::known_bugs::{Bug, BugInjector};
 use crate::plan::GROUPS;
 use crate::sim::Sim;
 use crate::slow_disks;
@@ -28,7 +28,7 @@ use crate::slow_disks;
 /// The topic of ordinary messages.
 pub const TOPIC: &str = "t";
 /// The topic of delayed messages and of transactions.
-pub const PROMISED: &str = "promised";
+pub const PARKED_TOPIC: &str = "promised";
 /// Log segment size, small enough that a run spans many segments.
 const SEGMENT: u64 = 64 << 10;
 /// Interval between a broker's checks for free space.
@@ -42,19 +42,19 @@ pub struct BrokerNode {
     /// The broker's address.
     pub address: String,
     /// The machine's wall clock.
-    pub wall: Arc<Wall>,
+    pub wall: Arc<WallClock>,
     /// Its disk.
     pub disk: Arc<SimDisk>,
     dir: PathBuf,
-    running: Mutex<Option<Running>>,
+    running: Mutex<Option<Process>>,
     starts: AtomicU64,
-    exhibit: Arc<Exhibit>,
+    injector: Arc<BugInjector>,
     /// Present if the broker imitates Apache's handles.
-    moving: Option<Moving>,
+    handles: Option<HandleReplacer>,
 }
 
 /// One process.
-struct Running {
+struct Process {
     broker: Arc<Broker>,
     clock: Arc<ProcessClock>,
     tasks: JoinSet<()>,
@@ -70,8 +70,8 @@ impl BrokerNode {
             address: format!("{name}:10911"),
             wall: Arc::default(),
             disk: Arc::new(SimDisk::new(sim, &name, bug)),
-            exhibit: Arc::new(Exhibit::new(bug)),
-            moving: sim.plan.moving.then(Moving::default),
+            injector: Arc::new(BugInjector::new(bug)),
+            handles: sim.plan.moving.then(HandleReplacer::default),
             name,
             dir,
             running: Mutex::new(None),
@@ -90,7 +90,7 @@ impl BrokerNode {
                     tries += usize::from(!self.disk.is_full());
                     // The directory differs between runs and must not appear in the trace.
                     let error = error.to_string().replace(&*self.dir.to_string_lossy(), "<dir>");
-                    self.sim.say(&self.name, format_args!("DOES NOT START {error}"));
+                    self.sim.log(&self.name, format_args!("DOES NOT START {error}"));
                 }
             }
             self.sim.sleep(500).await;
@@ -105,7 +105,7 @@ impl BrokerNode {
             broker_name: self.name.clone(),
             broker_host: self.name.clone(),
             store_path_root_dir: self.dir.clone(),
-            client_gone_after: if self.moving.is_some() {
+            client_gone_after: if self.handles.is_some() {
                 0
             } else {
                 self.sim.plan.gone_after_ms.cast_unsigned()
@@ -121,24 +121,24 @@ impl BrokerNode {
             options.drive = Drive::Manual { bell: bell.clone() };
         })?;
         let start = self.starts.fetch_add(1, Ordering::SeqCst) + 1;
-        self.sim.say(&self.name, format_args!("STARTED {start}"));
+        self.sim.log(&self.name, format_args!("STARTED {start}"));
         self.sim.audit().broker_started(&self.name, clock.now_ms());
-        self.exhibit.started();
+        self.injector.started();
         let mut tasks = JoinSet::new();
         tasks.spawn(broker.clone().run_housekeeping());
         tasks.spawn(commit(self.sim.clone(), broker.clone(), self.disk.clone(), bell));
         tasks.spawn(checkpoint(self.sim.clone(), broker.clone(), self.disk.clone()));
-        if start > 1 && self.exhibit.forgets_order() {
+        if start > 1 && self.injector.forgets_order() {
             tasks.spawn(forget_order(broker.clone(), self.sim.plan.attempts));
         }
-        *self.running.lock() = Some(Running { broker, clock, tasks });
+        *self.running.lock() = Some(Process { broker, clock, tasks });
         Ok(())
     }
 
     /// Kills the broker like `kill -9`. Returns whether it was running.
     pub async fn kill(&self) -> bool {
         let Some(mut running) = self.running.lock().take() else { return false };
-        self.sim.say(&self.name, format_args!("KILLED"));
+        self.sim.log(&self.name, format_args!("KILLED"));
         running.tasks.shutdown().await;
         self.sim.audit().broker_killed(&self.name, running.clock.now_ms());
         true
@@ -160,11 +160,12 @@ impl BrokerNode {
         let running = running.as_mut()?;
         let clock = running.clock.clone();
         let asked_outside = command.clone();
-        let command = match self.moving.as_ref().map(|moving| moving.enter(command)) {
+        let command = match self.handles.as_ref().map(|handles| handles.intercept_request(command))
+        {
             None => asked_outside.clone(),
-            Some(Entered::Ask(command)) => command,
-            Some(Entered::Answered(answer)) => {
-                self.sim.say(
+            Some(Interception::Forward(command)) => command,
+            Some(Interception::Respond(answer)) => {
+                self.sim.log(
                     &self.name,
                     format_args!("{} -> {} here", asked_outside.code, answer.code),
                 );
@@ -175,29 +176,29 @@ impl BrokerNode {
             }
         };
         let (asked, said) = self.sim.audit().asked(&self.name, clock.now_ms(), &command);
-        self.sim.say(&self.name, format_args!("{said}"));
+        self.sim.log(&self.name, format_args!("{said}"));
         let (sender, answer) = oneshot::channel();
         let (node, broker) = (self.clone(), running.broker.clone());
         running.tasks.spawn(async move {
             let Some(command) =
-                node.exhibit.clone().handle(&broker, clock.now_ms(), &peer, command).await
+                node.injector.clone().handle(&broker, clock.now_ms(), &peer, command).await
             else {
                 return;
             };
             let said = node.sim.audit().answered(&asked, clock.now_ms(), &command);
-            node.sim.say(&node.name, format_args!("{said}"));
+            node.sim.log(&node.name, format_args!("{said}"));
             if node.disk.has_refused()
                 && asked_outside.code == request::SEND_MESSAGE_V2
                 && command.code != response::SUCCESS
             {
                 node.sim.audit().note("refused_for_space");
             }
-            let command = match &node.moving {
-                Some(moving) => {
-                    if nothing_there(&command) {
+            let command = match &node.handles {
+                Some(handles) => {
+                    if found_no_lease(&command) {
                         node.note_hollow(&asked_outside, response::SUCCESS);
                     }
-                    let answer = moving.leave(clock.now_ms(), &asked_outside, command);
+                    let answer = handles.rewrite_response(clock.now_ms(), &asked_outside, command);
                     if asked_outside.code == request::CHANGE_MESSAGE_INVISIBLETIME
                         && answer.code == response::SUCCESS
                     {
@@ -221,7 +222,7 @@ impl BrokerNode {
     }
 
     /// Sends a request to the broker, bypassing the network.
-    pub async fn ask(self: &Arc<Self>, command: Command) -> Option<Command> {
+    pub async fn call(self: &Arc<Self>, command: Command) -> Option<Command> {
         let answer = self.deliver(Peer::local(), command)?;
         answer.await.ok()
     }
@@ -236,8 +237,11 @@ impl BrokerNode {
             attributes: self.in_order().then(|| "+message.type=FIFO".to_owned()),
             ..CreateTopicRequestHeader::new(TOPIC, self.sim.plan.queues)
         };
-        let promised =
-            CreateTopicRequestHeader { topic: PROMISED.into(), attributes: None, ..topic.clone() };
+        let promised = CreateTopicRequestHeader {
+            topic: PARKED_TOPIC.into(),
+            attributes: None,
+            ..topic.clone()
+        };
         let mut commands: Vec<_> = [topic, promised]
             .iter()
             .map(|topic| Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(topic))
@@ -250,7 +254,7 @@ impl BrokerNode {
             ));
         }
         for command in commands {
-            let answer = self.ask(command).await.map(|answer| answer.code);
+            let answer = self.call(command).await.map(|answer| answer.code);
             assert_eq!(answer, Some(response::SUCCESS), "the run cannot begin");
         }
     }

@@ -9,9 +9,9 @@ use crate::sim::{BEGIN_MS, Sim};
 
 /// A machine's wall clock, as an offset from the true time.
 #[derive(Debug, Default)]
-pub struct Wall(AtomicI64);
+pub struct WallClock(AtomicI64);
 
-impl Wall {
+impl WallClock {
     /// Sets the clock forward, or back.
     pub fn step(&self, ms: i64) {
         self.0.fetch_add(ms, Ordering::SeqCst);
@@ -22,14 +22,14 @@ impl Wall {
 /// the wall clock and ignores backward ones.
 pub struct ProcessClock {
     sim: Arc<Sim>,
-    wall: Arc<Wall>,
+    wall: Arc<WallClock>,
     most: AtomicI64,
 }
 
 impl ProcessClock {
     /// Creates a clock that starts at the wall clock's time.
     #[must_use]
-    pub fn new(sim: &Arc<Sim>, wall: &Arc<Wall>) -> Self {
+    pub fn new(sim: &Arc<Sim>, wall: &Arc<WallClock>) -> Self {
         Self { sim: sim.clone(), wall: wall.clone(), most: AtomicI64::new(i64::MIN) }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// The events that a thousand seeds must cover.
-const EVERYTHING: [&str; 33] = [
+const REQUIRED_EVENTS: [&str; 33] = [
     "acked_in_calm",
     "acks_in_drain",
     "broker_clock_steps",
@@ -41,9 +41,9 @@ const EVERYTHING: [&str; 33] = [
 
 /// The number of seeds in which each event occurred.
 #[derive(Debug, Default)]
-pub(crate) struct Seen(BTreeMap<String, u64>);
+pub(crate) struct Coverage(BTreeMap<String, u64>);
 
-impl Seen {
+impl Coverage {
     /// Adds one seed's line of event counts.
     pub(crate) fn add(&mut self, counts: &str) {
         for what in counts.split(' ').filter_map(|count| Some(count.split_once('=')?.0)) {
@@ -52,12 +52,12 @@ impl Seen {
     }
 
     /// Formats the coverage as one line.
-    pub(crate) fn told(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         self.0.iter().map(|(what, seeds)| format!("{what} {seeds}")).collect::<Vec<_>>().join(", ")
     }
 
     /// Returns the required events that no seed covered.
     pub(crate) fn missed(&self) -> Vec<&'static str> {
-        EVERYTHING.into_iter().filter(|what| !self.0.contains_key(*what)).collect()
+        REQUIRED_EVENTS.into_iter().filter(|what| !self.0.contains_key(*what)).collect()
     }
 }

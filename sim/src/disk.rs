@@ -117,7 +117,7 @@ impl SimDisk {
         let (mut kept, mut lost) = (0, 0);
         for (file, sectors) in std::mem::take(&mut state.files).into_values() {
             for (number, sector) in sectors {
-                if self.sim.dice().chance(500) {
+                if self.sim.rng().chance(500) {
                     kept += 1;
                     continue;
                 }
@@ -125,7 +125,7 @@ impl SimDisk {
                 file.write_all_at(&sector.durable, number * SECTOR).expect("a file in memory");
             }
         }
-        self.sim.say(&self.name, format_args!("POWER CUT sectors kept={kept} lost={lost}"));
+        self.sim.log(&self.name, format_args!("POWER CUT sectors kept={kept} lost={lost}"));
     }
 }
 
@@ -185,12 +185,12 @@ impl Disk for SimDisk {
             }
             // Some sectors reach the disk despite the failure.
             let mut made: Vec<u64> = sectors.keys().copied().collect();
-            made.retain(|_| self.sim.dice().chance(500));
+            made.retain(|_| self.sim.rng().chance(500));
             for number in made {
                 sectors.remove(&number);
             }
             drop(state);
-            self.sim.say(&self.name, format_args!("SYNC FAILED"));
+            self.sim.log(&self.name, format_args!("SYNC FAILED"));
             if self.bug == Some(Bug::FailedSyncIgnored) {
                 return Ok(());
             }

@@ -18,8 +18,8 @@ use waybill_protocol::remoting::{
     SendMessageRequestHeader, SendMessageResponseHeader,
 };
 
-use crate::broker::{BrokerNode, PROMISED};
-use crate::rng::Dice;
+use crate::broker::{BrokerNode, PARKED_TOPIC};
+use crate::rng::Rng;
 use crate::sim::Sim;
 
 /// The consumer group that reads the messages at the end.
@@ -35,7 +35,7 @@ const LATE_MS: i64 = 120_000;
 
 /// How often a message may arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Comes {
+enum Arrivals {
     /// The delivery was confirmed.
     Once,
     /// The message was recalled, rolled back or never decided.
@@ -47,7 +47,7 @@ enum Comes {
 /// The guarantee given for one message. Its `Debug` form appears in the trace.
 #[derive(Debug)]
 pub struct Promise {
-    comes: Comes,
+    comes: Arrivals,
     /// The earliest allowed arrival, by the broker's clock.
     due_ms: i64,
 }
@@ -56,21 +56,21 @@ pub struct Promise {
 pub type Promises = BTreeMap<String, Promise>;
 
 /// Sends delayed and half messages during the faults. Returns the guarantee for each.
-pub async fn promise(sim: Arc<Sim>, brokers: Vec<Arc<BrokerNode>>, seed: u64) -> Promises {
-    let mut dice = Dice::new(seed);
+pub async fn send_parked(sim: Arc<Sim>, brokers: Vec<Arc<BrokerNode>>, seed: u64) -> Promises {
+    let mut rng = Rng::new(seed);
     let count = sim.plan.promises;
     let pause = sim.plan.chaos_ms / i64::try_from(count).unwrap_or(1).max(1);
     let mut promises = Promises::new();
     for number in 0..count {
-        sim.sleep(dice.within(0..=2 * pause)).await;
-        let broker = dice.pick(&brokers).clone();
+        sim.sleep(rng.within(0..=2 * pause)).await;
+        let broker = rng.pick(&brokers).clone();
         let body = format!("p{number}");
-        let told = match dice.chance(500) {
-            true => delayed(&sim, &broker, &mut dice, &body).await,
-            false => half(&sim, &broker, &mut dice, &body).await,
+        let promised = match rng.chance(500) {
+            true => send_delayed(&sim, &broker, &mut rng, &body).await,
+            false => send_half(&sim, &broker, &mut rng, &body).await,
         };
-        sim.say("promiser", format_args!("{body} at {}: {told:?}", broker.name));
-        promises.insert(body, told);
+        sim.log("promiser", format_args!("{body} at {}: {promised:?}", broker.name));
+        promises.insert(body, promised);
     }
     promises
 }
@@ -85,7 +85,7 @@ fn send(sim: &Sim, body: &str, more: &[(&str, &str)], flags: i32) -> Command {
     }
     let header = SendMessageRequestHeader {
         producer_group: PRODUCERS.into(),
-        topic: PROMISED.into(),
+        topic: PARKED_TOPIC.into(),
         default_topic: "TBW102".into(),
         default_topic_queue_nums: 1,
         queue_id: -1,
@@ -109,53 +109,53 @@ fn decided(answer: Option<&Command>) -> Option<i32> {
     answer.map(|answer| answer.code).filter(|code| HOW_IT_ENDED.contains(code))
 }
 
-async fn delayed(sim: &Sim, broker: &Arc<BrokerNode>, dice: &mut Dice, body: &str) -> Promise {
-    let delay = dice.within(1..=DELAY_MAX_MS).to_string();
-    let answer = broker.ask(send(sim, body, &[(properties::TIMER_DELAY_MS, &delay)], 0)).await;
+async fn send_delayed(sim: &Sim, broker: &Arc<BrokerNode>, rng: &mut Rng, body: &str) -> Promise {
+    let delay = rng.within(1..=DELAY_MAX_MS).to_string();
+    let answer = broker.call(send(sim, body, &[(properties::TIMER_DELAY_MS, &delay)], 0)).await;
     let handle = answer
         .filter(|answer| answer.code == response::SUCCESS)
         .and_then(|answer| answer.header::<SendMessageResponseHeader>().ok()?.recall_handle);
-    let Some(handle) = handle else { return Promise { comes: Comes::AtMostOnce, due_ms: 0 } };
+    let Some(handle) = handle else { return Promise { comes: Arrivals::AtMostOnce, due_ms: 0 } };
     let due_ms = handle.parse().map_or(0, |handle: RecallHandle| handle.time_ms);
     sim.audit().note("delayed");
-    if !dice.chance(300) {
-        return Promise { comes: Comes::Once, due_ms };
+    if !rng.chance(300) {
+        return Promise { comes: Arrivals::Once, due_ms };
     }
-    sim.sleep(dice.within(0..=DELAY_MAX_MS)).await;
+    sim.sleep(rng.within(0..=DELAY_MAX_MS)).await;
     let header = RecallMessageRequestHeader {
         producer_group: Some(PRODUCERS.into()),
-        topic: PROMISED.into(),
+        topic: PARKED_TOPIC.into(),
         recall_handle: handle,
         broker_name: None,
     };
-    let answer = broker.ask(Command::request(request::RECALL_MESSAGE).with_header(&header)).await;
+    let answer = broker.call(Command::request(request::RECALL_MESSAGE).with_header(&header)).await;
     let comes = match decided(answer.as_ref()) {
         Some(response::SUCCESS) => {
             sim.audit().note("recalled");
-            Comes::Never
+            Arrivals::Never
         }
         // The recall came too late. "Not found" means the same, since only this task recalls. (A
         // clock that is set back passes the due time twice.)
-        Some(_) => Comes::Once,
-        None => Comes::AtMostOnce,
+        Some(_) => Arrivals::Once,
+        None => Arrivals::AtMostOnce,
     };
     Promise { comes, due_ms }
 }
 
-async fn half(sim: &Sim, broker: &Arc<BrokerNode>, dice: &mut Dice, body: &str) -> Promise {
+async fn send_half(sim: &Sim, broker: &Arc<BrokerNode>, rng: &mut Rng, body: &str) -> Promise {
     let answer = broker
-        .ask(send(sim, body, &[(properties::TRAN_MSG, "true")], sys_flag::TRANSACTION_PREPARED))
+        .call(send(sim, body, &[(properties::TRAN_MSG, "true")], sys_flag::TRANSACTION_PREPARED))
         .await;
     let sent = answer
         .filter(|answer| answer.code == response::SUCCESS)
         .and_then(|answer| answer.header::<SendMessageResponseHeader>().ok());
-    let (decision, otherwise) = match dice.chance(600) {
+    let (decision, otherwise) = match rng.chance(600) {
         true => (sys_flag::TRANSACTION_COMMIT, sys_flag::TRANSACTION_ROLLBACK),
         false => (sys_flag::TRANSACTION_ROLLBACK, sys_flag::TRANSACTION_COMMIT),
     };
     // Unconfirmed half messages stay undecided, and so do some confirmed ones.
-    let Some(sent) = sent.filter(|_| !dice.chance(150)) else {
-        return Promise { comes: Comes::Never, due_ms: 0 };
+    let Some(sent) = sent.filter(|_| !rng.chance(150)) else {
+        return Promise { comes: Arrivals::Never, due_ms: 0 };
     };
     sim.audit().note("halves");
     let end = |decision| {
@@ -170,14 +170,14 @@ async fn half(sim: &Sim, broker: &Arc<BrokerNode>, dice: &mut Dice, body: &str) 
         };
         Command::request(request::END_TRANSACTION).with_header(&header)
     };
-    let mut comes = Comes::AtMostOnce;
+    let mut comes = Arrivals::AtMostOnce;
     for _ in 0..TRIES {
-        sim.sleep(dice.within(0..=3_000)).await;
-        match decided(broker.ask(end(decision)).await.as_ref()) {
+        sim.sleep(rng.within(0..=3_000)).await;
+        match decided(broker.call(end(decision)).await.as_ref()) {
             Some(response::SUCCESS) => {
                 let committed = decision == sys_flag::TRANSACTION_COMMIT;
                 sim.audit().note(if committed { "committed" } else { "rolled_back" });
-                comes = if committed { Comes::Once } else { Comes::Never };
+                comes = if committed { Arrivals::Once } else { Arrivals::Never };
                 break;
             }
             Some(code) => {
@@ -189,9 +189,9 @@ async fn half(sim: &Sim, broker: &Arc<BrokerNode>, dice: &mut Dice, body: &str) 
             None => {}
         }
     }
-    if comes != Comes::AtMostOnce && dice.chance(500) {
-        sim.sleep(dice.within(0..=5_000)).await;
-        if decided(broker.ask(end(otherwise)).await.as_ref()) == Some(response::SUCCESS) {
+    if comes != Arrivals::AtMostOnce && rng.chance(500) {
+        sim.sleep(rng.within(0..=5_000)).await;
+        if decided(broker.call(end(otherwise)).await.as_ref()) == Some(response::SUCCESS) {
             sim.audit().violation(format!("{body}: decided, and another decision is answered OK"));
         }
     }
@@ -199,7 +199,7 @@ async fn half(sim: &Sim, broker: &Arc<BrokerNode>, dice: &mut Dice, body: &str) 
 }
 
 /// Reads the topic after the faults and compares the arrivals with the guarantees.
-pub async fn keep(sim: &Arc<Sim>, brokers: &[Arc<BrokerNode>], promises: Promises) {
+pub async fn check_arrivals(sim: &Arc<Sim>, brokers: &[Arc<BrokerNode>], promises: Promises) {
     let mut came: BTreeMap<String, u32> = BTreeMap::new();
     let end = sim.now() + DELAY_MAX_MS + LATE_MS;
     loop {
@@ -217,7 +217,7 @@ pub async fn keep(sim: &Arc<Sim>, brokers: &[Arc<BrokerNode>], promises: Promise
             }
         }
         let missing = |(body, promise): &(&String, &Promise)| {
-            promise.comes == Comes::Once && !came.contains_key(*body)
+            promise.comes == Arrivals::Once && !came.contains_key(*body)
         };
         if sim.now() >= end || !promises.iter().any(|promise| missing(&promise)) {
             break;
@@ -227,9 +227,9 @@ pub async fn keep(sim: &Arc<Sim>, brokers: &[Arc<BrokerNode>], promises: Promise
     for (body, Promise { comes, .. }) in promises {
         let times = came.remove(&body).unwrap_or(0);
         let kept = match comes {
-            Comes::Once => times == 1,
-            Comes::Never => times == 0,
-            Comes::AtMostOnce => times <= 1,
+            Arrivals::Once => times == 1,
+            Arrivals::Never => times == 0,
+            Arrivals::AtMostOnce => times <= 1,
         };
         if !kept {
             sim.audit().violation(format!("{body} came {times} times, promised was: {comes:?}"));
@@ -243,14 +243,14 @@ pub async fn keep(sim: &Arc<Sim>, brokers: &[Arc<BrokerNode>], promises: Promise
 async fn read(broker: &Arc<BrokerNode>) -> Option<Vec<StoredMessage>> {
     let header = PopMessageRequestHeader {
         consumer_group: READERS.into(),
-        topic: PROMISED.into(),
+        topic: PARKED_TOPIC.into(),
         queue_id: -1,
         max_msg_nums: 32,
         invisible_time: 3_600_000,
         init_mode: 0,
         ..Default::default()
     };
-    let answer = broker.ask(Command::request(request::POP_MESSAGE).with_header(&header)).await?;
+    let answer = broker.call(Command::request(request::POP_MESSAGE).with_header(&header)).await?;
     (answer.code == response::SUCCESS)
         .then(|| StoredMessage::decode_all(answer.body).unwrap_or_default())
 }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 use crate::broker::BrokerNode;
-use crate::client::{Client, Kind, consume};
-use crate::net::{Cut, Net};
+use crate::client::{Client, ConsumerKind, consume};
+use crate::net::{LinkFault, Net};
 use crate::sidecar::SidecarNode;
 use crate::sim::Sim;
 
 /// Time for connections, routes and telemetry to recover after a fault.
-const AFTERMATH_MS: i64 = 8_000;
+const RECOVERY_MS: i64 = 8_000;
 
 /// All participants of a run.
 pub struct World {
@@ -30,7 +30,7 @@ pub struct World {
 /// A live consumer.
 pub struct Consumer {
     id: String,
-    kind: Kind,
+    kind: ConsumerKind,
     group: &'static str,
     /// Dropping this kills the consumer.
     _life: JoinSet<()>,
@@ -38,28 +38,29 @@ pub struct Consumer {
 
 impl World {
     /// Starts a consumer.
-    pub fn consumer(&mut self, kind: Kind, group: &'static str) {
+    pub fn consumer(&mut self, kind: ConsumerKind, group: &'static str) {
         self.born += 1;
-        let id = format!("{}-{}", if kind == Kind::Push { "push" } else { "simple" }, self.born);
-        let first = usize::try_from(self.sim.dice().within(0..=7)).unwrap_or(0);
+        let id =
+            format!("{}-{}", if kind == ConsumerKind::Push { "push" } else { "simple" }, self.born);
+        let first = usize::try_from(self.sim.rng().within(0..=7)).unwrap_or(0);
         let client = Client::new(&self.sim, &self.net, &self.sidecars, &id, first);
-        self.sim.say(&id, format_args!("STARTED"));
+        self.sim.log(&id, format_args!("STARTED"));
         let mut life = JoinSet::new();
         life.spawn(consume(client, kind, group));
         self.consumers.push(Consumer { id, kind, group, _life: life });
     }
 
     /// Injects faults for the planned period.
-    pub async fn suffer(&mut self) {
+    pub async fn inject_faults(&mut self) {
         let sim = self.sim.clone();
         let end = sim.now() + sim.plan.chaos_ms;
         if sim.plan.fault_every_ms == 0 {
             return sim.sleep(sim.plan.chaos_ms).await;
         }
         while sim.now() < end {
-            let pause = sim.dice().within(200..=sim.plan.fault_every_ms);
+            let pause = sim.rng().within(200..=sim.plan.fault_every_ms);
             sim.sleep(pause.min(end - sim.now()).max(1)).await;
-            let what = sim.dice().within(0..=99);
+            let what = sim.rng().within(0..=99);
             match what {
                 0..15 => self.kill_broker(false).await,
                 15..35 => self.kill_broker(true).await,
@@ -81,7 +82,7 @@ impl World {
 
     /// Ends all faults and waits for the brokers to be up.
     pub async fn heal(&mut self) {
-        self.sim.say("all", format_args!("HEALED"));
+        self.sim.log("all", format_args!("HEALED"));
         self.sim.heal();
         self.net.heal();
         for broker in self.net.brokers() {
@@ -98,15 +99,15 @@ impl World {
     }
 
     fn any_broker(&self) -> Arc<BrokerNode> {
-        self.sim.dice().pick(self.net.brokers()).clone()
+        self.sim.rng().pick(self.net.brokers()).clone()
     }
 
     async fn kill_broker(&self, power: bool) {
         let broker = self.any_broker();
         // Half of the kills hit a commit, whose writes may survive fully, partly or not at all.
-        if self.sim.dice().chance(500) {
+        if self.sim.rng().chance(500) {
             let soon = std::time::Duration::from_secs(3);
-            self.sim.audit().trouble(&[&broker.name], 3_000 + AFTERMATH_MS);
+            self.sim.audit().record_fault(&[&broker.name], 3_000 + RECOVERY_MS);
             // If nothing is written in time, the broker is killed while idle.
             let _ = tokio::time::timeout(soon, broker.disk.written_not_synced()).await;
             broker.disk.heal();
@@ -118,8 +119,8 @@ impl World {
         if power {
             broker.disk.cut_power();
         }
-        let down = self.sim.dice().within(0..=6_000);
-        self.sim.audit().trouble(&[&broker.name], down + AFTERMATH_MS);
+        let down = self.sim.rng().within(0..=6_000);
+        self.sim.audit().record_fault(&[&broker.name], down + RECOVERY_MS);
         let sim = self.sim.clone();
         tokio::spawn(async move {
             sim.sleep(down).await;
@@ -128,13 +129,13 @@ impl World {
     }
 
     async fn kill_sidecar(&self) {
-        let sidecar = self.sim.dice().pick(&self.sidecars).clone();
+        let sidecar = self.sim.rng().pick(&self.sidecars).clone();
         if !sidecar.kill() {
             return;
         }
         self.sim.audit().note("sidecar_kills");
-        let down = self.sim.dice().within(0..=6_000);
-        self.sim.audit().trouble(&[&sidecar.name], down + AFTERMATH_MS);
+        let down = self.sim.rng().within(0..=6_000);
+        self.sim.audit().record_fault(&[&sidecar.name], down + RECOVERY_MS);
         let sim = self.sim.clone();
         tokio::spawn(async move {
             sim.sleep(down).await;
@@ -148,9 +149,9 @@ impl World {
             return;
         }
         let last = i64::try_from(self.consumers.len()).unwrap_or(1) - 1;
-        let number = usize::try_from(self.sim.dice().within(0..=last)).unwrap_or(0);
+        let number = usize::try_from(self.sim.rng().within(0..=last)).unwrap_or(0);
         let dead = self.consumers.swap_remove(number);
-        self.sim.say(&dead.id, format_args!("KILLED"));
+        self.sim.log(&dead.id, format_args!("KILLED"));
         self.sim.audit().note("client_kills");
         self.sim.audit().died(&dead.id);
         self.consumer(dead.kind, dead.group);
@@ -158,10 +159,10 @@ impl World {
 
     fn cut_for_a_while(&self, from: &str, to: &str) {
         let (cut, long) = {
-            let mut dice = self.sim.dice();
-            (*dice.pick(&[Cut::Refused, Cut::Silent]), dice.within(100..=12_000))
+            let mut rng = self.sim.rng();
+            (*rng.pick(&[LinkFault::Refused, LinkFault::Silent]), rng.within(100..=12_000))
         };
-        self.sim.audit().trouble(&[from, to], long + AFTERMATH_MS);
+        self.sim.audit().record_fault(&[from, to], long + RECOVERY_MS);
         self.sim.audit().note("cuts");
         self.net.cut(from, to, Some(cut));
         let (sim, net, from, to) =
@@ -175,7 +176,7 @@ impl World {
     }
 
     fn cut_broker_link(&self) {
-        let sidecar = self.sim.dice().pick(&self.sidecars).clone();
+        let sidecar = self.sim.rng().pick(&self.sidecars).clone();
         self.cut_for_a_while(&sidecar.name, &self.any_broker().name);
     }
 
@@ -183,13 +184,13 @@ impl World {
         let Some(client) = self.consumers.first().map(|consumer| consumer.id.clone()) else {
             return;
         };
-        let sidecar = self.sim.dice().pick(&self.sidecars).clone();
+        let sidecar = self.sim.rng().pick(&self.sidecars).clone();
         self.cut_for_a_while(&client, &sidecar.name);
     }
 
     fn fail_sync(&self) {
         let broker = self.any_broker();
-        self.sim.audit().trouble(&[&broker.name], AFTERMATH_MS);
+        self.sim.audit().record_fault(&[&broker.name], RECOVERY_MS);
         self.sim.audit().note("syncs_to_fail");
         broker.disk.fail_next_sync();
     }
@@ -199,9 +200,9 @@ impl World {
         if broker.disk.is_full() {
             return;
         }
-        let long = self.sim.dice().within(3_000..=20_000);
-        self.sim.say(&broker.name, format_args!("DISK FULL for {long}"));
-        self.sim.audit().trouble(&[&broker.name], long + AFTERMATH_MS);
+        let long = self.sim.rng().within(3_000..=20_000);
+        self.sim.log(&broker.name, format_args!("DISK FULL for {long}"));
+        self.sim.audit().record_fault(&[&broker.name], long + RECOVERY_MS);
         broker.disk.fill(true);
         let sim = self.sim.clone();
         tokio::spawn(async move {
@@ -217,9 +218,9 @@ impl World {
         }
         self.sim.audit().note("broker_clock_steps");
         let broker = self.any_broker();
-        let step = self.sim.dice().within(-20_000..=20_000);
-        self.sim.say(&broker.name, format_args!("CLOCK STEPS {step}"));
-        self.sim.audit().trouble(&[&broker.name], 2 * AFTERMATH_MS);
+        let step = self.sim.rng().within(-20_000..=20_000);
+        self.sim.log(&broker.name, format_args!("CLOCK STEPS {step}"));
+        self.sim.audit().record_fault(&[&broker.name], 2 * RECOVERY_MS);
         broker.wall.step(step);
     }
 
@@ -228,10 +229,10 @@ impl World {
             return;
         }
         self.sim.audit().note("sidecar_clock_steps");
-        let sidecar = self.sim.dice().pick(&self.sidecars).clone();
-        let step = self.sim.dice().within(-40_000..=40_000);
-        self.sim.say(&sidecar.name, format_args!("CLOCK STEPS {step}"));
-        self.sim.audit().trouble(&[&sidecar.name], AFTERMATH_MS);
+        let sidecar = self.sim.rng().pick(&self.sidecars).clone();
+        let step = self.sim.rng().within(-40_000..=40_000);
+        self.sim.log(&sidecar.name, format_args!("CLOCK STEPS {step}"));
+        self.sim.audit().record_fault(&[&sidecar.name], RECOVERY_MS);
         sidecar.wall.step(step);
     }
 }

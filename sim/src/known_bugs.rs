@@ -72,7 +72,7 @@ pub enum Bug {
 type Message = (String, i32, i64);
 
 #[derive(Debug, Default)]
-struct Memory {
+struct InjectorState {
     /// Pop time and deadline of the newest delivery.
     newest: BTreeMap<Message, (i64, i64)>,
     /// The time of each lease's last change.
@@ -87,16 +87,16 @@ struct Memory {
 
 /// A layer around the real broker that injects a bug.
 #[derive(Debug)]
-pub struct Exhibit {
+pub struct BugInjector {
     bug: Option<Bug>,
-    memory: Mutex<Memory>,
+    state: Mutex<InjectorState>,
 }
 
-impl Exhibit {
+impl BugInjector {
     /// Creates the layer. Without a bug it is transparent.
     #[must_use]
     pub fn new(bug: Option<Bug>) -> Self {
-        Self { bug, memory: Mutex::default() }
+        Self { bug, state: Mutex::default() }
     }
 
     /// Whether groups lose their ordered setting in a restart.
@@ -107,7 +107,7 @@ impl Exhibit {
 
     /// Clears the layer's state after a broker restart.
     pub fn started(&self) {
-        *self.memory.lock() = Memory::default();
+        *self.state.lock() = InjectorState::default();
     }
 
     /// Handles a request as the broker does, except for the bug.
@@ -158,7 +158,7 @@ impl Exhibit {
                 self.note(&command, &answer, now);
                 if bug == Bug::EqualDeadlinesErase
                     && let Some((key, before)) = before
-                    && self.memory.lock().newest.get(&key) == Some(&before)
+                    && self.state.lock().newest.get(&key) == Some(&before)
                     && let Some(ack) = ack_of(&command)
                 {
                     broker.handle(peer, ack).await;
@@ -184,7 +184,7 @@ impl Exhibit {
         let header: ChangeInvisibleTimeRequestHeader = command.header().ok()?;
         let handle: ReceiptHandle = header.extra_info.parse().ok()?;
         let key = (header.consumer_group, handle.queue_id, handle.offset);
-        let (pop_time, deadline) = *self.memory.lock().newest.get(&key)?;
+        let (pop_time, deadline) = *self.state.lock().newest.get(&key)?;
 
         if pop_time != handle.pop_time || deadline < now + 2 * BUFFERED_MS.cast_signed() {
             return None;
@@ -199,7 +199,7 @@ impl Exhibit {
         let Ok(mut header) = command.header::<AckMessageRequestHeader>() else { return command };
         let Ok(mut handle) = header.extra_info.parse::<ReceiptHandle>() else { return command };
         let key = (header.consumer_group.clone(), handle.queue_id, handle.offset);
-        if let Some((pop_time, _)) = self.memory.lock().newest.get(&key) {
+        if let Some((pop_time, _)) = self.state.lock().newest.get(&key) {
             handle.pop_time = *pop_time;
         }
         header.extra_info = handle.to_string();
@@ -209,14 +209,14 @@ impl Exhibit {
     fn meets_change(&self, command: &Command, now: i64) -> bool {
         let Ok(header) = command.header::<AckMessageRequestHeader>() else { return false };
         let key = (header.consumer_group, header.queue_id, header.offset);
-        self.memory.lock().changed.get(&key).is_some_and(|changed| now - changed < MEETS_MS)
+        self.state.lock().changed.get(&key).is_some_and(|changed| now - changed < MEETS_MS)
     }
 
     /// Returns the response that another client of the same group has just received.
     fn take_latest(&self, command: &Command) -> Option<Command> {
         let header: PopMessageRequestHeader = command.header().ok()?;
-        let mut memory = self.memory.lock();
-        let (group, client, answer) = memory.latest_pop.take()?;
+        let mut state = self.state.lock();
+        let (group, client, answer) = state.latest_pop.take()?;
         (group == header.consumer_group && client != header.client_id)
             .then(|| answer.reply_to(command))
     }
@@ -227,7 +227,7 @@ impl Exhibit {
             .then(|| command.header().ok())
             .flatten()?;
         let key = (header.consumer_group, header.queue_id, header.offset);
-        let newest = *self.memory.lock().newest.get(&key)?;
+        let newest = *self.state.lock().newest.get(&key)?;
         Some((key, newest))
     }
 
@@ -284,16 +284,16 @@ impl Exhibit {
             return answer;
         };
         let mut body = BytesMut::new();
-        let mut memory = self.memory.lock();
+        let mut state = self.state.lock();
         for message in &mut messages {
             let key = (header.consumer_group.clone(), message.queue_id, message.queue_offset);
             match bug {
-                Bug::CountResetByRenewal if memory.renewed.contains(&key) => {
+                Bug::CountResetByRenewal if state.renewed.contains(&key) => {
                     message.reconsume_times = 0
                 }
                 Bug::CountLostInCrash => {
                     message.reconsume_times -=
-                        *memory.before_start.entry(key).or_insert(message.reconsume_times);
+                        *state.before_start.entry(key).or_insert(message.reconsume_times);
                 }
                 _ => {}
             }
@@ -309,7 +309,7 @@ impl Exhibit {
         if answer.code != response::SUCCESS {
             return;
         }
-        let mut memory = self.memory.lock();
+        let mut state = self.state.lock();
         match command.code {
             request::POP_MESSAGE => {
                 let (Ok(asked), Ok(header)) = (
@@ -321,11 +321,11 @@ impl Exhibit {
                 for message in StoredMessage::decode_all(answer.body.clone()).unwrap_or_default() {
                     let key =
                         (asked.consumer_group.clone(), message.queue_id, message.queue_offset);
-                    memory
+                    state
                         .newest
                         .insert(key, (header.pop_time, header.pop_time + header.invisible_time));
                 }
-                memory.latest_pop = Some((asked.consumer_group, asked.client_id, answer.clone()));
+                state.latest_pop = Some((asked.consumer_group, asked.client_id, answer.clone()));
             }
             request::CHANGE_MESSAGE_INVISIBLETIME => {
                 let (Ok(asked), Ok(header)) = (
@@ -335,9 +335,9 @@ impl Exhibit {
                     return;
                 };
                 let key = (asked.consumer_group, asked.queue_id, asked.offset);
-                memory.changed.insert(key.clone(), now);
-                memory.renewed.insert(key.clone());
-                memory
+                state.changed.insert(key.clone(), now);
+                state.renewed.insert(key.clone());
+                state
                     .newest
                     .insert(key, (header.pop_time, header.pop_time + header.invisible_time));
             }
@@ -365,12 +365,12 @@ fn ack_of(command: &Command) -> Option<Command> {
 }
 
 /// [`Bug::FlipStopsRenewal`]: renewals obey the current value of the switch.
-pub struct WrongChanger {
+pub struct FaultyChanger {
     real: MessageService,
     config: Arc<Live<Config>>,
 }
 
-impl WrongChanger {
+impl FaultyChanger {
     /// Wraps the real service.
     #[must_use]
     pub fn new(real: MessageService, config: Arc<Live<Config>>) -> Self {
@@ -379,7 +379,7 @@ impl WrongChanger {
 }
 
 #[async_trait]
-impl Changer for WrongChanger {
+impl Changer for FaultyChanger {
     async fn change_invisible(
         &self,
         group: &Arc<str>,

@@ -12,11 +12,11 @@ use clap::{Parser, ValueEnum};
 use parking_lot::Mutex;
 use waybill_sim::known_bugs::Bug;
 
-use coverage::Seen;
+use coverage::Coverage;
 use waybill_sim::run::run;
 
 /// A run of this many seeds must cover every event.
-const ENOUGH: u64 = 1_000;
+const FULL_COVERAGE_SEEDS: u64 = 1_000;
 
 /// Runs the real broker and the real sidecar under simulated time, network and disk.
 #[derive(Parser)]
@@ -53,13 +53,13 @@ fn range(text: &str) -> Result<std::ops::Range<u64>, String> {
 fn main() -> ExitCode {
     let args = Args::parse();
     match (args.seed, args.seeds.clone()) {
-        (Some(seed), _) => one(seed, &args),
-        (None, seeds) => many(seeds.unwrap_or(0..100), &args),
+        (Some(seed), _) => run_seed(seed, &args),
+        (None, seeds) => run_seeds(seeds.unwrap_or(0..100), &args),
     }
 }
 
 /// Runs one seed in this process.
-fn one(seed: u64, args: &Args) -> ExitCode {
+fn run_seed(seed: u64, args: &Args) -> ExitCode {
     if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     }
@@ -78,14 +78,14 @@ fn one(seed: u64, args: &Args) -> ExitCode {
 }
 
 /// Runs each seed in its own process, so that no global state carries over between runs.
-fn many(seeds: std::ops::Range<u64>, args: &Args) -> ExitCode {
+fn run_seeds(seeds: std::ops::Range<u64>, args: &Args) -> ExitCode {
     let began = Instant::now();
     let program = std::env::current_exe().expect("this program");
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     let jobs = if args.jobs == 0 { processors } else { args.jobs };
     let (next, stop) = (AtomicU64::new(seeds.start), AtomicBool::new(false));
     let failed: Mutex<Vec<u64>> = Mutex::default();
-    let seen: Mutex<Seen> = Mutex::default();
+    let coverage: Mutex<Coverage> = Mutex::default();
     std::thread::scope(|scope| {
         for _ in 0..jobs {
             scope.spawn(|| {
@@ -94,7 +94,7 @@ fn many(seeds: std::ops::Range<u64>, args: &Args) -> ExitCode {
                     if seed >= seeds.end {
                         return;
                     }
-                    if !child(&program, seed, args, &seen) {
+                    if !run_child(&program, seed, args, &coverage) {
                         failed.lock().push(seed);
                         stop.fetch_or(args.first, Ordering::SeqCst);
                     }
@@ -111,9 +111,13 @@ fn many(seeds: std::ops::Range<u64>, args: &Args) -> ExitCode {
         began.elapsed().as_secs_f64(),
         failed.len()
     );
-    let seen = seen.into_inner();
-    println!("seeds that saw: {}", seen.told());
-    let missed = if args.bug.is_none() && ran >= ENOUGH { seen.missed() } else { Vec::new() };
+    let coverage = coverage.into_inner();
+    println!("seeds that saw: {}", coverage.summary());
+    let missed = if args.bug.is_none() && ran >= FULL_COVERAGE_SEEDS {
+        coverage.missed()
+    } else {
+        Vec::new()
+    };
     if !missed.is_empty() {
         println!("no seed saw any of: {}", missed.join(", "));
     }
@@ -122,7 +126,7 @@ fn many(seeds: std::ops::Range<u64>, args: &Args) -> ExitCode {
 }
 
 /// Runs one seed in a child process. Returns whether it passed.
-fn child(program: &Path, seed: u64, args: &Args, seen: &Mutex<Seen>) -> bool {
+fn run_child(program: &Path, seed: u64, args: &Args, coverage: &Mutex<Coverage>) -> bool {
     let mut command = Command::new(program);
     command.args(["--seed", &seed.to_string()]).stdin(Stdio::null());
     if let Some(name) = args.bug.and_then(|bug| bug.to_possible_value()) {
@@ -130,7 +134,9 @@ fn child(program: &Path, seed: u64, args: &Args, seen: &Mutex<Seen>) -> bool {
     }
     let output = command.output().expect("this program runs");
     if output.status.success() {
-        seen.lock().add(String::from_utf8_lossy(&output.stdout).lines().last().unwrap_or_default());
+        coverage
+            .lock()
+            .add(String::from_utf8_lossy(&output.stdout).lines().last().unwrap_or_default());
         return true;
     }
     std::fs::create_dir_all(&args.traces).expect("a directory for traces");

@@ -10,7 +10,7 @@ use crate::sidecar::SidecarNode;
 use crate::sim::Sim;
 
 /// Runs until the period of faults ends.
-pub async fn upkeep(sim: Arc<Sim>, sidecars: Vec<Arc<SidecarNode>>) {
+pub async fn maintenance(sim: Arc<Sim>, sidecars: Vec<Arc<SidecarNode>>) {
     let end = sim.plan.chaos_ms;
     if sim.plan.upkeep_every_ms == 0 {
         return;
@@ -21,8 +21,8 @@ pub async fn upkeep(sim: Arc<Sim>, sidecars: Vec<Arc<SidecarNode>>) {
             return;
         }
         let (sidecar, what) = {
-            let mut dice = sim.dice();
-            (dice.pick(&sidecars).clone(), dice.within(0..=99))
+            let mut rng = sim.rng();
+            (rng.pick(&sidecars).clone(), rng.within(0..=99))
         };
         match what {
             0..65 => sidecar.flip(),

@@ -21,7 +21,7 @@ const CONNECT_MS: i64 = 1_500;
 
 /// How a link fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cut {
+pub enum LinkFault {
     /// New connections are refused and existing ones break.
     Refused,
     /// Traffic is dropped silently.
@@ -39,7 +39,7 @@ struct Connection {
 pub struct Net {
     sim: Arc<Sim>,
     brokers: Vec<Arc<BrokerNode>>,
-    cuts: Mutex<BTreeMap<(String, String), Cut>>,
+    cuts: Mutex<BTreeMap<(String, String), LinkFault>>,
     numbers: AtomicU64,
 }
 
@@ -62,8 +62,8 @@ impl Net {
     }
 
     /// Cuts the link between two nodes, or restores it with `None`.
-    pub fn cut(&self, from: &str, to: &str, cut: Option<Cut>) {
-        self.sim.say("net", format_args!("{from} <-> {to}: {cut:?}"));
+    pub fn cut(&self, from: &str, to: &str, cut: Option<LinkFault>) {
+        self.sim.log("net", format_args!("{from} <-> {to}: {cut:?}"));
         let link = (from.to_owned(), to.to_owned());
         match cut {
             Some(cut) => self.cuts.lock().insert(link, cut),
@@ -73,7 +73,7 @@ impl Net {
 
     /// Returns the fault on the link between two nodes, if any.
     #[must_use]
-    pub fn state(&self, from: &str, to: &str) -> Option<Cut> {
+    pub fn state(&self, from: &str, to: &str) -> Option<LinkFault> {
         self.cuts.lock().get(&(from.to_owned(), to.to_owned())).copied()
     }
 
@@ -131,7 +131,7 @@ impl SimTransport {
     }
 
     /// Sends a request and returns the receiver for its response.
-    async fn depart(
+    async fn send_request(
         &self,
         address: &str,
         request: Command,
@@ -144,23 +144,23 @@ impl SimTransport {
             return Err(TransportError::Unreachable("no such host".into()));
         };
         match self.net.state(&self.sidecar, &broker.name) {
-            Some(Cut::Refused) => {
+            Some(LinkFault::Refused) => {
                 self.disconnect(&broker);
                 sim.sleep(1).await;
                 return Err(TransportError::Unreachable("refused".into()));
             }
-            Some(Cut::Silent) if !self.connections.lock().contains_key(address) => {
+            Some(LinkFault::Silent) if !self.connections.lock().contains_key(address) => {
                 sim.sleep(CONNECT_MS).await;
                 return Err(TransportError::Unreachable("no answer".into()));
             }
-            Some(Cut::Silent) | None => {}
+            Some(LinkFault::Silent) | None => {}
         }
         let Some(peer) = self.connect(&broker) else {
             sim.sleep(1).await;
             return Err(TransportError::Unreachable("refused".into()));
         };
         let (sender, arrival) = oneshot::channel();
-        tokio::spawn(fly(
+        tokio::spawn(round_trip(
             self.net.clone(),
             self.sidecar.clone(),
             broker,
@@ -176,7 +176,7 @@ impl SimTransport {
 type Arrival = oneshot::Sender<Result<Command, TransportError>>;
 
 /// Carries a request to a broker and its response back.
-async fn fly(
+async fn round_trip(
     net: Arc<Net>,
     sidecar: String,
     broker: Arc<BrokerNode>,
@@ -215,12 +215,12 @@ impl Net {
     async fn leg(&self, sidecar: &str, broker: &str, what: &str) -> bool {
         let sim = &self.sim;
         sim.sleep_within(0..=sim.plan.delay_ms).await;
-        let lost = !sim.is_healed() && sim.dice().chance(sim.plan.loss);
+        let lost = !sim.is_healed() && sim.rng().chance(sim.plan.loss);
         if lost {
-            sim.audit().trouble(&[sidecar, broker], 4_000);
+            sim.audit().record_fault(&[sidecar, broker], 4_000);
         }
         if lost || self.state(sidecar, broker).is_some() {
-            sim.say("net", format_args!("lost {what} {sidecar} <-> {broker}"));
+            sim.log("net", format_args!("lost {what} {sidecar} <-> {broker}"));
             return false;
         }
         true
@@ -239,7 +239,7 @@ impl Transport for SimTransport {
             std::future::pending::<()>().await;
         }
         let flight = async {
-            match self.depart(address, request, timeout).await?.await {
+            match self.send_request(address, request, timeout).await?.await {
                 Ok(arrived) => arrived,
                 Err(_) => Err(TransportError::Timeout),
             }
@@ -262,7 +262,7 @@ impl Transport for SimTransport {
             std::future::pending::<()>().await;
         }
         request.flag |= FLAG_ONEWAY;
-        self.depart(address, request, timeout).await.map(drop)
+        self.send_request(address, request, timeout).await.map(drop)
     }
 
     fn connection(&self, address: &str) -> u64 {

@@ -1,6 +1,6 @@
 //! The parameters of a run, drawn from its seed.
 
-use crate::rng::Dice;
+use crate::rng::Rng;
 
 /// The groups of the push consumers and of the simple consumers.
 pub const GROUPS: [&str; 2] = ["pushers", "simples"];
@@ -63,31 +63,31 @@ pub struct Plan {
 impl Plan {
     /// Draws a plan.
     #[must_use]
-    pub fn of(dice: &mut Dice) -> Self {
-        let calm = dice.chance(150);
+    pub fn of(rng: &mut Rng) -> Self {
+        let calm = rng.chance(150);
         Self {
-            brokers: usize::try_from(*dice.pick(&[1, 1, 2])).unwrap_or(1),
-            sidecars: usize::try_from(dice.within(1..=3)).unwrap_or(1),
-            push: usize::try_from(dice.within(1..=3)).unwrap_or(1),
-            simple: usize::try_from(dice.within(1..=2)).unwrap_or(1),
-            messages: usize::try_from(dice.within(10..=40)).unwrap_or(10),
-            queues: i32::try_from(dice.within(1..=3)).unwrap_or(1),
-            chaos_ms: dice.within(15_000..=45_000),
-            fault_every_ms: if calm { 0 } else { dice.within(2_000..=12_000) },
-            delay_ms: *dice.pick(&[0, 2, 20, 150]),
-            loss: if calm { 0 } else { *dice.pick(&[0, 0, 10, 50]) },
-            sync_ms: *dice.pick(&[0, 2, 10, 100]),
-            gone_after_ms: *dice.pick(&[4_000, 8_000]),
-            renew: dice.chance(700),
-            batch: dice.chance(600),
-            lease_ms: dice.within(6_000..=12_000),
-            work_ms: *dice.pick(&[500, 5_000, 25_000]),
-            attempts: i32::try_from(dice.within(3..=8)).unwrap_or(3),
-            message_groups: *dice.pick(&[0, 0, 1, 4]),
-            moving: dice.chance(250),
-            upkeep_every_ms: *dice.pick(&[0, 6_000, 15_000]),
-            promises: usize::try_from(dice.within(0..=16)).unwrap_or(0),
-            padding: *dice.pick(&[0, 3_000, 3_000]),
+            brokers: usize::try_from(*rng.pick(&[1, 1, 2])).unwrap_or(1),
+            sidecars: usize::try_from(rng.within(1..=3)).unwrap_or(1),
+            push: usize::try_from(rng.within(1..=3)).unwrap_or(1),
+            simple: usize::try_from(rng.within(1..=2)).unwrap_or(1),
+            messages: usize::try_from(rng.within(10..=40)).unwrap_or(10),
+            queues: i32::try_from(rng.within(1..=3)).unwrap_or(1),
+            chaos_ms: rng.within(15_000..=45_000),
+            fault_every_ms: if calm { 0 } else { rng.within(2_000..=12_000) },
+            delay_ms: *rng.pick(&[0, 2, 20, 150]),
+            loss: if calm { 0 } else { *rng.pick(&[0, 0, 10, 50]) },
+            sync_ms: *rng.pick(&[0, 2, 10, 100]),
+            gone_after_ms: *rng.pick(&[4_000, 8_000]),
+            renew: rng.chance(700),
+            batch: rng.chance(600),
+            lease_ms: rng.within(6_000..=12_000),
+            work_ms: *rng.pick(&[500, 5_000, 25_000]),
+            attempts: i32::try_from(rng.within(3..=8)).unwrap_or(3),
+            message_groups: *rng.pick(&[0, 0, 1, 4]),
+            moving: rng.chance(250),
+            upkeep_every_ms: *rng.pick(&[0, 6_000, 15_000]),
+            promises: usize::try_from(rng.within(0..=16)).unwrap_or(0),
+            padding: *rng.pick(&[0, 3_000, 3_000]),
             slow_disks: false,
         }
     }

@@ -16,9 +16,9 @@ pub fn mix(state: u64) -> u64 {
 
 /// A seeded random number generator.
 #[derive(Debug)]
-pub struct Dice(u64);
+pub struct Rng(u64);
 
-impl Dice {
+impl Rng {
     /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {

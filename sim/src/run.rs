@@ -9,14 +9,14 @@ use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{Command, PopMessageRequestHeader};
 
 use crate::broker::BrokerNode;
-use crate::client::{Client, Kind, produce};
-use crate::expectations::{READERS, keep, promise};
+use crate::client::{Client, ConsumerKind, produce};
+use crate::expectations::{READERS, check_arrivals, send_parked};
 use crate::faults::World;
 use crate::known_bugs::Bug;
-use crate::maintenance::upkeep;
+use crate::maintenance::maintenance;
 use crate::net::Net;
 use crate::plan::{CONSUME_TIMEOUT_MS, GROUPS, Plan};
-use crate::rng::Dice;
+use crate::rng::Rng;
 use crate::sidecar::{LONGEST_STEP_MS, RENEW_MAX_MS, SidecarNode};
 use crate::sim::Sim;
 use crate::slow_disks::slow_disks;
@@ -62,11 +62,11 @@ pub fn run(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
 }
 
 async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
-    let mut dice = Dice::new(seed);
+    let mut rng = Rng::new(seed);
     // Derived from the seed, because one more draw would change the run of every seed.
-    let plan = Plan { slow_disks: seed % 4 == 3, ..Plan::of(&mut dice) };
-    let sim = Sim::new(plan.clone(), dice);
-    sim.say("plan", format_args!("seed {seed} {bug:?} {plan:?}"));
+    let plan = Plan { slow_disks: seed % 4 == 3, ..Plan::of(&mut rng) };
+    let sim = Sim::new(plan.clone(), rng);
+    sim.log("plan", format_args!("seed {seed} {bug:?} {plan:?}"));
     let brokers: Vec<_> = (0..plan.brokers)
         .map(|number| BrokerNode::new(&sim, number, dir.join(number.to_string()), bug))
         .collect();
@@ -83,24 +83,24 @@ async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     let mut world =
         World { sim: sim.clone(), net: net.clone(), sidecars, consumers: Vec::new(), born: 0 };
     for _ in 0..plan.push {
-        world.consumer(Kind::Push, GROUPS[0]);
+        world.consumer(ConsumerKind::Push, GROUPS[0]);
     }
     for _ in 0..plan.simple {
-        world.consumer(Kind::Simple, GROUPS[1]);
+        world.consumer(ConsumerKind::Simple, GROUPS[1]);
     }
     let producer = Client::new(&sim, &net, &world.sidecars, "producer", 0);
     let producing = tokio::spawn(produce(producer, plan.messages));
-    let promising = tokio::spawn(promise(sim.clone(), net.brokers().to_vec(), seed));
-    let keeping = tokio::spawn(upkeep(sim.clone(), world.sidecars.clone()));
+    let promising = tokio::spawn(send_parked(sim.clone(), net.brokers().to_vec(), seed));
+    let keeping = tokio::spawn(maintenance(sim.clone(), world.sidecars.clone()));
     let slowing = tokio::spawn(slow_disks(sim.clone(), net.brokers().to_vec()));
-    world.suffer().await;
+    world.inject_faults().await;
     world.heal().await;
     let _ = producing.await;
     let _ = keeping.await;
     let _ = slowing.await;
     settle(&sim, &net).await;
     if let Ok(promises) = promising.await {
-        keep(&sim, net.brokers(), promises).await;
+        check_arrivals(&sim, net.brokers(), promises).await;
     }
     let mut audit = sim.audit();
     audit.conclude();
@@ -119,12 +119,12 @@ async fn settle(sim: &Arc<Sim>, net: &Arc<Net>) {
                 read_dead_letters(sim, broker, group).await;
             }
         }
-        let undone = sim.audit().undone(&GROUPS);
-        if undone.is_empty() || !sim.audit().violations().is_empty() {
+        let unfinished = sim.audit().unfinished(&GROUPS);
+        if unfinished.is_empty() || !sim.audit().violations().is_empty() {
             return;
         }
         if sim.now() >= end {
-            for message in undone {
+            for message in unfinished {
                 sim.audit().violation(format!(
                     "{message}: neither delivered again nor among the dead letters"
                 ));
@@ -146,7 +146,7 @@ async fn read_dead_letters(sim: &Arc<Sim>, broker: &Arc<BrokerNode>, group: &str
         ..Default::default()
     };
     let Some(answer) =
-        broker.ask(Command::request(request::POP_MESSAGE).with_header(&header)).await
+        broker.call(Command::request(request::POP_MESSAGE).with_header(&header)).await
     else {
         return;
     };

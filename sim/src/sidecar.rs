@@ -21,8 +21,8 @@ use waybill_sidecar::grpc::{Messaging, Metrics, ServiceParts, router};
 use waybill_sidecar::receipts::{Changer, DrainPolicy, Policy, Receipts};
 use waybill_sidecar::session::Sessions;
 
-use crate::clock::{ProcessClock, Wall};
-use crate::known_bugs::{Bug, WrongChanger};
+use crate::clock::{ProcessClock, WallClock};
+use crate::known_bugs::{Bug, FaultyChanger};
 use crate::net::{Net, SimTransport};
 use crate::plan::Plan;
 use crate::sim::Sim;
@@ -34,7 +34,7 @@ pub const LONGEST_STEP_MS: i64 = 15_000;
 /// `grpcShutdownTimeSeconds`.
 const GRACE: Duration = Duration::from_secs(8);
 /// Time for the clients of a stopped sidecar to find another.
-const AFTERMATH_MS: i64 = 8_000;
+const RECOVERY_MS: i64 = 8_000;
 /// The configuration file. As with a mounted ConfigMap it is a symlink, here to one file with
 /// renewal on or another with renewal off.
 const FILE: &str = "sidecar.yaml";
@@ -48,15 +48,15 @@ pub struct SidecarNode {
     /// Its name.
     pub name: String,
     /// The machine's wall clock.
-    pub wall: Arc<Wall>,
+    pub wall: Arc<WallClock>,
     dir: PathBuf,
     bug: Option<Bug>,
-    running: Mutex<Option<Running>>,
+    running: Mutex<Option<Process>>,
     starts: AtomicU64,
 }
 
 /// One process.
-struct Running {
+struct Process {
     incoming: mpsc::Sender<Incoming>,
     transport: Arc<SimTransport>,
     dead: Arc<AtomicBool>,
@@ -116,7 +116,7 @@ impl SidecarNode {
     pub fn flip(&self) {
         let now = std::fs::read_link(self.dir.join(FILE)).expect("a link in memory");
         let renew = now != Path::new("true");
-        self.sim.say(&self.name, format_args!("FLIPPED renew={renew}"));
+        self.sim.log(&self.name, format_args!("FLIPPED renew={renew}"));
         self.sim.audit().note(if renew { "flips_on" } else { "flips_off" });
         self.point_at(renew);
     }
@@ -156,7 +156,7 @@ impl SidecarNode {
         );
         let changer: Arc<dyn Changer> = match self.bug {
             Some(Bug::FlipStopsRenewal) => {
-                Arc::new(WrongChanger::new(messages.clone(), live.clone()))
+                Arc::new(FaultyChanger::new(messages.clone(), live.clone()))
             }
             _ => Arc::new(messages.clone()),
         };
@@ -194,7 +194,7 @@ impl SidecarNode {
             following.abort_handle(),
             reading.abort_handle(),
         ];
-        *self.running.lock() = Some(Running {
+        *self.running.lock() = Some(Process {
             incoming,
             transport,
             dead,
@@ -205,13 +205,13 @@ impl SidecarNode {
             tasks: tasks.to_vec(),
         });
         let start = self.starts.fetch_add(1, Ordering::SeqCst) + 1;
-        self.sim.say(&self.name, format_args!("STARTED {start}"));
+        self.sim.log(&self.name, format_args!("STARTED {start}"));
     }
 
     /// Kills the sidecar like `kill -9`, isolating its remaining tasks. Returns whether it ran.
     pub fn kill(&self) -> bool {
         let Some(running) = self.running.lock().take() else { return false };
-        self.sim.say(&self.name, format_args!("KILLED"));
+        self.sim.log(&self.name, format_args!("KILLED"));
         self.sim.audit().drains(&self.name, false);
         end(&running);
         true
@@ -227,7 +227,7 @@ impl SidecarNode {
         };
         let is_here = || self.is_up() && self.starts.load(Ordering::SeqCst) == started;
         let (began, deadline) = (self.sim.now(), Instant::now() + GRACE);
-        self.sim.say(&self.name, format_args!("DRAINS {policy:?}"));
+        self.sim.log(&self.name, format_args!("DRAINS {policy:?}"));
         self.sim.audit().drains(&self.name, true);
         draining.cancel();
         receipts.wait_for_clients(GRACE * 3 / 4).await;
@@ -238,7 +238,7 @@ impl SidecarNode {
         self.sim.audit().drains(&self.name, false);
         self.sim
             .audit()
-            .trouble(&[&self.name], GRACE.as_millis().try_into().unwrap_or(0) + AFTERMATH_MS);
+            .record_fault(&[&self.name], GRACE.as_millis().try_into().unwrap_or(0) + RECOVERY_MS);
         calls_stop.cancel();
         let cut = self.sim.now();
         // Wait for the streams to end before looking at the remaining leases.
@@ -252,7 +252,7 @@ impl SidecarNode {
         }
         let stats = receipts.stats();
         let held = stats.held - stats.let_go;
-        self.sim.say(&self.name, format_args!("DRAINED {report:?} held={held}"));
+        self.sim.log(&self.name, format_args!("DRAINED {report:?} held={held}"));
         let calm = calm && !self.sim.audit().anything_failed_but(cut, &self.name);
         self.judge(policy, calm, held, (report.returned, on_the_way));
         if let Some(running) = self.running.lock().take() {
@@ -322,7 +322,7 @@ impl SidecarNode {
     }
 }
 
-fn end(running: &Running) {
+fn end(running: &Process) {
     running.dead.store(true, Ordering::SeqCst);
     for task in &running.tasks {
         task.abort();
@@ -355,7 +355,7 @@ async fn follow(sim: Arc<Sim>, name: String, config: Arc<Live<Config>>) {
     loop {
         let renew = config.get().enable_grpc_channel_receipt_handle_renew;
         sim.audit().switch_is(&name, renew);
-        sim.say(&name, format_args!("renews={renew}"));
+        sim.log(&name, format_args!("renews={renew}"));
         if generations.changed().await.is_err() {
             return;
         }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::audit::Audit;
 use crate::plan::Plan;
-use crate::rng::Dice;
+use crate::rng::Rng;
 
 /// When every run begins, milliseconds since 1970.
 pub const BEGIN_MS: i64 = 1_800_000_000_000;
@@ -19,7 +19,7 @@ pub const BEGIN_MS: i64 = 1_800_000_000_000;
 pub struct Sim {
     /// The parameters of the run.
     pub plan: Plan,
-    dice: Mutex<Dice>,
+    rng: Mutex<Rng>,
     trace: Mutex<String>,
     audit: Mutex<Audit>,
     began: Instant,
@@ -29,11 +29,11 @@ pub struct Sim {
 impl Sim {
     /// Starts a run. Must be called within a runtime whose clock is paused.
     #[must_use]
-    pub fn new(plan: Plan, dice: Dice) -> Arc<Self> {
+    pub fn new(plan: Plan, rng: Rng) -> Arc<Self> {
         Arc::new(Self {
             audit: Mutex::new(Audit::new(&plan)),
             plan,
-            dice: Mutex::new(dice),
+            rng: Mutex::new(rng),
             trace: Mutex::default(),
             began: Instant::now(),
             healed: AtomicBool::new(false),
@@ -47,8 +47,8 @@ impl Sim {
     }
 
     /// The random number generator.
-    pub fn dice(&self) -> MutexGuard<'_, Dice> {
-        self.dice.lock()
+    pub fn rng(&self) -> MutexGuard<'_, Rng> {
+        self.rng.lock()
     }
 
     /// The auditor.
@@ -59,7 +59,7 @@ impl Sim {
     }
 
     /// Writes a line into the trace.
-    pub fn say(&self, who: &str, what: std::fmt::Arguments<'_>) {
+    pub fn log(&self, who: &str, what: std::fmt::Arguments<'_>) {
         let mut trace = self.trace.lock();
         // Writing to a string cannot fail.
         let _ = writeln!(trace, "{:>8} {who:<12} {what}", self.now());
@@ -81,7 +81,7 @@ impl Sim {
 
     /// Sleeps for a random time in `range`.
     pub async fn sleep_within(&self, range: std::ops::RangeInclusive<i64>) {
-        let ms = self.dice().within(range);
+        let ms = self.rng().within(range);
         self.sleep(ms).await;
     }
 

@@ -18,12 +18,12 @@ pub async fn slow_disks(sim: Arc<Sim>, brokers: Vec<Arc<BrokerNode>>) {
     }
     while sim.now() < sim.plan.chaos_ms {
         sim.sleep_within(500..=8_000).await;
-        let broker = sim.dice().pick(&brokers).clone();
-        sim.say(&broker.name, format_args!("DISK SLOW"));
+        let broker = sim.rng().pick(&brokers).clone();
+        sim.log(&broker.name, format_args!("DISK SLOW"));
         sim.audit().note("slow_disks");
         broker.disk.slow_down(true);
         sim.sleep_within(3_000..=15_000).await;
         broker.disk.slow_down(false);
-        sim.say(&broker.name, format_args!("DISK FAST"));
+        sim.log(&broker.name, format_args!("DISK FAST"));
     }
 }

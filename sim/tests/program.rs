@@ -49,8 +49,8 @@ const CAUGHT_WITHIN: [(&str, u64); 16] = [
 ];
 
 #[test]
-fn every_bug_of_the_museum_is_caught_in_time() {
-    let traces = std::env::temp_dir().join(format!("waybill-museum-{}", std::process::id()));
+fn every_known_bug_is_caught_in_time() {
+    let traces = std::env::temp_dir().join(format!("waybill-known-bugs-{}", std::process::id()));
     let mut missed = Vec::new();
     for (bug, within) in CAUGHT_WITHIN {
         let (traces, seeds) = (traces.to_string_lossy().into_owned(), format!("0..{within}"));

@@ -3,12 +3,12 @@
 
 use waybill_protocol::handle::ReceiptHandle;
 
-use super::{Audit, Place};
+use super::{Audit, MessageLocation};
 use crate::plan::CONSUME_TIMEOUT_MS;
 
 /// A message that a client is working on and expects to have exclusively.
 #[derive(Debug)]
-pub struct Held {
+pub struct ActiveLease {
     client: String,
     pop_time: i64,
     since: i64,
@@ -18,11 +18,11 @@ pub struct Held {
 
 /// One delivery as its client sees it.
 #[derive(Debug, Clone)]
-pub struct Got {
+pub struct ClientDelivery {
     /// The consumer group.
     pub group: String,
     /// The message.
-    pub place: Place,
+    pub location: MessageLocation,
     /// The handle.
     pub handle: ReceiptHandle,
 }
@@ -35,21 +35,21 @@ impl Audit {
     }
 
     /// Records that a client has a message whose lease the sidecar manages.
-    pub fn holds(&mut self, client: &str, sidecar: &str, got: &Got) {
-        let held = Held {
+    pub fn holds(&mut self, client: &str, sidecar: &str, delivery: &ClientDelivery) {
+        let active = ActiveLease {
             client: client.to_owned(),
-            pop_time: got.handle.pop_time,
+            pop_time: delivery.handle.pop_time,
             // The lease began before the message arrived.
             since: self.now - 5_000,
             sidecars: vec![sidecar.to_owned()],
         };
-        self.held.insert((got.place.clone(), got.group.clone()), held);
+        self.active.insert((delivery.location.clone(), delivery.group.clone()), active);
     }
 
     /// Counts a renewal that happens after the sidecar's renewal switch was turned off.
-    pub(super) fn renewal_asked(&mut self, place: &Place, group: &str) {
-        let held = self.held.get(&(place.clone(), group.to_owned()));
-        let sidecar = held.and_then(|held| held.sidecars.first());
+    pub(super) fn renewal_asked(&mut self, location: &MessageLocation, group: &str) {
+        let active = self.active.get(&(location.clone(), group.to_owned()));
+        let sidecar = active.and_then(|active| active.sidecars.first());
         if sidecar.and_then(|sidecar| self.switch_of(sidecar)) == Some(false) {
             self.note("renewed_over_flip");
         }
@@ -61,112 +61,116 @@ impl Audit {
             // The new sidecar does not know which handles were replaced.
             return self.died(client);
         }
-        for held in self.held.values_mut().filter(|held| held.client == client) {
-            held.sidecars.push(sidecar.to_owned());
+        for active in self.active.values_mut().filter(|active| active.client == client) {
+            active.sidecars.push(sidecar.to_owned());
         }
     }
 
     /// Records that a client is about to release or acknowledge a message. Returns whether its path
     /// was free of faults since the delivery.
-    pub fn lets_go(&mut self, client: &str, got: &Got) -> bool {
-        let key = (got.place.clone(), got.group.clone());
-        let Some(held) = self
-            .held
-            .get(&key)
-            .filter(|held| held.client == client && held.pop_time == got.handle.pop_time)
-        else {
+    pub fn stops_working(&mut self, client: &str, delivery: &ClientDelivery) -> bool {
+        let key = (delivery.location.clone(), delivery.group.clone());
+        let Some(active) = self.active.get(&key).filter(|active| {
+            active.client == client && active.pop_time == delivery.handle.pop_time
+        }) else {
             return false;
         };
-        let calm = !self.excused(held.since, &parties(held, &got.place.broker));
-        self.held.remove(&key);
+        let calm = !self.excused(active.since, &parties(active, &delivery.location.broker));
+        self.active.remove(&key);
         calm
     }
 
     /// Whether a fault has hit the client's path since `since`.
     #[must_use]
-    pub fn disturbed(&self, since: i64, client: &str, sidecar: &str, got: &Got) -> bool {
-        self.excused(since, &[client, sidecar, &got.place.broker])
+    pub fn disturbed(
+        &self,
+        since: i64,
+        client: &str,
+        sidecar: &str,
+        delivery: &ClientDelivery,
+    ) -> bool {
+        self.excused(since, &[client, sidecar, &delivery.location.broker])
     }
 
     /// Records a client's death.
     pub fn died(&mut self, client: &str) {
-        self.held.retain(|_, held| held.client != client);
+        self.active.retain(|_, active| active.client != client);
     }
 
     /// Checks that a delivery does not take a message from a client that is still working on it.
-    pub(super) fn given_to_another(
+    pub(super) fn check_exclusive(
         &mut self,
-        place: &Place,
+        location: &MessageLocation,
         group: &str,
         pop_time: i64,
         client: Option<&str>,
     ) {
-        let key = (place.clone(), group.to_owned());
-        let Some(held) = self.held.get(&key).filter(|held| held.pop_time < pop_time) else {
+        let key = (location.clone(), group.to_owned());
+        let Some(active) = self.active.get(&key).filter(|active| active.pop_time < pop_time) else {
             return;
         };
-        if self.excused(held.since, &parties(held, &place.broker)) {
+        if self.excused(active.since, &parties(active, &location.broker)) {
             return;
         }
-        let (holder, since) = (held.client.clone(), held.pop_time);
+        let (holder, since) = (active.client.clone(), active.pop_time);
         self.violation(format!(
-            "{place} for {group}: given to {client:?} while {holder} works on its delivery {since}, and nothing has failed"
+            "{location} for {group}: given to {client:?} while {holder} works on its delivery {since}, and nothing has failed"
         ));
     }
 
     /// Checks that an ack confirmed on a fault-free path took effect.
-    pub fn acked_in_calm(&mut self, client: &str, sidecar: &str, got: &Got) {
+    pub fn acked_in_calm(&mut self, client: &str, sidecar: &str, delivery: &ClientDelivery) {
         self.note("acked_in_calm");
-        if self.story(&got.place, &got.group).popped_for(got.handle.pop_time)
+        if self.history(&delivery.location, &delivery.group).popped_for(delivery.handle.pop_time)
             == Some(CONSUME_TIMEOUT_MS)
             && self.switch_of(sidecar) == Some(true)
         {
             self.note("kept_over_flip");
         }
         let most = self.attempts;
-        let story = self.story(&got.place, &got.group);
-        let dead = story.last.as_ref().is_none_or(|last| last.attempt >= most);
-        if !story.acked && !dead {
-            let place = &got.place;
+        let history = self.history(&delivery.location, &delivery.group);
+        let dead = history.last.as_ref().is_none_or(|last| last.attempt >= most);
+        if !history.acked && !dead {
+            let location = &delivery.location;
             self.violation(format!(
-                "{client} was told OK to its ack of {place}, which did nothing, and nothing has failed"
+                "{client} was told OK to its ack of {location}, which did nothing, and nothing has failed"
             ));
         }
     }
 
     /// Checks that a broker backs the OK that a client got for an ack.
-    pub fn ack_told(&mut self, client: &str, got: &Got) {
+    pub fn check_ack(&mut self, client: &str, delivery: &ClientDelivery) {
         let most = self.attempts;
-        if !self.story(&got.place, &got.group).may_be_over(most) {
-            let place = &got.place;
+        if !self.history(&delivery.location, &delivery.group).may_be_over(most) {
+            let location = &delivery.location;
             self.violation(format!(
-                "{client} was told OK to its ack of {place}, which no broker has said"
+                "{client} was told OK to its ack of {location}, which no broker has said"
             ));
         }
     }
 
     /// Reports a handle that was rejected although nothing failed.
-    pub fn refused_in_calm(&mut self, client: &str, got: &Got, code: i32) {
-        let place = &got.place;
+    pub fn refused_in_calm(&mut self, client: &str, delivery: &ClientDelivery, code: i32) {
+        let location = &delivery.location;
         self.violation(format!(
-            "{client} was told {code} to its ack of {place}, and nothing has failed"
+            "{client} was told {code} to its ack of {location}, and nothing has failed"
         ));
     }
 
     /// Checks that a broker backs the OK for a change requested after step `asked_after`.
-    pub fn change_told(&mut self, client: &str, got: &Got, asked_after: u64) {
-        let pop_time = got.handle.pop_time;
-        if !self.story(&got.place, &got.group).changed_since(asked_after, pop_time) {
-            let place = &got.place;
+    pub fn check_change(&mut self, client: &str, delivery: &ClientDelivery, asked_after: u64) {
+        let pop_time = delivery.handle.pop_time;
+        if !self.history(&delivery.location, &delivery.group).changed_since(asked_after, pop_time) {
+            let location = &delivery.location;
             self.violation(format!(
-                "{client} was told OK to a change of {place}, which no broker has said"
+                "{client} was told OK to a change of {location}, which no broker has said"
             ));
         }
     }
 }
 
-fn parties<'a>(held: &'a Held, broker: &'a str) -> Vec<&'a str> {
-    let mut parties = vec![held.client.as_str(), broker];
-    parties.extend(held.sidecars.iter().map(String::as_str));
+fn parties<'a>(active: &'a ActiveLease, broker: &'a str) -> Vec<&'a str> {
+    let mut parties = vec![active.client.as_str(), broker];
+    parties.extend(active.sidecars.iter().map(String::as_str));
     parties
 }

@@ -2,12 +2,12 @@
 
 /// A deadline that a request set, or may have set, between two steps.
 #[derive(Debug)]
-struct Promise {
+struct DeadlineClaim {
     asked: u64,
     /// `None`: not answered yet.
     answered: Option<u64>,
     /// Whether the broker confirmed the deadline.
-    sure: bool,
+    confirmed: bool,
     /// By the broker's clock. Until the response arrives, the earliest possible value.
     deadline: i64,
 }
@@ -23,7 +23,7 @@ pub struct Delivery {
     pub attempt: i32,
     /// The receiving client.
     pub holder: Option<String>,
-    promises: Vec<Promise>,
+    claims: Vec<DeadlineClaim>,
     /// The true time at which the lease was last known to be live.
     alive: i64,
     /// Whether a change asked not to count this delivery as an attempt.
@@ -32,7 +32,7 @@ pub struct Delivery {
 
 /// The auditor's knowledge of one message in one group.
 #[derive(Debug, Default)]
-pub struct Story {
+pub struct MessageHistory {
     /// The newest delivery.
     pub last: Option<Delivery>,
     /// Pop times for which an ack reached the broker.
@@ -45,7 +45,7 @@ pub struct Story {
     forwarded: Option<bool>,
 }
 
-impl Story {
+impl MessageHistory {
     /// Whether the group has, or may have, finished the message.
     #[must_use]
     pub fn is_done(&self) -> bool {
@@ -56,9 +56,9 @@ impl Story {
     }
 
     /// Closes the pending requests, which will never get a response.
-    pub fn cut(&mut self, step: u64) {
-        for promise in self.last.iter_mut().flat_map(|last| &mut last.promises) {
-            promise.answered.get_or_insert(step);
+    pub fn close_pending(&mut self, step: u64) {
+        for claim in self.last.iter_mut().flat_map(|last| &mut last.claims) {
+            claim.answered.get_or_insert(step);
         }
     }
 
@@ -67,7 +67,7 @@ impl Story {
         &mut self,
         asked: u64,
         step: u64,
-        new: &Popped<'_>,
+        new: &PoppedMessage<'_>,
         excuse: impl FnOnce(&str, i64) -> i64,
     ) -> Vec<String> {
         let mut wrong = Vec::new();
@@ -108,7 +108,7 @@ impl Story {
             popped_for: new.wanted_ms,
             attempt: new.attempt,
             holder: new.holder.map(str::to_owned),
-            promises: vec![Promise { asked, answered: Some(step), sure: true, deadline }],
+            claims: vec![DeadlineClaim { asked, answered: Some(step), confirmed: true, deadline }],
             alive: new.since,
             uncounted: false,
         });
@@ -119,10 +119,10 @@ impl Story {
     pub fn change_asked(&mut self, step: u64, pop_time: i64, earliest: i64, suspend: bool) {
         if let Some(last) = self.last.as_mut().filter(|last| last.pop_time == pop_time) {
             last.uncounted |= suspend;
-            last.promises.push(Promise {
+            last.claims.push(DeadlineClaim {
                 asked: step,
                 answered: None,
-                sure: false,
+                confirmed: false,
                 deadline: earliest,
             });
         }
@@ -140,12 +140,10 @@ impl Story {
             return;
         };
         match deadline {
-            None => last.promises.retain(|promise| promise.asked != asked || promise.sure),
+            None => last.claims.retain(|claim| claim.asked != asked || claim.confirmed),
             Some(deadline) => {
-                if let Some(promise) =
-                    last.promises.iter_mut().find(|promise| promise.asked == asked)
-                {
-                    (promise.answered, promise.sure, promise.deadline) =
+                if let Some(claim) = last.claims.iter_mut().find(|claim| claim.asked == asked) {
+                    (claim.answered, claim.confirmed, claim.deadline) =
                         (Some(step), true, deadline);
                     last.alive = at;
                 }
@@ -193,7 +191,7 @@ impl Story {
     pub fn changed_since(&self, asked_after: u64, pop_time: i64) -> bool {
         self.last.as_ref().is_none_or(|last| {
             last.pop_time != pop_time
-                || last.promises.iter().any(|promise| promise.asked > asked_after && promise.sure)
+                || last.claims.iter().any(|claim| claim.asked > asked_after && claim.confirmed)
         })
     }
 
@@ -211,14 +209,14 @@ impl Delivery {
     /// Returns the earliest of the deadlines that may be the current one.
     #[must_use]
     pub fn earliest_end(&self) -> i64 {
-        let superseded = |promise: &Promise| {
-            let ended = promise.answered.unwrap_or(u64::MAX);
-            self.promises.iter().any(|later| later.sure && later.asked > ended)
+        let superseded = |claim: &DeadlineClaim| {
+            let ended = claim.answered.unwrap_or(u64::MAX);
+            self.claims.iter().any(|later| later.confirmed && later.asked > ended)
         };
-        self.promises
+        self.claims
             .iter()
-            .filter(|promise| !superseded(promise))
-            .map(|promise| promise.deadline)
+            .filter(|claim| !superseded(claim))
+            .map(|claim| claim.deadline)
             .min()
             .unwrap_or(i64::MAX)
     }
@@ -226,7 +224,7 @@ impl Delivery {
 
 /// A message in a pop response.
 #[derive(Debug)]
-pub struct Popped<'a> {
+pub struct PoppedMessage<'a> {
     /// Its pop time.
     pub pop_time: i64,
     /// Its invisible duration, from its pop time on.

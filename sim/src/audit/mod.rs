@@ -13,14 +13,14 @@ pub mod wire;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::plan::Plan;
-use client::Held;
-use lease::Story;
-use maintenance::Upkeep;
+use client::ActiveLease;
+use lease::MessageHistory;
+use maintenance::MaintenanceState;
 use order::Order;
 
 /// The location that identifies a message.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct MessageLocation {
     /// The broker that has it.
     pub broker: String,
     /// Its topic.
@@ -31,7 +31,7 @@ pub struct Place {
     pub offset: i64,
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for MessageLocation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}/{}/{}/{}", self.broker, self.topic, self.queue, self.offset)
     }
@@ -39,7 +39,7 @@ impl std::fmt::Display for Place {
 
 /// A broker's view of which clients are alive.
 #[derive(Debug, Default)]
-struct BrokerFacts {
+struct BrokerLiveness {
     /// Each client's last activity, by the broker's clock.
     heard: BTreeMap<String, i64>,
     /// Clients that may have counted as lost, and the true time until which they did.
@@ -48,7 +48,7 @@ struct BrokerFacts {
     vouchers: BTreeMap<String, BTreeMap<String, i64>>,
 }
 
-impl BrokerFacts {
+impl BrokerLiveness {
     /// Records a client's activity at the broker's time `clock` and the true time `now`.
     fn heard(&mut self, client: &str, clock: i64, now: i64, gone_after: i64) {
         let before = self.heard.insert(client.to_owned(), clock);
@@ -96,7 +96,7 @@ const NEVER_MS: i64 = 1 << 40;
 
 /// The period during which a fault has effects.
 #[derive(Debug)]
-struct Trouble {
+struct FaultWindow {
     until: i64,
     /// The affected nodes. A link is named by both of its ends.
     hit: Vec<String>,
@@ -116,19 +116,19 @@ pub struct Audit {
     /// Whether changes replace handles, so that a client depends on its sidecar's record of them.
     moving: bool,
     order: Order,
-    upkeep: Upkeep,
-    brokers: BTreeMap<String, BrokerFacts>,
-    bodies: BTreeMap<Place, String>,
+    maintenance: MaintenanceState,
+    brokers: BTreeMap<String, BrokerLiveness>,
+    bodies: BTreeMap<MessageLocation, String>,
     /// Bodies of the messages whose send was confirmed.
     sent: BTreeSet<String>,
-    stories: BTreeMap<(Place, String), Story>,
+    histories: BTreeMap<(MessageLocation, String), MessageHistory>,
     /// Bodies in the dead-letter topic of each group.
     dead: BTreeSet<(String, String)>,
-    troubles: Vec<Trouble>,
-    held: BTreeMap<(Place, String), Held>,
+    fault_windows: Vec<FaultWindow>,
+    active: BTreeMap<(MessageLocation, String), ActiveLease>,
     /// Findings such as a confirmed ack of a stale delivery. Each is a violation unless the message
     /// turns out to be dead-lettered, after deliveries whose responses never left the broker.
-    suspicions: Vec<(Place, String, String)>,
+    suspicions: Vec<(MessageLocation, String, String)>,
     /// Violated guarantees.
     violations: Vec<String>,
     /// Event counts, by name.
@@ -147,14 +147,14 @@ impl Audit {
             lease_ms: plan.lease_ms,
             moving: plan.moving,
             order: Order::default(),
-            upkeep: Upkeep::default(),
+            maintenance: MaintenanceState::default(),
             brokers: BTreeMap::new(),
             bodies: BTreeMap::new(),
             sent: BTreeSet::new(),
-            stories: BTreeMap::new(),
+            histories: BTreeMap::new(),
             dead: BTreeSet::new(),
-            troubles: Vec::new(),
-            held: BTreeMap::new(),
+            fault_windows: Vec::new(),
+            active: BTreeMap::new(),
             suspicions: Vec::new(),
             violations: Vec::new(),
             counted: BTreeMap::new(),
@@ -200,10 +200,10 @@ impl Audit {
 
     /// Records a broker's start at its time `clock`.
     pub fn broker_started(&mut self, broker: &str, clock: i64) {
-        let facts = self.brokers.entry(broker.to_owned()).or_default();
-        facts.vouchers.clear();
+        let liveness = self.brokers.entry(broker.to_owned()).or_default();
+        liveness.vouchers.clear();
         // A restart resets every client's timeout.
-        for heard in facts.heard.values_mut() {
+        for heard in liveness.heard.values_mut() {
             *heard = clock;
         }
     }
@@ -213,26 +213,26 @@ impl Audit {
     pub fn broker_killed(&mut self, broker: &str, clock: i64) {
         let step = self.next_step();
         let (now, gone_after) = (self.now, self.gone_after_ms);
-        let facts = self.brokers.entry(broker.to_owned()).or_default();
-        for client in facts.heard.keys().cloned().collect::<Vec<_>>() {
-            facts.heard(&client, clock, now, gone_after);
+        let liveness = self.brokers.entry(broker.to_owned()).or_default();
+        for client in liveness.heard.keys().cloned().collect::<Vec<_>>() {
+            liveness.heard(&client, clock, now, gone_after);
         }
-        for ((place, _), story) in &mut self.stories {
-            if place.broker == broker {
-                story.cut(step);
+        for ((location, _), history) in &mut self.histories {
+            if location.broker == broker {
+                history.close_pending(step);
             }
         }
     }
 
     /// Records a fault that affects the nodes `hit` for the next `for_ms`.
-    pub fn trouble(&mut self, hit: &[&str], for_ms: i64) {
+    pub fn record_fault(&mut self, hit: &[&str], for_ms: i64) {
         let hit = hit.iter().map(|name| (*name).to_owned()).collect();
-        self.troubles.push(Trouble { until: self.now + for_ms, hit });
+        self.fault_windows.push(FaultWindow { until: self.now + for_ms, hit });
     }
 
     /// Whether a fault has affected the path between `parties` since `since`.
     fn excused(&self, since: i64, parties: &[&str]) -> bool {
-        self.troubles.iter().any(|trouble| {
+        self.fault_windows.iter().any(|trouble| {
             trouble.until >= since && trouble.hit.iter().all(|hit| parties.contains(&hit.as_str()))
         })
     }
@@ -245,10 +245,10 @@ impl Audit {
 
     /// Resolves the suspicions, now that all dead letters are known.
     pub fn conclude(&mut self) {
-        for (place, group, wrong) in std::mem::take(&mut self.suspicions) {
+        for (location, group, wrong) in std::mem::take(&mut self.suspicions) {
             let dead = self
                 .bodies
-                .get(&place)
+                .get(&location)
                 .is_some_and(|body| self.dead.contains(&(group, body.clone())));
             if !dead {
                 self.violations.push(wrong);
@@ -258,26 +258,26 @@ impl Audit {
 
     /// Describes the sent messages that are not known to be finished.
     #[must_use]
-    pub fn undone(&self, groups: &[&str]) -> Vec<String> {
-        let places: BTreeMap<&str, &Place> =
-            self.bodies.iter().map(|(place, body)| (body.as_str(), place)).collect();
-        let mut undone = Vec::new();
+    pub fn unfinished(&self, groups: &[&str]) -> Vec<String> {
+        let locations: BTreeMap<&str, &MessageLocation> =
+            self.bodies.iter().map(|(location, body)| (body.as_str(), location)).collect();
+        let mut unfinished = Vec::new();
         for body in &self.sent {
             for group in groups {
                 let done = self.dead.contains(&((*group).to_owned(), body.clone()))
-                    || places.get(body.as_str()).is_some_and(|place| {
-                        self.stories
-                            .get(&((*place).clone(), (*group).to_owned()))
-                            .is_some_and(Story::is_done)
+                    || locations.get(body.as_str()).is_some_and(|location| {
+                        self.histories
+                            .get(&((*location).clone(), (*group).to_owned()))
+                            .is_some_and(MessageHistory::is_done)
                     });
                 if !done {
-                    let place = places
+                    let location = locations
                         .get(body.as_str())
                         .map_or("never seen".to_owned(), ToString::to_string);
-                    undone.push(format!("{body} ({place}) for {group}"));
+                    unfinished.push(format!("{body} ({location}) for {group}"));
                 }
             }
         }
-        undone
+        unfinished
     }
 }

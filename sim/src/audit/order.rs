@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Audit, Place};
+use super::{Audit, MessageLocation};
 
 /// The members of each message group.
 #[derive(Debug, Default)]
@@ -13,40 +13,40 @@ pub(super) struct Order {
 
 impl Order {
     /// Records that a message belongs to a message group.
-    pub(super) fn is_in(&mut self, place: &Place, message_group: &str) {
-        self.offsets.entry(key(place, message_group)).or_default().insert(place.offset);
+    pub(super) fn record_message(&mut self, location: &MessageLocation, message_group: &str) {
+        self.offsets.entry(key(location, message_group)).or_default().insert(location.offset);
     }
 
-    fn before(&self, place: &Place, message_group: &str) -> Vec<i64> {
-        let known = self.offsets.get(&key(place, message_group));
-        known.into_iter().flat_map(|offsets| offsets.range(..place.offset)).copied().collect()
+    fn before(&self, location: &MessageLocation, message_group: &str) -> Vec<i64> {
+        let known = self.offsets.get(&key(location, message_group));
+        known.into_iter().flat_map(|offsets| offsets.range(..location.offset)).copied().collect()
     }
 }
 
-fn key(place: &Place, message_group: &str) -> (String, String, i32, String) {
-    (place.broker.clone(), place.topic.clone(), place.queue, message_group.to_owned())
+fn key(location: &MessageLocation, message_group: &str) -> (String, String, i32, String) {
+    (location.broker.clone(), location.topic.clone(), location.queue, message_group.to_owned())
 }
 
 impl Audit {
     /// Checks the order of a delivery. `together` has the earlier offsets of the same response.
     pub(super) fn in_order(
         &mut self,
-        place: &Place,
+        location: &MessageLocation,
         (group, message_group): (&str, &str),
         pop_time: i64,
         together: &BTreeSet<i64>,
     ) {
         self.note("in_order");
-        for offset in self.order.before(place, message_group) {
-            let before = Place { offset, ..place.clone() };
-            let story = self.story(&before, group);
+        for offset in self.order.before(location, message_group) {
+            let before = MessageLocation { offset, ..location.clone() };
+            let history = self.history(&before, group);
             // A later delivery's response overtook this one, so its state proves nothing here.
-            let overtaken = story.last.as_ref().is_some_and(|last| last.pop_time > pop_time);
-            if story.is_done() || overtaken || together.contains(&offset) {
+            let overtaken = history.last.as_ref().is_some_and(|last| last.pop_time > pop_time);
+            if history.is_done() || overtaken || together.contains(&offset) {
                 continue;
             }
             let wrong = format!(
-                "at {} ms: {place} for {group}: given out although its predecessor {before} in {message_group} is not done",
+                "at {} ms: {location} for {group}: given out although its predecessor {before} in {message_group} is not done",
                 self.now
             );
             // This is allowed if the predecessor was dead-lettered.

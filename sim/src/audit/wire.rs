@@ -14,9 +14,9 @@ use waybill_protocol::remoting::{
     SendMessageResponseHeader, VouchBody,
 };
 
-use super::lease::Popped;
-use super::{Audit, Place};
-use crate::broker::PROMISED;
+use super::lease::PoppedMessage;
+use super::{Audit, MessageLocation};
+use crate::broker::PARKED_TOPIC;
 use crate::plan::{CONSUME_TIMEOUT_MS, GROUPS};
 
 /// No plan has a shorter lease for messages that are renewed.
@@ -25,23 +25,23 @@ const LEAST_RENEWAL_MS: i64 = 6_000;
 /// One delivery that a request is about.
 #[derive(Debug)]
 struct Target {
-    place: Place,
+    location: MessageLocation,
     group: String,
     pop_time: i64,
 }
 
 /// The relevant parts of a request that reached a broker.
 #[derive(Debug)]
-pub struct Asked {
+pub struct ObservedRequest {
     step: u64,
     /// The true time.
     at: i64,
     broker: String,
-    what: What,
+    what: RequestKind,
 }
 
 #[derive(Debug)]
-enum What {
+enum RequestKind {
     Send { topic: String, body: String, message_group: Option<String> },
     Pop { group: String, topic: String, client: Option<String>, wanted_ms: i64 },
     Ack { targets: Vec<Target>, batch: bool },
@@ -52,41 +52,46 @@ enum What {
 
 impl Audit {
     /// Records a request at the broker's time `clock`. Returns its record and its trace line.
-    pub fn asked(&mut self, broker: &str, clock: i64, command: &Command) -> (Asked, String) {
+    pub fn asked(
+        &mut self,
+        broker: &str,
+        clock: i64,
+        command: &Command,
+    ) -> (ObservedRequest, String) {
         let step = self.next_step();
-        let what = read(broker, command).unwrap_or(What::Other);
-        let mut said = request::name(command.code)
+        let what = read(broker, command).unwrap_or(RequestKind::Other);
+        let mut line = request::name(command.code)
             .or_else(|| own::name(command.code))
             .unwrap_or("?")
             .to_owned();
         match &what {
-            What::Pop { group, client, .. } => {
-                let _ = write!(said, " {group} {}", client.as_deref().unwrap_or("?"));
+            RequestKind::Pop { group, client, .. } => {
+                let _ = write!(line, " {group} {}", client.as_deref().unwrap_or("?"));
                 self.heard(broker, clock, client.iter().map(String::as_str));
             }
-            What::Ack { targets, .. } => {
+            RequestKind::Ack { targets, .. } => {
                 for target in targets {
-                    let _ = write!(said, " {}@{}", target.place, target.pop_time);
-                    self.story(&target.place, &target.group).ack_asked(target.pop_time);
+                    let _ = write!(line, " {}@{}", target.location, target.pop_time);
+                    self.history(&target.location, &target.group).ack_asked(target.pop_time);
                 }
             }
-            What::Change { targets, .. } => {
+            RequestKind::Change { targets, .. } => {
                 for (target, (invisible, suspend)) in targets.iter().zip(changes(command)) {
                     let popped_for =
-                        self.story(&target.place, &target.group).popped_for(target.pop_time);
+                        self.history(&target.location, &target.group).popped_for(target.pop_time);
                     let kept = popped_for == Some(CONSUME_TIMEOUT_MS);
                     // Retry delays of push consumers and releases are shorter than any renewal.
                     if target.group == GROUPS[0] && invisible >= LEAST_RENEWAL_MS {
-                        self.renewal_asked(&target.place, &target.group);
+                        self.renewal_asked(&target.location, &target.group);
                     }
                     if kept && target.group == GROUPS[0] && invisible >= LEAST_RENEWAL_MS {
-                        let place = &target.place;
+                        let location = &target.location;
                         self.violation(format!(
-                            "{place}: renewed by {invisible} ms although it is only kept"
+                            "{location}: renewed by {invisible} ms although it is only kept"
                         ));
                     }
-                    let _ = write!(said, " {}@{}+{invisible}", target.place, target.pop_time);
-                    self.story(&target.place, &target.group).change_asked(
+                    let _ = write!(line, " {}@{}+{invisible}", target.location, target.pop_time);
+                    self.history(&target.location, &target.group).change_asked(
                         step,
                         target.pop_time,
                         clock.saturating_add(invisible),
@@ -94,14 +99,14 @@ impl Audit {
                     );
                 }
             }
-            What::Forward(Some(target)) => {
-                let _ = write!(said, " {}@{}", target.place, target.pop_time);
-                self.story(&target.place, &target.group).forward_asked();
+            RequestKind::Forward(Some(target)) => {
+                let _ = write!(line, " {}@{}", target.location, target.pop_time);
+                self.history(&target.location, &target.group).forward_asked();
             }
-            What::Send { body, .. } => {
-                let _ = write!(said, " {body}");
+            RequestKind::Send { body, .. } => {
+                let _ = write!(line, " {body}");
             }
-            What::Forward(None) | What::Other => {}
+            RequestKind::Forward(None) | RequestKind::Other => {}
         }
         if command.code == own::VOUCH_FOR_CLIENTS
             && let Ok(body) = VouchBody::from_json(&command.body)
@@ -112,45 +117,50 @@ impl Audit {
             };
             self.heard(broker, clock, body.alive.iter().map(String::as_str));
             let (now, gone_after) = (self.now, self.gone_after_ms);
-            let facts = self.brokers.entry(broker.to_owned()).or_default();
+            let liveness = self.brokers.entry(broker.to_owned()).or_default();
             for client in &body.alive {
-                facts.vouched(&body.sidecar_id, client, clock);
+                liveness.vouched(&body.sidecar_id, client, clock);
             }
             for client in body.gone.iter().chain(&body.left) {
-                facts.said_gone(&body.sidecar_id, client, (clock, now), gone_after);
+                liveness.said_gone(&body.sidecar_id, client, (clock, now), gone_after);
             }
             let (alive, gone, left) = (sorted(body.alive), sorted(body.gone), sorted(body.left));
-            let _ = write!(said, " alive=[{alive}] gone=[{gone}] left=[{left}]");
+            let _ = write!(line, " alive=[{alive}] gone=[{gone}] left=[{left}]");
         }
-        (Asked { step, at: self.now, broker: broker.to_owned(), what }, said)
+        (ObservedRequest { step, at: self.now, broker: broker.to_owned(), what }, line)
     }
 
     /// Records a response at the broker's time `clock` and returns its trace line.
-    pub fn answered(&mut self, asked: &Asked, clock: i64, answer: &Command) -> String {
+    pub fn answered(&mut self, asked: &ObservedRequest, clock: i64, answer: &Command) -> String {
         let step = self.next_step();
-        let mut said = format!("-> {}", answer.code);
+        let mut line = format!("-> {}", answer.code);
         match &asked.what {
-            What::Send { topic, body, message_group } if answer.code == response::SUCCESS => {
+            RequestKind::Send { topic, body, message_group }
+                if answer.code == response::SUCCESS =>
+            {
                 if let Ok(header) = answer.header::<SendMessageResponseHeader>() {
-                    let place = place(&asked.broker, topic, header.queue_id, header.queue_offset);
-                    let _ = write!(said, " {place}");
+                    let location =
+                        location(&asked.broker, topic, header.queue_id, header.queue_offset);
+                    let _ = write!(line, " {location}");
                     if let Some(message_group) = message_group {
-                        self.order.is_in(&place, message_group);
+                        self.order.record_message(&location, message_group);
                     }
-                    self.is_in(place, body);
+                    self.record_message(location, body);
                 }
             }
-            What::Pop { group, topic, client, wanted_ms } if answer.code == response::SUCCESS => {
+            RequestKind::Pop { group, topic, client, wanted_ms }
+                if answer.code == response::SUCCESS =>
+            {
                 self.popped(
                     asked,
                     (step, clock),
                     (group, topic, client.as_deref()),
                     *wanted_ms,
                     answer,
-                    &mut said,
+                    &mut line,
                 );
             }
-            What::Ack { targets, batch } => {
+            RequestKind::Ack { targets, batch } => {
                 let codes = match batch {
                     false => vec![answer.code; targets.len()],
                     true => EntryCodes::from_json(&answer.body)
@@ -165,20 +175,20 @@ impl Audit {
                     ));
                 }
                 for (target, code) in targets.iter().zip(codes) {
-                    let _ = write!(said, " {code}");
+                    let _ = write!(line, " {code}");
                     if code == response::SUCCESS {
                         self.note("acks");
                         let most = self.attempts;
                         if let Some(wrong) = self
-                            .story(&target.place, &target.group)
+                            .history(&target.location, &target.group)
                             .ack_answered(target.pop_time, most)
                         {
                             let wrong = format!(
                                 "at {} ms: {} for {}: {wrong}",
-                                self.now, target.place, target.group
+                                self.now, target.location, target.group
                             );
                             self.suspicions.push((
-                                target.place.clone(),
+                                target.location.clone(),
                                 target.group.clone(),
                                 wrong,
                             ));
@@ -186,25 +196,25 @@ impl Audit {
                     }
                 }
             }
-            What::Change { targets, batch } => {
-                self.changed(asked, step, targets, *batch, answer, &mut said)
+            RequestKind::Change { targets, batch } => {
+                self.changed(asked, step, targets, *batch, answer, &mut line)
             }
-            What::Forward(Some(target)) if answer.code == response::SUCCESS => {
-                self.story(&target.place, &target.group).forward_answered();
+            RequestKind::Forward(Some(target)) if answer.code == response::SUCCESS => {
+                self.history(&target.location, &target.group).forward_answered();
             }
             _ => {}
         }
-        said
+        line
     }
 
     fn popped(
         &mut self,
-        asked: &Asked,
+        asked: &ObservedRequest,
         (step, clock): (u64, i64),
         who: (&str, &str, Option<&str>),
         wanted_ms: i64,
         answer: &Command,
-        said: &mut String,
+        line: &mut String,
     ) {
         let (group, topic, client) = who;
         let Ok(header) = answer.header::<PopMessageResponseHeader>() else {
@@ -213,18 +223,18 @@ impl Audit {
         let Ok(messages) = StoredMessage::decode_all(answer.body.clone()) else {
             return self.violation("the messages of an answer to a pop cannot be read".to_owned());
         };
-        let _ = write!(said, " {}+{}", header.pop_time, header.invisible_time);
+        let _ = write!(line, " {}+{}", header.pop_time, header.invisible_time);
         let mut together = BTreeSet::new();
         // On a slow disk the answer comes long after the lease began.
         let since = (self.now - (clock - header.pop_time).max(0)).max(asked.at);
         for message in messages {
-            let place = place(&asked.broker, topic, message.queue_id, message.queue_offset);
+            let location = location(&asked.broker, topic, message.queue_id, message.queue_offset);
             let body = String::from_utf8_lossy(&message.body).into_owned();
             let attempt = message.reconsume_times + 1;
-            let _ = write!(said, " {place}={body}#{attempt}");
+            let _ = write!(line, " {location}={body}#{attempt}");
             self.note("deliveries");
-            self.is_in(place.clone(), &body);
-            let new = Popped {
+            self.record_message(location.clone(), &body);
+            let new = PoppedMessage {
                 pop_time: header.pop_time,
                 invisible: header.invisible_time,
                 wanted_ms,
@@ -232,39 +242,39 @@ impl Audit {
                 holder: client,
                 since,
             };
-            let facts = self.brokers.get(&asked.broker);
+            let liveness = self.brokers.get(&asked.broker);
             let gone_after = self.gone_after_ms;
             // A lease may end early once no sidecar has vouched for its holder for long enough.
             let excuse = |holder: &str, since: i64| {
-                facts.map_or(i64::MAX, |facts| facts.returned(holder, since, gone_after))
+                liveness.map_or(i64::MAX, |liveness| liveness.returned(holder, since, gone_after))
             };
-            let story = self.stories.entry((place.clone(), group.to_owned())).or_default();
-            for wrong in story.delivered(asked.step, step, &new, excuse) {
-                self.violation(format!("{place} for {group}: {wrong}"));
+            let history = self.histories.entry((location.clone(), group.to_owned())).or_default();
+            for wrong in history.delivered(asked.step, step, &new, excuse) {
+                self.violation(format!("{location} for {group}: {wrong}"));
             }
             if let Some(message_group) = properties::get(&message.properties, properties::SHARDING_KEY)
                 // Dead letters are read in any order.
                 && GROUPS.contains(&group)
             {
-                self.order.is_in(&place, message_group);
-                self.in_order(&place, (group, message_group), header.pop_time, &together);
-                together.insert(place.offset);
+                self.order.record_message(&location, message_group);
+                self.in_order(&location, (group, message_group), header.pop_time, &together);
+                together.insert(location.offset);
                 if attempt > 1 {
                     self.note("in_order_again");
                 }
             }
-            self.given_to_another(&place, group, header.pop_time, client);
+            self.check_exclusive(&location, group, header.pop_time, client);
         }
     }
 
     fn changed(
         &mut self,
-        asked: &Asked,
+        asked: &ObservedRequest,
         step: u64,
         targets: &[Target],
         batch: bool,
         answer: &Command,
-        said: &mut String,
+        line: &mut String,
     ) {
         let entries: Vec<(i32, i64, i64)> = if !batch {
             let header = answer.header::<ChangeInvisibleTimeResponseHeader>().unwrap_or_default();
@@ -286,15 +296,15 @@ impl Audit {
             ));
         }
         for (target, (code, pop_time, invisible)) in targets.iter().zip(entries) {
-            let _ = write!(said, " {code}");
+            let _ = write!(line, " {code}");
             let deadline = match code {
                 response::SUCCESS => {
                     self.note("changes");
-                    let _ = write!(said, ":{invisible}");
+                    let _ = write!(line, ":{invisible}");
                     if pop_time != target.pop_time {
-                        let place = &target.place;
+                        let location = &target.location;
                         self.violation(format!(
-                            "{place}: the change of delivery {} is answered with {pop_time}",
+                            "{location}: the change of delivery {} is answered with {pop_time}",
                             target.pop_time
                         ));
                     }
@@ -307,7 +317,7 @@ impl Audit {
                 _ => continue,
             };
             let when = (asked.step, step, asked.at);
-            self.story(&target.place, &target.group).change_answered(
+            self.history(&target.location, &target.group).change_answered(
                 when,
                 target.pop_time,
                 deadline,
@@ -318,61 +328,65 @@ impl Audit {
     /// Records that an Apache-like broker confirmed an ack that had no effect.
     pub fn hollow_ok(&mut self, broker: &str, command: &Command) {
         self.note("hollow_acks");
-        if let Some(What::Ack { targets, .. }) = read(broker, command) {
+        if let Some(RequestKind::Ack { targets, .. }) = read(broker, command) {
             for target in targets {
-                self.story(&target.place, &target.group).hollow = true;
+                self.history(&target.location, &target.group).hollow = true;
             }
         }
     }
 
-    pub(super) fn story(&mut self, place: &Place, group: &str) -> &mut super::lease::Story {
-        self.stories.entry((place.clone(), group.to_owned())).or_default()
+    pub(super) fn history(
+        &mut self,
+        location: &MessageLocation,
+        group: &str,
+    ) -> &mut super::lease::MessageHistory {
+        self.histories.entry((location.clone(), group.to_owned())).or_default()
     }
 
     fn heard<'a>(&mut self, broker: &str, clock: i64, clients: impl Iterator<Item = &'a str>) {
         let (now, gone_after) = (self.now, self.gone_after_ms);
-        let facts = self.brokers.entry(broker.to_owned()).or_default();
+        let liveness = self.brokers.entry(broker.to_owned()).or_default();
         for client in clients {
-            facts.heard(client, clock, now, gone_after);
+            liveness.heard(client, clock, now, gone_after);
         }
     }
 
     /// Checks that a location always has the same message.
-    fn is_in(&mut self, place: Place, body: &str) {
-        if let Some(known) = self.bodies.get(&place) {
+    fn record_message(&mut self, location: MessageLocation, body: &str) {
+        if let Some(known) = self.bodies.get(&location) {
             if known != body {
                 let known = known.clone();
-                self.violation(format!("{place} had {known:?}, now it has {body:?}"));
+                self.violation(format!("{location} had {known:?}, now it has {body:?}"));
             }
             return;
         }
-        self.bodies.insert(place, body.to_owned());
+        self.bodies.insert(location, body.to_owned());
     }
 }
 
-fn place(broker: &str, topic: &str, queue: i32, offset: i64) -> Place {
-    Place { broker: broker.to_owned(), topic: topic.to_owned(), queue, offset }
+fn location(broker: &str, topic: &str, queue: i32, offset: i64) -> MessageLocation {
+    MessageLocation { broker: broker.to_owned(), topic: topic.to_owned(), queue, offset }
 }
 
 fn target(broker: &str, group: &str, topic: &str, handle: &str) -> Option<Target> {
     let handle: ReceiptHandle = handle.parse().ok()?;
-    let place = place(broker, topic, handle.queue_id, handle.offset);
-    Some(Target { place, group: group.to_owned(), pop_time: handle.pop_time })
+    let location = location(broker, topic, handle.queue_id, handle.offset);
+    Some(Target { location, group: group.to_owned(), pop_time: handle.pop_time })
 }
 
-fn read(broker: &str, command: &Command) -> Option<What> {
+fn read(broker: &str, command: &Command) -> Option<RequestKind> {
     Some(match command.code {
         request::SEND_MESSAGE_V2 => {
             let header = SendMessageRequestHeader::decode_v2(&command.ext).ok()?;
             // Delayed and half messages are in no queue yet.
-            if header.topic == PROMISED {
+            if header.topic == PARKED_TOPIC {
                 return None;
             }
             let message_group = header
                 .properties
                 .as_deref()
                 .and_then(|raw| properties::get(raw, properties::SHARDING_KEY));
-            What::Send {
+            RequestKind::Send {
                 message_group: message_group.map(str::to_owned),
                 topic: header.topic,
                 body: String::from_utf8_lossy(&command.body).into_owned(),
@@ -380,7 +394,7 @@ fn read(broker: &str, command: &Command) -> Option<What> {
         }
         request::POP_MESSAGE => {
             let header: PopMessageRequestHeader = command.header().ok()?;
-            What::Pop {
+            RequestKind::Pop {
                 group: header.consumer_group,
                 topic: header.topic,
                 client: header.client_id,
@@ -390,24 +404,24 @@ fn read(broker: &str, command: &Command) -> Option<What> {
         request::ACK_MESSAGE => {
             let header: AckMessageRequestHeader = command.header().ok()?;
             let target = target(broker, &header.consumer_group, &header.topic, &header.extra_info)?;
-            What::Ack { targets: vec![target], batch: false }
+            RequestKind::Ack { targets: vec![target], batch: false }
         }
         request::BATCH_ACK_MESSAGE => {
             let body = BatchAckBody::from_json(&command.body).ok()?;
             let mut targets = Vec::new();
             for ack in &body.acks {
                 targets.extend(ack.offsets().map(|offset| Target {
-                    place: place(broker, &ack.topic, ack.queue_id, offset),
+                    location: location(broker, &ack.topic, ack.queue_id, offset),
                     group: ack.consumer_group.clone(),
                     pop_time: ack.pop_time,
                 }));
             }
-            What::Ack { targets, batch: true }
+            RequestKind::Ack { targets, batch: true }
         }
         request::CHANGE_MESSAGE_INVISIBLETIME => {
             let header: ChangeInvisibleTimeRequestHeader = command.header().ok()?;
             let target = target(broker, &header.consumer_group, &header.topic, &header.extra_info)?;
-            What::Change { targets: vec![target], batch: false }
+            RequestKind::Change { targets: vec![target], batch: false }
         }
         request::BATCH_CHANGE_MESSAGE_INVISIBLETIME => {
             let header: BatchChangeInvisibleTimeRequestHeader = command.header().ok()?;
@@ -415,7 +429,7 @@ fn read(broker: &str, command: &Command) -> Option<What> {
             let entry = |entry: &waybill_protocol::remoting::BatchChangeInvisibleEntry| {
                 target(broker, &header.consumer_group, &header.topic, &entry.extra_info)
             };
-            What::Change {
+            RequestKind::Change {
                 targets: body.entries.iter().map(entry).collect::<Option<_>>()?,
                 batch: true,
             }
@@ -423,7 +437,7 @@ fn read(broker: &str, command: &Command) -> Option<What> {
         request::CONSUMER_SEND_MSG_BACK => {
             let header: ConsumerSendMsgBackRequestHeader = command.header().ok()?;
             let topic = header.origin_topic.unwrap_or_default();
-            What::Forward(
+            RequestKind::Forward(
                 header.extra_info.and_then(|handle| target(broker, &header.group, &topic, &handle)),
             )
         }

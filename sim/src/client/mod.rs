@@ -4,7 +4,7 @@ mod consumer;
 mod producer;
 mod wire;
 
-pub use consumer::{Kind, consume};
+pub use consumer::{ConsumerKind, consume};
 pub use producer::produce;
 
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::sim::Sim;
 type Rpc = MessagingServiceClient<Channel>;
 
 /// How long a client waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(4);
+const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The parts that producers and consumers share.
 #[derive(Clone)]
@@ -74,7 +74,7 @@ impl Client {
         let name = self.sidecars[at.0].name.clone();
         drop(at);
         self.sim.audit().moved(&self.id, &name);
-        self.sim.say(&self.id, format_args!("speaks through {name}"));
+        self.sim.log(&self.id, format_args!("speaks through {name}"));
     }
 
     fn rpc(&self) -> Rpc {
@@ -111,7 +111,7 @@ impl Client {
             matches!(first.command, Some(telemetry_command::Command::Settings(_)))
                 .then_some(answers)
         };
-        let mut answers = tokio::time::timeout(PATIENCE, opening).await.ok()??;
+        let mut answers = tokio::time::timeout(CALL_TIMEOUT, opening).await.ok()??;
         let mut open = tokio::task::JoinSet::new();
         open.spawn(async move {
             let _open = commands;

@@ -2,7 +2,7 @@
 
 use waybill_protocol::grpc::v2::{self, Code};
 
-use super::{Client, PATIENCE, code, resource};
+use super::{CALL_TIMEOUT, Client, code, resource};
 use crate::broker::TOPIC;
 
 /// Sends `messages` messages, spread over the period of faults.
@@ -13,7 +13,7 @@ pub async fn produce(client: Client, messages: usize) {
         sim.sleep_within(0..=2 * pause).await;
         let body = format!("m{number}");
         let order = sim.plan.message_groups;
-        let message_group = (order > 0).then(|| format!("g{}", sim.dice().within(1..=order)));
+        let message_group = (order > 0).then(|| format!("g{}", sim.rng().within(1..=order)));
         let kind = if order > 0 { v2::MessageType::Fifo } else { v2::MessageType::Normal };
         let system = v2::SystemProperties {
             message_id: format!("ID-{number}"),
@@ -31,11 +31,11 @@ pub async fn produce(client: Client, messages: usize) {
         };
         let request = client.request(v2::SendMessageRequest { messages: vec![message] });
         let mut rpc = client.rpc();
-        let code = match tokio::time::timeout(PATIENCE, rpc.send_message(request)).await {
+        let code = match tokio::time::timeout(CALL_TIMEOUT, rpc.send_message(request)).await {
             Ok(Ok(answer)) => code(answer.get_ref().status.as_ref()),
             Ok(Err(_)) | Err(_) => 0,
         };
-        sim.say(&client.id, format_args!("sent {body}: {code}"));
+        sim.log(&client.id, format_args!("sent {body}: {code}"));
         if code == i32::from(Code::Ok) {
             sim.audit().sent(&body);
         } else {

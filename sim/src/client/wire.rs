@@ -7,12 +7,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, 
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
-use crate::net::{Cut, Net};
+use crate::net::{LinkFault, Net};
 use crate::sidecar::SidecarNode;
 use crate::sim::Sim;
 
 /// Buffer size for each direction.
-const ROOM: usize = 64 * 1024;
+const BUFFER_BYTES: usize = 64 * 1024;
 
 /// Returns a channel that connects on first use and reconnects after a failure.
 pub(super) fn channel(
@@ -42,8 +42,8 @@ async fn dial(
     if net.state(client, &sidecar.name).is_some() || !sidecar.is_up() {
         return Err(refused());
     }
-    let (client_end, near) = duplex(ROOM);
-    let (far, server_end) = duplex(ROOM);
+    let (client_end, near) = duplex(BUFFER_BYTES);
+    let (far, server_end) = duplex(BUFFER_BYTES);
     let wire = Wire {
         sim: sim.clone(),
         net: net.clone(),
@@ -83,8 +83,8 @@ impl Wire {
             loop {
                 match self.net.state(&self.client, &self.sidecar) {
                     None => break,
-                    Some(Cut::Refused) => return,
-                    Some(Cut::Silent) => self.sim.sleep(100).await,
+                    Some(LinkFault::Refused) => return,
+                    Some(LinkFault::Silent) => self.sim.sleep(100).await,
                 }
             }
             if to.write_all(&buffer[..read]).await.is_err() {
