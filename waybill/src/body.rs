@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_text_is_told_and_kept() {
+    fn binary_bodies_are_flagged_and_kept() {
         let json = |bytes: &[u8]| serde_json::to_value(Body::from(bytes)).unwrap_or_default();
         assert_eq!(json("héllo".as_bytes()), serde_json::json!({"body": "héllo"}));
         assert_eq!(

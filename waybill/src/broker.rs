@@ -22,7 +22,8 @@ const PAGES_MAX: usize = 1_000;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Address {
     /// Address of the broker's remoting port
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911", value_parser = address::parse)]
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911")]
+    #[arg(value_parser = address::parse)]
     pub(crate) broker: String,
     /// Connect with TLS; without --tls-ca, any certificate is accepted
     #[arg(long)]

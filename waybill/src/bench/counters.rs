@@ -65,14 +65,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_are_told_from_all_else() {
+    fn parses_only_counters() {
         let page = "HTTP/1.0 200 OK\r\n\r\n# TYPE syncs counter\nsyncs_total 3\nrequests_total{code=\"1\"} 2\nsize 7\n";
         let seen: Vec<_> = parse(page).collect();
         assert_eq!(seen, [("syncs_total", 3.0), ("requests_total{code=\"1\"}", 2.0)]);
     }
 
     #[test]
-    fn only_what_rose_is_told() {
+    fn reports_only_increases() {
         let before = BTreeMap::from([("a".to_owned(), 1.0), ("b".to_owned(), 2.0)]);
         let after =
             BTreeMap::from([("a".to_owned(), 4.0), ("b".to_owned(), 2.0), ("new".to_owned(), 5.0)]);

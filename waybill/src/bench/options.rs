@@ -32,7 +32,8 @@ pub(crate) struct Load {
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65536))]
     pub(crate) in_flight: u32,
     /// Size of each message body in bytes
-    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=4_194_304))]
+    #[arg(long, default_value_t = 1024)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=4_194_304))]
     pub(crate) size: u32,
     /// How long to measure
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = quantity::duration)]
@@ -44,7 +45,8 @@ pub(crate) struct Load {
     #[arg(long = "pid", value_name = "PID", value_delimiter = ',')]
     pub(crate) pids: Vec<u32>,
     /// Also report how much the counters at these admin ports increased (comma-separated)
-    #[arg(long = "admin", value_name = "HOST:PORT", value_delimiter = ',', value_parser = address::parse)]
+    #[arg(long = "admin", value_name = "HOST:PORT", value_delimiter = ',')]
+    #[arg(value_parser = address::parse)]
     pub(crate) admins: Vec<String>,
 }
 

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_there_is_unavailable() {
+    fn a_missing_server_is_unavailable() {
         let failure = Failure::from(CallError::from(tonic::Status::unavailable("closed")));
         assert!(matches!(failure, f if f == Failure::unavailable("gRPC Unavailable: closed")
             .hint("the server may be starting, overloaded or gone: see its log")));

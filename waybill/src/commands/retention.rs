@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attribute_that_is_no_time_is_none() {
+    fn an_invalid_attribute_is_ignored() {
         let with = |value: &str| BTreeMap::from([(RESERVE_TIME.to_owned(), value.to_owned())]);
         assert_eq!(
             (of(&with("12")), of(&with("-1")), of(&with("soon")), of(&BTreeMap::new())),

@@ -69,13 +69,16 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DIRECTORY", default_value = "waybill-data")]
     data_dir: PathBuf,
     /// Address for clients (gRPC, plain text and TLS); port 0 picks a free port
-    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8081", value_parser = to_listen_on)]
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8081")]
+    #[arg(value_parser = to_listen_on)]
     listen: SocketAddr,
     /// Address of the broker, for admin commands and Apache's proxy (remoting)
-    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:10911", value_parser = to_listen_on)]
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:10911")]
+    #[arg(value_parser = to_listen_on)]
     broker_listen: SocketAddr,
     /// Address for health checks, metrics and the effective configuration
-    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8082", value_parser = to_listen_on)]
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8082")]
+    #[arg(value_parser = to_listen_on)]
     admin_listen: SocketAddr,
     /// When a send is confirmed
     #[arg(long, value_enum, default_value_t)]

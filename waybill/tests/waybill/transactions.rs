@@ -195,7 +195,7 @@ fn id_of(message: &v2::Message) -> &str {
 }
 
 #[tokio::test]
-async fn what_one_sidecar_sent_another_one_ends() {
+async fn another_sidecar_can_end_a_transaction() {
     let rig = broker(NEVER_MS).await;
     let (first, second) = (Sidecar::remote(&rig).await, Sidecar::remote(&rig).await);
     let mut grpc = first.client().await;
@@ -315,7 +315,7 @@ async fn a_producer_is_asked_about_each_of_many_open_transactions() {
 
 /// A message's own check time applies, and a departed producer gets no check.
 #[tokio::test]
-async fn the_one_that_is_here_is_asked_when_the_message_says() {
+async fn a_live_producer_is_checked_at_the_requested_time() {
     let rig = broker(NEVER_MS).await;
     let sidecar = Sidecar::remote(&rig).await;
     let mut grpc = sidecar.client().await;

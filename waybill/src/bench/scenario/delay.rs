@@ -32,12 +32,14 @@ const TRICKLE_DELAY_MS: i64 = 2_000;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Name server or Waybill broker at which to look up the topics
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911", value_parser = address::parse)]
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911")]
+    #[arg(value_parser = address::parse)]
     namesrv: String,
     #[command(flatten)]
     load: Load,
     /// How many messages to send
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    #[arg(long, default_value_t = 100_000)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     messages: u32,
     /// Due time, counted from the first send; sending must finish before it
     #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = quantity::duration)]

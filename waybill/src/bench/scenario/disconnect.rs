@@ -29,7 +29,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     options: Options,
     /// How many messages the client holds
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    #[arg(long, default_value_t = 10_000)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     messages: u64,
 }
 

@@ -29,12 +29,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Name server or Waybill broker at which to look up the topic
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911", value_parser = address::parse)]
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911")]
+    #[arg(value_parser = address::parse)]
     namesrv: String,
     #[command(flatten)]
     load: Load,
     /// Number of message groups
-    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(2..=100_000))]
+    #[arg(long, default_value_t = 1_000)]
+    #[arg(value_parser = clap::value_parser!(u32).range(2..=100_000))]
     message_groups: u32,
     /// Number of messages in each message group
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]

@@ -25,7 +25,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     options: Options,
     /// Bypass the sidecar and use remoting: host:port of a name server or Waybill broker
-    #[arg(long, value_name = "HOST:PORT", conflicts_with = "endpoint", value_parser = address::parse)]
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "endpoint")]
+    #[arg(value_parser = address::parse)]
     direct: Option<String>,
     /// Fixed number of send and ack pairs per second
     #[arg(long, default_value_t = 300.0, value_parser = super::rate)]

@@ -15,7 +15,8 @@ use crate::output::{self, Format};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Name server or Waybill broker at which to look up the topic
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911", value_parser = address::parse)]
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911")]
+    #[arg(value_parser = address::parse)]
     namesrv: String,
     #[command(flatten)]
     load: Load,

@@ -26,7 +26,8 @@ pub(crate) struct Args {
     options: Options,
     /// Size of the backlog to send first. The measurement ends when it is consumed, or after
     /// --duration. A round with a fifth as many messages replaces --warmup
-    #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
+    #[arg(long, default_value_t = 50_000)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     messages: u64,
     /// Maximum messages per receive
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(i32).range(1..=32))]

@@ -33,12 +33,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Name server or Waybill broker at which to look up the topic
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911", value_parser = address::parse)]
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911")]
+    #[arg(value_parser = address::parse)]
     namesrv: String,
     #[command(flatten)]
     load: Load,
     /// Number of leases that expire together
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    #[arg(long, default_value_t = 100_000)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     messages: u32,
     /// When the leases expire, counted from the first receive; receiving must finish 10 s earlier
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = quantity::duration)]

@@ -97,10 +97,12 @@ pub(crate) struct CreateArgs {
     #[command(flatten)]
     name: NameArgs,
     /// Retries before a message is dead-lettered, 0 to 1000; 16 for a new group
-    #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(0..=1000))]
+    #[arg(long, allow_negative_numbers = true)]
+    #[arg(value_parser = clap::value_parser!(i32).range(0..=1000))]
     retry_max_times: Option<i32>,
     /// How long a push consumer may work on a message, in minutes, 1 to 1440; 15 for a new group
-    #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(1..=1440))]
+    #[arg(long, allow_negative_numbers = true)]
+    #[arg(value_parser = clap::value_parser!(i32).range(1..=1440))]
     consume_timeout_minutes: Option<i32>,
     /// Whether the messages of a message group are delivered in order; false for a new group
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]

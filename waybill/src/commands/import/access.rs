@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn who_cannot_be_a_user_is_named_without_secrets() {
+    fn invalid_accounts_are_named_without_secrets() {
         let accounts = r#"[{"accessKey": "a,b", "secretKey": "hidden"}, {"accessKey": "c", "secretKey": ""},
             {"accessKey": "d", "secretKey": "hidden", "topicPerms": ["t"]}, {"accessKey": "e", "secretKey": "hidden"}]"#;
         let acl = PlainAcl {

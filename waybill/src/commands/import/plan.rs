@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_brokers_make_for_themselves_stays_there() {
+    fn system_entries_are_skipped() {
         for name in
             ["%RETRY%g", "%DLQ%g", "TBW102", "SCHEDULE_TOPIC_XXXX", "rmq_sys_x", "c_REPLY_TOPIC"]
         {

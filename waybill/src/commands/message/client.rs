@@ -30,7 +30,8 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 pub(crate) struct Endpoint {
     /// Address of a Waybill sidecar or an Apache proxy. If it requires credentials, set
     /// WAYBILL_ACCESS_KEY and WAYBILL_SECRET_KEY in the environment
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8081", value_parser = address::parse)]
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8081")]
+    #[arg(value_parser = address::parse)]
     pub(crate) endpoint: String,
 }
 

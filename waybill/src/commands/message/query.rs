@@ -41,7 +41,8 @@ pub(crate) struct QueryArgs {
     #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
     until: Option<i64>,
     /// Maximum number of messages to print
-    #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u64).range(1..=10_000))]
+    #[arg(long, value_name = "N", default_value_t = 32)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=10_000))]
     max: u64,
 }
 

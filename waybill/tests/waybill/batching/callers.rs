@@ -74,7 +74,7 @@ fn lease(message: PoppedMessage) -> waybill_sidecar::backend::LeaseRef {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_is_gone_gives_everything_back_with_few_requests() {
+async fn leases_of_a_lost_client_are_released_in_batches() {
     let world = World::held(600_000).await;
     world.receipts.client_lost("c", None);
     until("all is returned", || world.receipts.stats().held == 0).await;
@@ -87,7 +87,7 @@ async fn a_client_that_is_gone_gives_everything_back_with_few_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_could_not_be_written_goes_back_with_few_requests() {
+async fn undelivered_messages_are_released_in_batches() {
     let world = World::start().await;
     send(&world.service, 1).await;
     let early = take(&world.service, "c", 1, 600_000).await;
@@ -104,7 +104,7 @@ async fn what_could_not_be_written_goes_back_with_few_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_due_is_renewed_with_few_requests() {
+async fn due_leases_are_renewed_in_batches() {
     let world = World::held(10_000).await;
     until("half of the lease is over, and all is renewed", || world.rig.changes().1 >= REQUESTS)
         .await;
@@ -114,7 +114,7 @@ async fn what_is_due_is_renewed_with_few_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_client_held_of_many_topics_and_groups_goes_back_with_few_requests_each() {
+async fn releases_are_batched_by_topic_and_group() {
     const OF_EACH: usize = 500;
     let world = World::start().await;
     let topics = ["t1", "t2", "t3", "t4"];
@@ -191,7 +191,7 @@ impl Transport for DelayingTransport {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_of_pops_that_nobody_waits_for_go_back_with_few_requests() {
+async fn messages_of_abandoned_pops_are_released_in_batches() {
     let rig = BrokerRig::start().await;
     let [changes, came] = [0; 2].map(Semaphore::new);
     let late =

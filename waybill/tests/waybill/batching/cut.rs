@@ -44,7 +44,7 @@ async fn half(sidecar: &Sidecar, request: ReceiveMessageRequest) -> Half {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_cut_answer_had_goes_back_at_once_and_uncounted() {
+async fn messages_of_a_cut_response_are_released_uncounted() {
     let rig = BrokerRig::start().await;
     let direct = rig.service(rig.remote(), |_| {});
     introduce(&direct, &["g"], "t").await;

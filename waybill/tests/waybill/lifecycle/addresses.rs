@@ -64,7 +64,7 @@ async fn a_message_goes_the_whole_way_by_ipv6() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_comes_by_ipv4_to_a_listener_of_both_families_has_an_address_of_ipv4() {
+async fn ipv4_clients_of_a_dual_stack_listener_keep_their_address() {
     let broker = BrokerRig::start().await;
     let sidecar = broker.sidecar_at("[::]:0", "both", "").await;
     let port = port_of(&sidecar.endpoint);

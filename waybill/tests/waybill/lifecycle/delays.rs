@@ -159,7 +159,7 @@ async fn each_comes_once_and_none_before_its_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_refused_is_refused_with_its_code() {
+async fn each_rejection_has_its_code() {
     let mut setup = setup().await;
     let now = now_ms();
     for (what, topic, at, expected) in [

@@ -46,7 +46,7 @@ async fn leave_keeps_the_leases_and_says_nothing_of_the_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn release_gives_back_what_clients_hold() {
+async fn release_ends_the_leases() {
     let rig = BrokerRig::start().await;
     let lines =
         "shutdownPolicy: release\ngrpcShutdownTimeSeconds: 10\ninvisibleTimeMillisWhenClear: 0\n";
@@ -61,7 +61,7 @@ async fn release_gives_back_what_clients_hold() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_is_waited_for_who_holds_nothing() {
+async fn a_drain_does_not_wait_for_clients_without_leases() {
     let rig = BrokerRig::start().await;
     let sidecar = rig.sidecar("s", "grpcShutdownTimeSeconds: 3600\n").await;
     let mut client = Client::new(&sidecar.endpoint, "c", "g").await;

@@ -33,7 +33,7 @@ fn file(renew: bool) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_popped_before_a_flip_keeps_its_promise() {
+async fn leases_keep_their_mode_when_the_switch_flips() {
     let rig = BrokerRig::start().await;
     rig.group("g", |group| group.consume_timeout_minute = 7).await;
     let sidecar = rig.sidecar("s", &file(true)).await;

@@ -184,7 +184,7 @@ fn latency_is_of_a_send_and_an_ack_each() {
 }
 
 #[test]
-fn what_a_client_leaves_behind_is_seen_by_another() {
+fn messages_of_a_departed_client_reach_another() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     let report = bench(
@@ -225,7 +225,7 @@ fn idle_needs_no_messages() {
 }
 
 #[test]
-fn what_takes_long_ends_at_a_signal() {
+fn a_signal_ends_long_commands() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     let (pid, at) = (waybill.pid(), ["--endpoint", &waybill.endpoint]);

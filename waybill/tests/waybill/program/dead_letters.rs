@@ -109,7 +109,7 @@ fn messages_are_found_and_described() {
 }
 
 #[test]
-fn dead_letters_go_back_one_some_or_all() {
+fn redrives_one_some_or_all() {
     let shop = Shop::open();
     let ids: Vec<String> = (0..5).map(|n| shop.send(&["--body", &n.to_string()])).collect();
     shop.dead_letter(5);
@@ -144,7 +144,7 @@ fn dead_letters_go_back_one_some_or_all() {
 }
 
 #[test]
-fn bodies_that_are_no_text_are_told() {
+fn binary_bodies_are_flagged() {
     let shop = Shop::open();
     let path = shop._dir.path().join("bytes");
     std::fs::write(&path, b"a\xffb").expect("a file");

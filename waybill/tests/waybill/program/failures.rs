@@ -34,7 +34,7 @@ fn wrong_usage() {
 }
 
 #[test]
-fn an_address_that_is_none_is_wrong_usage() {
+fn an_invalid_address_is_a_usage_error() {
     for (wrong, what) in [
         ("foo", "the port is missing"),
         ("::::", "no host"),
@@ -157,7 +157,7 @@ fn a_port_or_a_store_that_is_taken() {
 }
 
 #[test]
-fn what_was_not_created() {
+fn missing_topics_and_groups() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &["--no-auto-create"]);
     let sent = waybill.client(&["message", "send", "--topic", "orders", "--body", "b"]);

@@ -304,7 +304,7 @@ fn good_client(waybill: &Standalone, stop: &AtomicBool) -> usize {
 }
 
 #[test]
-fn bytes_without_meaning_harm_nobody_but_their_sender() {
+fn garbage_harms_only_its_sender() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &["--no-auto-create"]);
     for (kind, name) in [("topic", "t"), ("topic", "good"), ("group", "g"), ("group", "good")] {

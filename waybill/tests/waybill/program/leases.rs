@@ -93,7 +93,7 @@ fn leases_are_listed_extended_and_released() {
 }
 
 #[test]
-fn what_fails_is_counted_and_ends_with_1() {
+fn failures_are_counted_and_exit_with_1() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     holding(&waybill, "orders", 1);

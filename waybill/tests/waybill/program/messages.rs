@@ -135,7 +135,7 @@ fn a_delayed_message_is_recalled() {
 }
 
 #[test]
-fn nobody_to_talk_to() {
+fn an_unreachable_server() {
     // The system never assigns this port.
     let closed = "127.0.0.1:1";
     run(&["topic", "list", "--broker", closed]).fails(69, &["no broker at", closed, "--broker"]);

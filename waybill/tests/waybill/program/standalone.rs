@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::support::process::{Dir, Standalone};
 
 #[test]
-fn what_was_answered_is_there_after_a_restart() {
+fn confirmed_messages_survive_a_restart() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     waybill.client(&["message", "send", "--topic", "orders", "--body", "kept"]).ok();
@@ -17,7 +17,7 @@ fn what_was_answered_is_there_after_a_restart() {
 }
 
 #[test]
-fn one_admin_port_tells_of_both_halves() {
+fn one_admin_port_serves_broker_and_sidecar() {
     let dir = Dir::new();
     let config = dir.file("sidecar.yaml", "enableBatchAck: true\n").display().to_string();
     let waybill = Standalone::start(dir.path(), &["--flush", "async", "--sidecar-config", &config]);
@@ -55,7 +55,7 @@ fn one_admin_port_tells_of_both_halves() {
 }
 
 #[test]
-fn an_address_to_listen_on_is_told_how_it_looks() {
+fn an_invalid_listen_address_gets_an_example() {
     for option in ["--listen", "--broker-listen", "--admin-listen"] {
         crate::support::process::run(&["standalone", option, "9081"])
             .fails(2, &[option, "HOST:PORT", "127.0.0.1:9081"]);

@@ -32,7 +32,7 @@ fn a_broker_with_tls_is_asked_over_tls() {
 }
 
 #[test]
-fn a_certificate_that_is_none_is_told_before_anything_starts() {
+fn an_invalid_certificate_prevents_the_start() {
     let dir = Dir::new();
     let config = dir.file(
         "broker.yaml",
