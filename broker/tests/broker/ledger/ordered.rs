@@ -96,7 +96,7 @@ fn after_a_failure_nothing_new_comes_before_it_is_done() {
         let batch = w.pop_max(3);
         let expected: &[_] = if attempt == 1 { &[(0, 1), (1, 1), (2, 1)] } else { &[(0, attempt)] };
         assert_eq!(attempts(&batch), expected);
-        refs(&batch)[1..].iter().for_each(|done| drop(w.ack(*done)));
+        refs(&batch)[1..].iter().for_each(|done| _ = w.ack(*done));
         assert!(w.pop_max(3).messages.is_empty());
         w.now += 100;
         w.restart(true);
@@ -118,7 +118,7 @@ fn new_messages_wait_for_redelivered_ones_of_their_group() {
     w.now += 100;
     let again = w.pop_max(32);
     assert_eq!(attempts(&again), [(0, 3), (2, 3), (1, 3)]);
-    refs(&again).into_iter().for_each(|done| drop(w.ack(done)));
+    refs(&again).into_iter().for_each(|done| _ = w.ack(done));
     assert_eq!(attempts(&w.pop_max(32)), [(3, 1), (4, 1)]);
 }
 
