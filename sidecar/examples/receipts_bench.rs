@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_sidecar::receipts::{
     AckOutcome, ChannelKind, Holder, Mode, Policy, ReceivedLease,
-    core::{Core, Lookup, Intent},
+    core::{Core, Intent, Lookup},
 };
 
 const MANY: usize = 1_000_000;
@@ -53,7 +53,8 @@ enum Order {
     Scattered,
 }
 
-/// A core that holds `count` handles, each renewed once and then every `cycle_ms`, an equal number every `tick_ms`.
+/// A core that holds `count` handles, each renewed once and then every `cycle_ms`, an equal number
+/// every `tick_ms`.
 struct Bench {
     core: Core,
     now: i64,
@@ -217,7 +218,8 @@ fn acks() {
     for item in &items {
         let _held =
             bench.core.register(bench.now, holder, ChannelKind::Grpc, std::slice::from_ref(item));
-        if let Some(begun) = bench.core.begin(holder, Lookup::Handle(&item.handle), Intent::Finish) {
+        if let Some(begun) = bench.core.begin(holder, Lookup::Handle(&item.handle), Intent::Finish)
+        {
             bench.core.end_ack(bench.now, begun.id, AckOutcome::Done);
         }
     }

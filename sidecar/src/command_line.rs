@@ -31,8 +31,8 @@ Example:
   waybill-sidecar --namesrv-addr broker-0.brokers:10911 --listen '[::]:8081'
 
 Exit codes:
-  0   stopped as it was told to
-  1   something outside failed: a port is taken
+  0   stopped on request
+  1   external failure, such as a port in use
   2   wrong usage
   64  the configuration cannot be used";
 
@@ -126,7 +126,7 @@ fn transport(
         Err(error) => return Err(Failure::Config(format!("{error}; see tlsClientTrustCertPath"))),
         Ok(Some(_)) if config.tls_client_trust_cert_path.is_empty() => {
             tracing::warn!(
-                "brokers are spoken with by TLS, and every one is believed: tlsClientTrustCertPath is not set"
+                "TLS certificates of brokers are not verified: tlsClientTrustCertPath is not set"
             );
         }
         Ok(_) => {}
@@ -188,7 +188,8 @@ impl CommandLine {
 /// Returns advice to append to the error for an invalid key.
 fn hint(key: &str) -> &'static str {
     if key == "namesrvAddr" {
-        "; say where the name servers or brokers are, for example: waybill-sidecar --namesrv-addr 127.0.0.1:9876"
+        "; give the addresses of the name servers or brokers, for example: waybill-sidecar \
+         --namesrv-addr 127.0.0.1:9876"
     } else {
         "; docs/configuration-sidecar.md lists all keys"
     }

@@ -9,7 +9,7 @@ use waybill_protocol::remoting::{GroupOverrides, SubscriptionGroupConfig, overri
 use crate::backend::MessageService;
 use crate::config::Config;
 use crate::limits;
-use crate::receipts::{ChannelKind, Mode, LeaseSettings, group_lease_ms, initial_lease};
+use crate::receipts::{ChannelKind, LeaseSettings, Mode, group_lease_ms, initial_lease};
 
 /// The effective settings of one group.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -128,7 +128,10 @@ mod tests {
             of(true, 60_000, 1_024, &[overrides::RENEW_MAX_TIME])
         );
         let always = [(overrides::RENEW, "true"), (overrides::INVISIBLE_TIME, "5000")];
-        assert_eq!(EffectiveGroupConfig::new(&off, &group(&always)), of(true, 5_000, 1_024, &attributes_set));
+        assert_eq!(
+            EffectiveGroupConfig::new(&off, &group(&always)),
+            of(true, 5_000, 1_024, &attributes_set)
+        );
     }
 
     #[test]
@@ -140,7 +143,10 @@ mod tests {
             (overrides::BATCH_MAX, "2000"),
         ];
         let attributes_set = [overrides::RENEW, overrides::INVISIBLE_TIME, overrides::BATCH_MAX];
-        assert_eq!(EffectiveGroupConfig::new(&config, &group(&large)), of(true, 3_000, 1_024, &attributes_set));
+        assert_eq!(
+            EffectiveGroupConfig::new(&config, &group(&large)),
+            of(true, 3_000, 1_024, &attributes_set)
+        );
         let config = Config { enable_proxy_auto_renew: false, ..Config::default() };
         assert_eq!(
             EffectiveGroupConfig::new(&config, &group(&large)),

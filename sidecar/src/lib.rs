@@ -15,6 +15,6 @@ pub mod receipts;
 pub mod serve;
 pub mod session;
 
-pub use self::app::{App, BuildError, ShutdownOutcome, Listeners};
+pub use self::app::{App, BuildError, Listeners, ShutdownOutcome};
 
 pub use waybill_ops::config::sidecar as config;

@@ -47,7 +47,7 @@ impl Readiness {
     /// Probes until any response arrives, then marks the sidecar as ready.
     pub(crate) async fn find_brokers(self, messages: MessageService, stop: CancellationToken) {
         while let Err(error) = messages.reach().await {
-            tracing::debug!(%error, "nobody of namesrvAddr answers yet");
+            tracing::debug!(%error, "no address in namesrvAddr responds, retrying");
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = sleep(TRY_EVERY) => {}

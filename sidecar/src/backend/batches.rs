@@ -88,9 +88,12 @@ impl BatchSender for MessageService {
     fn not_sent(&self, entry: PendingLease, why: NotSent) {
         let (outcome, error) = match why {
             NotSent::Full => {
-                (LeaseOutcome::Full, "too many leases wait to be changed or ended at this broker")
+                (LeaseOutcome::Full, "too many acks and lease changes are queued for this broker")
             }
-            NotSent::Late => (LeaseOutcome::Late, "the broker does not keep up"),
+            NotSent::Late => (
+                LeaseOutcome::Late,
+                "the broker cannot keep up; the request timed out before it was sent",
+            ),
         };
         self.inner.metrics.lease(entry.kind(), entry.caller, outcome);
         entry.respond(Err(BackendError::Busy(error.to_owned())));
@@ -222,14 +225,14 @@ impl MessageService {
                 0 => tracing::info!(
                     broker,
                     requests,
-                    "the broker does not take batches; they go one by one"
+                    "broker does not support batches, sending leases one by one"
                 ),
                 max_entries => {
                     tracing::info!(
                         broker,
                         requests,
                         most = max_entries,
-                        "the broker takes smaller batches only"
+                        "broker rejected a batch, reducing the batch size"
                     )
                 }
             }

@@ -1,6 +1,7 @@
 //! Maps a message group to a queue as Apache's proxy does, so both can serve the same producers.
 
-/// Jump consistent hash over a linear congruential generator: when a bucket is added, as few keys as possible move.
+/// Jump consistent hash over a linear congruential generator: when a bucket is added, as few keys
+/// as possible move.
 ///
 /// `buckets` must be at least 1; the result is below it.
 pub(super) fn bucket_of(key: i32, buckets: usize) -> usize {

@@ -47,7 +47,8 @@ pub enum BackendError {
     /// The filter expression cannot be parsed.
     #[error("illegal filter expression: {0}")]
     IllegalFilter(String),
-    /// The broker cannot be reached or is shutting down; another one, or the same one later, may answer.
+    /// The broker cannot be reached or is shutting down; another one, or the same one later, may
+    /// answer.
     #[error("broker is not available: {0}")]
     Unavailable(String),
     /// No route names this broker.
@@ -116,8 +117,8 @@ pub(crate) fn from_response(answer: &Command, subject: Subject<'_>) -> BackendEr
 /// Converts the code of a failed batch entry to an error. Entries carry no remark.
 pub(crate) fn from_entry(code: i32, subject: Subject<'_>) -> BackendError {
     let remark = match code {
-        response::NO_MESSAGE => "it names no living delivery",
-        _ => "the broker refuses this entry",
+        response::NO_MESSAGE => "it names no live delivery",
+        _ => "the broker rejected this entry",
     };
     from_code(code, remark, subject)
 }

@@ -48,7 +48,7 @@ impl MessageService {
         }
         let Some(offset) = lease.handle.commit_log_offset.filter(|offset| *offset >= 0) else {
             return Err(BackendError::InvalidReceiptHandle(
-                "it does not say where the message is stored".to_owned(),
+                "it has no commit log offset".to_owned(),
             ));
         };
         let header = ConsumerSendMsgBackRequestHeader {
@@ -76,7 +76,11 @@ impl MessageService {
         }
         self.inner.replaced_handles.finished(&lease);
         if let Err(error) = self.ack_one(&lease).await {
-            tracing::debug!(%error, group = %lease.group, "the lease of a dead letter was already finished, or could not be");
+            tracing::debug!(
+                %error,
+                group = %lease.group,
+                "cannot ack a dead-lettered message; its lease may already have ended"
+            );
         }
         Ok(())
     }

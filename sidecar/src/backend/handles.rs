@@ -11,7 +11,9 @@ pub(super) fn changed(
 ) -> Result<ReceiptHandle, BackendError> {
     // Apache answers a FIFO message that is already acked with success and zeros.
     if answer.pop_time <= 0 {
-        return Err(BackendError::InvalidReceiptHandle("the message is no longer held".to_owned()));
+        return Err(BackendError::InvalidReceiptHandle(
+            "the message is no longer leased".to_owned(),
+        ));
     }
     Ok(ReceiptHandle {
         start_offset: old.offset,

@@ -18,7 +18,8 @@ type Handler = dyn Fn(Command) -> BoxFuture<'static, Command> + Send + Sync;
 
 /// Hands every command, whatever its address, to one function.
 ///
-/// As over TCP, a caller that stops waiting does not stop the work. Must be used within a tokio runtime.
+/// As over TCP, a caller that stops waiting does not stop the work. Must be used within a tokio
+/// runtime.
 pub struct LocalTransport {
     handler: Arc<Handler>,
     next_opaque: AtomicI32,

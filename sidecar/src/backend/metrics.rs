@@ -132,53 +132,53 @@ impl BackendMetrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "waybill_sidecar_broker_requests",
-            "Requests to brokers, by kind and by how they ended",
+            "Requests to brokers, by kind and outcome",
             self.requests.clone(),
         );
         registry.register(
             "waybill_sidecar_lease_entries",
-            "Leases to be ended or changed at brokers, by on whose behalf and by what became of it",
+            "Acks and lease changes, by initiator and outcome",
             self.leases.clone(),
         );
         registry.register(
             "waybill_sidecar_lease_request_entries",
-            "Leases in one request to a broker; counted once for each caller that has some in it",
+            "Leases per broker request, counted once for each initiator in it",
             self.sizes.clone(),
         );
         registry.register_with_unit(
             "waybill_sidecar_lease_wait",
-            "How long the oldest lease of a request had waited for it to be sent",
+            "Time that the oldest lease of a request spent queued",
             Unit::Seconds,
             self.wait.clone(),
         );
         registry.register(
             "waybill_sidecar_leases_waiting",
-            "Leases that wait to be ended or changed",
+            "Queued acks and lease changes",
             self.waiting.clone(),
         );
         registry.register(
             "waybill_sidecar_batch_fallbacks",
-            "Batches that a broker did not take as a whole and that were sent in parts or one by one",
+            "Batches that a broker rejected and that were resent in parts or one by one",
             self.fallbacks.clone(),
         );
         registry.register(
             "waybill_sidecar_unwanted_messages",
-            "Messages that were given back at once because the client had gone before they came",
+            "Messages released at once because the client left before they arrived",
             self.released.clone(),
         );
         registry.register(
             "waybill_sidecar_messages_without_handle",
-            "Messages of a broker's answer that could not be delivered because the answer does not say what their handle is",
+            "Messages not delivered because the broker's response lacked their receipt handle",
             self.lost_handles.clone(),
         );
         registry.register(
             "waybill_sidecar_broker_name_conflicts",
-            "Answers about brokers in which one brokerName stood for two masters, of which one is not used",
+            "Route responses in which two masters shared a brokerName, so one was ignored",
             self.duplicate_names.clone(),
         );
         registry.register(
             "waybill_sidecar_route_queues_left_out",
-            "Queues of routes that are not used because a broker claims more than a sidecar uses",
+            "Queues ignored because a route exceeded the sidecar's queue limit",
             self.surplus_queues.clone(),
         );
     }

@@ -20,7 +20,8 @@ use crate::batching::Initiator;
 pub(super) const ALL_QUEUES: i32 = -1;
 /// A group without progress starts at the newest message, as in Apache's proxy.
 const FROM_NEWEST: i32 = 1;
-/// The broker fills in its own time, so that no clock but its own decides whether the request came too late.
+/// The broker fills in its own time, so that no clock but its own decides whether the request came
+/// too late.
 pub(super) const BORN_NOW: i64 = 0;
 
 /// Extra time to wait for a response after the client has timed out. A stalled broker may still
@@ -195,7 +196,7 @@ impl MessageService {
                 group = request.group,
                 topic = request.topic,
                 failed,
-                "messages could not be given back; they come again when their lease ends"
+                "cannot release messages; they are redelivered when their leases expire"
             );
         }
     }

@@ -80,7 +80,7 @@ fn read_messages(
                     topic,
                     queue_id,
                     offset,
-                    "a broker gave out a message without saying what its handle is"
+                    "broker delivered a message without a receipt handle, skipping it"
                 );
             }
         }
@@ -190,7 +190,8 @@ impl Deliveries {
         })
     }
 
-    /// FIFO groups are redelivered from the same queue, so the message itself does not know its count.
+    /// FIFO groups are redelivered from the same queue, so the message itself does not know its
+    /// count.
     fn earlier_deliveries(&self, queue: Queue, offset: i64) -> Option<i32> {
         self.counts
             .get(&(queue, offset))

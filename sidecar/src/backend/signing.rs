@@ -116,7 +116,8 @@ impl Transport for SigningTransport {
 mod tests {
     use super::*;
 
-    /// Made with Apache's own signer (`AclSigner.calSignature`, 5.5.0) over `ak` `g` `3` `t` and the body.
+    /// Made with Apache's own signer (`AclSigner.calSignature`, 5.5.0) over `ak` `g` `3` `t` and
+    /// the body.
     const GOLDEN: &str = "QZimoDvhSitJH/Nfre3bS2CNy8U=";
 
     fn credentials() -> BrokerCredentials {

@@ -188,12 +188,12 @@ impl Announcer {
                         broker,
                         code = answer.code,
                         remark = answer.remark,
-                        "the broker takes no producers"
+                        "broker rejected the producer announcement"
                     );
                     return false;
                 }
                 Err(NoResponse { error, .. }) => {
-                    tracing::debug!(broker, %error, "the broker did not hear which producers are here");
+                    tracing::debug!(broker, %error, "cannot announce producers to the broker");
                     return false;
                 }
             }

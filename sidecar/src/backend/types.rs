@@ -14,7 +14,8 @@ pub struct OutgoingMessage {
     pub properties: String,
 }
 
-/// Messages for one queue of one topic. Two or more are stored as a batch: in one queue, one after the other.
+/// Messages for one queue of one topic. Two or more are stored as a batch: in one queue, one after
+/// the other.
 #[derive(Clone, Debug)]
 pub struct SendRequest {
     /// The topic.
@@ -136,7 +137,8 @@ pub enum PopStatus {
 /// A leased message.
 #[derive(Clone, Debug)]
 pub struct PoppedMessage {
-    /// The message. Its topic is the requested one, its `reconsume_times` the number of earlier deliveries.
+    /// The message. Its topic is the requested one, its `reconsume_times` the number of earlier
+    /// deliveries.
     pub message: StoredMessage,
     /// The lease.
     pub handle: ReceiptHandle,

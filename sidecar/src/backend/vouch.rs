@@ -56,12 +56,16 @@ impl Voucher {
                     broker,
                     code = answer.code,
                     remark = answer.remark,
-                    "the broker does not take a word for clients"
+                    "broker rejected the client liveness report"
                 );
                 Ok(None)
             }
             Err(no_response) => {
-                tracing::debug!(broker, error = %no_response.error, "the broker did not hear who is alive");
+                tracing::debug!(
+                    broker,
+                    error = %no_response.error,
+                    "cannot report client liveness to the broker"
+                );
                 Err(())
             }
         }
@@ -89,7 +93,8 @@ impl MessageService {
         if self.record_max_entries(broker, Feature::HolderLiveness, 0) {
             tracing::info!(
                 broker,
-                "the broker does not watch clients: leases of dead ones run to their end there"
+                "broker does not track client liveness; leases of lost clients last until they \
+                 expire"
             );
         }
     }

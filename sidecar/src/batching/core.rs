@@ -80,7 +80,13 @@ struct Lane<T> {
 
 impl<T> Lane<T> {
     fn new() -> Self {
-        Self { queues: HashMap::new(), rotation: VecDeque::new(), waiting: 0, singles: 0, batches: 0 }
+        Self {
+            queues: HashMap::new(),
+            rotation: VecDeque::new(),
+            waiting: 0,
+            singles: 0,
+            batches: 0,
+        }
     }
 
     /// Adds at least one entry to a target's queue.
@@ -153,7 +159,8 @@ impl<T> Core<T> {
         }
         let lane = self.lanes.entry(Arc::clone(broker)).or_insert_with(Lane::new);
         let capacity = self.limits.per_broker.saturating_sub(lane.waiting);
-        let capacity = capacity.min(self.limits.total.saturating_sub(self.waiting)).min(items.len());
+        let capacity =
+            capacity.min(self.limits.total.saturating_sub(self.waiting)).min(items.len());
         let mut taken = items;
         let left = taken.split_off(capacity);
         for item in &mut taken {
@@ -296,7 +303,11 @@ fn take_late<T>(items: &mut VecDeque<QueuedLease<T>>, now: i64) -> Vec<T> {
 }
 
 /// Removes as many entries as fit one request, and at least one.
-fn take_batch<T>(items: &mut VecDeque<QueuedLease<T>>, mut max_entries: usize, bytes: usize) -> Vec<QueuedLease<T>> {
+fn take_batch<T>(
+    items: &mut VecDeque<QueuedLease<T>>,
+    mut max_entries: usize,
+    bytes: usize,
+) -> Vec<QueuedLease<T>> {
     let (mut count, mut size) = (0_usize, 0_usize);
     for item in items.iter() {
         max_entries = max_entries.min(item.max_entries);

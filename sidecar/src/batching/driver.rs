@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::{runtime::Handle, time::Instant};
 
 use super::{
-    core::{Core, Effect, QueuedLease, Limits, Slot},
+    core::{Core, Effect, Limits, QueuedLease, Slot},
     types::{Plan, Target},
 };
 

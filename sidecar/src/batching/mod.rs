@@ -13,5 +13,5 @@ pub mod core;
 mod driver;
 mod types;
 
-pub(crate) use self::driver::{BatchSender, Batcher, NotSent, LeaseRun};
+pub(crate) use self::driver::{BatchSender, Batcher, LeaseRun, NotSent};
 pub use self::types::{Initiator, LeaseAction, Plan, SendMode, Target};

@@ -202,7 +202,12 @@ fn readable(stored: &StoredMessage, message_id: &str, body_max: usize) -> (Bytes
         Ok(Some(body)) => (body, Encoding::Identity),
         Ok(None) => (stored.body.clone(), Encoding::Gzip),
         Err(error) => {
-            tracing::warn!(topic = stored.topic, message_id, %error, "a compressed body goes to clients as it is");
+            tracing::warn!(
+                topic = stored.topic,
+                message_id,
+                %error,
+                "cannot decompress a message body, delivering it unchanged"
+            );
             (stored.body.clone(), Encoding::Gzip)
         }
     }

@@ -16,11 +16,11 @@ const WINDOW_MIN: u64 = 8 << 20;
 /// The reason a body cannot be decompressed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DecompressError {
-    #[error("it is in no format that is known")]
+    #[error("unknown compression format")]
     Format,
-    #[error("decompressed it has more than {0} bytes (maxMessageSize)")]
+    #[error("decompressed body exceeds {0} bytes (maxMessageSize)")]
     TooLarge(usize),
-    #[error("it is damaged: {0}")]
+    #[error("corrupt body: {0}")]
     Damaged(String),
 }
 

@@ -60,7 +60,7 @@ pub(super) enum Problem {
     NoMessage,
     #[error("too many messages in one call, max is {}", limits::SEND_MESSAGES)]
     TooManyMessages,
-    #[error("the messages of one call cannot exceed the max {0} together")]
+    #[error("the total size of the messages in one call cannot exceed the max {0}")]
     MessagesTooLarge(i64),
     #[error("topic in message is not same")]
     TopicsDiffer,
@@ -140,7 +140,7 @@ pub(super) enum Problem {
     HandleMalformed(String),
     #[error("recall handle is not valid: {0}")]
     RecallHandle(String),
-    #[error("body encoding {0} is not known; there are IDENTITY (1) and GZIP (2)")]
+    #[error("body encoding {0} is not known; use IDENTITY (1) or GZIP (2)")]
     BodyEncoding(i32),
     #[error("no entry to acknowledge")]
     NoEntry,
@@ -167,7 +167,7 @@ pub(super) enum Problem {
     #[error("the settings cannot exceed the max {}", limits::SETTINGS_BYTES)]
     SettingsTooLarge,
 
-    #[error("the server has a defect; its log says where")]
+    #[error("internal error; see the sidecar's log")]
     Defect,
     #[error("{0} is not implemented")]
     NotImplemented(&'static str),

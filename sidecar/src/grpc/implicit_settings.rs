@@ -30,7 +30,8 @@ pub(super) async fn profile(
         return Ok(profile);
     }
     if !context.sessions.record_unconfigured(&caller.client_id) {
-        // Some clients, the published Python client for one, do not wait for the answer to their settings.
+        // Some clients, the published Python client for one, do not wait for the answer to their
+        // settings.
         let soon = context.sessions.profile_within(&caller.client_id, limits::SETTINGS_WAIT).await;
         return soon.ok_or(Problem::NoSettings);
     }
@@ -49,7 +50,7 @@ pub(super) async fn profile(
     tracing::info!(
         client_id = caller.client_id,
         group,
-        "a client that sends no settings is served without them"
+        "client sent no settings, inferring them from its requests"
     );
     Ok(profile)
 }

@@ -81,11 +81,7 @@ impl Metrics {
             waiting,
             checks,
         } = self.clone();
-        registry.register(
-            "waybill_rpc_calls",
-            "Calls of clients, by method and code of the answer",
-            calls,
-        );
+        registry.register("waybill_rpc_calls", "Client calls, by method and response code", calls);
         registry.register(
             "rocketmq_rpc_latency",
             "Time until a call was answered, in milliseconds",
@@ -98,25 +94,24 @@ impl Metrics {
         );
         registry.register(
             "waybill_sidecar_body_bytes_in",
-            "Bytes of the bodies of messages stored for clients",
+            "Body bytes of messages stored for clients",
             bytes_in,
         );
         registry.register(
             "waybill_sidecar_messages_out",
-            "Messages given to clients",
+            "Messages delivered to clients",
             messages_out,
         );
         registry.register(
             "waybill_sidecar_body_bytes_out",
-            "Bytes of the bodies of messages given to clients",
+            "Body bytes of messages delivered to clients",
             bytes_out,
         );
-        let help = "Messages returned to brokers because the client had gone before it had read the answer";
+        let help = "Messages released because the client left before reading the response";
         registry.register("waybill_messages_undelivered", help, undelivered);
-        let help = "Messages that a client did not read although they came alone: probably larger than it takes";
+        let help = "Messages sent alone that a client did not read, probably for their size";
         registry.register("waybill_sidecar_messages_refused", help, refused);
-        let help =
-            "Questions of brokers about open transactions, by whether a producer could be asked";
+        let help = "Transaction checks from brokers, by whether they reached a producer";
         registry.register("waybill_sidecar_transaction_questions", help, checks);
         registry.register(
             "waybill_receives_waiting",

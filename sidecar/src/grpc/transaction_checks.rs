@@ -38,7 +38,7 @@ impl TransactionChecks {
                 tracing::debug!(
                     address,
                     code = command.code,
-                    "request from a broker is not for us"
+                    "ignoring an unsupported request from a broker"
                 );
             } else if sender.try_send((address.to_owned(), command)).is_err() {
                 // The broker repeats dropped checks.
@@ -72,7 +72,11 @@ impl TransactionChecks {
                         self.metrics.count_check(false);
                         continue;
                     };
-                    let outcome = if waiting.has(&check.id.topic) { DispatchOutcome::Later } else { self.dispatch(&check) };
+                    let outcome = if waiting.has(&check.id.topic) {
+                        DispatchOutcome::Later
+                    } else {
+                        self.dispatch(&check)
+                    };
                     match outcome {
                         DispatchOutcome::Later if waiting.take(check) => {}
                         outcome => self.metrics.count_check(outcome == DispatchOutcome::Now),
@@ -102,7 +106,7 @@ impl TransactionChecks {
         };
         let (header, stored) = read(command)
             .inspect_err(|error| {
-                tracing::warn!(address, error, "a question about a transaction cannot be read")
+                tracing::warn!(address, error, "cannot decode a transaction check")
             })
             .ok()?;
         let broker_name = header.broker_name.or_else(|| self.messages.broker_at(address))?;
@@ -145,11 +149,7 @@ impl TransactionChecks {
                 .send(Ok(TelemetryCommand { status: Some(errors::ok()), command: Some(command) }));
             return DispatchOutcome::Now;
         }
-        tracing::debug!(
-            topic,
-            ?outcome,
-            "no producer of the topic can be asked about a transaction"
-        );
+        tracing::debug!(topic, ?outcome, "no producer is available for a transaction check");
         outcome
     }
 }

@@ -8,7 +8,7 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     changer::{Change, ChangeError, Changer},
-    core::{Invisibility, Batch, BatchItem, Limits, ChangePurpose, Step},
+    core::{Batch, BatchItem, ChangePurpose, Invisibility, Limits, Step},
     shared::Shared,
 };
 use crate::batching::Initiator;

@@ -9,7 +9,7 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     changer::Changer,
-    core::{DropReason, Lookup, Intent},
+    core::{DropReason, Intent, Lookup},
     driver,
     metrics::Scrape,
     outlived_log, overload_log,
@@ -145,7 +145,12 @@ impl Receipts {
     }
 
     /// Releases messages that could not be written to the client, whether registered or not.
-    pub fn release_undelivered(&self, holder: Holder<'_>, kind: ChannelKind, handles: Vec<ReceiptHandle>) {
+    pub fn release_undelivered(
+        &self,
+        holder: Holder<'_>,
+        kind: ChannelKind,
+        handles: Vec<ReceiptHandle>,
+    ) {
         self.shared.with(|core, now| core.release_undelivered(now, holder, kind, handles));
     }
 

@@ -45,7 +45,7 @@ impl Metrics {
         );
         registry.register_with_unit(
             "waybill_sidecar_receipts_lag",
-            "For how long the handle due longest had waited when a request was made",
+            "Wait of the most overdue handle when a request was made",
             Unit::Seconds,
             self.lag.clone(),
         );
@@ -73,10 +73,8 @@ impl Collector for Scrape {
         });
         encode_gauges(&mut encoder, &stats, requests)?;
         let lag = ConstGauge::new(lag_ms as f64 / 1_000.0);
-        let (name, help) = (
-            "waybill_sidecar_receipts_oldest_due",
-            "For how long the handle due longest has waited",
-        );
+        let (name, help) =
+            ("waybill_sidecar_receipts_oldest_due", "Current wait of the most overdue handle");
         lag.encode(encoder.encode_descriptor(
             name,
             help,
@@ -105,14 +103,10 @@ fn encode_gauges(
             stats.gave_up,
         ),
         ("waybill_sidecar_receipts_let_go", "Handles remembered only for late acks", stats.let_go),
-        (
-            "waybill_sidecar_receipts_returning",
-            "Handles on their way back to the broker",
-            stats.returning,
-        ),
+        ("waybill_sidecar_receipts_returning", "Handles being released", stats.returning),
         ("waybill_sidecar_receipts_due", "Handles that are due and wait for a request", stats.due),
-        ("waybill_sidecar_receipts_in_flight", "Handles in requests under way", stats.in_flight),
-        ("waybill_sidecar_receipts_requests", "Requests under way", requests),
+        ("waybill_sidecar_receipts_in_flight", "Handles in requests in flight", stats.in_flight),
+        ("waybill_sidecar_receipts_requests", "Requests in flight", requests),
     ];
     for (name, help, value) in gauges {
         let gauge = ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
@@ -126,10 +120,10 @@ fn encode_counters(
     counters: &Counters,
 ) -> Result<(), fmt::Error> {
     let plain = [
-        ("waybill_sidecar_receipts_registered", "Handles taken over", counters.registered),
+        ("waybill_sidecar_receipts_registered", "Handles registered", counters.registered),
         (
             "waybill_sidecar_receipts_refused",
-            "Handles not taken over because a limit was reached",
+            "Handles rejected because a limit was reached",
             counters.refused,
         ),
         ("waybill_sidecar_receipts_renewed", "Leases extended", counters.renewed),
@@ -140,7 +134,7 @@ fn encode_counters(
         ),
         (
             "waybill_sidecar_receipts_outlived",
-            "Leases ended because their clients worked for longer than they may",
+            "Leases ended because processing exceeded its time limit",
             counters.outlived,
         ),
         ("waybill_sidecar_receipts_stale", "Results that came too late to matter", counters.stale),
@@ -161,7 +155,7 @@ fn encode_counters(
     encode_family(
         encoder,
         "waybill_sidecar_receipts_dropped",
-        "Handles not held any more, by cause",
+        "Handles no longer tracked, by cause",
         "cause",
         &dropped,
     )

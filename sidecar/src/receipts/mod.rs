@@ -17,8 +17,8 @@ pub use self::{
     changer::{Change, ChangeError, Changer},
     manager::Receipts,
     policy::{
-        DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, MAX_HANDLES, MAX_REQUESTS_PER_BROKER,
-        Policy, LeaseSettings, group_lease_ms, initial_lease,
+        DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, LeaseSettings, MAX_HANDLES,
+        MAX_REQUESTS_PER_BROKER, Policy, group_lease_ms, initial_lease,
     },
     ticket::{AckTicket, ChangeTicket},
     types::*,

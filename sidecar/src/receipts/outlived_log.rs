@@ -37,8 +37,8 @@ async fn log_outlived(outlived: &OutlivedLease, changer: &dyn Changer) {
         offset = handle.offset,
         client = &**client,
         limit_ms,
-        "a consumer works on a message for longer than renewMaxTimeMillis allows: its lease is ended, and others get the \
-         message after the delay of the group. If the work takes that long, raise the limit, for this group with `waybill \
-         group create --update --renew-max-time`"
+        "a consumer works on a message for longer than renewMaxTimeMillis allows: the lease is \
+         ended and the message is redelivered after the group's retry delay. If processing needs \
+         that long, raise the group's limit with `waybill group create --update --renew-max-time`"
     );
 }

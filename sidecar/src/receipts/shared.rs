@@ -11,7 +11,10 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     changer::ChangeError,
-    core::{PendingOperation, Core, Lookup, Id, Intent, BatchItem, Limits, OverloadReport, OutlivedLease, Step},
+    core::{
+        BatchItem, Core, Id, Intent, Limits, Lookup, OutlivedLease, OverloadReport,
+        PendingOperation, Step,
+    },
     metrics::Metrics,
     policy::Policy,
     types::Holder,
@@ -184,8 +187,13 @@ impl Shared {
         let mut state = self.state.lock();
         let now = self.now();
         for (item, invisible_ms, result) in results {
-            let newest =
-                state.core.settle(now, item.request_id, item.purpose, (sent_at, invisible_ms), result);
+            let newest = state.core.settle(
+                now,
+                item.request_id,
+                item.purpose,
+                (sent_at, invisible_ms),
+                result,
+            );
             state.wake_waiters(item.request_id.id, newest.as_ref());
         }
         if state.core.has_outlived() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
-    core::{PendingOperation, Id, Intent},
+    core::{Id, Intent, PendingOperation},
     shared::Shared,
     types::{AckOutcome, ChangeOutcome},
 };
@@ -31,7 +31,12 @@ pub(super) struct Ticket {
 
 impl Ticket {
     pub(super) fn waiting(shared: Arc<Shared>, begun: PendingOperation, nack: Option<i64>) -> Self {
-        Self { tracked: Some((shared, begun.id)), stage: Stage::Waiting, handle: begun.handle, nack }
+        Self {
+            tracked: Some((shared, begun.id)),
+            stage: Stage::Waiting,
+            handle: begun.handle,
+            nack,
+        }
     }
 
     pub(super) fn of_unknown(handle: ReceiptHandle) -> Self {
@@ -73,7 +78,8 @@ impl Drop for Ticket {
 
 /// The right to ack (or to forward to the dead-letter topic) one message.
 ///
-/// Dropped without [`AckTicket::done`] (the call was cancelled) it counts as [`AckOutcome::Failed`].
+/// Dropped without [`AckTicket::done`] (the call was cancelled) it counts as
+/// [`AckOutcome::Failed`].
 pub struct AckTicket(Ticket);
 
 impl AckTicket {

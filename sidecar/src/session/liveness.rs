@@ -84,7 +84,11 @@ impl LivenessReporter {
     }
 
     /// Asks the brokers about departed clients.
-    pub(super) async fn query_brokers(&self, gone: Vec<String>, silent: Vec<String>) -> LivenessAnswer {
+    pub(super) async fn query_brokers(
+        &self,
+        gone: Vec<String>,
+        silent: Vec<String>,
+    ) -> LivenessAnswer {
         self.vouch.vouch(LivenessReport { gone, silent, ..LivenessReport::default() }).await
     }
 
@@ -103,7 +107,11 @@ impl LivenessReporter {
             let full = began >= full_at;
             let changes = std::mem::take(&mut *self.changes.lock());
             let alive = if full { present() } else { changes.arrived.into_iter().collect() };
-            let report = LivenessReport { alive, left: changes.left.into_iter().collect(), ..LivenessReport::default() };
+            let report = LivenessReport {
+                alive,
+                left: changes.left.into_iter().collect(),
+                ..LivenessReport::default()
+            };
             if report != LivenessReport::default() {
                 let answer = tokio::select! {
                     () = stop.cancelled() => return,
@@ -138,9 +146,12 @@ mod tests {
         }
     }
 
-    fn running(gone_after_ms: Option<i64>) -> (Arc<LivenessReporter>, mpsc::UnboundedReceiver<LivenessReport>) {
+    fn running(
+        gone_after_ms: Option<i64>,
+    ) -> (Arc<LivenessReporter>, mpsc::UnboundedReceiver<LivenessReport>) {
         let (report, told) = mpsc::unbounded_channel();
-        let liveness = Arc::new(LivenessReporter::new(Arc::new(RecordingVoucher { report, gone_after_ms })));
+        let liveness =
+            Arc::new(LivenessReporter::new(Arc::new(RecordingVoucher { report, gone_after_ms })));
         let runs = Arc::clone(&liveness);
         tokio::spawn(async move {
             runs.run(|| vec!["here".to_owned()], CancellationToken::new()).await
@@ -149,7 +160,10 @@ mod tests {
     }
 
     fn alive(ids: &[&str]) -> LivenessReport {
-        LivenessReport { alive: ids.iter().map(|id| (*id).to_owned()).collect(), ..LivenessReport::default() }
+        LivenessReport {
+            alive: ids.iter().map(|id| (*id).to_owned()).collect(),
+            ..LivenessReport::default()
+        }
     }
 
     #[tokio::test(start_paused = true)]

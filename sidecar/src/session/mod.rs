@@ -18,9 +18,9 @@ use waybill_ops::{clock::Clock, config::Live};
 use waybill_protocol::grpc::v2::{Resource, Settings, TelemetryCommand};
 
 use self::liveness::LivenessReporter;
-pub use self::liveness::{LivenessAnswer, Vouch, LivenessReport};
-use self::registry::{DepartedClient, ClientTimeouts, Registry};
-pub use self::registry::{RegistryFull, Profile};
+pub use self::liveness::{LivenessAnswer, LivenessReport, Vouch};
+use self::registry::{ClientTimeouts, DepartedClient, Registry};
+pub use self::registry::{Profile, RegistryFull};
 pub(crate) use self::settings::{
     carry_over, command as settings_command, is_fifo, max_attempts, merge,
 };
@@ -154,7 +154,11 @@ impl Sessions {
     /// Records a call and its connection, whose fate later distinguishes a dead client from a quiet
     /// one.
     pub fn record_activity_on(&self, client_id: &str, link: Option<&Arc<Link>>) {
-        let back = self.inner.registry.lock().record_activity(self.inner.clock.steady_ms(), client_id, link);
+        let back = self.inner.registry.lock().record_activity(
+            self.inner.clock.steady_ms(),
+            client_id,
+            link,
+        );
         if back {
             self.inner.receipts.client_returned(client_id);
             self.inner.liveness.arrived(client_id);
@@ -218,7 +222,8 @@ impl Sessions {
     /// Removes a terminating client and releases its leases. Returns false if it was unknown.
     pub fn terminate(&self, client_id: &str) -> bool {
         // This comes first, so that a call that finds no profile is recognized as a straggler.
-        let client_without_settings = self.inner.unconfigured.lock().terminate(self.inner.clock.steady_ms(), client_id);
+        let client_without_settings =
+            self.inner.unconfigured.lock().terminate(self.inner.clock.steady_ms(), client_id);
         let known = self.inner.registry.lock().terminate(client_id);
         if known {
             self.inner.producers.notify_one();
@@ -276,8 +281,9 @@ impl Sessions {
 
     async fn release_departed(&self, departures: Vec<DepartedClient>) {
         let consumers = departures.iter().filter(|departure| departure.consumes);
-        let answer =
-            self.query_brokers(consumers.map(|departure| (&*departure.client_id, departure.silent))).await;
+        let answer = self
+            .query_brokers(consumers.map(|departure| (&*departure.client_id, departure.silent)))
+            .await;
         for DepartedClient { client_id, forgotten, silent, .. } in departures {
             let undecided = PendingDeparture { brokers: answer.silent.clone(), silent };
             if self.resolve_departure(&client_id, &answer, undecided) {
@@ -303,7 +309,7 @@ impl Sessions {
         let now_ms = self.inner.clock.steady_ms();
         let gap_ms = now_ms.saturating_sub(scanned_ms.load(Ordering::Relaxed));
         if gap_ms >= limits::STALL_THRESHOLD_MS {
-            tracing::warn!(gap_ms, "this process stood still, no client is taken for silent");
+            tracing::warn!(gap_ms, "sidecar stalled; the gap does not count as client inactivity");
             self.inner.registry.lock().discount_stall(now_ms, gap_ms);
         }
         self.sweep().await;
@@ -314,7 +320,12 @@ impl Sessions {
     /// Releases a departed client's leases unless it moved or returned. Returns true if it is lost.
     ///
     /// Leases on brokers that did not respond stay until those brokers are asked again.
-    fn resolve_departure(&self, client_id: &str, answer: &LivenessAnswer, open: PendingDeparture) -> bool {
+    fn resolve_departure(
+        &self,
+        client_id: &str,
+        answer: &LivenessAnswer,
+        open: PendingDeparture,
+    ) -> bool {
         let mut undecided = self.inner.undecided.lock();
         undecided.remove(client_id);
         if answer.elsewhere.contains(client_id) {
@@ -346,8 +357,9 @@ impl Sessions {
         if asked.is_empty() {
             return;
         }
-        let answer =
-            self.query_brokers(asked.iter().map(|(client_id, open)| (&**client_id, open.silent))).await;
+        let answer = self
+            .query_brokers(asked.iter().map(|(client_id, open)| (&**client_id, open.silent)))
+            .await;
         for (client_id, mut open) in asked {
             open.brokers.retain(|broker| answer.silent.contains(broker));
             self.resolve_departure(&client_id, &answer, open);

@@ -22,7 +22,8 @@ pub struct Profile {
     pub own: Arc<Settings>,
     /// The effective settings, as last sent to the client.
     pub merged: Arc<Settings>,
-    /// All topics that a consumer subscribes to, sorted and joined by commas; empty if they are not known.
+    /// All topics that a consumer subscribes to, sorted and joined by commas; empty if they are not
+    /// known.
     pub subscribed: Arc<str>,
 }
 

@@ -5,7 +5,9 @@ use waybill_ops::clock::ManualClock;
 use waybill_protocol::handle::ReceiptHandle;
 
 use super::*;
-use crate::receipts::{Change, ChangeError, Changer, ChannelKind, Holder, Mode, Policy, ReceivedLease};
+use crate::receipts::{
+    Change, ChangeError, Changer, ChannelKind, Holder, Mode, Policy, ReceivedLease,
+};
 
 struct IdleBackend;
 
@@ -57,7 +59,8 @@ fn sessions() -> (Sessions, Receipts) {
 }
 
 fn sessions_with(vouch: Arc<dyn Vouch>) -> (Sessions, Receipts) {
-    let receipts = Receipts::start(Policy::default(), Arc::new(IdleBackend), CancellationToken::new());
+    let receipts =
+        Receipts::start(Policy::default(), Arc::new(IdleBackend), CancellationToken::new());
     let config = Arc::new(Live::fixed(Config::default()));
     let clock = Arc::new(ManualClock::default());
     (Sessions::new(receipts.clone(), vouch, config, clock), receipts)
@@ -125,7 +128,8 @@ async fn a_call_that_was_under_way_at_a_goodbye_does_not_bring_the_client_back()
 
 #[tokio::test(start_paused = true)]
 async fn a_clock_that_is_set_forward_makes_nobody_leave() {
-    let receipts = Receipts::start(Policy::default(), Arc::new(IdleBackend), CancellationToken::new());
+    let receipts =
+        Receipts::start(Policy::default(), Arc::new(IdleBackend), CancellationToken::new());
     let clock = Arc::new(ManualClock::default());
     let config = Arc::new(Live::fixed(Config::default()));
     let sessions = Sessions::new(receipts.clone(), Arc::new(IdleBackend), config, clock.clone());

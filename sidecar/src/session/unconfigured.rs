@@ -47,8 +47,10 @@ impl UnconfiguredClients {
             return Call::Since(client.first_ms);
         }
         if self.known.len() < limits::CLIENTS {
-            self.known
-                .insert(client_id.to_owned(), UnconfiguredClient { first_ms: now_ms, active_ms: now_ms });
+            self.known.insert(
+                client_id.to_owned(),
+                UnconfiguredClient { first_ms: now_ms, active_ms: now_ms },
+            );
         }
         Call::First
     }
@@ -72,7 +74,8 @@ impl UnconfiguredClients {
         self.known.retain(|_, client| {
             now_ms.saturating_sub(client.active_ms) < limits::STREAMLESS_GRACE_MS
         });
-        self.left.retain(|_, left_ms| now_ms.saturating_sub(*left_ms) < limits::TERMINATION_GRACE_MS);
+        self.left
+            .retain(|_, left_ms| now_ms.saturating_sub(*left_ms) < limits::TERMINATION_GRACE_MS);
     }
 
     /// Returns the ids of the clients that called recently.
@@ -104,7 +107,10 @@ mod tests {
         assert!(!unconfigured.terminate(1_000, "c"), "it was known");
         assert_eq!(unconfigured.record_activity(1_001, "c"), Call::Late);
         unconfigured.sweep(1_000 + limits::TERMINATION_GRACE_MS - 1);
-        assert_eq!(unconfigured.record_activity(1_000 + limits::TERMINATION_GRACE_MS - 1, "c"), Call::Late);
+        assert_eq!(
+            unconfigured.record_activity(1_000 + limits::TERMINATION_GRACE_MS - 1, "c"),
+            Call::Late
+        );
         assert_eq!(
             unconfigured.record_activity(1_000 + limits::TERMINATION_GRACE_MS, "c"),
             Call::First,
@@ -112,7 +118,11 @@ mod tests {
         );
         assert!(unconfigured.terminate(8_000, "c"));
         unconfigured.forget("c");
-        assert_eq!(unconfigured.record_activity(8_001, "c"), Call::First, "it had sent settings since");
+        assert_eq!(
+            unconfigured.record_activity(8_001, "c"),
+            Call::First,
+            "it had sent settings since"
+        );
         unconfigured.sweep(i64::MAX);
         assert!(unconfigured.left.is_empty());
     }

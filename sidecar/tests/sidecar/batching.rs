@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use waybill_protocol::handle::TopicType;
 use waybill_sidecar::batching::{
     LeaseAction, Plan, SendMode, Target,
-    core::{Core, Effect, QueuedLease, Limits, Slot},
+    core::{Core, Effect, Limits, QueuedLease, Slot},
 };
 
 const ROOMY: Limits = Limits { per_broker: 1_000_000, total: 1_000_000 };
@@ -133,8 +133,13 @@ fn requests_are_as_large_as_entries_bytes_and_each_entry_allow() {
 
     let plan = Plan { batches_per_target: 100, batches: 100, ..batches(100) };
     let pairs = (21..24).map(|value| QueuedLease { max_entries: 2, ..item(value) });
-    let all = [items(20..21), pairs.collect(), vec![QueuedLease { max_entries: 1, ..item(24) }], items(25..27)]
-        .concat();
+    let all = [
+        items(20..21),
+        pairs.collect(),
+        vec![QueuedLease { max_entries: 1, ..item(24) }],
+        items(25..27),
+    ]
+    .concat();
     assert!(world.push("t", all).is_empty());
     assert_eq!(world.take(0, &plan), [vec![20, 21], vec![22, 23], vec![24], vec![25, 26]]);
 }
@@ -189,7 +194,8 @@ fn a_request_refused_as_a_whole_comes_again_first_and_in_order() {
     assert_eq!(world.take(0, &plan), [[0, 1, 2, 3]]);
     assert!(world.push("t", items([9])).is_empty());
     let slot = world.in_flight.pop_front().expect("under way");
-    let again = items(0..4).into_iter().map(|item| QueuedLease { max_entries: 2, ..item }).collect();
+    let again =
+        items(0..4).into_iter().map(|item| QueuedLease { max_entries: 2, ..item }).collect();
     world.core.requeue(&world.broker, &target("t"), again);
     world.core.end_request(&slot);
     assert_eq!(world.take(0, &plan), [[0, 1]]);

@@ -220,7 +220,7 @@ impl Routes {
                     tracing::warn!(
                         topic,
                         queues,
-                        "a route has more queues than a sidecar uses, these are left out"
+                        "route exceeds the sidecar's queue limit, ignoring the excess queues"
                     );
                 }
                 self.learn(&route.brokers);
@@ -273,7 +273,8 @@ impl Routes {
                     broker = name,
                     used,
                     other,
-                    "two brokers have the same brokerName, only the first is used: give each a name of its own"
+                    "two brokers have the same brokerName, only the first is used: \
+                     give each a name of its own"
                 );
             }
         }
@@ -296,8 +297,11 @@ impl Routes {
             return Err(from_response(&answer, subject));
         }
         B::from_json(&answer.body).map_err(|error| {
-            tracing::warn!(source, topic = subject.topic, %error, "an answer about routes cannot be read");
-            BackendError::Other { code: response::SYSTEM_ERROR, remark: format!("answer of {source}: {error}") }
+            tracing::warn!(source, topic = subject.topic, %error, "cannot decode a route response");
+            BackendError::Other {
+                code: response::SYSTEM_ERROR,
+                remark: format!("answer of {source}: {error}"),
+            }
         })
     }
 

@@ -48,7 +48,7 @@ pub(super) async fn follow(routes: Weak<Inner>, mut generations: watch::Receiver
         let Some(routes) = routes.upgrade() else { return };
         let now = routes.all_sources();
         if now != asked {
-            tracing::info!(sources = now.join(";"), "others are asked for routes from now on");
+            tracing::info!(sources = now.join(";"), "route sources changed");
             asked = now;
             routes.topics.outdate_all();
         }
@@ -71,7 +71,7 @@ async fn watch(routes: Weak<Inner>, source: String) {
         if answer.is_ok() {
             routes.sources.watched.lock().remove(&source);
             routes.topics.outdate_all();
-            tracing::info!(source, "a source of routes answers again");
+            tracing::info!(source, "route source is reachable again");
             return;
         }
     }

@@ -44,7 +44,7 @@ pub(in crate::grpc) async fn answer(
         };
         context.messages.end_transaction(end).await.map_err(|error| match error {
             BackendError::UnknownBroker(_) => {
-                Problem::TransactionId("it is for a broker that is not known".to_owned())
+                Problem::TransactionId("it is for an unknown broker".to_owned())
             }
             BackendError::MessageNotFound(text) => Problem::TransactionId(text),
             other => other.into(),

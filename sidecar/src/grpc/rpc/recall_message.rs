@@ -25,7 +25,7 @@ pub(in crate::grpc) async fn answer(
     let recalled = context.messages.recall(&handle, text, context.broker_timeout()).await;
     let message_id = recalled.map_err(|error| match error {
         BackendError::UnknownBroker(_) => {
-            Problem::RecallHandle("it is for a broker that is not known".to_owned())
+            Problem::RecallHandle("it is for an unknown broker".to_owned())
         }
         other => other.into(),
     })?;

@@ -253,7 +253,9 @@ async fn poll(context: Arc<ServiceContext>, receive: Receive) -> ReceiveOutcome 
             return ReceiveOutcome::refused(&refusal.into());
         }
         // The client polls again and gets leases with the new settings.
-        () = outdated(&context, &pop, lease, mode) => return ReceiveOutcome::refused(&Problem::NoNewMessage),
+        () = outdated(&context, &pop, lease, mode) => {
+            return ReceiveOutcome::refused(&Problem::NoNewMessage);
+        }
         result = context.messages.pop(pop.clone()) => result,
     };
     drop(permit);
@@ -414,7 +416,11 @@ impl RejectedMessages {
                 timeout: context.broker_timeout(),
             };
             if let Err(error) = context.messages.forward_to_dlq(forward).await {
-                tracing::warn!(%error, group = pop.group, "a message that was tried too often could not be buried yet");
+                tracing::warn!(
+                    %error,
+                    group = pop.group,
+                    "cannot dead-letter a message, retrying after its lease expires"
+                );
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use waybill_protocol::handle::ReceiptHandle;
 
-use super::{Core, DropReason, Lookup, Id, entry::DueAction, schedule::HandleStability};
+use super::{Core, DropReason, Id, Lookup, entry::DueAction, schedule::HandleStability};
 use crate::receipts::{
     changer::ChangeError,
     types::{AckOutcome, ChangeOutcome, Holder},
@@ -36,7 +36,12 @@ impl Core {
     /// If the broker's handles are stable, an ack never waits. Otherwise a handle change runs
     /// exclusively, because an ack with the previous handle would get OK and have no effect. A
     /// change always waits for other changes and renewals, which could otherwise overwrite it.
-    pub fn begin(&mut self, holder: Holder<'_>, find: Lookup<'_>, intent: Intent) -> Option<PendingOperation> {
+    pub fn begin(
+        &mut self,
+        holder: Holder<'_>,
+        find: Lookup<'_>,
+        intent: Intent,
+    ) -> Option<PendingOperation> {
         let slot = self.find(holder, find)?;
         let entry = self.entries.get_mut(slot)?;
         entry.operations = entry.operations.checked_add(1)?;

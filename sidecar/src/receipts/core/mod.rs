@@ -1,21 +1,21 @@
-//! The receipt manager without clock, I/O and tasks: it is given the time and an event, and answers with what is to be
-//! done.
+//! The pure core of the receipt manager: it takes the time and an event, and returns the actions.
 //!
-//! Time is in milliseconds since any moment, never negative, never going back; leases are measured from when this
-//! process saw them, so the clocks of brokers do not matter. Every operation costs O(log held), or O(what it is about),
-//! never O(held): but for the first handle that comes after `max_handles` was lowered below what is held.
+//! Time is in milliseconds from any origin, non-negative and monotonic. Leases count from when this
+//! process saw them, so broker clocks do not matter. With n tracked handles, an operation costs
+//! O(log n) per handle it affects. The only O(n) case is the first registration after
+//! `max_handles` is lowered below n.
 //!
 //! ```text
-//!         its time comes                an ack or change begins
+//!            due                        an ack or change begins
 //!   Idle ────────────────▶ Renewing     ───────────────────────▶ Acking (any number at once)
-//!    ▲ new handle, failed     │ gone                                │ done, gone
-//!    └────────────────────────┴──▶ forgotten ◀──────────────────────┤ failed: as before
-//!   client gone, not written, drain: Returning ─ done, gone, expired ─▶ forgotten
-//!   given back by the client, not done: the same, with the client's delay
+//!    ▲ new handle, failed     │ invalid                             │ done, invalid
+//!    └────────────────────────┴──▶ dropped ◀────────────────────────┤ failed: as before
+//!   client lost, undelivered, drain: Releasing ─ done, invalid, expired ─▶ dropped
+//!   failed nack: the same, with the client's delay
 //! ```
 //!
-//! Nothing waits for a lock. What may be late carries a generation: tickets of acks that of the entry, requests that of
-//! the request as well; what does not match has no effect.
+//! No operation blocks. Tickets carry their entry's generation, and requests also carry their own
+//! number, so a late result that no longer matches has no effect.
 
 mod ack;
 mod counters;
@@ -38,10 +38,10 @@ use hashbrown::HashTable;
 use waybill_protocol::handle::ReceiptHandle;
 
 pub use self::{
-    ack::{PendingOperation, Intent},
+    ack::{Intent, PendingOperation},
     counters::{Counters, DropReason},
     overload::{Limit, OverloadReport},
-    renew::{Invisibility, Batch, BatchItem, Limits, OutlivedLease, ChangePurpose, Step},
+    renew::{Batch, BatchItem, ChangePurpose, Invisibility, Limits, OutlivedLease, Step},
 };
 use self::{
     entry::{DueAction, Entry, NONE, QueueState, Slab},
@@ -302,7 +302,9 @@ impl Core {
 /// deadline are.
 fn due_by(entry: &Entry) -> i64 {
     match entry.action {
-        DueAction::Return | DueAction::Nack => entry.deadline.min(entry.at.saturating_add(RETURN_WITHIN_MS)),
+        DueAction::Return | DueAction::Nack => {
+            entry.deadline.min(entry.at.saturating_add(RETURN_WITHIN_MS))
+        }
         DueAction::Renew | DueAction::Keep | DueAction::GaveUp | DueAction::LetGo => entry.deadline,
     }
     .max(0)

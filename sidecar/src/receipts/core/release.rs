@@ -5,7 +5,7 @@ use std::sync::Arc;
 use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
-    Core, Lookup, Id,
+    Core, Id, Lookup,
     entry::{DueAction, NONE},
 };
 use crate::receipts::types::{ChannelKind, DrainPolicy, Holder, Mode, ReceivedLease};

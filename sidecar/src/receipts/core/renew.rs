@@ -235,7 +235,8 @@ impl Core {
         slot: u32,
         handle: ReceiptHandle,
     ) -> Result<ReceiptHandle, ChangeError> {
-        // Apache's answer for an ordered message that was acked meanwhile: success, with all numbers zero.
+        // Apache's answer for an ordered message that was acked meanwhile: success, with all
+        // numbers zero.
         if handle.pop_time <= 0 {
             return Err(ChangeError::Gone);
         }
@@ -247,8 +248,11 @@ impl Core {
     /// Stores a checked handle and records whether this broker's handles are stable.
     pub(super) fn adopt(&mut self, slot: u32, handle: &ReceiptHandle, deadline: i64) {
         let Some(entry) = self.entries.get_mut(slot) else { return };
-        let handles =
-            if entry.pop_time == handle.pop_time { HandleStability::Stable } else { HandleStability::Replaced };
+        let handles = if entry.pop_time == handle.pop_time {
+            HandleStability::Stable
+        } else {
+            HandleStability::Replaced
+        };
         let target = entry.target;
         let ordered = entry.is_ordered();
         entry.set_handle(handle);
@@ -269,7 +273,8 @@ impl Core {
     }
 
     fn changed(&mut self, now: i64, slot: u32, purpose: ChangePurpose) {
-        let returning = self.entries.get(slot).is_some_and(|entry| entry.action == DueAction::Return);
+        let returning =
+            self.entries.get(slot).is_some_and(|entry| entry.action == DueAction::Return);
         match purpose {
             // The lease is released, even if the client has returned meanwhile.
             ChangePurpose::Return => return self.drop_entry(slot, DropReason::Returned),
@@ -388,7 +393,9 @@ impl Core {
             }
             match self.due_action(now, slot, deadline, action) {
                 None => {}
-                Some(DueAction::Renew | DueAction::Return | DueAction::Nack) => self.make_ready(slot),
+                Some(DueAction::Renew | DueAction::Return | DueAction::Nack) => {
+                    self.make_ready(slot)
+                }
                 Some(DueAction::Keep | DueAction::GaveUp | DueAction::LetGo) => {
                     self.wait_until(slot, round_up(deadline))
                 }
@@ -399,7 +406,13 @@ impl Core {
 
     /// Returns a due entry's action, or drops the entry and returns `None` if its lease has
     /// expired.
-    fn due_action(&mut self, now: i64, slot: u32, deadline: i64, action: DueAction) -> Option<DueAction> {
+    fn due_action(
+        &mut self,
+        now: i64,
+        slot: u32,
+        deadline: i64,
+        action: DueAction,
+    ) -> Option<DueAction> {
         if deadline <= now {
             let why = match action {
                 DueAction::Renew => DropReason::Late,
@@ -448,7 +461,9 @@ impl Core {
         self.keep_from_shedding(slot);
         let (id, handle) = (self.id_of(slot)?, self.handle_of(slot)?);
         let (purpose, invisibility) = match action {
-            DueAction::Return => (ChangePurpose::Return, Invisibility::For(self.policy.clear_invisible_ms.max(0))),
+            DueAction::Return => {
+                (ChangePurpose::Return, Invisibility::For(self.policy.clear_invisible_ms.max(0)))
+            }
             DueAction::Nack => {
                 let visible_at = self.nacks.get(&slot).copied().unwrap_or(now);
                 (ChangePurpose::Nack, Invisibility::For(visible_at.saturating_sub(now).max(0)))
@@ -459,7 +474,13 @@ impl Core {
         entry.in_flight = true;
         self.in_flight += 1;
         let suspend = action == DueAction::Return && entry.undelivered;
-        Some(BatchItem { request_id: RequestId { id, number: entry.request_id }, handle, purpose, invisibility, suspend })
+        Some(BatchItem {
+            request_id: RequestId { id, number: entry.request_id },
+            handle,
+            purpose,
+            invisibility,
+            suspend,
+        })
     }
 
     /// Returns the next extension, or the backoff if the processing time limit has passed.
@@ -470,7 +491,10 @@ impl Core {
         let (entry, work) = (self.entries.get(slot)?, self.work(slot)?);
         let left = work.ends().saturating_sub(now);
         if left <= 0 {
-            return Some((ChangePurpose::LetGo, Invisibility::Backoff(entry.reconsume_times.into())));
+            return Some((
+                ChangePurpose::LetGo,
+                Invisibility::Backoff(entry.reconsume_times.into()),
+            ));
         }
         let steps = &self.policy.renew_steps_ms;
         let step = steps
@@ -521,7 +545,9 @@ fn purpose_of(action: DueAction) -> ChangePurpose {
     match action {
         DueAction::Return => ChangePurpose::Return,
         DueAction::Nack => ChangePurpose::Nack,
-        DueAction::Renew | DueAction::Keep | DueAction::GaveUp | DueAction::LetGo => ChangePurpose::Renew,
+        DueAction::Renew | DueAction::Keep | DueAction::GaveUp | DueAction::LetGo => {
+            ChangePurpose::Renew
+        }
     }
 }
 

@@ -187,7 +187,9 @@ impl Core {
     /// Shrinks the orders that are far from their limits after a client's handle was removed.
     pub(super) fn shrink_shed_order(&mut self, client: u32) {
         let tracked = self.names.clients.get(client).map_or(0, |client| client.entries);
-        if self.shed_order.is_complete(client) && is_far(tracked, self.policy.max_handles_per_client) {
+        if self.shed_order.is_complete(client)
+            && is_far(tracked, self.policy.max_handles_per_client)
+        {
             let reached = self.shed_order.reached;
             self.shed_order.set_complete(client, false);
             self.shed_order.change(client, |handles| handles.retain(|&key| slot_of(key) < reached));

@@ -38,10 +38,17 @@ pub(super) struct CompletionLog(VecDeque<(DeliveryOrder, i64)>);
 impl CompletionLog {
     /// Records a finished delivery. `older` is the nearest earlier one still open, and `tracked`
     /// the client's number of leases.
-    fn note(&mut self, delivery: DeliveryOrder, now: i64, older: Option<DeliveryOrder>, tracked: u32) {
+    fn note(
+        &mut self,
+        delivery: DeliveryOrder,
+        now: i64,
+        older: Option<DeliveryOrder>,
+        tracked: u32,
+    ) {
         // A record is redundant if no open delivery lies between it and this one.
-        let is_redundant =
-            |&(end, _): &(DeliveryOrder, i64)| end >= delivery || older.is_none_or(|older| end > older);
+        let is_redundant = |&(end, _): &(DeliveryOrder, i64)| {
+            end >= delivery || older.is_none_or(|older| end > older)
+        };
         while self.0.back().is_some_and(is_redundant) {
             self.0.pop_back();
         }

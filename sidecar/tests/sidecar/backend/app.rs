@@ -28,7 +28,7 @@ use waybill_protocol::{
         codes::{request, response},
     },
 };
-use waybill_sidecar::{App, ShutdownOutcome, Listeners, config::Config};
+use waybill_sidecar::{App, Listeners, ShutdownOutcome, config::Config};
 
 use crate::backend::{
     scripted::{Scripted, cluster, ok, refuse, route},

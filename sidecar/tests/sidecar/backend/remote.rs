@@ -53,7 +53,7 @@ async fn ask(
     Ok(String::from_utf8(answer.body.to_vec()).expect("text"))
 }
 
-/// Waits for something that another task does, without saying how long it takes.
+/// Waits for another task to satisfy a condition.
 async fn until(mut what: impl FnMut() -> bool) {
     timeout(LONG, async {
         while !what() {
@@ -71,7 +71,7 @@ async fn answers_find_their_requests_in_any_order() {
         let mut held = held.lock();
         held.push(command);
         if held.len() == 100 {
-            // The last first.
+            // Respond in reverse order.
             for request in held.drain(..).rev() {
                 reply.send(echo(&request)).expect("open");
             }
@@ -89,7 +89,7 @@ async fn answers_find_their_requests_in_any_order() {
     assert_eq!(broker.connections(), 1, "all over one connection");
 }
 
-/// How the headers of three requests were written, to a broker that says what it is written in.
+/// Returns the header formats of three requests to a broker that reports this language.
 async fn headers_to_a_broker_in(language: Language) -> Vec<(i32, SerializeType)> {
     let broker = FakeBroker::start(move |command, reply: &Reply| {
         let answer =
@@ -156,7 +156,7 @@ async fn a_late_answer_disturbs_nobody() {
     })
     .await;
     let transport = transport();
-    // What is late is the answer, not the connection.
+    // Connect first, so that only the response is late.
     assert_eq!(ask(&transport, &broker, "first").await, Ok("first".into()));
     let late = transport.call(&broker.address, request("slow"), Duration::from_millis(30)).await;
     assert_eq!(late, Err(TransportError::Timeout));
@@ -201,7 +201,7 @@ async fn a_frame_may_come_in_pieces_and_two_in_one() {
         let reply = reply.clone();
         tokio::spawn(async move {
             let mut bytes = BytesMut::new();
-            // An answer nobody waits for, directly before the one that is waited for.
+            // An unexpected response directly precedes the expected one.
             encode(
                 &Command::response(0, "").reply_to(&Command { opaque: 999_999, ..command.clone() }),
                 &mut bytes,
@@ -275,7 +275,7 @@ async fn requests_in_flight_are_bounded_and_places_become_free() {
             third = third => assert_eq!(third, Err(TransportError::Overloaded)),
         }
     }
-    // Those who waited are gone.
+    // The earlier callers have stopped waiting.
     assert_eq!(ask(&transport, &broker, "now").await, Ok("now".into()));
 }
 
@@ -349,12 +349,12 @@ async fn dropping_the_transport_closes_its_connections() {
     assert!(!rest.is_empty(), "what was handed over before is still sent");
 }
 
-/// A broker behind something that may lose it: what comes over a lost connection is taken, and nothing comes back.
+/// A broker behind a relay that can silently swallow a connection's traffic.
 #[derive(Clone, Default)]
 struct Relay {
-    /// Over these connections nothing comes back.
+    /// These connections get no responses.
     lost: Arc<Mutex<Vec<Reply>>>,
-    /// Over none does.
+    /// No connection gets responses.
     all: Arc<AtomicBool>,
     open: Arc<Mutex<Vec<Reply>>>,
 }
@@ -375,7 +375,7 @@ impl Relay {
         .await
     }
 
-    /// The connections that are there.
+    /// Silences all existing connections.
     fn lose(&self) {
         self.lost.lock().append(&mut self.open.lock());
     }
@@ -429,7 +429,7 @@ async fn a_broker_that_answers_anything_keeps_its_connection() {
     assert!((1..=31).contains(&asked), "{asked} in a minute");
 }
 
-/// A process that stands still: its machine takes connections.
+/// The kernel still accepts connections for a stalled process.
 #[tokio::test(start_paused = true)]
 async fn a_broker_that_takes_connections_and_answers_nothing_gets_no_requests() {
     let relay = Relay::default();

@@ -1,4 +1,4 @@
-//! The port for clients, below gRPC: what is let in, what is not, and which certificate is shown.
+//! Tests the client port below gRPC: admission of connections and the choice of certificate.
 
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -106,13 +106,13 @@ impl Port {
     }
 }
 
-/// The other side ended it, in order or not.
+/// Returns whether the peer closed or reset the connection.
 async fn ended(mut socket: impl AsyncRead + Unpin) -> bool {
     let mut rest = Vec::new();
     timeout(LONG, socket.read_to_end(&mut rest)).await.is_ok()
 }
 
-/// A TLS connection to a port that gives handshakes little time: on a busy machine the first may be late.
+/// Connects to a port with a short handshake timeout, retrying for the sake of busy machines.
 async fn handshaken(address: SocketAddr) -> TlsStream<TcpStream> {
     soon(async {
         loop {
@@ -199,7 +199,7 @@ async fn the_silent_and_the_slow_are_closed() {
 async fn slow_handshakes_do_not_keep_others_waiting_beyond_their_time() {
     let mut port = port(self_signed(), |limits| {
         limits.handshakes = 1;
-        // Enough for those who are not slow, on a busy machine as well.
+        // This is enough for a normal client, even on a busy machine.
         limits.handshake_timeout = Duration::from_secs(2);
     })
     .await;
@@ -255,7 +255,7 @@ async fn open_connections_can_be_cut() {
 /// Writes a new certificate and returns it.
 fn write_certificate(dir: &Path) -> Vec<u8> {
     let made = rcgen::generate_simple_self_signed(["test".to_owned()]).expect("a certificate");
-    // The key first: a reader between the two sees a pair that does not fit, and keeps what it has.
+    // Write the key first. A reload between the writes sees a mismatch and keeps the old pair.
     for (name, text) in
         [("tls.key", made.signing_key.serialize_pem()), ("tls.crt", made.cert.pem())]
     {

@@ -14,7 +14,7 @@ use waybill_protocol::{
 use waybill_sidecar::backend::{
     BackendError, LocalTransport, OutgoingMessage, SendRequest, SendStatus, TransportError, Voucher,
 };
-use waybill_sidecar::session::{Vouch, LivenessReport};
+use waybill_sidecar::session::{LivenessReport, Vouch};
 
 use crate::backend::scripted::{Scripted, ok, refuse, route, service, two_brokers};
 

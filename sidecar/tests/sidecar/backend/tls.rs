@@ -25,17 +25,17 @@ use waybill_sidecar::{
 
 use crate::backend::LONG;
 
-/// More than the buffers of TLS and of the system hold.
+/// Larger than the TLS and kernel buffers.
 const LARGE: usize = 3 << 20;
 
-/// Writes a certificate for `localhost` that is its own authority.
+/// Writes a self-signed certificate for `localhost`.
 fn write_certificate(dir: &Path) {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
     std::fs::write(dir.join("tls.key"), made.signing_key.serialize_pem()).expect("write");
     std::fs::write(dir.join("tls.crt"), made.cert.pem()).expect("write");
 }
 
-/// A broker that gives bodies back, in TLS or in plain text as it is asked.
+/// A broker that echoes bodies over TLS or plaintext, as the client chooses.
 struct Broker {
     address: String,
     tls: Arc<AtomicUsize>,

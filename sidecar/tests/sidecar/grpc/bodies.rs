@@ -11,7 +11,8 @@ fn with(change: impl FnOnce(&mut SystemProperties)) -> Message {
     message
 }
 
-/// The digest is over the body as it is transmitted, compressed or not; all clients check it before they decompress.
+/// The digest is over the body as it is transmitted, compressed or not; all clients check it before
+/// they decompress.
 #[tokio::test]
 async fn a_body_comes_as_it_was_sent_with_its_encoding_and_digest() {
     let world = World::new().await;

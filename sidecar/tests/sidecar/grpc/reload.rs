@@ -18,7 +18,8 @@ use waybill_sidecar::{App, Listeners, config::Config};
 
 const SWITCH: &str = "enableGrpcChannelReceiptHandleRenew";
 
-/// A directory as the kubelet mounts it: `sidecar.yaml` -> `..data/sidecar.yaml`, `..data` -> the folder of one state.
+/// A directory as the kubelet mounts it: `sidecar.yaml` -> `..data/sidecar.yaml`, `..data` -> the
+/// folder of one state.
 struct ConfigMap {
     dir: tempfile::TempDir,
     state: usize,

@@ -3,7 +3,7 @@
 use crate::receipts::common::*;
 use waybill_sidecar::receipts::{
     AckOutcome, ChangeError, ChangeOutcome, Mode, Policy,
-    core::{Invisibility, DropReason, Intent, ChangePurpose},
+    core::{ChangePurpose, DropReason, Intent, Invisibility},
 };
 
 /// After a change, the old and the new handle act on the same lease.

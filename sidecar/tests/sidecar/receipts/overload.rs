@@ -11,7 +11,7 @@ use waybill_protocol::handle::ReceiptHandle;
 use waybill_sidecar::receipts::{
     AckOutcome, Change, ChangeError, ChangeOutcome, Changer, ChannelKind, Holder, MAX_HANDLES,
     Mode, Policy, Receipts,
-    core::{Core, DropReason, Intent, Limit, ChangePurpose},
+    core::{ChangePurpose, Core, DropReason, Intent, Limit},
 };
 
 const B: Holder<'static> = Holder { client: "client-b", ..HOLDER };
@@ -210,7 +210,8 @@ fn a_flood_is_bounded_and_counted() {
     assert_eq!((world.held(), counters.refused), (500, refused));
     assert_eq!(counters.registered - shed, 500);
     assert!(shed > 0 && refused > 0);
-    let told: u64 = world.core.take_overload_reports().iter().map(|not_kept| not_kept.handles).sum();
+    let told: u64 =
+        world.core.take_overload_reports().iter().map(|not_kept| not_kept.handles).sum();
     assert_eq!(told, shed + refused, "nothing silently");
 }
 

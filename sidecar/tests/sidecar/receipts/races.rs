@@ -4,7 +4,7 @@ use crate::receipts::common::*;
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_sidecar::receipts::{
     AckOutcome, ChangeError, ChangeOutcome, ChannelKind, Mode, Policy,
-    core::{Invisibility, DropReason, Intent, ChangePurpose},
+    core::{ChangePurpose, DropReason, Intent, Invisibility},
 };
 
 /// An ack races the first renewal. Handle stability is still unknown, so it waits for the new
@@ -317,7 +317,10 @@ fn a_failed_write_is_returned_once_and_not_renewed() {
         let newest = world.renew(shape);
         world.core.release_undelivered(world.now, HOLDER, ChannelKind::Grpc, vec![first.clone()]);
         let (batch, item) = world.only_item();
-        assert_eq!((item.purpose, item.suspend, &item.handle), (ChangePurpose::Return, true, &newest));
+        assert_eq!(
+            (item.purpose, item.suspend, &item.handle),
+            (ChangePurpose::Return, true, &newest)
+        );
         world.answer(&batch, &item, 1_000, Ok(shape(&newest, 1_000)));
         assert_eq!((world.held(), world.core.next_wake(world.now)), (0, None));
     }

@@ -3,7 +3,7 @@
 use crate::receipts::common::*;
 use waybill_sidecar::receipts::{
     AckOutcome, ChangeError, ChannelKind, DrainPolicy, Holder, Mode, Policy,
-    core::{Invisibility, DropReason, Lookup, Intent, ChangePurpose},
+    core::{ChangePurpose, DropReason, Intent, Invisibility, Lookup},
 };
 
 #[test]
@@ -226,7 +226,8 @@ fn names_and_queues_are_forgotten_with_their_last_handle() {
         let holder = Holder { client: &client, group: "group", topic: &topic };
         world.hold_for(holder, &handle(1, 77), Mode::Renew);
         assert_eq!(world.core.stats().clients, 1);
-        let begun = world.core.begin(holder, Lookup::Handle(&handle(1, 77)), Intent::Finish).unwrap();
+        let begun =
+            world.core.begin(holder, Lookup::Handle(&handle(1, 77)), Intent::Finish).unwrap();
         world.end_ack(&begun, AckOutcome::Done);
         assert_eq!((world.core.stats().clients, world.core.stats().held), (0, 0));
     }
@@ -249,7 +250,8 @@ fn what_could_not_be_written_and_is_received_again_is_kept() {
     assert!(!world.hold(&first, Mode::Renew).client_gone);
     world.nothing_sent();
     world.renew(extended);
-    // An older delivery of the message changes nothing, and neither does one for a client that is gone.
+    // An older delivery of the message changes nothing, and neither does one for a client that is
+    // gone.
     world.core.release_undelivered(world.now, HOLDER, ChannelKind::Grpc, vec![first.clone()]);
     world.hold(&handle(1, 60), Mode::Renew);
     world.core.client_lost(world.now, HOLDER.client, None);

@@ -2,8 +2,8 @@
 
 use crate::receipts::common::*;
 use waybill_sidecar::receipts::{
-    AckOutcome, ChangeError, ChangeOutcome, ChannelKind, Holder, Mode, Policy, LeaseSettings,
-    core::{Invisibility, DropReason, Lookup, Intent, ChangePurpose},
+    AckOutcome, ChangeError, ChangeOutcome, ChannelKind, Holder, LeaseSettings, Mode, Policy,
+    core::{ChangePurpose, DropReason, Intent, Invisibility, Lookup},
     initial_lease,
 };
 
@@ -158,8 +158,14 @@ fn found_by_first_handle_by_any_later_one_and_by_message_id() {
     assert_eq!(world.core.newest(other, Lookup::MessageId("id-1")), None);
     assert_eq!(world.core.newest(other, Lookup::Handle(&first)), Some(third));
     // Another group or topic does not find it.
-    assert_eq!(world.core.newest(Holder { group: "other", ..HOLDER }, Lookup::Handle(&first)), None);
-    assert_eq!(world.core.newest(Holder { topic: "other", ..HOLDER }, Lookup::Handle(&first)), None);
+    assert_eq!(
+        world.core.newest(Holder { group: "other", ..HOLDER }, Lookup::Handle(&first)),
+        None
+    );
+    assert_eq!(
+        world.core.newest(Holder { topic: "other", ..HOLDER }, Lookup::Handle(&first)),
+        None
+    );
     assert_eq!(
         world.core.newest(Holder { topic: "other", ..HOLDER }, Lookup::MessageId("id-1")),
         None
@@ -447,7 +453,8 @@ fn a_negative_ack_lets_go() {
     world.pass(85_000);
     world.core.client_lost(world.now, HOLDER.client, None);
     world.nothing_sent();
-    // Until then old handles find the new one, so that an ack with an old handle is not an OK without effect.
+    // Until then old handles find the new one, so that an ack with an old handle is not an OK
+    // without effect.
     assert_eq!(world.newest(&first), Some(changed));
     world.pass(5_100);
     world.nothing_sent();
@@ -466,7 +473,10 @@ fn a_negative_ack_that_failed_is_repeated_and_nothing_renewed() {
     for _ in 0..5 {
         let (batch, item) = world.next_item();
         let left = given_back + 30_000 - world.now;
-        assert_eq!((item.purpose, item.invisibility, item.suspend), (ChangePurpose::Nack, Invisibility::For(left), false));
+        assert_eq!(
+            (item.purpose, item.invisibility, item.suspend),
+            (ChangePurpose::Nack, Invisibility::For(left), false)
+        );
         world.answer(&batch, &item, left, Err(ChangeError::Timeout));
         // The client's departure changes nothing.
         world.core.client_lost(world.now, HOLDER.client, None);

@@ -123,9 +123,9 @@ impl Delivery {
             client = self.client,
             bytes = self.largest,
             largest_read_bytes = read_bytes,
-            "a client does not read this message, which is probably larger than its gRPC library takes (4 MiB, unless it was told \
-             otherwise): it comes again after the delay of the group, and is a dead letter in the end. Let the client take more, or send \
-             a reference to what is large"
+            "a client does not read this message, which probably exceeds its gRPC size limit (4 \
+             MiB by default). The message is redelivered after the group's retry delay and \
+             eventually dead-lettered. Raise the client's limit, or send a reference to the data"
         );
         let (context, client, group, topic) = (
             Arc::clone(&self.context),

@@ -5,7 +5,10 @@ use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_sidecar::receipts::{
     AckOutcome, ChangeError, ChangeOutcome, ChannelKind, Holder, Mode, Policy, ReceivedLease,
     Registration,
-    core::{Invisibility, Batch, PendingOperation, Core, DropReason, Lookup, Intent, BatchItem, ChangePurpose},
+    core::{
+        Batch, BatchItem, ChangePurpose, Core, DropReason, Intent, Invisibility, Lookup,
+        PendingOperation,
+    },
 };
 
 pub const HOLDER: Holder<'static> = Holder { client: "client-a", group: "group", topic: "topic" };
@@ -114,7 +117,13 @@ impl World {
         invisible_ms: i64,
         result: Result<ReceiptHandle, ChangeError>,
     ) -> Option<ReceiptHandle> {
-        self.core.settle(self.now, item.request_id, item.purpose, (batch.sent_at, invisible_ms), result)
+        self.core.settle(
+            self.now,
+            item.request_id,
+            item.purpose,
+            (batch.sent_at, invisible_ms),
+            result,
+        )
     }
 
     pub fn answer(
@@ -156,7 +165,12 @@ impl World {
         self.core.end_ack(self.now, begun.id, outcome);
     }
 
-    pub fn end_change(&mut self, begun: &PendingOperation, invisible_ms: i64, outcome: ChangeOutcome) {
+    pub fn end_change(
+        &mut self,
+        begun: &PendingOperation,
+        invisible_ms: i64,
+        outcome: ChangeOutcome,
+    ) {
         self.core.end_change(self.now, begun.id, (self.now, invisible_ms), outcome);
     }
 

@@ -49,7 +49,10 @@ impl Delivery {
     /// Returns whether broker and manager may disagree: the lease expired, or a response is lost or
     /// in flight.
     pub fn is_doubtful(&self, now: i64) -> bool {
-        let ending = matches!(self.request_id, Some(ChangePurpose::Return | ChangePurpose::LetGo | ChangePurpose::Nack));
+        let ending = matches!(
+            self.request_id,
+            Some(ChangePurpose::Return | ChangePurpose::LetGo | ChangePurpose::Nack)
+        );
         self.newest.is_none() || self.is_over(now) || self.answer_lost || ending
     }
 

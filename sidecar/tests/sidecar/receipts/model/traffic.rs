@@ -3,7 +3,7 @@
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_sidecar::receipts::{
     AckOutcome, ChangeError, ChangeOutcome, DrainPolicy, Mode,
-    core::{Invisibility, Batch, Lookup, RequestId, Intent, BatchItem, ChangePurpose},
+    core::{Batch, BatchItem, ChangePurpose, Intent, Invisibility, Lookup, RequestId},
 };
 
 use super::{
@@ -96,7 +96,10 @@ impl World {
             }
             ChangePurpose::LetGo => assert!(worked),
             ChangePurpose::Nack => {
-                assert_eq!(delivery.nack.map(|at| Invisibility::For((at - now).max(0))), Some(item.invisibility))
+                assert_eq!(
+                    delivery.nack.map(|at| Invisibility::For((at - now).max(0))),
+                    Some(item.invisibility)
+                )
             }
             ChangePurpose::Return => assert_eq!(item.invisibility, Invisibility::For(1_000)),
         }
@@ -481,7 +484,8 @@ impl World {
 
     /// Replays an old result with arbitrary contents.
     pub fn repeat_old_result(&mut self) {
-        let Some(&(request_id, purpose)) = self.settled.get(self.rng.below(self.settled.len())) else {
+        let Some(&(request_id, purpose)) = self.settled.get(self.rng.below(self.settled.len()))
+        else {
             return;
         };
         let request_id: RequestId = request_id;

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_sidecar::receipts::{
-    ChangeError, ChannelKind, DrainPolicy, Holder, Mode, Policy, LeaseSettings, ReceivedLease,
-    core::{Batch, PendingOperation, Core, DropReason, Lookup, RequestId, Intent, ChangePurpose},
+    ChangeError, ChannelKind, DrainPolicy, Holder, LeaseSettings, Mode, Policy, ReceivedLease,
+    core::{Batch, ChangePurpose, Core, DropReason, Intent, Lookup, PendingOperation, RequestId},
     initial_lease,
 };
 
