@@ -378,7 +378,7 @@ async fn batch_acks_are_used_where_they_say_what_became_of_each() {
     // The entries are unordered and include a duplicate and a stale lease.
     let leases = [9, 7, 3, 9].map(|offset| lease("a", offset)).to_vec();
     let results = setup.service.ack(leases).await;
-    let stale = BackendError::InvalidReceiptHandle("it names no living delivery".into());
+    let stale = BackendError::InvalidReceiptHandle("it names no live delivery".into());
     assert_eq!(results, [Ok(()), Err(stale), Ok(()), Ok(())]);
     assert_eq!(waybill.count(request::BATCH_ACK_MESSAGE), 1);
 

@@ -5,6 +5,7 @@ mod apache_answers;
 mod bodies;
 mod common;
 mod garbage;
+mod leases;
 mod namespaces;
 mod receive;
 mod reload;
