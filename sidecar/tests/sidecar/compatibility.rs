@@ -10,9 +10,12 @@ fn accepted() -> BTreeMap<String, (String, String)> {
     let (_, list) = LIST.split_once("const DIFFERENT").expect("the list");
     let (list, _) = list.split_once("];").expect("its end");
     let mut rows = BTreeMap::new();
-    for row in list.split("(\"").skip(1) {
-        let (question, rest) = row.split_once("\", Code::").expect("a question");
-        let (code, rest) = rest.split_once(", \"").expect("a code");
+    // Split at the quotes, because rustfmt may spread a row over several lines.
+    let pieces: Vec<&str> = list.split('"').skip(1).collect();
+    for row in pieces.chunks(4) {
+        let &[question, code, reason, _] = row else { panic!("a malformed row: {row:?}") };
+        let (_, code) = code.split_once("Code::").expect("a code");
+        let (code, _) = code.split_once(',').expect("its end");
         let mut name = String::new();
         for letter in code.chars() {
             if letter.is_uppercase() && !name.is_empty() {
@@ -20,7 +23,6 @@ fn accepted() -> BTreeMap<String, (String, String)> {
             }
             name.push(letter.to_ascii_uppercase());
         }
-        let reason = rest.split('"').next().unwrap_or_default();
         rows.insert(question.to_owned(), (name, reason.to_owned()));
     }
     rows
