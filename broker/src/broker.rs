@@ -1,4 +1,4 @@
-//! The broker: a core, the clients that announced themselves, and the ports.
+//! The state behind the ports: a core, the known clients and the effective configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -25,18 +25,18 @@ use crate::error::BrokerError;
 use crate::metrics::Metrics;
 use crate::store::{Health, Options};
 
-/// One broker. Its requests come over TCP ([`Broker::serve`]) or from this process ([`Broker::handle`]).
+/// A broker, serving requests over TCP ([`Broker::serve`]) or in process ([`Broker::handle`]).
 pub struct Broker {
-    /// As it was started.
+    /// The configuration at startup.
     config: Arc<BrokerConfig>,
-    /// As it is now, which is another one in some keys.
+    /// The startup configuration with the current values of the dynamic keys.
     effective_config: EffectiveConfig,
     store_options: Options,
     clock: Arc<dyn Clock>,
     pub(crate) metrics: Arc<Metrics>,
     core: ArcSwap<Core>,
     clients: Mutex<Clients>,
-    /// None: leases are never given back before their time.
+    /// `None` disables the early release of leases.
     liveness: Option<Mutex<Liveness>>,
     retention: Mutex<RetentionState>,
     port: AtomicU16,
@@ -93,7 +93,7 @@ impl Broker {
         })
     }
 
-    /// Writes what is left to write and gives the store's directory back. Later requests are answered SERVICE_NOT_AVAILABLE.
+    /// Flushes and unlocks the store. Later requests get SERVICE_NOT_AVAILABLE.
     pub fn close(&self) {
         self.stop.cancel();
         self.core().stop_polls();
@@ -107,27 +107,28 @@ impl Broker {
         }
     }
 
-    /// Whether the broker can serve.
+    /// Checks that the broker can serve.
     ///
     /// # Errors
-    /// Why not, in words.
+    /// The reason why the broker is not ready.
     pub fn ready(&self) -> Result<(), String> {
         if self.is_stopping() {
             return Err("the broker is stopping".into());
         }
         match self.core().store().health() {
-            // With a full disk it still delivers and takes acknowledgements; being taken out of service would end that, too.
+            // A broker with a full disk still delivers and accepts acks, so it must stay in
+            // service.
             Health::Ok | Health::DiskFull => Ok(()),
             Health::Failed(reason) => Err(format!("the store failed: {reason}")),
         }
     }
 
-    /// The configuration that the broker was started with.
+    /// Returns the startup configuration.
     pub fn config(&self) -> &BrokerConfig {
         &self.config
     }
 
-    /// The configuration that counts now.
+    /// Returns the effective configuration.
     pub fn effective_config(&self) -> Arc<BrokerConfig> {
         self.effective_config.load_full()
     }
@@ -143,7 +144,8 @@ impl Broker {
         })
     }
 
-    /// Puts the keys of `file` in force that need no restart. Answers those of the others that differ.
+    /// Puts the keys of `file` in force that need no restart. Answers those of the others that
+    /// differ.
     ///
     /// # Errors
     /// What does not fit together with what the broker was started with; nothing is changed.
@@ -154,12 +156,12 @@ impl Broker {
         Ok(self.config.needs_restart(file))
     }
 
-    /// The counters.
+    /// Returns the broker's counters.
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
     }
 
-    /// The address that routes tell clients to connect to.
+    /// Returns the address that routes advertise to clients.
     pub fn announced_address(&self) -> String {
         let port = match self.config.announced_port {
             0 => self.port.load(Ordering::Relaxed),
@@ -168,7 +170,7 @@ impl Broker {
         with_port(&self.config.broker_host, port)
     }
 
-    /// The core of this moment. After a failure of the store another one takes its place, so it is not to be kept.
+    /// Returns the current core. Do not keep it: a store failure replaces the core.
     pub fn core(&self) -> Arc<Core> {
         self.core.load_full()
     }
@@ -177,12 +179,12 @@ impl Broker {
         &self.config.broker_name
     }
 
-    /// Lease time, see [`Core::now`].
+    /// Returns the lease time; see [`Core::now`].
     pub(crate) fn now(&self) -> i64 {
         self.core.load().now()
     }
 
-    /// What accepts TLS connections, if there is a certificate.
+    /// Returns the TLS acceptor, if a certificate is configured.
     pub(crate) fn tls(&self) -> Option<&Acceptor> {
         self.tls.as_ref()
     }
@@ -191,7 +193,7 @@ impl Broker {
         self.stop.is_cancelled()
     }
 
-    /// Cancelled when the broker stops.
+    /// Returns the token that is cancelled when the broker stops.
     pub(crate) fn stopping(&self) -> &CancellationToken {
         &self.stop
     }
@@ -209,12 +211,12 @@ impl Broker {
         self.clients.lock()
     }
 
-    /// The address inside message ids.
+    /// Returns the address embedded in message ids.
     pub(crate) fn store_host(&self) -> SocketAddr {
         self.core().store_host()
     }
 
-    /// A connection ended. `cut`: its peer closed or broke it, and was not merely silent.
+    /// Records the end of a connection. `cut` means closed or broken by the peer, not just silent.
     pub(crate) fn connection_closed(&self, peer: &Peer, cut: bool) {
         self.clients.lock().connection_closed(peer.connection);
         if let Some(liveness) = &self.liveness {
@@ -222,7 +224,7 @@ impl Broker {
         }
     }
 
-    /// A client asked for messages through a sidecar.
+    /// Records that a client polled through a sidecar.
     pub(crate) fn client_seen(&self, client: &str) {
         if let Some(liveness) = &self.liveness
             && !liveness.lock().seen(self.now(), client)
@@ -231,11 +233,13 @@ impl Broker {
         }
     }
 
-    /// A sidecar speaks for its clients. Answers which of those it takes for gone are alive elsewhere. `silent`: nothing is known of these but
-    /// that they say nothing.
+    /// Applies a sidecar's report on its clients.
+    ///
+    /// Returns the clients that this sidecar has lost but another one vouches for. `silent` means
+    /// that the sidecar has only noticed silence from them, not a closed connection.
     ///
     /// # Errors
-    /// The broker watches no clients.
+    /// Client watching is disabled.
     pub(crate) fn vouch(
         &self,
         peer: &Peer,
@@ -266,10 +270,10 @@ impl Broker {
             .collect())
     }
 
-    /// Releases what clients hold that nobody has vouched for long enough. Returns the number of leases released.
+    /// Releases the leases of clients that no sidecar vouches for any more. Returns their number.
     ///
     /// # Errors
-    /// The store takes no writes; the clients are taken up again, and the next call tries once more.
+    /// The store rejects writes. The next call retries the same clients.
     pub async fn release_lost_clients(&self) -> Result<u64, BrokerError> {
         let Some(liveness) = &self.liveness else { return Ok(0) };
         let gone = liveness.lock().sweep(self.now());
@@ -297,7 +301,7 @@ impl Broker {
         }
     }
 
-    /// Those of these clients that are watched, and when somebody last vouched for them, milliseconds since 1970.
+    /// Returns the time of the last vouch for each of these clients that is watched.
     pub(crate) fn vouched_for<'a>(
         &self,
         clients: impl Iterator<Item = &'a str>,
@@ -311,12 +315,12 @@ impl Broker {
         last.collect()
     }
 
-    /// Whether this client is watched: somebody vouched for it, or it asked for messages, not long ago.
+    /// Returns whether a client has recently polled or been vouched for.
     pub(crate) fn is_watched(&self, client: &str) -> bool {
         self.liveness.as_ref().is_some_and(|liveness| liveness.lock().last_ms(client).is_some())
     }
 
-    /// Clients whose life is watched.
+    /// Returns the number of watched clients.
     pub(crate) fn clients_watched(&self) -> usize {
         self.liveness.as_ref().map_or(0, |liveness| liveness.lock().len())
     }
@@ -325,7 +329,7 @@ impl Broker {
     pub(crate) fn reopen_if_failed(&self) {
         match self.core().store().health() {
             Health::Failed(reason) => self.reopen(&reason),
-            // What is written to files without a name is lost.
+            // Writes to unlinked files would be lost.
             Health::Ok | Health::DiskFull if !self.store_options.store_exists() => {
                 self.reopen("its directory is gone")
             }
@@ -333,7 +337,7 @@ impl Broker {
         }
     }
 
-    /// The store failed: what is in memory may be ahead of what is on disk, so all of it is read again.
+    /// Rebuilds the core from disk, since memory may be ahead of a failed store.
     fn reopen(&self, reason: &str) {
         error!(reason, "the store failed and is opened again");
         let failed = self.core();
@@ -344,7 +348,7 @@ impl Broker {
         let port = self.port.load(Ordering::Relaxed);
         let options = self.store_options.clone();
         if !options.store_exists() {
-            // A new one in its place would make everybody believe that there was never a message.
+            // Creating an empty store here would hide the loss of all messages.
             error!(dir = %options.dir.display(), "the store is not there any more; the next try is in a second");
             return;
         }
@@ -367,7 +371,7 @@ impl Broker {
     }
 }
 
-/// Everybody who holds something from before gets the full time to be vouched for.
+/// Starts watching clients. Holders of restored leases get the full time to be vouched for.
 fn watch(config: &BrokerConfig, now_ms: i64, core: &Core) -> Option<Mutex<Liveness>> {
     let gone_after = i64::try_from(config.client_gone_after).unwrap_or(i64::MAX);
     if gone_after == 0 {

@@ -1,11 +1,11 @@
-//! What can go wrong with a request, and the one place that turns it into a remoting response code.
+//! Request errors and their remoting response codes.
 
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{own_response, response};
 
 use crate::store::StoreError;
 
-/// Why a request was refused or could not be carried out.
+/// The reason why a request was rejected or failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum BrokerError {
     /// The topic does not exist here.
@@ -18,49 +18,49 @@ pub enum BrokerError {
         "subscription group[{0}] not exist, create it first (waybill group create {0}) or set autoCreateSubscriptionGroup"
     )]
     GroupNotFound(String),
-    /// The broker, the topic or the group does not allow it.
+    /// The broker, topic or group forbids the operation.
     #[error("{0}")]
     NoPermission(String),
     /// A parameter is missing, malformed or out of range.
     #[error("{0}")]
     InvalidParameter(String),
-    /// The message, or a batch of entries, breaks a rule; nothing of it was taken.
+    /// The message or batch is invalid and was rejected as a whole.
     #[error("{0}")]
     Illegal(String),
-    /// What is asked for cannot be done to this message, or not any more.
+    /// The operation does not apply to this message, or no longer does.
     #[error("{0}")]
     IllegalOperation(String),
     /// The receipt handle does not name a live delivery.
     #[error("the receipt handle names no live delivery: {0}")]
     StaleHandle(String),
-    /// The topic has messages, and was to be deleted only if it has none.
+    /// A conditional deletion found messages in the topic.
     #[error("topic[{0}] has messages")]
     TopicNotEmpty(String),
-    /// A message or offset that was asked for is not there.
+    /// The requested message or offset does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// A transaction was decided otherwise before.
+    /// The transaction already has a different decision.
     #[error("{0}")]
     Decided(String),
-    /// The request asks for something this release does not do.
+    /// This release does not support the request.
     #[error("{0}")]
     NotSupported(String),
     /// The filter expression cannot be parsed.
     #[error("{0}")]
     IllegalFilter(String),
-    /// Nothing came until the poll ended.
+    /// No message arrived before the poll ended.
     #[error("no new message")]
     PollingTimeout,
     /// Too many polls are waiting.
     #[error("too many polls are waiting, limit {0}")]
     PollingFull(usize),
-    /// There is no consumer of that group.
+    /// The group has no consumer online.
     #[error("no consumer of group {0} is online")]
     NoConsumer(String),
-    /// The disk is full; sends are refused, what is stored can still be consumed.
+    /// The disk is full. Sends are rejected, but stored messages can still be consumed.
     #[error("the disk is full: {0}; free space and the broker takes messages again by itself")]
     DiskFull(String),
-    /// The store does not take writes now; the broker recovers by re-opening it. Retry.
+    /// The store rejects writes until the broker has reopened it. Retry.
     #[error("the store is not available, retry: {0}")]
     Unavailable(String),
     /// The broker is stopping. Retry elsewhere or later.
@@ -75,7 +75,7 @@ pub enum BrokerError {
 }
 
 impl BrokerError {
-    /// The response code of the remoting protocol for this error.
+    /// Returns the remoting response code for this error.
     pub fn code(&self) -> i32 {
         match self {
             Self::TopicNotFound(_) => response::TOPIC_NOT_EXIST,
@@ -100,7 +100,7 @@ impl BrokerError {
         }
     }
 
-    /// The answer to send.
+    /// Builds the response for this error.
     pub fn to_response(&self) -> Command {
         Command::response(self.code(), self.to_string())
     }

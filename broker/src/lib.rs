@@ -1,13 +1,14 @@
-//! The Waybill broker: stores messages, gives them out under leases, and forgets them when they are acknowledged.
+//! The Waybill broker: stores messages and delivers them under leases until they are acknowledged.
 //!
-//! - [`store`]: segmented log + index, group commit, recovery
-//! - [`catalog`]: topics and consumer groups and their settings
-//! - [`lease`]: who holds which message, and until when: a pure ledger
-//! - [`core`]: puts the three together: send, pop, ack, change, forward
-//! - [`timer`]: when delayed messages go to their queues: pure
-//! - [`transaction`]: halves of transactions, decisions and questions: pure
-//! - [`server`]: remoting requests and the listener
-//! - [`Broker`]: a core behind ports
+//! Imports run from top to bottom:
+//!
+//! - `run`, `scrape`: startup, periodic work and shutdown; metrics read at each scrape
+//! - [`server`]: remoting requests, one file per family
+//! - [`Broker`]: a core, the clients and the effective configuration
+//! - [`core`]: topics, delivery, delays, transactions, dead letters and retention
+//! - `clients`: connected clients and their liveness
+//! - [`store`]: the segmented log and its index, group commit and recovery
+//! - [`rows`]: every row on disk
 
 #![forbid(unsafe_code)]
 

@@ -19,10 +19,10 @@ use waybill_ops::config::{self, ConfigError, Live, Validate};
 use waybill_ops::logs::{self, LogFormat};
 use waybill_ops::signal;
 
-/// Where a mistaken reader finds out more.
+/// The hint appended to configuration errors.
 const KEYS: &str = "docs/configuration-broker.md lists all keys";
 
-/// Exit status for a configuration that cannot work.
+/// Exit status for an invalid configuration.
 const BAD_CONFIG: u8 = 64;
 
 const EXIT_CODES: &str = "\
@@ -35,29 +35,30 @@ Exit codes:
   2   wrong usage
   64  the configuration cannot be used";
 
-/// Waybill broker: stores messages and gives them out under leases.
+/// Waybill broker: stores messages and delivers them under leases.
 #[derive(Debug, Parser)]
 #[command(version, about, after_help = EXIT_CODES)]
 struct Args {
-    /// Configuration file: YAML or JSON with upstream's key names (see docs/configuration-broker.md), or RocketMQ's own broker.conf
+    /// Configuration file: YAML or JSON with RocketMQ's key names (see
+    /// docs/configuration-broker.md), or a RocketMQ broker.conf
     #[arg(long, short)]
     config: Option<PathBuf>,
     /// Directory of the store
     #[arg(long)]
     store: Option<PathBuf>,
-    /// Address and port of the remoting listener; port 0 takes a free one
+    /// Address and port of the remoting listener; port 0 picks a free one
     #[arg(long, value_name = "IP:PORT", value_parser = to_listen_on)]
     listen: Option<SocketAddr>,
     /// Address and port of /healthz, /readyz, /metrics and /config
     #[arg(long, value_name = "IP:PORT", value_parser = to_listen_on)]
     admin_listen: Option<SocketAddr>,
-    /// Host name that clients are told to connect to
+    /// Host name advertised to clients
     #[arg(long)]
     host: Option<String>,
     /// Name of this broker
     #[arg(long)]
     name: Option<String>,
-    /// When requests are answered: sync (on disk) or async (in the operating system's hands)
+    /// When to confirm writes: sync (once on disk) or async (once passed to the operating system)
     #[arg(long, value_parser = ["sync", "async"])]
     flush: Option<String>,
     /// Log lines as text or json
@@ -91,7 +92,7 @@ fn main() -> ExitCode {
         }
     };
     let ended = runtime.block_on(run(file));
-    // A store that is still being opened is not waited for.
+    // Do not wait for a store that is still opening.
     runtime.shutdown_background();
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -109,7 +110,7 @@ fn read_config(args: Args) -> Result<Live<BrokerConfig>, String> {
         Some(path) => config::read::<BrokerConfig>(path).map_err(with_hint)?,
     };
     overlay(&args, &mut config);
-    // File and defaults were good: what is wrong now was said on the command line.
+    // The file and defaults were valid, so any error comes from the command line.
     if let Err(invalid) = config.validate() {
         let reason = format!("{} {}", invalid.key, invalid.reason);
         Args::command().error(clap::error::ErrorKind::ValueValidation, reason).exit()
@@ -122,7 +123,7 @@ fn read_config(args: Args) -> Result<Live<BrokerConfig>, String> {
     }
 }
 
-/// What the command line says goes over the file.
+/// Overrides the file with command-line options.
 fn overlay(args: &Args, config: &mut BrokerConfig) {
     if let Some(store) = &args.store {
         config.store_path_root_dir.clone_from(store);
@@ -152,12 +153,13 @@ async fn run(file: Arc<Live<BrokerConfig>>) -> Result<(), String> {
     let bind = |address| listen(address).map_err(|error| error.to_string());
     let listener = bind(SocketAddr::new(config.bind_address, config.listen_port))?;
     let admin = config.admin_listen.map(bind).transpose()?;
-    // Before anything else: the first process of a container is not ended by a signal that it does not catch.
+    // Install the handler first: PID 1 of a container ignores signals that it does not handle.
     let mut asked_to_stop = pin!(signal::shutdown_requested());
     let mut opening = tokio::task::spawn_blocking(move || Broker::open(config));
     let opened = tokio::select! {
         opened = &mut opening => opened,
-        // It reads its log again, which can take long. Nobody was told anything yet that it would have to keep.
+        // Replaying the log can take long, and is safe to abandon as no request has been served
+        // yet.
         () = &mut asked_to_stop => return Ok(()),
     };
     let broker = opened.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
@@ -180,7 +182,7 @@ async fn run(file: Arc<Live<BrokerConfig>>) -> Result<(), String> {
     ended
 }
 
-/// Puts each new state of the file in force, as far as that goes without a restart.
+/// Applies the dynamic keys whenever the configuration file changes.
 async fn follow(file: Arc<Live<BrokerConfig>>, broker: Arc<Broker>) {
     let mut generations = file.subscribe();
     while generations.changed().await.is_ok() {

@@ -1,4 +1,4 @@
-//! What the broker counts. Upstream's names where upstream has the metric.
+//! The broker's counters. Metrics that Apache RocketMQ also has keep its names.
 
 use std::sync::Arc;
 
@@ -304,13 +304,13 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// The registry that the admin port shows.
+    /// Returns the registry that the admin port serves.
     pub fn registry(&self) -> Arc<Mutex<Registry>> {
         Arc::clone(&self.registry)
     }
 
     pub(crate) fn request(&self, request_code: i32, response_code: i32) {
-        // A peer may invent request codes without end; they are told apart only if they have a name.
+        // Unknown codes share one label, or a peer could create series without limit.
         let known =
             codes::request::name(request_code).or_else(|| codes::own::name(request_code)).is_some();
         let request_code = if known { request_code } else { -1 };
@@ -331,7 +331,7 @@ impl Metrics {
             .inc_by(messages.iter().map(|(_, payload)| payload.len() as u64).sum());
     }
 
-    /// What is gone is counted no more, so that names that come and go do not fill the memory.
+    /// Removes a deleted topic's series, so that short-lived names do not leak memory.
     pub(crate) fn topic_deleted<'a>(&self, topic: &str, groups: impl Iterator<Item = &'a str>) {
         let label = ByTopic { topic: topic.to_owned() };
         self.messages_in.remove(&label);
@@ -343,7 +343,7 @@ impl Metrics {
         }
     }
 
-    /// See [`Metrics::topic_deleted`].
+    /// Removes a deleted group's series.
     pub(crate) fn group_deleted<'a>(&self, group: &str, topics: impl Iterator<Item = &'a str>) {
         self.dead_letters.remove(&ByGroup { consumer_group: group.to_owned() });
         self.redriven.remove(&ByGroup { consumer_group: group.to_owned() });
@@ -451,7 +451,7 @@ impl Metrics {
         self.timer_dropped.inc_by(count);
     }
 
-    /// Retention has dropped a segment.
+    /// Counts a segment that retention dropped.
     pub(crate) fn dropped(&self, cause: &'static str, bytes: u64, messages: u64) {
         let label = ByCause { cause };
         self.segments_dropped.get_or_create(&label).inc();
@@ -459,7 +459,7 @@ impl Metrics {
         self.messages_dropped.get_or_create(&label).inc_by(messages);
     }
 
-    /// Retention has taken messages from queues of topics with a time of their own.
+    /// Counts messages dropped because of their topic's `reserve.time`.
     pub(crate) fn dropped_of_topics(&self, messages: u64) {
         self.messages_dropped.get_or_create(&ByCause { cause: "topic" }).inc_by(messages);
     }

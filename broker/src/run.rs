@@ -18,37 +18,38 @@ use crate::scrape;
 use crate::server;
 use crate::store::{Health, Options};
 
-/// How often the health of the store and silent clients are looked after.
+/// Interval between checks of the store, lost clients and open transactions.
 const HOUSEKEEPING: Duration = Duration::from_secs(1);
 
-/// How often it is looked whether the certificate has changed.
+/// Interval between checks for a new certificate.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often it is looked whether anything may go. Costs next to nothing.
+/// Interval between retention checks, which are nearly free.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long segments gather after some went: all that still holds is said again once for all that go together.
+/// Pause after a truncation, so that several segments share the cost of restating rows.
 const COALESCE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// When it is tried again after nothing could go that should.
+/// Pause after a pass that failed or could drop nothing that was due.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How often it is looked for old messages of topics with a time of their own.
+/// Interval between passes over topics with a `reserve.time`.
 const TOPIC_RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Broker {
-    /// Opens the store and everything in it.
+    /// Opens the store and restores the broker's state from it.
     ///
     /// # Errors
-    /// A bad configuration; a store that is in use by another process, damaged or unreadable.
+    /// The configuration is invalid, or the store is locked by another process, damaged or
+    /// unreadable.
     pub fn open(config: BrokerConfig) -> Result<Arc<Self>, BrokerError> {
         Self::open_with_clock(config, Arc::new(SystemClock::new()))
     }
 
-    /// The same with a clock of the caller's, so that tests can move the time.
+    /// Opens a broker with the given clock, so that tests can control time.
     ///
     /// # Errors
-    /// As [`Broker::open`].
+    /// See [`Broker::open`].
     pub fn open_with_clock(
         config: BrokerConfig,
         clock: Arc<dyn Clock>,
@@ -56,10 +57,10 @@ impl Broker {
         Self::open_with(config, clock, |_| {})
     }
 
-    /// The same with changes to how the store is opened, for tests and simulation: with a disk that fails, say.
+    /// Opens a broker with adjusted store options, such as a failing disk in a simulation.
     ///
     /// # Errors
-    /// As [`Broker::open`].
+    /// See [`Broker::open`].
     pub fn open_with(
         config: BrokerConfig,
         clock: Arc<dyn Clock>,
@@ -70,7 +71,7 @@ impl Broker {
         Ok(broker)
     }
 
-    /// Serves the remoting port until `stop`, then answers what is in hand and closes the store.
+    /// Serves the remoting port until `stop`, then drains requests and closes the store.
     pub async fn serve(self: &Arc<Self>, listener: TcpListener, stop: CancellationToken) {
         if let Ok(address) = listener.local_addr() {
             self.set_port(address.port());
@@ -85,7 +86,7 @@ impl Broker {
         let serving =
             tokio::spawn(server::serve(Arc::clone(self), listener, accepting.clone(), grace));
         stop.cancelled().await;
-        // Long polls end first, so that the requests in hand are short ones.
+        // End long polls first, so that only short requests remain to drain.
         self.stopping().cancel();
         self.core().stop_polls();
         accepting.cancel();
@@ -96,8 +97,10 @@ impl Broker {
         self.close();
     }
 
-    /// Delivers delayed messages when they are due, drops old ones, and looks after the store and after silent clients once a second,
-    /// until the broker stops. [`Broker::serve`] does it; whoever only calls [`Broker::handle`] runs it beside.
+    /// Runs the periodic work until the broker stops.
+    ///
+    /// This covers delayed messages, dead letters, retention and health checks. [`Broker::serve`]
+    /// starts it; callers that use only [`Broker::handle`] must run it themselves.
     pub async fn run_housekeeping(self: Arc<Self>) {
         tokio::join!(
             self.deliver_delayed(),
@@ -107,10 +110,10 @@ impl Broker {
         );
     }
 
-    /// Moves the delayed messages that are due now to their queues. Answers how many that were.
+    /// Moves all due delayed messages to their queues and returns their number.
     ///
     /// # Errors
-    /// The store takes no writes, or cannot be read; the next call goes on with the same messages.
+    /// The store cannot be read or written. The next call retries the same messages.
     pub async fn deliver_due(&self) -> Result<usize, BrokerError> {
         let mut messages = 0;
         loop {
@@ -121,7 +124,7 @@ impl Broker {
         }
     }
 
-    /// One batch after the other while messages are due, and other work between them.
+    /// Delivers due messages batch by batch, yielding to other work in between.
     async fn deliver_delayed(&self) {
         while !self.is_stopping() {
             let core = self.core();
@@ -149,7 +152,7 @@ impl Broker {
         }
     }
 
-    /// Dead letters go to their topics when the last attempt is over.
+    /// Dead-letters messages as their last attempts end.
     async fn end_last_attempts(&self) {
         while !self.is_stopping() {
             let core = self.core();
@@ -197,7 +200,7 @@ impl Broker {
         }
     }
 
-    /// Looks once a second whether messages are to go, until the broker stops.
+    /// Applies retention every second until the broker stops.
     async fn run_retention(self: &Arc<Self>) {
         let (mut topics_at, mut log_at) = (Instant::now(), Instant::now());
         loop {
@@ -260,11 +263,11 @@ impl Broker {
     }
 }
 
-/// How long to wait until the next look. `retained`: what this one came to, if it did not fail.
+/// Returns the pause before the next retention pass. `report` is `None` after a failure.
 fn pause(report: Option<RetentionReport>, disk_full: bool) -> Duration {
     match report {
         Some(RetentionReport { dropped: 0, pinned: 0, postponed: 0, .. }) => CHECK_INTERVAL,
-        // Nobody can send until something goes: what it is held for may end at any time.
+        // Sends fail until space is freed, and the pin may end at any moment.
         _ if disk_full => COALESCE_INTERVAL,
         Some(RetentionReport { dropped: 0, pinned_by, .. })
             if pinned_by != Some(PinReason::Lease) =>

@@ -28,7 +28,7 @@ struct ByPinReason {
     promised: &'static str,
 }
 
-/// The store's own numbers, read at each scrape.
+/// Collects from whichever core the broker has open at the time of the scrape.
 struct StoreMetrics(Weak<Broker>);
 
 impl fmt::Debug for StoreMetrics {
@@ -112,7 +112,7 @@ impl Collector for StoreMetrics {
     }
 }
 
-/// What each consumer group has before it, counted at each scrape.
+/// Encodes the backlog of each consumer group.
 fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
     let counts: Vec<(ByTopicAndGroup, Counts)> = broker
         .core()
@@ -170,7 +170,7 @@ fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
     Ok(())
 }
 
-/// Delayed messages that wait, and how late the first of them is, at each scrape.
+/// Encodes the number of delayed messages and the timer's lag.
 fn encode_delays(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
     let core = broker.core();
     let help = "Delayed messages that wait for their time";
@@ -191,7 +191,7 @@ fn encode_delays(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
     ConstGauge::new(overdue).encode(metric)
 }
 
-/// How long the log is, and what keeps it from getting shorter.
+/// Encodes the size of the log and the pins that prevent truncation.
 fn encode_log(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
     let segments = broker.core().store().segments();
     let bytes: u64 = segments.iter().map(|segment| segment.end.saturating_sub(segment.base)).sum();

@@ -1,32 +1,32 @@
-//! Which clients are alive, as far as sidecars say so. Pure: it is given the time.
+//! Client liveness, as reported by sidecars. Pure: time is an argument.
 //!
-//! A lease names its holder. A sidecar vouches for all of its clients with one request now and then; when no sidecar has
-//! vouched for a client during `clientGoneAfter`, the broker releases what that client holds. Only clients that came through
-//! a sidecar are watched: others have nobody to vouch for them, and keep plain leases.
+//! Each sidecar periodically vouches for all its clients in one request. If no sidecar vouches for
+//! a client within `clientGoneAfter`, the broker releases that client's leases. Clients that do not
+//! use a sidecar are not watched and keep plain leases.
 //!
-//! A client that is only silent may be busy, or its machine asleep. So a client is *lost* only if a connection on the way to it was closed
-//! or broken by the other side; of a silent one the leases stay whose duration it named itself.
+//! A *silent* client may just be busy or suspended, so it keeps leases whose duration it chose
+//! itself. A client is *lost* only if the far side closed or broke a connection that leads to it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::limits;
 
-/// How long a broker that is awake lets pass between two sweeps, milliseconds.
+/// The normal interval between sweeps.
 const SWEEP_MS: i64 = 1_000;
-/// Without a sweep for longer than this, the process itself stood still, and silence says nothing about the clients.
+/// A longer gap between sweeps means that the broker was paused, which is not the clients' fault.
 const ASLEEP_MS: i64 = SWEEP_MS + SWEEP_MS / 2;
 
 #[derive(Debug)]
 struct Client {
-    /// When somebody vouched for it or it asked for messages.
+    /// Time of the last vouch or poll.
     last_ms: i64,
     vouchers: Vec<Voucher>,
-    /// The sidecar that vouched for it first.
+    /// The first sidecar that vouched for the client.
     first: Option<Arc<str>>,
-    /// It may hold what came through a sidecar that nobody has heard of, or that has forgotten it.
+    /// Whether the client may have leases from a sidecar that is unknown or has forgotten it.
     moved: bool,
-    /// A connection to it ended since somebody last vouched for it, other than by silence.
+    /// Whether a connection to the client was closed or broken since the last vouch.
     cut_off: bool,
 }
 
@@ -42,19 +42,19 @@ struct Voucher {
     last_ms: i64,
 }
 
-/// Clients that nobody has vouched for long enough, in no order.
+/// Clients whose last vouch is too old, in no particular order.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ExpiredClients {
-    /// Their connection is gone, too.
+    /// Clients whose connection has also ended.
     pub(crate) lost: Vec<Arc<str>>,
-    /// They may be busy.
+    /// Clients that may just be busy.
     pub(crate) silent: Vec<Arc<str>>,
 }
 
 /// The clients that are watched.
 #[derive(Debug)]
 pub(crate) struct Liveness {
-    /// Silence after which a client is gone, milliseconds.
+    /// Silence after which a client expires.
     gone_after_ms: i64,
     clients: HashMap<Arc<str>, Client>,
     /// The connection over which each sidecar vouched last.
@@ -63,22 +63,22 @@ pub(crate) struct Liveness {
 }
 
 impl Liveness {
-    /// Watches from `now_ms` on. `gone_after_ms`: at least 1.
+    /// Starts watching at `now_ms`. `gone_after_ms` must be at least 1.
     pub(crate) fn new(now_ms: i64, gone_after_ms: i64) -> Self {
         Self { gone_after_ms, clients: HashMap::new(), sidecars: HashMap::new(), swept_ms: now_ms }
     }
 
-    /// A client asked for messages through a sidecar: it is watched from now on. `false`: there are too many.
+    /// Watches a client that polled through a sidecar. Returns `false` if the table is full.
     pub(crate) fn seen(&mut self, now_ms: i64, client: &str) -> bool {
         self.watch(now_ms, client, false)
     }
 
-    /// A client holds messages from before the broker started, whoever they came through. `false`: there are too many.
+    /// Watches the holder of restored leases. Returns `false` if the table is full.
     pub(crate) fn holds(&mut self, now_ms: i64, client: &str) -> bool {
         self.watch(now_ms, client, true)
     }
 
-    /// What these clients hold could not be released: the next sweep names them again.
+    /// Puts clients back after a failed release, so that the next sweep returns them again.
     pub(crate) fn not_released(&mut self, now_ms: i64, gone: &ExpiredClients) {
         let since_ms = now_ms.saturating_sub(self.gone_after_ms);
         for (clients, cut_off) in [(&gone.lost, true), (&gone.silent, false)] {
@@ -106,15 +106,17 @@ impl Liveness {
         true
     }
 
-    /// A sidecar speaks, over this connection.
+    /// Records the connection that a sidecar uses.
     pub(crate) fn sidecar_seen(&mut self, sidecar: &Arc<str>, connection: u64) {
         if self.sidecars.get(sidecar) != Some(&connection) {
             self.sidecars.insert(Arc::clone(sidecar), connection);
         }
     }
 
-    /// A connection ended; `cut`: it was closed or broken by the other side. The clients of a sidecar that spoke over it are cut off, unless
-    /// somebody vouches for them from now on, or another sidecar does so already.
+    /// Records the end of a connection. `cut` means that the peer closed or broke it.
+    ///
+    /// That cuts off the sidecar's clients until the next vouch, except those that another sidecar
+    /// already vouches for.
     pub(crate) fn connection_ended(&mut self, now_ms: i64, connection: u64, cut: bool) {
         let oldest_ms = now_ms.saturating_sub(self.gone_after_ms);
         let ended: Vec<Arc<str>> = self
@@ -132,7 +134,7 @@ impl Liveness {
         }
     }
 
-    /// A sidecar says that a client is alive. `false`: there are too many.
+    /// Records a sidecar's vouch for a client. Returns `false` if the table is full.
     pub(crate) fn vouch(&mut self, now_ms: i64, sidecar: &Arc<str>, client: &str) -> bool {
         if !self.seen(now_ms, client) {
             return false;
@@ -154,9 +156,12 @@ impl Liveness {
         true
     }
 
-    /// A client said goodbye to a sidecar, which gives back what it kept for it. If another one vouches for it, it is alive. If it
-    /// was never anywhere else, it is watched no more: it may have left its handles to somebody else, so its leases run to their
-    /// end. Otherwise a sidecar that it left may still extend what it holds, or be dead: it is gone with the next sweep.
+    /// Records a client's orderly departure from a sidecar, which releases the leases it tracked.
+    ///
+    /// The client stays alive if another sidecar vouches for it. If it only ever used this sidecar,
+    /// it is no longer watched and its other leases run on, as it may have passed on their handles.
+    /// Otherwise it expires at the next sweep, since an earlier sidecar may be dead or still
+    /// renewing.
     pub(crate) fn client_left(&mut self, now_ms: i64, sidecar: &str, client: &str) {
         if self.clients.contains_key(client)
             && !self.client_lost(now_ms, sidecar, client, true)
@@ -166,10 +171,11 @@ impl Liveness {
         }
     }
 
-    /// A sidecar takes a client for gone. Whether another one vouches for it. If not, and the client was elsewhere before, it is
-    /// gone with the next sweep: what it got elsewhere would otherwise wait for longer than what it got there.
+    /// Records that a sidecar lost a client. Returns whether another sidecar vouches for it.
     ///
-    /// `cut_off`: its connection was closed or broken; else it is only silent.
+    /// If none does and the client has used other sidecars, it expires at the next sweep, so that
+    /// leases obtained there do not outlast the rest. `cut_off` means that the client's connection
+    /// was closed or broken, not just silent.
     pub(crate) fn client_lost(
         &mut self,
         now_ms: i64,
@@ -179,7 +185,7 @@ impl Liveness {
     ) -> bool {
         let oldest_ms = now_ms.saturating_sub(self.gone_after_ms);
         if cut_off && !self.clients.contains_key(client) {
-            // It was taken for silent before, and may still hold what such a client keeps.
+            // The client may have expired as silent and kept some leases.
             self.watch(oldest_ms, client, true);
         }
         let Some(known) = self.clients.get_mut(client) else { return false };
@@ -195,12 +201,12 @@ impl Liveness {
         elsewhere
     }
 
-    /// Clients that are gone; they are watched no more.
+    /// Removes and returns the expired clients.
     pub(crate) fn sweep(&mut self, now_ms: i64) -> ExpiredClients {
         let pause = now_ms.saturating_sub(self.swept_ms);
         self.swept_ms = now_ms;
         if pause > ASLEEP_MS {
-            // What was said meanwhile may not have been read yet.
+            // Vouches sent during the pause may still be unread.
             let pause = pause - SWEEP_MS;
             for client in self.clients.values_mut() {
                 client.last_ms = client.last_ms.saturating_add(pause).min(now_ms);
@@ -218,12 +224,12 @@ impl Liveness {
         gone
     }
 
-    /// When somebody vouched for a client or it asked for messages, if it is watched.
+    /// Returns the time of a watched client's last vouch or poll.
     pub(crate) fn last_ms(&self, client: &str) -> Option<i64> {
         self.clients.get(client).map(|known| known.last_ms)
     }
 
-    /// Clients watched now.
+    /// Returns the number of watched clients.
     pub(crate) fn len(&self) -> usize {
         self.clients.len()
     }

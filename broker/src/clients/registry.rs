@@ -1,4 +1,4 @@
-//! Clients that announced themselves by HEART_BEAT: who consumes and produces in which group. Pure: it is given the time.
+//! The clients registered by HEART_BEAT and their groups. Pure: time is an argument.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -6,12 +6,12 @@ use crate::error::BrokerError;
 use crate::limits;
 use waybill_net::remoting::server::Channel;
 
-/// How a client speaks to the broker, and is spoken to.
+/// The connection between a client and the broker.
 #[derive(Debug, Clone)]
 pub(crate) struct ClientConnection {
-    /// The number of the connection.
+    /// The connection's id.
     pub(crate) connection: u64,
-    /// The way back.
+    /// Carries requests from the broker to the client.
     pub(crate) channel: Channel,
 }
 
@@ -32,10 +32,10 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    /// Takes a heartbeat; what it names replaces what the client named before.
+    /// Records a heartbeat. Its groups replace the client's previous groups.
     ///
     /// # Errors
-    /// No client id, too many clients, too many groups.
+    /// The client id is empty, or there are too many clients or groups.
     pub(crate) fn heartbeat(
         &mut self,
         now_ms: i64,
@@ -71,7 +71,7 @@ impl Clients {
         Ok(())
     }
 
-    /// Takes a client out of one consumer group and one producer group; with neither left it is forgotten.
+    /// Removes a client from the given groups, and forgets the client if it has no group left.
     pub(crate) fn unregister(
         &mut self,
         client_id: &str,
@@ -92,7 +92,7 @@ impl Clients {
         }
     }
 
-    /// A connection is closed: forgets the clients that last spoke through it.
+    /// Forgets the clients whose last heartbeat came over this connection.
     pub(crate) fn connection_closed(&mut self, connection: u64) {
         self.forget(|client| client.link.connection == connection);
     }
@@ -102,12 +102,12 @@ impl Clients {
         self.forget(|client| now_ms - client.last_heartbeat_ms > expiry_ms);
     }
 
-    /// Client ids that consume in a group, in order.
+    /// Returns the sorted client ids of a consumer group.
     pub(crate) fn consumers(&self, group: &str) -> Vec<String> {
         self.consumers.get(group).map(|ids| ids.iter().cloned().collect()).unwrap_or_default()
     }
 
-    /// The ways to those who produce in a group, in the order of their ids; not more than can be tried for one question.
+    /// Returns the channels to try for one transaction check, sorted by client id.
     pub(crate) fn producers(&self, group: &str) -> Vec<Channel> {
         let ids = self.producers.get(group).into_iter().flatten().take(limits::PRODUCERS_TRIED);
         ids.filter_map(|id| self.clients.get(id))

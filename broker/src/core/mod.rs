@@ -1,8 +1,8 @@
-//! The core: store, catalog and ledgers put together. It knows messages, topics, groups and leases, and nothing of sockets.
+//! Messages, topics, groups and leases on top of the store, with one folder per feature.
 //!
-//! Memory is changed first, under the lock of what is changed, and the batch is submitted under that same lock; so the order
-//! in the log is the order of the changes. An answer waits for its batch. If a batch fails, the whole core is thrown away and
-//! built again from the store (see [`crate::Broker`]), so nothing ever has to be undone.
+//! Every change updates memory first and submits its batch under the same lock, so the log has the
+//! order of the changes. A response waits for its batch. If a batch fails, [`crate::Broker`]
+//! discards the core and rebuilds it from the store, so no change ever needs undoing.
 
 mod dead_letters;
 pub mod delay;
@@ -61,7 +61,21 @@ use topics::catalog::Catalog;
 use topics::queues::TopicQueues;
 use transactions::state::Transactions;
 
-/// Everything a broker knows, in memory and on disk.
+/// The state of a broker, in memory and on disk.
+///
+/// # Lock order
+///
+/// Code that needs several locks takes them in this order:
+///
+/// 1. the set of groups with suspects
+/// 2. ledgers, by group id and then topic id
+/// 3. the catalog writer
+/// 4. transactions
+/// 5. redrive marks
+/// 6. queue counters, by topic id and then queue
+///
+/// The timer's lock is never combined with any of these. The lookup maps are locked only briefly;
+/// among them, `ledgers` comes before `subscribed` and `topics`.
 pub struct Core {
     config: EffectiveConfig,
     clock: Arc<dyn Clock>,
@@ -71,7 +85,7 @@ pub struct Core {
     catalog: Catalog,
     topics: RwLock<HashMap<u32, Arc<TopicQueues>>>,
     ledgers: RwLock<HashMap<(u32, u32), Arc<GroupTopic>>>,
-    /// By group; locked within `ledgers`.
+    /// Subscribed topics by group id.
     subscribed: Mutex<HashMap<u32, Arc<Subscriptions>>>,
     holders: Holders,
     delays: Delays,
@@ -80,7 +94,7 @@ pub struct Core {
     pub(crate) recall_key: RecallKey,
     redrive_marks: RedriveMarks,
     floor: RetentionFloor,
-    /// Locked before the counters of queues and after the catalog's writer.
+    /// Open transactions and recent decisions.
     transactions: Mutex<Transactions>,
     polls: Arc<AtomicUsize>,
     store_host: SocketAddr,
@@ -88,48 +102,48 @@ pub struct Core {
 }
 
 impl Core {
-    /// The store below.
+    /// Returns the store.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// The topics and groups.
+    /// Returns the catalog of topics and groups.
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
     }
 
-    /// The address inside message ids.
+    /// Returns the address embedded in message ids.
     pub(crate) fn store_host(&self) -> SocketAddr {
         self.store_host
     }
 
-    /// Lease time, by which everything is measured that lasts: it passes whatever becomes of the machine's date.
+    /// Returns the lease time, which measures all durations and ignores wall-clock jumps.
     pub(crate) fn now(&self) -> i64 {
         self.lease_clock.now()
     }
 
-    /// The date, milliseconds since 1970: when messages are stored and due.
+    /// Returns the wall time in milliseconds since 1970, used for store times and due times.
     pub(crate) fn date(&self) -> i64 {
         self.clock.wall_ms()
     }
 
-    /// Rows of leases that one batch may change, where it has to be one.
+    /// Returns the most lease rows that one atomic batch can change.
     fn rows_max(&self) -> usize {
         usize::try_from(self.store.batch_bytes_max() / 2 / CHANGE_BYTES_MAX).unwrap_or(usize::MAX)
     }
 
-    /// Rows of leases that go into one batch, where they need not be one: so many have room on a full disk, too.
+    /// Returns the lease rows per batch for splittable changes: few enough to fit on a full disk.
     fn rows_at_once(&self) -> usize {
         let fit = self.store.batch_bytes_max() / 32 / CHANGE_BYTES_MAX;
         usize::try_from(fit).unwrap_or(usize::MAX).max(1)
     }
 
-    /// Bytes of messages that one batch may have, which leaves room for what is said of them.
+    /// Returns the payload bytes allowed per batch, leaving space for metadata.
     fn payload_bytes_max(&self) -> usize {
         usize::try_from(self.store.batch_bytes_max() / 8 * 7).unwrap_or(usize::MAX)
     }
 
-    /// Ends every waiting poll; later ones end at once.
+    /// Ends all waiting polls and makes later ones return immediately.
     pub(crate) fn stop_polls(&self) {
         self.stop.cancel();
     }
@@ -149,7 +163,7 @@ impl Core {
         Arc::clone(self.topics.write().entry(id).or_insert_with(|| Arc::new(TopicQueues::new(id))))
     }
 
-    /// The ledger of a group on a topic, if that group ever read it.
+    /// Returns a group's state on a topic, if the group has ever read the topic.
     fn find_group_topic(&self, group: u32, topic: u32) -> Option<Arc<GroupTopic>> {
         self.ledgers.read().get(&(group, topic)).cloned()
     }
@@ -166,7 +180,8 @@ impl Core {
         if let Some(ledger) = ledgers.get(&(group.id, topic.id)) {
             return Ok(Arc::clone(ledger));
         }
-        // Whoever deletes one of them takes it from the catalog first and then closes its ledgers. A new one would deliver everything again.
+        // Deletion removes the catalog entry first and closes ledgers afterwards. A ledger opened
+        // in between would redeliver everything.
         if self.catalog.topic_by_id(topic.id).is_none() {
             return Err(BrokerError::TopicNotFound(topic.config.topic_name.clone()));
         }
@@ -187,7 +202,7 @@ impl Core {
         Ok(fresh)
     }
 
-    /// The ledgers of a group, in the order of locks.
+    /// Returns a group's state on each topic, in lock order.
     fn group_topics_of(&self, group: u32) -> Vec<Arc<GroupTopic>> {
         let mut group_topics: Vec<_> = self
             .ledgers

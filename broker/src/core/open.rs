@@ -1,4 +1,4 @@
-//! Building the core from what the store holds.
+//! Restores the core from the store.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -33,17 +33,17 @@ use crate::store::{Flush, Keyspace, Options, Store};
 struct LedgerRows {
     progress: Vec<(u32, Progress)>,
     leases: Vec<(u32, u64, Lease)>,
-    /// Queues whose reset was not ended …
+    /// Queues with an interrupted reset.
     being_reset: Vec<(u32, Progress)>,
-    /// … and what is left of their leases of before.
+    /// Remaining leases that those resets voided.
     void: Vec<(u32, u64)>,
 }
 
 impl Core {
-    /// Opens the store and builds everything from it. `port` is the one that message ids carry.
+    /// Opens the store and restores all state. `port` is embedded in message ids.
     ///
     /// # Errors
-    /// A store that is in use, damaged or unreadable; rows of a newer version.
+    /// The store is locked, damaged or unreadable, or has rows of a newer version.
     pub fn open(
         effective_config: EffectiveConfig,
         clock: Arc<dyn Clock>,
@@ -135,7 +135,7 @@ impl Core {
                     leases = rows.void.len(),
                     "a reset that was not ended is ended"
                 );
-                // Nothing is written of this ledger before it.
+                // No need to wait: every later write to this ledger follows it in the log.
                 drop(self.end_reset(group, topic, rows.void.into_iter(), &rows.being_reset));
             }
             let ledger =
@@ -154,7 +154,7 @@ impl Core {
 }
 
 impl Core {
-    /// A pop that met the deletion of its topic or group may have written these rows after it; numbers are never reused.
+    /// Deletes rows left by a pop that raced with a deletion. This is safe as ids are never reused.
     fn sweep(&self, group: u32, topic: u32, rows: &LedgerRows) {
         let progress = rows.progress.iter().map(|(queue, _)| progress_key(group, topic, *queue));
         let leases = rows
@@ -170,7 +170,7 @@ impl Core {
     }
 }
 
-/// The latest lease time that these rows name.
+/// Returns the latest lease time in these rows.
 fn latest_ms(rows: &HashMap<(u32, u32), LedgerRows>) -> i64 {
     let leases = rows.values().flat_map(|rows| &rows.leases).map(|(_, _, lease)| lease.pop_time_ms);
     let floors =
@@ -178,7 +178,7 @@ fn latest_ms(rows: &HashMap<(u32, u32), LedgerRows>) -> i64 {
     leases.chain(floors).max().unwrap_or(0)
 }
 
-/// How the store of a broker with this configuration is opened.
+/// Derives the store's options from the broker's configuration.
 pub(crate) fn store_options(config: &BrokerConfig) -> Options {
     Options {
         flush: match config.flush_disk_type {

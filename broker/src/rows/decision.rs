@@ -1,39 +1,39 @@
-//! The rows of transactions in the store: those of open halves are the store's own ([`ParkedMessage`], in [`Keyspace::Half`]), what else is
-//! known of a transaction is in [`Keyspace::Decision`].
+//! Keyspace `Decision`: one row per transaction that has been checked or decided.
 //!
-//! ```text
-//! Key:   position of the half u64, big-endian
-//! Value: 0 u8 · checks u32 · next check i64                          open, and its producer was asked
-//!        1, 2 or 3 u8 · time i64                                     committed, rolled back, given up
-//! ```
-//! Numbers in values are little-endian, times in milliseconds since 1970.
+//! The half messages themselves are [parked](super::parked) in keyspace `Half`.
+//!
+//! - Key: log position of the half message, u64 big-endian.
+//! - Value while open: 0 u8, checks u32, next check time i64.
+//! - Value once decided: 1 (committed), 2 (rolled back) or 3 (given up) u8, time i64.
+//!
+//! Values are little-endian, and times are in milliseconds since 1970.
 
-/// What became of a half.
+/// The outcome of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decision {
     /// The message goes to its queue.
     Commit,
-    /// It never does, says its producer.
+    /// The producer discarded the message.
     Rollback,
-    /// It never does, for its producer did not say.
+    /// The broker rolled back because the producer never decided.
     GivenUp,
 }
 
-/// What is written about a transaction, under the position of its half.
+/// The stored state of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DecisionRow {
-    /// It is open, and its producer was asked.
+    /// The transaction is open and has been checked.
     Checked {
-        /// How often.
+        /// Number of checks so far.
         checks: u32,
-        /// When it is asked next.
+        /// Time of the next check.
         next_check_ms: i64,
     },
-    /// It is decided.
+    /// The transaction is decided.
     Decided {
-        /// How.
+        /// The outcome.
         decision: Decision,
-        /// When.
+        /// Time of the decision.
         at_ms: i64,
     },
 }
@@ -44,7 +44,7 @@ pub fn key(position: u64) -> [u8; 8] {
     position.to_be_bytes()
 }
 
-/// Reads a row of [`Keyspace::Decision`]; `None` if it is damaged or of a newer version.
+/// Reads a row. Returns `None` if it is damaged or from a newer version.
 #[must_use]
 pub fn read(key: &[u8], value: &[u8]) -> Option<(u64, DecisionRow)> {
     let position = u64::from_be_bytes(key.try_into().ok()?);
@@ -70,7 +70,7 @@ pub fn read(key: &[u8], value: &[u8]) -> Option<(u64, DecisionRow)> {
     Some((position, row))
 }
 
-/// The value of a row.
+/// Encodes a row's value.
 #[must_use]
 pub fn value(row: DecisionRow) -> Vec<u8> {
     match row {

@@ -12,11 +12,11 @@ use super::settings;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct GroupInfo {
-    /// Number of the group.
+    /// The group's id: at least 1, and never reused.
     pub id: u32,
-    /// When it was created, milliseconds since 1970.
+    /// Creation time in milliseconds since 1970.
     pub created_ms: i64,
-    /// Its settings.
+    /// The settings.
     pub config: SubscriptionGroupConfig,
 }
 

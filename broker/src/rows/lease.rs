@@ -1,27 +1,39 @@
-//! How leases and progress look in the store.
+//! Keyspaces `Lease` and `Progress`: the rows of a ledger.
 //!
-//! Keyspace `Lease`, one row per open message:
-//! - Key: consumer group u32, topic u32, queue u32, offset u64, each big-endian: 20 bytes.
-//! - Value: 1 byte version (upper half, 1 or 2) and flags (lower half: 1 = uncounted, 2 = has an order group, 4 = it is known who changed
-//!   it, 8 = the receive had a name); in version 2 a byte of further flags, never 0 (1 = named, 2 = has deaths, 4 = lethal); then as varints (7 bits a byte,
-//!   lowest first, no longer than needed) pop time, invisible duration (zigzag), pop time − first pop time, attempts, changes, holder;
-//!   then the order group, u32 big-endian, if there is one; then, if it is known, who changed it last (1 byte) and how many changes were
-//!   renewals (1 byte); then the name of the receive, u32 big-endian, if it had one; then, if there were any, the deaths as a varint. At most
-//!   [`LEASE_VALUE_MAX`] bytes, commonly 14 to 24. A lease without further flags is written as version 1, which older programs read.
+//! Keys are big-endian and start with the catalog ids of group and topic, so a ledger's rows share
+//! a prefix. Varints have 7 bits per byte, lowest first, in their shortest form. Decoding rejects
+//! anything that does not match exactly.
 //!
-//! Keyspace `Progress`, one row per queue a group has read:
-//! - Key: consumer group u32, topic u32, queue u32, each big-endian: 12 bytes.
-//! - Value: 1 byte version (upper half, 1) and flags (lower half: 1 = a reset to here has begun, and is not done: all leases of the queue are
-//!   void); as varints `next` and the pop floor. At most 18 bytes.
+//! # `Lease`: one row per open message
 //!
-//! Group and topic are the catalog's numbers, so all rows of a group on a topic have one prefix. What does not fit exactly is refused.
+//! The key is group u32, topic u32, queue u32, offset u64. The value usually has 14 to 24 bytes,
+//! and at most [`LEASE_VALUE_MAX`]:
+//!
+//! - One byte with the version (high nibble, 1 or 2) and flags: 1 = uncounted, 2 = order group, 4 =
+//!   last change known, 8 = attempt id.
+//! - In version 2, a non-zero byte of further flags: 1 = duration chosen by the client, 2 = deaths,
+//!   4 = lethal. A lease without these is written as version 1, which older programs can read.
+//! - Varints: pop time, invisible duration (zigzag), pop time − first pop time, attempts, changes,
+//!   holder.
+//! - If flagged, the order group: u32 big-endian.
+//! - If flagged, the initiator of the last change and the number of renewals: one byte each.
+//! - If flagged, the hash of the attempt id: u32 big-endian.
+//! - If flagged, the number of deaths: varint.
+//!
+//! # `Progress`: one row per queue that a group has read
+//!
+//! The key is group u32, topic u32, queue u32. The value has at most 18 bytes:
+//!
+//! - One byte with the version (high nibble, 1) and flags: 1 = a reset is in progress, so all
+//!   leases of the queue are void.
+//! - Varints: `next`, pop floor.
 
 use thiserror::Error;
 use waybill_protocol::remoting::ChangedBy;
 
-/// Most bytes of a lease's value.
+/// Maximum size of a lease's value in bytes.
 pub const LEASE_VALUE_MAX: usize = 51;
-/// Most bytes that one change makes of a batch, all told.
+/// Maximum number of bytes that one change adds to a batch.
 pub const CHANGE_BYTES_MAX: u64 = 96;
 
 const VERSION: u8 = 1 << 4;
@@ -34,7 +46,7 @@ const FURTHER_NAMED: u8 = 1;
 const FURTHER_DEATHS: u8 = 2;
 const FURTHER_LETHAL: u8 = 4;
 const BEING_RESET: u8 = 1;
-/// Their numbers in the store.
+/// The index in this array is the number on disk.
 const CHANGED_BY: [ChangedBy; 7] = [
     ChangedBy::Unknown,
     ChangedBy::Renewal,
@@ -44,67 +56,69 @@ const CHANGED_BY: [ChangedBy; 7] = [
     ChangedBy::Broker,
     ChangedBy::Extension,
 ];
-/// Pop times can be later than the clock by some milliseconds, and the clock is at most [`MAX_MS`].
+/// Pop times can run slightly ahead of the clock, which is at most [`MAX_MS`].
 const MAX_POP_MS: u64 = (MAX_MS as u64) * 2 - 1;
 
-/// Longest time or duration that is told apart from longer ones (about 8,900 years); what is longer counts as this.
+/// Times and durations are clamped to this value, about 8,900 years.
 pub const MAX_MS: i64 = 1 << 48;
 
-/// Counters of attempts and changes stop here.
+/// Attempt and change counters saturate at this value.
 pub const MAX_COUNT: u32 = (1 << 28) - 1;
 
-/// One open row: the latest delivery of a message that is not done, or a message that waits for its predecessors (`attempts` 0).
+/// An open row: the latest delivery of an unfinished message, or a deferred message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// When it was given out; with queue and offset the identity of the delivery. Kept by changes of the invisible duration.
+    /// Delivery time, which identifies the delivery together with queue and offset. Extensions keep
+    /// it.
     pub pop_time_ms: i64,
-    /// Deadline − pop time. Can be negative, when the pop time had to be put later than the clock.
+    /// Deadline − pop time. Can be negative if the pop time ran ahead of the clock.
     pub invisible_ms: i64,
-    /// When the message was first given out.
+    /// Time of the first delivery.
     pub first_pop_ms: i64,
-    /// Deliveries so far, this one included; 0 = not yet given out (deferred).
+    /// Attempts so far, including this one; 0 while deferred behind its message group.
     pub attempts: u32,
     /// Changes of the invisible duration of this delivery.
     pub changes: u32,
-    /// So many of them were renewals by a sidecar that said so; 255 = 255 or more.
+    /// Number of those changes that a sidecar marked as renewals; saturates at 255.
     pub renewals: u8,
-    /// Who made the last change.
+    /// The initiator of the last change.
     pub changed_by: ChangedBy,
-    /// Number of the client that holds it, 0 = unknown.
+    /// The holder's number; 0 if unknown.
     pub holder: u32,
-    /// Hash of the message group; `None` = taken while consumption was not ordered.
+    /// Hash of the message group; `None` if leased while consumption was unordered.
     pub order_group: Option<u32>,
-    /// This delivery is not to be counted once the message is taken again (`suspend`).
+    /// Whether a redelivery repeats this attempt number (`suspend`).
     pub uncounted: bool,
-    /// Names the receive that took it; 0 = it had no name.
+    /// Hash of the receive's attempt id; 0 if it had none.
     pub attempt: u32,
-    /// Deliveries that ended because their holder died. Those that the holder died in while it held other messages, too, are no attempts.
+    /// Number of holders that died. Deaths count as attempts only if the message is `lethal`.
     pub deaths: u32,
-    /// A holder died that held nothing but this message: from then on its deaths are attempts.
+    /// Whether a holder died with this message as its only lease.
     pub lethal: bool,
-    /// The client itself named the invisible duration of this delivery, so its silence does not end the lease early.
+    /// Whether the client chose the invisible duration, in which case silence does not end the
+    /// lease.
     pub named: bool,
 }
 
-/// How far a group has come in a queue.
+/// A group's position in a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// First offset never considered.
+    /// The first unread offset.
     pub next: u64,
-    /// Pop times in this queue are later than this (set by a reset, so that handles from before it name nothing).
+    /// All pop times in the queue exceed this. A reset raises it to invalidate older handles.
     pub pop_floor_ms: i64,
 }
 
-/// Why a row cannot be read.
+/// The reason why a row is unreadable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RowError {
-    /// The key has another size than keys of its keyspace have.
+    /// The key has the wrong size for its keyspace.
     #[error("a key of {0} bytes has the wrong size")]
     Key(usize),
     /// Written by another version of this program.
     #[error("unknown version or flags {0:#04x}")]
     Version(u8),
-    /// The value ends early, goes on too long or holds a number out of range.
+    /// The value is too short, too long, or contains a number out of range.
     #[error("the value is damaged")]
     Value,
 }
@@ -112,9 +126,9 @@ pub enum RowError {
 /// A row of keyspace `Lease`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseRow {
-    /// The group's number in the catalog.
+    /// The group's catalog id.
     pub group: u32,
-    /// The topic's number in the catalog.
+    /// The topic's catalog id.
     pub topic: u32,
     /// Queue id.
     pub queue: u32,
@@ -127,25 +141,25 @@ pub struct LeaseRow {
 /// A row of keyspace `Progress`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProgressRow {
-    /// The group's number in the catalog.
+    /// The group's catalog id.
     pub group: u32,
-    /// The topic's number in the catalog.
+    /// The topic's catalog id.
     pub topic: u32,
     /// Queue id.
     pub queue: u32,
-    /// How far the group has come.
+    /// The group's position.
     pub progress: Progress,
-    /// A reset to here has begun and was not ended: all leases of the queue are void.
+    /// Whether a reset to this position is incomplete, which voids all leases of the queue.
     pub being_reset: bool,
 }
 
-/// What the keys of a group on a topic begin with, in both keyspaces.
+/// Returns the key prefix of a group on a topic, in both keyspaces.
 #[must_use]
 pub fn prefix(group: u32, topic: u32) -> [u8; 8] {
     (u64::from(group) << 32 | u64::from(topic)).to_be_bytes()
 }
 
-/// Key of a lease.
+/// Returns the key of a lease.
 #[must_use]
 pub fn lease_key(group: u32, topic: u32, queue: u32, offset: u64) -> [u8; 20] {
     let mut key = [0; 20];
@@ -154,7 +168,7 @@ pub fn lease_key(group: u32, topic: u32, queue: u32, offset: u64) -> [u8; 20] {
     key
 }
 
-/// Key of a queue's progress.
+/// Returns the key of a queue's progress.
 #[must_use]
 pub fn progress_key(group: u32, topic: u32, queue: u32) -> [u8; 12] {
     let mut key = [0; 12];
@@ -166,7 +180,7 @@ pub fn progress_key(group: u32, topic: u32, queue: u32) -> [u8; 12] {
 /// Reads a row of keyspace `Lease`.
 ///
 /// # Errors
-/// [`RowError`] for whatever [`record`] would not have written.
+/// The row is not one that [`lease_key`] and [`write_lease`] produce.
 pub fn read_lease(key: &[u8], value: &[u8]) -> Result<LeaseRow, RowError> {
     let mut key = Reader(exactly(key, 20)?);
     let (group, topic, queue, offset) =
@@ -228,7 +242,7 @@ pub fn read_lease(key: &[u8], value: &[u8]) -> Result<LeaseRow, RowError> {
 /// Reads a row of keyspace `Progress`.
 ///
 /// # Errors
-/// [`RowError`] for whatever [`record`] and [`record_reset`] would not have written.
+/// The key has the wrong size, or the value is not from [`write_progress`] or [`write_reset`].
 pub fn read_progress(key: &[u8], value: &[u8]) -> Result<ProgressRow, RowError> {
     let mut key = Reader(exactly(key, 12)?);
     let (group, topic, queue) = (key.u32()?, key.u32()?, key.u32()?);
@@ -245,7 +259,7 @@ pub fn read_progress(key: &[u8], value: &[u8]) -> Result<ProgressRow, RowError> 
     Ok(ProgressRow { group, topic, queue, progress, being_reset: head & BEING_RESET != 0 })
 }
 
-/// Writes a lease's value behind what is in `out`.
+/// Appends a lease's value to `out`.
 pub fn write_lease(lease: &Lease, out: &mut Vec<u8>) {
     let flag = |set, flag| if set { flag } else { 0 };
     let known = is_change_known(lease);
@@ -285,7 +299,7 @@ fn is_change_known(lease: &Lease) -> bool {
     lease.changed_by != ChangedBy::Unknown || lease.renewals > 0
 }
 
-/// Writes a progress value behind what is in `out`.
+/// Appends a progress value to `out`.
 pub fn write_progress(progress: &Progress, out: &mut Vec<u8>) {
     out.push(VERSION);
     varint(progress.next, out);
@@ -338,7 +352,7 @@ impl Reader<'_> {
             }
             n |= bits << shift;
             if byte < 0x80 {
-                // A zero at the end would be a longer form of a shorter number.
+                // A trailing zero byte would be an overlong encoding.
                 return if n <= max && (byte != 0 || shift == 0) {
                     Ok(n)
                 } else {

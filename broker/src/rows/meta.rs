@@ -17,11 +17,11 @@ pub(crate) const RECALL_KEY: &[u8] = b"recall-key";
 /// Length of the secret that signs recall handles.
 pub(crate) const SECRET_BYTES: usize = 32;
 
-/// What the next start has to know.
+/// The state needed to resume the lease clock after a restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct LeaseClockRow {
-    /// The boot in which `anchor_ms` is right.
+    /// The boot for which `anchor_ms` is valid.
     pub(crate) boot: String,
     /// Lease time minus steady time.
     pub(crate) anchor_ms: i64,
@@ -31,23 +31,23 @@ pub(crate) struct LeaseClockRow {
     pub(crate) seen_ms: i64,
 }
 
-/// A span of dates that the broker has lived through without a jump.
+/// A period in which the broker ran without a jump of the date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Span {
-    /// Its first date, milliseconds since 1970.
+    /// The start date, in milliseconds since 1970.
     pub(crate) date_ms: i64,
-    /// For how long the broker had lived by then, milliseconds.
+    /// Total uptime at the start, in milliseconds.
     pub(crate) lived_ms: i64,
 }
 
-/// The dates that the broker has lived through.
+/// The periods in which the broker has run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Uptime {
-    /// In the order in which they were lived through. Of the first it is not known when it began. There is at least one.
+    /// At least one span, in the order they occurred. The first extends indefinitely into the past.
     pub(crate) spans: Vec<Span>,
-    /// The last date that was seen, milliseconds since 1970: the end of the last span.
+    /// The end date of the last span, in milliseconds since 1970.
     pub(crate) seen_ms: i64,
 }
 

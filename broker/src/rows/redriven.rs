@@ -5,7 +5,7 @@
 
 use super::QueueKey;
 
-/// Offsets of a block.
+/// Number of offsets per block.
 pub(crate) const BLOCK: u64 = 1_024;
 
 pub(crate) const BYTES: usize = BLOCK as usize / 8;

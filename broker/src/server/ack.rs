@@ -1,4 +1,4 @@
-//! Acknowledging and changing the invisible duration: one message or many, one record in the log either way.
+//! Single and batched requests to acknowledge or to change the invisible duration.
 
 use std::collections::HashMap;
 
@@ -21,7 +21,7 @@ use crate::core::{ChangeEntry, DeliveryRef};
 use crate::error::BrokerError;
 use crate::limits;
 
-/// Asks for one code per entry in the answer to BATCH_ACK_MESSAGE; without it the answer is upstream's.
+/// Requests one code per entry in a BATCH_ACK_MESSAGE response, which otherwise matches Apache's.
 const ENTRY_RESULTS: &str = "entryResults";
 
 pub(super) async fn ack(broker: &Broker, command: &Command) -> HandlerResult {
@@ -107,7 +107,7 @@ pub(super) async fn batch_ack(broker: &Broker, command: &Command) -> HandlerResu
     if codes.is_empty() {
         return Err(BrokerError::StaleHandle("the batch is empty".into()));
     }
-    // A part is one record in the log; the parts go side by side, so that they share the sync.
+    // Each part is one log record. Running the parts concurrently lets them share a sync.
     let core = broker.core();
     let outcomes =
         join_all(parts.iter().map(|part| core.ack(part.group, &part.topic, &part.handles))).await;
@@ -131,7 +131,8 @@ pub(super) async fn batch_ack(broker: &Broker, command: &Command) -> HandlerResu
             entries: codes.into_iter().map(|code| EntryCode { code }).collect(),
         }));
     }
-    // Upstream has no way to say which entry failed; what could not be stored must not be answered with success, though.
+    // Apache's response has no per-entry codes, so an ack that was not stored fails the whole
+    // request.
     let lost = |code: &&i32| {
         !matches!(
             **code,
@@ -147,16 +148,18 @@ pub(super) async fn batch_ack(broker: &Broker, command: &Command) -> HandlerResu
     }
 }
 
-/// What a batch acknowledges for one group on one topic, in the order of the request.
+/// The acks of a batch for one group and topic, in request order.
 struct LedgerPart<'a> {
     group: &'a str,
     topic: String,
     handles: Vec<DeliveryRef>,
-    /// Where the answers of `handles` belong among those of the whole request.
+    /// The index of each handle within the whole request.
     indexes: Vec<usize>,
 }
 
-/// Splits a batch by group and topic. Also answers a code for each of its messages, for those that are in no part for good.
+/// Splits a batch by group and topic.
+///
+/// Also returns an initial code per message, which is final for messages that are in no part.
 fn parts_by_ledger(
     body: &BatchAckBody,
     max: usize,
@@ -187,7 +190,7 @@ fn parts_by_ledger(
                     part.indexes.push(codes.len());
                     codes.push(response::NO_MESSAGE);
                 }
-                // As for a single ack, a queue or offset below 0 is a mistake.
+                // A negative queue or offset is invalid, as in a single ack.
                 _ => codes.push(response::MESSAGE_ILLEGAL),
             }
         }
@@ -195,7 +198,7 @@ fn parts_by_ledger(
     Ok((parts, codes))
 }
 
-/// A JSON body within the byte limit of batch requests.
+/// Parses a JSON body within the size limit of batch requests.
 fn bounded<B: waybill_protocol::remoting::JsonBody>(command: &Command) -> Result<B, BrokerError> {
     if command.body.len() > limits::BATCH_BODY_BYTES_MAX {
         return Err(BrokerError::Illegal(format!(
@@ -253,7 +256,7 @@ fn parse(
     handle_ref(broker, &handle, queue_id, offset)
 }
 
-/// The delivery that a handle names, if it is one of this broker's and agrees with the request around it.
+/// Returns the delivery that a handle names, if the handle matches this broker and the request.
 pub(super) fn handle_ref(
     broker: &Broker,
     handle: &ReceiptHandle,

@@ -1,4 +1,4 @@
-//! How far groups are, and how many messages are in which state.
+//! Requests for consumer progress and message counts.
 
 use serde::Serialize;
 use serde_json::json;
@@ -20,7 +20,7 @@ struct TopicOffset {
     last_update_timestamp: i64,
 }
 
-/// Our own request, which `waybill group describe` and the operator ask.
+/// COUNT_MESSAGES, a Waybill request used by `waybill group describe` and the operator.
 pub(super) fn messages(broker: &Broker, command: &Command) -> HandlerResult {
     let mut groups = broker
         .core()
@@ -39,7 +39,7 @@ pub(super) fn messages(broker: &Broker, command: &Command) -> HandlerResult {
     Ok(ok_json(&CountAnswer { groups: groups.collect(), truncated }))
 }
 
-/// Our own request, which the operator asks before it takes a broker away.
+/// COUNT_LEFT, a Waybill request that the operator sends before it removes a broker.
 pub(super) fn drain_report(broker: &Broker) -> Command {
     ok_json(&broker.core().drain_report())
 }

@@ -14,7 +14,7 @@ pub(super) async fn create(broker: &Broker, command: &Command) -> HandlerResult 
     let mut config: SubscriptionGroupConfig = command.json()?;
     let name = config.group_name.clone();
     let make = |old: Option<&SubscriptionGroupConfig>| {
-        // Attributes come as changes, "+key": value or "-key", on top of what is there.
+        // Attributes arrive as changes to the existing ones: "+key" sets and "-key" removes.
         let mut attributes = old.map(|old| old.attributes.clone()).unwrap_or_default();
         for (key, value) in std::mem::take(&mut config.attributes) {
             match key.split_at_checked(1) {

@@ -1,4 +1,4 @@
-//! Our own request: who holds what. `waybill lease` asks it.
+//! LIST_LEASES, a Waybill request used by `waybill lease`.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! Remoting requests: which code is answered by whom. One file per family; none of them knows sockets, except the listener.
+//! Dispatches remoting requests, with one file per family. Only the listener touches sockets.
 
 mod ack;
 mod clients;
@@ -26,7 +26,7 @@ use waybill_protocol::remoting::{BodyError, Command, Header, HeaderError, JsonBo
 use crate::Broker;
 use crate::error::BrokerError;
 
-/// An answer, or why there is none of the kind that was asked for.
+/// A response, or the error to report instead.
 type HandlerResult = Result<Command, BrokerError>;
 
 impl From<HeaderError> for BrokerError {
@@ -42,7 +42,7 @@ impl From<BodyError> for BrokerError {
 }
 
 impl Broker {
-    /// Answers one request; `None` for one that wants no answer.
+    /// Handles one request. Returns `None` for a one-way request.
     pub async fn handle(&self, peer: &Peer, request: Command) -> Option<Command> {
         let oneway = request.is_oneway();
         let answer = dispatch(self, peer, &request).await;
@@ -50,7 +50,7 @@ impl Broker {
     }
 }
 
-/// Answers one request.
+/// Routes a request to its handler and returns the response.
 pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) -> Command {
     let answer = match canonical(command.code) {
         request::SEND_MESSAGE => {
@@ -115,7 +115,7 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
     answer.reply_to(command)
 }
 
-/// SUCCESS, with nothing to add.
+/// Returns an empty SUCCESS response.
 fn ok() -> Command {
     Command::response(response::SUCCESS, "")
 }
@@ -128,7 +128,7 @@ fn ok_json(body: &impl JsonBody) -> Command {
     ok().with_json(body)
 }
 
-/// A field that narrows down what is asked about. Left out it narrows nothing; empty it is a mistake, and must not stand for all.
+/// Reads an optional selector. An empty value is an error, so it cannot select all by accident.
 fn selector_field<'a>(command: &'a Command, name: &str) -> Result<Option<&'a str>, BrokerError> {
     match command.ext.get(name) {
         Some("") => Err(BrokerError::InvalidParameter(format!(
@@ -138,7 +138,7 @@ fn selector_field<'a>(command: &'a Command, name: &str) -> Result<Option<&'a str
     }
 }
 
-/// A queue number from the wire.
+/// Validates a queue id from the wire.
 fn queue_number(queue_id: i32) -> Result<u32, BrokerError> {
     u32::try_from(queue_id)
         .map_err(|_| BrokerError::InvalidParameter(format!("queueId[{queue_id}] is illegal")))

@@ -9,10 +9,10 @@ use super::{HandlerResult, ok, ok_with, queue_number};
 use crate::Broker;
 use crate::error::BrokerError;
 
-/// Which end of a queue is asked for.
+/// The requested end of a queue.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Bound {
-    /// The lowest offset that is there.
+    /// The lowest stored offset.
     Min,
     /// One past the highest.
     Max,
@@ -58,7 +58,7 @@ pub(super) fn search(broker: &Broker, command: &Command) -> HandlerResult {
     Ok(ok_with(&OffsetResponseHeader { offset: offset.cast_signed() }))
 }
 
-/// Upstream answers -1 where there is no message.
+/// GET_EARLIEST_MSG_STORETIME. As in Apache, an empty queue yields -1.
 pub(super) fn earliest(broker: &Broker, command: &Command) -> HandlerResult {
     let header: QueueRequestHeader = command.header()?;
     let time = broker.core().earliest_store_time(&header.topic, queue_number(header.queue_id)?)?;

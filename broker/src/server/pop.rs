@@ -95,7 +95,7 @@ pub(super) fn polling_info(broker: &Broker, command: &Command) -> HandlerResult 
     Ok(answer)
 }
 
-/// When a request was made, in lease time, as far as its sender can be believed: not after it came.
+/// Converts a request's creation time to lease time, no later than its arrival.
 fn born(broker: &Broker, born_ms: i64) -> i64 {
     let age_ms = if born_ms <= 0 { 0 } else { broker.core().date().saturating_sub(born_ms).max(0) };
     broker.now().saturating_sub(age_ms)
@@ -136,7 +136,7 @@ fn found(answer: &PopAnswer) -> Command {
     found
 }
 
-/// A number of one of our own fields; what is none is taken for absent.
+/// Parses a numeric Waybill field, treating an invalid value as absent.
 pub(super) fn number<T: std::str::FromStr>(text: Option<&str>) -> Option<T> {
     text?.parse().ok()
 }

@@ -1,4 +1,4 @@
-//! Looking for messages.
+//! Requests that search for messages.
 
 use std::str::FromStr;
 
@@ -15,7 +15,7 @@ use crate::core::{MessageSelector, Query};
 use crate::error::BrokerError;
 use crate::limits;
 
-/// QUERY_MESSAGE. That the search was cut is told in fields of ours: `cutAt` (a store time), `oldestFirst`.
+/// QUERY_MESSAGE. An incomplete search sets the Waybill fields `cutAt` and `oldestFirst`.
 pub(super) async fn by_key(broker: &Broker, command: &Command) -> HandlerResult {
     let header: QueryMessageRequestHeader = command.header()?;
     let by_id =
@@ -76,7 +76,7 @@ pub(super) async fn by_position(broker: &Broker, command: &Command) -> HandlerRe
     Ok(ok().with_body(found.delivered()?))
 }
 
-/// Our own request, which `waybill message query` and `describe` ask.
+/// DESCRIBE_MESSAGE, a Waybill request used by `waybill message query` and `describe`.
 pub(super) async fn describe(broker: &Broker, command: &Command) -> HandlerResult {
     let text =
         |name: &str| command.ext.get(name).filter(|text| !text.is_empty()).map(str::to_owned);

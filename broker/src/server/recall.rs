@@ -9,7 +9,7 @@ use super::{HandlerResult, ok_with};
 use crate::Broker;
 use crate::error::BrokerError;
 
-/// A producer takes a delayed message back.
+/// Recalls a delayed message.
 pub(super) async fn recall(broker: &Broker, command: &Command) -> HandlerResult {
     let header: RecallMessageRequestHeader = command.header()?;
     let handle: RecallHandle = header.recall_handle.parse().map_err(|error| {

@@ -1,4 +1,4 @@
-//! Our own request: dead letters go back. `waybill message redrive` asks it until it is done.
+//! REDRIVE_DEAD_LETTERS, a Waybill request that `waybill message redrive` repeats until done.
 
 use std::str::FromStr;
 

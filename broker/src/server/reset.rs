@@ -1,4 +1,4 @@
-//! Moving a group to another place.
+//! The request to reset a group's offsets.
 
 use waybill_protocol::remoting::queue_table;
 use waybill_protocol::remoting::{Command, MessageQueue, ResetOffsetRequestHeader};
@@ -7,7 +7,7 @@ use super::{HandlerResult, ok, queue_number};
 use crate::Broker;
 use crate::core::{Reset, ResetTo};
 
-/// INVOKE_BROKER_TO_RESET_OFFSET. Upstream's `isForce` is of clients that keep their offsets themselves, and is not looked at.
+/// INVOKE_BROKER_TO_RESET_OFFSET. Ignores `isForce`, which concerns client-managed offsets.
 pub(super) async fn reset(broker: &Broker, command: &Command) -> HandlerResult {
     let header: ResetOffsetRequestHeader = command.header()?;
     let queue = header.queue_id.filter(|queue| *queue != -1).map(queue_number).transpose()?;

@@ -1,4 +1,5 @@
-//! GET_ROUTEINFO_BY_TOPIC and GET_BROKER_CLUSTER_INFO: a broker is the name server of its own topics.
+//! GET_ROUTEINFO_BY_TOPIC and GET_BROKER_CLUSTER_INFO: a broker is the name server of its own
+//! topics.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +12,9 @@ use super::{HandlerResult, ok_json};
 use crate::Broker;
 use crate::error::BrokerError;
 
-/// The settings of a topic, or those that it will have when its first message creates it. Asking creates nothing: consumers ask, too, and
-/// misspell names.
+/// Returns a topic's settings, or those with which a first send would create it.
+///
+/// A lookup never creates the topic, because consumers also look up names and may misspell them.
 pub(super) fn topic(broker: &Broker, name: &str) -> Result<TopicConfig, BrokerError> {
     let core = broker.core();
     let known = core.catalog().topic(name).map(|topic| topic.config.clone());
@@ -24,7 +26,7 @@ pub(super) fn topic(broker: &Broker, name: &str) -> Result<TopicConfig, BrokerEr
 pub(super) fn route(broker: &Broker, command: &Command) -> HandlerResult {
     let header: GetRouteInfoRequestHeader = command.header()?;
     let config = broker.effective_config();
-    // Proxies find brokers by asking for the topic that is named like the broker or the cluster.
+    // Proxies discover brokers by looking up a topic named after the broker or cluster.
     let (read, write, perm) =
         if header.topic == config.broker_name || header.topic == config.broker_cluster_name {
             (1, 1, config.permission())

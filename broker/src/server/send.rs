@@ -11,17 +11,17 @@ use crate::Broker;
 use crate::core::{Forward, OutgoingMessage, Send, SendBack, SendOutcome};
 use crate::error::BrokerError;
 
-/// The version of clients from which on they say how often a message may come again.
+/// The first client version that sends a meaningful retry limit.
 const V3_4_9: i32 = 121;
 
-/// How the request is written down.
+/// The encoding of a send request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SendFormat {
     /// Header fields have their full names.
     LongNames,
     /// Header fields are single letters.
     SingleLetters,
-    /// Single letters, and the body holds many messages.
+    /// Header fields are single letters, and the body contains several messages.
     Batch,
 }
 
@@ -92,7 +92,7 @@ pub(super) async fn send(
     Ok(answer)
 }
 
-/// What takes a delayed message back: there is one if it was sent alone, and has an id.
+/// Returns a recall handle for a delayed message that has an id and was sent alone.
 fn recall_handle(
     broker: &Broker,
     topic: &str,
@@ -111,7 +111,7 @@ fn recall_handle(
     (!id.is_empty()).then(|| broker.core().recall_key.text(&handle))
 }
 
-/// A client gives a message back, for later or for good.
+/// Schedules a redelivery or dead-letters the message.
 pub(super) async fn send_back(broker: &Broker, command: &Command) -> HandlerResult {
     let header: ConsumerSendMsgBackRequestHeader = command.header()?;
     let position = u64::try_from(header.offset).map_err(|_| {
@@ -128,7 +128,7 @@ pub(super) async fn send_back(broker: &Broker, command: &Command) -> HandlerResu
     };
     let topic = header.origin_topic.unwrap_or_default();
     let forward = Forward { group: header.group, topic, handle, position };
-    // Older clients send a number that means nothing.
+    // Older clients send a meaningless value.
     let retries = header.max_reconsume_times.filter(|_| command.version >= V3_4_9);
     broker
         .core()
@@ -141,7 +141,7 @@ fn unique_key(raw: &str) -> String {
     properties::get(raw, properties::UNIQ_KEY).unwrap_or_default().to_owned()
 }
 
-/// The property that asks for a delay, if any does.
+/// Returns the name of the property that requests a delay, if any.
 fn delayed_by(raw: &str) -> Option<&'static str> {
     let timed =
         [properties::TIMER_DELIVER_MS, properties::TIMER_DELAY_MS, properties::TIMER_DELAY_SEC];

@@ -44,14 +44,14 @@ pub(super) fn get(broker: &Broker, command: &Command) -> HandlerResult {
     let header: GetTopicConfigRequestHeader = command.header()?;
     let core = broker.core();
     let Some(topic) = core.catalog().topic(&header.topic) else {
-        // Sidecars and Apache's proxy, which say `lo`, ask for the type of messages before the first is sent.
+        // Sidecars and Apache's proxy set `lo`, and need the message type before the first send.
         return match header.lo {
             Some(true) => route::topic(broker, &header.topic).map(|config| ok_json(&config)),
             _other => Err(BrokerError::TopicNotFound(header.topic)),
         };
     };
     let mut answer = ok_json(&topic.config);
-    // Ours, for `waybill topic describe`.
+    // Waybill fields for `waybill topic describe`.
     answer.ext.set_number(DELAYED_MESSAGES, core.delayed(&topic));
     answer.ext.set_number("fileReservedTime", broker.effective_config().file_reserved_time);
     Ok(answer)

@@ -1,4 +1,4 @@
-//! END_TRANSACTION, and what is asked of producers: CHECK_TRANSACTION_STATE.
+//! END_TRANSACTION from producers, and CHECK_TRANSACTION_STATE to them.
 
 use bytes::BytesMut;
 use waybill_protocol::message::{StoredMessage, offset_msg_id, properties, sys_flag};
@@ -14,7 +14,7 @@ use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::decision::Decision;
 
-/// The topic that questions are said to be about, as upstream has it. There is none of this name here.
+/// The topic that Apache names in transaction checks. It does not exist in Waybill.
 const HALF_TOPIC: &str = "RMQ_SYS_TRANS_HALF_TOPIC";
 
 pub(super) async fn end(broker: &Broker, command: &Command) -> HandlerResult {
@@ -22,7 +22,7 @@ pub(super) async fn end(broker: &Broker, command: &Command) -> HandlerResult {
     let decision = match header.commit_or_rollback {
         sys_flag::TRANSACTION_COMMIT => Decision::Commit,
         sys_flag::TRANSACTION_ROLLBACK => Decision::Rollback,
-        // The producer does not know yet. It is asked again.
+        // The producer is still undecided and will get another check.
         0 => return Ok(ok()),
         other => {
             return Err(BrokerError::InvalidParameter(format!(
@@ -48,7 +48,7 @@ pub(super) async fn end(broker: &Broker, command: &Command) -> HandlerResult {
     Ok(ok())
 }
 
-/// The request that asks a producer. `None` for a message that cannot be written.
+/// Builds a transaction check. Returns `None` if the message cannot be encoded.
 fn check_request(broker: &Broker, check: &TransactionCheck) -> Option<Command> {
     let position = check.position.cast_signed();
     let message = StoredMessage {
@@ -76,11 +76,12 @@ fn check_request(broker: &Broker, check: &TransactionCheck) -> Option<Command> {
 }
 
 impl Broker {
-    /// Asks producers about transactions that are open for long, and gives up those about which they were asked often enough. Answers how
-    /// many questions were asked.
+    /// Sends due transaction checks and gives up transactions that have no checks left.
+    ///
+    /// Returns the number of checks sent.
     ///
     /// # Errors
-    /// The store takes no writes; the next call tries once more.
+    /// The store rejects writes. The next call retries.
     pub async fn check_transactions(&self) -> Result<u64, BrokerError> {
         let mut sent = 0;
         loop {
@@ -90,7 +91,7 @@ impl Broker {
                 return Ok(sent);
             }
             let (mut checked, mut postponed) = (Vec::new(), Vec::new());
-            // It may have been decided meanwhile.
+            // A transaction may have been decided in the meantime.
             for check in due.iter().filter(|check| core.open_half(check.position).is_some()) {
                 let list = if self.send_check(check) { &mut checked } else { &mut postponed };
                 list.push(check.position);
@@ -98,18 +99,18 @@ impl Broker {
             self.metrics.transaction_checks(checked.len() as u64);
             self.metrics.checks_postponed(postponed.len() as u64);
             sent += checked.len() as u64;
-            // What nobody was told does not count as a question. (After a crash right here one is asked once more than is counted.)
+            // Only checks that were sent count. A crash at this point leaves one check uncounted.
             core.record_checks(&checked, &postponed).await?;
         }
     }
 
-    /// Asks a producer what became of a transaction. False if none can be told.
+    /// Sends a transaction check to one producer. Returns `false` if none is reachable.
     fn send_check(&self, check: &TransactionCheck) -> bool {
         let producers = self.clients().producers(&check.producer_group);
         let Some(request) = check_request(self, check).filter(|_| !producers.is_empty()) else {
             return false;
         };
-        // Another one each time, as far as there are others.
+        // Rotate through the producers from one check to the next.
         let first = check.checks as usize % producers.len();
         producers[first..]
             .iter()

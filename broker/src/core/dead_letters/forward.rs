@@ -1,6 +1,7 @@
-//! Dead letters: messages that used up their attempts, or that a client gave up on.
+//! Dead-lettering of messages that have no attempts left or that a client forwards.
 //!
-//! The copy into `%DLQ%<group>` and the end of the lease are one batch, so a message is in exactly one of both places.
+//! One batch copies the message to `%DLQ%<group>` and ends its lease, so a crash leaves it in
+//! exactly one of the two topics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,17 +24,17 @@ use crate::limits;
 use crate::rows::group::GroupInfo;
 use crate::store::{Admit, Batch, Commit, QueueKey, StoreError};
 
-/// A message on its way to the dead-letter topic.
+/// A message to copy to the dead-letter topic.
 pub(in crate::core) struct DeadLetter {
     pub(in crate::core) payload: Bytes,
-    /// Where it lies in the log.
+    /// Position in the log.
     pub(in crate::core) position: u64,
     pub(in crate::core) attempts: u32,
-    /// Holders that died of it.
+    /// Holder deaths attributed to the message.
     pub(in crate::core) deaths: u32,
 }
 
-/// What is dead, with the messages as the source found them good.
+/// Pairs exhausted messages with the payloads that `source` has already read.
 pub(in crate::core) fn letters(
     source: &mut LogCandidates<'_>,
     dead: &[LeasedMessage],
@@ -50,14 +51,14 @@ pub(in crate::core) fn letters(
     dead.iter().filter_map(letter).collect()
 }
 
-/// A batch on its way to the log, perhaps with dead letters in it.
+/// A submitted batch that may contain dead letters.
 pub(in crate::core) struct PendingCommit {
     commit: Commit,
     dead_letters: Option<Arc<TopicQueues>>,
 }
 
 impl PendingCommit {
-    /// Waits until the batch is durable, then wakes those who wait for dead letters.
+    /// Waits until the batch is durable, then wakes polls on the dead-letter topic.
     pub(in crate::core) async fn done(self) -> Result<(), StoreError> {
         self.commit.await?;
         if let Some(queues) = self.dead_letters {
@@ -67,25 +68,27 @@ impl PendingCommit {
     }
 }
 
-/// A client gives up on a message.
+/// A client's request to dead-letter a message.
 #[derive(Debug, Clone)]
 pub struct Forward {
     /// Consumer group.
     pub group: String,
     /// Topic that the message was received from.
     pub topic: String,
-    /// The delivery, if the client's handle is known: copy and end of the lease are then one step, and a repetition is harmless.
+    /// The delivery, if known. With it, the request also ends the lease atomically and is
+    /// idempotent.
     pub handle: Option<DeliveryRef>,
     /// Position of the message in the log.
     pub position: u64,
 }
 
 impl Core {
-    /// Copies a message to the dead-letter topic of its group and, with a handle, ends its lease. Durable when it returns.
+    /// Durably copies a message to its group's dead-letter topic and, given a handle, ends its
+    /// lease.
     ///
     /// # Errors
-    /// [`BrokerError::StaleHandle`] if the handle names no live delivery, [`BrokerError::NotFound`] for a position without a message, or
-    /// with one that the group cannot have received.
+    /// [`BrokerError::StaleHandle`] if the handle names no live delivery. [`BrokerError::NotFound`]
+    /// if the position has no message that the group can have received.
     pub async fn forward_to_dead_letters(&self, forward: &Forward) -> Result<(), BrokerError> {
         self.store.admit(Admit::Append)?;
         let group = self.group(&forward.group)?;
@@ -141,7 +144,7 @@ impl Core {
                 }
                 Ok(())
             }
-            // The client repeats what was done already, and perhaps a moment ago.
+            // The original of this repeated request may not be durable yet.
             AckOutcome::AlreadyDone => {
                 self.store.barrier().await?;
                 Ok(())
@@ -155,7 +158,7 @@ impl Core {
         }
     }
 
-    /// The message at a position, if the group can have received it: it is in a queue, and the group has come past it.
+    /// Reads the message at `position`, provided that the group has already passed it in its queue.
     pub(in crate::core) async fn read_received(
         &self,
         group: &GroupInfo,
@@ -175,8 +178,9 @@ impl Core {
         })
     }
 
-    /// Adds copies in the dead-letter topic to `batch`, creating the topic if need be, and submits it.
-    /// The caller holds the ledger's lock, if the batch has changes of it.
+    /// Adds dead letters to `batch`, creates their topic if needed, and submits the batch.
+    ///
+    /// If the batch changes a ledger, the caller must hold that ledger's lock.
     pub(in crate::core) fn submit_with_dead_letters(
         &self,
         group: &str,
@@ -187,7 +191,8 @@ impl Core {
             return PendingCommit { commit: self.store.submit(batch), dead_letters: None };
         }
         let now = self.date();
-        // Held until the batch is submitted: a message never enters the log before the topic it is in.
+        // Keep the writer until the batch is submitted, so that no message precedes its topic in
+        // the log.
         let mut writer = self.catalog.writer();
         let topic = match self.dead_letter_topic(&mut writer, group, &mut batch) {
             Ok(topic) => topic,
@@ -226,10 +231,11 @@ impl Core {
         let origin_topic = std::mem::replace(&mut message.topic, dlq_topic(group));
         let origin_id = match properties::get(&message.properties, properties::UNIQ_KEY) {
             Some(id) if !id.is_empty() => id.to_owned(),
-            // Its producer gave it no id: consumers know it by its place.
+            // Without a producer-assigned id, consumers know the message by its position.
             _ => offset_msg_id(self.store_host, letter.position.cast_signed()),
         };
-        // Who reads the dead letters is another group than the one that a redriven message was for.
+        // A redriven message is restricted to one group, but other groups read the dead-letter
+        // topic.
         message.sys_flag &= !sys_flag::FOR_ONE_GROUP;
         properties::remove(&mut message.properties, properties::ORIGIN_GROUP);
         let mut raw = message.properties.clone();
@@ -242,7 +248,7 @@ impl Core {
         if letter.deaths > 0 {
             properties::set(&mut raw, properties::HOLDER_DEATHS, &letter.deaths.to_string());
         }
-        // Properties that are full to the brim stay as they were: the message matters more than where it came from.
+        // If the origin does not fit into the properties, omit it rather than lose the message.
         if raw.len() <= limits::PROPERTIES_BYTES_MAX {
             message.properties = raw;
         }
@@ -254,7 +260,7 @@ impl Core {
         encode(&message).ok()
     }
 
-    /// The number of a group's dead-letter topic; its rows go into `batch` if it is new.
+    /// Returns the id of a group's dead-letter topic, creating it in `batch` if needed.
     fn dead_letter_topic(
         &self,
         writer: &mut Writer<'_>,

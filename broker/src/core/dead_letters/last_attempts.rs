@@ -1,8 +1,8 @@
-//! Dead letters in time: a message whose last attempt is over goes to the dead-letter topic at once, whether anybody polls or not.
+//! Dead-letters a message as soon as its last attempt ends, even if no consumer polls.
 //!
-//! Each lease on its last attempt is noted with the time of its end, when it is written; where nothing fails nothing is noted. When that
-//! time comes, one look at the ledger moves what is dead and finds the next time. So nothing is asked in between, however many groups
-//! there are.
+//! Writing a lease for a last attempt schedules a scan of its ledger at the deadline. The scan
+//! moves exhausted messages and finds the next deadline. Groups without failures cost nothing,
+//! however many there are.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -23,14 +23,14 @@ use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::store::{Admit, Batch};
 
-/// Ends within so many milliseconds share one look at the ledger.
+/// Deadlines within this many milliseconds share one scan.
 const COALESCE_MS: i64 = 200;
-/// How long to wait while there is no room for dead letters.
+/// Retry delay while the store cannot accept dead letters.
 const DISK_FULL_RETRY_MS: i64 = 1_000;
-/// Dead letters of one batch.
+/// Maximum number of dead letters per batch.
 const LETTERS_MAX: usize = 256;
 
-/// A group on a topic, by their numbers.
+/// Group id and topic id.
 type LedgerKey = (u32, u32);
 
 #[derive(Debug, Default)]
@@ -39,16 +39,16 @@ struct Deadlines {
     of: HashMap<LedgerKey, i64>,
 }
 
-/// When ledgers are to be looked at.
+/// The schedule of ledger scans.
 #[derive(Debug, Default)]
 pub(in crate::core) struct LastAttempts {
     times: Mutex<Deadlines>,
-    /// Rings when one is to be looked at sooner than any before.
+    /// Signalled when a new scan is due before all others.
     sooner: Notify,
 }
 
 impl LastAttempts {
-    /// A last attempt ends at `end_ms`.
+    /// Schedules a scan for `end_ms`, unless an earlier one is scheduled.
     fn note(&self, key: LedgerKey, end_ms: i64) {
         let mut times = self.times.lock();
         let known = times.of.get(&key).copied();
@@ -67,7 +67,7 @@ impl LastAttempts {
         }
     }
 
-    /// The next ledger that is due at `now_ms`, or when one is.
+    /// Takes the next ledger that is due at `now_ms`, or returns the next due time as `Err`.
     fn take(&self, now_ms: i64) -> Result<LedgerKey, Option<i64>> {
         let mut times = self.times.lock();
         match times.by_time.first().copied() {
@@ -82,7 +82,7 @@ impl LastAttempts {
 }
 
 impl Core {
-    /// Notes when those of these leases end that are on their last attempt.
+    /// Schedules a scan for the earliest last attempt among these changes.
     pub(in crate::core) fn note_last_attempts(
         &self,
         group_topic: &GroupTopic,
@@ -100,7 +100,7 @@ impl Core {
         }
     }
 
-    /// The group's limit of attempts may have changed, or its ledgers come from the store.
+    /// Schedules an immediate scan after a restore or a change of the attempt limit.
     pub(in crate::core) fn reschedule_last_attempts(
         &self,
         group_topic: &GroupTopic,
@@ -110,11 +110,10 @@ impl Core {
         self.last_attempts.note((group_topic.group, group_topic.topic), self.now());
     }
 
-    /// Moves messages of one group and topic that have no attempts left to the dead-letter topic, if the time has come. Durable when it
-    /// returns.
+    /// Durably dead-letters the exhausted messages of the next ledger that is due.
     ///
     /// # Errors
-    /// A store that takes no writes.
+    /// The store rejects writes.
     pub async fn end_last_attempts(&self) -> Result<DeliveryStep, BrokerError> {
         let now = self.now();
         let wait = |until: Option<i64>| {
@@ -137,7 +136,7 @@ impl Core {
         let (Some(group), Some(topic)) = (group, self.catalog.topic_by_id(topic)) else {
             return Ok(DeliveryStep::Moved(0));
         };
-        // What was delivered once is wanted, whatever filters there are now.
+        // These messages were already delivered, so current filters do not apply.
         let resolved = ResolvedPop {
             group,
             topic,
@@ -149,7 +148,7 @@ impl Core {
             return Ok(DeliveryStep::Moved(0));
         };
         commit.done().await?;
-        // Successors in their message groups, and new messages under the in-flight limit.
+        // This may unblock message groups and free capacity under the in-flight limit.
         group_topic.waiters.wake_each_queue();
         if self.suspects.has(group_topic.group) {
             self.wake_group(group_topic.group);
@@ -186,7 +185,7 @@ impl Core {
         ))
     }
 
-    /// Until a last attempt ends sooner than any before, at most so long.
+    /// Waits until a new last attempt ends before all others, or for at most `limit`.
     pub(crate) async fn wait_for_earlier_last_attempt(&self, limit: Duration) {
         let _over = tokio::time::timeout(limit, self.last_attempts.sooner.notified()).await;
     }

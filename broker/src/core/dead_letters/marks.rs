@@ -1,7 +1,4 @@
-//! Which dead letters went back to where they came from. They stay in the dead-letter topic, and must not go back twice.
-//!
-//! A row of the keyspace `Redriven` is a block of a queue: key topic u32 · queue u32 · number of the block u64, big-endian; value a
-//! bit for each offset of the block, the lowest first.
+//! Marks redriven dead letters, which stay in their topic but must not be redriven twice.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -14,18 +11,18 @@ use crate::store::{Batch, Keyspace, QueueKey, Store};
 /// The blocks of a topic, by queue and number.
 type Blocks = BTreeMap<(u32, u64), Bits>;
 
-/// All marks of a broker, by topic. Locked after the catalog's writer and before the counters of queues.
+/// The redrive marks of a broker, behind their lock.
 #[derive(Debug, Default)]
 pub(in crate::core) struct RedriveMarks(pub(in crate::core) Mutex<MarkTable>);
 
-/// See [`RedriveMarks`].
+/// Removes a deleted group's series.
 #[derive(Debug, Default)]
 pub(in crate::core) struct MarkTable {
     topics: HashMap<u32, Blocks>,
 }
 
 impl RedriveMarks {
-    /// Reads the marks of the topics that are there, and removes the rows of those that are not.
+    /// Loads the marks of existing topics and deletes all other rows.
     pub(in crate::core) fn load(store: &Store, topics: &HashSet<u32>) -> Result<Self, BrokerError> {
         let (mut marks, mut gone) = (MarkTable::default(), Vec::new());
         for (key, value) in store.scan(Keyspace::Redriven, &[])? {
@@ -42,7 +39,7 @@ impl RedriveMarks {
 }
 
 impl MarkTable {
-    /// Whether the letter at this offset went back.
+    /// Returns whether the dead letter at `offset` was redriven.
     pub(in crate::core) fn has(&self, queue: QueueKey, offset: u64) -> bool {
         let bits = self
             .topics
@@ -53,7 +50,7 @@ impl MarkTable {
         })
     }
 
-    /// How many of the letters from `min` on went back.
+    /// Returns the number of redriven dead letters at or after `min`.
     pub(in crate::core) fn count(&self, queue: QueueKey, min: u64) -> u64 {
         let Some(blocks) = self.topics.get(&queue.topic) else { return 0 };
         let all = blocks.range((queue.queue, min / BLOCK)..=(queue.queue, u64::MAX));
@@ -64,7 +61,7 @@ impl MarkTable {
         ones.saturating_sub(before as u64)
     }
 
-    /// Marks letters of one queue, whose oldest is at `min`; what was marked before that is forgotten.
+    /// Marks `offsets`, and drops blocks that lie before `min`, the queue's first offset.
     pub(in crate::core) fn mark(
         &mut self,
         queue: QueueKey,

@@ -1,5 +1,8 @@
-//! Dead letters go back to where they came from: a copy in the queue that the message was in, for the group that gave up on it and for
-//! no other, and a mark at the letter, in one batch. Attempts start anew; the message keeps its id, keys, properties and body.
+//! Redrives dead letters to their original topics.
+//!
+//! One batch appends a copy to the original queue, visible only to the group that dead-lettered it,
+//! and marks the dead letter. The copy keeps its id, keys, properties and body, and starts again at
+//! the first attempt.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -18,24 +21,24 @@ use crate::limits;
 use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Batch, Commit, Entry, QueueKey, StoreError};
 
-/// Which dead letters are to go back.
+/// Selects dead letters to redrive.
 #[derive(Debug, Clone, Default)]
 pub struct Redrive {
-    /// The group that gave up on them.
+    /// The group that dead-lettered the messages.
     pub group: String,
-    /// Only messages with one of these ids; empty = every message.
+    /// Message ids to redrive; an empty set selects all.
     pub ids: HashSet<String>,
-    /// Go on at this queue and offset of the dead-letter topic.
+    /// Queue and offset in the dead-letter topic at which to resume.
     pub from: (u32, u64),
-    /// Only those stored until then, milliseconds since 1970, so that what dies again is not moved again and again.
+    /// Latest store time, in milliseconds since 1970. Keeps messages that fail again from looping.
     pub stored_until_ms: Option<i64>,
-    /// At most so many.
+    /// Maximum number of messages.
     pub max: usize,
-    /// Only say which it would be.
+    /// Report the selection without moving anything.
     pub dry_run: bool,
 }
 
-/// A letter that can go back.
+/// A dead letter that can be redriven.
 struct RedriveCandidate {
     letter: RedrivenMessage,
     message: StoredMessage,
@@ -43,10 +46,10 @@ struct RedriveCandidate {
 }
 
 impl Core {
-    /// Moves dead letters back, so many as one request may. What is answered is durable.
+    /// Durably redrives dead letters, up to the limits of one request.
     ///
     /// # Errors
-    /// [`BrokerError::GroupNotFound`], a full disk, a store that cannot be read or takes no writes.
+    /// [`BrokerError::GroupNotFound`], the disk is full, or the store cannot be read or written.
     pub async fn redrive(&self, redrive: &Redrive) -> Result<RedriveAnswer, BrokerError> {
         self.group(&redrive.group)?;
         let Some(dead) = self.catalog.topic(&dlq_topic(&redrive.group)) else {
@@ -56,7 +59,8 @@ impl Core {
             self.store.admit(Admit::Append)?;
         }
         let (answer, sent) = {
-            // Held from the look to the batch: two redrives do not move the same letter.
+            // Keep the lock until the batch is submitted, so that two redrives cannot move the same
+            // message.
             let mut marks = self.redrive_marks.0.lock();
             let mut answer = RedriveAnswer { now: self.date(), ..RedriveAnswer::default() };
             let ready = self.dead_letters_for(redrive, &dead, &marks, &mut answer)?;
@@ -77,7 +81,7 @@ impl Core {
         Ok(answer)
     }
 
-    /// Finds letters that can go back, up to the bounds of one request; those that cannot are among the refused.
+    /// Collects candidates up to the request limits, and records rejected ones in `answer`.
     fn dead_letters_for(
         &self,
         redrive: &Redrive,
@@ -139,7 +143,7 @@ impl Core {
         Ok(ready)
     }
 
-    /// Whether a letter can go back, and where to.
+    /// Checks that a dead letter can be redriven, and finds its original topic.
     fn check_letter(
         &self,
         group: &str,
@@ -183,7 +187,7 @@ impl Core {
         }
     }
 
-    /// Stores copies of the letters, marks the letters, and hands the batch over. Answers the queues that get messages.
+    /// Submits the copies and their marks. Returns the commit and the destination queues.
     fn submit_redrive(
         &self,
         ready: Vec<RedriveCandidate>,
@@ -215,11 +219,11 @@ impl Core {
         let mut batch = Batch::new();
         let mut arrivals = BTreeSet::new();
         let mut moved: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
-        // All of them until the batch is handed over; they are in the order of topic and queue, which is the order everywhere.
+        // Keep all counters locked until the batch is submitted. `by_queue` is in lock order.
         let mut guards = Vec::with_capacity(counters.len());
         for (counter, ((topic, queue), letters)) in counters.iter().zip(by_queue) {
             let mut next = counter.lock();
-            // The topic may be another one since the look, or have fewer queues.
+            // The topic may have been replaced or shrunk since the check.
             let name = topics
                 .get(&topic)
                 .map(|topic| topic.config.topic_name.as_str())
@@ -249,7 +253,7 @@ impl Core {
         (self.store.submit(batch), arrivals)
     }
 
-    /// The queue that the message was in, if the topic has it still; else that of its message group, or any.
+    /// Picks the original queue if it still exists, otherwise by message group or round-robin.
     fn queue_for(&self, message: &StoredMessage, topic: &TopicInfo) -> u32 {
         let queues = u32::try_from(topic.config.write_queue_nums).unwrap_or(0).max(1);
         let was = properties::get(&message.properties, properties::REAL_QID)
@@ -269,7 +273,7 @@ impl Redrive {
     }
 }
 
-/// A dead letter as the message that it was, for this group only.
+/// Turns a dead letter back into the original message, restricted to `group`.
 fn restore_message(mut message: StoredMessage, group: &str, origin: &str) -> StoredMessage {
     origin.clone_into(&mut message.topic);
     for name in [

@@ -1,6 +1,8 @@
-//! Delayed messages. They are in the log, and in no queue: a row in the keyspace Timer says where they are to go and when. When they
-//! are due, one batch links many of them into their queues and deletes their rows; no body is copied, and a crash finds each message
-//! in one place or in the other. What is moved when is decided by [`crate::core::delay`]; how they are taken back is in `recall.rs`.
+//! Moves delayed messages to their queues when they are due.
+//!
+//! A delayed message is parked: a row in keyspace `Timer` records its queue and due time. One batch
+//! links many due messages into their queues and deletes their rows. No body is copied, and a crash
+//! leaves each message either parked or queued. [`Timer`] decides when to move them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -19,43 +21,43 @@ use crate::limits;
 use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Batch, Commit, Keyspace, ParkedMessage, QueueKey};
 
-/// What the core knows of delayed messages.
+/// The in-memory state for delayed messages.
 #[derive(Debug)]
 pub(in crate::core) struct Delays {
     pub(in crate::core) timer: Mutex<Timer>,
-    /// Rings when a message is due sooner than any before.
+    /// Signalled when a new message is due before all others.
     sooner: Notify,
 }
 
-/// What one look for due messages came to.
+/// The result of one step of moving due messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeliveryStep {
-    /// So many messages went to their queues; there may be more.
+    /// This many messages were moved; more may be due.
     Moved(usize),
-    /// Nothing is due before this time, milliseconds since 1970; `None`: nothing waits.
+    /// Nothing is due before this time, in milliseconds since 1970; `None` if nothing is scheduled.
     Wait(Option<u64>),
 }
 
-/// Rows that are due and nobody else's.
+/// Due rows that no recall has claimed.
 struct DueRows {
     rows: Vec<ParkedMessage>,
     /// Keys of rows that cannot be read.
     damaged: Vec<Bytes>,
 }
 
-/// A batch of due messages on its way to the log.
+/// A submitted batch of due messages.
 struct PendingDelivery {
     commit: Commit,
-    /// The queues that get messages.
+    /// The destination queues.
     queues: Vec<(QueueKey, Arc<TopicQueues>)>,
-    /// Messages by topic; `None`: the topic is gone.
+    /// Message counts by topic id; the topic is `None` if it was deleted.
     moved: HashMap<u32, (Option<Arc<TopicInfo>>, u64)>,
 }
 
 impl Delays {
-    /// Nothing was looked at yet. `precision_ms`: how late a message may be.
+    /// Creates the initial state. `precision_ms` is the most that a delivery may be late.
     pub(in crate::core) fn new(precision_ms: u64) -> Self {
-        // Half of the precision is for the step, and half for the work at it.
+        // Half of the allowance is the timer's step, and the other half is time for the work.
         Self { timer: Mutex::new(Timer::new(precision_ms / 2)), sooner: Notify::new() }
     }
 
@@ -73,8 +75,9 @@ impl Delays {
 }
 
 impl Core {
-    /// When each of these is to be delivered, milliseconds since 1970; `None`: at once. What they say of it becomes what they shall say
-    /// when they are delivered.
+    /// Returns each message's due time, or `None` for immediate delivery.
+    ///
+    /// Also rewrites the delay properties to the form in which they are delivered.
     pub(in crate::core) fn delays_of(
         &self,
         messages: &mut [OutgoingMessage],
@@ -93,13 +96,14 @@ impl Core {
         Ok(delays)
     }
 
-    /// The longest delay that may be asked for, in milliseconds.
+    /// Returns the longest allowed delay in milliseconds.
     pub(in crate::core) fn delay_max_ms(&self) -> i64 {
         i64::try_from(self.config.load().timer_max_delay_sec.saturating_mul(1_000))
             .unwrap_or(i64::MAX)
     }
 
-    /// Messages with these due times are committed.
+    /// Informs the timer of new delayed messages. Must be called after every commit that parks
+    /// some.
     pub(in crate::core) fn note_delayed(
         &self,
         topic: &TopicInfo,
@@ -112,10 +116,10 @@ impl Core {
         }
     }
 
-    /// Moves messages that are due to their queues: one batch. Durable when it returns.
+    /// Durably moves one batch of due messages to their queues.
     ///
     /// # Errors
-    /// A store that takes no writes or cannot be read; nothing is lost, and the next call tries the same messages.
+    /// The store cannot be read or written. The next call retries the same messages.
     pub async fn deliver_due(&self) -> Result<DeliveryStep, BrokerError> {
         self.store.admit(Admit::State)?;
         let due = match self.take_due()? {
@@ -153,13 +157,13 @@ impl Core {
         Ok(DeliveryStep::Moved(due.rows.len()))
     }
 
-    /// Until a message is due sooner than any before, or `limit` is over.
+    /// Waits until a new message is due before all others, or for at most `limit`.
     pub(crate) async fn wait_for_earlier_due(&self, limit: Duration) {
         let _over = tokio::time::timeout(limit, self.delays.sooner.notified()).await;
     }
 
     fn take_due(&self) -> Result<Result<DueRows, DeliveryStep>, BrokerError> {
-        // Held until they are marked as being moved, so that a recall comes before or after and not in between.
+        // Keep the lock until the rows are claimed, so that no recall slips in between.
         let mut timer = self.delays.timer.lock();
         let (from, until_ms, fresh) = match timer.next_step(self.now_unsigned()) {
             TimerStep::Wait(at) => return Ok(Err(DeliveryStep::Wait(at))),
@@ -191,7 +195,7 @@ impl Core {
             rows.extend(timer.found_fresh(&readable(found, &mut damaged), all.then_some(until_ms)));
         }
         if let Some(next) = next {
-            // The time is the front of the key, whatever the row says.
+            // The key starts with the due time, so this works even if the value is damaged.
             let time = |key: &Bytes| key.first_chunk().copied().map(u64::from_be_bytes);
             timer.set_next_due(next.first().and_then(|(key, _)| time(key)));
         }
@@ -211,10 +215,10 @@ impl Core {
                     (topic, counter)
                 });
             }
-            // In the order of their keys, as everybody takes them who takes several.
+            // Lock in key order, as the lock order on `Core` requires.
             let mut next: BTreeMap<QueueKey, MutexGuard<'_, u64>> =
                 queues.iter().map(|(queue, (_, counter))| (*queue, counter.lock())).collect();
-            // Queues are taken away only under these locks; what was planned without them may be out of date.
+            // Queues are removed only under these locks, so a plan made without them may be stale.
             let again = self.plan(&due.rows);
             if again != plan {
                 plan = again;
@@ -250,7 +254,7 @@ impl Core {
         }
     }
 
-    /// The queue for each message; `None` if its topic is gone.
+    /// Returns each message's destination queue, or `None` if its topic was deleted.
     fn plan(&self, rows: &[ParkedMessage]) -> Vec<Option<QueueKey>> {
         let mut topics: HashMap<u32, Option<Arc<TopicInfo>>> = HashMap::new();
         rows.iter()
@@ -265,12 +269,12 @@ impl Core {
             .collect()
     }
 
-    /// How many delayed messages of a topic wait for their time.
+    /// Returns the number of parked delayed messages of a topic.
     pub fn delayed(&self, topic: &TopicInfo) -> u64 {
         self.store.delayed_count(topic.id)
     }
 
-    /// How many delayed messages wait in each topic; of those that the broker makes for itself only if there are some.
+    /// Returns the number of delayed messages per topic, omitting internal topics that have none.
     pub(crate) fn all_delayed(&self) -> Vec<(String, u64)> {
         let waiting: HashMap<u32, u64> = self.store.delayed_counts().into_iter().collect();
         let topics = self.catalog.topics().into_iter();
@@ -280,7 +284,7 @@ impl Core {
         counted.filter(|(name, count)| *count > 0 || !name.starts_with('%')).collect()
     }
 
-    /// For how long, in milliseconds, the first delayed message that is not in its queue yet has been due.
+    /// Returns the milliseconds by which the earliest parked message is overdue.
     pub(crate) fn overdue_ms(&self) -> u64 {
         self.delays.timer.lock().overdue_ms(self.now_unsigned())
     }
@@ -290,7 +294,7 @@ impl Core {
     }
 }
 
-/// The rows that can be read; keys of the others go to `damaged`.
+/// Decodes rows and collects the keys of unreadable ones in `damaged`.
 pub(in crate::core) fn readable(
     found: Vec<(Bytes, Bytes)>,
     damaged: &mut Vec<Bytes>,

@@ -1,5 +1,7 @@
-//! Delayed messages: what a message asks for, and when those that wait are moved to their queues. Pure: it is told the time and what
-//! happened, and says what to do; `core::delay` does it.
+//! Delayed messages.
+//!
+//! `properties` and `schedule` are pure: they parse a delay and decide when messages move.
+//! `deliver` and `recall` apply those decisions to the store.
 
 pub(super) mod deliver;
 pub(super) mod properties;

@@ -1,4 +1,4 @@
-//! What the properties of a message say about its delivery.
+//! Parses the message properties that request a delay. Pure.
 
 use waybill_protocol::message::properties;
 use waybill_protocol::message::properties::{
@@ -9,7 +9,7 @@ const SECOND: i64 = 1_000;
 const MINUTE: i64 = 60 * SECOND;
 const HOUR: i64 = 60 * MINUTE;
 
-/// How long each level of delay is, in milliseconds; the first is level 1.
+/// The duration of each delay level in milliseconds, starting at level 1.
 pub const LEVELS_MS: [i64; 18] = [
     SECOND,
     5 * SECOND,
@@ -31,7 +31,7 @@ pub const LEVELS_MS: [i64; 18] = [
     2 * HOUR,
 ];
 
-/// How long a level of delay is, in milliseconds; one above the last is the last, and level 0 is none.
+/// Returns a level's delay in milliseconds. Level 0 has none; higher levels are capped at the last.
 #[must_use]
 pub fn level_ms(level: u32) -> i64 {
     let last = LEVELS_MS.len();
@@ -39,51 +39,51 @@ pub fn level_ms(level: u32) -> i64 {
     index.and_then(|index| LEVELS_MS.get(index)).copied().unwrap_or(0)
 }
 
-/// A message is to be delivered later.
+/// A valid request for delayed delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DelayRequest {
-    /// When, milliseconds since 1970; after the time it was asked at.
+    /// The due time, which is in the future, in milliseconds since 1970.
     pub due_ms: u64,
-    /// The properties with which it is delivered then: a client that sends them again does not ask for the same delay once more, and
-    /// sees when it was due.
+    /// The properties to deliver. They show the due time, but cause no new delay if sent again.
     pub properties: String,
 }
 
-/// Why a wish for a later delivery is refused.
+/// The reason for rejecting a delay.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DelayError {
-    /// A property that should be a number is none.
+    /// A delay property is not an integer.
     #[error("{name} is {value:?}, no whole number")]
     NotANumber {
         /// The property.
         name: &'static str,
-        /// What it says, cut short.
+        /// The value, truncated.
         value: String,
     },
-    /// Later than this broker keeps messages.
+    /// The delay exceeds the broker's limit.
     #[error(
         "timer message illegal: it is due {delay_ms} ms from now, and messages are delayed for at most {max_ms} ms (timerMaxDelaySec)"
     )]
     TooLate {
-        /// What was asked for.
+        /// The requested delay.
         delay_ms: i64,
-        /// What may be.
+        /// The longest allowed delay.
         max_ms: i64,
     },
 }
 
-/// What the properties ask for; `None` is delivery at once, also for a time that is past. A level of delay goes before all else; of the
-/// others the first counts: TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS. A level above the last is the last. Levels are not held
-/// against `max_delay_ms`.
+/// Returns the requested delay, or `None` if there is none or the due time has passed.
+///
+/// The precedence is delay level, TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS. Levels are
+/// capped at the last one and are exempt from `max_delay_ms`.
 ///
 /// # Errors
-/// What is no number, and what is more than `max_delay_ms` away.
+/// A value is not an integer, or the delay exceeds `max_delay_ms`.
 pub fn parse_delay(
     raw: &str,
     now_ms: i64,
     max_delay_ms: i64,
 ) -> Result<Option<DelayRequest>, DelayError> {
-    // Part of each of the names: most messages have none of them, and this is quicker than to look for each.
+    // Fast path for most messages: every delay property contains this substring.
     if !raw.contains("DEL") {
         return Ok(None);
     }
@@ -125,9 +125,9 @@ fn leveled(raw: &str, level: u32, due_ms: i64) -> DelayRequest {
     DelayRequest { due_ms: due_ms.max(0).unsigned_abs(), properties }
 }
 
-/// The properties without these names, and with these numbers.
+/// Returns the properties with `names` removed and `numbers` added.
 fn delivered(raw: &str, names: &[&str], numbers: &[(&str, i64)]) -> String {
-    // Room for names and numbers, and what separates them.
+    // 48 bytes cover a name, a number and their separators.
     let mut properties = String::with_capacity(raw.len() + 48 * numbers.len());
     properties.push_str(raw);
     for name in names {
@@ -139,14 +139,14 @@ fn delivered(raw: &str, names: &[&str], numbers: &[(&str, i64)]) -> String {
     properties
 }
 
-/// What the properties say of a delay; of each the last that is said.
+/// The last value of each delay property.
 #[derive(Default)]
 struct DelayProperties<'a> {
     level: Option<&'a str>,
     seconds: Option<&'a str>,
     ms: Option<&'a str>,
     at: Option<&'a str>,
-    /// It was delayed before.
+    /// Whether the message has been delayed before.
     out: bool,
 }
 

@@ -1,5 +1,6 @@
-//! Taking delayed messages back: one that its sender recalls, and all of a topic that is deleted. Nobody takes a row whose message is
-//! being moved to its queue at this moment, nor is one moved that is being taken: the timer's lock and lists see to that.
+//! Removes delayed messages, on recall or when their topic is deleted.
+//!
+//! The timer tracks the rows being moved and being recalled, so no row is ever both.
 
 use waybill_protocol::message::{peek_properties, properties};
 use waybill_protocol::recall::RecallHandle;
@@ -11,19 +12,20 @@ use crate::error::BrokerError;
 use crate::limits;
 use crate::store::{Admit, Batch, Commit, Keyspace, ParkedMessage, StoreError};
 
-/// Messages that are taken back.
+/// A submitted batch that removes delayed messages.
 struct PendingRecall {
     rows: Vec<ParkedMessage>,
     commit: Commit,
 }
 
 impl Core {
-    /// Takes a delayed message back: it will not be delivered. Durable when it returns. Copies of it, of a send that was repeated
-    /// because its answer was lost, go with it. `text` is `handle` as it was given out: one that was made up takes nothing back.
+    /// Durably recalls a delayed message, with any duplicates left by retried sends.
+    ///
+    /// `text` is the signed form of `handle`; a forged handle recalls nothing.
     ///
     /// # Errors
-    /// [`BrokerError::IllegalOperation`] for a handle of something else, or too late; [`BrokerError::NotFound`] if nothing waits under
-    /// it: recalled before, or never there.
+    /// [`BrokerError::IllegalOperation`] if the handle is for another topic or broker, or comes too
+    /// late. [`BrokerError::NotFound`] if the message was already recalled or never existed.
     pub async fn recall(
         &self,
         topic: &str,
@@ -71,8 +73,7 @@ impl Core {
         Ok(())
     }
 
-    /// Submits a batch without these rows, or with those of them that are nobody else's. They were read a moment ago: by now they may
-    /// be in their queues, or recalled.
+    /// Submits the removal of those rows that have not been moved or recalled since they were read.
     fn begin_recall(
         &self,
         rows: &[ParkedMessage],
@@ -96,14 +97,14 @@ impl Core {
         Ok(if parked.is_empty() { Err(refusal) } else { Ok(self.remove(parked)) })
     }
 
-    /// Submits a batch without these rows, which the timer has let out of its hands; its lock is held.
+    /// Submits the removal of rows claimed from the timer. The caller holds the timer's lock.
     fn remove(&self, rows: Vec<ParkedMessage>) -> PendingRecall {
         let mut batch = Batch::new();
         rows.iter().for_each(|row| batch.unpark(Keyspace::Timer, row));
         PendingRecall { rows, commit: self.store.submit(batch) }
     }
 
-    /// Waits until they are gone; how many that are.
+    /// Waits until the removal is durable and returns the number of messages removed.
     async fn finish_recall(
         &self,
         PendingRecall { rows, commit }: PendingRecall,
@@ -117,7 +118,8 @@ impl Core {
         Ok(rows.len() as u64)
     }
 
-    /// The rows of a message that waits: the one that the handle names, and others of the same time, if they are among the first few.
+    /// Returns the row that the handle names, and duplicates among the first rows with that due
+    /// time.
     async fn copies(
         &self,
         topic: u32,
@@ -134,7 +136,7 @@ impl Core {
         let (from, to) =
             (ParkedMessage::key(due_ms, 0), ParkedMessage::key(due_ms.saturating_add(1), 0));
         let near = self.store.range(Keyspace::Timer, &from, &to, limits::RECALL_SCAN_MAX)?;
-        // A copy is as long as the message, and has its tag.
+        // A duplicate has the same length and tag.
         let like = |row: &ParkedMessage| {
             named.is_none_or(|named| {
                 (named.len, named.tag_hash) == (row.len, row.tag_hash)
@@ -162,7 +164,7 @@ impl Core {
 
     fn has_id(&self, row: &ParkedMessage, id: &str) -> Result<bool, BrokerError> {
         let payload = match self.store.read(row.position) {
-            // It was let go meanwhile, and its segment with it.
+            // The message was unparked in the meantime and its segment dropped.
             Err(StoreError::NotFound(_)) => return Ok(false),
             payload => payload?,
         };
@@ -171,11 +173,12 @@ impl Core {
         Ok(properties::get(raw, properties::UNIQ_KEY) == Some(id))
     }
 
-    /// Removes what is delayed of a topic that was deleted, so that it does not keep its bytes in the log until it would be due. What is
-    /// being moved at this moment goes by itself.
+    /// Removes a deleted topic's delayed messages, which would otherwise pin the log until due.
+    ///
+    /// Rows that are being moved are dropped by that move.
     ///
     /// # Errors
-    /// A store that cannot be read.
+    /// The store is unreadable.
     pub(in crate::core) async fn forget_delayed(&self, topic: u32) -> Result<(), BrokerError> {
         if self.store.delayed_count(topic) == 0 {
             return Ok(());
@@ -184,7 +187,8 @@ impl Core {
         let mut pages = self.store.pages(Keyspace::Timer, limits::TIMER_BATCH);
         while self.store.admit(Admit::State).is_ok() {
             let pending = {
-                // Read under it, so that what was read is there, or in the timer's hands.
+                // Read under the lock, so that each row either still exists or is claimed in the
+                // timer.
                 let mut timer = self.delays.timer.lock();
                 let Some(page) = pages.next() else { break };
                 let rows = readable(page?, &mut Vec::new());

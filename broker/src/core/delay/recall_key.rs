@@ -1,9 +1,7 @@
-//! What makes recall handles the broker's own: whoever may send to a topic could otherwise take back messages of others by guessing their ids.
+//! Signs recall handles, so that a producer cannot recall others' messages by guessing ids.
 //!
-//! Each store has a secret, so a handle is good at the broker that gave it out, also after a restart or on another machine. Handles of an older
-//! version have no signature. They are good for messages that were there when the secret was made, and so for no longer than those wait.
-//!
-//! Row: keyspace Meta, key `recall-key`: the secret, 32 bytes; the end of the log when it was made, u64 big-endian.
+//! The secret lives in the store, so handles survive a restart or a move to another machine.
+//! Unsigned handles from older versions are valid only for messages that predate the secret.
 
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -13,15 +11,15 @@ use crate::error::BrokerError;
 use crate::rows::meta::{self, RECALL_KEY, SECRET_BYTES};
 use crate::store::{Admit, Batch, Keyspace, ParkedMessage, Store};
 
-/// See above.
+/// The signing key of one store.
 pub(crate) struct RecallKey {
     key: hmac::Key,
-    /// What lies before this position in the log may have a handle without a signature.
+    /// Messages before this log position may have unsigned handles.
     since: u64,
 }
 
 impl RecallKey {
-    /// The key of a store, made if it has none.
+    /// Loads the store's key, generating one if needed.
     pub(in crate::core) fn load(store: &Store) -> Result<Self, BrokerError> {
         let row = store.get(Keyspace::Meta, RECALL_KEY)?;
         if let Some((secret, since)) = row.as_deref().and_then(meta::read_recall_key) {
@@ -34,7 +32,7 @@ impl RecallKey {
         if store.admit(Admit::State).is_ok() {
             let mut batch = Batch::new();
             batch.put(Keyspace::Meta, RECALL_KEY, &meta::recall_key_value(&secret, since));
-            // In the log before any message whose handle it signs.
+            // This batch precedes every message whose handle the key signs.
             drop(store.submit(batch));
         }
         Ok(Self::new(&secret, since))
@@ -44,12 +42,12 @@ impl RecallKey {
         Self { key: hmac::Key::new(hmac::HMAC_SHA256, secret), since }
     }
 
-    /// The text of a signed handle.
+    /// Signs and encodes a handle.
     pub(crate) fn text(&self, handle: &RecallHandle) -> String {
         handle.signed(|words| hmac::sign(&self.key, words))
     }
 
-    /// The messages that the bearer of this text may take back.
+    /// Keeps only the rows that the handle `text` is authorised to recall.
     pub(in crate::core) fn allowed(
         &self,
         text: &str,

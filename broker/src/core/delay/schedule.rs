@@ -1,50 +1,50 @@
-//! When the messages that wait are looked at, and who may take one.
+//! Schedules delayed messages and arbitrates between delivery and recall. Pure.
 
 use std::collections::HashSet;
 
 use crate::store::ParkedMessage;
 
-/// What to do now.
+/// The timer's next action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimerStep {
-    /// Nothing is due before this time, milliseconds since 1970; `None`: nothing waits.
+    /// Nothing is due before this time, in milliseconds since 1970; `None` if nothing is scheduled.
     Wait(Option<u64>),
-    /// Rows from this time and position on are due, and those before `until_ms`. Read some, and tell [`Timer::found`].
+    /// Rows are due. Read a batch of them and pass it to [`Timer::found`].
     Rows {
         /// The key to start from.
         from: (u64, u64),
         /// The first time that is not due yet, milliseconds since 1970.
         until_ms: u64,
-        /// There may be a backlog. If the rows that were read fill a batch and end before this key, read a few from it on, too, and
-        /// tell [`Timer::found_fresh`].
+        /// Set if there may be a backlog. If the batch is full and ends before this key, also read
+        /// some rows from here and pass them to [`Timer::found_fresh`].
         fresh: Option<(u64, u64)>,
     },
 }
 
-/// Why a message cannot be recalled.
+/// The reason why a message cannot be recalled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecallError {
-    /// It is on its way to its queue.
+    /// The message is being moved to its queue.
     TooLate,
-    /// Somebody is recalling it just now.
+    /// Another recall has claimed the message.
     Recalled,
 }
 
-/// The order in which delayed messages go to their queues: by the time they are due, in batches, and none twice.
+/// Moves delayed messages in batches, in order of due time and each only once.
 ///
-/// Time is looked at in steps of `precision_ms`: at each step everything is due whose time has come by then, so nothing is early and
-/// nothing later than a step and the work before it. The rows are in the store, in the order of (due time, position in the log); this
-/// keeps only up to where they are done, and the time of the first that is left. A row that is committed late, behind that place, is
-/// told with [`Timer::schedule`] and looked at again.
+/// Time advances in steps of `precision_ms`. No message is early, and none is later than one step
+/// plus the work ahead of it. The rows stay in the store, sorted by (due time, position); the timer
+/// keeps only a cursor and the next due time. [`Timer::schedule`] rewinds the cursor for a row that
+/// commits late.
 ///
-/// While older ones wait in a long line, a part of each batch is for those of the last step: a million messages of one second, or of
-/// an hour without a broker, do not make late what is due now.
+/// During a backlog, part of each batch is reserved for the latest step. A burst of a million
+/// messages, or an hour of downtime, therefore does not delay messages that fall due now.
 #[derive(Debug)]
 pub struct Timer {
     precision_ms: u64,
     /// Rows before this key are done.
     from: (u64, u64),
-    /// So are those of the last step before this key.
+    /// Rows of the latest step before this key are also done.
     fresh: (u64, u64),
     /// No row is due before this time; `u64::MAX` if none is known.
     earliest_ms: u64,
@@ -55,7 +55,7 @@ pub struct Timer {
 }
 
 impl Timer {
-    /// One that has looked at nothing yet. `precision_ms` 0 is taken for 1.
+    /// Creates a timer that starts at the first row. A `precision_ms` of 0 is treated as 1.
     #[must_use]
     pub fn new(precision_ms: u64) -> Self {
         Self {
@@ -68,7 +68,8 @@ impl Timer {
         }
     }
 
-    /// A row with this due time is in the store. True if that is sooner than anything before: whoever waits looks again.
+    /// Records a committed row. Returns `true` if it is the earliest, so the caller must wake the
+    /// loop.
     pub fn schedule(&mut self, due_ms: u64) -> bool {
         self.from = self.from.min((due_ms, 0));
         self.fresh = self.fresh.min((due_ms, 0));
@@ -77,7 +78,7 @@ impl Timer {
         sooner
     }
 
-    /// What to do at this time.
+    /// Returns the action for this time.
     #[must_use]
     pub fn next_step(&self, now_ms: u64) -> TimerStep {
         let step = now_ms - now_ms % self.precision_ms;
@@ -92,8 +93,10 @@ impl Timer {
         TimerStep::Wait((self.earliest_ms != u64::MAX).then_some(at))
     }
 
-    /// These rows are there, in order, from the key on that [`TimerStep::Rows`] named. `done_until_ms`: there are no more before this time.
-    /// Answers which of them to move, in one batch; then comes [`Timer::moved`] or [`Timer::failed`].
+    /// Takes the sorted rows read for [`TimerStep::Rows`] and returns those to move in one batch.
+    ///
+    /// `done_until_ms` means that no further rows precede that time. The caller must follow up with
+    /// [`Timer::moved`] or [`Timer::failed`].
     pub fn found(
         &mut self,
         rows: &[ParkedMessage],
@@ -110,8 +113,7 @@ impl Timer {
         self.claim(rows)
     }
 
-    /// These rows are there, in order, from the key on that [`TimerStep::Rows`] named for the last step. `done_until_ms`: there are no more
-    /// before this time. Answers which of them to move, in the batch of [`Timer::found`].
+    /// Works like [`Timer::found`] for rows read from the `fresh` key, which join the same batch.
     pub fn found_fresh(
         &mut self,
         rows: &[ParkedMessage],
@@ -126,7 +128,7 @@ impl Timer {
         self.claim(rows)
     }
 
-    /// Those that are nobody else's are being moved from now on.
+    /// Claims the rows that are not being recalled.
     fn claim(&mut self, rows: &[ParkedMessage]) -> Vec<ParkedMessage> {
         let free: Vec<_> =
             rows.iter().filter(|row| !self.recalling.contains(&row.position)).copied().collect();
@@ -134,26 +136,26 @@ impl Timer {
         free
     }
 
-    /// The time of the first row that is left, if there is one; asked for when everything that was due is done.
+    /// Sets the due time of the first remaining row, once all due rows are done.
     pub fn set_next_due(&mut self, due_ms: Option<u64>) {
         self.earliest_ms = due_ms.unwrap_or(u64::MAX);
     }
 
-    /// The batch is written.
+    /// Records that the batch is committed.
     pub fn moved(&mut self) {
         self.moving.clear();
     }
 
-    /// The batch could not be written: everything is looked at again.
+    /// Records that the batch failed, and rewinds to the first row.
     pub fn failed(&mut self) {
         self.moving.clear();
         (self.from, self.fresh, self.earliest_ms) = ((0, 0), (0, 0), 0);
     }
 
-    /// Takes a message, which is in the store, out of the timer's hands. Then comes [`Timer::recalled`], however that ended.
+    /// Claims a stored message for a recall. [`Timer::recalled`] must follow, even on failure.
     ///
     /// # Errors
-    /// It is in other hands.
+    /// The message is already being moved or recalled.
     pub fn recall(&mut self, position: u64) -> Result<(), RecallError> {
         if self.moving.contains(&position) {
             return Err(RecallError::TooLate);
@@ -161,7 +163,7 @@ impl Timer {
         if self.recalling.insert(position) { Ok(()) } else { Err(RecallError::Recalled) }
     }
 
-    /// The recall has ended: the row is gone from the store, or, with `still_due_ms`, it stays after all.
+    /// Ends a recall. `still_due_ms` reschedules a row that could not be removed.
     pub fn recalled(&mut self, position: u64, still_due_ms: Option<u64>) {
         self.recalling.remove(&position);
         if let Some(due_ms) = still_due_ms {
@@ -169,10 +171,10 @@ impl Timer {
         }
     }
 
-    /// For how long, in milliseconds, the first message that is left has been due.
+    /// Returns the milliseconds by which the earliest remaining message is overdue.
     #[must_use]
     pub fn overdue_ms(&self, now_ms: u64) -> u64 {
-        // 0 is not a time but: nothing was looked at yet.
+        // 0 means that no rows have been read yet.
         if self.earliest_ms == 0 { 0 } else { now_ms.saturating_sub(self.earliest_ms) }
     }
 }

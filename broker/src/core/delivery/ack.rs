@@ -1,4 +1,4 @@
-//! Acknowledging messages and changing their invisible duration, one or many: one batch in the log either way.
+//! Acks and changes of the invisible duration. One request is one batch in the log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,25 +14,25 @@ use crate::store::{Admit, Batch, Commit};
 /// A change of one message's invisible duration.
 #[derive(Debug, Clone, Copy)]
 pub struct ChangeEntry {
-    /// Which delivery.
+    /// The delivery to change.
     pub handle: DeliveryRef,
-    /// New invisible duration from now, milliseconds; 0 or less = visible at once.
+    /// New invisible duration from now, in milliseconds. 0 or less releases the message.
     pub invisible_ms: i64,
     /// Whether the next delivery counts as one more attempt.
     pub count: bool,
-    /// On whose behalf.
+    /// The initiator of the change.
     pub by: ChangedBy,
-    /// Whether the client itself named the duration; `None`: the request does not say.
+    /// Whether the client chose the duration itself; `None` if the request does not say.
     pub named: Option<bool>,
-    /// The holder died, and held so many messages in all.
+    /// If the holder died, the total number of messages that it had leased.
     pub died_with: Option<u32>,
 }
 
 impl Core {
-    /// Acknowledges deliveries; what is answered is durable. One outcome per handle, in order.
+    /// Acknowledges deliveries durably. Returns one outcome per handle, in order.
     ///
     /// # Errors
-    /// The whole request fails if the topic does not exist or the store takes no writes; nothing was changed then.
+    /// The topic does not exist or the store rejects writes. The request then changes nothing.
     pub async fn ack(
         &self,
         group: &str,
@@ -69,10 +69,10 @@ impl Core {
         Ok(outcomes)
     }
 
-    /// Changes invisible durations; what is answered is durable. One outcome per entry, in order.
+    /// Changes invisible durations durably. Returns one outcome per entry, in order.
     ///
     /// # Errors
-    /// As [`Core::ack`].
+    /// See [`Core::ack`].
     pub async fn change(
         &self,
         group: &str,
@@ -93,7 +93,9 @@ impl Core {
         Ok(outcomes)
     }
 
-    /// Waits for what was submitted, and for what it repeats: a repetition hears that it is done, so the first must be on disk, too.
+    /// Waits until the outcome is durable.
+    ///
+    /// A repeated request writes nothing but still reports success, so it waits for the original.
     async fn wait_durable(&self, commit: Option<Commit>, repeats: bool) -> Result<(), BrokerError> {
         match commit {
             Some(commit) => drop(commit.await?),
@@ -103,7 +105,7 @@ impl Core {
         Ok(())
     }
 
-    /// Changes leases in memory and hands the batch to the store. A poll whose timer would now be too late looks again.
+    /// Changes leases in memory, submits the batch, and wakes polls whose timers are now too late.
     pub(in crate::core) fn submit_changes(
         &self,
         group_topic: &Arc<GroupTopic>,
@@ -113,7 +115,7 @@ impl Core {
             return (vec![ChangeOutcome::Unknown; entries.len()], None);
         };
         let max_attempts = group_topic.max_attempts.load(Ordering::Relaxed);
-        // After its last failure a message does not come again, so there is nothing to wait for.
+        // A message is not redelivered after its last failure, so the retry delay is skipped.
         let is_last = |entry: &ChangeEntry| {
             let releases = entry.by == ChangedBy::Client && entry.count;
             let lease = || ledger.get(entry.handle.queue, entry.handle.offset);
@@ -152,8 +154,9 @@ impl Core {
         (outcomes, commit)
     }
 
-    /// Submits changes of which each counts by itself: as one batch, unless they are too many for one. What is answered is the last of
-    /// them; it is committed only if all are.
+    /// Submits independent changes, split into several batches if they do not fit into one.
+    ///
+    /// Returns the last commit, which succeeds only if all earlier ones do.
     pub(in crate::core) fn submit_if_any(
         &self,
         group_topic: &GroupTopic,
@@ -169,7 +172,7 @@ impl Core {
         parts.map(submit).last()
     }
 
-    /// The ledger that handles of this group and topic belong to; `None` if the group never read the topic.
+    /// Looks up a group's state on a topic. Returns `None` if the group never read the topic.
     pub(in crate::core) fn group_topic_by_name(
         &self,
         group: &str,

@@ -1,4 +1,4 @@
-//! What a ledger asks about messages, answered from the store.
+//! Supplies a ledger with candidate messages from the store.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -21,7 +21,7 @@ use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
 use crate::store::{Entry, QueueKey, Store, StoreError};
 
-/// Index entries fetched at a time; a pop takes at most as many messages.
+/// Number of index entries fetched at a time, enough for a full pop.
 const CHUNK: usize = limits::POP_MAX_MESSAGES;
 
 /// A pop whose names are resolved.
@@ -51,7 +51,7 @@ pub(in crate::core) struct LogCandidates<'a> {
     chunks: HashMap<u32, Vec<Entry>>,
     found: HashMap<(u32, u64), (Entry, Bytes)>,
     bytes: usize,
-    /// See [`limits::POP_MAX_BYTES`]; less if a batch of dead letters has no room for so many.
+    /// At most [`limits::POP_MAX_BYTES`], and small enough for one batch of dead letters.
     bytes_max: usize,
 }
 
@@ -68,7 +68,7 @@ impl<'a> LogCandidates<'a> {
         Self { store, floor, metrics, topic, group, filter, chunks, found, bytes: 0, bytes_max }
     }
 
-    /// The entry and the payload of a message that was found good; `None` for any other.
+    /// Takes the entry and payload of a message that was examined and found deliverable.
     pub(in crate::core) fn take(&mut self, queue: u32, offset: u64) -> Option<(Entry, Bytes)> {
         self.found.remove(&(queue, offset))
     }
@@ -92,7 +92,7 @@ impl<'a> LogCandidates<'a> {
         if self.bytes > 0 && self.bytes + len > self.bytes_max {
             return Ok(Verdict::Stop);
         }
-        // Read before the ledger decides: what it gives out is known to be readable and whole.
+        // Read before the ledger decides, so that it leases only intact messages.
         let payload = self.store.read(entry.position)?;
         if by_hash.is_none() && !peek_properties(&payload).is_ok_and(|raw| self.filter.matches(raw))
         {
@@ -107,7 +107,7 @@ impl<'a> LogCandidates<'a> {
     }
 }
 
-/// Whether a message that is for one group is for this one.
+/// Returns whether a group-restricted message is meant for `group`.
 fn is_for(group: &str, payload: &Bytes) -> bool {
     peek_properties(payload)
         .is_ok_and(|raw| properties::get(raw, properties::ORIGIN_GROUP) == Some(group))
@@ -123,7 +123,7 @@ impl Source for LogCandidates<'_> {
         self.floor.bounds(QueueKey { topic: self.topic, queue }, self.store)
     }
 
-    /// A new group begins with the oldest message that stays: it misses none, and where it begins does not depend on chance.
+    /// A new group starts at the oldest retained message, so it misses none regardless of timing.
     fn start(&mut self, queue: u32) -> u64 {
         self.bounds(queue).0
     }
@@ -133,7 +133,7 @@ impl Source for LogCandidates<'_> {
             Ok(verdict) => verdict,
             Err(StoreError::NotFound(_)) => Verdict::Gone,
             Err(damage @ StoreError::Corrupt { .. }) => {
-                // Skipping it is the only way on for the queue; the counter and the line say that it happened.
+                // The queue would be stuck otherwise. The metric and the log report the loss.
                 self.metrics.damaged_message();
                 error!(topic = self.topic, queue, offset, error = %damage, "a stored message is damaged and is skipped");
                 Verdict::Gone

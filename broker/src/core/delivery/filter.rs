@@ -1,14 +1,14 @@
-//! Which messages a consumer asked for: tags, compared by string equality, or an SQL92 condition on properties.
+//! Subscription filters: exact tags, or an SQL92 condition on properties.
 //!
-//! The index keeps a hash of each message's tag, so that most messages that do not match are passed over without being read.
-//! Equal hashes decide nothing: the tag itself is compared before a message is given out or skipped.
+//! The index stores a hash of each tag, so most non-matching messages are skipped without a read.
+//! Hashes can collide, so a matching hash is always confirmed against the tag itself.
 
 use waybill_protocol::filter::Condition;
 use waybill_protocol::message::{java_hash, properties};
 
 use crate::error::BrokerError;
 
-/// Alternatives in one tag expression.
+/// Maximum number of tags in one expression.
 const TAGS_MAX: usize = 1024;
 
 /// A parsed subscription expression.
@@ -23,7 +23,7 @@ pub(crate) enum Filter {
 }
 
 impl Filter {
-    /// Parses an expression: absent, empty or `*` is everything, otherwise tags separated by `||`, or a condition.
+    /// Parses tags separated by `||`, or a condition. No expression, or `*`, matches everything.
     pub(crate) fn parse(kind: Option<&str>, expression: Option<&str>) -> Result<Self, BrokerError> {
         let expression = expression.unwrap_or("").trim();
         match kind.unwrap_or("TAG") {
@@ -66,7 +66,7 @@ impl Filter {
         Ok(Self::Tags(tags))
     }
 
-    /// What the hash alone says: `Some(false)` surely not, `None` look at the tag itself.
+    /// Matches by tag hash alone. Returns `None` if the message must be read to decide.
     pub(crate) fn by_hash(&self, hash: u32) -> Option<bool> {
         match self {
             Self::All => Some(true),
@@ -81,7 +81,7 @@ impl Filter {
         }
     }
 
-    /// Whether a message with these raw properties is wanted.
+    /// Returns whether a message with these raw properties matches.
     pub(crate) fn matches(&self, raw_properties: &str) -> bool {
         match self {
             Self::All => true,
@@ -92,7 +92,7 @@ impl Filter {
     }
 }
 
-/// The hash the index keeps for a tag; 0 means "no tag".
+/// Returns the hash that the index stores for a tag; 0 means no tag.
 pub(crate) fn tag_hash(tag: Option<&str>) -> u32 {
     match tag {
         None | Some("") => 0,

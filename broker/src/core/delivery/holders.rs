@@ -1,7 +1,7 @@
-//! Names of the clients that hold leases, as numbers.
+//! Maps the client ids of lease holders to numbers.
 //!
-//! A lease is small and there are many; a client id is forty bytes. Each id is stored once, in the batch of the first lease
-//! that names it. Key: number u32 big-endian. Value: the client id, UTF-8.
+//! Leases are small and numerous, while a client id takes about forty bytes. Each id is therefore
+//! stored once, in the batch of the first lease that refers to it.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::rows::holder;
 use crate::store::{Batch, Keyspace, Store, StoreError};
 
-/// Client ids are cut to this many bytes, and at most this many different ones are told apart.
+/// Limits on the length of a client id (longer ids are truncated) and on the number of ids.
 const NAME_BYTES_MAX: usize = 255;
 const NAMES_MAX: usize = 1_000_000;
 
@@ -29,7 +29,7 @@ pub(crate) struct Holders {
 }
 
 impl Holders {
-    /// Loads the table, forgetting holders that no lease names any more.
+    /// Loads the table and drops holders that no lease refers to.
     pub(crate) fn load(store: &Store, in_use: &HashSet<u32>) -> Result<Self, StoreError> {
         let mut table = Table {
             next: in_use.iter().max().copied().unwrap_or(0).saturating_add(1),
@@ -54,7 +54,7 @@ impl Holders {
         Ok(Self { table: Mutex::new(table) })
     }
 
-    /// The number of a client id; a new one is written with `batch`. An empty id, or one too many, is 0.
+    /// Returns a client's number, adding a new one to `batch`; 0 for an empty id or a full table.
     pub(crate) fn number(&self, name: &str, batch: &mut Batch) -> u32 {
         let name = truncated(name);
         if name.is_empty() {
@@ -76,18 +76,18 @@ impl Holders {
         number
     }
 
-    /// The numbers of those of these client ids that have one.
+    /// Returns the numbers of the known clients among `names`.
     pub(crate) fn numbers(&self, names: &[Arc<str>]) -> HashSet<u32> {
         let table = self.table.lock();
         names.iter().filter_map(|name| table.by_name.get(truncated(name)).copied()).collect()
     }
 
-    /// The client ids of all who have a number.
+    /// Returns all known client ids.
     pub(crate) fn names(&self) -> Vec<Arc<str>> {
         self.table.lock().by_name.keys().cloned().collect()
     }
 
-    /// The client id of a number, if it is known.
+    /// Returns the client id for a number, if known.
     pub(crate) fn name(&self, number: u32) -> Option<Arc<str>> {
         self.table.lock().by_number.get(&number).cloned()
     }

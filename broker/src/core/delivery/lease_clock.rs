@@ -1,10 +1,8 @@
-//! The clock of leases: it passes as time does, whatever becomes of the wall clock, and goes on over a restart of the broker.
+//! The lease clock: monotonic time that ignores wall-clock jumps and continues across restarts.
 //!
-//! Lease times read as dates, because they began as such: at its first start the clock shows the wall time. From then on it counts by itself.
-//! After a restart it goes on exactly if the machine is still in the same boot. On another machine, or after a reboot, only the wall clock can
-//! tell how long that took.
-//!
-//! Row: keyspace Meta, key `lease-clock`, JSON.
+//! The clock starts at wall time, so lease times read as dates, but it then runs independently. A
+//! restart within the same boot resumes it exactly. After a reboot or a move to another machine,
+//! the wall clock is the only measure of the downtime.
 
 use std::sync::Arc;
 
@@ -15,10 +13,10 @@ use crate::core::Core;
 use crate::rows::meta::{LEASE_CLOCK, LeaseClockRow};
 use crate::store::{Admit, Batch, Keyspace, Store, StoreError};
 
-/// The wall clock may differ so much from what is written before it is written again, in milliseconds.
+/// Drift against the wall clock, in milliseconds, at which the row is rewritten.
 const DRIFT_MS: i64 = 200;
 
-/// See above.
+/// Steady time plus an offset that is fixed at startup.
 pub(in crate::core) struct LeaseClock {
     clock: Arc<dyn Clock>,
     anchor_ms: i64,
@@ -26,7 +24,9 @@ pub(in crate::core) struct LeaseClock {
 }
 
 impl LeaseClock {
-    /// Goes on with what the store says. `latest_ms`: the latest time that a lease or a reset names. `idle`: there are no leases.
+    /// Resumes the clock from the store.
+    ///
+    /// `latest_ms` is the latest time in any lease or reset. `idle` means that there are no leases.
     pub(in crate::core) fn restore(
         clock: Arc<dyn Clock>,
         store: &Store,
@@ -34,7 +34,7 @@ impl LeaseClock {
         idle: bool,
     ) -> Result<Self, StoreError> {
         let row = store.get(Keyspace::Meta, LEASE_CLOCK)?;
-        // A row that cannot be read is from a later version; the wall clock is good enough then.
+        // An unreadable row comes from a later version; fall back to the wall clock.
         let row: Option<LeaseClockRow> = row.and_then(|row| serde_json::from_slice(&row).ok());
         let anchor_ms = anchor(&*clock, row.as_ref(), latest_ms, idle);
         Ok(Self { clock, anchor_ms, written: Mutex::new(row) })
@@ -44,7 +44,7 @@ impl LeaseClock {
         self.clock.steady_ms().saturating_add(self.anchor_ms)
     }
 
-    /// The row to write, if the written one would mislead the next start, or in any case if `anyway`.
+    /// Returns a row to write if the stored one is out of date or `force` is set.
     fn row(&self, force: bool) -> Option<LeaseClockRow> {
         let now = self.now();
         let row = LeaseClockRow {
@@ -62,14 +62,14 @@ impl LeaseClock {
     }
 }
 
-/// Lease time minus steady time, from this start on.
+/// Returns the offset of lease time from steady time for this run.
 fn anchor(clock: &dyn Clock, row: Option<&LeaseClockRow>, latest_ms: i64, idle: bool) -> i64 {
     let (steady, wall) = (clock.steady_ms(), clock.wall_ms());
     let resumed = match row {
         Some(row) if !row.boot.is_empty() && row.boot == clock.boot() => {
             steady.saturating_add(row.anchor_ms)
         }
-        // Nobody counts on the distance to the wall clock any more.
+        // No lease depends on the offset from the wall clock.
         Some(row) if idle => row.seen_ms,
         Some(row) => wall.saturating_add(row.ahead_ms).max(row.seen_ms),
         None => wall,
@@ -79,7 +79,7 @@ fn anchor(clock: &dyn Clock, row: Option<&LeaseClockRow>, latest_ms: i64, idle: 
 }
 
 impl Core {
-    /// Writes down what the next start needs to go on with the lease clock, if that has changed, or in any case if `anyway`.
+    /// Saves the lease clock if the stored row is out of date or `force` is set.
     pub(crate) fn save_lease_clock(&self, force: bool) {
         if self.store.admit(Admit::State).is_err() {
             return;
@@ -88,7 +88,7 @@ impl Core {
         if let Some(row) = row {
             let mut batch = Batch::new();
             batch.put(Keyspace::Meta, LEASE_CLOCK, &row);
-            // Nobody waits for it: if it fails, the store does.
+            // No need to wait: a failed commit fails the whole store.
             drop(self.store.submit(batch));
         }
     }
@@ -112,7 +112,7 @@ mod tests {
         }
     }
 
-    /// What a clock shows that starts now.
+    /// Returns the reading of a lease clock that starts now.
     fn starts(clock: &ManualClock, row: Option<&LeaseClockRow>, latest_ms: i64, idle: bool) -> i64 {
         clock.steady_ms() + anchor(clock, row, latest_ms, idle)
     }

@@ -10,7 +10,7 @@ use super::subscriptions::{Subscriptions, text};
 use crate::core::Core;
 
 impl Core {
-    /// Notes what a client asks for. Said once when members begin to differ, and once when they are alike again.
+    /// Records a client's subscription, and logs when members start or stop differing.
     pub(in crate::core) fn note_subscription(&self, pop: &Pop, resolved: &ResolvedPop) {
         let Some(client) = pop.client_id.as_deref().filter(|client| !client.is_empty()) else {
             return;
@@ -50,7 +50,7 @@ impl Core {
         }
     }
 
-    /// Groups whose members use different filters on a topic: topic, group, how many filters.
+    /// Returns (topic, group, number of filters) wherever members use different filters.
     pub fn differing_filters(&self) -> Vec<(String, String, usize)> {
         let now = self.now();
         let group_topics: Vec<_> = self.ledgers.read().values().cloned().collect();
@@ -70,19 +70,19 @@ impl Core {
         named.collect()
     }
 
-    /// How many clients consume in a group: those that asked for messages a moment ago, and those that did so earlier and are `alive`.
+    /// Counts a group's members: clients that polled recently, or earlier and are still `alive`.
     pub(crate) fn members(&self, group: &str, alive: &dyn Fn(&str) -> bool) -> usize {
         let Some(id) = self.catalog.group(group).map(|group| group.id) else { return 0 };
         let subscribed = self.subscribed.lock().get(&id).cloned();
         subscribed.map_or(0, |members| members.members(self.now(), alive))
     }
 
-    /// The topics that members of a group subscribe to.
+    /// Returns the tracker of a group's subscribed topics.
     pub(in crate::core) fn subscribed_by(&self, group: u32) -> Arc<Subscriptions> {
         Arc::clone(self.subscribed.lock().entry(group).or_default())
     }
 
-    /// Groups whose members subscribe to different topics: group, how many lists of topics there are.
+    /// Returns (group, number of topic lists) wherever members subscribe to different topics.
     pub fn differing_topics(&self) -> Vec<(String, usize)> {
         let now = self.now();
         let subscribed: Vec<_> =

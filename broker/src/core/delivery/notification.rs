@@ -1,4 +1,4 @@
-//! Waiting to be told that there are messages, without taking any.
+//! Notifications: waiting for messages to become available without leasing them.
 
 use std::time::Duration;
 
@@ -11,23 +11,22 @@ use crate::core::Core;
 use crate::error::BrokerError;
 use crate::limits;
 
-/// What is told.
+/// The result of a notification request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Notice {
-    /// A pop would find something.
+    /// Messages are available.
     Messages,
-    /// Nothing came in time.
+    /// No message arrived in time.
     Nothing,
-    /// There is nothing now, and too many wait already for this one to wait, too.
+    /// No message is available, and too many requests are already waiting.
     Full,
 }
 
 impl Core {
-    /// Whether a pop would find something, now or within `poll_ms`; ends early when `gone` is cancelled. What a subscription does
-    /// not want counts as something.
+    /// Waits up to `poll_ms` for a message to become available, ignoring filters.
     ///
     /// # Errors
-    /// [`BrokerError::PollingTimeout`] if `gone` was cancelled, and everything that is wrong with the request.
+    /// [`BrokerError::PollingTimeout`] if `gone` is cancelled, or the request is invalid.
     pub async fn notice(&self, pop: &Pop, gone: &CancellationToken) -> Result<Notice, BrokerError> {
         let mut resolved = self.resolve(pop).await?;
         if self.peek(&resolved)?.0 {
@@ -43,7 +42,8 @@ impl Core {
             guard => guard?,
         };
         loop {
-            // Before the look: what comes between the look and the wait rings, too.
+            // Register before checking, so that no arrival between the check and the wait is
+            // missed.
             let notification = group_topic.waiters.notification();
             tokio::pin!(notification);
             notification.as_mut().enable();
@@ -64,7 +64,7 @@ impl Core {
                 () = gone.cancelled() => return Err(BrokerError::PollingTimeout),
                 () = self.stop.cancelled() => return Ok(Notice::Nothing),
             }
-            // As in a pop: there may be more queues now, or another topic of the same name.
+            // The topic may have gained queues, or been replaced by one of the same name.
             resolved = self.resolve(pop).await?;
             if !std::sync::Arc::ptr_eq(&resolved.group_topic, &group_topic) {
                 return Ok(Notice::Nothing);
@@ -72,7 +72,7 @@ impl Core {
         }
     }
 
-    /// Whether a pop would find something now, and when the next lease runs out.
+    /// Returns whether messages are available, and the next lease deadline.
     fn peek(&self, resolved: &ResolvedPop) -> Result<(bool, Option<i64>), BrokerError> {
         let mut source = LogCandidates::new(self, resolved, limits::POP_MAX_BYTES);
         let limit = self.in_flight_max();

@@ -1,4 +1,4 @@
-//! Offsets by store time.
+//! Offsets: queue bounds, lookup by store time, and the commits of pull consumers.
 
 use crate::core::Core;
 use crate::error::BrokerError;
@@ -6,8 +6,10 @@ use crate::rows::offset;
 use crate::store::{Admit, Batch, Entry, Keyspace, QueueKey, StoreError};
 
 impl Core {
-    /// The first offset of a queue whose message was stored at `time_ms` or later; one past the highest if there is none. Senders that
-    /// store at the same time may swap by as much as their writes took: then one of the neighbours is found.
+    /// Returns the first offset stored at or after `time_ms`, or the end of the queue.
+    ///
+    /// Concurrent sends can be out of time order by the duration of a write, in which case the
+    /// result may be a neighbouring offset.
     pub(in crate::core) fn offset_at(
         &self,
         key: QueueKey,
@@ -16,7 +18,7 @@ impl Core {
         self.first_after(key, |stored_ms| stored_ms < time_ms)
     }
 
-    /// The first offset of a queue whose message was not stored early; one past the highest if there is none.
+    /// Returns the first offset whose store time fails `is_early`, or the end of the queue.
     pub(in crate::core) fn first_after(
         &self,
         key: QueueKey,
@@ -35,7 +37,7 @@ impl Core {
         Ok(low)
     }
 
-    /// The entry at an offset, or the first one behind it.
+    /// Returns the first entry at or after `offset`.
     pub(in crate::core) fn entry(
         &self,
         key: QueueKey,
@@ -44,11 +46,13 @@ impl Core {
         Ok(self.store.entries(key, offset, 1)?.into_iter().next())
     }
 
-    /// The offset of a queue by store time: the first message stored at `time_ms` or later, or with `upper` the last one stored then
-    /// or earlier. Within the bounds of the queue.
+    /// Finds an offset by store time, within the bounds of the queue.
+    ///
+    /// Returns the first message stored at or after `time_ms` or, with `upper`, the last one stored
+    /// at or before it.
     ///
     /// # Errors
-    /// [`BrokerError::TopicNotFound`], a store that cannot be read.
+    /// [`BrokerError::TopicNotFound`], or the store is unreadable.
     pub fn search_offset(
         &self,
         topic: &str,
@@ -64,16 +68,16 @@ impl Core {
         Ok(behind.saturating_sub(1).max(self.store.bounds(key).0))
     }
 
-    /// When the oldest message of a queue was stored, milliseconds since 1970; `None` if it is empty.
+    /// Returns the store time of a queue's oldest message, or `None` for an empty queue.
     ///
     /// # Errors
-    /// As [`Core::search_offset`].
+    /// See [`Core::search_offset`].
     pub fn earliest_store_time(&self, topic: &str, queue: u32) -> Result<Option<i64>, BrokerError> {
         let key = QueueKey { topic: self.topic(topic)?.id, queue };
         Ok(self.entry(key, self.store.bounds(key).0)?.map(|entry| entry.store_time_ms))
     }
 
-    /// Lowest offset and one past the highest of a queue.
+    /// Returns a queue's first offset and one past its last.
     ///
     /// # Errors
     /// [`BrokerError::TopicNotFound`].
@@ -82,10 +86,10 @@ impl Core {
         Ok(self.store.bounds(QueueKey { topic: topic.id, queue }))
     }
 
-    /// The offset below which a group is done: what a pull consumer committed, else what the group's ledger says.
+    /// Returns the offset below which a group is done: its committed offset, or else its ledger's.
     ///
     /// # Errors
-    /// [`BrokerError::TopicNotFound`], [`BrokerError::GroupNotFound`], a store that cannot be read.
+    /// [`BrokerError::TopicNotFound`], [`BrokerError::GroupNotFound`], or the store is unreadable.
     pub fn consumer_offset(
         &self,
         group: &str,
@@ -103,10 +107,10 @@ impl Core {
             .and_then(|group_topic| group_topic.open_ledger()?.committed(queue)))
     }
 
-    /// Remembers the offset that a pull consumer commits. Key as of the group's progress; value: offset u64 big-endian.
+    /// Stores the offset that a pull consumer commits.
     ///
     /// # Errors
-    /// As [`Core::consumer_offset`].
+    /// See [`Core::consumer_offset`].
     pub async fn set_consumer_offset(
         &self,
         group: &str,

@@ -1,4 +1,4 @@
-//! Giving messages out, and waiting for them.
+//! Pops: leasing messages to a consumer, with long polling.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,10 +23,10 @@ use crate::error::BrokerError;
 use crate::limits;
 use crate::store::{Admit, Batch, Entry};
 
-/// Messages examined in one pop before others get their turn at the ledger.
+/// Maximum number of messages examined before a pop yields the ledger's lock.
 const SCAN_MAX: usize = 800;
 
-/// How often it is logged that the in-flight limit is full, for each group and topic, milliseconds.
+/// Interval between warnings about the in-flight limit, per group and topic.
 const LIMIT_LOGGED_EVERY_MS: i64 = 60_000;
 
 /// A request for messages.
@@ -38,53 +38,53 @@ pub struct Pop {
     pub topic: String,
     /// One queue, or all for a negative number.
     pub queue_id: i32,
-    /// Messages wanted at most, 1 to 32.
+    /// Maximum number of messages, 1 to 32.
     pub max: usize,
     /// Invisible duration in milliseconds.
     pub invisible_ms: i64,
-    /// How long to wait for a message, milliseconds; 0 or less = not at all.
+    /// Time to wait for a message, in milliseconds. 0 or less does not wait.
     pub poll_ms: i64,
-    /// When the client asked, in lease time.
+    /// Time of the client's request, in lease time.
     pub born_ms: i64,
-    /// `TAG` or absent.
+    /// `TAG` (the default) or `SQL92`.
     pub expression_type: Option<String>,
-    /// Tags separated by `||`; absent or `*` = every message.
+    /// Tags separated by `||`, or a condition. `None` or `*` matches every message.
     pub expression: Option<String>,
-    /// The client that will hold the messages, if it said who it is.
+    /// The id of the receiving client, if given.
     pub client_id: Option<String>,
-    /// Names this request: the same name again by the same client is given what the first was, as the same delivery.
+    /// Identifies the request. A client that repeats it gets the same messages as the same attempt.
     pub attempt_id: Option<String>,
-    /// All topics that the client subscribes to, sorted and joined by commas, if its sidecar says so.
+    /// The client's subscribed topics, sorted and comma-separated, if its sidecar reports them.
     pub subscribed_topics: Option<String>,
-    /// The client itself named the invisible duration.
+    /// Whether the client chose the invisible duration itself.
     pub named: bool,
-    /// Messages that the client holds of other groups, topics and brokers, as far as its sidecar says so.
+    /// The client's leases in other groups, topics and brokers, as reported by its sidecar.
     pub held_elsewhere: usize,
 }
 
-/// One message that was given out.
+/// The location of a delivered message.
 #[derive(Debug, Clone)]
 pub struct DeliveredMessage {
-    /// Queue it is in.
+    /// Queue id.
     pub queue: u32,
     /// Offset in that queue.
     pub offset: u64,
 }
 
-/// What a pop gave out. The leases are durable.
+/// The result of a pop. Its leases are durable.
 #[derive(Debug, Clone)]
 pub struct PopAnswer {
-    /// Pop time of all of them, milliseconds since 1970.
+    /// Pop time of all messages, in lease time.
     pub pop_time_ms: i64,
-    /// Invisible duration of all of them, counted from the pop time.
+    /// Invisible duration of all messages, from the pop time.
     pub invisible_ms: i64,
-    /// How much more could be had.
+    /// Upper bound on the number of further messages available.
     pub rest: u64,
     /// The messages, by queue and offset in the order of `body`.
     pub messages: Vec<DeliveredMessage>,
-    /// Their encodings, one after the other.
+    /// The encoded messages, concatenated.
     pub body: Bytes,
-    /// The most messages that the client may hold in all while it holds these.
+    /// Limit on the client's total leases while it has these messages.
     pub held_max: Option<usize>,
 }
 
@@ -94,9 +94,9 @@ enum PopAttempt {
         commit: PendingCommit,
         payloads: Vec<(Entry, Bytes)>,
     },
-    /// Nothing to give out, but messages without attempts left went to the dead-letter topic.
+    /// Nothing was delivered, but exhausted messages were dead-lettered.
     OnlyDead(PendingCommit),
-    /// The scan ended before anything was found; there may be more.
+    /// The scan limit was reached without a match; more messages may follow.
     ScanOn,
     Nothing {
         next_deadline_ms: Option<i64>,
@@ -104,11 +104,11 @@ enum PopAttempt {
 }
 
 impl Core {
-    /// Gives messages out, waiting up to `poll_ms` for the first; ends early when `gone` is cancelled.
+    /// Delivers messages, waiting up to `poll_ms` for the first or until `gone` is cancelled.
     ///
     /// # Errors
-    /// [`BrokerError::PollingTimeout`] if nothing came, [`BrokerError::PollingFull`] if too many wait, and everything that is
-    /// wrong with the request.
+    /// [`BrokerError::PollingTimeout`] if no message arrived, [`BrokerError::PollingFull`] if too
+    /// many polls are waiting, or the request is invalid.
     pub async fn pop(&self, pop: &Pop, gone: &CancellationToken) -> Result<PopAnswer, BrokerError> {
         let poll_end = pop.born_ms.saturating_add(pop.poll_ms.max(0));
         if self.now() > poll_end.saturating_add(limits::POP_LATE_MS) {
@@ -148,11 +148,11 @@ impl Core {
                 () = gone.cancelled() => return Err(BrokerError::PollingTimeout),
                 () = self.stop.cancelled() => return Err(BrokerError::PollingTimeout),
             }
-            // A group that is created on first use is not created again for whoever waited in the deleted one.
+            // A poll that was waiting in a deleted group must not auto-create that group again.
             if self.catalog.group(&pop.group).is_none() {
                 return Err(BrokerError::PollingTimeout);
             }
-            // Queues may have been added meanwhile, and what rang may be a message in one of them.
+            // The wake-up may come from a queue that was added in the meantime.
             let fresh = self.resolve(pop).await?;
             if !Arc::ptr_eq(&fresh.group_topic, &resolved.group_topic) {
                 return Err(BrokerError::PollingTimeout);
@@ -161,7 +161,7 @@ impl Core {
         }
     }
 
-    /// How many wait for a group on a topic, for messages or to be told of some.
+    /// Returns the number of waiting pops and notifications of a group on a topic.
     pub fn polling(&self, group: &str, topic: &str) -> Result<usize, BrokerError> {
         let (group, topic) = (self.group(group)?, self.topic(topic)?);
         Ok(self
@@ -169,7 +169,7 @@ impl Core {
             .map_or(0, |group_topic| group_topic.waiters.waiting()))
     }
 
-    /// A place among those who wait.
+    /// Registers a waiter, within the polling limits.
     pub(super) fn enter(
         &self,
         resolved: &ResolvedPop,
@@ -241,14 +241,15 @@ impl Core {
         Ok(ResolvedPop { group, topic, queues, filter, group_topic })
     }
 
-    /// Looks until something is found or there is nothing. With nothing, says when the next lease runs out.
+    /// Scans until messages are found or none remain, in which case it returns the next deadline.
     async fn pop_available(
         &self,
         pop: &Pop,
         resolved: &ResolvedPop,
         gone: &CancellationToken,
     ) -> Result<(Option<PopAnswer>, Option<i64>), BrokerError> {
-        // What was passed over is done for the group, so the next request goes on where this one stops.
+        // Skipped messages are done for the group, so the next request resumes where this one
+        // stops.
         let poll_end = pop.born_ms.saturating_add(pop.poll_ms.max(0));
         let scan_end = poll_end.max(self.now().saturating_add(limits::SCAN_MS_MAX));
         loop {
@@ -270,7 +271,8 @@ impl Core {
                     if popped.rest > 0 {
                         resolved.group_topic.waiters.wake_each_queue();
                     }
-                    // Who deletes the group or the topic closes the ledger before it forgets what was counted.
+                    // Deletion closes the ledger before it removes metrics, so this cannot recreate
+                    // a series.
                     if let Ok(_open) = resolved.open_ledger() {
                         let (topic, group) =
                             (&resolved.topic.config.topic_name, &resolved.group.config.group_name);
@@ -314,7 +316,8 @@ impl Core {
         }
         let next_deadline_ms = ledger.next_deadline(now, resolved.queues.clone());
         if popped.messages.is_empty() && !popped.more {
-            // The timer of a poll for one queue says nothing about the others: then every change is worth a look.
+            // A single-queue poll has no timer for other queues, so every change must wake the
+            // polls.
             let armed_ms = if pop.queue_id < 0 { next_deadline_ms } else { None };
             resolved.group_topic.armed_ms.store(armed_ms.unwrap_or(i64::MAX), Ordering::Relaxed);
         }
@@ -325,7 +328,7 @@ impl Core {
             .collect();
         if changes.is_empty() {
             if !batch.is_empty() {
-                // A holder seen for the first time: its number must not be known in memory only.
+                // The number of a new holder must be stored even if nothing was delivered.
                 drop(self.store.submit(batch));
             }
             return Ok(if popped.more {
@@ -345,11 +348,12 @@ impl Core {
         if !popped.dead.is_empty() {
             return Ok(PopAttempt::OnlyDead(commit));
         }
-        // Only progress past messages that this subscription does not want: nobody waits for it.
+        // The batch only records progress past filtered messages, so there is no need to wait for
+        // it.
         Ok(if popped.more { PopAttempt::ScanOn } else { PopAttempt::Nothing { next_deadline_ms } })
     }
 
-    /// Messages wait although a client asks for them.
+    /// Counts and logs that the in-flight limit kept messages from a client.
     fn report_in_flight_limit(&self, resolved: &ResolvedPop, limit: usize) {
         let (group, topic) = (&resolved.group.config.group_name, &resolved.topic.config.topic_name);
         self.metrics.in_flight_full(topic, group);
@@ -373,7 +377,7 @@ impl Core {
         }
     }
 
-    /// The client went away while its messages were being leased: they are visible again at once, and nothing is counted.
+    /// Releases messages whose client disconnected during the pop, without counting the attempt.
     fn release_undelivered(&self, resolved: &ResolvedPop, popped: &LeasedBatch) {
         let entries: Vec<_> = popped
             .messages
@@ -391,23 +395,23 @@ impl Core {
                 died_with: None,
             })
             .collect();
-        // Nobody waits for it. If it cannot be written the broker opens the store anew, and the leases end by themselves.
+        // No need to wait: if the write fails, the store is reopened and the leases simply expire.
         drop(self.submit_changes(&resolved.group_topic, &entries));
     }
 }
 
-/// A number for the id of an attempt. Two ids of one client with the same number are as unlikely as that they were made twice.
+/// Hashes an attempt id to a non-zero number. Collisions within one client are negligible.
 fn attempt_hash(attempt_id: &str) -> u32 {
     java_hash(attempt_id).cast_unsigned().max(1)
 }
 
-/// Copies the messages into one body, each with its place and its attempt.
+/// Concatenates the messages, patching each with its location and attempt count.
 fn answer(
     topic: &str,
     popped: LeasedBatch,
     payloads: Vec<(Entry, Bytes)>,
 ) -> Result<PopAnswer, BrokerError> {
-    // A copy there is one more attempt of the message that it is a copy of.
+    // A copy in a retry topic continues the attempt count of its original.
     let are_copies = topic.starts_with(RETRY_PREFIX);
     let size = payloads.iter().map(|(_, payload)| payload.len()).sum();
     let mut body = BytesMut::with_capacity(size);

@@ -6,7 +6,7 @@ use crate::rows::lease::{
 };
 use crate::store::{Batch, Keyspace};
 
-/// Adds the changes of a group's ledger on a topic to a batch, in order.
+/// Adds a ledger's changes to a batch, in order.
 pub(in crate::core) fn record_changes(
     batch: &mut Batch,
     group: u32,
@@ -32,7 +32,7 @@ pub(in crate::core) fn record_changes(
     }
 }
 
-/// Adds to a batch that a reset of the queue to this place has begun. What [`record`] writes of the queue's progress ends it.
+/// Marks a queue's reset as begun. The next progress from [`record_changes`] completes it.
 pub(in crate::core) fn record_reset(
     batch: &mut Batch,
     group: u32,

@@ -1,4 +1,4 @@
-//! Releasing what clients hold that are gone.
+//! Releases the leases of lost and silent clients.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,17 +12,19 @@ use crate::error::BrokerError;
 use crate::store::Admit;
 
 impl Core {
-    /// Client ids that hold something, or did when the broker started.
+    /// Returns the ids of clients that have leases, or had some at startup.
     pub(crate) fn holders(&self) -> Vec<Arc<str>> {
         self.holders.names()
     }
 
-    /// Makes visible at once what these clients hold, whoever it was for; one record in the log for each group and topic, unless that are
-    /// very many. Silent ones keep what they named a duration for. A lease keeps its pop time, so that a client that is alive all the same can
-    /// still acknowledge until the next delivery. Returns the number of leases released.
+    /// Releases these clients' leases in all groups and returns the number released.
+    ///
+    /// Silent clients keep leases whose duration they chose themselves. A lease keeps its pop time,
+    /// so a client that is still alive can acknowledge until the redelivery. Each group and topic
+    /// takes one log record, unless it has too many leases for one batch.
     ///
     /// # Errors
-    /// The store takes no writes; the broker opens it anew and tries again.
+    /// The store rejects writes. The broker then reopens it and retries.
     pub(crate) async fn release_clients(&self, gone: &ExpiredClients) -> Result<u64, BrokerError> {
         let (lost, silent) = (self.holders.numbers(&gone.lost), self.holders.numbers(&gone.silent));
         if lost.is_empty() && silent.is_empty() {
@@ -33,7 +35,7 @@ impl Core {
         let is_over = |lease: &Lease| {
             lost.contains(&lease.holder) || (silent.contains(&lease.holder) && !lease.named)
         };
-        // What a client held in all says how much each of its messages is suspected to have killed it.
+        // The fewer messages a client had leased, the more likely each one is to have crashed it.
         let mut leased: HashMap<u32, u32> = HashMap::new();
         for group_topic in &group_topics {
             let Some(ledger) = group_topic.open_ledger() else { continue };

@@ -1,4 +1,4 @@
-//! A group goes on elsewhere in a topic, further on or further back.
+//! Resets a group's offsets in a topic, forwards or backwards.
 
 use std::collections::BTreeMap;
 
@@ -12,37 +12,40 @@ use crate::error::BrokerError;
 use crate::rows::lease::{lease_key, progress_key};
 use crate::store::{Admit, Batch, Commit, Keyspace, QueueKey};
 
-/// Where a group goes on.
+/// The target of a reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResetTo {
-    /// With messages to come.
+    /// The end of the queue.
     Latest,
-    /// With the first message stored at this time or later, milliseconds since 1970; 0 = with the oldest.
+    /// The first message stored at or after this time, in milliseconds since 1970.
     Time(i64),
-    /// At this offset.
+    /// An exact offset.
     Offset(u64),
 }
 
-/// Moves the offsets of a group on a topic.
+/// A request to reset a group's offsets on a topic.
 #[derive(Debug, Clone)]
 pub struct Reset {
     /// Consumer group.
     pub group: String,
     /// Topic.
     pub topic: String,
-    /// One queue; `None` = all that can be read.
+    /// One queue, or `None` for all readable queues.
     pub queue: Option<u32>,
-    /// Where to.
+    /// The target position.
     pub to: ResetTo,
 }
 
 impl Core {
-    /// Moves a group to another place in the queues of a topic; answers the offset in each. Open leases of these queues are forgotten, and
-    /// handles from before name nothing: acknowledging with them has no effect. A message that a consumer holds is delivered again if it
-    /// lies at or behind the new place, and done for the group if it lies before it. All of it happens or nothing, also after a crash.
+    /// Resets a group's position and returns the new offset of each queue.
+    ///
+    /// Open leases in these queues are dropped, and acks with their handles have no effect. A
+    /// leased message is redelivered if it is at or after the new offset, and is done otherwise.
+    /// The reset is atomic, even across a crash.
     ///
     /// # Errors
-    /// A missing group, topic or queue, an offset outside of the queue, a store that takes no writes.
+    /// The group, topic or queue does not exist, the offset is out of range, or the store rejects
+    /// writes.
     pub async fn reset(&self, reset: &Reset) -> Result<BTreeMap<u32, u64>, BrokerError> {
         let (group, topic) = (self.group(&reset.group)?, self.topic(&reset.topic)?);
         let read_queues = u32::try_from(topic.config.read_queue_nums).unwrap_or(0);
@@ -61,7 +64,7 @@ impl Core {
         let (offsets, commit) = {
             let gone = || BrokerError::TopicNotFound(reset.topic.clone());
             let mut ledger = group_topic.open_ledger().ok_or_else(gone)?;
-            // Under the lock: what retention decides later it makes this ledger leave behind, too.
+            // Read the floor under the lock, so that any later raise also applies to this ledger.
             let offset = |queue| {
                 Ok((queue, self.reset_offset(QueueKey { topic: topic.id, queue }, reset.to)?))
             };
@@ -79,10 +82,11 @@ impl Core {
         Ok(offsets)
     }
 
-    /// Submits a reset: as one batch, or, if there are more leases to forget than one can hold, as several. The first of these says then
-    /// that it has begun, and so that the leases of these queues are void; the last one that it is done. The caller holds the ledger's
-    /// lock until all are submitted, so nothing else is written of these queues between them, and whoever finds only the first, after a
-    /// crash, can end it ([`Core::end_reset`]).
+    /// Submits a reset, in several batches if it drops too many leases for one.
+    ///
+    /// The first batch then marks the reset as begun, which voids the queues' leases, and the last
+    /// one completes it. The caller holds the ledger's lock throughout, so no other write comes in
+    /// between and [`Core::end_reset`] can finish the job after a crash.
     fn submit_reset(&self, group_topic: &GroupTopic, changes: &[LedgerChange]) -> Commit {
         let GroupTopic { group, topic, .. } = group_topic;
         let mut first = Batch::new();
@@ -91,7 +95,7 @@ impl Core {
             _ => None,
         });
         for (queue, _) in moved.clone() {
-            // What a pull consumer committed would hide the new place.
+            // A pull consumer's committed offset would override the new position.
             first.delete(Keyspace::Offset, &progress_key(*group, *topic, queue));
         }
         if changes.len() <= self.rows_max() {
@@ -102,7 +106,7 @@ impl Core {
         for (queue, progress) in &moved {
             record_reset(&mut first, *group, *topic, *queue, progress);
         }
-        // Nobody has to wait for any but the last.
+        // Waiting for the last batch is enough.
         drop(self.store.submit(first));
         let void = changes.iter().filter_map(|change| match change {
             LedgerChange::Delete(queue, offset) => Some((*queue, *offset)),
@@ -111,8 +115,7 @@ impl Core {
         self.end_reset(*group, *topic, void, &moved)
     }
 
-    /// Removes the leases (queue, offset) that a reset has made void, in as many batches as that takes, and says with the last of them that
-    /// it is done.
+    /// Deletes the voided leases (queue, offset) in batches, the last of which completes the reset.
     pub(in crate::core) fn end_reset(
         &self,
         group: u32,

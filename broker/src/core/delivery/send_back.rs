@@ -1,8 +1,8 @@
-//! A consumer gives a message back with CONSUMER_SEND_MSG_BACK, to be delivered again after a while.
+//! CONSUMER_SEND_MSG_BACK: a consumer asks for a later redelivery.
 //!
-//! Who says by which delivery it has the message (our own field) keeps it: the delivery ends at the time that was asked for. Consumers of
-//! 4.x, which pull and have no such thing, get a copy in the retry topic of their group, which they read beside their own; there the number
-//! of earlier deliveries is in the message itself. They name a place in the log, which must be one that their group has come past.
+//! If the request has a receipt handle (a Waybill extension), the lease's deadline moves to the
+//! requested time. Pull consumers of 4.x have no handle and name a log position that their group
+//! has passed. They get a copy in the group's retry topic, which carries the attempt count.
 
 use std::collections::BTreeMap;
 
@@ -17,22 +17,22 @@ use crate::core::{ChangeEntry, Core, Forward, OutgoingMessage, Send};
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 
-/// What a consumer asks for that gives a message back.
+/// A consumer's request for a later redelivery.
 #[derive(Debug, Clone)]
 pub struct SendBack {
     /// The message and the group.
     pub forward: Forward,
-    /// Below 0: it is given up; 0: after as long as the group's policy says; else after this level of delay.
+    /// The delay level. 0 uses the group's retry policy, and a negative level dead-letters.
     pub delay_level: i32,
-    /// How often it may be delivered again; `None`: as often as the group says.
+    /// Maximum number of redeliveries; `None` uses the group's setting.
     pub retries: Option<i32>,
 }
 
 impl Core {
-    /// Has a message delivered again later, or gives it up if that was asked for or its attempts are used up. Durable when it returns.
+    /// Durably schedules a redelivery, or dead-letters on request or after the last attempt.
     ///
     /// # Errors
-    /// As [`Core::forward_to_dead_letters`]; a missing group; for a copy as [`Core::send`].
+    /// The group does not exist; see also [`Core::forward_to_dead_letters`] and [`Core::send`].
     pub async fn send_back(&self, back: &SendBack) -> Result<(), BrokerError> {
         let group = self.group(&back.forward.group)?;
         let retries =
@@ -66,7 +66,7 @@ impl Core {
         }
     }
 
-    /// A copy in the retry topic of the group, delayed.
+    /// Sends a delayed copy to the group's retry topic.
     async fn retry_copy(
         &self,
         back: &SendBack,
@@ -81,7 +81,7 @@ impl Core {
         if earlier >= retries {
             return self.forward_to_dead_letters(&back.forward).await;
         }
-        // Upstream's word for: this group wants no retries.
+        // As in Apache RocketMQ, zero retry queues disable retries.
         if group.config.retry_queue_nums == 0 {
             return Ok(());
         }
@@ -111,7 +111,7 @@ impl Core {
     }
 }
 
-/// What a copy says: where the message was first, and when it is due. Names of upstream.
+/// Returns the properties of a retry copy, with its origin and delay under Apache's names.
 fn copy_properties(message: &StoredMessage, message_id: &str, delay_ms: i64) -> String {
     let mut raw = message.properties.clone();
     for name in [

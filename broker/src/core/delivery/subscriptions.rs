@@ -1,6 +1,8 @@
-//! What the members of a group ask for: on a topic with which filter, and which topics they subscribe to at all. They share the messages,
-//! so that whoever takes a message decides for all: with different filters each of them misses what another one passed over, and with
-//! different topics fewer of them than one thinks work on a topic. Nobody is refused for it, but it is said.
+//! Tracks the filters and topic lists that the members of a group use.
+//!
+//! Members share messages, so one member's filter decides for all: with different filters, each
+//! misses the messages that another skips. With different topic lists, fewer members work on a
+//! topic than expected. Both cases are reported but not rejected.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -9,21 +11,21 @@ use parking_lot::Mutex;
 
 use super::filter::Filter;
 
-/// Filters that are told apart; more differ all the same.
+/// Maximum number of distinct filters tracked.
 const FILTERS_MAX: usize = 8;
-/// A filter counts for so long after the latest poll with it, milliseconds: longer than a poll waits.
+/// Time for which a filter stays in use after its last poll; longer than a poll waits.
 const REMEMBERED_MS: i64 = 60_000;
-/// Clients remembered of those that use one filter: when one of them changes its mind, the other still counts.
+/// Clients tracked per filter. With two, the filter stays in use when one of them switches.
 const CLIENTS_MAX: usize = 2;
-/// Members of a group that are remembered; more are not counted.
+/// Maximum number of members counted per group.
 const MEMBERS_MAX: usize = 1_024;
-/// Bytes that are kept of a filter and of a client's name.
+/// Filters and client ids are truncated to this length.
 const TEXT_BYTES_MAX: usize = 512;
 
 #[derive(Debug)]
 struct FilterUsage {
     filter: String,
-    /// Who asked with it last, and when.
+    /// The most recent clients with this filter, and their poll times.
     clients: Vec<(String, i64)>,
 }
 
@@ -31,7 +33,7 @@ struct FilterUsage {
 struct State {
     seen: Vec<FilterUsage>,
     differ: bool,
-    /// Clients that asked for messages, and when last. Only kept of a whole group.
+    /// Last poll time per client. Used only in the group-wide instance.
     members: HashMap<String, i64>,
 }
 
@@ -51,12 +53,12 @@ impl FilterUsage {
     }
 }
 
-/// What members of a group ask with: filters on a topic, or lists of topics.
+/// The filters on one topic, or the topic lists, that a group's members use.
 #[derive(Debug, Default)]
 pub(in crate::core) struct Subscriptions(Mutex<State>);
 
 impl Subscriptions {
-    /// A client asks with a filter. Answers whether the group's filters differ, if that is news, and which there are.
+    /// Records a poll. If the filters start or stop differing, returns that state and the filters.
     pub(super) fn record(
         &self,
         now_ms: i64,
@@ -67,7 +69,7 @@ impl Subscriptions {
         let mut state = self.0.lock();
         let state = &mut *state;
         for seen in &mut state.seen {
-            // A client that asks for something else now is not two clients.
+            // A client that switches filters must not count twice.
             seen.clients.retain(|(known, at_ms)| {
                 is_fresh(*at_ms, now_ms) && (known != client || seen.filter == filter)
             });
@@ -88,7 +90,7 @@ impl Subscriptions {
         Some((differ, state.seen.iter().map(|seen| seen.filter.clone()).collect()))
     }
 
-    /// A client asks for messages.
+    /// Records a client as a member.
     pub(super) fn note_member(&self, now_ms: i64, client: &str) {
         let client = truncate(client);
         let members = &mut self.0.lock().members;
@@ -104,28 +106,28 @@ impl Subscriptions {
         }
     }
 
-    /// Clients that asked for messages a moment ago, or earlier and are alive. Others are forgotten.
+    /// Counts the clients that polled recently or are `alive`, and forgets the others.
     pub(super) fn members(&self, now_ms: i64, alive: &dyn Fn(&str) -> bool) -> usize {
         let members = &mut self.0.lock().members;
         members.retain(|client, at_ms| is_fresh(*at_ms, now_ms) || alive(client));
         members.len()
     }
 
-    /// The filters in use.
+    /// Returns the filters in use.
     fn now(&self, now_ms: i64) -> Vec<String> {
         let fresh =
             |seen: &&FilterUsage| seen.clients.iter().any(|(_, at_ms)| is_fresh(*at_ms, now_ms));
         self.0.lock().seen.iter().filter(fresh).map(|seen| seen.filter.clone()).collect()
     }
 
-    /// What is in use, if it is not the same for all.
+    /// Returns the filters in use if there are several.
     pub(in crate::core) fn differing(&self, now_ms: i64) -> Vec<String> {
         let now = self.now(now_ms);
         if now.len() > 1 { now } else { Vec::new() }
     }
 }
 
-/// Equal for filters that take the same: the tags in their order, each once.
+/// Returns a filter's canonical text, with tags sorted and deduplicated.
 pub(super) fn text<'a>(filter: &Filter, expression: Option<&str>) -> Cow<'a, str> {
     match filter {
         Filter::All => "*".into(),

@@ -1,7 +1,8 @@
-//! Suspects, over all topics of a group: a client that holds a message whose holder died may hold only few others, whatever topic they are of.
+//! Isolates suspects, messages whose holder died, across all topics of a group.
 //!
-//! Each ledger keeps company small for itself ([`super::ledger`]). While a group has suspects, a poll also looks at what its client holds of
-//! the group's other topics; otherwise that costs a look at one number.
+//! Each [ledger](super::ledger) limits the load of a suspect's holder within its own topic. While a
+//! group has suspects, a poll also counts the client's leases on the group's other topics. Without
+//! suspects, the cost is one atomic load.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,12 +21,12 @@ pub(in crate::core) struct Suspects {
 }
 
 impl Suspects {
-    /// Whether the group may have suspects.
+    /// Returns whether the group may have suspects.
     pub(in crate::core) fn has(&self, group: u32) -> bool {
         self.count.load(Ordering::Relaxed) > 0 && self.groups.lock().contains(&group)
     }
 
-    /// A holder died. The caller holds no ledger's lock.
+    /// Records a holder's death in the group. The caller must not hold a ledger's lock.
     pub(in crate::core) fn add(&self, group: u32) {
         let mut groups = self.groups.lock();
         groups.insert(group);
@@ -34,7 +35,7 @@ impl Suspects {
 }
 
 impl Core {
-    /// What a client holds of the group's other topics, and how many messages it may hold because of them.
+    /// Returns a client's load on the group's other topics.
     pub(in crate::core) fn load_elsewhere(
         &self,
         group_topic: &GroupTopic,
@@ -66,7 +67,7 @@ impl Core {
 
     fn forget_suspects(&self, group: u32) {
         let mut groups = self.suspects.groups.lock();
-        // A holder may have died since; who adds the group then waits for this lock.
+        // Check again, as a holder may have died since. A concurrent `add` waits for this lock.
         let has_suspects = |group_topic: &GroupTopic| {
             group_topic.open_ledger().is_some_and(|ledger| ledger.has_suspects())
         };
@@ -76,7 +77,8 @@ impl Core {
         }
     }
 
-    /// A client has fewer messages than before. Which poll may take more now depends on who waits, so all of the group look again.
+    /// Wakes all polls of a group after a client's load fell, since any of them may be that
+    /// client's.
     pub(in crate::core) fn wake_group(&self, group: u32) {
         self.group_topics_of(group).iter().for_each(|group_topic| group_topic.waiters.wake_all());
     }

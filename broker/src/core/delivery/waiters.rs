@@ -1,8 +1,8 @@
-//! Who waits for messages of one consumer group on one topic.
+//! Wakes the long polls of one consumer group on one topic.
 //!
-//! A long poll registers here *before* it looks into the ledger, so no arrival between the look and the wait is missed.
-//! One arrival wakes one poll (the oldest); a poll that was woken and leaves without taking anything passes the wake-up on.
-//! Who only wants to be told (NOTIFICATION) takes nothing, so all of them are told and none of it costs a poll its wake-up.
+//! A poll registers *before* it checks the ledger, so it cannot miss an arrival. One arrival wakes
+//! the oldest poll, and a poll that returns passes the wake-up on. Observers (NOTIFICATION
+//! requests) lease nothing, so all of them are woken without using up a poll's wake-up.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,27 +12,27 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-/// Those who wait for messages of one consumer group on one topic.
+/// The waiting requests of one consumer group on one topic.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     any: Arc<Notify>,
     by_queue: Mutex<HashMap<u32, Arc<Notify>>>,
-    /// Rings for all who only want to be told, at the same time.
+    /// Wakes all observers at once.
     observers: Notify,
     waiting: AtomicUsize,
 }
 
-/// What somebody waits for.
+/// The kind of a waiting request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WaitKind {
-    /// To take messages (POP_MESSAGE).
+    /// POP_MESSAGE, which leases messages.
     Pop,
-    /// To be told of messages (NOTIFICATION).
+    /// NOTIFICATION, which only observes.
     Notification,
 }
 
 impl Waiters {
-    /// The bell of polls for `queue`, or of polls for all queues.
+    /// Returns the signal for polls on `queue`, or for polls on all queues.
     pub(crate) fn signal(&self, queue: Option<u32>) -> Arc<Notify> {
         match queue {
             None => Arc::clone(&self.any),
@@ -40,17 +40,17 @@ impl Waiters {
         }
     }
 
-    /// The bell of those who only want to be told.
+    /// Returns the future that observers wait on.
     pub(crate) fn notification(&self) -> Notified<'_> {
         self.observers.notified()
     }
 
-    /// How many wait now, for messages or to be told.
+    /// Returns the number of waiting polls and observers.
     pub(crate) fn waiting(&self) -> usize {
         self.waiting.load(Ordering::Relaxed)
     }
 
-    /// Something became available in `queue`: wakes one poll for all queues and one for just this queue.
+    /// Wakes the observers, one poll on all queues, and one poll on just this queue.
     pub(crate) fn wake_queue(&self, queue: u32) {
         if self.waiting() == 0 {
             return;
@@ -63,7 +63,7 @@ impl Waiters {
         }
     }
 
-    /// Something may have become available in any queue, or deadlines moved: one poll of each kind looks again.
+    /// Wakes the observers and one poll per signal, after a change that may affect any queue.
     pub(crate) fn wake_each_queue(&self) {
         if self.waiting() == 0 {
             return;
@@ -72,12 +72,12 @@ impl Waiters {
         self.wake_next();
     }
 
-    /// Deadlines moved, but none that a poll need look at: those who only want to be told look again.
+    /// Wakes only the observers, for deadline changes that no poll needs to see.
     pub(crate) fn notify_observers(&self) {
         self.observers.notify_waiters();
     }
 
-    /// One poll of each kind looks again.
+    /// Wakes one poll per signal.
     fn wake_next(&self) {
         self.any.notify_one();
         for signal in self.by_queue.lock().values() {
@@ -85,7 +85,7 @@ impl Waiters {
         }
     }
 
-    /// Wakes everybody; used when a topic or a group goes away.
+    /// Wakes every waiter, for example when the topic or group is deleted.
     pub(crate) fn wake_all(&self) {
         self.notify_observers();
         self.any.notify_waiters();
@@ -94,8 +94,9 @@ impl Waiters {
         }
     }
 
-    /// Counts one more as waiting until the guard is dropped. There may be `most_here` in this group and topic and `most` in
-    /// `total`; answers the limit that leaves no room.
+    /// Counts a waiter until the guard is dropped, or returns the limit that was reached.
+    ///
+    /// `local_max` applies to this group and topic, and `max` to `total`.
     pub(crate) fn enter(
         self: &Arc<Self>,
         kind: WaitKind,
@@ -122,7 +123,10 @@ fn try_increment(counter: &AtomicUsize, max: usize) -> bool {
         .is_ok()
 }
 
-/// One that waits. When a poll leaves, another poll looks again, since this one may have held the wake-up or the earliest timer.
+/// A registered waiter.
+///
+/// Dropping a poll's guard wakes another poll, since this one may have had the wake-up or the
+/// earliest timer.
 #[derive(Debug)]
 pub(crate) struct WaitGuard {
     waiters: Arc<Waiters>,

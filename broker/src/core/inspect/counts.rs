@@ -1,4 +1,4 @@
-//! How many messages are in which state, by group and topic.
+//! Message counts by state, group and topic.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,17 +15,18 @@ use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
 use crate::store::QueueKey;
 
-/// How far a group is in one queue.
+/// A group's position in one queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct QueueStats {
     /// One past the highest offset of the queue.
     pub broker_offset: u64,
-    /// Below it, everything is done.
+    /// All messages below this offset are done.
     pub consumer_offset: u64,
-    /// When the last message below it was stored, milliseconds since 1970; 0 = unknown.
+    /// Store time of the message before `consumer_offset`, in milliseconds since 1970; 0 if
+    /// unknown.
     pub last_timestamp: i64,
-    /// From it on, nothing was given out.
+    /// The first offset that was never delivered.
     pub pull_offset: u64,
 }
 
@@ -85,7 +86,7 @@ impl Core {
         Ok(counts.collect())
     }
 
-    /// What every group has before it on every topic it reads: topic, group, counts.
+    /// Returns (topic, group, counts) for every topic that each group reads.
     pub fn group_counts(&self) -> Vec<(String, String, Counts)> {
         let (groups, topics) = (self.catalog.groups(), self.catalog.topics());
         let named = |(group, topic, counts): (Arc<GroupInfo>, Arc<TopicInfo>, Counts)| {
@@ -94,7 +95,7 @@ impl Core {
         self.ledgers_of(&groups, &topics).into_iter().map(named).collect()
     }
 
-    /// Letters in the dead-letter topic of a group that were not redriven.
+    /// Returns the number of a group's dead letters that have not been redriven.
     pub fn dead_letters(&self, group: &str) -> u64 {
         let Some(topic) = self.catalog.topic(&dlq_topic(group)) else { return 0 };
         let marks = self.redrive_marks.0.lock();
@@ -135,10 +136,10 @@ impl Core {
         all
     }
 
-    /// How far a group is in each queue of one topic, or of every topic that it reads: topic, queue, numbers.
+    /// Returns (topic, queue, position) for a group on one topic, or on all topics that it reads.
     ///
     /// # Errors
-    /// [`BrokerError::GroupNotFound`], [`BrokerError::TopicNotFound`], a store that cannot be read.
+    /// [`BrokerError::GroupNotFound`], [`BrokerError::TopicNotFound`], or the store is unreadable.
     pub fn consume_stats(
         &self,
         group: &str,
@@ -178,7 +179,7 @@ impl Core {
         Ok(all)
     }
 
-    /// The groups that read a topic, or ever did.
+    /// Returns the groups that have ever read a topic.
     ///
     /// # Errors
     /// [`BrokerError::TopicNotFound`].
@@ -188,10 +189,10 @@ impl Core {
         Ok(self.catalog.groups().into_iter().filter(reads).collect())
     }
 
-    /// Bounds of each queue of a topic and when its last message was stored, milliseconds since 1970, 0 if there is none.
+    /// Returns (queue, first offset, end offset, last store time or 0) for each queue of a topic.
     ///
     /// # Errors
-    /// [`BrokerError::TopicNotFound`], a store that cannot be read.
+    /// [`BrokerError::TopicNotFound`], or the store is unreadable.
     pub fn topic_stats(&self, topic: &str) -> Result<Vec<(u32, u64, u64, i64)>, BrokerError> {
         let topic = self.topic(topic)?;
         let mut all = Vec::new();
@@ -205,7 +206,7 @@ impl Core {
     }
 }
 
-/// Queues that may hold messages for somebody.
+/// Returns the number of readable queues.
 pub(in crate::core) fn queues(topic: &TopicInfo) -> u32 {
     u32::try_from(topic.config.read_queue_nums).unwrap_or(0)
 }

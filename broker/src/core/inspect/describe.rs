@@ -1,4 +1,4 @@
-//! Where a message is, and what each group has done with it.
+//! Describes a message's location and its state in each consumer group.
 
 use waybill_protocol::message::{
     StoredMessage, offset_msg_id, peek_properties, peek_sys_flag, properties, sys_flag,
@@ -13,10 +13,10 @@ use crate::rows::topic::TopicInfo;
 use crate::store::{Keyspace, ParkedMessage};
 
 impl Core {
-    /// Searches a topic, and the first of the messages that wait to come into it, and says of each message where it is.
+    /// Searches a topic, then its earliest parked messages, and describes each match.
     ///
     /// # Errors
-    /// As [`Core::query`].
+    /// See [`Core::query`].
     pub async fn describe(&self, query: &Query) -> Result<DescribeAnswer, BrokerError> {
         let found = self.query(query).await?;
         let topic = self.topic(&query.topic)?;
@@ -70,7 +70,8 @@ impl Core {
         })
     }
 
-    /// Delayed messages and halves: the first of the topic's by time, since they are not in the order in which they came.
+    /// Searches parked messages. They are ordered by due time, not arrival, so the earliest are
+    /// read.
     async fn describe_parked(
         &self,
         query: &Query,
@@ -101,7 +102,8 @@ impl Core {
         Ok(())
     }
 
-    /// So many of what is held for a topic as one search may look at; `answer` hears if there are more.
+    /// Returns a topic's parked messages up to the search limit, and notes in `answer` if more
+    /// exist.
     async fn first_parked(
         &self,
         keyspace: Keyspace,
@@ -161,7 +163,7 @@ impl Core {
         Ok(states)
     }
 
-    /// `None` if the group is gone by now.
+    /// Returns `None` if the group has been deleted.
     fn group_state(&self, name: &str, group: u32, topic: u32, found: &Match) -> Option<GroupState> {
         let group_topic = self.find_group_topic(group, topic)?;
         let ledger = group_topic.open_ledger()?;
@@ -194,7 +196,8 @@ impl Core {
         Some(state)
     }
 
-    /// The offset of the newest letter with this id among the first that died since the message was stored.
+    /// Returns the offset of the newest dead letter with this id, in a bounded search from
+    /// `since_ms`.
     async fn dead_letter_of(
         &self,
         group: &str,

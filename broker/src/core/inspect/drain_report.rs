@@ -1,4 +1,4 @@
-//! What would be lost to somebody if this broker were taken away.
+//! The drain report: messages that would be lost if this broker were removed.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,9 +11,9 @@ use crate::limits;
 use crate::store::QueueKey;
 
 impl Core {
-    /// What is left here that somebody waits for; at most [`limits::LEFT_TOPICS_MAX`] topics are named.
+    /// Counts unfinished messages and names up to [`limits::LEFT_TOPICS_MAX`] of their topics.
     pub fn drain_report(&self) -> LeftBody {
-        // Before it is counted: what was taken until then is in the counts.
+        // Read the permission first, so that the counts include every send accepted until then.
         let mut left =
             LeftBody { permission: self.config.load().permission(), ..LeftBody::default() };
         let mut topics: HashMap<String, u64> = HashMap::new();
@@ -59,7 +59,7 @@ impl Core {
             *halves.entry(half.queue.topic).or_default() += 1;
         }
         for (topic, count) in halves {
-            // One of a topic that was deleted comes to nothing, whatever its producer decides.
+            // A half message of a deleted topic is never delivered, whatever the decision.
             if let Some(topic) = self.catalog.topic_by_id(topic) {
                 add(count, &topic.config.topic_name, &mut left.half);
             }

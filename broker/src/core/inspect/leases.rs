@@ -1,4 +1,4 @@
-//! Looking without touching: leases, offsets, bounds. And offsets that pull consumers commit by themselves.
+//! Lists open leases.
 
 use waybill_protocol::remoting::admin::LeaseView;
 
@@ -6,20 +6,20 @@ use crate::core::Core;
 use crate::core::delivery::ledger::Lease;
 use crate::error::BrokerError;
 
-/// Which leases are looked for. What is not said does not matter.
+/// Selects leases. A field that is `None` matches everything.
 #[derive(Debug, Clone, Default)]
 pub struct LeaseQuery {
-    /// Of this consumer group.
+    /// Consumer group.
     pub group: Option<String>,
-    /// On this topic.
+    /// Topic.
     pub topic: Option<String>,
-    /// Held by this client.
+    /// Client id of the holder.
     pub client: Option<String>,
-    /// Of this queue.
+    /// Queue id.
     pub queue: Option<u32>,
-    /// Of the message at this offset.
+    /// Offset in the queue.
     pub offset: Option<u64>,
-    /// Those behind this one: group, topic, queue, offset. Groups and topics are in the order of their names.
+    /// Resume after this (group, topic, queue, offset). Groups and topics are sorted by name.
     pub after: Option<(String, String, u32, u64)>,
 }
 
@@ -35,7 +35,9 @@ impl LeaseQuery {
 }
 
 impl Core {
-    /// Open leases in the order of [`LeaseQuery::after`], at most `max`. A look at each lease of the groups and topics asked for.
+    /// Returns up to `max` open leases, in the order of [`LeaseQuery::after`].
+    ///
+    /// Scans every lease of the selected groups and topics.
     ///
     /// # Errors
     /// [`BrokerError::GroupNotFound`], [`BrokerError::TopicNotFound`].

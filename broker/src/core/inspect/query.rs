@@ -1,8 +1,8 @@
-//! Finding messages by id, by key or by their place in the log.
+//! Finds messages by id, key or log position.
 //!
-//! There is no index of ids and keys, which every send would pay for. The queues are searched between two store times, in the order of
-//! these times, and an id of the official clients says when it was made. One search looks at so many messages and then says how far it
-//! came, so that the next one can go on there.
+//! Ids and keys are not indexed, because every send would pay for that. A search instead scans the
+//! queues in store-time order, narrowed by the timestamp in the ids of official clients. Each
+//! search is bounded and reports where the next one can resume.
 
 use std::sync::Arc;
 
@@ -18,21 +18,21 @@ use crate::limits;
 use crate::rows::topic::TopicInfo;
 use crate::store::{Entry, QueueKey, StoreError};
 
-/// Entries of a queue that are fetched at a time.
+/// Number of queue entries fetched at a time.
 const CHUNK: u64 = 256;
-/// Messages that are looked at before others get their turn.
+/// Number of messages examined before yielding to other tasks.
 const YIELD_EVERY: usize = 64;
-/// What ids of the official clients count their seconds from: 2021-01-01T00:00:00 UTC, milliseconds since 1970.
+/// The epoch of official clients' ids, 2021-01-01T00:00:00 UTC, in milliseconds since 1970.
 const ID_EPOCH_MS: i64 = 1_609_459_200_000;
-/// How much a client's clock may be ahead of the broker's, milliseconds: a message is looked for from so long before the time in its id.
+/// Allowed clock skew: a search starts this long before the timestamp in the id.
 const CLOCKS_APART_MS: i64 = 10 * 60_000;
 
-/// Which messages are looked for.
+/// Selects the messages to search for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MessageSelector {
-    /// Those with this id: the producer's, or the broker's, which says where the message lies.
+    /// A producer-assigned id, or a broker-assigned id that contains the log position.
     Id(String),
-    /// Those with this word among their keys.
+    /// One of the message's keys.
     Key(String),
 }
 
@@ -41,53 +41,52 @@ pub enum MessageSelector {
 pub struct Query {
     /// The topic.
     pub topic: String,
-    /// What is looked for.
+    /// The messages to search for.
     pub wanted: MessageSelector,
-    /// Stored then or later, milliseconds since 1970.
+    /// Earliest store time, inclusive, in milliseconds since 1970.
     pub since_ms: i64,
-    /// Stored then or earlier, milliseconds since 1970.
+    /// Latest store time, inclusive, in milliseconds since 1970.
     pub until_ms: i64,
-    /// At most so many.
+    /// Maximum number of messages.
     pub max: usize,
 }
 
 /// A message that was found.
 #[derive(Debug, Clone)]
 pub struct Match {
-    /// The queue it is in.
+    /// Queue id.
     pub queue: u32,
-    /// Its place there.
+    /// The message's entry in the queue.
     pub entry: Entry,
-    /// As it is stored.
+    /// The stored encoding.
     pub payload: Bytes,
 }
 
-/// What a search came to.
+/// The result of a search.
 #[derive(Debug, Clone, Default)]
 pub struct QueryAnswer {
-    /// What was found, in the order of the search.
+    /// The matches, in search order.
     pub matches: Vec<Match>,
-    /// Messages looked at.
+    /// Number of messages examined.
     pub looked_at: usize,
-    /// From the oldest to the newest; else the other way round.
+    /// Whether the search ran from oldest to newest.
     pub oldest_first: bool,
-    /// Store time of the oldest message that was not left out, milliseconds since 1970: later than asked if the id says so.
+    /// Start of the searched period, in milliseconds since 1970. An id's timestamp may advance it.
     pub since_ms: i64,
-    /// The bound of one search ended it here: everything stored before (after, if the newest came first) was looked at.
+    /// The store time at which a limit stopped the search; it is complete up to that point.
     pub cut_at: Option<i64>,
 }
 
 impl Core {
-    /// Searches a topic. An id that says when it was made is looked for from then on, the oldest first; anything else from the newest to
-    /// the oldest.
+    /// Searches a topic: forwards from the timestamp in an id, otherwise from newest to oldest.
     ///
     /// # Errors
-    /// [`BrokerError::TopicNotFound`], a store that cannot be read.
+    /// [`BrokerError::TopicNotFound`], or the store is unreadable.
     pub async fn query(&self, query: &Query) -> Result<QueryAnswer, BrokerError> {
         self.search(query, limits::QUERY_SCAN_MAX).await
     }
 
-    /// As [`Core::query`]; looks at `look_max` messages at most.
+    /// Runs [`Core::query`], examining at most `look_max` messages.
     pub(in crate::core) async fn search(
         &self,
         query: &Query,
@@ -145,7 +144,7 @@ impl Core {
             if answer.looked_at.is_multiple_of(YIELD_EVERY) {
                 tokio::task::yield_now().await;
             }
-            // Retention may take a message between the look at its entry and at itself, and a damaged one is no hit.
+            // Skip messages that are damaged, or that retention dropped after the entry was read.
             let Ok(payload) = self.store.read(entry.position) else { continue };
             if query.wanted.is(peek_properties(&payload).unwrap_or_default()) {
                 answer.matches.push(Match { queue, entry, payload });
@@ -154,7 +153,7 @@ impl Core {
         Ok(answer)
     }
 
-    /// The next entry of all queues by store time.
+    /// Returns the next entry across all queues, in store-time order.
     fn next_of(&self, cursors: &mut [Cursor]) -> Result<Option<(u32, Entry)>, StoreError> {
         let mut best: Option<(i64, usize)> = None;
         for (index, cursor) in cursors.iter_mut().enumerate() {
@@ -168,23 +167,23 @@ impl Core {
         Ok(cursor.and_then(|cursor| cursor.take().map(|entry| (cursor.key.queue, entry))))
     }
 
-    /// The message that an id of this broker names, with its topic; nothing if it names none that is in a queue.
+    /// Returns the queued message that a broker-assigned id names, with its topic.
     async fn by_message_id(
         &self,
         id: &str,
     ) -> Result<Option<(Arc<TopicInfo>, Match)>, BrokerError> {
         let Some(position) = offset_of_msg_id(id) else { return Ok(None) };
-        // An id of an old client has as many digits.
+        // Ids of old clients have the same length, so compare the address too.
         if !offset_msg_id(self.store_host, position).eq_ignore_ascii_case(id) {
             return Ok(None);
         }
         self.at_position(position.cast_unsigned()).await
     }
 
-    /// The message at a position of the log, with its topic; nothing if there is none, or none that is in a queue.
+    /// Returns the message at a log position with its topic, if it is in a queue.
     ///
     /// # Errors
-    /// A store that cannot be read.
+    /// The store is unreadable.
     pub async fn at_position(
         &self,
         position: u64,
@@ -195,7 +194,7 @@ impl Core {
         let queues = u32::try_from(topic.config.read_queue_nums.max(topic.config.write_queue_nums))
             .unwrap_or(0);
         let sent_to = message.queue_id.cast_unsigned();
-        // What was delayed is in its queue since it was due, which may be days and many other messages later.
+        // A delayed message enters its queue when due, possibly days after it was stored.
         let due_ms = properties::get(&message.properties, properties::TIMER_OUT_MS)
             .and_then(|due| due.parse().ok());
         let due_ms = due_ms.filter(|due_ms| *due_ms <= self.date());
@@ -204,7 +203,7 @@ impl Core {
         let mut budget = limits::QUERY_ENTRIES_MAX;
         for queue in std::iter::once(sent_to).chain((0..queues).filter(|queue| *queue != sent_to)) {
             let key = QueueKey { topic: topic.id, queue };
-            // What was held before it came into its queue has a later time there.
+            // A message that was parked has a later time in its queue, so scan forwards.
             let mut at = self.offset_at(key, since_ms)?;
             while budget > 0 {
                 let entries = self.store.entries(key, at, CHUNK as usize)?;
@@ -222,7 +221,7 @@ impl Core {
 }
 
 impl MessageSelector {
-    /// Whether it is a message with these properties, or the one whose place is in the broker's id.
+    /// Returns whether a message matches by its properties or its broker-assigned id.
     pub(in crate::core) fn names(
         &self,
         payload: &[u8],
@@ -242,10 +241,10 @@ impl MessageSelector {
 }
 
 impl Match {
-    /// The message as a consumer gets it, with its place.
+    /// Returns the message as a consumer would receive it, including its location.
     ///
     /// # Errors
-    /// A stored message that is damaged.
+    /// The stored message is damaged.
     pub fn delivered(&self) -> Result<Bytes, BrokerError> {
         let damaged = |error: waybill_protocol::message::MessageError| {
             BrokerError::Internal(error.to_string())
@@ -265,13 +264,13 @@ impl Match {
     }
 }
 
-/// The part of one queue that is not looked at yet.
+/// The part of a queue that remains to be searched.
 struct Cursor {
     key: QueueKey,
     low: u64,
     high: u64,
     oldest_first: bool,
-    /// The next ones, the first of them last.
+    /// Prefetched entries, in reverse search order.
     chunk: Vec<Entry>,
 }
 
@@ -299,7 +298,9 @@ impl Cursor {
     }
 }
 
-/// When an id of the official clients was made, milliseconds since 1970: `01`, address, process, seconds, sequence in hexadecimal digits.
+/// Returns the timestamp in an official client's id, in milliseconds since 1970.
+///
+/// The id is hexadecimal: `01`, address, process, seconds, sequence.
 fn time_of_id(id: &str) -> Option<i64> {
     let is_one =
         id.len() == 34 && id.starts_with("01") && id.bytes().all(|byte| byte.is_ascii_hexdigit());

@@ -1,7 +1,8 @@
-//! What is about to go: retention has decided about it, and it stays for a while only because somebody holds a message in it.
+//! The retention floor, below which messages are condemned and remain only because of leases.
 //!
-//! Groups that read a queue leave it behind when that is decided. Those that begin later, or are moved back, begin behind it: else each
-//! of them would hold it once more, and it would never go. Not kept on disk; the first look at the log after a start decides anew.
+//! Existing groups skip to the floor when it is raised. New and reset groups start at it; otherwise
+//! each could lease the old messages again and pin them forever. The floor is not stored, since the
+//! first retention pass after a start recomputes it.
 
 use std::collections::HashMap;
 
@@ -10,16 +11,16 @@ use parking_lot::Mutex;
 
 use crate::store::{QueueKey, Store};
 
-/// The offsets below which nothing is given out for the first time any more, by queue; of queues that are not here the store knows.
+/// The lowest offset per queue for a first delivery. Other queues use the store's bounds.
 #[derive(Debug, Default)]
 pub(in crate::core) struct RetentionFloor {
     mins: ArcSwap<HashMap<QueueKey, u64>>,
-    /// Held by who changes it.
+    /// Serialises updates.
     writer: Mutex<()>,
 }
 
 impl RetentionFloor {
-    /// What lies below these offsets is to go. Whoever takes a ledger's lock after this sees it.
+    /// Raises the floor. Any task that locks a ledger afterwards sees the new offsets.
     pub(in crate::core) fn raise(&self, mins: &HashMap<QueueKey, u64>, store: &Store) {
         let _writer = self.writer.lock();
         let mut all = HashMap::clone(&self.mins.load());
@@ -27,7 +28,7 @@ impl RetentionFloor {
             let known = all.entry(*key).or_default();
             *known = (*known).max(*min);
         }
-        // What is gone the store knows, as it knows that a topic is.
+        // Drop entries that the store's bounds already cover, and those of deleted topics.
         all.retain(|key, min| {
             let (low, next) = store.bounds(*key);
             low < *min && *min <= next
@@ -35,7 +36,7 @@ impl RetentionFloor {
         self.mins.store(all.into());
     }
 
-    /// From where to where a queue can be read by who has not read it.
+    /// Returns the range of a queue that is available for first deliveries.
     pub(in crate::core) fn bounds(&self, key: QueueKey, store: &Store) -> (u64, u64) {
         let (min, next) = store.bounds(key);
         (self.mins.load().get(&key).map_or(min, |left| min.max(*left)), next)

@@ -1,4 +1,4 @@
-//! What goes soon that a group has not read yet: told before it goes, while there is time to read it or to keep it longer.
+//! Warns of unread messages while there is still time to read them or extend retention.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,15 +13,15 @@ use crate::core::UnreadCount;
 use crate::error::BrokerError;
 use crate::store::QueueKey;
 
-/// This part of the time that messages are kept is left when they are told of …
+/// Warn when a sixth of the retention time remains.
 const AGE_MARGIN_DIVISOR: i64 = 6;
-/// … or this part of the space that they may take.
+/// Warn when a twentieth of the allowed space remains.
 const SPACE_MARGIN_DIVISOR: u64 = 20;
-/// How often it is looked for them.
+/// Interval between forecasts.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Retention<'_> {
-    /// Looks now and then for what goes soon unread, and tells of it.
+    /// Runs the forecast if its interval has passed.
     pub(crate) async fn update_forecast(&self) {
         let checked = self.state.lock().forecast.checked;
         if checked.is_some_and(|checked| checked.elapsed() < CHECK_INTERVAL) {
@@ -33,11 +33,10 @@ impl Retention<'_> {
         }
     }
 
-    /// Finds the messages that retention will drop soon though a group has not read them, and warns of those that it did not warn of during the
-    /// last hour. [`Broker::run_housekeeping`] calls it.
+    /// Returns the unread messages that retention will drop soon, and logs hourly warnings.
     ///
     /// # Errors
-    /// A store that cannot be read.
+    /// The store is unreadable.
     pub(crate) async fn forecast_unread(&self) -> Result<Vec<UnreadCount>, BrokerError> {
         let core = &*self.core;
         let store = core.store();
@@ -71,7 +70,7 @@ impl Retention<'_> {
         Ok(unread)
     }
 
-    /// What the queues lose if the log starts there; looked for once.
+    /// Returns the queues' first offsets if the log began at `start`. Caches the result.
     async fn cut_at(&self, start: u64) -> Result<Arc<HashMap<QueueKey, u64>>, BrokerError> {
         let known = self.state.lock().forecast.cut.clone();
         if let Some((_, mins)) = known.filter(|(known, _)| *known == start) {
@@ -82,13 +81,13 @@ impl Retention<'_> {
         Ok(mins)
     }
 
-    /// Messages that go soon though a group has not read them.
+    /// Returns the unread counts of the latest forecast.
     pub(crate) fn expiring(&self) -> Vec<UnreadCount> {
         self.state.lock().forecast.unread.clone()
     }
 }
 
-/// What the policy comes to when the disk is a little fuller.
+/// Tightens the space limits by the warning margin.
 fn sooner(policy: Policy) -> Policy {
     let most = |value: u64| value - value / SPACE_MARGIN_DIVISOR;
     let disk_max_percent =
@@ -96,7 +95,7 @@ fn sooner(policy: Policy) -> Policy {
     Policy { disk_max_percent, log_bytes_max: most(policy.log_bytes_max), ..policy }
 }
 
-/// When the first of it goes by its age; `None` for what goes when there is too little space.
+/// Returns the minutes until the first segment is too old, or `None` if only space is the cause.
 fn minutes_left(soon: &Plan, policy: Policy, now_ms: i64) -> Option<i64> {
     let newest_ms =
         soon.drop.iter().find(|(_, cause)| *cause == TruncationCause::Age)?.0.newest_ms?;

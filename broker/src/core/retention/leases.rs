@@ -1,4 +1,4 @@
-//! What retention has to know of leases, and leases of retention.
+//! Coordinates retention with leases, and applies per-topic retention times.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,11 +12,11 @@ use crate::rows::meta::Uptime;
 use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Commit, QueueKey, StoreError};
 
-/// Entries of a queue that are read at a time.
+/// Number of queue entries read at a time.
 const ENTRIES: usize = 256;
 
 impl Core {
-    /// The position of the first message in the log that somebody holds. Looks at each lease.
+    /// Returns the lowest log position of any leased message. Scans all leases.
     pub(crate) async fn lowest_leased(&self) -> Result<Option<u64>, BrokerError> {
         let mut lowest = None;
         for group_topic in self.group_topics() {
@@ -33,7 +33,7 @@ impl Core {
         Ok(lowest)
     }
 
-    /// The lowest position of these messages (queue, offset) of one queue, in order.
+    /// Returns the lowest log position among sorted (queue, offset) pairs of one queue.
     async fn lowest_of_queue(
         &self,
         topic: u32,
@@ -55,9 +55,9 @@ impl Core {
         Ok(lowest)
     }
 
-    /// Has all groups leave behind what is below these offsets, because it is to go: but for what somebody holds, it is done for them, and
-    /// for those that come later, too.
-    /// `false` if somebody holds some of it; that must not go yet.
+    /// Marks unleased messages below these offsets as done for all present and future groups.
+    ///
+    /// Returns `false` if some of the messages are still leased and must not be dropped yet.
     pub(crate) async fn raise_floor(
         &self,
         mins: &HashMap<QueueKey, u64>,
@@ -67,7 +67,7 @@ impl Core {
             of_topic.entry(key.topic).or_default().push((key.queue, *min));
         }
         let unread = self.unread(mins);
-        // Before any of them is looked at: one that begins meanwhile begins behind it.
+        // Raise the floor before visiting the ledgers, so that a new ledger starts above it.
         self.floor.raise(mins, &self.store);
         let mut nothing_left = true;
         for group_topic in self.group_topics() {
@@ -94,8 +94,9 @@ impl Core {
         (done, self.submit_if_any(group_topic, &changes))
     }
 
-    /// Takes from the queues of topics with a time of their own (`reserve.time`) what is older and held by nobody. Answers how many
-    /// messages. Their bytes stay in the log until their segment goes.
+    /// Trims unleased messages older than their topic's `reserve.time` and returns their number.
+    ///
+    /// Their bytes stay in the log until the segment is dropped.
     pub(crate) async fn apply_topic_retention(&self, uptime: &Uptime) -> Result<u64, BrokerError> {
         let mut messages = 0;
         for topic in self.catalog.topics() {
@@ -141,7 +142,7 @@ impl Core {
         Ok(messages)
     }
 
-    /// The offset of the first message of a queue that is not old.
+    /// Returns the offset of the first message in a queue that is not old.
     async fn first_younger(
         &self,
         key: QueueKey,
@@ -160,7 +161,7 @@ impl Core {
         Ok(at)
     }
 
-    /// The lowest position of a message whose transaction was given up: it came into the queue of another topic than it was sent to.
+    /// Returns the lowest log position of a given-up half message, which can outlive its own topic.
     pub(crate) fn lowest_given_up(&self) -> Result<Option<u64>, StoreError> {
         let Some(topic) = self.catalog.topic(GIVEN_UP_TOPIC) else { return Ok(None) };
         let key = QueueKey { topic: topic.id, queue: 0 };

@@ -1,25 +1,27 @@
-//! How long messages are kept: the log is shortened by age, and by how full the disk is, but never by what is promised.
+//! Retention: truncates the log by age and disk usage, but never past a pin.
 //!
-//! - `plan`: which segments may go; pure
-//! - `lived`: how long messages could be read; pure
-//! - `unread`: what goes soon that nobody has read, and what went so
-//! - `pass`: one look at the log, and what comes of it
+//! - `plan`: chooses the segments to drop; pure
+//! - `uptime`: measures message age; pure
+//! - `pass`, `state`: one pass over the log, and the state kept between passes
+//! - `floor`, `leases`: coordination with consumers
+//! - `unread`, `forecast`: reports on unread messages that are dropped, or soon will be
 //!
 //! # Rules
-//! - Segments go from the oldest on, whole: when the newest message in one is older than `fileReservedTime`, or, younger ones too, while
-//!   the disk is fuller than `diskMaxUsedSpaceRatio` or the log longer than `logBytesMax`. Whether a group has consumed a message does
-//!   not matter.
-//! - Only time that the broker was on counts as age: what was unread when it went off is there when it comes back.
-//! - A message that somebody holds a lease on, that is delayed, or that is half of a transaction, is promised: the segment it lies in
-//!   stays, and with it those after it. How much stays for that reason is counted.
-//! - On what is to go and stays only for leases, no more leases are given, but to messages that had one at that time. That holds for groups
-//!   that begin to read then, or are moved back, too.
-//! - A delayed message is as old as its arrival in its queue, and so is one that was half of a transaction. Where space is short, their places in
-//!   the log would go first; so they stay promised for ten minutes after their arrival, one minute while the disk is full.
-//! - Messages of a topic with a `reserve.time` of its own go from its queues when they are older than that and nobody holds one before
-//!   them; their bytes go with their segment.
-//! - A twentieth of the disk the log may always take. So where others fill it beyond the ratio by themselves, it does not shrink to
-//!   nothing, which would not help.
+//! - Whole segments are dropped, oldest first, once their newest message is older than
+//!   `fileReservedTime`. Younger ones follow while the disk exceeds `diskMaxUsedSpaceRatio` or the
+//!   log exceeds `logBytesMax`. Unconsumed messages are not exempt.
+//! - Only uptime counts as age, so unread messages survive downtime.
+//! - A leased, delayed or half message pins its segment and all later ones. A metric counts the
+//!   segments kept this way.
+//! - In segments that remain only because of leases, no further messages are leased. This also
+//!   applies to new and reset groups.
+//! - A delayed or half message ages from its arrival in its queue. Its early log position would be
+//!   dropped first when space is short, so it stays pinned for ten minutes after arrival, or for
+//!   one minute on a full disk.
+//! - With a topic's `reserve.time`, older messages leave their queues up to the first leased one.
+//!   Their bytes are freed with their segment.
+//! - The log may always use a twentieth of the disk. If other files exceed the ratio on their own,
+//!   shrinking the log to nothing would not help.
 
 pub(super) mod floor;
 pub(super) mod forecast;

@@ -1,4 +1,4 @@
-//! One look at the log, and what comes of it.
+//! One retention pass over the log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use crate::error::BrokerError;
 use crate::rows::meta::Uptime;
 use crate::store::{Health, Keyspace, SegmentInfo, Store};
 
-/// How often it is told that there is too little space.
+/// Interval between warnings about lack of space.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
-/// How often it is written down which dates the broker has lived through. A crash makes messages younger by less than this.
+/// Interval between saves of the uptime. A crash makes messages younger by at most this.
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
-/// After a longer pause than this the process stood still, milliseconds: nobody could read meanwhile.
+/// A longer gap means that the process was paused, so consumers could not read.
 const ASLEEP_MS: i64 = 60_000;
-/// Bytes of the log that are looked through at once for messages of topics that are still there.
+/// Log bytes scanned per step in search of a message whose topic still exists.
 const LIVING_BYTES: u64 = 4 * 1024 * 1024;
-/// What goes must be so many times what is said again for it; else the log would grow by being shortened.
+/// A truncation must free this multiple of the bytes it restates, or the log could grow from it.
 const GAIN_FACTOR: u64 = 2;
 
 /// Retention at work on the current core, with state that outlives that core.
@@ -33,11 +33,11 @@ pub(crate) struct Retention<'a> {
 }
 
 impl Retention<'_> {
-    /// Has the broker live until now, and writes that down now and then, or at once if `last`.
+    /// Updates the uptime and saves it periodically, or immediately if this is the `last` call.
     pub(crate) fn update_uptime(&self, last: bool) {
         let core = &*self.core;
         let mut state = self.state.lock();
-        // At the end nobody has waited for its next look.
+        // No periodic check precedes the last call, so a long gap does not indicate a pause.
         state.update_uptime(core, if last { i64::MAX } else { ASLEEP_MS });
         if last || state.saved.elapsed() >= SAVE_INTERVAL {
             state.saved = Instant::now();
@@ -45,7 +45,7 @@ impl Retention<'_> {
         }
     }
 
-    /// The segments as retention sees them: what only has messages of deleted topics has none, and times are those that the broker had lived for.
+    /// Returns the segments with times in uptime. Those with only deleted topics count as empty.
     pub(super) async fn segments_to_judge(
         &self,
         core: &Core,
@@ -61,7 +61,7 @@ impl Retention<'_> {
         Ok(core.store().segments().into_iter().map(judged).collect())
     }
 
-    /// Where the first message lies that is of a topic that is there, or has come into one.
+    /// Returns the position of the first message that belongs to, or moved into, an existing topic.
     async fn first_living(&self, core: &Core) -> Result<u64, BrokerError> {
         let mut living = self.state.lock().living;
         let is_there = |topic| core.catalog().topic_by_id(topic).is_some();
@@ -80,15 +80,15 @@ impl Retention<'_> {
         Ok(given_up.map_or(living.position, |lowest| lowest.min(living.position)))
     }
 
-    /// What the broker has lived through until now.
+    /// Returns the up-to-date uptime history.
     pub(super) fn uptime(&self, core: &Core) -> Uptime {
         self.state.lock().update_uptime(core, i64::MAX).clone()
     }
 
-    /// Drops the messages that are to go by the rules of [`crate::core::retention`]. [`Broker::run_housekeeping`] calls it when it is time.
+    /// Drops segments by the rules of [`crate::core::retention`].
     ///
     /// # Errors
-    /// The store takes no writes or cannot be read. It can be tried again.
+    /// The store cannot be read or written. The call can be retried.
     pub(crate) async fn truncate_log(&self) -> Result<RetentionReport, BrokerError> {
         let core = &*self.core;
         let store = core.store();
@@ -133,7 +133,7 @@ impl Retention<'_> {
                 ..RetentionReport::default()
             }));
         }
-        // No more leases are given on what is to go, else a group that is far behind would hold it for ever.
+        // Stop new leases on these segments, or a lagging group would pin them forever.
         let parked = match free.start() {
             Some(start) => {
                 let cut = store.plan_truncation(parked, start).await?;
@@ -181,10 +181,7 @@ impl Retention<'_> {
         Ok(self.remember(RetentionReport { dropped: gone.len(), ..nothing }))
     }
 
-    /// Drops the old messages of topics with a `reserve.time`. [`Broker::run_housekeeping`] calls it once a minute.
-    ///
-    /// # Errors
-    /// As of [`Broker::truncate_log`].
+    /// Drops messages older than their topic's `reserve.time` and returns their number.
     pub(crate) async fn apply_topic_retention(&self) -> Result<u64, BrokerError> {
         let core = &*self.core;
         if matches!(core.store().health(), Health::Failed(_)) {
@@ -198,7 +195,7 @@ impl Retention<'_> {
         Ok(messages)
     }
 
-    /// What the last look at the log came to.
+    /// Returns the result of the last pass.
     pub(crate) fn report(&self) -> RetentionReport {
         self.state.lock().last
     }
@@ -267,7 +264,7 @@ impl Retention<'_> {
     }
 }
 
-/// How long messages are kept.
+/// Derives the retention policy from the configuration.
 pub(super) fn policy(config: &BrokerConfig) -> Policy {
     Policy {
         age_ms: i64::try_from(config.file_reserved_time.saturating_mul(3_600_000))

@@ -1,35 +1,34 @@
-//! Which segments of the log may go.
+//! Chooses the log segments to drop. Pure.
 
 use crate::store::{DiskUsage, SegmentInfo};
 
-/// This part of the disk the log may always take, whatever others have of it: dropping that little would not help.
+/// The log may always use 1/`OWN_SHARE` of the disk, since freeing so little would not help.
 const OWN_SHARE: u64 = 20;
 
-/// What was held has so long to be received once it is in its queue, in milliseconds, wherever in the log it lies: where space is short, its
-/// place would go with the next look.
+/// Time to receive a formerly parked message. Under space pressure it would be dropped at once.
 const ARRIVAL_MS: i64 = 10 * 60_000;
-/// And so long while nothing can be stored at all any more, in milliseconds.
+/// The same grace period while the disk is full.
 const ARRIVAL_ON_FULL_DISK_MS: i64 = 60_000;
-/// Messages that were taken at the same time may enter the log so far apart, in milliseconds.
+/// Concurrent sends may enter the log this far out of time order.
 const APART_MS: i64 = 1_000;
 
-/// What is wanted.
+/// The configured retention limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policy {
-    /// Messages older than this go, in milliseconds.
+    /// Maximum message age in milliseconds.
     pub age_ms: i64,
-    /// How full the disk may be, in percent; 100 = as full as it gets.
+    /// Maximum disk usage in percent; 100 disables the limit.
     pub disk_max_percent: u64,
-    /// How long the log may be, in bytes; 0 = as long as the disk allows.
+    /// Maximum log size in bytes; 0 disables the limit.
     pub log_bytes_max: u64,
 }
 
-/// Why a segment goes.
+/// The reason for dropping a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum TruncationCause {
-    /// Its messages are too old.
+    /// The segment's messages are too old.
     Age,
-    /// There is too little space.
+    /// Space is short.
     Disk,
 }
 
@@ -44,25 +43,25 @@ impl TruncationCause {
     }
 }
 
-/// What a message is promised for.
+/// The reason why a message is pinned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PinReason {
-    /// A consumer holds it.
+    /// The message is leased.
     Lease,
-    /// It is delayed.
+    /// The message is delayed.
     Timer,
-    /// It waits for the end of its transaction.
+    /// The message's transaction is undecided.
     Half,
-    /// It was delayed or half of a transaction, and came into its queue a short while ago.
+    /// The message was parked and has only just entered its queue.
     Arrival,
 }
 
 impl PinReason {
-    /// All of them.
+    /// All reasons.
     pub const ALL: [PinReason; 4] =
         [PinReason::Lease, PinReason::Timer, PinReason::Half, PinReason::Arrival];
 
-    /// As labels of metrics and log lines say it.
+    /// Returns the name used in metric labels and log lines.
     #[must_use]
     pub fn label(self) -> &'static str {
         match self {
@@ -74,48 +73,49 @@ impl PinReason {
     }
 }
 
-/// The first message in the log that is promised.
+/// The first pinned message in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pin {
-    /// Its position in the log.
+    /// Position in the log.
     pub position: u64,
-    /// What for.
+    /// The reason for the pin.
     pub by: PinReason,
 }
 
-/// What may go, and what may not.
+/// The segments to drop, and the obstacles to dropping more.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// What goes, the oldest first.
+    /// The segments to drop, oldest first.
     pub drop: Vec<(SegmentInfo, TruncationCause)>,
-    /// Segments that would go if nothing were promised.
+    /// Number of segments kept only because of a pin.
     pub pinned: usize,
-    /// Bytes that are still too many when all that may go is gone.
+    /// Bytes still over the limit after the truncation.
     pub excess: u64,
-    /// The disk is fuller than it may be without any of the log.
+    /// Whether the disk would exceed its limit even without the log.
     pub filled_by_others: bool,
 }
 
 impl Plan {
-    /// Where the log is to start, if anything goes.
+    /// Returns the new start of the log, if any segment is dropped.
     #[must_use]
     pub fn start(&self) -> Option<u64> {
         self.drop.last().map(|(segment, _)| segment.end)
     }
 
-    /// Bytes that go.
+    /// Returns the number of bytes dropped.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.drop.iter().map(|(segment, _)| size(segment)).sum()
     }
 }
 
-/// The first segment, of those in order, into which a message came a short while ago that had been held: its newest message is younger than
-/// the first one behind it.
+/// Pins the first segment with a parked message that recently entered its queue.
+///
+/// Such a segment's newest message is younger than the first message of the following segment.
 #[must_use]
 pub fn arrival(now_ms: i64, is_full: bool, segments: &[SegmentInfo]) -> Option<Pin> {
     let grace_ms = if is_full { ARRIVAL_ON_FULL_DISK_MS } else { ARRIVAL_MS };
-    // Of each segment, when the first message behind it was taken.
+    // Store time of the first message after the current segment.
     let mut behind_ms = None;
     let mut first = None;
     for segment in segments.iter().rev() {
@@ -131,7 +131,10 @@ pub fn arrival(now_ms: i64, is_full: bool, segments: &[SegmentInfo]) -> Option<P
     first
 }
 
-/// Decides. `segments` in order, of which the last one is being written and stays; `disk` is `None` if it does not matter or is not known.
+/// Plans a truncation.
+///
+/// `segments` are in log order; the last is being written and always stays. `disk` is `None` if the
+/// usage is irrelevant or unknown.
 #[must_use]
 pub fn plan(
     now_ms: i64,
@@ -157,7 +160,7 @@ pub fn plan(
     let oldest_ms = now_ms.saturating_sub(policy.age_ms);
     let mut excess = plan.excess;
     for segment in closed {
-        // One without messages goes with those before it.
+        // A segment without messages is dropped with its predecessors.
         let cause = match segment.newest_ms {
             newest if newest.is_none_or(|newest_ms| newest_ms < oldest_ms) => TruncationCause::Age,
             _ if excess > 0 => TruncationCause::Disk,
@@ -241,7 +244,7 @@ mod tests {
         assert_eq!((causes(&found), found.excess), (vec![TruncationCause::Disk], 0));
         let found = plan(0, POLICY, &young, disk(920), None);
         assert_eq!((causes(&found), found.excess), (vec![TruncationCause::Disk; 2], 0));
-        // What is too old frees space, too.
+        // Segments dropped for age also free space.
         let found = plan(0, POLICY, &segments(&[80, 4, 3, 1]), disk(910), None);
         assert_eq!(causes(&found), [TruncationCause::Age, TruncationCause::Disk]);
     }
@@ -249,12 +252,12 @@ mod tests {
     #[test]
     fn what_others_have_filled_is_not_paid_for_with_messages() {
         let disk = |used| Some(DiskUsage { used, total: 10_000 });
-        // Others have more than the 7500, and 500 are always ours.
+        // Other files exceed the limit of 7500, but the log may always use 500.
         let found = plan(0, POLICY, &segments(&[5, 4, 3, 2, 1]), disk(8_100), None);
         assert_eq!((found.drop.len(), found.filled_by_others), (0, true));
         let found = plan(0, POLICY, &segments(&[7, 6, 5, 4, 3, 2, 1]), disk(8_300), None);
         assert_eq!((found.drop.len(), found.filled_by_others), (2, true));
-        // They come near it: ours does not shrink to nothing.
+        // Other files come close to the limit, yet the log does not shrink to nothing.
         let found = plan(0, POLICY, &segments(&[5, 4, 3, 2, 1]), disk(7_990), None);
         assert_eq!((found.drop.len(), found.filled_by_others), (0, false));
     }

@@ -13,42 +13,43 @@ use crate::core::Core;
 use crate::rows::meta::{UPTIME, Uptime};
 use crate::store::{Admit, Batch, Keyspace, LiveScan, QueueKey, StoreError};
 
-/// What a look at the log came to.
+/// The result of a retention pass.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RetentionReport {
-    /// Segments that went.
+    /// Number of segments dropped.
     pub dropped: usize,
-    /// Segments that would have gone if nothing in them, or before them, were promised.
+    /// Number of segments kept only because of a pin in or before them.
     pub pinned: usize,
-    /// What for.
+    /// The reason for the pin.
     pub pinned_by: Option<PinReason>,
-    /// Segments that may go and wait for others, because they are little beside what would have to be written for it.
+    /// Number of segments postponed because dropping them is not yet worth the restating.
     pub postponed: usize,
 }
 
-/// What is remembered from one look to the next.
+/// State kept between retention passes.
 #[derive(Debug)]
 pub(crate) struct RetentionState {
     pub(super) uptime: Uptime,
-    /// The lease time at which `lived` was last looked at.
+    /// The lease time of the last update of `uptime`.
     pub(super) seen_ms: i64,
     pub(super) saved: Instant,
     pub(super) forecast: Forecast,
-    /// The first message in the log whose topic was still there when that was looked for.
+    /// The first message in the log whose topic existed at the last scan.
     pub(super) living: LiveScan,
     pub(super) last: RetentionReport,
-    /// When it was last told that there is too little space.
+    /// Time of the last warning about lack of space.
     pub(super) warned: Option<Instant>,
-    /// Bytes that had to be said again the last time.
+    /// Bytes restated by the last truncation.
     pub(super) restated_bytes: u64,
 }
 
 impl RetentionState {
-    /// Goes on with what the store says.
+    /// Restores the state from the store.
     pub(crate) fn restore(core: &Core) -> Result<Self, StoreError> {
         let row = core.store().get(Keyspace::Meta, UPTIME)?;
         let uptime = row.and_then(|row| serde_json::from_slice(&row).ok()).unwrap_or_else(|| {
-            // An older version wrote nothing down. It was there when it took its last message.
+            // Older versions saved no uptime, but they were running when they stored their last
+            // message.
             let newest =
                 core.store().segments().iter().filter_map(|segment| segment.newest_ms).max();
             Uptime::since(
@@ -69,7 +70,7 @@ impl RetentionState {
         Ok(state)
     }
 
-    /// Has the broker live until now, and answers what it has lived through. `longest_ms`: if more time passed, the rest was not lived through.
+    /// Adds the elapsed time, capped at `longest_ms`, to the uptime and returns the result.
     pub(super) fn update_uptime(&mut self, core: &Core, longest_ms: i64) -> &Uptime {
         let now_ms = core.now();
         let passed_ms = now_ms.saturating_sub(self.seen_ms).clamp(0, longest_ms);
@@ -84,7 +85,7 @@ impl RetentionState {
         &self.uptime
     }
 
-    /// Writes it down.
+    /// Saves the uptime.
     pub(super) fn save(&self, core: &Core) {
         if core.store().admit(Admit::State).is_err() {
             return;
@@ -92,27 +93,27 @@ impl RetentionState {
         if let Ok(row) = serde_json::to_vec(&self.uptime) {
             let mut batch = Batch::new();
             batch.put(Keyspace::Meta, UPTIME, &row);
-            // Nobody waits for it: if it fails, the store does.
+            // No need to wait: a failed commit fails the whole store.
             drop(core.store().submit(batch));
         }
     }
 }
 
-/// How often the same is told again.
+/// Interval between warnings for the same topic and group.
 const WARN_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// What was found the last time.
+/// The latest forecast of unread messages to be dropped.
 #[derive(Debug, Default)]
 pub(super) struct Forecast {
     pub(super) checked: Option<Instant>,
-    /// Where the log will start soon, and what the queues lose by that.
+    /// The expected start of the log, and the first offsets that the queues will then have.
     pub(super) cut: Option<(u64, Arc<HashMap<QueueKey, u64>>)>,
     pub(super) unread: Vec<UnreadCount>,
     pub(super) warned: BTreeMap<(String, String), Instant>,
 }
 
 impl Forecast {
-    /// Those of which nothing was said for long; from now on it was.
+    /// Returns the entries that are due for a warning, and marks them as warned.
     pub(super) fn pending_warnings(&mut self) -> Vec<UnreadCount> {
         let now = Instant::now();
         self.warned.retain(|_, warned| now.duration_since(*warned) < WARN_INTERVAL);

@@ -1,4 +1,4 @@
-//! Which messages groups have not finished, of those that retention takes.
+//! Counts the unfinished messages among those that retention drops.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -13,19 +13,19 @@ use crate::rows::meta::Uptime;
 use crate::rows::topic::TopicInfo;
 use crate::store::QueueKey;
 
-/// Messages that a group has not finished.
+/// The number of messages that a group has not finished on a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnreadCount {
     /// The topic.
     pub topic: String,
-    /// The group; of dead letters the one that gave up on them, and empty if no group reads the topic.
+    /// The group. Without readers, this is the owner of a dead-letter topic, or else empty.
     pub group: String,
-    /// How many they are.
+    /// Number of messages.
     pub messages: u64,
 }
 
 impl Core {
-    /// The messages below these offsets that groups have not finished, but for those that were to go before.
+    /// Counts unfinished messages between the current retention floor and these offsets.
     pub(crate) fn unread(&self, mins: &HashMap<QueueKey, u64>) -> Vec<UnreadCount> {
         let mut of_topic: BTreeMap<u32, Vec<(u32, u64, u64)>> = BTreeMap::new();
         for (key, min) in mins {
@@ -43,7 +43,7 @@ impl Core {
         all
     }
 
-    /// `spans`: queue, first offset, and one past the last; in order.
+    /// `spans` are sorted (queue, first offset, end offset) triples.
     fn unread_of(&self, topic: &TopicInfo, spans: &[(u32, u64, u64)]) -> Vec<UnreadCount> {
         let name = &topic.config.topic_name;
         let unread = |group: &str, messages| UnreadCount {
@@ -64,7 +64,8 @@ impl Core {
         group_topics.iter().filter_map(|group_topic| of_group(group_topic)).collect()
     }
 
-    /// The same of topics with a time of their own: what is older than all but one `part` of it.
+    /// Counts unfinished messages that have less than 1/`part` of their topic's `reserve.time`
+    /// left.
     pub(crate) fn unread_of_topics(
         &self,
         uptime: &Uptime,
@@ -86,7 +87,7 @@ impl Core {
         Ok(self.unread(&mins))
     }
 
-    /// Says that these are gone for their groups.
+    /// Counts and logs dropped unread messages.
     pub(in crate::core) fn report_dropped(&self, unread: &[UnreadCount]) {
         for UnreadCount { topic, group, messages } in unread {
             self.metrics.unread_dropped(topic, group, *messages);
@@ -95,7 +96,7 @@ impl Core {
     }
 }
 
-/// Messages within these spans that a group has not had or not finished; what it holds now stays. `None` if its topic is gone.
+/// Counts a group's unread and open messages in `spans`. Returns `None` if its ledger is closed.
 fn unfinished(group_topic: &GroupTopic, spans: &[(u32, u64, u64)]) -> Option<u64> {
     let ledger = group_topic.open_ledger()?;
     let fresh = spans

@@ -1,24 +1,26 @@
-//! How long a message could be read: only while the broker was on.
+//! Measures message age in broker uptime. Pure: the date is an argument.
 //!
-//! Messages say at which date they were stored. The date also moves while the broker is off, or because somebody sets the machine's clock;
-//! retention must not count that, else a store would lose what nobody had the time to read. So it is written down which dates the broker has
-//! lived through. Pure: it is given the date.
+//! Store times are dates, and the date also advances during downtime or when the clock is set.
+//! Counting that as age would drop messages that consumers had no chance to read, so the broker
+//! records the spans of dates during which it ran.
 
 use crate::rows::meta::{Span, Uptime};
 
-/// The date may run away by so much from the time that passes before it counts as a jump, milliseconds: clocks are corrected all the time.
+/// Smaller differences between the date and elapsed time are routine corrections, not jumps.
 const JUMP_MS: i64 = 60_000;
-/// Spans that are told apart; then those with the least between them become one.
+/// Maximum number of spans. Beyond it, the two closest spans are merged.
 const SPANS: usize = 128;
 
 impl Uptime {
-    /// Nothing is written down yet; the broker was certainly there at `seen_ms`.
+    /// Starts a history from a date at which the broker is known to have run.
     #[must_use]
     pub fn since(seen_ms: i64) -> Self {
         Self { spans: vec![Span { date_ms: seen_ms, lived_ms: 0 }], seen_ms }
     }
 
-    /// It is `date_ms` now, and the broker has lived for `passed_ms` since the last call; 0 after a start. Returns whether the date has jumped.
+    /// Records the date and the uptime since the last call. Returns whether the date jumped.
+    ///
+    /// `passed_ms` is 0 after a start.
     pub fn observe(&mut self, date_ms: i64, passed_ms: i64) -> bool {
         let jump_ms = date_ms.saturating_sub(self.seen_ms).saturating_sub(passed_ms);
         let jumped = jump_ms.unsigned_abs() > JUMP_MS.unsigned_abs();
@@ -31,7 +33,7 @@ impl Uptime {
         jumped
     }
 
-    /// For how long the broker has lived, milliseconds; it means something only beside [`Uptime::at`].
+    /// Returns the current uptime in milliseconds, meaningful only relative to [`Uptime::at`].
     #[must_use]
     pub fn now(&self) -> i64 {
         self.spans.last().map_or(0, |last| {
@@ -39,7 +41,8 @@ impl Uptime {
         })
     }
 
-    /// For how long the broker had lived at a date, milliseconds; the latest such time, if it has lived through that date more than once.
+    /// Returns the uptime at a date, in milliseconds; the latest if the date occurred more than
+    /// once.
     #[must_use]
     pub fn at(&self, date_ms: i64) -> i64 {
         let (mut nearest, mut found) = (u64::MAX, 0);
@@ -48,7 +51,7 @@ impl Uptime {
             let last_ms = span.date_ms.saturating_add(end_ms.saturating_sub(span.lived_ms));
             let first_ms = if index == 0 { i64::MIN } else { span.date_ms };
             let within_ms = date_ms.clamp(first_ms.min(last_ms), last_ms);
-            // What was stored between two spans came at the end of one, before that was written down, or at the beginning of the other.
+            // A date in a gap belongs to the unsaved end of one span or to the start of the next.
             if within_ms.abs_diff(date_ms) < nearest {
                 nearest = within_ms.abs_diff(date_ms);
                 found = within_ms.saturating_sub(span.date_ms).saturating_add(span.lived_ms);
@@ -58,13 +61,14 @@ impl Uptime {
         found
     }
 
-    /// How long ago a date is, not counting what the broker has not lived through, milliseconds.
+    /// Returns the uptime since a date, in milliseconds.
     #[must_use]
     pub fn age_ms(&self, date_ms: i64) -> i64 {
         self.now().saturating_sub(self.at(date_ms))
     }
 
-    /// Forgets the least of the jumps if there are too many. Messages behind it look younger by it, and stay longer.
+    /// Drops the smallest jump if there are too many. Later messages then look younger and stay
+    /// longer.
     fn merge_spans(&mut self) {
         if self.spans.len() <= SPANS {
             return;
@@ -73,10 +77,10 @@ impl Uptime {
             let (before, after) = (self.spans.get(index - 1)?, self.spans.get(index)?);
             let end_ms =
                 before.date_ms.saturating_add(after.lived_ms.saturating_sub(before.lived_ms));
-            // Behind a jump back they would look older.
+            // Prefer forward jumps: dropping a backward jump would make messages look older.
             Some((after.date_ms < end_ms, after.date_ms.abs_diff(end_ms)))
         };
-        // The last one goes on, so it stays.
+        // The last span is still running and must stay.
         if let Some(least) = (1..self.spans.len() - 1).min_by_key(|index| jump(*index)) {
             self.spans.remove(least);
         }

@@ -1,4 +1,4 @@
-//! Attributes of topics: `+key=value` sets, `-key` removes, separated by commas.
+//! Topic attributes. Changes are comma-separated: `+key=value` sets and `-key` removes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,20 +6,20 @@ use waybill_protocol::remoting::TopicConfig;
 
 use crate::error::BrokerError;
 
-/// The attribute that says which kind of messages a topic takes.
+/// The attribute for the type of messages that a topic accepts.
 pub const MESSAGE_TYPE: &str = "message.type";
 
-/// The attribute that says after how many hours messages of the topic go, if earlier than others.
+/// The attribute for a topic's own, shorter retention time in hours.
 const RESERVE_TIME: &str = "reserve.time";
 
 const MESSAGE_TYPES: [&str; 6] = ["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"];
 
-/// The kind of messages a topic takes; NORMAL if nothing is said.
+/// Returns a topic's message type, which defaults to NORMAL.
 pub fn message_type(config: &TopicConfig) -> &str {
     config.attributes.get(MESSAGE_TYPE).map_or("NORMAL", String::as_str)
 }
 
-/// After how many hours messages of the topic go, if it has a time of its own.
+/// Returns a topic's own retention time in hours, if it has one.
 pub fn reserved_hours(config: &TopicConfig) -> Option<i64> {
     config.attributes.get(RESERVE_TIME).and_then(|value| hours(value))
 }
@@ -28,10 +28,10 @@ fn hours(value: &str) -> Option<i64> {
     value.parse().ok().filter(|hours| (1..=876_000).contains(hours))
 }
 
-/// The attributes of a topic after a text of changes. `old` is what it has, `None` for a topic that is being created.
+/// Applies the changes in `text` to the `old` attributes, which are `None` for a new topic.
 ///
 /// # Errors
-/// A text of another form, a name that occurs twice, a removal where there is nothing yet.
+/// The text is malformed, names a key twice, or removes a key from a new topic.
 pub fn apply_attributes(
     old: Option<&BTreeMap<String, String>>,
     text: &str,
@@ -65,7 +65,7 @@ pub fn apply_attributes(
     Ok(attributes)
 }
 
-/// Checks that every attribute is known and has a value it can have.
+/// Checks that every attribute is known and has a valid value.
 pub(super) fn check(attributes: &BTreeMap<String, String>) -> Result<(), BrokerError> {
     for (key, value) in attributes {
         let allowed: &[&str] = match key.as_str() {

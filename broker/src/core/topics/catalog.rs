@@ -1,10 +1,7 @@
-//! Topics and consumer groups and their settings: in memory for reading, in the store for keeps.
+//! Topics, consumer groups and their settings, cached in memory and persisted in the store.
 //!
-//! Names are for people and the wire; inside, a topic or group is a number that is never given out twice, so that what is
-//! left of a deleted topic can never show up in a new one of the same name.
-//!
-//! Rows: keyspace Topic, Group. Key: the name, UTF-8. Value: JSON `{"id":u32,"createdMs":i64,"config":{…as on the wire}}`.
-//! Keyspace Meta. Key: `next-id`. Value: u32 big-endian, the next number to give.
+//! Names are for users and the wire. Internally, each topic and group has an id that is never
+//! reused, so the remains of a deleted topic cannot appear in a new topic of the same name.
 
 #[cfg(test)]
 mod tests;
@@ -28,24 +25,26 @@ use crate::rows::meta::{self, NEXT_ID};
 use crate::rows::topic::TopicInfo;
 use crate::store::{Batch, Keyspace, Store};
 
-/// Topics of a broker, dead-letter topics not counted before they are there.
+/// Maximum number of topics. Dead-letter topics are created even past this limit.
 pub const TOPICS_MAX: usize = 100_000;
-/// Consumer groups of a broker.
+/// Maximum number of consumer groups.
 pub const GROUPS_MAX: usize = 100_000;
-/// Bytes of a row: of all settings of a topic or group.
+/// Maximum encoded size of the settings of one topic or group.
 const ROW_BYTES_MAX: usize = 64 * 1024;
 
 /// All topics and groups.
 #[derive(Debug)]
 pub struct Catalog {
     topics: RwLock<BTreeMap<String, Arc<TopicInfo>>>,
-    /// The name of the topic with a number.
+    /// Topic names by id.
     topic_names: RwLock<HashMap<u32, String>>,
     groups: RwLock<BTreeMap<String, Arc<GroupInfo>>>,
     writer: Mutex<u32>,
 }
 
-/// The right to change the catalog. Held until the batch is submitted, so that changes enter the log in the order they were made.
+/// Exclusive access for changing the catalog.
+///
+/// Keep the writer until the batch is submitted, so that changes enter the log in order.
 pub struct Writer<'a> {
     catalog: &'a Catalog,
     next_id: MutexGuard<'a, u32>,
@@ -53,7 +52,7 @@ pub struct Writer<'a> {
 
 impl Catalog {
     fn new() -> Self {
-        // 0 stands for no topic and no group.
+        // Id 0 is reserved for "no topic" and "no group".
         Self {
             topics: RwLock::default(),
             topic_names: RwLock::default(),
@@ -65,7 +64,7 @@ impl Catalog {
     /// Reads the catalog from the store.
     ///
     /// # Errors
-    /// A store that cannot be read, or a row that is not understood.
+    /// The store or one of its rows is unreadable.
     pub fn load(store: &Store) -> Result<Self, BrokerError> {
         let catalog = Self::new();
         let mut next_id = match store.get(Keyspace::Meta, NEXT_ID)? {
@@ -88,43 +87,43 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// A topic by its name.
+    /// Looks up a topic by name.
     pub fn topic(&self, name: &str) -> Option<Arc<TopicInfo>> {
         self.topics.read().get(name).cloned()
     }
 
-    /// A topic by its number.
+    /// Looks up a topic by id.
     pub fn topic_by_id(&self, id: u32) -> Option<Arc<TopicInfo>> {
         let name = self.topic_names.read().get(&id).cloned()?;
         self.topic(&name).filter(|topic| topic.id == id)
     }
 
-    /// A group by its name.
+    /// Looks up a group by name.
     pub fn group(&self, name: &str) -> Option<Arc<GroupInfo>> {
         self.groups.read().get(name).cloned()
     }
 
-    /// All topics, by name.
+    /// Returns all topics, sorted by name.
     pub fn topics(&self) -> Vec<Arc<TopicInfo>> {
         self.topics.read().values().cloned().collect()
     }
 
-    /// All groups, by name.
+    /// Returns all groups, sorted by name.
     pub fn groups(&self) -> Vec<Arc<GroupInfo>> {
         self.groups.read().values().cloned().collect()
     }
 
-    /// Begins a change.
+    /// Locks the catalog for a change.
     pub fn writer(&self) -> Writer<'_> {
         Writer { catalog: self, next_id: self.writer.lock() }
     }
 }
 
 impl Writer<'_> {
-    /// Creates a topic or replaces its settings; its rows go into `batch`, nothing if it has these settings already.
+    /// Creates a topic or replaces its settings. Adds rows to `batch` only if something changes.
     ///
     /// # Errors
-    /// Settings out of range, an attribute that is unknown or has a value it cannot have, too many topics.
+    /// A setting or attribute is invalid, or there are too many topics.
     pub fn put_topic(
         &mut self,
         config: TopicConfig,
@@ -136,7 +135,7 @@ impl Writer<'_> {
             Some(old) if old.config == config => return Ok(old),
             Some(old) => TopicInfo { id: old.id, created_ms: old.created_ms, config },
             None => {
-                // What uses up its attempts is never lost for want of a topic.
+                // The topic limit must never cause the loss of a dead letter.
                 if !config.topic_name.starts_with(DLQ_PREFIX) {
                     validate::count("topics", self.catalog.topics.read().len(), TOPICS_MAX)?;
                 }
@@ -152,10 +151,10 @@ impl Writer<'_> {
         Ok(info)
     }
 
-    /// Creates a group or replaces its settings; its rows go into `batch`, nothing if it has these settings already.
+    /// Creates a group or replaces its settings. Adds rows to `batch` only if something changes.
     ///
     /// # Errors
-    /// Settings out of range, too many groups.
+    /// A setting is out of range, or there are too many groups.
     pub fn put_group(
         &mut self,
         config: SubscriptionGroupConfig,
@@ -179,7 +178,7 @@ impl Writer<'_> {
         Ok(info)
     }
 
-    /// Takes a topic out of the catalog; its messages are the caller's to drop.
+    /// Removes a topic from the catalog. The caller must drop its messages.
     pub fn delete_topic(&mut self, name: &str, batch: &mut Batch) -> Option<Arc<TopicInfo>> {
         let info = self.catalog.topics.write().remove(name)?;
         self.catalog.topic_names.write().remove(&info.id);
@@ -187,7 +186,7 @@ impl Writer<'_> {
         Some(info)
     }
 
-    /// Takes a group out of the catalog; its leases and progress are the caller's to drop.
+    /// Removes a group from the catalog. The caller must drop its leases and progress.
     pub fn delete_group(&mut self, name: &str, batch: &mut Batch) -> Option<Arc<GroupInfo>> {
         let info = self.catalog.groups.write().remove(name)?;
         batch.delete(Keyspace::Group, name.as_bytes());
@@ -203,7 +202,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Notes in the same batch that a number is used, so that it is not given out again after a deletion.
+    /// Marks an id as used in the same batch, so that it is not reused after a deletion.
     fn take_id(&mut self, id: u32, batch: &mut Batch) {
         if id == *self.next_id {
             *self.next_id += 1;

@@ -1,4 +1,4 @@
-//! Creating, changing and deleting topics and groups, by request or on first use.
+//! Creating and changing topics and groups, on request or on first use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,11 +21,11 @@ use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Batch, Commit};
 
 impl Core {
-    /// Creates a topic or replaces its settings by what `make` says, which is shown the old ones.
+    /// Creates or updates a topic. `make` derives the new settings from the old ones.
     ///
     /// # Errors
-    /// An illegal name, settings out of range, a `reserve.time` longer than this broker keeps messages, or fewer queues to read while
-    /// one that would go holds messages that a group has not finished.
+    /// The name or a setting is invalid, `reserve.time` exceeds the broker's retention time, or a
+    /// queue to be removed still has unfinished messages.
     pub async fn put_topic(
         &self,
         name: &str,
@@ -47,7 +47,8 @@ impl Core {
             let change = old
                 .as_ref()
                 .and_then(|old| Some((old, ReadQueues::lowered(&old.config, &wanted)?)));
-            // Held until the new settings can be seen: no send comes between the look and the change.
+            // Keep the counters locked until the new settings are visible, so that no send follows
+            // the check.
             let counters = match (&queues, &change) {
                 (Some(queues), Some((_, change))) => queues.counters(change.now, &self.store),
                 _ => Vec::new(),
@@ -81,8 +82,10 @@ impl Core {
         Ok(info)
     }
 
-    /// The log goes for all topics alike, so a longer time than that would be a promise that is not kept. What a topic has already is let
-    /// be: the broker's time may have become shorter since, and other settings can still be changed.
+    /// Rejects a `reserve.time` that the log, which all topics share, cannot honour.
+    ///
+    /// An unchanged value passes, so that other settings stay editable after the broker's retention
+    /// time has been lowered.
     fn check_reserved(
         &self,
         old: Option<&TopicConfig>,
@@ -101,10 +104,10 @@ impl Core {
         }
     }
 
-    /// Creates a consumer group or replaces its settings by what `make` says, which is shown the old ones.
+    /// Creates or updates a consumer group. `make` derives the new settings from the old ones.
     ///
     /// # Errors
-    /// An illegal name or settings out of range.
+    /// The name or a setting is invalid.
     pub async fn put_group(
         &self,
         name: &str,
@@ -141,11 +144,13 @@ impl Core {
         Ok(info)
     }
 
-    /// The topic, created on first use if the broker is told to: with as many queues as the sender asks for, at most
-    /// `defaultTopicQueueNums`, which is also the number if it asks for none.
+    /// Returns a topic, creating it on first use if that is enabled.
+    ///
+    /// The sender chooses the number of queues; `defaultTopicQueueNums` is both default and
+    /// maximum.
     ///
     /// # Errors
-    /// [`BrokerError::TopicNotFound`], or why it could not be created.
+    /// [`BrokerError::TopicNotFound`], or creation failed.
     pub async fn topic_for_send(
         &self,
         name: &str,
@@ -159,7 +164,7 @@ impl Core {
         self.put_topic(name, |old| Ok(old.cloned().unwrap_or(fresh))).await
     }
 
-    /// What a topic that does not exist will be once a message is sent to it. None if the first message does not create it.
+    /// Returns the settings with which a first send would create the topic, if it would.
     pub(crate) fn auto_topic_config(&self, name: &str, default_queues: i32) -> Option<TopicConfig> {
         let config = self.config.load();
         if !config.auto_create_topic_enable
@@ -174,10 +179,11 @@ impl Core {
         Some(topic_config(name, queues, BTreeMap::from([(MESSAGE_TYPE.to_owned(), kind)])))
     }
 
-    /// Waits, while its first message may still create the topic, until it exists: to those who receive it is empty so far.
+    /// Waits for a topic that a first send may still create. Until then it looks empty to
+    /// consumers.
     ///
     /// # Errors
-    /// [`BrokerError::PollingTimeout`] at `end_ms`, [`BrokerError::GroupNotFound`].
+    /// [`BrokerError::PollingTimeout`] at `end_ms`, or [`BrokerError::GroupNotFound`].
     pub(crate) async fn topic_for_pop(
         &self,
         name: &str,
@@ -202,10 +208,10 @@ impl Core {
         Ok(())
     }
 
-    /// The group, created on first use if the broker is told to.
+    /// Returns a group, creating it on first use if that is enabled.
     ///
     /// # Errors
-    /// [`BrokerError::GroupNotFound`], or why it could not be created.
+    /// [`BrokerError::GroupNotFound`], or creation failed.
     pub async fn group_for_pop(&self, name: &str) -> Result<Arc<GroupInfo>, BrokerError> {
         match self.group(name) {
             Err(_)
@@ -226,7 +232,7 @@ impl Core {
         (!batch.is_empty()).then(|| self.store.submit(batch))
     }
 
-    /// A group's order setting changed: its ledgers are built anew from what they hold.
+    /// Rebuilds a group's ledgers after ordered consumption was switched on or off.
     fn reorder(&self, group: u32, ordered: bool) {
         for group_topic in self.group_topics_of(group) {
             let Some(mut ledger) = group_topic.open_ledger() else { continue };
@@ -255,7 +261,7 @@ pub(in crate::core) fn topic_config(
 }
 
 fn check_topic_name(name: &str) -> Result<(), BrokerError> {
-    // Names that the broker derives from a group's name are as long as the group's name makes them.
+    // A name derived from a group may exceed the length limit for topics.
     let derived =
         name.strip_prefix(names::DLQ_PREFIX).or_else(|| name.strip_prefix(names::RETRY_PREFIX));
     let checked = match derived {

@@ -14,19 +14,21 @@ use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Batch, Keyspace, QueueKey};
 
 impl Core {
-    /// Deletes a topic with its messages and everything that groups know about it. Nothing happens if it does not exist.
+    /// Deletes a topic, its messages and all group state on it. A missing topic is not an error.
     ///
     /// # Errors
-    /// A store that takes no writes.
+    /// The store rejects writes.
     pub async fn delete_topic(&self, name: &str) -> Result<(), BrokerError> {
         self.delete_topic_if(name, false).await
     }
 
-    /// The same if it has no messages, not even delayed ones or such of open transactions. Nothing that is answered as sent is lost: a message
-    /// that comes at the same time either keeps the topic, or is refused.
+    /// Deletes a topic only if it has no messages, including delayed and half messages.
+    ///
+    /// A concurrent send either prevents the deletion or is rejected, so no accepted message is
+    /// lost.
     ///
     /// # Errors
-    /// [`BrokerError::TopicNotEmpty`]; a store that takes no writes.
+    /// [`BrokerError::TopicNotEmpty`], or the store rejects writes.
     pub async fn delete_empty_topic(&self, name: &str) -> Result<(), BrokerError> {
         self.delete_topic_if(name, true).await
     }
@@ -40,7 +42,7 @@ impl Core {
             group_topics.sort_by_key(|group_topic| group_topic.group);
             let mut slots = lock_all(&group_topics);
             let mut writer = self.catalog.writer();
-            // As it is now; another one of the name has other consumers.
+            // Check again under the locks: a new topic of the same name has different ledgers.
             let topic = match self.catalog.topic(name) {
                 Some(now) if now.id == topic.id => now,
                 Some(_another) => {
@@ -50,7 +52,8 @@ impl Core {
                 }
                 None => return Ok(()),
             };
-            // All three are held until nobody finds the topic any more: nothing comes between the look and the deletion.
+            // Keep all three locks until the topic has left the catalog, so that check and deletion
+            // are atomic.
             let transactions = only_empty.then(|| self.transactions.lock());
             let mut redriven = self.redrive_marks.0.lock();
             let counters = if only_empty { self.counters_of(&topic) } else { Vec::new() };
@@ -93,13 +96,13 @@ impl Core {
         Ok(())
     }
 
-    /// The counters of all queues of a topic.
+    /// Returns the counters of all queues of a topic.
     fn counters_of(&self, topic: &TopicInfo) -> Vec<Arc<Mutex<u64>>> {
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
         self.topic_queues(topic.id).counters(u32::try_from(queues).unwrap_or(0), &self.store)
     }
 
-    /// Whether a topic has messages. `ends`: the next offset of each queue, whose counters the caller holds.
+    /// Returns whether a topic has messages. `ends` are the queue counters, locked by the caller.
     fn has_messages(&self, topic: &TopicInfo, ends: &[u64], transactions: &Transactions) -> bool {
         let bounds = |queue| self.store.bounds(QueueKey { topic: topic.id, queue });
         (0..).zip(ends).any(|(queue, end)| *end > bounds(queue).0)
@@ -107,10 +110,10 @@ impl Core {
             || transactions.iter().any(|half| half.queue.topic == topic.id)
     }
 
-    /// Deletes a consumer group with its leases and its progress. Nothing happens if it does not exist.
+    /// Deletes a consumer group with its leases and progress. A missing group is not an error.
     ///
     /// # Errors
-    /// A store that takes no writes.
+    /// The store rejects writes.
     pub async fn delete_group(&self, name: &str) -> Result<(), BrokerError> {
         self.store.admit(Admit::State)?;
         let Some(group) = self.catalog.group(name) else { return Ok(()) };
@@ -140,7 +143,7 @@ impl Core {
         Ok(())
     }
 
-    /// Takes a ledger out of memory and its progress out of the store; nothing is written for it any more.
+    /// Closes a ledger against further writes and deletes its progress.
     fn forget(&self, group_topic: &Arc<GroupTopic>, slot: &mut LedgerSlot, batch: &mut Batch) {
         self.ledgers.write().remove(&(group_topic.group, group_topic.topic));
         slot.closed = true;
@@ -152,8 +155,9 @@ impl Core {
         group_topic.waiters.wake_all();
     }
 
-    /// A receive that came just before the deletion of its topic or group may have begun a ledger that the deletion did not see. None begins
-    /// one afterwards.
+    /// Closes ledgers that a concurrent receive opened just before the deletion.
+    ///
+    /// No new ledger can be opened once the catalog entry is gone.
     fn forget_late(&self, is_deleted: impl Fn(&GroupTopic) -> bool) {
         let mut late: Vec<_> = self
             .ledgers
@@ -169,13 +173,14 @@ impl Core {
             self.forget(group_topic, slot, &mut batch);
             self.topic_queues(group_topic.topic).remove_group_topic(group_topic.group);
         }
-        // If this fails the core is built anew, and what is left over is removed then.
+        // If this fails, the core is rebuilt, which removes leftover rows.
         drop(self.submit_if_changed(batch));
         self.forget_leases(&late, &slots);
     }
 
-    /// Removes the leases of ledgers whose topic or group is deleted. There may be more than one batch can hold; what a crash leaves of them,
-    /// the next start removes.
+    /// Deletes the leases of closed ledgers.
+    ///
+    /// This may take several batches. After a crash, the next start removes the rest.
     fn forget_leases(
         &self,
         group_topics: &[Arc<GroupTopic>],

@@ -1,4 +1,4 @@
-//! The queues of one topic: the next offset of each, and who consumes from them.
+//! The queues of a topic: their next offsets, and the groups that consume them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,7 +9,7 @@ use crate::core::delivery::group_topic::GroupTopic;
 use crate::rows::topic::TopicInfo;
 use crate::store::{Batch, ParkedMessage, QueueKey, Store};
 
-/// The queue a message goes to that was sent to `queue`: another one if the topic has fewer by now.
+/// Maps the queue that a message was sent to onto the topic's current, possibly fewer, queues.
 pub(in crate::core) fn current_queue(topic: &TopicInfo, queue: u32) -> u32 {
     let number = |number: i32| u32::try_from(number).unwrap_or(0);
     match (number(topic.config.write_queue_nums), number(topic.config.read_queue_nums)) {
@@ -21,8 +21,9 @@ pub(in crate::core) fn current_queue(topic: &TopicInfo, queue: u32) -> u32 {
     }
 }
 
-/// Puts a message that was held at the end of a queue. `next` is the counter of that queue, whose lock the caller holds until the batch
-/// is submitted; the message counts as taken at `now_ms`.
+/// Appends a parked message to a queue, with `now_ms` as its store time.
+///
+/// The caller must keep the queue counter `next` locked until the batch is submitted.
 pub(in crate::core) fn link(
     batch: &mut Batch,
     row: &ParkedMessage,
@@ -34,11 +35,11 @@ pub(in crate::core) fn link(
     *next += 1;
 }
 
-/// A topic while the broker runs.
+/// The runtime state of a topic.
 #[derive(Debug)]
 pub(crate) struct TopicQueues {
     pub(crate) id: u32,
-    /// Next offset to give, per queue. Held while a batch is submitted, so that offsets enter the log in order.
+    /// Next offset per queue. Locked during submission, so that offsets enter the log in order.
     next: RwLock<Vec<Arc<Mutex<u64>>>>,
     group_topics: RwLock<Vec<Arc<GroupTopic>>>,
     round_robin: AtomicU32,
@@ -54,7 +55,7 @@ impl TopicQueues {
         }
     }
 
-    /// The counter of a queue.
+    /// Returns a queue's counter.
     pub(crate) fn next_offset(&self, queue: u32, store: &Store) -> Arc<Mutex<u64>> {
         let index = queue as usize;
         if let Some(counter) = self.next.read().get(index) {
@@ -69,17 +70,17 @@ impl TopicQueues {
         Arc::clone(&counters[index])
     }
 
-    /// The counters of the first `count` queues.
+    /// Returns the counters of the first `count` queues.
     pub(crate) fn counters(&self, count: u32, store: &Store) -> Vec<Arc<Mutex<u64>>> {
         (0..count).map(|queue| self.next_offset(queue, store)).collect()
     }
 
-    /// The queue whose turn it is, out of `count`.
+    /// Picks one of `count` queues, round-robin.
     pub(crate) fn next_round_robin(&self, count: u32) -> u32 {
         self.round_robin.fetch_add(1, Ordering::Relaxed) % count.max(1)
     }
 
-    /// A group that consumes this topic, to be woken when messages arrive.
+    /// Registers a group to wake when messages arrive.
     pub(crate) fn add_group_topic(&self, group_topic: Arc<GroupTopic>) {
         self.group_topics.write().push(group_topic);
     }
@@ -92,7 +93,7 @@ impl TopicQueues {
         self.group_topics.read().clone()
     }
 
-    /// Messages are there: wakes one poll of every group.
+    /// Wakes one poll of every group for new messages in `queue`.
     pub(crate) fn arrived(&self, queue: u32) {
         for group_topic in self.group_topics.read().iter() {
             group_topic.waiters.wake_queue(queue);

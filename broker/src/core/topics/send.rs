@@ -1,4 +1,4 @@
-//! Taking messages.
+//! Stores messages from producers.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use crate::store::{Admit, Batch, EntryMeta, Keyspace, QueueKey};
 /// One message to store.
 #[derive(Debug, Clone)]
 pub struct OutgoingMessage {
-    /// The sender's flag, carried as it is.
+    /// The sender's flag, passed through unchanged.
     pub flag: i32,
     /// The body, as sent (possibly compressed).
     pub body: Bytes,
-    /// Properties in the raw form of the wire.
+    /// Properties in their raw wire form.
     pub properties: String,
 }
 
@@ -33,51 +33,53 @@ pub struct Send {
     pub topic: String,
     /// The queue, or a negative number for any.
     pub queue_id: i32,
-    /// Queues of the topic if it is created by this send, at most the broker's default; 0 = the default.
+    /// Queue count if this send creates the topic, capped by the broker's default; 0 for the
+    /// default.
     pub default_queues: i32,
-    /// Bits of facts "sysFlag".
+    /// The `sysFlag` bits.
     pub sys_flag: i32,
-    /// When the sender made the message, milliseconds since 1970.
+    /// Creation time at the sender, in milliseconds since 1970.
     pub born_timestamp: i64,
-    /// Where the sender is.
+    /// The sender's address.
     pub born_host: SocketAddr,
-    /// Earlier attempts to consume it.
+    /// Number of earlier delivery attempts.
     pub reconsume_times: i32,
     /// One or more messages.
     pub messages: Vec<OutgoingMessage>,
 }
 
-/// Where the messages are now.
+/// The location of stored messages.
 #[derive(Debug, Clone)]
 pub struct SendOutcome {
-    /// The queue they are in.
+    /// Queue id.
     pub queue_id: u32,
-    /// Offset of the first; the others follow without a gap. Of a message that is in no queue yet, its position.
+    /// First of the messages' consecutive offsets, or the log position of a parked message.
     pub first_offset: u64,
-    /// When the first is due, milliseconds since 1970, if it is delayed.
+    /// Due time of the first message if it is delayed, in milliseconds since 1970.
     pub due_ms: Option<u64>,
-    /// Position in the log of each.
+    /// Log position of each message.
     pub positions: Vec<u64>,
 }
 
-/// Where messages go.
+/// The destination of a send.
 pub(in crate::core) struct Target {
     pub(in crate::core) topic: Arc<TopicInfo>,
     pub(in crate::core) queues: Arc<TopicQueues>,
     pub(in crate::core) queue: u32,
 }
 
-/// A message as the store keeps it. Offset, position and attempts are filled in when it is delivered.
+/// A message in stored form. Offset, position and attempts are filled in on delivery.
 pub(in crate::core) struct EncodedMessage {
     pub(in crate::core) meta: EntryMeta,
     pub(in crate::core) payload: BytesMut,
 }
 
 impl Core {
-    /// Stores messages; they are there when this returns.
+    /// Stores messages and returns once they are committed.
     ///
     /// # Errors
-    /// A missing or unwritable topic, an illegal message, a full disk, a store that cannot take writes.
+    /// The topic is missing or not writable, a message is invalid, the disk is full, or the store
+    /// rejects writes.
     pub async fn send(&self, mut send: Send) -> Result<SendOutcome, BrokerError> {
         forget_delivery(&mut send.messages);
         let delays = self.delays_of(&mut send.messages)?;
@@ -93,7 +95,8 @@ impl Core {
         let counter = queues.next_offset(queue, &self.store);
         let (first_offset, commit) = {
             let mut next = counter.lock();
-            // The topic may be another one since the first look. A queue is taken away only under this lock.
+            // The topic may have changed since the first lookup. Queues are removed only under this
+            // lock.
             let now = self.topic(&send.topic)?;
             if now.id != topic.id {
                 return Err(BrokerError::TopicNotFound(send.topic));
@@ -117,7 +120,8 @@ impl Core {
         let committed = commit.await?;
         self.note_delayed(&topic, delays.iter().copied().flatten());
         if delays.iter().any(Option::is_some) {
-            // Who deletes the topic if it is empty sees what is delayed only when it is on disk.
+            // `delete_empty_topic` sees a delayed message only once it is committed, so check
+            // again.
             let _no_deletion = counter.lock();
             self.check_not_deleted(&topic, &send.topic)?;
         }
@@ -130,7 +134,7 @@ impl Core {
         Ok(SendOutcome { queue_id: queue, first_offset, due_ms, positions: committed.positions })
     }
 
-    /// Whether the topic was not deleted meanwhile.
+    /// Checks that the topic has not been deleted or replaced.
     pub(in crate::core) fn check_not_deleted(
         &self,
         topic: &TopicInfo,
@@ -140,7 +144,7 @@ impl Core {
         if now.id == topic.id { Ok(()) } else { Err(BrokerError::TopicNotFound(name.to_owned())) }
     }
 
-    /// Whether these messages may be sent, and where they go. A topic may be created for them.
+    /// Validates a send and resolves its destination, which may create the topic.
     pub(in crate::core) async fn target(&self, send: &Send) -> Result<Target, BrokerError> {
         let body_max = self.may_send()?;
         if send.messages.is_empty() || send.messages.len() > limits::SEND_BATCH_MAX {
@@ -171,7 +175,7 @@ impl Core {
         Ok(Target { topic, queues, queue })
     }
 
-    /// Whether the broker takes messages at all. Answers how long a body may be, bytes.
+    /// Checks that the broker accepts messages, and returns the maximum body size in bytes.
     fn may_send(&self) -> Result<usize, BrokerError> {
         let config = self.config.load();
         if config.permission() & 2 != 0 {
@@ -183,7 +187,8 @@ impl Core {
         )))
     }
 
-    /// Whether messages of so many bytes fit into one batch. Asked before anything is changed: the store would refuse it too late.
+    /// Checks that the messages fit into one batch. The store would notice only after memory
+    /// changed.
     fn check_size(&self, bytes: usize) -> Result<(), BrokerError> {
         let most = self.payload_bytes_max();
         if bytes <= most {
@@ -207,7 +212,7 @@ impl Core {
             flag: message.flag,
             queue_offset: 0,
             physical_offset: 0,
-            // Only a redrive says so.
+            // Only a redrive may set this flag.
             sys_flag: send.sys_flag & !sys_flag::FOR_ONE_GROUP,
             born_timestamp: send.born_timestamp,
             born_host: send.born_host,
@@ -222,17 +227,17 @@ impl Core {
     }
 }
 
-/// A message that was received and is sent on says how it was delivered: whoever gets it next would take that for its own handle.
+/// Strips the receipt handle from re-sent messages, or the next consumer would use it as its own.
 pub(in crate::core) fn forget_delivery(messages: &mut [OutgoingMessage]) {
     for message in messages {
-        // Nearly none has it, and to look for the word is quicker than to tell all properties apart.
+        // The property is rare, and a substring search is faster than parsing.
         if message.properties.contains(properties::POP_CK) {
             properties::remove(&mut message.properties, properties::POP_CK);
         }
     }
 }
 
-/// Whether the topic has the queue.
+/// Checks that the topic has this queue.
 pub(in crate::core) fn check_queue(topic: &TopicInfo, queue: u32) -> Result<(), BrokerError> {
     let TopicConfig { topic_name, read_queue_nums, write_queue_nums, .. } = &topic.config;
     if i64::from(queue) < i64::from(*read_queue_nums.max(write_queue_nums)) {

@@ -1,4 +1,4 @@
-//! Taking queues away from a topic: only those in which nothing waits for anybody, since nobody could read it any more.
+//! Guards the removal of queues, which would make their unfinished messages unreadable.
 
 use std::collections::HashMap;
 
@@ -10,17 +10,17 @@ use crate::error::BrokerError;
 use crate::rows::topic::TopicInfo;
 use crate::store::QueueKey;
 
-/// A topic's number of queues that can be read, and how many it shall have.
+/// A topic's current and requested number of read queues.
 #[derive(Clone, Copy)]
 pub(in crate::core) struct ReadQueues {
     pub(in crate::core) now: u32,
     pub(in crate::core) wanted: u32,
-    /// Queues that shall be written to.
+    /// The requested number of write queues.
     write: u32,
 }
 
 impl ReadQueues {
-    /// How the number changes if it becomes less.
+    /// Returns the change if it lowers the number of read queues.
     pub(in crate::core) fn lowered(now: &TopicConfig, wanted: &TopicConfig) -> Option<Self> {
         let number = |number: i32| u32::try_from(number).unwrap_or(0);
         let write = number(wanted.write_queue_nums);
@@ -33,15 +33,17 @@ impl ReadQueues {
     }
 }
 
-/// A group that reads the topic, and what its ledger says. The caller holds the ledger's lock.
+/// A group that reads the topic, with its locked ledger.
 pub(in crate::core) struct Reader<'a> {
     pub(in crate::core) group_topic: &'a GroupTopic,
     pub(in crate::core) slot: &'a LedgerSlot,
 }
 
 impl Core {
-    /// Checks that no queue that would go is still written to, or holds a message that a group has not finished, or, if no
-    /// group reads the topic yet, any message at all. `ends`: the next offset of each queue, whose counters the caller holds.
+    /// Checks that the queues to be removed are no longer writable and have no unfinished messages.
+    ///
+    /// If no group reads the topic yet, every message counts as unfinished. `ends` are the queue
+    /// counters, locked by the caller.
     pub(in crate::core) fn check_emptied(
         &self,
         topic: &TopicInfo,
@@ -90,11 +92,11 @@ impl Core {
     }
 }
 
-/// What a group has not finished.
+/// The unfinished messages of one group.
 struct UnfinishedMessages<'a> {
     group: u32,
     slot: &'a LedgerSlot,
-    /// Messages given out and not acknowledged, by queue.
+    /// Number of delivered but unacknowledged messages per queue.
     delivered: HashMap<u32, u64>,
 }
 
@@ -107,7 +109,7 @@ impl<'a> UnfinishedMessages<'a> {
         Self { group: reader.group_topic.group, slot: reader.slot, delivered }
     }
 
-    /// Messages of a queue given out, and those never considered.
+    /// Returns a queue's numbers of unacknowledged and of unread messages.
     fn unfinished(&self, queue: u32, oldest: u64, end: u64) -> (u64, u64) {
         let next = self.slot.ledger.next(queue).unwrap_or(oldest).max(oldest);
         (self.delivered.get(&queue).copied().unwrap_or(0), end.saturating_sub(next))

@@ -1,16 +1,16 @@
-//! Which settings a topic or a group can have.
+//! Validation of topic and group settings.
 
 use waybill_protocol::remoting::{GroupOverrides, SubscriptionGroupConfig, TopicConfig};
 
 use super::attributes;
 use crate::error::BrokerError;
 
-/// Read or write queues of one topic.
+/// Maximum number of read or write queues per topic.
 pub const QUEUES_MAX: i32 = 1024;
 
 /// Longest delay between two attempts, in milliseconds: seven days.
 const DELAY_MS_MAX: i64 = 7 * 24 * 3_600_000;
-/// Steps of a list of delays; the last counts for all further attempts.
+/// Maximum length of a list of retry delays. The last delay applies to all further attempts.
 const DELAYS_MAX: usize = 64;
 
 pub(super) fn topic(config: &TopicConfig) -> Result<(), BrokerError> {
@@ -46,7 +46,7 @@ pub(super) fn group(config: &SubscriptionGroupConfig) -> Result<(), BrokerError>
     Ok(())
 }
 
-/// Whether one more can be created when there are `have`.
+/// Checks that one more can be created when `have` already exist.
 pub(super) fn count(what: &str, have: usize, max: usize) -> Result<(), BrokerError> {
     if have < max {
         return Ok(());

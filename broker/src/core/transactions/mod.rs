@@ -1,5 +1,8 @@
-//! Transactions: a half is held in the log; its decision moves it to its queue or lets go of it, in one batch, and is in that batch
-//! itself. The body is written once. It is stored as it will be delivered: a half is known by its row.
+//! Transactions: half messages, checks and decisions.
+//!
+//! A half message is parked in the form in which it will be delivered; only its row marks it as
+//! undecided. One batch records the decision and links or discards the message, so the body is
+//! written once.
 
 pub mod state;
 
@@ -21,38 +24,37 @@ use crate::rows::decision::{self, Decision, DecisionRow};
 use crate::store::{Admit, Batch, Committed, Keyspace, ParkedMessage, QueueKey};
 use state::{CheckPolicy, DueAction, EndOutcome, TransactionChange, Transactions};
 
-/// What a producer decided about a half.
+/// A producer's decision on a half message.
 #[derive(Debug, Clone)]
 pub struct EndTransaction {
-    /// The half, by its position in the log.
+    /// Log position of the half message.
     pub position: u64,
-    /// The producer's group, which must be the half's.
+    /// The producer's group, which must match the half message's.
     pub producer_group: String,
-    /// The id the producer gave the message; empty only if it gave none.
+    /// The producer-assigned message id; empty only if the message has none.
     pub message_id: String,
     /// [`Decision::Commit`] or [`Decision::Rollback`].
     pub decision: Decision,
 }
 
-/// A half whose producer is to be asked.
+/// A due check of an open transaction.
 #[derive(Debug, Clone)]
 pub struct TransactionCheck {
-    /// Its position in the log.
+    /// Position in the log.
     pub position: u64,
-    /// Whom to ask.
+    /// The group that receives the check.
     pub producer_group: String,
-    /// How often that was done before.
+    /// Number of earlier checks.
     pub checks: u32,
-    /// The half as its producer sent it.
+    /// The half message as its producer sent it.
     pub message: StoredMessage,
 }
 
 impl Core {
-    /// Holds the message of a transaction until its producer decides. It is on disk when this returns. The offset in the answer is the
-    /// message's position.
+    /// Durably parks a half message until its decision. The returned offset is its log position.
     ///
     /// # Errors
-    /// As [`Core::send`]; more than one message; too many open transactions.
+    /// The send has several messages, or too many transactions are open; see also [`Core::send`].
     pub async fn send_half(
         &self,
         mut send: Send,
@@ -109,18 +111,18 @@ impl Core {
         };
         let mut transactions = self.transactions.lock();
         transactions.accept(row);
-        // Who deletes the topic if it is empty sees the half from here on.
+        // From here on, `delete_empty_topic` sees the half message.
         self.check_not_deleted(&topic, &send.topic)?;
         drop(transactions);
         Ok(SendOutcome { queue_id: queue.queue, first_offset: position, due_ms: None, positions })
     }
 
-    /// Carries out what a producer decided; it is on disk when this returns. The first decision holds, and the same once more is done
-    /// already.
+    /// Durably applies a producer's decision. The first decision is final; repeating it succeeds.
     ///
     /// # Errors
-    /// [`BrokerError::Decided`] if it was decided otherwise; [`BrokerError::NotFound`] if there is no such half, or it is another group's
-    /// or another message; the topic is gone; a store that takes no writes.
+    /// [`BrokerError::Decided`] if an earlier decision differs. [`BrokerError::NotFound`] if no
+    /// half message matches the position, group and id. Also fails if the topic was deleted or the
+    /// store rejects writes.
     pub async fn end_transaction(&self, end: &EndTransaction) -> Result<(), BrokerError> {
         self.store.admit(Admit::State)?;
         let Some(row) = self.open_half(end.position) else {
@@ -141,7 +143,7 @@ impl Core {
             .filter(|topic| topic.id == row.queue.topic)
             .ok_or_else(gone)?;
         let queues = self.topic_queues(topic.id);
-        // A delivery says the queue that the message is in.
+        // The queue may differ from the stored one; delivery patches in the actual queue.
         let queue = current_queue(&topic, row.queue.queue);
         let counter = queues.next_offset(queue, &self.store);
         let commit = {
@@ -169,21 +171,23 @@ impl Core {
         Ok(())
     }
 
-    /// Whether a half is open, and its row.
+    /// Returns the row of the undecided half message at `position`.
     pub fn open_half(&self, position: u64) -> Option<ParkedMessage> {
         self.transactions.lock().open(position)
     }
 
-    /// Every open half.
+    /// Returns all undecided half messages.
     pub fn open_halves(&self) -> Vec<ParkedMessage> {
         self.transactions.lock().iter().copied().collect()
     }
 
-    /// Gives up at most `max` halves whose producers did not say what became of them, and answers with those that are to be asked about
-    /// now. They are to be handed to [`Core::checked`] then.
+    /// Processes up to `max` due transactions: gives up expired ones and returns checks for the
+    /// rest.
+    ///
+    /// The caller must report the checks to [`Core::record_checks`].
     ///
     /// # Errors
-    /// A store that takes no writes.
+    /// The store rejects writes.
     pub async fn transactions_due(&self, max: usize) -> Result<Vec<TransactionCheck>, BrokerError> {
         let due = self.transactions.lock().due(self.date(), max);
         if !due.is_empty() {
@@ -227,10 +231,10 @@ impl Core {
         Ok(due_checks)
     }
 
-    /// Producers were asked about the halves at `asked`; nobody could be about those at `postponed`.
+    /// Records the positions that were `checked`, and those `postponed` for lack of a producer.
     ///
     /// # Errors
-    /// A store that takes no writes.
+    /// The store rejects writes.
     pub async fn record_checks(
         &self,
         checked: &[u64],
@@ -253,7 +257,7 @@ impl Core {
         Ok(())
     }
 
-    /// Ends a transaction whose message goes nowhere.
+    /// Ends a transaction and discards its message.
     async fn discard_half(
         &self,
         row: ParkedMessage,
@@ -273,7 +277,8 @@ impl Core {
         Ok(ended)
     }
 
-    /// Ends a transaction of which nobody says what became of it. The message can be looked at in a topic of its own.
+    /// Gives up an undecided transaction and keeps its message in [`GIVEN_UP_TOPIC`] for
+    /// inspection.
     async fn give_up(
         &self,
         row: ParkedMessage,
@@ -311,18 +316,18 @@ impl Core {
         Ok(())
     }
 
-    /// What a second decision is told, when the first is on disk. Only who may decide is told anything.
+    /// Responds to a second decision once the first is durable. Only the owner learns the outcome.
     async fn repeat_decision(&self, end: &EndTransaction) -> Result<(), BrokerError> {
         let decided = self.transactions.lock().decided(end.position).is_some();
         if decided {
-            // The message is in the log still, whatever became of it, unless retention has taken it since.
+            // The message stays in the log after any decision, until retention drops it.
             check_owner(&decode(self.store.read(end.position)?)?, end)?;
         }
         let (first, commit) = {
             let (transactions, mut batch) = (self.transactions.lock(), Batch::new());
             let first = transactions.decided(end.position);
             if let Some((decision, at_ms)) = first {
-                // The same row once more, behind the first in the log: on disk with it or after it.
+                // Rewriting the row makes this response wait until the first decision is durable.
                 record(
                     &mut batch,
                     &[TransactionChange::Put(
@@ -351,7 +356,7 @@ impl Core {
         )))
     }
 
-    /// The number of the topic of messages whose transactions were given up; its rows go into `batch` if it is new.
+    /// Returns the id of the topic for given-up transactions, creating it in `batch` if needed.
     fn given_up_topic(
         &self,
         writer: &mut Writer<'_>,
@@ -367,10 +372,10 @@ impl Core {
     }
 }
 
-/// Where messages are whose transactions were given up; upstream's name.
+/// The topic for messages of given-up transactions, named as in Apache RocketMQ.
 pub(super) const GIVEN_UP_TOPIC: &str = "TRANS_CHECK_MAX_TIME_TOPIC";
 
-/// The rules that a configuration asks for.
+/// Derives the check policy from the configuration.
 pub(super) fn rules(config: &BrokerConfig) -> CheckPolicy {
     let ms = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     CheckPolicy {
@@ -384,7 +389,7 @@ pub(super) fn rules(config: &BrokerConfig) -> CheckPolicy {
     }
 }
 
-/// What the store knows of transactions.
+/// Loads the transactions from the store.
 pub(super) fn restore(
     config: &BrokerConfig,
     store: &crate::store::Store,
@@ -407,7 +412,7 @@ pub(super) fn restore(
     Ok(Transactions::restore(rules(config), halves, rows))
 }
 
-/// A half as it was sent.
+/// Decodes a half message into the form in which it was sent.
 fn decode(mut payload: Bytes) -> Result<StoredMessage, BrokerError> {
     let mut message = StoredMessage::decode(&mut payload)
         .map_err(|error| BrokerError::Internal(error.to_string()))?;
@@ -415,7 +420,7 @@ fn decode(mut payload: Bytes) -> Result<StoredMessage, BrokerError> {
     Ok(message)
 }
 
-/// Whether somebody may decide about a half.
+/// Checks that a decision names the half message's producer group and id.
 fn check_owner(message: &StoredMessage, end: &EndTransaction) -> Result<(), BrokerError> {
     let owner = properties::get(&message.properties, properties::PGROUP).unwrap_or_default();
     let id = properties::get(&message.properties, properties::UNIQ_KEY).unwrap_or_default();

@@ -1,8 +1,7 @@
-//! Transactions: which first halves wait for a decision, when their producers are to be asked, and what was decided. Pure: it is given
-//! the time, and says what is to be written.
+//! Open transactions, their check schedule and their decisions. Pure: time is an argument.
 //!
-//! The first decision is final. It is remembered for a while, so that whoever decides again hears what holds; afterwards, and
-//! whatever happens, a half that was decided is not open, so no second decision can have an effect.
+//! The first decision is final. It is remembered for a while, so that a second decision learns the
+//! outcome. Even after that, the half message is no longer open and no decision can affect it.
 
 #[cfg(test)]
 mod tests;
@@ -12,27 +11,27 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use crate::rows::decision::{Decision, DecisionRow};
 use crate::store::ParkedMessage;
 
-/// When producers are asked, and how much is remembered. Times are in milliseconds.
+/// The check schedule and memory limits. Times are in milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct CheckPolicy {
-    /// How old a half is when its producer is first asked, unless the message says otherwise.
+    /// Age of a half message at its first check, unless the message overrides it.
     pub timeout_ms: i64,
-    /// From one question to the next.
+    /// Interval between checks.
     pub interval_ms: i64,
-    /// Questions about one half; with none answered it is given up.
+    /// Number of unanswered checks after which a transaction is given up.
     pub checks_max: u32,
-    /// A half of this age is given up though nobody could be asked.
+    /// Age at which a transaction is given up even if no producer was reachable.
     pub give_up_ms: i64,
-    /// Halves that may be open at once.
+    /// Maximum number of open transactions.
     pub open_max: usize,
-    /// Decisions that are remembered, the newest …
+    /// Number of most recent decisions to remember.
     pub decisions_max: usize,
-    /// … and for how long.
+    /// Time for which a decision is remembered.
     pub remember_ms: i64,
 }
 
 impl CheckPolicy {
-    /// When the producer of a half that is taken now is first asked. `immunity_s`: what the message says, in seconds.
+    /// Returns the first check time of a new half message. `immunity_s` is its override in seconds.
     #[must_use]
     pub fn first_check_ms(&self, now_ms: i64, immunity_s: Option<i64>) -> i64 {
         let wait = match immunity_s {
@@ -43,34 +42,34 @@ impl CheckPolicy {
     }
 }
 
-/// What is to be written, in one batch.
+/// One row to write. The changes of one call share a batch, along with the link of a commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TransactionChange {
-    /// The half is open no more.
+    /// Delete the half message's row.
     Release(ParkedMessage),
-    /// The row of this position.
+    /// Write the decision row for this position.
     Put(u64, DecisionRow),
-    /// It is remembered no more.
+    /// Delete the decision row for this position.
     Forget(u64),
 }
 
-/// What came of a decision.
+/// The outcome of applying a decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EndOutcome {
-    /// It is the first, and holds.
+    /// This is the first decision, and it takes effect.
     Now(ParkedMessage),
-    /// This one was first, at that time.
+    /// An earlier decision, made at this time, stands.
     Before(Decision, i64),
-    /// There is no open half, and nothing is remembered: it was decided long ago, or never was.
+    /// The transaction never existed, or its decision is no longer remembered.
     Unknown,
 }
 
-/// What is to be done about a half.
+/// The action that is due for a half message, with its number of checks so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DueAction {
-    /// Its producer is to be asked. So often it was before.
+    /// Send a transaction check.
     Check(ParkedMessage, u32),
-    /// It was asked as often as allowed, or it is too old.
+    /// Give up: the checks are used up, or the message is too old.
     GiveUp(ParkedMessage, u32),
 }
 
@@ -85,9 +84,9 @@ struct Half {
 #[derive(Debug)]
 pub struct Transactions {
     rules: CheckPolicy,
-    /// By position.
+    /// Open half messages by position.
     open: BTreeMap<u64, Half>,
-    /// Next check and position of each open half.
+    /// Next check time and position of each open half message.
     due: BTreeSet<(i64, u64)>,
     decided: HashMap<u64, (Decision, i64)>,
     /// Positions of `decided`, the oldest decision first.
@@ -95,7 +94,7 @@ pub struct Transactions {
 }
 
 impl Transactions {
-    /// From what is written: the rows of open halves, and those of [`DecisionRow`].
+    /// Rebuilds the state from the stored half messages and decision rows.
     #[must_use]
     pub fn restore(
         rules: CheckPolicy,
@@ -124,43 +123,43 @@ impl Transactions {
         this
     }
 
-    /// The rules.
+    /// Returns the check policy.
     #[must_use]
     pub fn rules(&self) -> &CheckPolicy {
         &self.rules
     }
 
-    /// Whether another half may be taken.
+    /// Returns whether another transaction may be opened.
     #[must_use]
     pub fn has_capacity(&self) -> bool {
         self.open.len() < self.rules.open_max
     }
 
-    /// A half is written. The time of its row is that of the first check.
+    /// Adds a committed half message. The time in its row is that of the first check.
     pub fn accept(&mut self, row: ParkedMessage) {
         let next_check_ms = i64::try_from(row.time_ms).unwrap_or(i64::MAX);
         self.open.insert(row.position, Half { row, checks: 0, next_check_ms });
         self.due.insert((next_check_ms, row.position));
     }
 
-    /// The open half at this position.
+    /// Returns the open half message at this position.
     #[must_use]
     pub fn open(&self, position: u64) -> Option<ParkedMessage> {
         self.open.get(&position).map(|half| half.row)
     }
 
-    /// Every open half, by position.
+    /// Returns all open half messages, by position.
     pub fn iter(&self) -> impl Iterator<Item = &ParkedMessage> {
         self.open.values().map(|half| &half.row)
     }
 
-    /// What was decided about the half at this position, and when, if that is remembered.
+    /// Returns the decision for this position and its time, if still remembered.
     #[must_use]
     pub fn decided(&self, position: u64) -> Option<(Decision, i64)> {
         self.decided.get(&position).copied()
     }
 
-    /// Somebody decides about the half at this position.
+    /// Applies a decision to the half message at this position.
     pub fn end(
         &mut self,
         now_ms: i64,
@@ -186,7 +185,7 @@ impl Transactions {
         EndOutcome::Now(half.row)
     }
 
-    /// At most `max` halves about which something is to be done now, the longest due first.
+    /// Returns up to `max` due actions, most overdue first.
     #[must_use]
     pub fn due(&self, now_ms: i64, max: usize) -> Vec<DueAction> {
         let due = self.due.range(..=(now_ms, u64::MAX)).take(max);
@@ -203,7 +202,7 @@ impl Transactions {
             .collect()
     }
 
-    /// The producer is about to be asked. False if there is no need any more.
+    /// Counts a check and schedules the next. Returns `false` if the transaction is no longer open.
     pub fn record_check(
         &mut self,
         now_ms: i64,
@@ -219,7 +218,7 @@ impl Transactions {
         true
     }
 
-    /// Nobody can be asked now. It is tried again after the interval; that does not count as a question.
+    /// Postpones a check by one interval without counting it, because no producer is reachable.
     pub fn postpone(&mut self, now_ms: i64, position: u64) {
         let Some(half) = self.open.get(&position) else { return };
         self.set(position, half.checks, now_ms.saturating_add(self.rules.interval_ms));

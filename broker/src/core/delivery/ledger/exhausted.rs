@@ -1,13 +1,13 @@
-//! Messages without attempts left, whether anybody asks for messages or not.
+//! Ends messages that have no attempts left, independently of polls.
 
 use super::Ledger;
 use super::types::{ExhaustedBatch, Lease, LeasedMessage, LedgerChange, Source, Verdict};
 
-/// How long to wait if the store cannot tell now.
+/// Retry delay when the store cannot be read.
 const RETRY_MS: i64 = 1_000;
 
 impl LeasedMessage {
-    /// A dead letter. What its holders died of says so, and what only was in their company does not.
+    /// Describes a dead letter. Deaths are reported only if they are the reason for it.
     pub(super) fn dead(queue: u32, offset: u64, lease: &Lease, max_attempts: u32) -> Self {
         let by_deaths = lease.lethal || lease.counted() < max_attempts.max(1);
         Self { deaths: if by_deaths { lease.deaths } else { 0 }, ..Self::new(queue, offset, lease) }
@@ -15,8 +15,9 @@ impl LeasedMessage {
 }
 
 impl Ledger {
-    /// Ends at most `max` messages that have no attempts left and whose last delivery is over. Costs a look at each row whose deadline
-    /// is not later than that of the next such message.
+    /// Ends up to `max` messages whose last attempt has expired.
+    ///
+    /// Scans the rows by deadline, up to the next exhausted message.
     pub fn end_exhausted(
         &mut self,
         now_ms: i64,
@@ -41,7 +42,7 @@ impl Ledger {
                 }
                 due.push(LeasedMessage::dead(*id, offset, lease, max_attempts));
             }
-            // In the order in which they were sent.
+            // Keep the order in which the messages were sent.
             due.sort_unstable_by_key(|taken| taken.offset);
             for taken in due {
                 match source.examine(*id, taken.offset) {

@@ -1,29 +1,30 @@
-//! Company: how many messages a client may hold together with a suspect, which is a message whose holder died.
+//! Isolates suspects: messages whose holder died.
 //!
-//! Of all messages that a dead client held, one may have killed it. None of them is charged an attempt for that, but all of them are
-//! suspects, and the more holders died, the fewer messages may be held together with one. So the killer is soon held alone, and the others
-//! are done meanwhile. What was held alone when its holder died is lethal, and all its deaths are attempts.
+//! Any message leased to a dead client may have crashed it. None is charged an attempt, but all
+//! become suspects. With each death, a suspect's holder may lease fewer other messages, so the
+//! culprit soon ends up alone while the others complete. A message whose holder died with no other
+//! lease is *lethal*, and all its deaths count as attempts.
 
 use super::Ledger;
 use super::queue::Queue;
 use super::types::{HolderLoad, Lease, MAX_COUNT, PopArgs};
 
-/// How long a suspect waits for a holder that has few enough messages. Then one holder gets nothing new until it has.
+/// Time that a suspect waits for a lightly loaded holder before one is reserved for it.
 const WAIT_MS: i64 = 60_000;
 
 impl Lease {
-    /// Whether a holder of the message died.
+    /// Returns whether a holder of this message has died.
     #[must_use]
     pub fn is_suspect(&self) -> bool {
         self.deaths > 0
     }
 
-    /// Whether a client has the message, and did not give it back.
+    /// Returns whether a client has the message and has not released it.
     pub(super) fn is_leased(&self, now_ms: i64) -> bool {
         self.is_live(now_ms) && !self.is_released() && !self.is_deferred()
     }
 
-    /// The most messages that a client may hold together with this one, of which `failed` deliveries count; this one included.
+    /// Returns the most leases, including this one, that a holder may have after `failed` attempts.
     pub(super) fn load_limit(&self, failed: u32, max_attempts: u32) -> usize {
         if !self.is_suspect() {
             return usize::MAX;
@@ -33,7 +34,7 @@ impl Lease {
             2 => 2,
             _ => 1,
         };
-        // It must be found out while there are attempts left. Of what is lethal they are used up by its deaths already.
+        // Isolate the message while attempts remain. A lethal message's deaths are already counted.
         let failed = if self.lethal { failed } else { failed.saturating_add(self.deaths) };
         let by_attempts = match max_attempts.saturating_sub(failed) {
             0 | 1 => 1,
@@ -44,7 +45,7 @@ impl Lease {
         by_deaths.min(by_attempts)
     }
 
-    /// This delivery ends because its holder died, which held so many messages in all.
+    /// Records the death of a holder that had `leased` messages in total.
     pub(super) fn record_death(&mut self, leased: u32) {
         if leased <= 1 && !self.lethal {
             self.lethal = true;
@@ -56,17 +57,17 @@ impl Lease {
 }
 
 impl HolderLoad {
-    /// Nothing, and as many as it likes.
+    /// No leases and no limit.
     pub const ANY: Self = Self { leased: 0, max: usize::MAX };
 
-    /// All that both say.
+    /// Combines two loads: the sum of their leases, and the lower limit.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self { leased: self.leased.saturating_add(other.leased), max: self.max.min(other.max) }
     }
 }
 
-/// A holder that gets nothing new, so that it can take a suspect.
+/// A holder that gets no new messages until it can receive a suspect.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReservedHolder {
     holder: u32,
@@ -75,21 +76,21 @@ pub(super) struct ReservedHolder {
 }
 
 impl Ledger {
-    /// Whether a holder of an open message died.
+    /// Returns whether any open message is a suspect.
     #[must_use]
     pub fn has_suspects(&self) -> bool {
         self.queues.values().any(Queue::has_suspects)
     }
 
-    /// The lease of each message that is held.
+    /// Returns the leases that clients are working on.
     pub fn leased(&self, now_ms: i64) -> impl Iterator<Item = &Lease> {
         self.iter().filter(move |(_, _, lease)| lease.is_leased(now_ms)).map(|(_, _, lease)| lease)
     }
 
-    /// What a client holds here. Costs a look at every open row.
+    /// Returns a holder's load in this ledger. Scans every open row.
     #[must_use]
     pub fn load_of(&self, now_ms: i64, holder: u32, max_attempts: u32) -> HolderLoad {
-        // Unknown clients are not one client.
+        // Holder 0 stands for all unknown clients, so its leases do not add up.
         let leased = self.iter().filter(|(_, _, lease)| {
             holder != 0 && lease.holder == holder && lease.is_leased(now_ms)
         });
@@ -101,7 +102,7 @@ impl Ledger {
         })
     }
 
-    /// Whether the holder gets nothing new, because a suspect has waited for too long and it is the one with the fewest messages.
+    /// Returns whether this holder, as the least loaded, is reserved for an overdue suspect.
     pub(super) fn is_reserved(&mut self, now: i64, args: &PopArgs, load: HolderLoad) -> bool {
         let queues = args.queues.clone().filter_map(|id| self.queues.get(&id));
         let oldest = queues

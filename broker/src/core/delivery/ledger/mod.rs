@@ -1,25 +1,26 @@
-//! Leases: who holds which message of one topic for one consumer group, and until when.
+//! The ledger: the leases of one consumer group on one topic.
 //!
-//! A pure ledger: it is given the time and an event and answers with an outcome and with the [`LedgerChange`]s to write, in one batch. It
-//! does no I/O and keeps no clock.
+//! The ledger is pure. It takes the time and an event, and returns an outcome and the
+//! [`LedgerChange`]s to write in one batch. [`crate::rows::lease`] has the format on disk.
 //!
-//! - `types`: the words of this room
-//! - `ledger`: acknowledge, change the invisible duration, reset, count
-//! - `pop`: give out
-//! - `company`: messages whose holder died, and with how many others they may be held
-//! - `dead`: messages without attempts left
-//! - `queue`: the open leases of one queue, by offset and by deadline
-//! - `order`: which message groups may be given out, for ordered consumption
-//! - [`schema`]: how rows look in the store
+//! - this file: acknowledge, extend, reset, count
+//! - `pop`: deliver
+//! - `isolation`: messages whose holder died
+//! - `exhausted`: messages with no attempts left
+//! - `queue`: the open rows of one queue, by offset and deadline
+//! - `order`: message groups for ordered consumption
+//! - `types`: arguments and outcomes
 //!
 //! # Rules
-//! - A queue's `next` is the first offset never considered. What lies below it and has no open row is done: acked, filtered out or gone.
-//! - deadline = pop time + invisible duration. A lease is live while its deadline is later than now. Nothing happens at the deadline:
-//!   from then on the message can simply be taken again.
-//! - Identity of a delivery: queue, offset, pop time. The pop time of a delivery is later than that of every earlier one of the same message.
-//! - Three pops of four look for expired leases first and then for new messages, the fourth the other way round. For each of both
-//!   kinds the queue to start with goes round. So neither a flood of new messages nor one of redeliveries, nor one full queue, starves
-//!   the others. Within a queue the oldest deadline comes first.
+//! - A queue's `next` is its first unread offset. A message below it without an open row is done:
+//!   acknowledged, filtered out or dropped.
+//! - The deadline is pop time + invisible duration, and a lease is live until then. Expiry triggers
+//!   nothing; the message simply becomes available again.
+//! - Queue, offset and pop time identify a delivery. Each delivery of a message has a later pop
+//!   time than the previous one.
+//! - Three of four pops try expired leases first, and the fourth tries new messages first. Both
+//!   scans rotate their first queue. This keeps new messages, redeliveries and busy queues from
+//!   starving one another. Within a queue, the oldest deadline comes first.
 
 mod exhausted;
 mod isolation;
@@ -42,16 +43,16 @@ pub struct Ledger {
     ordered: bool,
     queues: BTreeMap<u32, Queue>,
     pops: u64,
-    /// Where the next pass over the queues starts, by kind of message and by the place of the pass in its pop.
+    /// The first queue of the next pass, by scan kind and by index of the pass within a pop.
     cursors: [[u32; 3]; 2],
-    /// Rows taken while consumption was not ordered, whose group is looked up by the next pop.
+    /// Rows leased while consumption was unordered. The next pop looks up their message groups.
     groupless: Vec<(u32, u64)>,
     reserved_holder: Option<ReservedHolder>,
     clock_ms: i64,
 }
 
 impl Ledger {
-    /// An empty ledger. `ordered`: messages of one message group are given out one after the other (`consumeMessageOrderly`).
+    /// Creates an empty ledger. `ordered` delivers each message group in sequence.
     #[must_use]
     pub fn new(ordered: bool) -> Self {
         let (queues, groupless) = (BTreeMap::new(), Vec::new());
@@ -66,7 +67,9 @@ impl Ledger {
         }
     }
 
-    /// The ledger that has written these rows: (queue, progress) and (queue, offset, lease). A change of `ordered` is made this way, too.
+    /// Rebuilds a ledger from (queue, progress) and (queue, offset, lease) rows.
+    ///
+    /// This is also how `ordered` is changed.
     #[must_use]
     pub fn restore(
         ordered: bool,
@@ -80,7 +83,8 @@ impl Ledger {
         for (id, offset, lease) in leases {
             let queue =
                 ledger.queues.entry(id).or_insert_with(|| Queue::new(Progress::default(), ordered));
-            // A row never lies beyond the progress written with it; if the store says so all the same, the message must not be given out twice.
+            // A lease should never lie beyond the stored progress. If one does, avoid a double
+            // delivery.
             queue.progress.next = queue.progress.next.max(offset.saturating_add(1));
             queue.last_pop_ms = queue.last_pop_ms.max(lease.pop_time_ms);
             queue.put(offset, lease);
@@ -91,13 +95,13 @@ impl Ledger {
         ledger
     }
 
-    /// Whether consumption is ordered.
+    /// Returns whether consumption is ordered.
     #[must_use]
     pub fn is_ordered(&self) -> bool {
         self.ordered
     }
 
-    /// Acknowledges a delivery that is live, or ran out but was not given out again.
+    /// Acknowledges a delivery that is live, or has expired without a redelivery.
     pub fn ack(
         &mut self,
         now_ms: i64,
@@ -119,7 +123,7 @@ impl Ledger {
         }
     }
 
-    /// Acknowledges several: the same as single calls in order, one outcome each.
+    /// Acknowledges several deliveries in order and returns one outcome each.
     pub fn ack_many(
         &mut self,
         now_ms: i64,
@@ -129,7 +133,9 @@ impl Ledger {
         leases.iter().map(|lease| self.ack(now_ms, *lease, changes)).collect()
     }
 
-    /// Sets the deadline of a live delivery to now + `invisible_ms`; the pop time stays, so all its handles stay valid.
+    /// Moves a live lease's deadline to now + `invisible_ms`. Its pop time and handles stay valid.
+    ///
+    /// The caller must wake waiting polls if the new deadline precedes their timer.
     pub fn change(
         &mut self,
         now_ms: i64,
@@ -151,7 +157,7 @@ impl Ledger {
         lease.changes = (lease.changes + 1).min(MAX_COUNT);
         match args.died_with {
             Some(leased) if !lease.is_released() => lease.record_death(leased),
-            // Said once more, because the first answer was lost.
+            // This is a retry after a lost response; the death is already recorded.
             Some(_) => {}
             None => lease.uncounted = !args.count,
         }
@@ -169,7 +175,7 @@ impl Ledger {
         ChangeOutcome::Changed { pop_time_ms: lease.pop_time_ms, invisible_ms: lease.invisible_ms }
     }
 
-    /// Changes several: the same as single calls in order (of equal entries the last one wins), one outcome each.
+    /// Applies several changes in order and returns one outcome each. The last duplicate wins.
     pub fn change_many(
         &mut self,
         now_ms: i64,
@@ -179,9 +185,10 @@ impl Ledger {
         args.iter().map(|args| self.change(now_ms, *args, changes)).collect()
     }
 
-    /// Releases all live leases of clients that died: visible again `invisible_ms` from now, or earlier if they would be anyway. What a
-    /// client had given back before keeps its time. `died_with` is asked about each holder: how many messages it held in all, if it
-    /// died. Returns the number of leases released. Costs a look at every open row.
+    /// Makes the leases of dead holders expire within `invisible_ms`, and returns their number.
+    ///
+    /// `died_with` returns a holder's total number of leases if it died. Messages that were already
+    /// released keep their deadline. Scans every open row.
     pub fn release_of_lost_holders(
         &mut self,
         now_ms: i64,
@@ -209,9 +216,11 @@ impl Ledger {
         leased.len()
     }
 
-    /// Lets the group go on at `offset` of the queue. Everything open there is forgotten, and handles from before name nothing.
-    /// (This takes for granted that the clock does not go back over a restart, which takes longer than pop times can run ahead of it:
-    /// a millisecond for each delivery of one message within one millisecond.)
+    /// Moves the group to `offset`, dropping the queue's open rows and invalidating their handles.
+    ///
+    /// This assumes that the clock does not go back across a restart, and that a restart takes
+    /// longer than pop times can run ahead: one millisecond per redelivery within the same
+    /// millisecond.
     pub fn reset(&mut self, now_ms: i64, queue: u32, offset: u64, changes: &mut Vec<LedgerChange>) {
         let now = self.tick(now_ms);
         let mut progress = Progress { next: offset, pop_floor_ms: 0 };
@@ -223,8 +232,9 @@ impl Ledger {
         self.queues.insert(queue, Queue::new(progress, self.ordered));
     }
 
-    /// Retention is about to take what lies below these offsets (queue, offset): of that nothing is given out that was not yet, and what
-    /// nobody holds is done. What somebody holds stays, and stays takeable when it is given back. Answers whether there is nothing left.
+    /// Marks unleased messages below these (queue, offset) pairs as done, ahead of retention.
+    ///
+    /// Leased messages stay and can still be redelivered. Returns whether none remain.
     pub fn raise_floor(
         &mut self,
         now_ms: i64,
@@ -256,13 +266,14 @@ impl Ledger {
         !left
     }
 
-    /// When a poll that found nothing at `now_ms` should look again: the earliest deadline later than that.
+    /// Returns the earliest deadline after `now_ms`, when an empty poll should check again.
     #[must_use]
     pub fn next_deadline(&self, now_ms: i64, queues: Range<u32>) -> Option<i64> {
         self.range(queues).filter_map(|(_, queue)| queue.next_deadline(now_ms)).min()
     }
 
-    /// How much a pop could take now at most: expired leases that are not held back, and offsets never considered.
+    /// Returns an upper bound on the available messages: unblocked expired leases and unread
+    /// offsets.
     pub fn rest(
         &mut self,
         now_ms: i64,
@@ -286,46 +297,48 @@ impl Ledger {
         rest
     }
 
-    /// First offset of the queue never considered; `None` for a queue never read.
+    /// Returns the first unread offset, or `None` if the queue was never read.
     #[must_use]
     pub fn next(&self, queue: u32) -> Option<u64> {
         self.queues.get(&queue).map(|queue| queue.progress.next)
     }
 
-    /// The offset below which everything is done (upstream's consumer offset); `None` for a queue never read.
+    /// Returns the consumer offset, below which all is done, or `None` if the queue was never read.
     #[must_use]
     pub fn committed(&self, queue: u32) -> Option<u64> {
         let queue = self.queues.get(&queue)?;
         Some(queue.iter().next().map_or(queue.progress.next, |(offset, _)| offset))
     }
 
-    /// The open row of a message.
+    /// Returns a message's open row.
     #[must_use]
     pub fn get(&self, queue: u32, offset: u64) -> Option<&Lease> {
         self.queues.get(&queue)?.get(offset)
     }
 
-    /// What somebody holds, as (queue, offset), in order.
+    /// Returns the live leases as sorted (queue, offset) pairs.
     pub fn live(&self, now_ms: i64) -> impl Iterator<Item = (u32, u64)> {
         self.queues
             .iter()
             .flat_map(move |(id, queue)| queue.live(now_ms).map(|offset| (*id, offset)))
     }
 
-    /// All open rows as (queue, offset, lease), in order.
+    /// Returns all open rows as (queue, offset, lease), in order.
     pub fn iter(&self) -> impl Iterator<Item = (u32, u64, &Lease)> {
         self.queues
             .iter()
             .flat_map(|(id, queue)| queue.iter().map(|(offset, lease)| (*id, offset, lease)))
     }
 
-    /// All queues ever read and their progress, in order.
+    /// Returns the progress of every queue ever read, in order.
     pub fn progress(&self) -> impl Iterator<Item = (u32, Progress)> {
         self.queues.iter().map(|(id, queue)| (*id, queue.progress))
     }
 
-    /// Counts over all queues ever read and the first `queues`, of which those never read are read from their beginning; `bounds` as of
-    /// [`Source::bounds`]. Costs a look at every open row.
+    /// Counts messages by state, in every queue ever read and in the first `queues`.
+    ///
+    /// A queue that was never read counts from its start. `bounds` is as in [`Source::bounds`].
+    /// Scans every open row.
     pub fn counts(
         &mut self,
         now_ms: i64,
@@ -361,20 +374,20 @@ impl Ledger {
         counts
     }
 
-    /// The time, in range and never before one that was seen already.
+    /// Returns the time, clamped to the valid range and kept monotonic.
     fn tick(&mut self, now_ms: i64) -> i64 {
         self.clock_ms = self.clock_ms.max(now_ms.clamp(0, MAX_MS));
         self.clock_ms
     }
 
     fn range(&self, queues: Range<u32>) -> impl Iterator<Item = (&u32, &Queue)> {
-        // `BTreeMap::range` does not take a range that ends before it starts.
+        // `BTreeMap::range` panics on a reversed range.
         let queues = if queues.start <= queues.end { queues } else { 0..0 };
         self.queues.range(queues)
     }
 }
 
-/// What a pop could take from the queue now at most, of which `unread` offsets were never considered.
+/// Returns an upper bound on the messages that a pop could lease from the queue now.
 fn takeable(queue: &Queue, unread: u64, in_flight_max: usize) -> u64 {
     let fresh = unread.min(in_flight_max.saturating_sub(queue.open_len()) as u64);
     fresh
@@ -391,7 +404,7 @@ enum Lookup {
 
 fn find(queue: &Queue, lease: DeliveryRef) -> Lookup {
     match queue.get(lease.offset) {
-        // A deferred row was never given out, whatever pop time a handle claims.
+        // A deferred row was never delivered, whatever pop time the handle claims.
         Some(open) if open.pop_time_ms == lease.pop_time_ms && !open.is_deferred() => {
             Lookup::Open(*open)
         }

@@ -1,6 +1,7 @@
-//! Ordered consumption in one queue: the open rows of each message group, and which groups may be given out.
+//! Ordered consumption in one queue: the open rows of each message group.
 //!
-//! A group may be given out while none of its rows is live. Those that may are kept by the time since when, the longest waiting first.
+//! A message group is available while none of its rows is live. Available groups are served
+//! longest-waiting first.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
@@ -10,7 +11,7 @@ struct Group {
     rows: BTreeSet<u64>,
     live: usize,
     since_ms: i64,
-    /// Number of the latest pop that took rows of this group, how many, and whether one of them had failed before.
+    /// The latest pop that leased rows of this group, their number, and whether one was a retry.
     pop: u64,
     taken: usize,
     retry: bool,
@@ -52,12 +53,12 @@ impl Order {
         })
     }
 
-    /// A live row of the group ran out at `deadline_ms`.
+    /// Records that a live row of the group expired at `deadline_ms`.
     pub(super) fn expire(&mut self, group: u32, deadline_ms: i64) {
         self.update(group, deadline_ms, |g| g.live = g.live.saturating_sub(1));
     }
 
-    /// Notes that pop number `pop` took one row of the group; `retry`: it had failed before.
+    /// Records that `pop` leased a row of the group. `retry` means that the message failed earlier.
     pub(super) fn mark_taken(&mut self, group: u32, pop: u64, retry: bool) {
         if let Some(g) = self.groups.get_mut(&group) {
             (g.taken, g.retry) =
@@ -66,23 +67,23 @@ impl Order {
         }
     }
 
-    /// Whether a further message of the group has to wait: there is an open predecessor that pop number `pop` did not take itself, or
-    /// that had failed before.
+    /// Returns whether a new message must wait: an open predecessor is a retry or not part of
+    /// `pop`.
     pub(super) fn blocks(&self, group: u32, pop: u64) -> bool {
         self.groups.get(&group).is_some_and(|g| g.pop != pop || g.retry || g.taken < g.rows.len())
     }
 
-    /// Whether pop number `pop` took a row of the group that had failed before: no message comes for the first time until that is done.
+    /// Returns whether `pop` leased a retry in this group, which blocks first deliveries.
     pub(super) fn retries(&self, group: u32, pop: u64) -> bool {
         self.groups.get(&group).is_some_and(|g| g.pop == pop && g.retry)
     }
 
-    /// Whether this is the row with which the group begins when it is delivered again.
+    /// Returns whether this is the first row of an available group.
     pub(super) fn is_next(&self, group: u32, offset: u64) -> bool {
         self.groups.get(&group).is_some_and(|g| g.is_available() && g.rows.first() == Some(&offset))
     }
 
-    /// Whether there is an open row of the group before `offset` that pop number `pop` did not take itself.
+    /// Returns whether the group has an open row before `offset` that is not part of `pop`.
     pub(super) fn blocks_row(&self, group: u32, pop: u64, offset: u64) -> bool {
         self.groups.get(&group).is_some_and(|g| {
             let taken = if g.pop == pop { g.taken } else { 0 };
@@ -90,24 +91,24 @@ impl Order {
         })
     }
 
-    /// The group that may be given out and comes after `cursor`, the longest waiting first.
+    /// Returns the next available group after `cursor`, longest-waiting first.
     pub(super) fn next_available(&self, cursor: Option<(i64, u32)>) -> Option<(i64, u32)> {
         let from = cursor.map_or(Bound::Unbounded, Bound::Excluded);
         self.available.range((from, Bound::Unbounded)).next().copied()
     }
 
-    /// The smallest open offset of the group after `cursor`.
+    /// Returns the group's first open offset after `cursor`.
     pub(super) fn next_row(&self, group: u32, cursor: Option<u64>) -> Option<u64> {
         let from = cursor.map_or(Bound::Unbounded, Bound::Excluded);
         self.groups.get(&group)?.rows.range((from, Bound::Unbounded)).next().copied()
     }
 
-    /// Open rows of all groups that may be given out.
+    /// Returns the number of open rows in available groups.
     pub(super) fn available_rows(&self) -> usize {
         self.available_rows
     }
 
-    /// Applies `f` to the group and keeps the books; answers whether the group became available by it.
+    /// Applies `f` to a group and updates the indexes. Returns whether the group became available.
     fn update(&mut self, group: u32, now_ms: i64, f: impl FnOnce(&mut Group)) -> bool {
         let g = self.groups.entry(group).or_default();
         let was = g.is_available();

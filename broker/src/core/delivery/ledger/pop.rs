@@ -1,4 +1,4 @@
-//! Giving out messages.
+//! Selects and leases the messages of one pop.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use super::types::{
 };
 use super::{Ledger, takeable};
 
-/// Every such pop looks for new messages first, the others for expired leases.
+/// One in this many pops tries new messages before expired leases.
 const NEW_FIRST_EVERY: u64 = 4;
 
 #[derive(Clone, Copy)]
@@ -19,7 +19,7 @@ enum ScanKind {
     New = 1,
 }
 
-/// One pop at work.
+/// The state of a pop in progress.
 struct PopScan<'a> {
     args: &'a PopArgs,
     source: &'a mut dyn Source,
@@ -27,7 +27,7 @@ struct PopScan<'a> {
     number: u64,
     now: i64,
     deadline: i64,
-    /// Later than the clock if a message was given out in this very millisecond before.
+    /// Runs ahead of the clock if a message was already delivered in this millisecond.
     pop_time: i64,
     taken: Vec<(u32, u64, Lease)>,
     dead: Vec<LeasedMessage>,
@@ -39,7 +39,7 @@ struct PopScan<'a> {
 }
 
 impl Ledger {
-    /// Gives out at most `args.max` messages under one pop time.
+    /// Leases up to `args.max` messages under one pop time.
     pub fn pop(
         &mut self,
         args: &PopArgs,
@@ -87,7 +87,8 @@ impl Ledger {
                 }
             }
         }
-        // New ones once more at the end: dead letters may have made room under the in-flight limit.
+        // Always end with new messages: dead letters may have freed capacity under the in-flight
+        // limit.
         let passes: &[ScanKind] = if self.pops.is_multiple_of(NEW_FIRST_EVERY) {
             &[ScanKind::New, ScanKind::Expired, ScanKind::New]
         } else {
@@ -99,7 +100,7 @@ impl Ledger {
         self.finish(pop)
     }
 
-    /// Looks up the message groups of rows that were taken while consumption was not ordered.
+    /// Looks up the message groups of rows leased while consumption was unordered.
     pub(super) fn find_groups(&mut self, source: &mut dyn Source) {
         for (id, offset) in std::mem::take(&mut self.groupless) {
             let Some(queue) = self.queues.get_mut(&id) else { continue };
@@ -112,7 +113,7 @@ impl Ledger {
         }
     }
 
-    /// Makes the queues known and up to date: bounds and clock.
+    /// Adds unknown queues and updates the bounds and clock of each.
     fn refresh_queues(&mut self, now: i64, queues: Range<u32>, source: &mut dyn Source) {
         for id in queues {
             let (min, end) = source.bounds(id);
@@ -201,8 +202,9 @@ impl PopScan<'_> {
         !self.stopped && self.taken.len() + self.dead.len() < self.args.max && self.may_hold_more()
     }
 
-    /// Whether this may be an earlier receive once more, whose answer was lost. It was not if the client has said something about
-    /// one of the messages.
+    /// Returns whether this may be a retry of a receive whose response was lost.
+    ///
+    /// If the client has changed one of those leases, the response must have arrived.
     fn is_repetition(&self, queues: &BTreeMap<u32, Queue>) -> bool {
         let PopArgs { attempt, holder, .. } = *self.args;
         let by_client = |by: ChangedBy| matches!(by, ChangedBy::Client | ChangedBy::Extension);
@@ -216,12 +218,14 @@ impl PopScan<'_> {
             && !self.args.queues.clone().filter_map(|id| queues.get(&id)).any(was_received)
     }
 
-    /// What an earlier receive of the same name by the same client took: the same once more, as the same delivery but with handles
-    /// of its own, for what is under way with the old ones may still arrive.
+    /// Repeats the result of an earlier receive with the same attempt id and holder.
+    ///
+    /// The attempt count stays, but handles are new, as requests with the old ones may still
+    /// arrive.
     fn take_again(&mut self, id: u32, queue: &mut Queue) {
         let PopArgs { attempt, holder, .. } = *self.args;
-        // A lost answer is asked for again soon. What ran out meanwhile comes again like anything that did and counts, or a client that
-        // does not get beyond it would get it for ever.
+        // Retries come quickly. Expired leases count as ordinary redeliveries; otherwise a stuck
+        // client would receive them forever.
         let same = |lease: &Lease| lease.holder == holder && lease.is_live(self.now);
         let taken: Vec<(u64, Lease)> = queue
             .named(attempt)
@@ -244,7 +248,7 @@ impl PopScan<'_> {
         }
     }
 
-    /// Expired leases, the oldest deadline first.
+    /// Redelivers expired leases, oldest deadline first.
     fn take_expired(&mut self, id: u32, queue: &mut Queue) {
         let mut cursor = None;
         while self.has_capacity(queue) {
@@ -254,7 +258,7 @@ impl PopScan<'_> {
         }
     }
 
-    /// Open rows of message groups that nobody holds: each group from its first row on, as far as it goes.
+    /// Leases rows of available message groups, each from its first row onwards.
     fn take_groups(&mut self, id: u32, queue: &mut Queue) {
         let mut cursor = None;
         while self.has_capacity(queue) {
@@ -273,7 +277,7 @@ impl PopScan<'_> {
         }
     }
 
-    /// Offsets never considered.
+    /// Leases unread messages.
     fn take_new(&mut self, id: u32, queue: &mut Queue) {
         while self.wants_more() && queue.progress.next < queue.end {
             if queue.open_len() >= self.args.in_flight_max {
@@ -321,7 +325,7 @@ impl PopScan<'_> {
         self.take(id, queue, offset, lease);
     }
 
-    /// Takes an open row again, or ends it; `false` if it stays where it is.
+    /// Redelivers or ends an open row. Returns `false` if the row is unchanged.
     fn redeliver(&mut self, id: u32, queue: &mut Queue, offset: u64) -> bool {
         let Some(lease) = queue.get(offset).copied() else { return false };
         let exhausted = lease.is_exhausted(self.args.max_attempts);
@@ -329,7 +333,7 @@ impl PopScan<'_> {
         if !allowed {
             return false;
         }
-        // After a failure nothing comes for the first time until what failed is done.
+        // First deliveries in a message group wait until its failed messages are done.
         let is_retrying =
             |group| queue.order().is_some_and(|order| order.retries(group, self.number));
         if !lease.has_failed() && lease.order_group.is_some_and(is_retrying) {
@@ -397,7 +401,7 @@ impl PopScan<'_> {
         verdict
     }
 
-    /// Suspects first: a client that has just begun can still take what must be held alone.
+    /// Leases suspects. This runs first, while an idle client can still take one alone.
     fn take_suspects(&mut self, id: u32, queue: &mut Queue) {
         let mut cursor = None;
         while self.has_capacity(queue) {
@@ -407,18 +411,18 @@ impl PopScan<'_> {
         }
     }
 
-    /// Whether the holder may have one more message …
+    /// Returns whether the holder's load limit allows one more message.
     fn may_hold_more(&self) -> bool {
         self.load.leased + self.taken.len() < self.load.max
     }
 
-    /// … and whether it may have this one.
+    /// Returns whether this message's own limit allows the holder's load.
     fn may_hold(&self, lease: &Lease) -> bool {
         self.load.leased + self.taken.len()
             < lease.load_limit(lease.counted(), self.args.max_attempts)
     }
 
-    /// Notes that the holder has a message that was in this state before.
+    /// Lowers the holder's load limit if the newly leased message is a suspect.
     fn limit_load(&mut self, before: &Lease) {
         if before.is_suspect() {
             let max = before.load_limit(before.counted(), self.args.max_attempts);

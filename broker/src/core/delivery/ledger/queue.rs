@@ -9,21 +9,21 @@ use super::types::{Lease, Progress};
 #[derive(Clone, Debug)]
 pub(super) struct Queue {
     pub(super) progress: Progress,
-    /// `progress` is to be written.
+    /// Whether `progress` needs to be written.
     pub(super) dirty: bool,
     /// One past the largest readable offset, as the latest pop saw it.
     pub(super) end: u64,
-    /// A pop stopped at the in-flight limit since the latest ack.
+    /// Whether a pop hit the in-flight limit since the last ack.
     pub(super) limited: bool,
-    /// Latest pop time given in this queue.
+    /// The latest pop time in this queue.
     pub(super) last_pop_ms: i64,
     open: BTreeMap<u64, Lease>,
     due: BTreeSet<(i64, u64)>,
     /// The rows of `due` whose holder died.
     suspects: BTreeSet<(i64, u64)>,
-    /// Open rows by the name of the receive that took them, those without left out.
+    /// Open rows by the attempt id of their receive, if it had one.
     named: BTreeSet<(u32, u64)>,
-    /// How many rows of `due` have a deadline not later than `clock_ms`. The rest is live.
+    /// Number of rows in `due` with a deadline at or before `clock_ms`. The others are live.
     expired: usize,
     clock_ms: i64,
     order: Option<Order>,
@@ -47,7 +47,7 @@ impl Queue {
         }
     }
 
-    /// Lets time go on to `now_ms`: what is due by then counts as expired. Costs what became due.
+    /// Advances the clock and expires due rows, in time proportional to their number.
     pub(super) fn advance(&mut self, now_ms: i64) {
         if now_ms <= self.clock_ms {
             return;
@@ -73,7 +73,7 @@ impl Queue {
         self.open.iter().map(|(offset, lease)| (*offset, lease))
     }
 
-    /// The offsets of the live rows, in order.
+    /// Returns the offsets of the live rows, in order.
     pub(super) fn live(&self, now_ms: i64) -> impl Iterator<Item = u64> {
         self.iter().filter(move |(_, lease)| lease.is_live(now_ms)).map(|(offset, _)| offset)
     }
@@ -90,15 +90,15 @@ impl Queue {
         self.expired
     }
 
-    /// Rows that could be taken again now, but for the in-flight limit.
+    /// Returns the number of rows available for redelivery, ignoring the in-flight limit.
     pub(super) fn available_rows(&self) -> usize {
         self.order.as_ref().map_or(self.expired, Order::available_rows)
     }
 
-    /// Rows that nobody holds, and that cannot be taken because somebody holds another one of their group. Costs a look at every row.
+    /// Counts unleased rows that wait for a lease in their message group. Scans every row.
     pub(super) fn blocked_rows(&self) -> usize {
         let Some(order) = &self.order else { return 0 };
-        // A row without a group was taken while consumption was not ordered.
+        // A row without a group was leased while consumption was unordered.
         let waits = |lease: &&Lease| !lease.is_live(self.clock_ms) && lease.order_group.is_some();
         self.open.values().filter(waits).count().saturating_sub(order.available_rows())
     }
@@ -111,7 +111,8 @@ impl Queue {
         self.order.as_mut()
     }
 
-    /// Adds or replaces a row. Of a replaced row the order group must be the same. Answers whether a group became available.
+    /// Adds a row, or replaces one in the same order group. Returns whether a group became
+    /// available.
     pub(super) fn put(&mut self, offset: u64, lease: Lease) -> bool {
         let deadline = lease.deadline_ms();
         let live = deadline > self.clock_ms;
@@ -144,7 +145,7 @@ impl Queue {
         }
     }
 
-    /// Removes a row; answers it and whether its group became available by that.
+    /// Removes a row. Returns it and whether its group became available.
     pub(super) fn remove(&mut self, offset: u64) -> Option<(Lease, bool)> {
         let lease = self.open.remove(&offset)?;
         let deadline = lease.deadline_ms();
@@ -174,13 +175,13 @@ impl Queue {
         }
     }
 
-    /// Open rows that a receive of this name took, in order.
+    /// Returns the open rows leased under this attempt id, in order.
     pub(super) fn named(&self, attempt: u32) -> impl Iterator<Item = (u64, &Lease)> {
         let rows = self.named.range((attempt, 0)..=(attempt, u64::MAX));
         rows.filter_map(|(_, offset)| Some((*offset, self.open.get(offset)?)))
     }
 
-    /// The expired row that comes after `cursor`, the oldest deadline first.
+    /// Returns the next expired row after `cursor`, oldest deadline first.
     pub(super) fn next_expired(&self, cursor: Option<(i64, u64)>) -> Option<(i64, u64)> {
         let from = cursor.map_or(Bound::Unbounded, Bound::Excluded);
         self.due
@@ -194,7 +195,7 @@ impl Queue {
         !self.suspects.is_empty()
     }
 
-    /// The suspect that can be delivered again and comes after `cursor`, the oldest deadline first.
+    /// Returns the next deliverable suspect after `cursor`, oldest deadline first.
     pub(super) fn next_suspect(&self, cursor: Option<(i64, u64)>) -> Option<(i64, u64)> {
         let from = cursor.map_or(Bound::Unbounded, Bound::Excluded);
         let expired = self
@@ -209,14 +210,14 @@ impl Queue {
         expired.copied().find(|(_, offset)| is_next(offset))
     }
 
-    /// Rows by deadline, the earliest first.
+    /// Returns the rows, earliest deadline first.
     pub(super) fn by_deadline(&self) -> impl Iterator<Item = (i64, u64, &Lease)> {
         self.due
             .iter()
             .filter_map(|(deadline, offset)| Some((*deadline, *offset, self.open.get(offset)?)))
     }
 
-    /// The earliest deadline later than `after_ms`.
+    /// Returns the earliest deadline after `after_ms`.
     pub(super) fn next_deadline(&self, after_ms: i64) -> Option<i64> {
         self.due
             .range((Bound::Excluded((after_ms, u64::MAX)), Bound::Unbounded))

@@ -1,48 +1,48 @@
-//! The words of the lease room. Times are milliseconds since 1970, durations milliseconds.
+//! Arguments and outcomes of the ledger. Times and durations are in milliseconds of lease time.
 
 use std::ops::Range;
 
 pub use crate::rows::lease::{Lease, MAX_COUNT, MAX_MS, Progress};
 pub use waybill_protocol::remoting::ChangedBy;
 
-/// Deaths beyond twice its attempts after which a message is dead that was never held alone.
+/// A message that is never leased alone is exhausted after twice its attempts plus this many
+/// deaths.
 const SHARED_DEATHS: u32 = 16;
 /// The order group of messages that have no message group.
 pub const NO_GROUP: u32 = 0;
 
 impl Lease {
-    /// The instant from which the message can be taken again.
+    /// Returns the time from which the message can be redelivered.
     #[must_use]
     pub fn deadline_ms(&self) -> i64 {
         self.pop_time_ms.saturating_add(self.invisible_ms)
     }
 
-    /// Whether somebody holds the message at `now_ms`.
+    /// Returns whether the lease has not yet expired at `now_ms`.
     #[must_use]
     pub fn is_live(&self, now_ms: i64) -> bool {
         self.deadline_ms() > now_ms
     }
 
-    /// Whether the end of the lease was set by whoever gave the message back, so that nobody works on it until then.
+    /// Returns whether the message was released, so that its deadline is only a retry delay.
     #[must_use]
     pub fn is_released(&self) -> bool {
         matches!(self.changed_by, ChangedBy::Client | ChangedBy::Return | ChangedBy::Broker)
     }
 
-    /// Whether the message waits for its predecessors and was not given out yet.
+    /// Returns whether the message still waits for its predecessors and was never delivered.
     #[must_use]
     pub fn is_deferred(&self) -> bool {
         self.attempts == 0
     }
 
-    /// Deliveries that count against the limit of attempts.
+    /// Returns the number of deliveries that count against the attempt limit.
     #[must_use]
     pub fn counted(&self) -> u32 {
         self.attempts.saturating_sub(u32::from(self.uncounted))
     }
 
-    /// Whether the message is dead once this delivery is over: its attempts are used up, or so many holders died that it shall not go on
-    /// although none of them held it alone.
+    /// Returns whether this is the last delivery, because of too many attempts or holder deaths.
     #[must_use]
     pub fn is_exhausted(&self, max_attempts: u32) -> bool {
         let max_attempts = max_attempts.max(1);
@@ -50,18 +50,18 @@ impl Lease {
             || self.deaths >= max_attempts.saturating_mul(2).saturating_add(SHARED_DEATHS)
     }
 
-    /// Whether an earlier delivery failed.
+    /// Returns whether an earlier delivery failed.
     pub(super) fn has_failed(&self) -> bool {
         self.counted() > 0 || self.deaths > 0
     }
 }
 
-/// One row to write; all of one call belong into one batch, in order.
+/// One row to write. The changes of one call go into one batch, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LedgerChange {
-    /// Write the row of queue and offset.
+    /// Write the lease at (queue, offset).
     Put(u32, u64, Lease),
-    /// Remove the row of queue and offset: done.
+    /// Delete the lease at (queue, offset); the message is done.
     Delete(u32, u64),
     /// Write the progress of the queue.
     Progress(u32, Progress),
@@ -78,23 +78,23 @@ pub struct DeliveryRef {
     pub pop_time_ms: i64,
 }
 
-/// What an acknowledgement came to.
+/// The outcome of an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AckOutcome {
-    /// Done now. `wake`: a message may have become takeable by it (a successor in its group, or room under the in-flight limit).
+    /// The message is now done.
     Acked {
-        /// Look at the waiting polls again.
+        /// Whether to wake polls: a message group was unblocked, or in-flight capacity was freed.
         wake: bool,
     },
-    /// It was done before; a repetition is harmless.
+    /// The message was already done; repeating an ack is harmless.
     AlreadyDone,
-    /// The message was given out again since, or never in this form: the handle is invalid.
+    /// The handle does not match the message's current delivery.
     Stale,
-    /// The queue or the offset was never given out.
+    /// The message was never delivered.
     Unknown,
 }
 
-/// What a change of the invisible duration came to.
+/// The outcome of changing an invisible duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeOutcome {
     /// Changed; deadline = pop time + invisible duration.
@@ -104,95 +104,95 @@ pub enum ChangeOutcome {
         /// New invisible duration, counted from the pop time.
         invisible_ms: i64,
     },
-    /// The lease ran out before.
+    /// The lease has already expired.
     Expired,
-    /// The message was given out again since, or never in this form.
+    /// The handle does not match the message's current delivery.
     Stale,
     /// The message is done.
     AlreadyDone,
-    /// The queue or the offset was never given out.
+    /// The message was never delivered.
     Unknown,
 }
 
 /// A change of one lease's invisible duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeArgs {
-    /// Which delivery.
+    /// The delivery to change.
     pub lease: DeliveryRef,
-    /// New duration from now, 0..=[`MAX_MS`]; outside counts as the nearer end. 0 = visible at once.
+    /// New duration from now, clamped to 0..=[`MAX_MS`]. 0 releases the message immediately.
     pub invisible_ms: i64,
-    /// `false`: the next delivery is to have the same attempt number as this one (`suspend`).
+    /// If `false`, the next delivery repeats this attempt number (`suspend`).
     pub count: bool,
-    /// On whose behalf.
+    /// The initiator of the change.
     pub by: ChangedBy,
-    /// Whether the client itself named the duration; `None`: the request does not say.
+    /// Whether the client chose the duration itself; `None` if the request does not say.
     pub named: Option<bool>,
-    /// The holder died, and held so many messages in all, this one included. Then `count` says nothing.
+    /// If the holder died, its total number of leases including this one. Overrides `count`.
     pub died_with: Option<u32>,
 }
 
-/// What is to be done with a message.
+/// The action to take on a candidate message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Give it out.
+    /// Deliver the message.
     Deliver,
-    /// The subscription does not want it: done, never given out.
+    /// The filter rejects the message, which is done without a delivery.
     Filtered,
-    /// Its body is gone (retention): done.
+    /// Retention has dropped the message, which is therefore done.
     Gone,
-    /// End this pop before this message and leave it as it is: the answer is full, or the store cannot tell now.
+    /// End the pop before this message: the response is full, or the store is unreadable.
     Stop,
 }
 
-/// What the ledger has to know about messages.
+/// The ledger's view of the stored messages.
 pub trait Source {
-    /// (smallest, one past the largest) readable offset of the queue.
+    /// Returns the queue's first readable offset and one past its last.
     fn bounds(&self, queue: u32) -> (u64, u64);
-    /// Where a group begins that never read this queue.
+    /// Returns the starting offset for a group that has never read this queue.
     fn start(&mut self, queue: u32) -> u64;
-    /// Asked in a pop for each message that could be given out; twice if it is passed over first and its turn comes in the same pop.
+    /// Examines a candidate. A pop may call this twice for a message that it defers at first.
     fn examine(&mut self, queue: u32, offset: u64) -> Verdict;
-    /// Hash of the message group; asked only if consumption is ordered. `None` = no group.
+    /// Returns the hash of the message group, if any. Called only for ordered consumption.
     fn message_group(&mut self, _queue: u32, _offset: u64) -> Option<u32> {
         None
     }
 }
 
-/// What a client holds, and may hold.
+/// A client's number of leases, and the limit that suspects among them impose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HolderLoad {
-    /// Messages that it holds.
+    /// Number of leased messages.
     pub leased: usize,
-    /// The most that it may hold in all as long as it holds these.
+    /// Limit on the client's total leases while it has these messages.
     pub max: usize,
 }
 
 /// A request for messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PopArgs {
-    /// The time.
+    /// The current time.
     pub now_ms: i64,
-    /// Queue ids to look at.
+    /// The queues to scan.
     pub queues: Range<u32>,
-    /// Most messages to give out and dead letters to report, together.
+    /// Maximum number of deliveries and dead letters combined.
     pub max: usize,
-    /// Duration of the leases from now, 1..=[`MAX_MS`]; outside counts as the nearer end.
+    /// Lease duration from now, clamped to 1..=[`MAX_MS`].
     pub invisible_ms: i64,
-    /// Number of the client that takes them, 0 = unknown.
+    /// The receiving client's number; 0 if unknown.
     pub holder: u32,
-    /// Names this receive, 0 = it has no name. The same name again by the same client: the answer was lost, and is given again.
+    /// Hash of the attempt id, or 0. A holder that repeats it gets the same messages, uncounted.
     pub attempt: u32,
-    /// Deliveries a message gets (at least 1); then it is a dead letter.
+    /// Attempts before a message is dead-lettered; at least 1.
     pub max_attempts: u32,
-    /// Most live leases per queue; also the most open rows per queue up to which new offsets are considered.
+    /// Limit on live leases per queue. New offsets are read only below this many open rows.
     pub in_flight_max: usize,
-    /// Most messages to examine in this pop.
+    /// Maximum number of messages to examine.
     pub scan_max: usize,
-    /// `false`: leave messages without attempts left where they are, because there is no room for dead letters now.
+    /// If `false`, exhausted messages stay, because the store cannot accept dead letters now.
     pub dead_letter: bool,
-    /// The client itself named `invisible_ms`.
+    /// Whether the client chose `invisible_ms` itself.
     pub named: bool,
-    /// What the holder has that this ledger does not know.
+    /// The holder's load outside this ledger.
     pub elsewhere: HolderLoad,
 }
 
@@ -203,11 +203,11 @@ pub struct LeasedMessage {
     pub queue: u32,
     /// Offset in the queue.
     pub offset: u64,
-    /// Which delivery this is, from 1; for a dead letter how many there were.
+    /// The attempt number, from 1; for a dead letter, the total number of attempts.
     pub attempts: u32,
-    /// When the message was first given out.
+    /// Time of the first delivery.
     pub first_pop_ms: i64,
-    /// Of a dead letter: holders that died of it. 0 if it failed in other ways.
+    /// For a dead letter, the holder deaths attributed to it; 0 if it failed for another reason.
     pub deaths: u32,
 }
 
@@ -218,55 +218,56 @@ impl LeasedMessage {
     }
 }
 
-/// The answer to a pop.
+/// The outcome of a pop.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeasedBatch {
     /// Pop time of all messages.
     pub pop_time_ms: i64,
-    /// Invisible duration of all messages, counted from the pop time.
+    /// Invisible duration from the pop time. It may differ slightly from the requested duration,
+    /// and is the value for responses and handles.
     pub invisible_ms: i64,
-    /// What is given out, messages of one group in order.
+    /// The leased messages, in order within each message group.
     pub messages: Vec<LeasedMessage>,
-    /// Messages without attempts left; their rows are among the deletions, so they go to the dead-letter topic in the same batch.
+    /// Exhausted messages. The batch that deletes their rows must also dead-letter them.
     pub dead: Vec<LeasedMessage>,
-    /// How much could still be taken now, at most.
+    /// Upper bound on the number of further messages available.
     pub rest: u64,
-    /// `scan_max` ended the search: pop again, even if nothing was found.
+    /// Whether `scan_max` stopped the scan. If so, pop again even if nothing was found.
     pub more: bool,
-    /// The in-flight limit held messages back.
+    /// Whether the in-flight limit kept messages from being delivered.
     pub limited: bool,
-    /// The most messages that the holder may hold in all while it holds these.
+    /// Limit on the holder's total leases while it has these messages.
     pub held_max: Option<usize>,
 }
 
-/// Messages that have no attempts left, and whose last delivery is over.
+/// Messages whose last attempt has expired.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExhaustedBatch {
-    /// They go to the dead-letter topic in the batch that deletes their rows.
+    /// Messages to dead-letter in the batch that deletes their rows.
     pub dead: Vec<LeasedMessage>,
-    /// When to look again.
+    /// Time of the next scan.
     pub next_ms: Option<i64>,
 }
 
-/// How many messages are in which state.
+/// Message counts by state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Given out, and the lease ran out (or was given back): can be taken again, if ordered consumption does not hold it back.
+    /// Expired and available for redelivery, subject to ordering.
     pub ready: u64,
-    /// Held by somebody.
+    /// Leased to a consumer.
     pub in_flight: u64,
-    /// Given back, to be delivered again later: nobody works on them.
+    /// Released and waiting for their retry delay.
     pub waiting: u64,
-    /// Passed by the scan or expired, and somebody holds a message of their group.
+    /// Deferred or expired, and waiting for a lease in their message group.
     pub blocked: u64,
-    /// Could be taken, but the in-flight limit is full.
+    /// Available except for the in-flight limit.
     pub limited: u64,
-    /// Not done: never considered, or open.
+    /// All unfinished messages, unread or open.
     pub lag: u64,
 }
 
 impl Counts {
-    /// Messages that a pop could take now, if ordered consumption does not hold them back: never given out, or ready again.
+    /// Returns the number of unread or ready messages that a pop could lease, subject to ordering.
     #[must_use]
     pub fn takeable(&self) -> u64 {
         let others = [self.in_flight, self.waiting, self.blocked, self.limited];

@@ -1,4 +1,4 @@
-//! The catalog over a store on disk.
+//! Tests of the catalog against a store on disk.
 
 use std::path::Path;
 
@@ -116,7 +116,7 @@ fn a_number_is_never_given_out_twice() {
         ids.push(change(&store, &catalog, |w, b| w.put_topic(topic("t", 1), 0, b).unwrap()).id);
         ids.push(change(&store, &catalog, |w, b| w.put_group(group("g"), 0, b).unwrap()).id);
         if round == 1 {
-            // Both in one batch, the newest number deleted: only the counter knows of it.
+            // With the newest id deleted, only the counter still records that it was used.
             change(&store, &catalog, |w, b| (w.delete_topic("t", b), w.delete_group("g", b)));
             ids.push(change(&store, &catalog, |w, b| w.put_topic(topic("t", 1), 0, b).unwrap()).id);
         }

@@ -166,7 +166,7 @@ fn steps() -> impl Strategy<Value = Vec<Event>> {
     proptest::collection::vec(step, 1..80)
 }
 
-/// What the store would hold.
+/// A model of the store's contents.
 #[derive(Default)]
 struct Written {
     halves: BTreeMap<u64, ParkedMessage>,
@@ -198,8 +198,8 @@ impl Written {
 }
 
 proptest! {
-    /// Whatever happens and in whatever order: one decision per half, never more questions than allowed, none after the decision,
-    /// none before its time, and a restart changes none of this.
+    /// In any order of events, including restarts, each half message is decided once, and checks
+    /// are never early, too many or after the decision.
     #[test]
     fn every_half_is_decided_once(steps in steps()) {
         let (mut all, mut written, mut now) = (empty(), Written::default(), 0i64);
