@@ -40,8 +40,8 @@ pub struct ConsumerGroupSpec {
     /// The Broker that this resource is applied to. Cannot be changed.
     #[x_kube(validation = Rule::new("self == oldSelf").message("brokerRef cannot be changed: create another ConsumerGroup"))]
     pub broker_ref: BrokerRef,
-    /// The group's name on the brokers; if absent, the name of the resource. Letters, digits, `_`, `-`, `%` and `|`. Cannot be
-    /// changed.
+    /// The group's name on the brokers. Defaults to the resource name. Letters, digits, `_`, `-`,
+    /// `%` and `|`. Cannot be changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 120), regex(pattern = r"^[A-Za-z0-9_%|-]+$"))]
     #[x_kube(validation = Rule::new("!self.startsWith('CID_RMQ_SYS_')").message("this name belongs to the system"))]

@@ -1,4 +1,4 @@
-//! The custom resources of group `waybill.dev`, one file for each kind. `crds/` is generated from them.
+//! The custom resources of `waybill.dev`, one file per kind. `crds/` is generated from them.
 
 // KubeSchema repeats the types inside functions, including their `pub`.
 #![allow(unreachable_pub)]

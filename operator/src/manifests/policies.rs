@@ -91,7 +91,7 @@ impl Policies {
     }
 }
 
-/// Whether the sidecars of a Proxy connect to a Broker: by reference, or by the names of its brokers.
+/// Returns whether a Proxy connects to a Broker, by reference or by its brokers' host names.
 #[must_use]
 pub fn uses(proxy: &Proxy, broker: &Broker) -> bool {
     let (name, home) = (broker.name_any(), broker.namespace().unwrap_or_default());

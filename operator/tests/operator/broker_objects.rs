@@ -268,7 +268,11 @@ fn a_volume_that_is_there_keeps_the_size_of_its_template() {
     let resource =
         broker(json!({ "storage": { "size": "2Gi", "className": "fast", "reclaim": "Delete" } }));
     let size = |there: Option<&str>| {
-        let observed = ObservedBroker { pods: 1, volume_size: there.map(str::to_owned) };
+        let observed = ObservedBroker {
+            pods: 1,
+            volume_size: there.map(str::to_owned),
+            ..ObservedBroker::default()
+        };
         let set = manifests::broker(&resource, &images(), &observed, 1).expect("valid").set.value;
         assert_eq!(
             set["spec"]["persistentVolumeClaimRetentionPolicy"],

@@ -78,6 +78,8 @@ impl DrainRig {
             client_id: None,
             attempt_id: None,
             subscribed_topics: None,
+            named: false,
+            held_elsewhere: 0,
         };
         let answer = self
             .draining

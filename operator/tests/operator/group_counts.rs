@@ -33,6 +33,8 @@ async fn receive(broker: &TestBroker) {
         client_id: Some("a consumer".into()),
         attempt_id: None,
         subscribed_topics: None,
+        named: false,
+        held_elsewhere: 0,
     };
     let _one_or_none = broker.broker.core().pop(&pop, &CancellationToken::new()).await;
 }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
 mod api_failures;
+mod backups;
 mod broker_objects;
 mod brokers;
 mod cluster;
