@@ -102,7 +102,7 @@ impl Broker {
         match self.core().store().close() {
             Ok(()) => info!("the store is closed"),
             Err(error) => {
-                warn!(%error, "the store could not be closed cleanly; it recovers when it is opened")
+                warn!(%error, "cannot close the store cleanly; it will recover at the next start")
             }
         }
     }
@@ -144,11 +144,10 @@ impl Broker {
         })
     }
 
-    /// Puts the keys of `file` in force that need no restart. Answers those of the others that
-    /// differ.
+    /// Applies the dynamic keys of `file`, and returns the changed keys that need a restart.
     ///
     /// # Errors
-    /// What does not fit together with what the broker was started with; nothing is changed.
+    /// A new value conflicts with a setting fixed at startup. Nothing is changed.
     pub fn reconfigure(&self, file: &BrokerConfig) -> Result<Vec<String>, Invalid> {
         let wanted = self.config.with_dynamic_keys_of(file);
         wanted.validate()?;
@@ -339,17 +338,17 @@ impl Broker {
 
     /// Rebuilds the core from disk, since memory may be ahead of a failed store.
     fn reopen(&self, reason: &str) {
-        error!(reason, "the store failed and is opened again");
+        error!(reason, "the store failed, reopening it");
         let failed = self.core();
         failed.stop_polls();
         if let Err(error) = failed.store().close() {
-            warn!(%error, "closing the failed store");
+            warn!(%error, "cannot close the failed store");
         }
         let port = self.port.load(Ordering::Relaxed);
         let options = self.store_options.clone();
         if !options.store_exists() {
             // Creating an empty store here would hide the loss of all messages.
-            error!(dir = %options.dir.display(), "the store is not there any more; the next try is in a second");
+            error!(dir = %options.dir.display(), "the store directory is missing, retrying");
             return;
         }
         match Core::open(
@@ -365,7 +364,7 @@ impl Broker {
                 info!("the store is open again");
             }
             Err(error) => {
-                error!(%error, "the store could not be opened again; the next try is in a second")
+                error!(%error, "cannot reopen the store, retrying")
             }
         }
     }

@@ -10,12 +10,14 @@ use crate::store::StoreError;
 pub enum BrokerError {
     /// The topic does not exist here.
     #[error(
-        "topic[{0}] not exist, create it first (waybill topic create {0}) or set autoCreateTopicEnable"
+        "topic[{0}] not exist, create it first (waybill topic create {0}) or set \
+         autoCreateTopicEnable"
     )]
     TopicNotFound(String),
     /// The consumer group does not exist here.
     #[error(
-        "subscription group[{0}] not exist, create it first (waybill group create {0}) or set autoCreateSubscriptionGroup"
+        "subscription group[{0}] not exist, create it first (waybill group create {0}) or set \
+         autoCreateSubscriptionGroup"
     )]
     GroupNotFound(String),
     /// The broker, topic or group forbids the operation.
@@ -58,7 +60,7 @@ pub enum BrokerError {
     #[error("no consumer of group {0} is online")]
     NoConsumer(String),
     /// The disk is full. Sends are rejected, but stored messages can still be consumed.
-    #[error("the disk is full: {0}; free space and the broker takes messages again by itself")]
+    #[error("the disk is full: {0}; sends resume automatically once there is free space")]
     DiskFull(String),
     /// The store rejects writes until the broker has reopened it. Retry.
     #[error("the store is not available, retry: {0}")]

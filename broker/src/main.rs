@@ -30,8 +30,8 @@ Example:
   waybill-broker --store /var/lib/waybill --listen '[::]:10911' --host broker-0.brokers
 
 Exit codes:
-  0   stopped as it was told to
-  1   something outside failed: a port is taken, the store cannot be opened
+  0   stopped on request
+  1   runtime failure, such as a port in use or a store that cannot be opened
   2   wrong usage
   64  the configuration cannot be used";
 
@@ -187,11 +187,11 @@ async fn follow(file: Arc<Live<BrokerConfig>>, broker: Arc<Broker>) {
     let mut generations = file.subscribe();
     while generations.changed().await.is_ok() {
         match broker.reconfigure(&file.get()) {
-            Ok(waiting) => waiting
-                .iter()
-                .for_each(|key| warn!(key, "the changed value counts after a restart")),
+            Ok(waiting) => {
+                waiting.iter().for_each(|key| warn!(key, "new value takes effect after a restart"))
+            }
             Err(invalid) => {
-                error!(key = invalid.key, "{}, with what counts at the start", invalid.reason)
+                error!(key = invalid.key, "{}, given the settings fixed at startup", invalid.reason)
             }
         }
     }

@@ -150,7 +150,7 @@ impl Default for Metrics {
         );
         registry.register(
             "waybill_consumer_inflight_limit_reached",
-            "Receives that left messages in a queue because consumers hold as many of it as they may",
+            "Receives that hit the in-flight limit of a queue",
             metrics.in_flight_full.clone(),
         );
         registry.register(
@@ -160,13 +160,13 @@ impl Default for Metrics {
         );
         registry.register(
             "waybill_broker_dead_letters_redriven",
-            "Dead letters sent back to the topic they came from",
+            "Dead letters redriven to their original topic",
             metrics.redriven.clone(),
         );
         registry.register("waybill_broker_acks", "Messages acknowledged", metrics.acked.clone());
         registry.register(
             "waybill_broker_acks_without_effect",
-            "Acknowledgements of a message that was done already, or with a handle that names no live delivery",
+            "Acknowledgements that were repeated or had a stale receipt handle",
             metrics.acks_refused.clone(),
         );
         registry.register(
@@ -191,12 +191,12 @@ impl Default for Metrics {
         );
         registry.register(
             "waybill_broker_tls_connections",
-            "Connections that turned out to be TLS",
+            "Connections that use TLS",
             metrics.tls_connections.clone(),
         );
         registry.register(
             "waybill_broker_tls_refused",
-            "Connections closed because TLS did not come about, or was missing where it is enforced",
+            "Connections closed because TLS failed, or was required but not used",
             metrics.tls_refused.clone(),
         );
         registry.register(
@@ -216,17 +216,17 @@ impl Default for Metrics {
         );
         registry.register(
             "waybill_broker_leases_of_gone_clients",
-            "Leases given back because nobody vouched for their holder",
+            "Leases released because no sidecar vouched for their holder",
             metrics.leases_of_gone.clone(),
         );
         registry.register(
             "waybill_broker_leases_of_deleted_topics",
-            "Messages that consumers held when their topic was deleted",
+            "Messages that were leased when their topic was deleted",
             metrics.leases_of_deleted.clone(),
         );
         registry.register(
             "waybill_broker_clients_not_watched",
-            "Times a client was over the limit of clients whose life is watched",
+            "Times a client was not watched because the liveness table was full",
             metrics.clients_not_watched.clone(),
         );
         registry.register(
@@ -241,27 +241,27 @@ impl Default for Metrics {
         );
         registry.register(
             "waybill_broker_transactions_given_up",
-            "Transactions rolled back because nobody said what became of them",
+            "Transactions rolled back because no producer decided them",
             metrics.given_up.clone(),
         );
         registry.register(
             "waybill_broker_transaction_checks",
-            "Questions to producers about open transactions",
+            "Transaction checks sent to producers",
             metrics.transaction_checks.clone(),
         );
         registry.register(
             "waybill_broker_transaction_checks_unheard",
-            "Times nobody could be asked about an open transaction",
+            "Transaction checks postponed because no producer was reachable",
             metrics.checks_postponed.clone(),
         );
         registry.register(
             "rocketmq_timer_enqueue",
-            "Messages stored that are delivered later",
+            "Delayed messages stored",
             metrics.timer_parked.clone(),
         );
         registry.register(
             "rocketmq_timer_dequeue",
-            "Delayed messages that went to their queues",
+            "Delayed messages moved to their queues",
             metrics.timer_moved.clone(),
         );
         registry.register(

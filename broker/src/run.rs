@@ -75,7 +75,12 @@ impl Broker {
     pub async fn serve(self: &Arc<Self>, listener: TcpListener, stop: CancellationToken) {
         if let Ok(address) = listener.local_addr() {
             self.set_port(address.port());
-            info!(name = self.config().broker_name, %address, announced = self.announced_address(), "broker listens");
+            info!(
+                name = self.config().broker_name,
+                %address,
+                announced = self.announced_address(),
+                "broker listens"
+            );
         }
         let housekeeping = tokio::spawn(Arc::clone(self).run_housekeeping());
         if let Some(tls) = self.tls().cloned() {
@@ -140,7 +145,7 @@ impl Broker {
                 }
                 Err(error) => {
                     if !self.is_stopping() {
-                        warn!(%error, "delayed messages could not be delivered; tried again in a second");
+                        warn!(%error, "cannot deliver delayed messages, retrying");
                     }
                     HOUSEKEEPING
                 }
@@ -192,10 +197,10 @@ impl Broker {
             self.core().save_lease_clock(false);
             self.reopen_if_failed();
             if let Err(error) = self.release_lost_clients().await {
-                warn!(%error, "what gone clients hold could not be given back; tried again in a second");
+                warn!(%error, "cannot release leases of lost clients, retrying");
             }
             if let Err(error) = self.check_transactions().await {
-                warn!(%error, "producers could not be asked about open transactions; tried again in a second");
+                warn!(%error, "cannot check open transactions, retrying");
             }
         }
     }
@@ -208,7 +213,7 @@ impl Broker {
             if Instant::now() >= topics_at {
                 topics_at = Instant::now() + TOPIC_RETENTION_INTERVAL;
                 if let Err(error) = self.apply_topic_retention().await {
-                    warn!(%error, "old messages of topics with a reserve.time could not be dropped; it will be tried again");
+                    warn!(%error, "cannot apply the reserve.time of topics, retrying");
                 }
             }
             if Instant::now() >= log_at {
@@ -216,7 +221,7 @@ impl Broker {
                     Ok(report) => Some(report),
                     Err(error) => {
                         if !self.is_stopping() {
-                            warn!(%error, "old messages could not be dropped; it will be tried again");
+                            warn!(%error, "cannot truncate the log, retrying");
                         }
                         None
                     }

@@ -60,7 +60,7 @@ impl Collector for StoreMetrics {
             encoder.encode_descriptor("waybill_store_disk_full", help, None, MetricType::Gauge)?;
         ConstGauge::new(full).encode(metric)?;
         let watched = i64::try_from(broker.clients_watched()).unwrap_or(i64::MAX);
-        let help = "Clients whose life is watched because they come through sidecars";
+        let help = "Sidecar clients watched for liveness";
         let metric = encoder.encode_descriptor(
             "waybill_broker_clients_watched",
             help,
@@ -74,7 +74,7 @@ impl Collector for StoreMetrics {
         }
         let mut family = encoder.encode_descriptor(
             "rocketmq_half_messages",
-            "Messages of open transactions, by the topic they are for",
+            "Undecided half messages, by destination topic",
             None,
             MetricType::Gauge,
         )?;
@@ -86,7 +86,7 @@ impl Collector for StoreMetrics {
         }
         let mut family = encoder.encode_descriptor(
             "waybill_consumer_differing_filters",
-            "Filters that members of a group use on a topic at the same time, where they are not alike",
+            "Distinct filters that members of a group use on a topic, if more than one",
             None,
             MetricType::Gauge,
         )?;
@@ -97,7 +97,7 @@ impl Collector for StoreMetrics {
         }
         let mut family = encoder.encode_descriptor(
             "waybill_consumer_differing_topics",
-            "Lists of topics that members of a group subscribe to at the same time, where they are not alike",
+            "Distinct topic lists that members of a group subscribe to, if more than one",
             None,
             MetricType::Gauge,
         )?;
@@ -124,10 +124,10 @@ fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
     let gauges: [(&str, &str, Value); 6] = [
         (
             "rocketmq_consumer_lag_messages",
-            "Messages not done: never delivered, or delivered and open",
+            "Unfinished messages: undelivered or unacknowledged",
             |c| c.lag,
         ),
-        ("rocketmq_consumer_inflight_messages", "Messages that a consumer holds", |c| c.in_flight),
+        ("rocketmq_consumer_inflight_messages", "Messages leased to consumers", |c| c.in_flight),
         (
             "rocketmq_consumer_ready_messages",
             "Messages that could be delivered now",
@@ -135,17 +135,17 @@ fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
         ),
         (
             "waybill_consumer_waiting_retry_messages",
-            "Messages given back that are delivered again later",
+            "Released messages waiting for redelivery",
             |c| c.waiting,
         ),
         (
             "waybill_consumer_blocked_messages",
-            "Messages that wait because somebody holds another one of their message group",
+            "Messages blocked by a lease in their message group",
             |c| c.blocked,
         ),
         (
             "waybill_consumer_limited_messages",
-            "Messages that wait because consumers hold as many of their queue as they may",
+            "Messages blocked by the in-flight limit of their queue",
             |c| c.limited,
         ),
     ];
@@ -173,7 +173,7 @@ fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
 /// Encodes the number of delayed messages and the timer's lag.
 fn encode_delays(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
     let core = broker.core();
-    let help = "Delayed messages that wait for their time";
+    let help = "Delayed messages waiting for their due time";
     let mut family =
         encoder.encode_descriptor("rocketmq_timing_messages", help, None, MetricType::Gauge)?;
     for (topic, count) in core.all_delayed() {
@@ -181,7 +181,7 @@ fn encode_delays(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
         gauge.encode(family.encode_family(&ByTopic { topic })?)?;
     }
     let overdue = i64::try_from(core.overdue_ms()).unwrap_or(i64::MAX);
-    let help = "For how long the first delayed message that is not in its queue yet has been due";
+    let help = "Time by which the earliest parked delayed message is overdue";
     let metric = encoder.encode_descriptor(
         "waybill_timer_overdue_milliseconds",
         help,
@@ -205,7 +205,7 @@ fn encode_log(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<()
         ),
         (
             "waybill_store_log_bytes",
-            "Bytes of disk that the log takes",
+            "Disk space used by the log, in bytes",
             i64::try_from(bytes).unwrap_or(i64::MAX),
         ),
         (
@@ -234,7 +234,7 @@ fn encode_log(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<()
             .encode(family.encode_family(&labels)?)?;
     }
     let report = broker.retention().report();
-    let help = "Segments that stay only because messages in them, or before them, are promised";
+    let help = "Segments kept only because of a pinned message in or before them";
     let mut family = encoder.encode_descriptor(
         "waybill_retention_segments_held_back",
         help,

@@ -55,7 +55,7 @@ impl Clients {
         }
         if self.clients.len() >= limits::CLIENTS_MAX && !self.clients.contains_key(client_id) {
             return Err(BrokerError::Busy(format!(
-                "{} clients are registered, no more are taken",
+                "{} clients are registered, which is the limit",
                 limits::CLIENTS_MAX
             )));
         }

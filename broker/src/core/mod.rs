@@ -190,7 +190,7 @@ impl Core {
         }
         if ledgers.len() >= crate::limits::LEDGERS_MAX {
             return Err(BrokerError::Busy(format!(
-                "{} groups on topics are open, no more are taken",
+                "{} group subscriptions are open, which is the limit; delete unused groups",
                 crate::limits::LEDGERS_MAX
             )));
         }

@@ -133,7 +133,7 @@ impl Core {
                     group,
                     topic,
                     leases = rows.void.len(),
-                    "a reset that was not ended is ended"
+                    "completing an interrupted offset reset"
                 );
                 // No need to wait: every later write to this ledger follows it in the log.
                 drop(self.end_reset(group, topic, rows.void.into_iter(), &rows.being_reset));
@@ -164,7 +164,7 @@ impl Core {
             .chain(rows.void.iter().copied());
         let leases: Vec<_> =
             leases.map(|(queue, offset)| lease_key(group, topic, queue, offset)).collect();
-        warn!(group, topic, leases = leases.len(), "rows of a deleted group or topic are removed");
+        warn!(group, topic, leases = leases.len(), "removing rows of a deleted group or topic");
         self.store.clean_up(Keyspace::Progress, progress);
         self.store.clean_up(Keyspace::Lease, leases);
     }

@@ -202,7 +202,7 @@ fn parts_by_ledger(
 fn bounded<B: waybill_protocol::remoting::JsonBody>(command: &Command) -> Result<B, BrokerError> {
     if command.body.len() > limits::BATCH_BODY_BYTES_MAX {
         return Err(BrokerError::Illegal(format!(
-            "the body has {} bytes, allowed are {}",
+            "the body has {} bytes, the limit is {}",
             command.body.len(),
             limits::BATCH_BODY_BYTES_MAX
         )));
@@ -212,7 +212,7 @@ fn bounded<B: waybill_protocol::remoting::JsonBody>(command: &Command) -> Result
 
 fn too_many(entries: usize, max: usize) -> BrokerError {
     BrokerError::Illegal(format!(
-        "{entries} entries in one batch, allowed are {max} (batchMaxEntries)"
+        "{entries} entries in one batch, the limit is {max} (batchMaxEntries)"
     ))
 }
 
@@ -226,7 +226,7 @@ fn change_entry(
         || foreign(&entry.topic, &header.topic)
     {
         return Err(BrokerError::Illegal(
-            "the entry names another group or topic than the header".into(),
+            "the entry's group or topic differs from the header's".into(),
         ));
     }
     check_invisible(entry.invisible_time)?;
@@ -242,7 +242,7 @@ fn check_invisible(ms: i64) -> Result<(), BrokerError> {
     if (0..=max).contains(&ms) {
         return Ok(());
     }
-    Err(BrokerError::InvalidParameter(format!("invisibleTime is {ms} ms, allowed are 0 to {max}")))
+    Err(BrokerError::InvalidParameter(format!("invisibleTime is {ms} ms, expected 0 to {max}")))
 }
 
 fn parse(
@@ -265,7 +265,7 @@ pub(super) fn handle_ref(
 ) -> Result<DeliveryRef, BrokerError> {
     if handle.broker_name != broker.name() {
         return Err(BrokerError::StaleHandle(format!(
-            "it was given out by broker {}, this is {}",
+            "it was issued by broker {}, this is {}",
             handle.broker_name,
             broker.name()
         )));
@@ -285,7 +285,7 @@ fn acked(outcome: &AckOutcome) -> Result<(), BrokerError> {
     match outcome {
         AckOutcome::Acked { .. } | AckOutcome::AlreadyDone => Ok(()),
         AckOutcome::Stale => {
-            Err(BrokerError::StaleHandle("the message was delivered again since".into()))
+            Err(BrokerError::StaleHandle("the message has since been redelivered".into()))
         }
         AckOutcome::Unknown => {
             Err(BrokerError::StaleHandle("the message was never delivered to this group".into()))
@@ -297,7 +297,7 @@ fn refused(outcome: &ChangeOutcome) -> BrokerError {
     BrokerError::StaleHandle(
         match outcome {
             ChangeOutcome::Expired => "the invisible duration is over",
-            ChangeOutcome::Stale => "the message was delivered again since",
+            ChangeOutcome::Stale => "the message has since been redelivered",
             ChangeOutcome::AlreadyDone => "the message is acknowledged",
             ChangeOutcome::Unknown | ChangeOutcome::Changed { .. } => {
                 "the message was never delivered to this group"

@@ -55,7 +55,7 @@ pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerR
     if count > limits::VOUCHES_PER_REQUEST_MAX {
         let max = limits::VOUCHES_PER_REQUEST_MAX;
         return Err(BrokerError::InvalidParameter(format!(
-            "{count} clients in one request, allowed are {max}"
+            "{count} clients in one request, the limit is {max}"
         )));
     }
     let silent = command.ext.get(SILENT).is_some();

@@ -13,7 +13,7 @@ use crate::error::BrokerError;
 pub(super) async fn recall(broker: &Broker, command: &Command) -> HandlerResult {
     let header: RecallMessageRequestHeader = command.header()?;
     let handle: RecallHandle = header.recall_handle.parse().map_err(|error| {
-        BrokerError::IllegalOperation(format!("the recall handle is none: {error}"))
+        BrokerError::IllegalOperation(format!("the recall handle is invalid: {error}"))
     })?;
     broker.core().recall(&header.topic, &handle, &header.recall_handle).await?;
     Ok(ok_with(&RecallMessageResponseHeader { msg_id: handle.message_id }))

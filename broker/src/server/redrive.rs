@@ -22,7 +22,7 @@ pub(super) async fn redrive(broker: &Broker, command: &Command) -> HandlerResult
     let wanted: RedriveBody = match command.body.is_empty() {
         true => RedriveBody::default(),
         false => serde_json::from_slice(&command.body).map_err(|error| {
-            BrokerError::InvalidParameter(format!("the body is no list of ids: {error}"))
+            BrokerError::InvalidParameter(format!("the body is not a list of ids: {error}"))
         })?,
     };
     let group = command.ext.get("consumerGroup").filter(|group| !group.is_empty());

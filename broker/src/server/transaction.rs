@@ -26,7 +26,8 @@ pub(super) async fn end(broker: &Broker, command: &Command) -> HandlerResult {
         0 => return Ok(ok()),
         other => {
             return Err(BrokerError::InvalidParameter(format!(
-                "commitOrRollback is {other}, allowed are {} (commit), {} (rollback) and 0 (not known yet)",
+                "commitOrRollback is {other}, expected {} (commit), {} (rollback) or 0 (not \
+                 known yet)",
                 sys_flag::TRANSACTION_COMMIT,
                 sys_flag::TRANSACTION_ROLLBACK
             )));

@@ -64,7 +64,7 @@ async fn a_queue_that_holds_unread_messages_cannot_be_taken_away() {
     let rig = rig.reopen();
     says(
         &set_queues(&rig, 1, 1).await,
-        &["queue 3", "2 messages", "group g", "2 of them given out"],
+        &["queue 3", "2 messages", "group g", "2 of them delivered"],
     );
     for message in got.iter().filter(|got| got.id() == "b") {
         rig.ack("g", "t", &message.handle).await;
@@ -95,7 +95,7 @@ async fn every_group_that_reads_the_topic_counts() {
     rig.ack("fast", "t", &got[0].handle).await;
     says(
         &set_queues(&rig, 1, 1).await,
-        &["queue 1", "1 messages", "group slow", "0 of them given out"],
+        &["queue 1", "1 messages", "group slow", "0 of them delivered"],
     );
     let got = rig.pop("slow", "t", 1, 60_000).await;
     rig.ack("slow", "t", &got[0].handle).await;

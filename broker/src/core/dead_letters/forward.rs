@@ -150,7 +150,7 @@ impl Core {
                 Ok(())
             }
             AckOutcome::Stale => {
-                Err(BrokerError::StaleHandle("the message was delivered again since".into()))
+                Err(BrokerError::StaleHandle("the message has since been redelivered".into()))
             }
             AckOutcome::Unknown => Err(BrokerError::StaleHandle(
                 "the message was never delivered to this group".into(),
@@ -198,7 +198,7 @@ impl Core {
             Ok(topic) => topic,
             Err(error) => {
                 self.metrics.damaged_message();
-                warn!(group, %error, "dead letters are dropped, their topic cannot be created");
+                warn!(group, %error, "dropping dead letters: cannot create their topic");
                 return PendingCommit { commit: self.store.submit(batch), dead_letters: None };
             }
         };
@@ -215,7 +215,7 @@ impl Core {
             self.store.submit(batch)
         };
         self.metrics.dead_letters(group, encoded.len() as u64);
-        info!(group, messages = encoded.len(), "messages went to the dead-letter topic");
+        info!(group, messages = encoded.len(), "moved messages to the dead-letter topic");
         PendingCommit { commit, dead_letters: Some(queues) }
     }
 
@@ -224,7 +224,7 @@ impl Core {
             Ok(message) => message,
             Err(error) => {
                 self.metrics.damaged_message();
-                warn!(group, %error, "a dead letter cannot be decoded and is dropped");
+                warn!(group, %error, "dropping a dead letter that cannot be decoded");
                 return None;
             }
         };

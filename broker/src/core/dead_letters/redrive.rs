@@ -77,7 +77,7 @@ impl Core {
             self.topic_queues(topic).arrived(queue);
         }
         self.metrics.redriven(&redrive.group, answer.moved.len() as u64);
-        info!(group = redrive.group, messages = answer.moved.len(), "dead letters went back");
+        info!(group = redrive.group, messages = answer.moved.len(), "redrove dead letters");
         Ok(answer)
     }
 
@@ -166,18 +166,18 @@ impl Core {
         let origin =
             [properties::REAL_TOPIC, properties::DLQ_ORIGIN_TOPIC, properties::RETRY_TOPIC];
         let Some(origin) = origin.into_iter().find_map(property) else {
-            return Err(letter.refuse("it does not say where it came from".to_owned()));
+            return Err(letter.refuse("its original topic is unknown".to_owned()));
         };
         letter.topic.clone_from(&origin);
         if let Some(other) = origin.strip_prefix(DLQ_PREFIX) {
             return Err(letter.refuse(format!(
-                "it died while it was consumed from {origin}, where it still is: redrive group {other}"
+                "it was dead-lettered from {origin} and is still there: redrive group {other}"
             )));
         }
         match self.catalog.topic(&origin) {
             None => Err(letter.refuse(format!("there is no topic {origin} any more"))),
             Some(topic) if topic.config.perm & 2 == 0 => {
-                Err(letter.refuse(format!("topic {origin} may not be written")))
+                Err(letter.refuse(format!("topic {origin} is not writable")))
             }
             Some(topic) => Ok(RedriveCandidate {
                 message: restore_message(message, group, &origin),

@@ -143,11 +143,7 @@ impl Core {
                 Some(info) => self.metrics.timer_moved(&info.config.topic_name, count),
                 None => {
                     self.metrics.timer_dropped(count);
-                    warn!(
-                        topic,
-                        messages = count,
-                        "delayed messages of a topic that was deleted are dropped"
-                    );
+                    warn!(topic, messages = count, "dropped delayed messages of a deleted topic");
                 }
             }
         }

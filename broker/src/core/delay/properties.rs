@@ -52,7 +52,7 @@ pub struct DelayRequest {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DelayError {
     /// A delay property is not an integer.
-    #[error("{name} is {value:?}, no whole number")]
+    #[error("{name} is {value:?}, not a whole number")]
     NotANumber {
         /// The property.
         name: &'static str,
@@ -61,7 +61,8 @@ pub enum DelayError {
     },
     /// The delay exceeds the broker's limit.
     #[error(
-        "timer message illegal: it is due {delay_ms} ms from now, and messages are delayed for at most {max_ms} ms (timerMaxDelaySec)"
+        "timer message illegal: it is due {delay_ms} ms from now, and messages are delayed for \
+         at most {max_ms} ms (timerMaxDelaySec)"
     )]
     TooLate {
         /// The requested delay.

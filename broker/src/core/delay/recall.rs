@@ -62,7 +62,7 @@ impl Core {
             }
             Err(RecallError::Recalled) => {
                 let what = format!(
-                    "no message {} waits in {topic} for {due_ms}: it was recalled, or never there",
+                    "no message {} in {topic} is due at {due_ms}: it was recalled or never existed",
                     handle.message_id
                 );
                 return Err(BrokerError::NotFound(what));

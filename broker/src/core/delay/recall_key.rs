@@ -26,7 +26,8 @@ impl RecallKey {
             return Ok(Self::new(secret, since));
         }
         let mut secret = [0; SECRET_BYTES];
-        let unable = |_| BrokerError::Internal("the system gives no random numbers".into());
+        let unable =
+            |_| BrokerError::Internal("the system's random number generator failed".into());
         SystemRandom::new().fill(&mut secret).map_err(unable)?;
         let since = store.stats().log_end;
         if store.admit(Admit::State).is_ok() {

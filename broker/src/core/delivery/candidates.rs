@@ -135,7 +135,13 @@ impl Source for LogCandidates<'_> {
             Err(damage @ StoreError::Corrupt { .. }) => {
                 // The queue would be stuck otherwise. The metric and the log report the loss.
                 self.metrics.damaged_message();
-                error!(topic = self.topic, queue, offset, error = %damage, "a stored message is damaged and is skipped");
+                error!(
+                    topic = self.topic,
+                    queue,
+                    offset,
+                    error = %damage,
+                    "skipping a damaged stored message"
+                );
                 Verdict::Gone
             }
             Err(error) => {

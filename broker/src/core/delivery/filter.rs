@@ -36,7 +36,7 @@ impl Filter {
             }
             other => {
                 return Err(BrokerError::IllegalFilter(format!(
-                    "unknown expression type {other:?}, known are TAG and SQL92"
+                    "unknown expression type {other:?}, expected TAG or SQL92"
                 )));
             }
         }
@@ -56,7 +56,7 @@ impl Filter {
         }
         if tags.len() > TAGS_MAX {
             return Err(BrokerError::IllegalFilter(format!(
-                "{} tags in one expression, allowed are {TAGS_MAX}",
+                "{} tags in one expression, the limit is {TAGS_MAX}",
                 tags.len()
             )));
         }

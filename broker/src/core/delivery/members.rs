@@ -43,10 +43,10 @@ impl Core {
                 group,
                 topic,
                 ?filters,
-                "members of a group ask with different filters: each misses what another passes over"
+                "members of a group use different filters: each misses messages that another skips"
             );
         } else {
-            info!(group, topic, "all members of the group ask with the same filter again");
+            info!(group, topic, "all members of the group use the same filter again");
         }
     }
 

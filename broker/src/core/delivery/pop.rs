@@ -199,14 +199,14 @@ impl Core {
         self.may_read()?;
         if pop.max == 0 || pop.max > limits::POP_MAX_MESSAGES {
             return Err(BrokerError::InvalidParameter(format!(
-                "maxMsgNums is {}, allowed are 1 to {}",
+                "maxMsgNums is {}, expected 1 to {}",
                 pop.max,
                 limits::POP_MAX_MESSAGES
             )));
         }
         if !(1..=limits::INVISIBLE_MS_MAX).contains(&pop.invisible_ms) {
             return Err(BrokerError::InvalidParameter(format!(
-                "invisibleTime is {} ms, allowed are 1 to {}",
+                "invisibleTime is {} ms, expected 1 to {}",
                 pop.invisible_ms,
                 limits::INVISIBLE_MS_MAX
             )));
@@ -224,7 +224,8 @@ impl Core {
             Ok(queue) if queue < read_queues => queue..queue + 1,
             Ok(queue) => {
                 return Err(BrokerError::InvalidParameter(format!(
-                    "queueId[{queue}] is illegal, topic:[{}] topicConfig.readQueueNums:[{read_queues}]",
+                    "queueId[{queue}] is illegal, topic:[{}] \
+                     topicConfig.readQueueNums:[{read_queues}]",
                     pop.topic
                 )));
             }
@@ -365,7 +366,8 @@ impl Core {
                 group,
                 topic,
                 limit,
-                "messages wait because consumers hold as many of a queue as they may; acknowledge them sooner, add queues, or raise popInflightMessageThreshold"
+                "a queue reached its in-flight limit; acknowledge messages sooner, add queues, \
+                 or raise popInflightMessageThreshold"
             );
         }
     }

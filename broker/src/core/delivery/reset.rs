@@ -78,7 +78,13 @@ impl Core {
         };
         commit.await?;
         group_topic.waiters.wake_each_queue();
-        info!(group = reset.group, topic = reset.topic, to = ?reset.to, ?offsets, "offsets were reset");
+        info!(
+            group = reset.group,
+            topic = reset.topic,
+            to = ?reset.to,
+            ?offsets,
+            "offsets were reset"
+        );
         Ok(offsets)
     }
 
@@ -145,7 +151,7 @@ impl Core {
             ResetTo::Time(time_ms) => Ok(self.offset_at(key, time_ms)?.max(min)),
             ResetTo::Offset(offset) if (min..=next).contains(&offset) => Ok(offset),
             ResetTo::Offset(offset) => Err(BrokerError::InvalidParameter(format!(
-                "offset {offset} is outside of what can be read in queue {}: {min} to {next}",
+                "offset {offset} is outside the readable range of queue {}: {min} to {next}",
                 key.queue
             ))),
         }

@@ -29,7 +29,7 @@ impl Retention<'_> {
         }
         self.state.lock().forecast.checked = Some(Instant::now());
         if let Err(error) = self.forecast_unread().await {
-            warn!(%error, "cannot find out which unread messages go soon, retrying");
+            warn!(%error, "cannot forecast which unread messages will be dropped, retrying");
         }
     }
 
@@ -64,7 +64,8 @@ impl Retention<'_> {
                 group,
                 messages,
                 minutes,
-                "unread messages are about to be dropped: read them, or raise fileReservedTime or the topic's reserve.time"
+                "unread messages are about to be dropped: read them, or raise fileReservedTime \
+                 or the topic's reserve.time"
             );
         }
         Ok(unread)

@@ -121,7 +121,7 @@ impl Retention<'_> {
             if little {
                 debug!(
                     bytes = plan.bytes(),
-                    restated_bytes, "too little to drop for what would have to be written for it"
+                    restated_bytes, "postponing a truncation that would free too little space"
                 );
             }
             little
@@ -156,7 +156,7 @@ impl Retention<'_> {
             debug!(
                 segments = plan.pinned,
                 by = pinned_by.map(PinReason::label),
-                "old messages stay because some are promised"
+                "keeping old segments because of a pinned message"
             );
             return Ok(self.remember(nothing));
         };
@@ -190,7 +190,7 @@ impl Retention<'_> {
         let messages = core.apply_topic_retention(&self.uptime(core)).await?;
         if messages > 0 {
             self.core.metrics.dropped_of_topics(messages);
-            info!(messages, "messages older than the reserve.time of their topic are dropped");
+            info!(messages, "dropped messages older than their topic's reserve.time");
         }
         Ok(messages)
     }
@@ -229,7 +229,7 @@ impl Retention<'_> {
             messages,
             restated_bytes,
             log_end = stats.log_end,
-            "the oldest messages are dropped"
+            "dropped the oldest log segments"
         );
     }
 
@@ -244,7 +244,7 @@ impl Retention<'_> {
         match pinned_by {
             _ if *filled_by_others => warn!(
                 ratio,
-                "the disk is fuller than diskMaxUsedSpaceRatio without any message of this broker; of its own it drops no more than to a twentieth of the disk"
+                "other files alone exceed diskMaxUsedSpaceRatio; the log keeps up to 5% of the disk"
             ),
             Some(by) => warn!(
                 excess,
@@ -252,13 +252,14 @@ impl Retention<'_> {
                 longest,
                 segments = pinned,
                 by = by.label(),
-                "the log takes more of the disk than it may, and what is old cannot go because some of it is promised"
+                "the log exceeds its space limit, but a pinned message prevents truncation"
             ),
             None => warn!(
                 excess,
                 ratio,
                 longest,
-                "the log takes more of the disk than it may even if all goes that is not being written; the limits are too small for mappedFileSizeCommitLog"
+                "the active segment alone exceeds the log's space limit; raise the limit or \
+                 lower mappedFileSizeCommitLog"
             ),
         }
     }

@@ -77,7 +77,7 @@ impl RetentionState {
         self.seen_ms = now_ms;
         if self.uptime.observe(core.date(), passed_ms) {
             info!(
-                "the date has jumped, or the broker stood still: messages do not grow older by that"
+                "the clock jumped or the broker was paused; the gap does not count as message age"
             );
             self.saved = Instant::now();
             self.save(core);

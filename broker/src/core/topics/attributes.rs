@@ -82,7 +82,7 @@ pub(super) fn check(attributes: &BTreeMap<String, String>) -> Result<(), BrokerE
         };
         if !allowed.contains(&value.as_str()) {
             return Err(BrokerError::InvalidParameter(format!(
-                "{key} is {value:?}, allowed are {}",
+                "{key} is {value:?}, expected {}",
                 allowed.join(", ")
             )));
         }

@@ -195,9 +195,7 @@ impl Writer<'_> {
 
     fn free_id(&self) -> Result<u32, BrokerError> {
         match *self.next_id {
-            u32::MAX => {
-                Err(BrokerError::Internal("all numbers for topics and groups are used up".into()))
-            }
+            u32::MAX => Err(BrokerError::Internal("all topic and group ids are used up".into())),
             id => Ok(id),
         }
     }

@@ -97,7 +97,8 @@ impl Core {
                 if hours.unsigned_abs() > all && old.and_then(reserved_hours) != Some(hours) =>
             {
                 Err(BrokerError::InvalidParameter(format!(
-                    "reserve.time is {hours} hours, but this broker keeps messages of all topics for {all} hours at most (fileReservedTime)"
+                    "reserve.time is {hours} hours, but this broker keeps messages of all topics \
+                     for {all} hours at most (fileReservedTime)"
                 )))
             }
             _ => Ok(()),

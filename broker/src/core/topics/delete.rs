@@ -76,11 +76,7 @@ impl Core {
             let leased: usize = slots.iter().map(|slot| slot.ledger.live(self.now()).count()).sum();
             if leased > 0 {
                 self.metrics.leases_of_deleted(leased as u64);
-                warn!(
-                    topic = name,
-                    messages = leased,
-                    "the deleted topic had messages that consumers held"
-                );
+                warn!(topic = name, messages = leased, "the deleted topic had leased messages");
             }
             commit
         };

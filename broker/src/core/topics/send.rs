@@ -149,7 +149,7 @@ impl Core {
         let body_max = self.may_send()?;
         if send.messages.is_empty() || send.messages.len() > limits::SEND_BATCH_MAX {
             return Err(BrokerError::Illegal(format!(
-                "{} messages in one send, allowed are 1 to {}",
+                "{} messages in one send, expected 1 to {}",
                 send.messages.len(),
                 limits::SEND_BATCH_MAX
             )));
@@ -195,7 +195,8 @@ impl Core {
             return Ok(());
         }
         Err(BrokerError::Illegal(format!(
-            "{bytes} bytes in one send, at most {most} go into a file of the log (mappedFileSizeCommitLog)"
+            "{bytes} bytes in one send, at most {most} fit into a log segment \
+             (mappedFileSizeCommitLog)"
         )))
     }
 

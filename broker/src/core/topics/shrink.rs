@@ -54,8 +54,9 @@ impl Core {
         if change.write > change.wanted {
             let ReadQueues { now, wanted, write } = change;
             return Err(BrokerError::InvalidParameter(format!(
-                "readQueueNums of {} stays {now}: with writeQueueNums {write} messages would go on coming into queues that \
-                 nobody could read. Lower writeQueueNums to {wanted} first, let the consumers finish, then lower readQueueNums",
+                "readQueueNums of {} stays {now}: with writeQueueNums {write} messages would \
+                 keep arriving in queues that nobody could read. Lower writeQueueNums to {wanted} \
+                 first, let the consumers finish, then lower readQueueNums",
                 topic.config.topic_name
             )));
         }
@@ -66,9 +67,10 @@ impl Core {
             let holds = |messages: u64, whose: &str| {
                 let ReadQueues { now, wanted, .. } = change;
                 BrokerError::InvalidParameter(format!(
-                    "readQueueNums of {} stays {now}: queue {queue} holds {messages} messages {whose}, and with {wanted} \
-                     queues nobody could read them. Lower writeQueueNums to {wanted} first, let the consumers finish, \
-                     then lower readQueueNums",
+                    "readQueueNums of {} stays {now}: queue {queue} holds {messages} messages \
+                     {whose}, and with {wanted} queues nobody could read them. Lower \
+                     writeQueueNums to {wanted} first, let the consumers finish, then lower \
+                     readQueueNums",
                     topic.config.topic_name
                 ))
             };
@@ -82,7 +84,7 @@ impl Core {
                     let group = groups.iter().find(|group| group.id == reader.group);
                     let name = group.map_or("?", |group| group.config.group_name.as_str());
                     let whose = format!(
-                        "that consumer group {name} has not finished ({open} of them given out)"
+                        "that consumer group {name} has not finished ({open} of them delivered)"
                     );
                     return Err(holds(open + unread, &whose));
                 }

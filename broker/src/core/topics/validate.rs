@@ -18,7 +18,7 @@ pub(super) fn topic(config: &TopicConfig) -> Result<(), BrokerError> {
     within("writeQueueNums", config.write_queue_nums, 1, QUEUES_MAX)?;
     if config.perm & !0b1111 != 0 {
         return Err(BrokerError::InvalidParameter(format!(
-            "perm is {}, allowed are sums of 8, 4 (read), 2 (write) and 1",
+            "perm is {}, expected a sum of 8, 4 (read), 2 (write) and 1",
             config.perm
         )));
     }
@@ -33,7 +33,7 @@ pub(super) fn group(config: &SubscriptionGroupConfig) -> Result<(), BrokerError>
         .map_err(|error| BrokerError::InvalidParameter(error.to_string()))?;
     let policy = &config.group_retry_policy;
     if let Some(list) = &policy.customized_retry_policy {
-        within("customizedRetryPolicy.next, its length,", list.next.len(), 1, DELAYS_MAX)?;
+        within("customizedRetryPolicy.next length", list.next.len(), 1, DELAYS_MAX)?;
         list.next
             .iter()
             .try_for_each(|delay| within("customizedRetryPolicy.next", *delay, 0, DELAY_MS_MAX))?;
@@ -65,5 +65,5 @@ fn within<T: PartialOrd + std::fmt::Display>(
     if (&low..=&high).contains(&&value) {
         return Ok(());
     }
-    Err(BrokerError::InvalidParameter(format!("{key} is {value}, allowed are {low} to {high}")))
+    Err(BrokerError::InvalidParameter(format!("{key} is {value}, expected {low} to {high}")))
 }

@@ -77,7 +77,7 @@ impl Core {
             if !transactions.has_capacity() {
                 let most = transactions.rules().open_max;
                 return Err(BrokerError::Busy(format!(
-                    "{most} transactions are open, no more are taken"
+                    "{most} transactions are open, which is the limit; retry later"
                 )));
             }
             let immunity = |raw: &str| {
@@ -98,7 +98,9 @@ impl Core {
         batch.park(Keyspace::Half, time_ms, queue, meta, &payload);
         let Committed { positions } = self.store.submit(batch).await?;
         let [position] = positions[..] else {
-            return Err(BrokerError::Internal("the store does not say where the half is".into()));
+            return Err(BrokerError::Internal(
+                "the store returned no half message position".into(),
+            ));
         };
         let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         let row = ParkedMessage {
@@ -196,23 +198,23 @@ impl Core {
         let mut due_checks = Vec::new();
         for due in due {
             let (DueAction::Check(row, checks) | DueAction::GiveUp(row, checks)) = due;
-            let message = match self
-                .store
-                .read(row.position)
-                .map_err(BrokerError::from)
-                .and_then(decode)
-            {
-                Ok(message) => message,
-                Err(error @ (BrokerError::NotFound(_) | BrokerError::Internal(_))) => {
-                    self.metrics.damaged_message();
-                    warn!(position = row.position, %error, "a half cannot be read, its transaction is given up");
-                    self.discard_half(row, Decision::GivenUp).await?;
-                    continue;
-                }
-                Err(error) => return Err(error),
-            };
+            let message =
+                match self.store.read(row.position).map_err(BrokerError::from).and_then(decode) {
+                    Ok(message) => message,
+                    Err(error @ (BrokerError::NotFound(_) | BrokerError::Internal(_))) => {
+                        self.metrics.damaged_message();
+                        warn!(
+                            position = row.position,
+                            %error,
+                            "giving up a transaction: cannot read its half message"
+                        );
+                        self.discard_half(row, Decision::GivenUp).await?;
+                        continue;
+                    }
+                    Err(error) => return Err(error),
+                };
             if self.catalog.topic(&message.topic).is_none_or(|topic| topic.id != row.queue.topic) {
-                info!(topic = message.topic, "a transaction is given up: its topic is gone");
+                info!(topic = message.topic, "giving up a transaction: its topic was deleted");
                 self.discard_half(row, Decision::GivenUp).await?;
             } else if matches!(due, DueAction::GiveUp(..)) {
                 self.give_up(row, checks, &message).await?;
@@ -311,7 +313,7 @@ impl Core {
             id,
             checks,
             kept_in = GIVEN_UP_TOPIC,
-            "nobody says what became of this transaction, it is rolled back"
+            "rolled back a transaction that no producer decided"
         );
         Ok(())
     }
@@ -343,16 +345,16 @@ impl Core {
             Some((decision, _)) if decision == end.decision => return Ok(()),
             Some((Decision::Commit, _)) => "committed",
             Some((Decision::Rollback, _)) => "rolled back",
-            Some((Decision::GivenUp, _)) => "rolled back because nobody said what became of it",
+            Some((Decision::GivenUp, _)) => "rolled back for lack of a decision",
             None => {
                 return Err(BrokerError::NotFound(format!(
-                    "there is no open transaction at {}: it was decided long ago, or never was",
+                    "there is no open transaction at {}: it was decided long ago or never existed",
                     end.position
                 )));
             }
         };
         Err(BrokerError::Decided(format!(
-            "the transaction was {outcome} before, and the first decision holds"
+            "the transaction was already {outcome}, and the first decision is final"
         )))
     }
 
@@ -399,15 +401,11 @@ pub(super) fn restore(
     };
     let mut halves = Vec::new();
     for (key, value) in store.scan(Keyspace::Half, &[])? {
-        halves.push(
-            ParkedMessage::read(&key, &value).ok_or_else(|| damaged("halves of transactions"))?,
-        );
+        halves.push(ParkedMessage::read(&key, &value).ok_or_else(|| damaged("half messages"))?);
     }
     let mut rows = Vec::new();
     for (key, value) in store.scan(Keyspace::Decision, &[])? {
-        rows.push(
-            decision::read(&key, &value).ok_or_else(|| damaged("decisions about transactions"))?,
-        );
+        rows.push(decision::read(&key, &value).ok_or_else(|| damaged("transaction decisions"))?);
     }
     Ok(Transactions::restore(rules(config), halves, rows))
 }
@@ -426,13 +424,13 @@ fn check_owner(message: &StoredMessage, end: &EndTransaction) -> Result<(), Brok
     let id = properties::get(&message.properties, properties::UNIQ_KEY).unwrap_or_default();
     if owner != end.producer_group {
         return Err(BrokerError::NotFound(format!(
-            "the transaction at {} is not one of producer group {}",
+            "the transaction at {} does not belong to producer group {}",
             end.position, end.producer_group
         )));
     }
     if end.message_id != id {
         return Err(BrokerError::NotFound(format!(
-            "the transaction at {} is not about message {}",
+            "the transaction at {} does not belong to message {}",
             end.position, end.message_id
         )));
     }

@@ -237,7 +237,7 @@ async fn the_limit_of_entries_is_configured() {
     rig.ok(batch_change(vec![entry(handle, 1_000); 2])).await;
     let answer = rig.call(batch_change(vec![entry(handle, 1_000); 3])).await;
     assert_eq!(answer.code, response::MESSAGE_ILLEGAL);
-    assert!(answer.remark.unwrap().contains("allowed are 2 (batchMaxEntries)"));
+    assert!(answer.remark.unwrap().contains("the limit is 2 (batchMaxEntries)"));
     let answer = rig.call(batch_ack(vec![ack_entry("g", "t", handle, &[0, 1, 2])])).await;
     assert_eq!(answer.code, response::MESSAGE_ILLEGAL);
     rig.clock.advance(1_000);

@@ -99,7 +99,7 @@ async fn questions_come_at_their_times_and_end() {
     assert_eq!(delivered(&rig).await, [""; 0]);
     let answer = rig.call(end(&sent, COMMIT)).await;
     assert_eq!(answer.code, response::ILLEGAL_OPERATION);
-    assert!(answer.remark.unwrap_or_default().contains("nobody said"));
+    assert!(answer.remark.unwrap_or_default().contains("lack of a decision"));
     assert_eq!(delivered(&rig).await, [""; 0]);
     // Abandoned half messages can be inspected.
     let given_up = rig.pop("g", "TRANS_CHECK_MAX_TIME_TOPIC", 32, 60_000).await;

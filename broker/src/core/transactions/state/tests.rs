@@ -148,7 +148,7 @@ fn there_is_room_for_so_many() {
 #[derive(Debug, Clone)]
 enum Event {
     Accept(i64),
-    EndTransaction(usize, Decision),
+    End(usize, Decision),
     Check { answered: bool },
     Wait(i64),
     Restart,
@@ -158,7 +158,7 @@ fn steps() -> impl Strategy<Value = Vec<Event>> {
     let decision = prop_oneof![Just(Decision::Commit), Just(Decision::Rollback)];
     let step = prop_oneof![
         3 => (0..50i64).prop_map(Event::Accept),
-        3 => (any::<usize>(), decision).prop_map(|(at, decision)| Event::EndTransaction(at, decision)),
+        3 => (any::<usize>(), decision).prop_map(|(at, decision)| Event::End(at, decision)),
         3 => any::<bool>().prop_map(|answered| Event::Check { answered }),
         3 => (1..120i64).prop_map(Event::Wait),
         1 => Just(Event::Restart),
@@ -216,7 +216,7 @@ proptest! {
                     all.accept(row);
                     taken += 1;
                 }
-                Event::EndTransaction(at, decision) => {
+                Event::End(at, decision) => {
                     let position = at as u64 % (taken + 1);
                     match all.end(now, position, decision, &mut changes) {
                         EndOutcome::Now(row) => {
