@@ -8,11 +8,13 @@ use std::time::Duration;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
-/// Connects to `address`, host:port; a name is looked up. Of several addresses, such as one of IPv6 and one of IPv4, one after the other is
-/// tried, and each but the last has only its share of `limit`: one that leads nowhere does not hold up the others.
+/// Resolves `address` (`host:port`) and connects to it.
+///
+/// Several addresses, such as one IPv6 and one IPv4, are tried in order. All but the last get only
+/// their share of `limit`, so an unreachable one does not hold up the others.
 ///
 /// # Errors
-/// What the last one said, or that there is none.
+/// The name has no address, or the last address failed.
 pub async fn connect(address: &str, limit: Duration) -> io::Result<TcpStream> {
     let addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
     first(&addresses, limit, TcpStream::connect).await

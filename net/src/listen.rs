@@ -1,4 +1,4 @@
-//! Listening, and who it is that comes.
+//! Listening sockets, dual-stack where possible.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -6,14 +6,16 @@ use std::net::{Ipv4Addr, SocketAddr};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 
-/// Connections that wait to be accepted; the operating system may allow fewer.
+/// Maximum number of connections waiting to be accepted. The operating system may allow fewer.
 const BACKLOG: u32 = 1024;
 
-/// Listens on `address`. `[::]` is every address of this machine, IPv6 and IPv4, and on a machine without IPv6 every one of IPv4, of which a
-/// line in the log tells; `0.0.0.0` is every one of IPv4 alone.
+/// Listens on `address`.
+///
+/// `[::]` means all IPv6 and IPv4 addresses; without IPv6 it falls back to IPv4 and logs that.
+/// `0.0.0.0` means IPv4 only.
 ///
 /// # Errors
-/// The operating system refuses: mostly because the port is taken. The text, for people, says where it was to be.
+/// Binding failed, usually because the port is in use. The message includes the address.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     listen_by(address, bind).map_err(|error| {
         io::Error::new(error.kind(), format!("cannot listen on {address}: {error}"))
@@ -22,7 +24,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 
 fn listen_by<T>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<T>) -> io::Result<T> {
     match bind(address) {
-        // A kernel without IPv6, or one that lets nobody use it, says so in many ways; a port that is taken is taken in one.
+        // Missing or forbidden IPv6 shows up as many different errors, a port in use as just one.
         Err(error) if is_every_address(address) && error.kind() != ErrorKind::AddrInUse => {
             let bound = bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, address.port())))?;
             tracing::info!(%address, "there is no IPv6 here ({error}): listening by IPv4 alone");
@@ -38,7 +40,8 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
         // Otherwise net.ipv6.bindv6only decides.
         SockRef::from(&socket).set_only_v6(false)?;
     }
-    // As tokio's own listeners have it: a program that is started again need not wait for old connections to be forgotten.
+    // Like tokio's own listeners: a restarted program need not wait for old connections to time
+    // out.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
@@ -48,7 +51,7 @@ fn is_every_address(address: SocketAddr) -> bool {
     address.is_ipv6() && address.ip().is_unspecified()
 }
 
-/// The address of a peer as others know it. A listener of both families tells IPv4 addresses in the form of IPv6, `::ffff:10.0.0.1`.
+/// Unwraps an IPv4 address that a dual-stack listener reports as `::ffff:10.0.0.1`.
 #[must_use]
 pub fn canonical(peer: SocketAddr) -> SocketAddr {
     SocketAddr::new(peer.ip().to_canonical(), peer.port())
@@ -64,7 +67,7 @@ mod tests {
         text.parse().expect("an address")
     }
 
-    /// What is tried for `asked` on a machine that answers IPv6 with `refusal`, and how it ends.
+    /// Returns the addresses tried and the result, on a machine where binding IPv6 fails.
     fn tried(
         asked: &str,
         refusal: impl Fn() -> io::Error,
@@ -116,7 +119,7 @@ mod tests {
         let four = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.expect("by IPv4");
         let (_, peer) = listener.accept().await.expect("the connection");
         assert_eq!(canonical(peer), four.local_addr().expect("an address"));
-        // Not on every machine.
+        // Not every machine has IPv6.
         if let Ok(six) = tokio::net::TcpStream::connect(("::1", port)).await {
             let (_, peer) = listener.accept().await.expect("the connection");
             assert_eq!(canonical(peer), six.local_addr().expect("an address"));

@@ -1,14 +1,14 @@
-//! Addresses as people write them.
+//! Parsing and formatting of `host:port` addresses.
 
 use std::net::{Ipv6Addr, SocketAddr};
 
-/// Longest name of a host that DNS knows, in bytes.
+/// Maximum length of a DNS name, in bytes.
 const HOST_BYTES_MAX: usize = 253;
 
-/// Reads an address to listen on: a number, not a name, with its port.
+/// Parses an IP address and port to listen on. Host names are not accepted.
 ///
 /// # Errors
-/// Says what is wanted.
+/// The text is invalid. The message gives examples.
 pub fn to_listen_on(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_no_address| {
         let port = text.trim_start_matches(':').parse::<u16>().unwrap_or(8081);
@@ -16,10 +16,10 @@ pub fn to_listen_on(text: &str) -> Result<SocketAddr, String> {
     })
 }
 
-/// Checks `HOST:PORT`, an IPv6 address in brackets.
+/// Checks `HOST:PORT`. An IPv6 address must be in brackets.
 ///
 /// # Errors
-/// Says what is wrong.
+/// The message names the invalid part.
 pub fn check(text: &str) -> Result<(), String> {
     if text.contains("://") {
         return Err("an address has no scheme".to_owned());
@@ -42,14 +42,14 @@ fn is_host(host: &str) -> bool {
     !host.is_empty() && host.len() <= HOST_BYTES_MAX && host.chars().all(named)
 }
 
-/// A host and its port as one text, an IPv6 address in brackets, whether it came in them or not.
+/// Returns `host:port`, with brackets around an IPv6 address.
 #[must_use]
 pub fn with_port(host: &str, port: u16) -> String {
     let host = without_brackets(host);
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// A host without the brackets that an IPv6 address may have.
+/// Strips the brackets from an IPv6 address.
 #[must_use]
 pub fn without_brackets(host: &str) -> &str {
     host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host)

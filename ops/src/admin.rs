@@ -1,9 +1,9 @@
-//! The admin port: is it alive, is it ready, how does it do, what is it set to.
+//! The admin port: liveness, readiness, metrics and configuration.
 //!
-//! - `/healthz`: 200 while the process can answer at all.
+//! - `/healthz`: 200 while the process responds at all.
 //! - `/readyz`: 200 when it can serve, else 503 with the reason.
-//! - `/metrics`: OpenMetrics text, which Prometheus reads.
-//! - `/config`: the effective configuration as JSON. Whoever supplies it leaves secrets out.
+//! - `/metrics`: OpenMetrics text for Prometheus.
+//! - `/config`: the effective configuration as JSON. The program must omit secrets.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,19 +23,19 @@ use tokio_util::sync::CancellationToken;
 use crate::exposition;
 use crate::process::ProcessMetrics;
 
-/// Answers whether the process can serve; an error is the reason why not, for people.
+/// Checks whether the process can serve. The error is a readable reason.
 pub type Readiness = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-/// Shows the effective configuration, without secrets.
+/// Returns the effective configuration, without secrets.
 pub type ConfigView = Arc<dyn Fn() -> serde_json::Value + Send + Sync>;
 
-/// The text of the metrics, without those of the process and without the end mark.
+/// Returns the metrics as text, without process metrics and `# EOF`.
 type MetricsView = Arc<dyn Fn() -> Result<String, fmt::Error> + Send + Sync>;
 
-/// How long an answer under way may take once the process is asked to stop.
+/// Time that requests in progress get at shutdown.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// What the admin port shows.
+/// The content of an admin port.
 #[derive(Clone)]
 pub struct Admin {
     metrics: MetricsView,
@@ -50,7 +50,7 @@ impl fmt::Debug for Admin {
 }
 
 impl Admin {
-    /// Process metrics are added to those of `registry` by themselves.
+    /// Serves `registry` together with the process metrics, and the results of the two functions.
     pub fn new(
         registry: Arc<Mutex<Registry>>,
         ready: impl Fn() -> Result<(), String> + Send + Sync + 'static,
@@ -60,8 +60,10 @@ impl Admin {
         Self { metrics, ready: Arc::new(ready), config: Arc::new(config) }
     }
 
-    /// One admin port for several parts of a process: ready when all are; the metrics of all, with the label `part`;
-    /// configurations by the part's name.
+    /// Combines several parts of a process in one admin port.
+    ///
+    /// The port is ready when all parts are. Metrics get the label `part`, and `/config` has one
+    /// entry per part.
     #[must_use]
     pub fn joined(parts: impl IntoIterator<Item = (&'static str, Self)>) -> Self {
         let parts: Arc<[(&'static str, Self)]> = parts.into_iter().collect();
@@ -93,15 +95,15 @@ impl Admin {
         Ok(body)
     }
 
-    /// Whether the process can serve, as `/readyz` says it.
+    /// Runs the check behind `/readyz`.
     ///
     /// # Errors
-    /// The reason why not, for people.
+    /// The reason why the process cannot serve.
     pub fn ready(&self) -> Result<(), String> {
         (self.ready)()
     }
 
-    /// Serves HTTP/1 until `stop`; answers under way get a second to end.
+    /// Serves HTTP/1 until `stop`. Requests in progress then get one second.
     pub async fn serve(self, listener: TcpListener, stop: CancellationToken) {
         let router = Router::new()
             .route("/healthz", get(|| async { "ok\n" }))
@@ -112,7 +114,7 @@ impl Admin {
         let server =
             axum::serve(listener, router).with_graceful_shutdown(stop.clone().cancelled_owned());
         tokio::select! {
-            // axum's server never ends with an error of its own: it goes on accepting after a failed accept.
+            // axum's server never fails: it retries after a failed accept.
             _ended = server.into_future() => {}
             () = async { stop.cancelled().await; tokio::time::sleep(GRACE).await } => {}
         }

@@ -5,22 +5,22 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-/// Tells the time.
+/// A source of time.
 pub trait Clock: Send + Sync {
-    /// Milliseconds since the Unix epoch; never less than what the same clock said before.
+    /// Returns milliseconds since the Unix epoch. Never decreases.
     fn now_ms(&self) -> i64;
 
-    /// The date as the machine has it, milliseconds since the Unix epoch. Jumps either way when somebody sets the machine's clock.
+    /// Returns the wall clock in milliseconds since the Unix epoch. Jumps when the clock is set.
     fn wall_ms(&self) -> i64 {
         self.now_ms()
     }
 
-    /// Milliseconds since some beginning. Setting the machine's clock does not change it, so durations are measured with it.
+    /// Returns milliseconds since an arbitrary origin, for durations. Unaffected by the wall clock.
     fn steady_ms(&self) -> i64 {
         self.now_ms()
     }
 
-    /// Names the boot of the machine: processes of the same boot have the same beginning of [`Clock::steady_ms`]. Empty if unknown.
+    /// Returns the boot id, or "" if unknown. Equal ids share the origin of [`Clock::steady_ms`].
     fn boot(&self) -> &str {
         ""
     }
@@ -46,8 +46,8 @@ impl<T: Clock + ?Sized> Clock for Arc<T> {
 
 /// The machine's clocks.
 ///
-/// [`Clock::now_ms`] follows the wall clock forward, and when the wall clock jumps back it runs on at the speed of the monotonic clock:
-/// whoever waits for a date must not wait an hour longer because somebody set the clock back by one.
+/// [`Clock::now_ms`] follows the wall clock forward. After a jump back it continues at the pace of
+/// the monotonic clock, so setting the clock back by an hour does not delay timers by an hour.
 #[derive(Debug)]
 pub struct SystemClock {
     start: Instant,
@@ -66,9 +66,10 @@ impl SystemClock {
         clock
     }
 
-    /// Reads both clocks, the wall clock first: a process that is stopped in between sees too small an offset then, which a later reading
-    /// makes good. The other way round the clock would be ahead by the time of the stop for as long as the process lives, and what is
-    /// delayed would be delivered early.
+    /// Reads the wall clock, then the monotonic clock.
+    ///
+    /// A pause between the two makes the offset too small, which the next reading corrects. In the
+    /// opposite order the clock would stay ahead for good and deliver delayed messages early.
     fn look(&self, wall_us: impl FnOnce() -> i64, monotonic_us: impl FnOnce() -> i64) -> i64 {
         let wall_us = wall_us();
         self.read(monotonic_us(), wall_us)
@@ -119,7 +120,7 @@ fn wall_us() -> i64 {
     }
 }
 
-/// Milliseconds since the machine was started, those that it slept included.
+/// Returns milliseconds since boot, including time in suspend.
 #[cfg(target_os = "linux")]
 fn since_boot_ms() -> Option<i64> {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
@@ -131,7 +132,7 @@ fn since_boot_ms() -> Option<i64> {
     None
 }
 
-/// Another one after each start of the machine; empty where there is none, or where [`since_boot_ms`] does not know when that was.
+/// Returns an id that changes with each boot; empty if it or [`since_boot_ms`] is unavailable.
 fn boot_id() -> String {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     if since_boot_ms().is_some() { id.trim().to_owned() } else { String::new() }
@@ -158,7 +159,7 @@ impl ManualClock {
         Self { wall: AtomicI64::new(now_ms), steady: AtomicI64::new(0) }
     }
 
-    /// Lets the time pass until the clock shows `now_ms`. If it shows more already, it is set back, as by [`ManualClock::step`].
+    /// Advances to `now_ms`. An earlier time sets the clock back, like [`ManualClock::step`].
     pub fn set(&self, now_ms: i64) {
         let passed = now_ms.saturating_sub(self.wall.swap(now_ms, Ordering::SeqCst));
         self.steady.fetch_add(passed.max(0), Ordering::SeqCst);

@@ -1,29 +1,29 @@
-//! Metrics of several parts of a process in one text, as OpenMetrics wants it: each family once, with all its samples.
+//! Merges the metrics of several parts of a process. OpenMetrics allows each family only once.
 
 use std::fmt;
 
 use prometheus_client::encoding::text;
 use prometheus_client::registry::Registry;
 
-/// The metrics of one part, as text without its end mark.
+/// Encodes a registry without the final `# EOF`.
 pub(crate) fn of(registry: &Registry) -> Result<String, fmt::Error> {
     let mut body = String::new();
     text::encode_registry(&mut body, registry)?;
     Ok(body)
 }
 
-/// A family: its lines of description, and its samples.
+/// A metric family: its metadata lines and its samples.
 struct Family<'a> {
     name: &'a str,
     about: Vec<&'a str>,
     samples: Vec<String>,
 }
 
-/// Puts parts together. Families that several parts have become one; each sample tells its part with the label `part`.
+/// Merges families of the same name and adds the label `part` to each sample.
 pub(crate) fn joined(parts: &[(&str, String)]) -> String {
     let mut families: Vec<Family<'_>> = Vec::new();
     for (part, body) in parts {
-        // Families up to here are known from other parts, which have described them.
+        // Families below this index already have their metadata from an earlier part.
         let known = families.len();
         let mut current = 0;
         for line in body.lines() {
@@ -53,7 +53,7 @@ pub(crate) fn joined(parts: &[(&str, String)]) -> String {
     text
 }
 
-/// The sample with the label `part` before its others. A name holds neither space nor brace.
+/// Inserts `part` as the sample's first label. A metric name contains no space or brace.
 fn labelled(sample: &str, part: &str) -> String {
     let Some((name, rest)) = sample.find(['{', ' ']).and_then(|end| sample.split_at_checked(end))
     else {

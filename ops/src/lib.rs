@@ -1,5 +1,4 @@
-//! What every Waybill process needs around its work: a clock, logs, the admin port, a configuration file that is
-//! reloaded while the process runs, TLS, and the wish to stop.
+//! The basics of every Waybill process: clock, logs, admin port, signals, configuration and users.
 
 #![forbid(unsafe_code)]
 

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::EnvFilter;
 
-/// The environment variable that overrides the default filter, as every Rust program knows it.
+/// The conventional environment variable that overrides the default filter.
 pub const FILTER_VARIABLE: &str = "RUST_LOG";
 
-/// How a log line looks.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
@@ -41,15 +41,15 @@ impl fmt::Display for LogFormat {
     }
 }
 
-/// Starts logging to standard error.
+/// Starts logging to standard error. A second call does nothing.
 ///
-/// `RUST_LOG` overrides `default_filter` (such as `info` or `info,waybill_broker=debug`). A filter that cannot be
-/// read is reported and replaced by `info`: a typing mistake must not silence a server. A second call does nothing.
+/// `RUST_LOG` overrides `default_filter`, such as `info,waybill_broker=debug`. An invalid filter is
+/// logged and replaced by `info`, because a typo must not silence a server.
 pub fn init(format: LogFormat, default_filter: &str) {
     let wanted = std::env::var(FILTER_VARIABLE).ok().filter(|v| !v.trim().is_empty());
     let (filter, complaint) = parse_filter(wanted.as_deref().unwrap_or(default_filter));
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    // A result of Err means that a subscriber is set already, as in tests: theirs stays.
+    // An error means that a subscriber is already set, as in tests. That one stays.
     let _already_set = match format {
         LogFormat::Text => {
             builder.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).try_init()
@@ -61,7 +61,7 @@ pub fn init(format: LogFormat, default_filter: &str) {
     }
 }
 
-/// The filter, and what to complain about when the text is none.
+/// Returns the filter, or `info` and a warning if the text is invalid.
 fn parse_filter(text: &str) -> (EnvFilter, Option<String>) {
     match EnvFilter::try_new(text) {
         Ok(filter) => (filter, None),

@@ -1,4 +1,4 @@
-//! What the operating system says about a process; for this one, as metrics.
+//! CPU time and memory of a process, and the `process_*` metrics.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-/// Ticks a second of the times in `/proc/<pid>/stat`: `USER_HZ`, which Linux fixes at 100 for user space.
+/// The unit of times in `/proc/<pid>/stat`: `USER_HZ`, which Linux fixes at 100.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Reads `/proc/self` at each scrape. A value that cannot be read is left out.
@@ -47,24 +47,24 @@ impl Collector for ProcessMetrics {
     }
 }
 
-/// What a process has used, as the operating system counts it.
+/// The resource usage of a process.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Usage {
-    /// User and system CPU time since the process started, of all its threads; a hundredth of a second is the grain.
+    /// User and system CPU time of all threads since the start, in steps of 10 ms.
     pub cpu_seconds: f64,
     /// Resident memory now.
     pub resident_bytes: i64,
 }
 
-/// What the process `pid` has used up to now.
+/// Returns the resource usage of process `pid`.
 ///
 /// # Errors
-/// There is no such process, or it may not be looked at.
+/// The process does not exist or is inaccessible.
 pub fn usage(pid: u32) -> io::Result<Usage> {
     let read = |name: &str| std::fs::read_to_string(format!("/proc/{pid}/{name}"));
     let unreadable = || io::Error::other(format!("/proc/{pid} is not as expected"));
     let cpu_seconds = cpu_seconds(&read("stat")?).ok_or_else(unreadable)?;
-    // A process that has ended and waits for its parent has no memory any more.
+    // A zombie has no `VmRSS`.
     let resident_bytes = resident_bytes(&read("status")?).ok_or_else(unreadable)?;
     Ok(Usage { cpu_seconds, resident_bytes })
 }
@@ -76,7 +76,7 @@ fn resident_bytes(status: &str) -> Option<i64> {
     kib.checked_mul(1024)
 }
 
-/// The directory that is opened for counting is not counted.
+/// Counts open file descriptors, excluding the one used for counting.
 fn open_fds() -> Option<i64> {
     let count = std::fs::read_dir("/proc/self/fd").ok()?.count();
     i64::try_from(count.saturating_sub(1)).ok()
@@ -84,7 +84,7 @@ fn open_fds() -> Option<i64> {
 
 /// User plus system time of a `/proc/<pid>/stat` line.
 fn cpu_seconds(stat: &str) -> Option<f64> {
-    // The command name is in parentheses and may hold anything, spaces and parentheses too: count from the last one.
+    // The command name may contain spaces and parentheses, so count from the last parenthesis.
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_ascii_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;

@@ -1,12 +1,12 @@
-//! The wish to stop.
+//! Shutdown signals.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Resolves when the process is asked to stop (SIGTERM from a supervisor, SIGINT from a keyboard).
+/// Resolves on SIGTERM or SIGINT. Needs a tokio runtime.
 ///
-/// The signals are caught from the call on, not only once it is waited for: call it before anybody can know that the
-/// process is up. Where a handler cannot be installed, the fact is logged and that signal keeps its default effect.
-/// Must be called within a tokio runtime.
+/// Signals are caught from the call on, even before the first poll, so call this before the process
+/// reports that it is up. If a handler cannot be installed, that is logged and the signal keeps its
+/// default effect.
 pub fn shutdown_requested() -> impl Future<Output = ()> + Send {
     let (mut terminate, mut interrupt) =
         (listen(SignalKind::terminate()), listen(SignalKind::interrupt()));
@@ -41,13 +41,13 @@ mod tests {
 
     use tokio::time::timeout;
 
-    /// How long it waits for what must come.
+    /// Generous time limit for events that must happen.
     const PATIENCE: Duration = Duration::from_secs(20);
 
     #[tokio::test]
     async fn a_signal_is_heard_that_came_before_anybody_waited() {
         let asked_to_stop = shutdown_requested();
-        // Tells when the signal has arrived.
+        // A second listener shows when the signal has arrived.
         let mut arrived = signal(SignalKind::terminate()).expect("signal handler");
         let killed = Command::new("kill").args(["-TERM", &std::process::id().to_string()]).status();
         assert!(killed.is_ok_and(|status| status.success()));

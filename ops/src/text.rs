@@ -1,13 +1,13 @@
-//! Text as editors of all systems save it.
+//! Decodes text files as editors on any system save them.
 
 use std::borrow::Cow;
 
-/// The text of a file in UTF-8, or in UTF-16 with its mark.
+/// Decodes UTF-8, or UTF-16 with a byte order mark.
 ///
-/// Comments may hold anything: many a file has them in the encoding of its author's country.
+/// Comment lines may contain any bytes, because they are often in a regional encoding.
 ///
 /// # Errors
-/// Why it is none.
+/// The bytes are in neither encoding.
 pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
     match bytes.as_slice() {
         [0xff, 0xfe, rest @ ..] => return utf16(rest, u16::from_le_bytes),
@@ -43,7 +43,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
         .ok_or_else(|| "is not whole: it begins as text in UTF-16".to_owned())
 }
 
-/// Without the mark at its beginning, and with the line ends of this system.
+/// Strips the byte order mark and converts line endings to `\n`.
 pub(crate) fn plain(text: &str) -> Cow<'_, str> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if text.contains('\r') {
@@ -53,7 +53,7 @@ pub(crate) fn plain(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// JSON with blanks in place of `//` and `/* */` comments, so that each line keeps its number.
+/// Replaces `//` and `/* */` comments in JSON with spaces, which preserves line numbers.
 pub(crate) fn without_comments(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     let mut rest = json;
@@ -78,7 +78,7 @@ pub(crate) fn without_comments(json: &str) -> String {
     out
 }
 
-/// Where the string ends that the text begins with.
+/// Returns the end of the string literal that `text` begins with.
 fn string_end(text: &str) -> usize {
     let mut escaped = false;
     let closing = text.char_indices().skip(1).find(|(_, c)| {

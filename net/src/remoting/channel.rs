@@ -1,26 +1,26 @@
-//! The way from the broker to a client that is connected.
+//! Requests from a server to a connected client.
 
 use std::sync::Arc;
 
 use waybill_protocol::remoting::Command;
 
-/// Hands requests that want no answer to the other side of a connection. Clones lead to the same side.
+/// Sends one-way requests to the peer of a connection. Clones reach the same peer.
 #[derive(Clone, Default)]
 pub struct Channel(Option<Arc<dyn Fn(Command) -> bool + Send + Sync>>);
 
 impl Channel {
-    /// One that hands requests to `take`, which must not wait; it answers false for what it cannot take.
+    /// Passes requests to `sink`, which must not block and returns false if it drops a request.
     pub fn new(take: impl Fn(Command) -> bool + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(take)))
     }
 
-    /// One that leads nowhere.
+    /// Returns a channel that drops every request.
     #[must_use]
     pub fn none() -> Self {
         Self::default()
     }
 
-    /// Hands over a request. False: the other side is gone or reads too slowly, and will not see it.
+    /// Queues a request. Returns false if it was dropped because the peer is closed or too slow.
     #[must_use]
     pub fn send(&self, request: Command) -> bool {
         self.0.as_ref().is_some_and(|take| take(request.oneway()))

@@ -1,25 +1,25 @@
-//! What brokers ask of this process by themselves.
+//! Requests that servers send to this client, such as transaction checks.
 
 use std::sync::{Arc, OnceLock};
 
 use waybill_protocol::remoting::Command;
 
-/// Takes what a broker asks, with the broker's address if it is known. It must not wait.
+/// Receives a server's address (empty if unknown) and its request. Must not block.
 pub type OnRequest = Arc<dyn Fn(&str, Command) + Send + Sync>;
 
-/// The place where whoever wants to hear brokers leaves word. Clones are the same place.
+/// Routes the requests of servers to one listener. Clones share the listener.
 #[derive(Clone, Default)]
 pub struct IncomingRequests(Arc<OnceLock<OnRequest>>);
 
 impl IncomingRequests {
-    /// From now on requests are given to `take`. Only the first who wants them gets them.
+    /// Sets the listener. Only the first call has an effect.
     pub fn listen(&self, take: OnRequest) {
         if self.0.set(take).is_err() {
             tracing::debug!("somebody hears the requests of brokers already");
         }
     }
 
-    /// Hands over a request. False: nobody wants it.
+    /// Passes a request to the listener. Returns false if there is no listener.
     pub fn dispatch(&self, address: &str, request: Command) -> bool {
         match self.0.get() {
             Some(take) => {

@@ -1,7 +1,7 @@
-//! One connection: frames in, frames out.
+//! The server end of a connection: reads requests, runs a [`Handler`], writes responses.
 //!
-//! Requests are worked on side by side and answered in the order they finish. What is read is bounded: when a connection has
-//! too many requests in hand, or its peer does not read the answers, its requests stop being read.
+//! Requests run concurrently and are answered in the order they finish. Reading pauses while too
+//! many requests are in progress or the peer does not read its responses.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,10 +19,10 @@ use waybill_protocol::remoting::{self, Command};
 pub use super::channel::Channel;
 use crate::tls::{ReadHalf, Stream, WriteHalf};
 
-/// Answers written with one system call, at most.
+/// Maximum number of responses per system call.
 const WRITE_BATCH: usize = 256;
 const READ_CHUNK: usize = 64 * 1024;
-/// How long the end of a connection may take to be told.
+/// Time limit for closing a connection in an orderly way.
 const FAREWELL: Duration = Duration::from_secs(1);
 
 static NEXT_CONNECTION: AtomicU64 = AtomicU64::new(1);
@@ -62,16 +62,16 @@ pub struct Limits {
     pub idle: Duration,
 }
 
-/// Who sent a request.
+/// The sender of a request.
 #[derive(Debug, Clone)]
 pub struct Peer {
-    /// The address of the other side.
+    /// The peer's address.
     pub address: SocketAddr,
-    /// Number of the connection, unique while the broker runs.
+    /// Number of the connection, unique within this process; 0 for local requests.
     pub connection: u64,
     /// Cancelled when the connection is closed.
     pub closed: CancellationToken,
-    /// The way back.
+    /// Carries requests to the peer.
     pub channel: Channel,
 }
 
@@ -82,7 +82,7 @@ impl Peer {
         Self::local_with(Channel::none())
     }
 
-    /// The same, with a way back.
+    /// Like [`Peer::local`], with a channel for requests to the peer.
     #[must_use]
     pub fn local_with(channel: Channel) -> Self {
         let address = SocketAddr::from(([127, 0, 0, 1], 0));
@@ -92,7 +92,7 @@ impl Peer {
 
 struct Outgoing {
     command: Command,
-    /// Room in the bound on bytes waiting; given back when the answer is written.
+    /// The command's share of the [`WriteBudget`], released once it is written.
     _room: OwnedSemaphorePermit,
 }
 
@@ -135,7 +135,8 @@ pub async fn serve(
     let peer = Peer { address, connection, closed: CancellationToken::new(), channel };
     let writing = tokio::spawn(write_answers(writer, to_write, peer.clone()));
     let mut cut = read_requests(reader, answers, room, &handler, limits, &peer, &stop).await;
-    // Requests in hand still hold a sender; the writer ends with the last of them, or at once if the peer is gone.
+    // Requests in progress still own a sender. The writer ends after the last of them, or when a
+    // write fails.
     match writing.await {
         Ok(by_peer) => cut |= by_peer,
         Err(error) => warn!(%address, %error, "the writer of a connection failed"),
@@ -144,13 +145,13 @@ pub async fn serve(
     handler.on_close(&peer, cut);
 }
 
-/// Whether the other side ended a connection that failed so, and did not just fall silent.
+/// Whether `error` means that the peer ended the connection, as opposed to a timeout.
 fn is_cut(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
 }
 
-/// What the broker asks goes the way of the answers, and waits for nothing. It keeps no connection open.
+/// Returns a channel into the response queue. It neither waits nor keeps the connection open.
 fn way_back(answers: &mpsc::Sender<Outgoing>, room: WriteBudget) -> Channel {
     let answers = answers.downgrade();
     Channel::new(move |command| {
@@ -179,7 +180,7 @@ async fn read_requests(
         loop {
             match remoting::decode(&mut buffer, limits.frame_bytes) {
                 Ok(Some(command)) => {
-                    // A closed semaphore does not happen: nobody closes it.
+                    // The semaphore is never closed.
                     let Ok(turn) = Arc::clone(&requests).acquire_owned().await else {
                         return false;
                     };
@@ -231,7 +232,7 @@ async fn read_requests(
                 Err(_) => {}
             },
         }
-        // A connection that once carried a large frame does not keep its memory.
+        // Release the memory of a large frame.
         if buffer.is_empty() && buffer.capacity() > 4 * READ_CHUNK {
             buffer = BytesMut::new();
         }
@@ -256,7 +257,7 @@ async fn answer_one(
         return;
     }
     let cost = room.cost(&reply);
-    // Neither fails while the connection lives; what a gone peer was to be answered has nowhere to go.
+    // Both steps fail only on a closed connection, where the response has nowhere to go.
     if let Ok(permit) = room.permits.acquire_many_owned(cost).await {
         let _ = answers.send(Outgoing { command: reply, _room: permit }).await;
     }
@@ -271,7 +272,8 @@ async fn write_answers(
     let mut batch = Vec::with_capacity(WRITE_BATCH);
     let mut buffer = BytesMut::new();
     while to_write.recv_many(&mut batch, WRITE_BATCH).await > 0 {
-        // Answers come in groups, as their batches are committed: those that are about to come go out with the same call.
+        // Responses arrive in bursts, one per commit. Yielding lets the rest of a burst join this
+        // system call.
         tokio::task::yield_now().await;
         while batch.len() < WRITE_BATCH
             && let Ok(more) = to_write.try_recv()
@@ -297,7 +299,7 @@ async fn write_answers(
             return is_cut(&error);
         }
     }
-    // With TLS the peer is told that this is the end, and not cut off. One that does not read need not hear it.
+    // Sends TLS's close_notify. A peer that does not read must not keep this task alive.
     let _told = tokio::time::timeout(FAREWELL, writer.shutdown()).await;
     false
 }

@@ -1,4 +1,4 @@
-//! How a command reaches a broker: over TCP, or by a call within this process.
+//! The interface for sending commands to a broker, over TCP or within this process.
 
 use std::time::Duration;
 
@@ -7,22 +7,22 @@ use waybill_protocol::remoting::Command;
 
 use super::incoming::OnRequest;
 
-/// Why no answer came back.
+/// The reason why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
-    /// There is no connection and none could be made: nothing was sent, so the same may be asked of another broker.
+    /// Connecting failed. Nothing was sent, so the request can go to another broker.
     #[error("cannot connect: {0}")]
     Unreachable(String),
-    /// The connection failed before the answer came. Retryable, but the broker may have acted.
+    /// The connection failed before the response. Retryable, but the broker may have acted.
     #[error("connection failed: {0}")]
     Connection(String),
-    /// The connection was closed because nothing came over it any more. Retryable, but the broker may have acted.
+    /// The broker stopped responding. Retryable, but the broker may have acted.
     #[error("{0} answers nothing any more")]
     Silent(String),
-    /// No answer within the time-out; the broker may have acted.
+    /// The request timed out. The broker may have acted.
     #[error("no answer in time")]
     Timeout,
-    /// Too many requests wait for this address already; nothing was sent.
+    /// Too many requests to this address are in flight. Nothing was sent.
     #[error("too many requests in flight")]
     Overloaded,
 }
@@ -30,9 +30,9 @@ pub enum TransportError {
 /// Carries commands to brokers and name servers.
 #[async_trait]
 pub trait Transport: Send + Sync {
-    /// Sends `request` to `address` (`host:port`) and waits for the answer at most `timeout`.
+    /// Sends `request` to `address` (`host:port`) and waits at most `timeout` for the response.
     ///
-    /// The transport chooses the opaque number. An answer with an error code is `Ok`: it is an answer.
+    /// The transport sets the opaque number. A response with an error code is still `Ok`.
     async fn call(
         &self,
         address: &str,
@@ -40,17 +40,19 @@ pub trait Transport: Send + Sync {
         timeout: Duration,
     ) -> Result<Command, TransportError>;
 
-    /// The number of the connection that leads to `address`, or led there last. Another number: another connection, and
-    /// perhaps another program there. 0 where there is none, or where there are no connections.
+    /// Returns the number of the current or latest connection to `address`, or 0 without one.
+    ///
+    /// A new number means a new connection, possibly to a different program.
     fn connection(&self, _address: &str) -> u64 {
         0
     }
 
-    /// From now on requests that brokers send by themselves are given to `take`; nothing comes over a transport that has no way back.
+    /// Sets the listener for one-way requests from brokers, if the transport carries any.
     fn on_request(&self, _take: OnRequest) {}
 
-    /// Sends `request` to `address`, marked as one that needs no answer. `Ok` means that it was handed to the
-    /// connection, which may be made first, within `timeout`.
+    /// Sends `request` to `address` as a one-way request.
+    ///
+    /// `Ok` means only that it was queued on a connection within `timeout`.
     async fn oneway(
         &self,
         address: &str,

@@ -1,4 +1,4 @@
-//! Where the certificate comes from.
+//! Loads or generates certificates.
 
 use std::{
     fs, io,
@@ -11,10 +11,10 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
 use super::form;
 
-/// The largest file read, in bytes.
+/// Maximum size of a certificate or key file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Why there is no certificate.
+/// The reason why a certificate cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
     /// A file cannot be read.
@@ -22,7 +22,7 @@ pub enum CertificateError {
     File {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
     /// A file holds no certificate, or no key.
@@ -30,45 +30,45 @@ pub enum CertificateError {
     Pem {
         /// The file.
         path: PathBuf,
-        /// What it should hold.
+        /// The expected content.
         wanted: &'static str,
-        /// Why not.
+        /// The parser's error.
         reason: String,
     },
-    /// A file holds it in another form, or holds something else.
+    /// A file has a recognized but unsupported format or content.
     #[error("{path} {found}")]
     Form {
         /// The file.
         path: PathBuf,
-        /// What it is, and what makes the wanted form of it.
+        /// A description of the file, with the command that converts it.
         found: String,
     },
-    /// The certificate and the key do not fit each other, or the key is of an unknown kind.
+    /// The key does not match the certificate, or its type is unsupported.
     #[error("certificate and key cannot be used: {0}")]
     Tls(#[from] rustls::Error),
-    /// No self-signed certificate could be made.
+    /// Generating a self-signed certificate failed.
     #[error("cannot make a certificate: {0}")]
     SelfSigned(#[from] rcgen::Error),
 }
 
-/// A pair of files, or a certificate made here.
+/// The origin of a server's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CertificateSource {
-    /// Made anew by each process, signed by itself. The official clients accept any.
+    /// Generated at each start. The official clients accept any certificate.
     SelfSigned,
-    /// PEM files: the chain, the server's own first, and the key.
+    /// A pair of PEM files.
     Files {
-        /// The chain.
+        /// The chain, with the server's certificate first.
         certificate: PathBuf,
-        /// The key, not encrypted.
+        /// The unencrypted private key.
         key: PathBuf,
     },
 }
 
-/// What tells one state of a file from another.
+/// Inode, size and modification time: enough to notice a changed file.
 pub(super) type Fingerprint = (u64, u64, i64, i64);
 
-/// `None`: the file is not there at this moment.
+/// Returns `None` while the file is missing.
 pub(super) fn fingerprint(path: &Path) -> Option<Fingerprint> {
     let meta = fs::metadata(path).ok()?;
     Some((meta.ino(), meta.size(), meta.mtime(), meta.mtime_nsec()))
@@ -93,7 +93,7 @@ impl CertificateSource {
         }
     }
 
-    /// `None` where nothing can change, or a file is not there at this moment.
+    /// Returns `None` for a self-signed certificate, or while a file is missing.
     pub(super) fn fingerprint(&self) -> Option<[Fingerprint; 2]> {
         let Self::Files { certificate, key } = self else { return None };
         Some([fingerprint(certificate)?, fingerprint(key)?])
@@ -104,7 +104,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
     let file = |error| CertificateError::File { path: path.to_owned(), error };
     let meta = fs::metadata(path).map_err(file)?;
     if !meta.is_file() {
-        // Opening a named pipe would wait for whoever writes to it.
+        // Opening a named pipe would block until it has a writer.
         return Err(file(io::Error::new(io::ErrorKind::InvalidInput, "not a file")));
     }
     let size = meta.len();
@@ -118,7 +118,7 @@ fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateEr
     authorities(&read(path)?, path)
 }
 
-/// The certificates that a file holds.
+/// Parses the certificates of a file; errors name the file and its format.
 pub(super) fn authorities(
     bytes: &[u8],
     path: &Path,
@@ -129,7 +129,7 @@ pub(super) fn authorities(
     })
 }
 
-/// The certificates of a PEM text, at least one; or why there is none.
+/// Parses a PEM text that must contain at least one certificate.
 pub(super) fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&form::tidy(text)).collect();
     let all = all.map_err(|error| error.to_string())?;

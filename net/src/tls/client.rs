@@ -1,4 +1,4 @@
-//! The end that asks who the other one is.
+//! The client side of TLS.
 
 use std::io;
 use std::path::PathBuf;
@@ -18,14 +18,14 @@ use tokio_rustls::client::TlsStream;
 
 use super::certificate::{CertificateError, Fingerprint, authorities, fingerprint, read};
 
-/// Whom a client believes.
+/// The server certificates that a client accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trust {
-    /// Everybody, as RocketMQ's own clients do: nobody can listen, but somebody in between who takes the server's place is not noticed.
+    /// All, like RocketMQ's own clients. This stops eavesdropping, but not a man in the middle.
     AnyCertificate,
-    /// Those for whom an authority of this PEM file vouches, under the name that they were reached by. Read again when it changes.
+    /// Certificates for the server's name from a CA in this PEM file, which is reloaded on change.
     File(PathBuf),
-    /// The same, with the text in place of a file.
+    /// Like [`Trust::File`], with the PEM text itself.
     Authorities(Vec<u8>),
 }
 
@@ -35,23 +35,23 @@ pub struct Connector(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// The file with the authorities, if it is one.
+    /// The CA file, if the CAs come from one.
     file: Option<PathBuf>,
     now: Mutex<Now>,
 }
 
 #[derive(Debug)]
 struct Now {
-    /// The file when it was last read, whatever came of it.
+    /// The file's fingerprint at the last attempt to read it, successful or not.
     seen: Option<Fingerprint>,
     config: Arc<ClientConfig>,
 }
 
 impl Connector {
-    /// Believes whom `trust` says.
+    /// Returns a connector that verifies servers according to `trust`.
     ///
     /// # Errors
-    /// There is no authority where some should be.
+    /// The CA certificates are missing or invalid.
     pub fn new(trust: &Trust) -> Result<Self, CertificateError> {
         let (file, seen, config) = match trust {
             Trust::AnyCertificate => (None, None, anybody()?),
@@ -63,11 +63,12 @@ impl Connector {
         Ok(Self(Arc::new(Inner { file, now: Mutex::new(Now { seen, config: Arc::new(config) }) })))
     }
 
-    /// Does the handshake with the server at `address`, `host:port`, over `socket`. It may take as long as the server likes: whoever calls
-    /// bounds it.
+    /// Performs the handshake with the server at `address` (`host:port`). The caller adds a
+    /// timeout.
     ///
     /// # Errors
-    /// The connection broke, the server speaks no TLS, or it is not to be believed. The words are the same for the same reason.
+    /// The connection broke, or the server does not speak TLS or is not trusted. The same cause
+    /// always gives the same text.
     pub async fn connect(
         &self,
         socket: TcpStream,
@@ -80,7 +81,7 @@ impl Connector {
             .map_err(|error| in_words(&error))
     }
 
-    /// With the authorities of the file as it is now. Looking costs less than the handshake that follows.
+    /// Returns the configuration for the current CA file. The check is cheap next to a handshake.
     fn config(&self) -> Arc<ClientConfig> {
         let mut now = self.0.now.lock();
         if let Some(path) = &self.0.file
@@ -110,7 +111,7 @@ fn server_name(address: &str) -> io::Result<ServerName<'static>> {
 
 fn in_words(error: &io::Error) -> io::Error {
     let said = match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-        // Those with more detail tell the time of the try, which is another one each time.
+        // The detailed messages of rustls include the current time, so they would keep changing.
         Some(rustls::Error::InvalidCertificate(why)) => match why {
             Untrusted::Expired | Untrusted::ExpiredContext { .. } => {
                 "the server's certificate has expired".to_owned()
@@ -118,7 +119,7 @@ fn in_words(error: &io::Error) -> io::Error {
             Untrusted::NotValidYet | Untrusted::NotValidYetContext { .. } => {
                 "the server's certificate is not valid yet".to_owned()
             }
-            // An authority of the same name with another key.
+            // A bad signature comes from a CA with the same name and another key.
             Untrusted::UnknownIssuer | Untrusted::BadSignature => {
                 "the server's certificate is not signed by a trusted authority".to_owned()
             }
@@ -162,7 +163,7 @@ fn anybody() -> Result<ClientConfig, CertificateError> {
         .with_no_client_auth())
 }
 
-/// Believes every certificate, so a signature made with its key proves nothing and is not looked at either.
+/// Accepts every certificate. Signatures then prove nothing, so they are not checked either.
 #[derive(Debug)]
 struct AcceptAnyCertificate;
 

@@ -1,11 +1,11 @@
-//! Keys and certificates in other forms than the one that is read: what a file is, and the command that makes PEM of it.
+//! Recognizes keys and certificates in unsupported formats and suggests a conversion to PEM.
 
 use std::borrow::Cow;
 use std::path::Path;
 
 use waybill_ops::text;
 
-/// A PEM text without what editors and copying add: marks at its beginning, other line ends, blanks around lines.
+/// Strips byte order marks, foreign line endings and indentation from a PEM text.
 pub(super) fn tidy(bytes: &[u8]) -> Cow<'_, [u8]> {
     let is_clean = bytes.starts_with(b"-----BEGIN ")
         && !bytes.iter().any(|byte| matches!(byte, b'\r' | b'\t'));
@@ -18,7 +18,7 @@ pub(super) fn tidy(bytes: &[u8]) -> Cow<'_, [u8]> {
     lines.join("\n").into_bytes().into()
 }
 
-/// What a file is that should hold a private key, and what to do about it. None if it is nothing known.
+/// Describes an unusable key file and its remedy. Returns `None` for an unknown format.
 pub(super) fn of_key(path: &Path, bytes: &[u8]) -> Option<String> {
     let (file, made) = (shell_word(path, ""), shell_word(path, ".pem"));
     let pem = tidy(bytes);
@@ -57,7 +57,7 @@ pub(super) fn of_key(path: &Path, bytes: &[u8]) -> Option<String> {
     })
 }
 
-/// The same for a file that should hold certificates.
+/// Describes an unusable certificate file and its remedy. Returns `None` for an unknown format.
 pub(super) fn of_certificate(path: &Path, bytes: &[u8]) -> Option<String> {
     let (file, made) = (shell_word(path, ""), shell_word(path, ".pem"));
     let pem = tidy(bytes);
@@ -100,7 +100,7 @@ fn key_store(file: &str) -> String {
     )
 }
 
-/// What a binary file is.
+/// The content of a binary file.
 #[derive(Debug, PartialEq, Eq)]
 enum Der {
     Key,
@@ -111,18 +111,18 @@ enum Der {
 }
 
 impl Der {
-    /// By its first bytes.
+    /// Detects the content from the first bytes.
     fn of(bytes: &[u8]) -> Option<Self> {
         if bytes.starts_with(&[0xfe, 0xed, 0xfe, 0xed]) {
             return Some(Self::KeyStore);
         }
         let inside = inside_sequence(bytes)?;
         match inside {
-            // The version of the whole.
+            // These formats begin with a version number.
             [2, 1, 3, ..] => Some(Self::Archive),
             [2, 1, 0 | 1, ..] => Some(Self::Key),
             _other => match inside_sequence(inside)? {
-                // The name of an algorithm, or the version of what is signed.
+                // An algorithm identifier, or the version of a certificate.
                 [6, ..] => Some(Self::EncryptedKey),
                 [0xa0, 3, 2, 1, ..] => Some(Self::Certificate),
                 _other => None,
@@ -131,7 +131,7 @@ impl Der {
     }
 }
 
-/// What follows the head of an ASN.1 sequence.
+/// Returns the bytes after the header of an ASN.1 sequence.
 fn inside_sequence(bytes: &[u8]) -> Option<&[u8]> {
     match bytes {
         [0x30, short @ ..=0x7f, inside @ ..] if *short > 0 => Some(inside),
@@ -144,7 +144,7 @@ fn contains(text: &[u8], words: &str) -> bool {
     text.windows(words.len()).any(|window| window == words.as_bytes())
 }
 
-/// The path with something behind it, as a shell takes it.
+/// Appends `ending` to the path and quotes the result for a shell.
 fn shell_word(path: &Path, ending: &str) -> String {
     let word = format!("{}{ending}", path.display());
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@%,=".contains(c);

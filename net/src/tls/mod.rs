@@ -1,4 +1,4 @@
-//! TLS: certificates that are read again when they change, both ends of a connection, and connections that may be TLS or not.
+//! TLS for clients and servers, with certificates that are reloaded when they change.
 
 mod certificate;
 mod client;
@@ -13,7 +13,7 @@ pub use detector::{TlsDetector, first_byte};
 pub use server::Acceptor;
 pub use stream::{ReadHalf, Stream, WriteHalf};
 
-/// The first byte of every TLS connection; no frame of remoting and no HTTP begins with it.
+/// The first byte of every TLS connection. Neither a remoting frame nor HTTP begins with it.
 pub const TLS_HANDSHAKE: u8 = 0x16;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The end that has a certificate.
+//! The server side of TLS.
 
 use std::io;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub struct Acceptor {
 #[derive(Debug)]
 struct Current {
     source: CertificateSource,
-    /// The files as they were before they were read for the first time.
+    /// The files' fingerprints from before the first read, so that no change is missed.
     first: Option<[Fingerprint; 2]>,
     key: ArcSwap<CertifiedKey>,
 }
@@ -45,8 +45,8 @@ impl std::fmt::Debug for Acceptor {
 }
 
 impl Acceptor {
-    /// Serves the certificate of `source`, and `protocols` inside (ALPN; none: clients need not name one). Client certificates are not
-    /// asked for.
+    /// Serves the certificate of `source` and offers `protocols`, if any, through ALPN. Client
+    /// certificates are not requested.
     ///
     /// # Errors
     /// There is no usable certificate.
@@ -64,16 +64,17 @@ impl Acceptor {
         Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), current })
     }
 
-    /// Does the handshake. It may take as long as the peer likes: whoever calls bounds it.
+    /// Performs the handshake. The caller adds a timeout.
     ///
     /// # Errors
-    /// The connection broke, or the peer cannot agree.
+    /// The connection broke or the negotiation failed.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         self.acceptor.accept(socket).await
     }
 
-    /// Reads the certificate again when its files have changed, until `stop`. New connections get the new one; a bad one is reported
-    /// once and not used.
+    /// Reloads the certificate whenever its files change, until `stop`.
+    ///
+    /// New connections get the new certificate. An invalid one is logged once and ignored.
     pub async fn watch(self, every: Duration, stop: CancellationToken) {
         let current = self.current;
         let Some(mut seen) = current.first else { return };

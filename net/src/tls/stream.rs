@@ -1,4 +1,4 @@
-//! A TCP connection with TLS or without. Without it is the socket and nothing else: no lock, no copy.
+//! A TCP connection with optional TLS. Plaintext uses the bare socket, without locks or copies.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -14,11 +14,11 @@ use tokio_rustls::TlsStream;
 pub enum Stream {
     /// Without TLS.
     Plain(TcpStream),
-    /// With TLS, the handshake done.
+    /// With TLS, after the handshake.
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// What comes in.
+/// The reading half of a [`Stream`].
 #[derive(Debug)]
 pub enum ReadHalf {
     /// Without TLS.
@@ -27,7 +27,7 @@ pub enum ReadHalf {
     Tls(tokio::io::ReadHalf<TlsStream<TcpStream>>),
 }
 
-/// What goes out. With TLS some of it may wait here until the next flush.
+/// The writing half of a [`Stream`]. Flush after writing, because TLS buffers data.
 #[derive(Debug)]
 pub enum WriteHalf {
     /// Without TLS.
@@ -37,7 +37,7 @@ pub enum WriteHalf {
 }
 
 impl Stream {
-    /// For two tasks.
+    /// Splits the stream for a reader task and a writer task.
     #[must_use]
     pub fn into_split(self) -> (ReadHalf, WriteHalf) {
         match self {
@@ -52,7 +52,7 @@ impl Stream {
         }
     }
 
-    /// Whether it is TLS.
+    /// Whether the stream uses TLS.
     #[must_use]
     pub fn is_tls(&self) -> bool {
         matches!(self, Self::Tls(_))

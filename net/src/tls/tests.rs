@@ -34,7 +34,7 @@ fn acceptor(dir: &Path) -> Acceptor {
     Acceptor::new(source, &[]).expect("a certificate")
 }
 
-/// A server that gives back what it is sent; its port.
+/// Starts an echo server and returns its port.
 async fn echo(acceptor: Acceptor) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = listener.local_addr().expect("an address").port();
@@ -51,7 +51,7 @@ async fn echo(acceptor: Acceptor) -> u16 {
     port
 }
 
-/// Says `words` and hears them again, or hears why not.
+/// Sends data over TLS and checks the echo. Returns the handshake's error, if any.
 async fn talk(connector: &Connector, name: &str, port: u16) -> Result<(), String> {
     let socket = TcpStream::connect(("127.0.0.1", port)).await.expect("a connection");
     let address = format!("{name}:{port}");
@@ -95,7 +95,7 @@ async fn a_client_believes_whom_it_is_told_to() {
         assert_eq!(other, Err("TLS: the server's certificate is for another name".to_owned()));
     }
 
-    // Somebody else takes the server's place.
+    // An impostor has a certificate for the same name.
     let elsewhere = tempfile::tempdir().expect("a directory");
     write(elsewhere.path(), "broker.test", |_| {});
     let impostor = echo(acceptor(elsewhere.path())).await;
@@ -105,7 +105,7 @@ async fn a_client_believes_whom_it_is_told_to() {
         said,
         Err("TLS: the server's certificate is not signed by a trusted authority".to_owned())
     );
-    // Until its authority is the one in the file.
+    // The impostor is accepted only once its CA is in the file.
     std::fs::write(&file, "no authority").expect("write");
     assert!(
         talk(&connector, "broker.test", port).await.is_ok(),
@@ -138,7 +138,7 @@ async fn a_server_without_tls_is_told_as_that() {
             socket.read_exact(&mut hello).await.expect("a hello");
             assert_eq!(hello[0], TLS_HANDSHAKE);
             socket.write_all(answer).await.expect("an answer");
-            // Or the rest of the hello makes the connection be reset, and the answer is lost.
+            // Unread data would reset the connection and discard the response.
             let _rest = socket.read(&mut [0; 4096]).await;
         });
         let said = talk(&connector, "broker.test", port).await.expect_err("no TLS");
@@ -162,7 +162,7 @@ fn authorities_that_are_none_are_refused() {
     assert!(Connector::new(&Trust::Authorities(Vec::new())).is_err());
 }
 
-/// What is said of these files.
+/// Loads a certificate and a key from files with these contents.
 fn loaded(dir: &Path, certificate: &[u8], key: &[u8]) -> Result<(), String> {
     let source = CertificateSource::Files {
         certificate: dir.join("my tls.crt"),
@@ -203,7 +203,7 @@ fn other_forms_are_named_with_the_command_that_converts_them() {
         ["tls.crt", "tls.key"].map(|file| std::fs::read(dir.path().join(file)).expect("read"));
     let binary = CertificateDer::from_pem_slice(&certificate).expect("a certificate");
     let binary_key = PrivateKeyDer::from_pem_slice(&key).expect("a key");
-    // The head of PBES2 and of an archive, each within a sequence of 1000 bytes.
+    // The headers of PBES2 and of PKCS#12, each in a sequence of 1000 bytes.
     let encrypted =
         [&[0x30, 0x82, 3, 0xe8, 0x30, 0x40, 6, 9, 0x2a, 0x86, 0x48][..], &[0; 990]].concat();
     let archive = [&[0x30, 0x82, 3, 0xe8, 2, 1, 3][..], &[0; 990]].concat();

@@ -1,4 +1,7 @@
-//! A connection to one broker that asks one thing after the other.
+//! The operator's timeouts and error texts around a remoting connection of `waybill_net`.
+//!
+//! The texts appear in conditions, so the same failure must always read the same: I/O errors are
+//! reduced to their kind.
 
 use std::time::Duration;
 
@@ -10,16 +13,16 @@ use waybill_protocol::remoting::codes::response;
 
 use super::AdminError;
 
-/// The most bytes of an answer: the counts of some ten thousand groups and topics. Whoever says which image brokers have is not trusted
-/// with the operator's memory.
+/// Fits the counts of tens of thousands of groups and topics. The author of a Broker chooses its
+/// image and must not be able to exhaust the operator's memory.
 const ANSWER_MAX: usize = 4 << 20;
 
-/// How long a broker is waited for.
+/// Timeouts for a broker.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Until it takes the connection.
+    /// Time limit for connecting.
     pub connect: Duration,
-    /// For each answer.
+    /// Time limit for each response.
     pub answer: Duration,
 }
 
@@ -29,17 +32,18 @@ impl Default for Limits {
     }
 }
 
-/// How brokers are spoken with.
+/// Opens connections to the pods of one Broker.
 #[derive(Debug, Clone)]
 pub struct BrokerConnector {
-    /// How long they are waited for.
+    /// The timeouts.
     pub limits: Limits,
-    /// How to speak TLS; none: plain text. An error: whom to believe is not known, and why, for people; then none is asked.
+    /// The TLS connector, or `None` for plaintext. An error explains why the CAs are unavailable;
+    /// no connection is opened then.
     pub tls: Result<Option<Connector>, String>,
 }
 
 impl BrokerConnector {
-    /// Connects to `address`, host:port; the host is looked up anew each time, so a pod's new address is found.
+    /// Connects to `address` (`host:port`), resolving it each time to find a pod's new address.
     ///
     /// # Errors
     /// [`AdminError::Unreachable`].
@@ -60,7 +64,7 @@ impl BrokerConnector {
     }
 }
 
-/// A connection to one broker. It is of no more use after an error other than [`AdminError::Refused`].
+/// A connection to one broker. Discard it after [`AdminError::Unreachable`].
 #[derive(Debug)]
 pub struct Connection {
     inner: client::Connection,
@@ -68,7 +72,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Asks, and gives the answer whatever its code.
+    /// Sends a request and returns the response, whatever its code.
     ///
     /// # Errors
     /// [`AdminError::Unreachable`].
@@ -85,7 +89,7 @@ impl Connection {
         Err(AdminError::Unreachable(reason))
     }
 
-    /// Asks, and takes every code but SUCCESS as a refusal.
+    /// Sends a request and treats every code but SUCCESS as an error.
     ///
     /// # Errors
     /// Both kinds of [`AdminError`].
@@ -95,13 +99,13 @@ impl Connection {
     }
 }
 
-/// What a broker answered, in words.
+/// Converts a broker's error response.
 pub(super) fn refusal(answer: &Command) -> AdminError {
     let name = response::name(answer.code).map_or_else(|| answer.code.to_string(), str::to_owned);
     let remark = answer.remark.as_deref().unwrap_or("no reason given").trim();
     let said = format!("{name}: {remark}");
     match answer.code {
-        // It cannot now, and may in a moment.
+        // These are temporary, so a retry may succeed.
         response::SYSTEM_BUSY | response::SERVICE_NOT_AVAILABLE => AdminError::Unreachable(said),
         _other => AdminError::Refused(said),
     }

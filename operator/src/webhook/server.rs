@@ -1,4 +1,4 @@
-//! The HTTPS server that the API server asks.
+//! The HTTPS server of the admission webhook.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -41,17 +41,17 @@ use crate::metrics::Admission;
 use crate::reconcile::Context;
 use crate::scope::Scope;
 
-/// Where questions about pods go.
+/// The path for admission reviews of pods.
 const PATH: &str = "/inject";
-/// Connections at the same time; more wait. [`Bounds`] says how many of them one address may have.
+/// Maximum number of connections; more wait. Each address has a lower limit of its own.
 const CONNECTIONS: usize = 256;
-/// A connection that does not come to speak TLS by then is closed.
+/// Time limit of a TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(5);
-/// How long an answer may take; the API server does not wait much longer.
+/// Time limit for reading a review, and again for answering it. The API server waits little longer.
 const PATIENCE: Duration = Duration::from_secs(4);
-/// How long answers under way may take when the operator is told to stop.
+/// Time that requests in progress get at shutdown.
 const STOPPING: Duration = Duration::from_secs(5);
-/// How often it is looked whether there is another certificate: until there is one, and then.
+/// Intervals between checks for a new certificate: before the first one is loaded, and after.
 const LOOK: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
 
 /// The certificate that new connections get.
@@ -66,12 +66,14 @@ impl ResolvesServerCert for Current {
     }
 }
 
-/// Answers the API server's questions until `stop`, and for [`crate::reconcile::Pace::leaving`] more, each then as the last of its
-/// connection: the API server goes over to other operators, and no question is lost. While there is no certificate, connections fail,
-/// and pods come without sidecar; `ready` becomes true when there is one.
+/// Serves admission reviews until `stop`, and for a drain period afterwards.
+///
+/// While draining, each response closes its connection, so the API server moves to other operators
+/// without losing a review. `ready` becomes true once there is a certificate. Until then,
+/// connections fail and pods start without a sidecar.
 ///
 /// # Errors
-/// TLS cannot be spoken at all: a defect.
+/// The TLS configuration is invalid, which is a bug.
 pub async fn serve(
     listener: TcpListener,
     context: Context,
@@ -120,7 +122,7 @@ pub async fn serve(
     Ok(())
 }
 
-/// Who answers.
+/// The state that all connections share.
 struct Asked {
     context: Context,
     scope: Scope,
@@ -216,7 +218,7 @@ fn plain(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
     response
 }
 
-/// Takes the certificate that there is, again and again.
+/// Keeps `current` up to date with the certificate's source.
 async fn follow(current: &Current, context: &Context, webhook: &Webhook, ready: &AtomicBool) {
     let mut seen: Option<(Vec<u8>, Vec<u8>)> = None;
     loop {
@@ -240,7 +242,7 @@ async fn follow(current: &Current, context: &Context, webhook: &Webhook, ready: 
     }
 }
 
-/// Certificate and key, PEM.
+/// Reads the certificate and its key as PEM.
 async fn pair(context: &Context, webhook: &Webhook) -> Result<(Vec<u8>, Vec<u8>), String> {
     match &webhook.source {
         Source::Own => {

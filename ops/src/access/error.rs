@@ -1,12 +1,14 @@
-//! Why somebody is not let in, or not to something.
+//! Failures of authentication and authorization.
 
-/// Why a call is refused. What is told of the caller's proof is the same for all that have none that is good.
+/// The reason why a call is rejected.
+///
+/// An unknown key and a wrong signature read the same, so callers cannot discover access keys.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessError {
-    /// It does not say whose it is.
+    /// The call has no access key.
     #[error("access is for users only: the call has no access key")]
     Unsigned,
-    /// It says so in a form that nobody knows.
+    /// The credentials cannot be parsed.
     #[error("the header authorization cannot be read, or x-mq-date-time is missing")]
     Malformed,
     /// No user has the access key.
@@ -15,27 +17,27 @@ pub enum AccessError {
     /// The signature was not made with the user's secret key.
     #[error("access key or signature is wrong")]
     WrongSignature,
-    /// The user is switched off.
+    /// The user is disabled.
     #[error("the user is switched off")]
     Disabled,
-    /// The user may not do it.
+    /// The user lacks a permission.
     #[error("user {access_key} may not {what}")]
     Forbidden {
-        /// Who.
+        /// The user's access key.
         access_key: String,
-        /// What.
+        /// The forbidden operation, such as `send to topic orders`.
         what: String,
     },
 }
 
 impl AccessError {
-    /// Whether it is about what the user may do; otherwise it is about who it is.
+    /// Whether authorization failed, as opposed to authentication.
     #[must_use]
     pub fn is_forbidden(&self) -> bool {
         matches!(self, Self::Forbidden { .. })
     }
 
-    /// One of a fixed set of words, for metrics.
+    /// Returns the metric label.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {

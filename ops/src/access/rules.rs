@@ -1,27 +1,27 @@
-//! What a user may do: permissions about topics and consumer groups, in upstream's manner.
+//! Permissions on topics and consumer groups, evaluated as in Apache RocketMQ.
 //!
-//! Of the permissions that fit, the one with the most exact name decides: the whole name before a beginning of it, a longer beginning
-//! before a shorter one, and `*` last. Of two with the same name, the one that denies. Where none fits, nothing is permitted.
+//! The most specific matching permission wins: an exact name, then the longest prefix, then `*`. In
+//! a tie, DENY wins. Without a match, access is denied.
 
 use serde::Deserialize;
 use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX};
 
-/// What is done with a topic or a group.
+/// An operation on a topic or a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Action {
-    /// Messages are sent to a topic.
+    /// Send to a topic.
     Pub,
-    /// Messages of a topic are consumed; in a group.
+    /// Consume from a topic, or as a member of a group.
     Sub,
 }
 
-/// With what.
+/// The target of an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource<'a> {
-    /// A topic, under the name that brokers know.
+    /// A topic, by its name on the brokers.
     Topic(&'a str),
-    /// A consumer group, under the name that brokers know.
+    /// A consumer group, by its name on the brokers.
     Group(&'a str),
 }
 
@@ -34,46 +34,46 @@ impl std::fmt::Display for Resource<'_> {
     }
 }
 
-/// What a call needs: one of the actions on the resource.
+/// A permission that a call requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Need<'a> {
-    /// With what.
+    /// The topic or group.
     pub resource: Resource<'a>,
-    /// Any of these suffices.
+    /// The actions, of which one must be allowed.
     pub any_of: &'static [Action],
 }
 
-/// Whether a permission permits.
+/// The effect of a permission.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Decision {
-    /// It permits.
+    /// Allows the actions.
     #[default]
     Allow,
-    /// It forbids.
+    /// Denies the actions.
     Deny,
 }
 
-/// One permission, about a topic or about a group.
+/// A permission on either topics or groups.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Permission {
-    /// A name, the beginning of names with `*` behind it, or `*`.
+    /// A topic name, a prefix followed by `*`, or `*`.
     #[serde(default)]
     pub topic: Option<String>,
-    /// The same.
+    /// A group name, a prefix followed by `*`, or `*`.
     #[serde(default)]
     pub group: Option<String>,
-    /// Of a topic: what. Of a group there is only SUB, which need not be said.
+    /// The actions on a topic. For a group, SUB is implied.
     #[serde(default)]
     pub actions: Vec<Action>,
-    /// Whether it permits.
+    /// The effect.
     #[serde(default)]
     pub decision: Decision,
 }
 
 impl Permission {
-    /// How exactly it names the resource; None if it is about another one or another action.
+    /// Returns how specific the match is, or `None` if resource or action do not match.
     fn fits(&self, resource: Resource<'_>, action: Action) -> Option<usize> {
         let (pattern, name, about) = match resource {
             Resource::Topic(name) => (self.topic.as_deref()?, name, self.actions.contains(&action)),
@@ -88,7 +88,7 @@ impl Permission {
         }
     }
 
-    /// What is wrong with it, if anything.
+    /// Returns the reason why the permission is invalid, if it is.
     pub(super) fn mistake(&self) -> Option<&'static str> {
         let (name, is_group) = match (&self.topic, &self.group) {
             (Some(name), None) => (name, false),
@@ -112,13 +112,13 @@ impl Permission {
     }
 }
 
-/// Whether the permissions give one of the actions that are needed.
+/// Whether the permissions allow one of the required actions.
 pub(super) fn permit(permissions: &[Permission], need: Need<'_>) -> bool {
     let given = |resource| need.any_of.iter().any(|action| decide(permissions, resource, *action));
     if given(need.resource) {
         return true;
     }
-    // What a group could not do with, and what it gave up on, is read by who may consume in the group.
+    // Consumers of a group may also read its retry topic and its dead-letter topic.
     match need.resource {
         Resource::Topic(name) if need.any_of.contains(&Action::Sub) => group_behind(name)
             .is_some_and(|group| {
@@ -129,7 +129,7 @@ pub(super) fn permit(permissions: &[Permission], need: Need<'_>) -> bool {
     }
 }
 
-/// The group of a topic of retries or dead letters.
+/// Returns the group that owns a retry topic or a dead-letter topic.
 fn group_behind(topic: &str) -> Option<&str> {
     [RETRY_PREFIX, DLQ_PREFIX].into_iter().find_map(|prefix| topic.strip_prefix(prefix))
 }

@@ -3,25 +3,25 @@
 use ring::hmac;
 use serde::{Deserialize, Deserializer};
 
-/// A secret key, ready to sign and to check signatures with. Its text is not kept.
+/// A secret key, prepared for signing and verifying. Its text is not kept, so it cannot be logged.
 pub struct SecretKey {
     key: hmac::Key,
     empty: bool,
 }
 
 impl SecretKey {
-    /// The key that clients know as this text.
+    /// Derives the key from its text.
     pub fn new(text: &str) -> Self {
         let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, text.as_bytes());
         Self { key, empty: text.is_empty() }
     }
 
-    /// As the algorithm takes it.
+    /// Returns the HMAC key.
     pub fn key(&self) -> &hmac::Key {
         &self.key
     }
 
-    /// Whether there is no text.
+    /// Whether the text was empty.
     pub fn is_empty(&self) -> bool {
         self.empty
     }

@@ -1,9 +1,12 @@
-//! What the official clients say of themselves with every call: an access key, and a signature of the time they say it is.
+//! The credentials that official clients send with every call.
 //!
-//! `authorization: MQv2-HMAC-SHA1 Credential=<access key>, SignedHeaders=x-mq-date-time, Signature=<hex>`, where the signature is
-//! HMAC-SHA1 with the secret key over the text of `x-mq-date-time` as it was sent. That time is the client's local one in one of several
-//! forms, so nothing can be concluded from it; a signature that was overheard stays good until the secret key changes. TLS keeps it
-//! from being overheard.
+//! ```text
+//! authorization: MQv2-HMAC-SHA1 Credential=<key>, SignedHeaders=x-mq-date-time, Signature=<hex>
+//! ```
+//!
+//! The signature is the HMAC-SHA1 of the header `x-mq-date-time` under the secret key. Clients send
+//! their local time in various formats, so its age cannot be checked. A captured signature
+//! therefore stays valid until the secret key changes; TLS prevents the capture.
 
 use ring::hmac;
 
@@ -17,7 +20,7 @@ const SIGNATURE_BYTES: usize = 20;
 /// The longest access key, in bytes.
 pub(super) const ACCESS_KEY_BYTES: usize = 128;
 
-/// The header `authorization` of a client with these credentials that sends `date_time` as `x-mq-date-time`.
+/// Returns the `authorization` header for a call whose `x-mq-date-time` is `date_time`.
 #[must_use]
 pub fn authorization(access_key: &str, secret_key: &str, date_time: &str) -> String {
     let signature = hex::encode(hmac::sign(SecretKey::new(secret_key).key(), date_time.as_bytes()));
@@ -26,7 +29,7 @@ pub fn authorization(access_key: &str, secret_key: &str, date_time: &str) -> Str
     )
 }
 
-/// Who somebody says they are, and the proof, which is yet to be looked at.
+/// The access key and the signature of a call, parsed but not verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallSignature {
     access_key: String,
@@ -35,10 +38,10 @@ pub struct CallSignature {
 }
 
 impl CallSignature {
-    /// Reads the headers `authorization` and `x-mq-date-time`.
+    /// Parses the headers `authorization` and `x-mq-date-time`.
     ///
     /// # Errors
-    /// [`AccessError::Unsigned`] if the call names nobody, [`AccessError::Malformed`] if it does so in another form.
+    /// [`AccessError::Unsigned`] without an access key, else [`AccessError::Malformed`].
     pub fn read(authorization: Option<&str>, date_time: Option<&str>) -> Result<Self, AccessError> {
         let authorization = authorization
             .map(str::trim)
@@ -56,7 +59,7 @@ impl CallSignature {
         let credential = part("Credential").ok_or(AccessError::Malformed)?;
         let access_key = credential.split('/').next().unwrap_or_default();
         if access_key.is_empty() {
-            // Some clients always write the header, also without credentials.
+            // Some clients send the header even without credentials.
             return Err(AccessError::Unsigned);
         }
         let mut signature = [0; SIGNATURE_BYTES];
@@ -69,18 +72,18 @@ impl CallSignature {
         Ok(Self { access_key: access_key.to_owned(), date_time, signature })
     }
 
-    /// Who it says it is.
+    /// Returns the claimed access key.
     #[must_use]
     pub fn access_key(&self) -> &str {
         &self.access_key
     }
 
-    /// What is signed.
+    /// Returns the signed bytes.
     pub(super) fn content(&self) -> &[u8] {
         self.date_time.as_bytes()
     }
 
-    /// The proof.
+    /// Returns the HMAC.
     pub(super) fn proof(&self) -> &[u8] {
         &self.signature
     }

@@ -9,7 +9,7 @@ use super::rules::permit;
 use super::*;
 use crate::config::{ConfigError, Live};
 
-/// What the published clients make of the secret key "sk" (Java, Python), and of stranger ones (Python).
+/// Signatures by the published clients: for the key "sk" (Java, Python) and unusual keys (Python).
 const GOLDEN: [(&str, &str, &str); 4] = [
     ("sk", "20261130T193000Z", "C0DADD4DDD975AC45DEC0E3CC16D09293EF83A20"),
     ("sk", "20261130T193000Z", "c0dadd4ddd975ac45dec0e3cc16d09293ef83a20"),
@@ -21,7 +21,7 @@ const GOLDEN: [(&str, &str, &str); 4] = [
     ),
 ];
 
-/// As the published clients write it; not made by the code under test.
+/// Builds the header as the published clients do, independently of the code under test.
 fn header(access_key: &str, signature: &str) -> String {
     format!(
         "MQv2-HMAC-SHA1 Credential={access_key}, SignedHeaders=x-mq-date-time, Signature={signature}"
@@ -63,7 +63,7 @@ fn mistake(text: &str) -> String {
 fn the_signatures_of_the_published_clients_are_good() {
     for (secret_key, date_time, signature) in GOLDEN {
         let users = users(&format!("users: [{{ accessKey: ak, secretKey: {secret_key:?} }}]"));
-        // As Java and Python write it, and as Go does.
+        // The form of Java and Python, then that of Go.
         for credential in ["ak", "ak//Rocketmq"] {
             let signed = CallSignature::read(Some(&header(credential, signature)), Some(date_time))
                 .expect("readable");
@@ -271,7 +271,7 @@ fn mistakes_in_the_file_are_told_with_their_place() {
     assert_eq!(users("{}").count(), 0, "nobody is let in");
 }
 
-/// Every text and number in the value becomes the secret in turn.
+/// Returns copies of `value` with the secret in each possible position.
 fn with_secret_somewhere(value: &Json, secret: &Json) -> Vec<Json> {
     let mut made = vec![secret.clone()];
     match value {
@@ -321,7 +321,7 @@ fn no_secret_is_told_wherever_it_was_put() {
                     format!("{error} {error:?}")
                 }
             };
-            // A name is no secret where names belong.
+            // Fields that contain names may be shown.
             let is_name = ["accessKey", "revision", "topic", "group"]
                 .iter()
                 .any(|key| text.contains(&format!("\"{key}\":{secret}")));
@@ -333,7 +333,7 @@ fn no_secret_is_told_wherever_it_was_put() {
 }
 
 proptest! {
-    /// Whatever is written into the headers is read or refused, and let in only if the signature is right.
+    /// Arbitrary headers neither panic nor authenticate.
     #[test]
     fn nothing_strange_is_let_in(authorization in "(MQv2-HMAC-SHA1 )?[ -~]{0,80}", date_time in "\\PC{0,20}") {
         let users = Users::default();
@@ -342,7 +342,7 @@ proptest! {
         }
     }
 
-    /// A signature is good for one key and one time.
+    /// A signature is valid only under its own secret key.
     #[test]
     fn only_the_secret_makes_a_good_signature(secret in "[ -~]{1,70}", other in "[ -~]{1,70}", date_time in "[ -~]{0,40}") {
         let users = users(&json!({ "users": [{ "accessKey": "ak", "secretKey": secret }] }).to_string());

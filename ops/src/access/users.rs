@@ -1,4 +1,4 @@
-//! The file with the users: who there is, with which secret, and what each may do.
+//! The users file: access keys, secret keys and permissions.
 
 use std::collections::HashMap;
 
@@ -20,7 +20,7 @@ pub struct User {
     /// A super user may do everything.
     #[serde(default)]
     super_user: bool,
-    /// A user that is switched off is as good as none.
+    /// A disabled user cannot authenticate.
     #[serde(default = "enabled")]
     enabled: bool,
     #[serde(default)]
@@ -32,7 +32,7 @@ fn enabled() -> bool {
 }
 
 impl User {
-    /// Whether the user may do what is needed.
+    /// Whether the user has the required permission.
     #[must_use]
     pub fn may(&self, need: Need<'_>) -> bool {
         self.super_user || permit(&self.permissions, need)
@@ -43,42 +43,42 @@ impl User {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Users {
-    /// Whatever tells who wrote the file which state of it is in force.
+    /// Free text by which the file's author recognizes the effective version.
     revision: String,
     users: Vec<User>,
-    /// Places in `users`, by access key.
+    /// Positions in `users`, by access key.
     #[serde(skip)]
     places: HashMap<String, usize>,
 }
 
 impl Users {
-    /// To be called once when all users are known.
+    /// Builds the index by access key. Call it after deserializing, before validation and lookups.
     pub fn index(&mut self) {
         self.places = self.users.iter().map(|user| user.access_key.clone()).zip(0..).collect();
     }
 
-    /// What the file calls its state.
+    /// Returns the file's `revision`.
     #[must_use]
     pub fn revision(&self) -> &str {
         &self.revision
     }
 
-    /// How many there are.
+    /// Returns the number of users.
     #[must_use]
     pub fn count(&self) -> usize {
         self.users.len()
     }
 
-    /// The user, whoever claims to be it.
+    /// Looks up a user without authenticating the caller.
     #[must_use]
     pub fn get(&self, access_key: &str) -> Option<&User> {
         self.places.get(access_key).and_then(|place| self.users.get(*place))
     }
 
-    /// The user who signed.
+    /// Returns the user that made the signature.
     ///
     /// # Errors
-    /// There is none, or the signature is not that user's. Which of the two takes as long to find out either way.
+    /// The user is unknown or disabled, or the signature is wrong. All cases take the same time.
     pub fn authenticate(&self, signed: &CallSignature) -> Result<&User, AccessError> {
         let user = self.get(signed.access_key());
         let nobody = SecretKey::new("");
@@ -93,7 +93,7 @@ impl Users {
     }
 }
 
-/// What is wrong with the text of a file with users, if anything. Nothing that is written in it is repeated.
+/// Returns the first error in the JSON text of a users file, without quoting the text.
 #[must_use]
 pub fn find_error(text: &str) -> Option<String> {
     let Ok(mut users) = serde_json::from_str::<Users>(text) else {
@@ -139,7 +139,7 @@ impl Validate for Users {
     }
 }
 
-/// What the header that names the access key can hold.
+/// Whether the `authorization` header can carry this byte in an access key.
 fn of_access_key(byte: u8) -> bool {
     byte.is_ascii_graphic() && !b",/=".contains(&byte)
 }

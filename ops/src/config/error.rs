@@ -1,40 +1,40 @@
-//! What is wrong with a configuration file, and where.
+//! Errors in a configuration file, with their lines and keys.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::nearest::nearest;
 
-/// A value that has the right type and is wrong all the same.
+/// A value that has the right type but fails validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invalid {
     /// The key as written in the file, with dots between levels: `store.segmentBytes`.
     pub key: String,
-    /// What is wrong, and what would be right.
+    /// The problem and its remedy.
     pub reason: String,
 }
 
 impl Invalid {
-    /// `key` with dots between levels; `reason` says what is wrong and what would be right.
+    /// Returns an error for `key`, a dotted path. `reason` gives the problem and its remedy.
     pub fn new(key: impl Into<String>, reason: impl Into<String>) -> Self {
         Self { key: key.into(), reason: reason.into() }
     }
 }
 
-/// The most mistakes that one message names.
+/// Maximum number of findings listed in one message.
 const SHOWN_MAX: usize = 20;
 
-/// Why a configuration file cannot be put in force: all that is wrong with it, as far as that can be found out at once.
+/// The reasons why a configuration file is unusable, as many as one pass can find.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
     file: PathBuf,
     first: Mistake,
     more: Vec<Mistake>,
-    /// How many there are besides.
+    /// Number of further findings that are not listed.
     unnamed: usize,
 }
 
-/// One thing that is wrong, or that there is to say.
+/// One error or warning.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Mistake {
     /// Counted from 1.
@@ -71,7 +71,7 @@ impl fmt::Display for ConfigError {
     }
 }
 
-/// Each in a line of its own, for the one message that they are part of.
+/// Formats findings one per line, followed by the number of omitted ones.
 pub(super) struct Others<'a>(pub(super) &'a [Mistake], pub(super) usize);
 
 impl fmt::Display for Others<'_> {
@@ -83,7 +83,7 @@ impl fmt::Display for Others<'_> {
 
 impl std::error::Error for ConfigError {}
 
-/// What was found in a file, in the order of its lines. Of many only the first are kept.
+/// The findings in a file. Those beyond [`SHOWN_MAX`] are only counted.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     found: Vec<Mistake>,
@@ -91,7 +91,7 @@ pub(super) struct Findings {
 }
 
 impl Findings {
-    /// `mistake` is made only if there is room for it.
+    /// Adds a finding. The closure runs only if the finding will be listed.
     pub(super) fn add(&mut self, mistake: impl FnOnce() -> Mistake) {
         if self.found.len() < SHOWN_MAX { self.found.push(mistake()) } else { self.unnamed += 1 }
     }
@@ -100,26 +100,26 @@ impl Findings {
         self.found.is_empty()
     }
 
-    /// Whether one is about the key of the outermost level that `key` is part of.
+    /// Returns the position of the finding about the top-level key of `key`.
     pub(super) fn position(&self, key: &str) -> Option<usize> {
         let outermost = key.split('.').next();
         self.found.iter().position(|mistake| mistake.key.as_deref() == outermost)
     }
 
-    /// Says it in the words of `mistake`.
+    /// Replaces the finding at position `at`.
     pub(super) fn replace(&mut self, at: usize, mistake: Mistake) {
         if let Some(found) = self.found.get_mut(at) {
             *found = mistake;
         }
     }
 
-    /// Those that are named, and how many there are besides.
+    /// Returns the findings sorted by line, and the number of omitted ones.
     pub(super) fn in_order(mut self) -> (Vec<Mistake>, usize) {
         self.found.sort_by_key(|mistake| mistake.line.unwrap_or(usize::MAX));
         (self.found, self.unnamed)
     }
 
-    /// None if nothing was found.
+    /// Returns `None` if there are no findings.
     pub(super) fn into_error(self, path: &Path) -> Option<ConfigError> {
         let (found, unnamed) = self.in_order();
         let mut found = found.into_iter();
@@ -138,23 +138,23 @@ impl ConfigError {
         }
     }
 
-    /// The file itself is at fault: missing, unreadable, too long.
+    /// Reports a file that is missing, unreadable or too long.
     pub(super) fn file(path: &Path, reason: String) -> Self {
         Self::one(path, None, None, reason)
     }
 
-    /// The parser's word.
+    /// Converts an error of the YAML parser.
     pub(super) fn syntax(path: &Path, text: &str, error: &serde_yaml::Error) -> Self {
         let error = error.without_snippet();
         let said = error.to_string();
         let at = error.location().filter(|location| location.line() > 0);
-        // The parser appends the place in its own words; it is told once, before the key.
+        // Strip the parser's own location, because our message begins with the line.
         let place = at
             .map(|at| format!(" at line {}, column {}", at.line(), at.column()))
             .unwrap_or_default();
         let reason = said.strip_suffix(&place).unwrap_or(&said).to_owned();
         let line = at.and_then(|at| usize::try_from(at.line()).ok());
-        // For an unknown key the parser tells where the surrounding level begins: the key is there or below.
+        // For an unknown key the parser reports the start of the enclosing map: search from there.
         let line = line.map(|line| {
             unknown_field(&reason).and_then(|key| line_from(text, line, key)).unwrap_or(line)
         });
@@ -162,7 +162,7 @@ impl ConfigError {
         Self::one(path, line, line.and_then(|line| key_at(text, line)), reason)
     }
 
-    /// The same of a text that should be JSON.
+    /// Converts an error of the JSON parser.
     pub(super) fn json(path: &Path, text: &str, error: &serde_json::Error) -> Self {
         let said = error.to_string();
         let reason = said.split(" at line ").next().unwrap_or(&said).to_owned();
@@ -170,7 +170,7 @@ impl ConfigError {
         Self::one(path, line, line.and_then(|line| key_at(text, line)), reason)
     }
 
-    /// The parser's word, which comes without a place; `key` as far as it is known.
+    /// Converts a parser error without a location, using `key` to find the line.
     pub(super) fn value(
         path: &Path,
         text: &str,
@@ -181,10 +181,10 @@ impl ConfigError {
         Self::one(path, line, key, in_words(error.to_string()))
     }
 
-    /// The parser's word about a file that holds secrets, without what is written there.
+    /// Converts a parser error in a file with secrets, without quoting the file.
     pub(super) fn of_secrets(path: &Path, error: &serde_yaml::Error) -> Self {
         let said = error.without_snippet().to_string();
-        // The name of the field comes from the program.
+        // The name of a missing field comes from the program, so it is safe to show.
         let missing = said.strip_prefix("missing field `").and_then(|rest| rest.split_once('`'));
         let reason = match missing {
             Some((field, _place)) => format!("{field} is missing"),
@@ -198,31 +198,31 @@ impl ConfigError {
         Self::one(path, line, None, reason)
     }
 
-    /// The owner's check failed.
+    /// Converts a validation error.
     pub(super) fn invalid(path: &Path, text: &str, invalid: Invalid) -> Self {
         let line = line_of(text, &invalid.key);
         Self::one(path, line, Some(invalid.key), invalid.reason)
     }
 
-    /// What is wrong first.
+    /// Returns the first finding.
     pub(super) fn into_first(self) -> Mistake {
         self.first
     }
 
-    /// The line of the first mistake, counted from 1, where one is known.
+    /// Returns the 1-based line of the first error, if known.
     #[must_use]
     pub fn line(&self) -> Option<usize> {
         self.first.line
     }
 
-    /// The key of the first mistake, with dots between levels, where one is known.
+    /// Returns the dotted key of the first error, if known.
     #[must_use]
     pub fn key(&self) -> Option<&str> {
         self.first.key.as_deref()
     }
 }
 
-/// What a type says of a text that it cannot read, for those who write one.
+/// Adds an example to the standard library's errors about addresses.
 pub(super) fn in_words(said: String) -> String {
     match said.as_str() {
         "invalid socket address syntax" => {
@@ -233,7 +233,7 @@ pub(super) fn in_words(said: String) -> String {
     }
 }
 
-/// The key that a line of block YAML, or of JSON printed one key a line, sets; with the column it starts at.
+/// Returns column and name of the key on a line of block YAML or pretty-printed JSON.
 fn key_of(line: &str) -> Option<(usize, &str)> {
     let trimmed = line.trim_start_matches([' ', '\t', '-', '{']);
     let column = line.len() - trimmed.len();
@@ -244,7 +244,7 @@ fn key_of(line: &str) -> Option<(usize, &str)> {
     is_key.then_some((column, key))
 }
 
-/// The keys from the outermost one to that of `line` (counted from 1), with dots between them.
+/// Returns the dotted path of the key on the 1-based `line`.
 fn key_at(text: &str, line: usize) -> Option<String> {
     let lines: Vec<&str> = text.lines().take(line).collect();
     let mut path: Vec<&str> = Vec::new();
@@ -262,12 +262,12 @@ fn key_at(text: &str, line: usize) -> Option<String> {
     (!path.is_empty()).then(|| path.join("."))
 }
 
-/// The key in serde's words for one that a structure does not have.
+/// Extracts the key from serde's "unknown field" message.
 fn unknown_field(reason: &str) -> Option<&str> {
     reason.strip_prefix("unknown field `")?.split('`').next()
 }
 
-/// What to say of a key that a structure does not have: serde's words list all it has, which may be a hundred.
+/// Rewrites serde's "unknown field" message, which may list a hundred known keys.
 fn unknown(key: &str, reason: &str) -> String {
     unknown_beside(
         key,
@@ -275,7 +275,7 @@ fn unknown(key: &str, reason: &str) -> String {
     )
 }
 
-/// What to say of a key that is none of `known`.
+/// Returns the message for an unknown key, suggesting a similar one from `known`.
 pub(super) fn unknown_beside<'a>(key: &str, known: impl Iterator<Item = &'a str>) -> String {
     match nearest(key, known) {
         Some(meant) => format!("unknown key; did you mean {meant}?"),
@@ -283,18 +283,18 @@ pub(super) fn unknown_beside<'a>(key: &str, known: impl Iterator<Item = &'a str>
     }
 }
 
-/// The first line from `start` on (both counted from 1) that sets a key of this name.
+/// Returns the first 1-based line from `start` on that sets a key called `name`.
 fn line_from(text: &str, start: usize, name: &str) -> Option<usize> {
     let mut lines = text.lines().enumerate().skip(start.saturating_sub(1));
     lines.find_map(|(index, line)| (key_of(line)?.1 == name).then_some(index + 1))
 }
 
-/// The line (counted from 1) that sets `key`, or the nearest of the keys above it that is there.
+/// Returns the 1-based line that sets `key`, or else its nearest parent.
 pub(super) fn line_of(text: &str, key: &str) -> Option<usize> {
     line_of_its_own(text, key).or_else(|| line_among_others(text, key))
 }
 
-/// The line where `key` stands with a colon behind it, in a line with other keys before it.
+/// Finds `key` followed by a colon anywhere in a line, as in compact JSON.
 fn line_among_others(text: &str, key: &str) -> Option<usize> {
     let of_a_word = |c: char| c.is_alphanumeric() || c == '_';
     text.match_indices(key).find_map(|(at, _)| {

@@ -1,4 +1,4 @@
-//! Reading a small text file, and noticing by its metadata alone that it became another one.
+//! Reads small text files and detects changes from their metadata.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::Read;
@@ -16,17 +16,17 @@ pub(super) fn read(path: &Path) -> Result<String, ConfigError> {
     read_up_to(path, MAX_BYTES)
 }
 
-/// Reads a whole file of at most so many bytes of text.
+/// Reads a text file of at most `bytes_max` bytes.
 pub(super) fn read_up_to(path: &Path, bytes_max: u64) -> Result<String, ConfigError> {
     let cannot = |reason: String| ConfigError::file(path, reason);
-    // Opening a named pipe would wait for whoever writes to it.
+    // Opening a named pipe would block until it has a writer.
     let meta = std::fs::metadata(path).map_err(|e| cannot(format!("cannot be opened: {e}")))?;
     if !meta.is_file() {
         return Err(cannot("is not a file".to_owned()));
     }
     let file = std::fs::File::open(path).map_err(|e| cannot(format!("cannot be opened: {e}")))?;
     let mut bytes = Vec::new();
-    // One byte more than allowed tells "too long" from "just long enough".
+    // The extra byte distinguishes a file over the limit from one exactly at it.
     file.take(bytes_max.saturating_add(1))
         .read_to_end(&mut bytes)
         .map_err(|e| cannot(format!("cannot be read: {e}")))?;
@@ -35,23 +35,23 @@ pub(super) fn read_up_to(path: &Path, bytes_max: u64) -> Result<String, ConfigEr
     }
     let text = text::decode(bytes).map_err(cannot)?;
     if let Some(at) = text.bytes().position(|byte| byte == 0) {
-        // YAML would end there, and what follows would be ignored.
+        // The YAML parser would stop there and ignore the rest.
         return Err(cannot(format!("has a NUL byte at {at}: it was not written whole")));
     }
     Ok(text)
 }
 
-/// Makes hashes by which states of a file are told apart.
+/// Hashes a file's text to distinguish its versions.
 #[derive(Debug, Default)]
 pub(super) struct Hasher(Option<RandomState>);
 
 impl Hasher {
-    /// One whose hashes tell nothing of the text to whoever does not know what this process drew by lot.
+    /// Returns a hasher with a random key, whose hashes reveal nothing about the text.
     pub(super) fn of_this_process() -> Self {
         Self(Some(RandomState::new()))
     }
 
-    /// 16 hexadecimal digits.
+    /// Returns 16 hexadecimal digits.
     pub(super) fn hash(&self, text: &str) -> String {
         let hash = match &self.0 {
             Some(drawn) => drawn.hash_one(text),
@@ -61,14 +61,14 @@ impl Hasher {
     }
 }
 
-/// 64-bit FNV-1a: the same everywhere and for ever, to compare files, not to keep secrets.
+/// 64-bit FNV-1a: stable across machines and versions, but not cryptographic.
 fn fnv_1a(text: &str) -> u64 {
     text.bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// What changes when a file is rewritten, replaced, or reached through a symbolic link that was turned to another
-/// target, which is how Kubernetes swaps a mounted ConfigMap.
+/// Metadata that changes when a file is rewritten or replaced, or when a symbolic link to it is
+/// redirected, which is how Kubernetes updates a mounted ConfigMap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Fingerprint {
     device: u64,
@@ -79,7 +79,7 @@ pub(super) struct Fingerprint {
 }
 
 impl Fingerprint {
-    /// None when there is no such file, or it cannot be looked at.
+    /// Returns `None` if the file is missing or inaccessible.
     pub(super) fn of(path: &Path) -> Option<Self> {
         let meta = std::fs::metadata(path).ok()?; // follows links
         Some(Self {
@@ -96,12 +96,13 @@ impl Fingerprint {
 pub(super) enum Step {
     /// Nothing to do now.
     Wait,
-    /// The file is to be read.
+    /// Read the file.
     Load,
 }
 
-/// Decides when to read: at the first look, and after each change once it has settled, that is, when two looks in a
-/// row saw the same. An editor that empties a file before it writes it is thereby not caught half-way.
+/// Decides when to read: at the first poll, and after a change once two polls in a row agree.
+///
+/// This avoids reading a file that an editor has truncated but not yet written.
 #[derive(Debug, Default)]
 pub(super) struct Poller {
     loaded: Option<Option<Fingerprint>>,
@@ -113,7 +114,7 @@ impl Poller {
         let settled = self.last == Some(seen);
         let first = self.last.is_none();
         self.last = Some(seen);
-        // The first look reads as well: the file may have changed between the start of the process and now.
+        // The first poll reads too, because the file may have changed since the process started.
         if (settled || first) && self.loaded != Some(seen) {
             self.loaded = Some(seen);
             return Step::Load;

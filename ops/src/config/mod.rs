@@ -1,7 +1,8 @@
-//! A configuration file that takes effect while the process runs.
+//! Configuration files that are reloaded at run time, and the keys of [`broker`] and [`sidecar`].
 //!
-//! The file is YAML (and so may be JSON), or RocketMQ's own ([`Guide`]). A file that cannot be read, parsed or validated changes
-//! nothing: the last good one stays in force and all mistakes are reported at once, with file, line and key.
+//! A file is YAML, JSON or in one of RocketMQ's formats ([`MigrationGuide`]). An invalid file
+//! changes nothing: the last valid one stays in effect, and all errors are reported together with
+//! file, line and key.
 
 pub mod broker;
 mod document;
@@ -37,44 +38,44 @@ pub use key::{Allowed, Effect, Key};
 use parse::parse;
 pub use rocketmq::Guide;
 
-/// How often the file's metadata is looked at. A change is loaded once it was the same at two looks in a row.
+/// Interval between polls of the file's metadata.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
-/// Checks what types alone cannot.
+/// Validation beyond the types of the fields.
 pub trait Validate {
-    /// Whether the file holds secrets: then nothing of what is written in it is repeated in messages, and its hash is of use only
-    /// within this process.
+    /// Whether the file contains secrets. If so, messages never quote it, and its hash is
+    /// meaningful only within this process.
     const SECRET: bool = false;
 
-    /// How a file that was written for RocketMQ is read, if there is one for the same purpose.
+    /// The rules for reading RocketMQ's counterpart of this file, if it has one.
     const ROCKETMQ: Option<&'static Guide> = None;
 
-    /// What a text is that cannot be read, and what to do with it, if its form is known.
+    /// Returns advice if an unparsable text is in a known foreign format.
     fn recognize(_text: &str) -> Option<&'static str> {
         None
     }
 
-    /// An error names the key and says what is wrong with its value.
+    /// Checks the values and returns the first invalid key.
     fn validate(&self) -> Result<(), Invalid>;
 }
 
-/// What is known about the configuration in force.
+/// The state of a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
-    /// 1 at the start, one more with each change that took effect.
+    /// Starts at 1 and grows with each change that takes effect.
     pub generation: u64,
-    /// Of the file's bytes, 16 hexadecimal digits; empty when there is no file. Equal files have equal hashes, but if they hold
-    /// secrets only within one process.
+    /// Hash of the effective text as 16 hexadecimal digits; empty without a file. Hashes of files
+    /// with secrets are comparable only within one process.
     pub hash: String,
-    /// Why the file as it is now is not in force.
+    /// The reason why the file's current content was rejected.
     pub error: Option<String>,
 }
 
-/// What the command line says: it goes over the file, also over each new state of it.
+/// Settings from the command line, applied on top of every version of the file.
 struct Adjust<T> {
     apply: Box<dyn Fn(&mut T) + Send + Sync>,
-    /// Keys of the outermost level that the file must not set, and why.
+    /// Top-level keys that the file must not set, each with the reason.
     decided: Vec<Invalid>,
 }
 
@@ -90,7 +91,7 @@ impl<T> std::fmt::Debug for Adjust<T> {
     }
 }
 
-/// The configuration in force, and the way to the next one.
+/// The effective configuration, which follows its file.
 #[derive(Debug)]
 pub struct Live<T> {
     path: Option<PathBuf>,
@@ -152,17 +153,17 @@ impl<T> Live<T> {
         Self::new(value, None, hash, Adjust::nothing())
     }
 
-    /// The configuration in force. Cheap; take it once for each piece of work, so that the work sees one state.
+    /// Returns the effective configuration. Cheap; call it once per operation to see one state.
     pub fn get(&self) -> Arc<T> {
         self.current.load_full()
     }
 
-    /// Tells of each new generation. The configuration is in force before the number is sent.
+    /// Subscribes to generations. A configuration is effective before its generation is announced.
     pub fn subscribe(&self) -> watch::Receiver<u64> {
         self.generation.subscribe()
     }
 
-    /// Generation, hash and the present mistake, for `/config` and for people.
+    /// Returns the generation, the hash and the current error, as `/config` shows them.
     pub fn status(&self) -> Status {
         self.status.lock().clone()
     }
@@ -183,8 +184,10 @@ impl<T> Live<T> {
         registry.register("waybill_config_info", about, self.metrics.info.clone());
     }
 
-    /// Adds the metrics of another file to `registry`: name and help of the changes that took effect, of those that were refused, of
-    /// the generation, and of whether the file as it is now is in force.
+    /// Registers the metrics under other names, for a second file.
+    ///
+    /// `names` has the name and help text for: reloads, failed reloads, the generation, and whether
+    /// the file's current content is effective.
     pub fn register_as(&self, registry: &mut Registry, names: [(&'static str, &'static str); 4]) {
         let [reloads, failures, generation, in_force] = names;
         let m = &self.metrics;
@@ -195,15 +198,15 @@ impl<T> Live<T> {
     }
 }
 
-/// The text of a file of at most `bytes_max`, in UTF-8 or UTF-16, with the line ends of this system.
+/// Reads a UTF-8 or UTF-16 file of at most `bytes_max` bytes and normalizes its line endings.
 ///
 /// # Errors
-/// It cannot be read, is longer, or is no text.
+/// The file is unreadable, too long, or not text.
 pub fn read_text(path: &Path, bytes_max: u64) -> Result<String, ConfigError> {
     Ok(crate::text::plain(&file::read_up_to(path, bytes_max)?).into_owned())
 }
 
-/// Reads a file once, to see whether it is good. What it sets without effect is left to [`Live::load`] to report.
+/// Reads and validates a file once, without logging ignored keys.
 ///
 /// # Errors
 /// As [`Live::load`].
@@ -215,13 +218,13 @@ impl<T: DeserializeOwned + Validate> Live<T> {
     /// Reads the file for the first time.
     ///
     /// # Errors
-    /// The file cannot be read, is no YAML, has an unknown or wrong value, or is not valid. The process should then
-    /// not start: exit code 64.
+    /// The file is unreadable or malformed, or has an unknown key or an invalid value. The process
+    /// should then exit with code 64.
     pub fn load(path: impl Into<PathBuf>) -> Result<Self, ConfigError> {
         Self::load_adjusted(path, |_| {})
     }
 
-    /// Like [`Live::load`]; `adjust` goes over what the file says, now and after each change, before it is validated.
+    /// Like [`Live::load`], but applies `adjust` to every version of the file before validation.
     ///
     /// # Errors
     /// As [`Live::load`].
@@ -232,11 +235,12 @@ impl<T: DeserializeOwned + Validate> Live<T> {
         Self::load_decided(path, Vec::new(), adjust)
     }
 
-    /// Like [`Live::load_adjusted`]; the file must not set the keys of the outermost level in `decided`, on which `adjust` has
-    /// the last word whatever the file says: each comes with who decides instead.
+    /// Like [`Live::load_adjusted`], but the file must not set the top-level keys in `reserved`.
+    ///
+    /// Use it for keys that `adjust` always overwrites. Each reason names the source of the value.
     ///
     /// # Errors
-    /// As [`Live::load`]; also when the file sets such a key.
+    /// As [`Live::load`], or the file sets a reserved key.
     pub fn load_decided(
         path: impl Into<PathBuf>,
         decided: Vec<Invalid>,
@@ -251,7 +255,7 @@ impl<T: DeserializeOwned + Validate> Live<T> {
         Ok(Self::new(value, Some(path), (hasher, hash), adjust))
     }
 
-    /// Follows the file until `stop`, looking at its metadata once a second. Without a file it only waits.
+    /// Polls the file once a second and reloads it, until `stop`. Without a file it only waits.
     pub async fn watch(self: Arc<Self>, stop: CancellationToken) {
         let Some(path) = self.path.clone() else {
             return stop.cancelled().await;

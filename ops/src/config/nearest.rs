@@ -1,6 +1,6 @@
-//! Which of the known words somebody meant who wrote another.
+//! Suggestions for misspelled keys.
 
-/// The word of `known` that is most like `written`. None when none is like it: at most a third of the letters may differ.
+/// Returns the known name closest to `written`, if at most a third of the letters differ.
 pub(super) fn nearest<'a>(written: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let letters = |word: &str| word.to_lowercase().chars().collect::<Vec<_>>();
     let wanted = letters(written);
@@ -8,11 +8,11 @@ pub(super) fn nearest<'a>(written: &str, known: impl Iterator<Item = &'a str>) -
     (distance * 3 <= wanted.len().max(word.chars().count())).then_some(word)
 }
 
-/// The word of `known` that `written` differs from by a slip of the pen: two letters at most.
+/// Returns a known name within two edits of `written`.
 pub(super) fn slip<'a>(written: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     const LETTERS_MAX: usize = 2;
     let wanted: Vec<char> = written.chars().collect();
-    // Most are told apart by their length, which costs less.
+    // Comparing lengths first rules out most names cheaply.
     known
         .filter(|word| {
             word.len().abs_diff(written.len()) <= LETTERS_MAX && word.len() > 3 * LETTERS_MAX
@@ -20,9 +20,9 @@ pub(super) fn slip<'a>(written: &str, known: impl Iterator<Item = &'a str>) -> O
         .find(|word| distance(&wanted, &word.chars().collect::<Vec<_>>()) <= LETTERS_MAX)
 }
 
-/// How many letters must be put in, left out or replaced to make one word of the other.
+/// Returns the Levenshtein distance.
 fn distance(a: &[char], b: &[char]) -> usize {
-    // One row of the table: what the beginning of `a` so far costs against each beginning of `b`.
+    // One row of the table: the distances from the current prefix of `a` to each prefix of `b`.
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, letter) in a.iter().enumerate() {
         let mut before = i;

@@ -1,4 +1,4 @@
-//! From the text of a file to a configuration that can be put in force, or to all that is wrong with it.
+//! Turns the text of a file into a valid configuration or a list of errors.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,7 +12,7 @@ use super::error::{Findings, Mistake, Others, in_words, line_of, unknown_beside}
 use super::{Adjust, ConfigError, Invalid, Validate, rocketmq};
 use crate::text;
 
-/// A configuration, and what is to be said of it.
+/// A configuration with its warnings.
 pub(super) struct Parsed<T> {
     pub(super) value: T,
     /// Keys without effect in a file that was written for RocketMQ.
@@ -20,7 +20,7 @@ pub(super) struct Parsed<T> {
 }
 
 impl<T: Validate> Parsed<T> {
-    /// Says in the log what has no effect.
+    /// Logs the ignored keys and returns the configuration.
     pub(super) fn report(self, path: &Path) -> T {
         if let (false, Some(guide)) = (self.ignored.is_empty(), T::ROCKETMQ) {
             let (keys, unnamed) = self.ignored.in_order();
@@ -53,7 +53,7 @@ pub(super) fn parse<T: DeserializeOwned + Validate>(
     Ok(Parsed { value, ignored: Findings::default() })
 }
 
-/// Reads our own form. The error is the first that is found.
+/// Parses Waybill's own format and stops at the first error.
 fn strictly<T: DeserializeOwned + Validate>(
     path: &Path,
     text: &str,
@@ -62,7 +62,7 @@ fn strictly<T: DeserializeOwned + Validate>(
     let mut value: T = serde_yaml::from_str(text).map_err(|error| match error.location() {
         _ if T::SECRET => ConfigError::of_secrets(path, &error),
         Some(_) => ConfigError::syntax(path, text, &error),
-        // What a type says of its own text comes without its place.
+        // Errors from a type's own parser have no location.
         None => ConfigError::value(path, text, wrong_key::<T>(text), &error),
     })?;
     if let Some(decided) = decided(text, &adjust.decided) {
@@ -73,24 +73,25 @@ fn strictly<T: DeserializeOwned + Validate>(
     Ok(value)
 }
 
-/// The first key of the outermost level whose value cannot be read.
+/// Returns the first top-level key whose value cannot be deserialized.
 fn wrong_key<T: DeserializeOwned>(text: &str) -> Option<String> {
     let set: BTreeMap<String, Value> = serde_yaml::from_str(text).ok()?;
     set.into_iter().find_map(|(key, value)| fits::<T>(&key, &value).is_err().then_some(key))
 }
 
-/// The first of the keys that the text sets.
+/// Returns the first of `keys` that the text sets.
 fn decided<'a>(text: &str, keys: &'a [Invalid]) -> Option<&'a Invalid> {
     if keys.is_empty() {
         return None;
     }
-    // A text that is no map, an empty one say, sets none.
+    // A text that is not a map, such as an empty one, sets no keys.
     let set: BTreeMap<String, IgnoredAny> = serde_yaml::from_str(text).unwrap_or_default();
     keys.iter().find(|decided| set.contains_key(&decided.key))
 }
 
-/// Looks at each key of a text by itself, after `first` was found. In JSON, where programs write numbers, `48.0` is 48: if there was
-/// nothing else, the text is good after all.
+/// Checks each key separately to find the errors beyond `first`.
+///
+/// Generated JSON may contain `48.0` for 48. If that was the only problem, the text is accepted.
 fn every_mistake<T: DeserializeOwned + Validate>(
     path: &Path,
     text: &str,
@@ -130,7 +131,7 @@ fn every_mistake<T: DeserializeOwned + Validate>(
             }
         }
     }
-    // The parser names a key inside of others, and knows what was written better.
+    // Prefer the parser's message, which names nested keys and is more precise.
     match first.key().and_then(|key| mistakes.position(key)) {
         Some(at) => mistakes.replace(at, first.clone().into_first()),
         None if mistakes.is_empty() => return Err(first),
@@ -139,12 +140,12 @@ fn every_mistake<T: DeserializeOwned + Validate>(
     Err(mistakes.into_error(path).unwrap_or(first))
 }
 
-/// Whether the structure takes the value for this key; the others are at their defaults.
+/// Checks that `value` deserializes for `key`, with all other keys at their defaults.
 fn fits<T: DeserializeOwned>(key: &str, value: &Value) -> Result<(), serde_json::Error> {
     serde_json::from_value::<T>(Value::from_iter([(key.to_owned(), value.clone())])).map(drop)
 }
 
-/// The first of the forms of a value that the key takes, or what it says of the first.
+/// Returns the first of `forms` that deserializes for `key`, or the error of the first form.
 pub(super) fn fitting<T: DeserializeOwned>(
     key: &str,
     forms: impl IntoIterator<Item = Option<Value>>,
@@ -159,20 +160,20 @@ pub(super) fn fitting<T: DeserializeOwned>(
     Err(reason.unwrap_or_else(|| "it has no value".to_owned()))
 }
 
-/// A number without a fraction as what it is: programs write 48 as `48.0` or `4.8e1`.
+/// Converts a float without a fraction to an integer: programs write 48 as `48.0` or `4.8e1`.
 pub(super) fn whole(value: &Value) -> Option<Value> {
     let number = value.as_f64().filter(|number| value.is_f64() && number.fract() == 0.0)?;
-    // Beyond that not every whole number has a form of its own.
+    // Beyond 2^53, a float cannot represent every integer.
     (number.abs() < 9_007_199_254_740_992.0)
         .then(|| format!("{number:.0}").parse::<i64>().ok().map(Value::from))?
 }
 
-/// A number or a truth value where text is wanted.
+/// Converts a number or a boolean to a string.
 pub(super) fn plain_text(value: &Value) -> Option<Value> {
     (value.is_number() || value.is_boolean()).then(|| Value::String(value.to_string()))
 }
 
-/// The configuration that these keys make, or all that is wrong with their values.
+/// Builds the configuration from `set`, or returns all validation errors.
 pub(super) fn settled<T: DeserializeOwned + Validate>(
     mut set: Map<String, Value>,
     adjust: &Adjust<T>,
@@ -186,8 +187,8 @@ pub(super) fn settled<T: DeserializeOwned + Validate>(
             Ok(()) if found.is_empty() => return Ok(value),
             Ok(()) => return Err(found),
             Err(invalid) => {
-                // The check stops at the first mistake, so it is asked again without that key. What it then says of a key that is
-                // already named follows from its absence.
+                // Validation stops at the first error, so it runs again without that key. A later
+                // error that mentions a removed key is only a consequence of the removal.
                 let follows = found.iter().any(|found| invalid.reason.contains(&found.key));
                 let was_set = set.remove(&invalid.key).is_some();
                 if !follows {
@@ -201,15 +202,15 @@ pub(super) fn settled<T: DeserializeOwned + Validate>(
     }
 }
 
-/// The keys that a structure has.
+/// Returns the field names of a struct.
 pub(super) fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
     let mut fields: &'static [&'static str] = &[];
-    // It ends with an error in any case: there is nothing to read.
+    // This always fails, because there is no input.
     let _asked = T::deserialize(Fields(&mut fields));
     fields
 }
 
-/// Notes for which fields it is asked.
+/// A deserializer that only records the requested field names.
 struct Fields<'a>(&'a mut &'static [&'static str]);
 
 impl<'de> Deserializer<'de> for Fields<'_> {

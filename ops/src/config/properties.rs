@@ -1,19 +1,19 @@
-//! Java properties: the form of RocketMQ's `broker.conf`.
+//! Java properties, the format of RocketMQ's `broker.conf`.
 
-/// What separates words besides the end of the line.
+/// Whitespace within a line.
 const BLANKS: [char; 3] = [' ', '\t', '\u{c}'];
 
 /// One key that a file sets.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Property {
-    /// The line where it begins, counted from 1.
+    /// The 1-based line where the property begins.
     pub(super) line: usize,
     pub(super) key: String,
-    /// Without blanks around it.
+    /// The trimmed value.
     pub(super) value: String,
 }
 
-/// Whether the text is in this form: its first key is separated from the value by an equals sign, which YAML does not know.
+/// Whether the first key is followed by an equals sign, which rules out YAML.
 pub(super) fn is_properties(text: &str) -> bool {
     let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !is_comment(line));
     first.is_some_and(|line| {
@@ -24,7 +24,7 @@ pub(super) fn is_properties(text: &str) -> bool {
     })
 }
 
-/// All keys of the text, in its order.
+/// Returns all properties in the order of the text.
 pub(super) fn read(text: &str) -> Vec<Property> {
     let mut properties = Vec::new();
     let mut lines = text.lines().zip(1..);
@@ -60,7 +60,7 @@ fn continues(line: &str) -> bool {
     line.chars().rev().take_while(|c| *c == '\\').count() % 2 == 1
 }
 
-/// The key, and what follows it.
+/// Splits a line after its key.
 fn split_key(line: &str) -> (&str, &str) {
     let mut escaped = false;
     let end = line.find(|c: char| {

@@ -1,5 +1,6 @@
-//! Files that were written for RocketMQ, read as people have them: keys that the program knows take effect, of all others one line in
-//! the log says what replaces them.
+//! Reads configuration files written for RocketMQ, unchanged.
+//!
+//! Known keys take effect. One log message lists the others with their replacements.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -13,17 +14,17 @@ use super::parse::{Parsed, fields, fitting, plain_text, settled, whole};
 use super::{Adjust, ConfigError, Invalid, Validate, properties};
 use crate::text;
 
-/// What a program has to say of the keys of RocketMQ's file for the same purpose.
+/// The mapping from one of RocketMQ's configuration files to a Waybill program.
 #[derive(Debug)]
 pub struct Guide {
-    /// What the file is called there.
+    /// RocketMQ's name for the file.
     pub file: &'static str,
-    /// Former names of keys, and the names of this program. Upper and lower case, dots, dashes and underscores need no entry.
+    /// Alternative key names with Waybill's names. Case, dots, dashes and underscores need no
+    /// entry.
     pub spellings: &'static [(&'static str, &'static str)],
-    /// Keys that must not be true here, as more would be allowed than there; and what to do instead.
+    /// Security switches that must not be ignored when true, each with its remedy.
     pub guards: &'static [(&'static str, &'static str)],
-    /// Keys that this program does not have, with what replaces them, or why nothing does. `*` stands for any letters; the first entry that
-    /// fits speaks.
+    /// Unsupported keys with advice. `*` is a wildcard; exact names win, then the first match.
     pub others: &'static [(&'static [&'static str], &'static str)],
 }
 
@@ -34,7 +35,7 @@ impl Guide {
         guarded || self.others.iter().any(|(keys, _)| keys.contains(&key))
     }
 
-    /// What replaces a key, or why nothing does.
+    /// Returns the advice for an unsupported key.
     fn replacement(&self, key: &str) -> Option<&'static str> {
         let speaks = |fits: fn(&str, &str) -> bool| {
             let mut others = self.others.iter();
@@ -45,7 +46,7 @@ impl Guide {
         speaks(|name, key| name == key).or_else(|| speaks(matches))
     }
 
-    /// What to say of a key that has no effect.
+    /// Returns the warning for an ignored key.
     fn says_of(&self, key: &str, fields: &[&'static str]) -> String {
         let meant = if self.claims(key) { None } else { slip(key, fields.iter().copied()) };
         match (meant, self.replacement(key)) {
@@ -55,19 +56,19 @@ impl Guide {
         }
     }
 
-    /// The program's names of keys, by their letters and those of former names.
+    /// Maps normalized names, including alternative ones, to the program's keys.
     fn names(&self, fields: &[&'static str]) -> HashMap<String, &'static str> {
         let own = fields.iter().map(|field| (letters(field), *field));
         own.chain(self.spellings.iter().map(|(former, name)| (letters(former), *name))).collect()
     }
 }
 
-/// A name without what separates its words, and without case.
+/// Lowercases a name and removes its separators.
 fn letters(name: &str) -> String {
     name.chars().filter(|c| !matches!(c, '.' | '-' | '_')).map(|c| c.to_ascii_lowercase()).collect()
 }
 
-/// `*` stands for any letters.
+/// Matches `key` against a pattern in which `*` is a wildcard.
 fn matches(pattern: &str, key: &str) -> bool {
     let mut parts = pattern.split('*');
     let Some(mut rest) = parts.next().and_then(|first| key.strip_prefix(first)) else {
@@ -81,22 +82,22 @@ fn matches(pattern: &str, key: &str) -> bool {
     rest.ends_with(last)
 }
 
-/// What a file sets.
+/// The entries of a file written for RocketMQ.
 pub(super) struct Entries {
     set: Vec<Entry>,
-    /// Written for RocketMQ, and then by hand in our form: what neither knows is a mistake, as in every file of ours.
+    /// YAML was converted for Waybill, so a key that neither program knows is an error.
     is_yaml: bool,
 }
 
 struct Entry {
     key: String,
     value: Value,
-    /// Looked for when it is needed, if it is not known.
+    /// If `None`, the line is searched for when a message needs it.
     line: Option<usize>,
 }
 
-/// What the text sets if it was written for RocketMQ: Java properties, a file whose name ends with `.json`, and whatever has keys that only
-/// RocketMQ has.
+/// Returns the entries if the text was written for RocketMQ: Java properties, JSON in a `.json`
+/// file, or any text with keys that only RocketMQ has.
 pub(super) fn entries(
     path: &Path,
     text: &str,
@@ -120,7 +121,7 @@ pub(super) fn entries(
     let set: Map<String, Value> = if is_json {
         match serde_json::from_str(&json) {
             Ok(set) => set,
-            // Commas too many and quotes too few are no matter to YAML.
+            // YAML tolerates trailing commas and missing quotes.
             Err(error) => match serde_yaml::from_str(&json) {
                 Ok(set) => set,
                 Err(_) if is_named_json => return Err(ConfigError::json(path, text, &error)),
@@ -137,7 +138,7 @@ pub(super) fn entries(
     Ok(Some(Entries { set: set.into_iter().map(entry).collect(), is_yaml: !is_json }))
 }
 
-/// Puts the known keys in force.
+/// Builds the configuration from the known keys.
 pub(super) fn read<T: DeserializeOwned + Validate>(
     path: &Path,
     text: &str,
@@ -149,7 +150,7 @@ pub(super) fn read<T: DeserializeOwned + Validate>(
     let names = guide.names(fields);
     let (mut mistakes, mut ignored) = (Findings::default(), Findings::default());
     let mut known: Map<String, Value> = Map::new();
-    // Under which name and in which line the file has a key.
+    // Each field with its spelling and line in the file.
     let mut written: Vec<(&str, String, Option<usize>)> = Vec::new();
     for Entry { key, value, line } in entries.set {
         let at = |reason: &str| {
@@ -178,7 +179,7 @@ pub(super) fn read<T: DeserializeOwned + Validate>(
             ignored.add(|| at(&decided.reason));
             continue;
         }
-        // Nothing behind the name sets nothing.
+        // An empty value keeps the default.
         if value.is_null() || value.as_str().is_some_and(|text| text.trim().is_empty()) {
             continue;
         }
@@ -203,7 +204,7 @@ pub(super) fn read<T: DeserializeOwned + Validate>(
         .unwrap_or_else(|| ConfigError::file(path, "cannot be used".to_owned())))
 }
 
-/// The mistake under the name and in the line that the file has.
+/// Reports a validation error with the file's spelling and line of the key.
 fn place(
     text: &str,
     written: &[(&str, String, Option<usize>)],
@@ -218,7 +219,7 @@ fn text_of(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_owned())
 }
 
-/// A value as it stands there, and as what else it can be meant: RocketMQ reads everything from text.
+/// Returns a value and its other possible readings, because RocketMQ parses all values from text.
 fn forms(value: &Value) -> [Option<Value>; 6] {
     let text = value.as_str().map(str::trim);
     let read = text.and_then(|text| serde_json::from_str::<Value>(&text.to_lowercase()).ok());

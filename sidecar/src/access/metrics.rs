@@ -1,4 +1,4 @@
-//! What is counted of refusals, and said of them in the log.
+//! Counts and logs rejected calls.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use waybill_ops::logs::LogLimiter;
 
 use super::AccessError;
 
-/// Names and meanings of what is shown of the file with the users.
+/// Names and help texts of the metrics of the users file.
 pub(super) const OF_THE_FILE: [(&str, &str); 4] = [
     ("waybill_users_reloads", "Changes of the file with the users that took effect"),
     ("waybill_users_reload_failures", "Changes of the file with the users that were refused"),
@@ -38,7 +38,7 @@ impl Metrics {
         registry.register("waybill_access_refused", help, self.refused.clone());
     }
 
-    /// A call was refused.
+    /// Records a rejected call.
     pub(super) fn refused(&self, refusal: &AccessError) {
         let reason = refusal.reason();
         self.refused.get_or_create(&Labels { reason }).inc();
@@ -46,7 +46,7 @@ impl Metrics {
         tracing::warn!(reason, unsaid, "a call is refused: {refusal}");
     }
 
-    /// How many were not said since the last line about the reason, if it is time for one.
+    /// If a log line for `reason` is due, returns the number of lines suppressed since the last.
     fn to_be_said(&self, reason: &'static str, now: Instant) -> Option<u64> {
         self.limiters.lock().entry(reason).or_default().record(now)
     }

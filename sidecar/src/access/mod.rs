@@ -1,9 +1,8 @@
-//! Access control: who calls, and what that user may do.
+//! Authenticates and authorizes calls.
 //!
-//! The signature ([`CallSignature`]), the users ([`Users`]) and their permissions (in `rules`) are pure. [`Access`] puts them together with the
-//! file, which is read again when it changes, and with what is counted. Nothing is remembered of a caller: each call proves anew who it
-//! is, which costs about a microsecond, so a changed file counts at once. What lasts (telemetry streams, receives that wait)
-//! ends when its user may no longer have it: [`Access::revoked`].
+//! [`Access`] joins the pure logic of [`waybill_ops::access`] with the users file and the metrics.
+//! Nothing is cached: verifying a call costs about a microsecond, so a changed file takes effect at
+//! once. Telemetry streams and long polls end through [`Access::revoked`].
 
 mod metrics;
 
@@ -20,24 +19,25 @@ use waybill_ops::config::{ConfigError, Live};
 use self::metrics::Metrics;
 use crate::config::Config;
 
-/// What a caller has shown: nothing where nobody is asked, or who it is.
+/// The verified signature of a caller; empty if authentication is off.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CallerIdentity(Option<CallSignature>);
 
-/// Lets callers in. Cheap to clone.
+/// The access control of a sidecar. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Access {
-    /// None: everybody is let in, to everything.
+    /// `None` if authentication is off, which allows everything.
     users: Option<Arc<Live<Users>>>,
     config: Arc<Live<Config>>,
     metrics: Metrics,
 }
 
 impl Access {
-    /// As the configuration says now. Whether callers are asked who they are does not change any more; what the users may do does.
+    /// Loads the users if authentication is on. That switch is read once; users and authorization
+    /// can change later.
     ///
     /// # Errors
-    /// They are to be asked, and the file with the users cannot be used.
+    /// Authentication is on and the users file is unusable.
     pub fn new(config: Arc<Live<Config>>) -> Result<Self, ConfigError> {
         let now = config.get();
         let users = if now.authentication_enabled {
@@ -48,16 +48,16 @@ impl Access {
         Ok(Self { users, config, metrics: Metrics::default() })
     }
 
-    /// Whether callers are asked who they are.
+    /// Whether authentication is on.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
         self.users.is_some()
     }
 
-    /// Who calls, by the headers `authorization` and `x-mq-date-time`. Nobody is asked where access control is off.
+    /// Verifies the headers `authorization` and `x-mq-date-time`, if authentication is on.
     ///
     /// # Errors
-    /// The caller does not prove to be a user.
+    /// The credentials are missing or invalid.
     pub fn authenticate(
         &self,
         authorization: Option<&str>,
@@ -71,10 +71,12 @@ impl Access {
         known.inspect_err(|refusal| self.metrics.refused(refusal))
     }
 
-    /// Whether the caller may do all that is needed.
+    /// Checks that the caller has all required permissions.
+    ///
+    /// Resources have their names on the brokers, so resolve namespaces first.
     ///
     /// # Errors
-    /// The first need that is not met.
+    /// The first missing permission.
     pub fn authorize<'a>(
         &self,
         pass: &CallerIdentity,
@@ -83,7 +85,8 @@ impl Access {
         self.allowed(pass, needs).inspect_err(|refusal| self.metrics.refused(refusal))
     }
 
-    /// Waits until the caller is no user any more, or may no longer do what it needs. For ever where access control is off.
+    /// Resolves when the caller's credentials or permissions are revoked; never without access
+    /// control.
     pub async fn revoked<'a, N>(&self, pass: &CallerIdentity, needs: N) -> AccessError
     where
         N: IntoIterator<Item = Need<'a>> + Clone,
@@ -100,7 +103,7 @@ impl Access {
                 self.metrics.refused(&refusal);
                 return refusal;
             }
-            // Neither sender ends before this does.
+            // `self` keeps both senders alive, so neither wait fails.
             tokio::select! {
                 _users = users_changed.changed() => {}
                 _config = config_changed.changed() => {}
@@ -125,7 +128,7 @@ impl Access {
         }
     }
 
-    /// Follows the file with the users until `stop`.
+    /// Reloads the users file on change, until `stop`.
     pub async fn watch(self, stop: CancellationToken) {
         match self.users {
             Some(users) => users.watch(stop).await,
@@ -133,8 +136,7 @@ impl Access {
         }
     }
 
-    /// What `/config` shows of the users: which state of the file is in force, and what is wrong with it as it is now. Null where
-    /// nobody is asked.
+    /// Returns the state of the users file for `/config`; null if authentication is off.
     #[must_use]
     pub fn status(&self) -> Json {
         let Some(users) = &self.users else { return Json::Null };
@@ -147,7 +149,7 @@ impl Access {
         })
     }
 
-    /// Adds what is counted to `registry`.
+    /// Adds the metrics to `registry`.
     pub fn register(&self, registry: &mut Registry) {
         self.metrics.register(registry);
         if let Some(users) = &self.users {

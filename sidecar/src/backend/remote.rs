@@ -1,4 +1,4 @@
-//! Whether connections to brokers are TLS, and whom to believe there: as the configuration says at the time.
+//! Derives the settings of connections to brokers from the configuration.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use waybill_ops::config::Live;
 
 use crate::config::Config;
 
-/// What the configuration says of it. A changed file with authorities is read again; connections that are there stay as they are.
+/// Returns a provider that follows the configuration and the CA file. Only new connections change.
 #[must_use]
 pub fn tls_provider(config: Arc<Live<Config>>) -> TlsProvider {
     let made: Mutex<Option<(Trust, Connector)>> = Mutex::new(None);
@@ -36,7 +36,7 @@ pub fn tls_provider(config: Arc<Live<Config>>) -> TlsProvider {
     })
 }
 
-/// The limits that the configuration asks for.
+/// Returns the configured limits of connections to brokers.
 #[must_use]
 pub fn remote_options(config: &Config) -> RemoteOptions {
     RemoteOptions {

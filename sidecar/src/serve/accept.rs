@@ -1,4 +1,4 @@
-//! Accepting connections: how many, for how long they may be silent, and what they turn out to be.
+//! Admits client connections: PROXY header, TLS handshake and HTTP/2 preface, within a time limit.
 
 use std::{
     future::Future, io, net::SocketAddr, pin::Pin, sync::Arc, task::Context, time::Duration,
@@ -28,23 +28,23 @@ use super::{
     tls::Tls,
 };
 
-/// Connections that are ready and wait for the server to take them.
+/// Capacity of the queue of admitted connections for the gRPC server.
 const READY: usize = 64;
 
 /// Limits of [`incoming`].
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Connections at the same time; more are closed at once.
+    /// Maximum number of connections. More are closed at once.
     pub connections: usize,
-    /// TLS handshakes at the same time; more wait.
+    /// Maximum number of concurrent TLS handshakes. More wait.
     pub handshakes: usize,
-    /// From the accept to the end of the handshake, and of HTTP/2's first words.
+    /// Time limit from the accept to the end of the HTTP/2 preface.
     pub handshake_timeout: Duration,
     /// Whether a connection may begin with the PROXY protocol.
     pub proxy_protocol: bool,
 }
 
-/// What is counted about connections. Cheap to clone.
+/// Metrics of client connections. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct ServeMetrics {
     open: Gauge,
@@ -73,7 +73,7 @@ impl ServeMetrics {
     }
 }
 
-/// One of the permitted connections, and its share in the count. Free again when it is dropped.
+/// Counts a connection against the limit and in the gauge until dropped.
 pub(super) struct Place {
     open: Gauge,
     _permit: OwnedSemaphorePermit,
@@ -86,7 +86,7 @@ impl Place {
         Self { open: open.clone(), _permit: permit, cut: Box::pin(cut.cancelled_owned()) }
     }
 
-    /// Whether the connection has to end now; if not, the task is woken when it has to.
+    /// Whether the connection must end now. Otherwise the task is woken when it must.
     pub(super) fn cut(&mut self, context: &mut Context<'_>) -> bool {
         self.cut.as_mut().poll(context).is_ready()
     }
@@ -98,7 +98,7 @@ impl Drop for Place {
     }
 }
 
-/// What a new connection needs to become a [`ClientIo`].
+/// The shared state for turning a new socket into a [`ClientIo`].
 struct Door {
     detector: TlsDetector,
     limits: Limits,
@@ -107,7 +107,7 @@ struct Door {
     cut: CancellationToken,
 }
 
-/// Connections from `listener`, ready for the gRPC server, until `stop`. `cut` ends those that are still open.
+/// Yields admitted connections for the gRPC server until `stop`. `abort` ends those still open.
 pub fn incoming(
     listener: TcpListener,
     tls: Tls,
@@ -134,7 +134,7 @@ async fn accept_clients(listener: TcpListener, door: Arc<Door>) {
         tokio::spawn(async move {
             match timeout(door.limits.handshake_timeout, door.admit(socket, peer, place)).await {
                 Ok(Ok(client)) => {
-                    // If the server is gone, so is the connection.
+                    // If the server has stopped, this drops the connection.
                     let _ = door.ready.send(Ok(client)).await;
                 }
                 Ok(Err(error)) => door.refuse(peer, &error.to_string()),
@@ -162,7 +162,7 @@ impl Door {
             let client = match first {
                 proxy::V2_FIRST => Some(proxy::read_v2(&mut socket).await?),
                 _ if Some(&first) == PREFACE.first() => {
-                    // Both begin with the same letter, and TLS does not.
+                    // "PROXY" and the HTTP/2 preface both begin with "PR".
                     let mut seen = [0; proxy::V1.len()];
                     socket.read_exact(&mut seen).await?;
                     if seen != *proxy::V1 {

@@ -1,4 +1,4 @@
-//! Waiting a moment before writing, so that more answers go out with one system call.
+//! Delays a write briefly so that more responses share one system call.
 
 use std::{
     future::Future,
@@ -12,9 +12,10 @@ use std::{
 
 use futures::task::AtomicWaker;
 
-/// Answers to one client are made by tasks of their own, and each of them wakes the task that writes. Without this it would run
-/// at once and write a single answer. With it, the first write after a flush waits until everything that is ready to run
-/// has run, and takes along what came of it. On an idle server that is immediately.
+/// Defers the first write after a flush until all runnable tasks have run.
+///
+/// Each response has its own task and wakes the writer, which would otherwise send it alone. An
+/// idle server adds no delay.
 #[derive(Default)]
 pub(super) struct Gather {
     state: State,
@@ -22,16 +23,16 @@ pub(super) struct Gather {
 
 #[derive(Default)]
 enum State {
-    /// All that was to be written is written.
+    /// No data is pending.
     #[default]
     Flushed,
-    /// Others run first.
+    /// Other tasks run first.
     Waiting(Arc<Turn>),
-    /// It is our turn until the next flush.
+    /// Writes proceed until the next flush.
     Writing,
 }
 
-/// Whether those that were ready before have run, and who waits for that.
+/// Records that the runnable tasks have run, and wakes the writer.
 #[derive(Default)]
 struct Turn {
     over: AtomicBool,
@@ -51,7 +52,7 @@ impl Gather {
         if let State::Flushed = self.state {
             let turn = Arc::new(Turn::default());
             let waker = Waker::from(Arc::clone(&turn));
-            // The first poll asks the runtime to wake the turn after all others; nothing more is needed of it.
+            // One poll is enough: it makes the runtime call the waker after the other tasks.
             if pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&waker)).is_ready() {
                 turn.over.store(true, Ordering::Release);
             }
@@ -67,7 +68,7 @@ impl Gather {
         Poll::Ready(())
     }
 
-    /// Everything is written: the next write waits again.
+    /// Records a flush, after which the next write waits again.
     pub(super) fn flushed(&mut self) {
         if let State::Writing = self.state {
             self.state = State::Flushed;
@@ -110,7 +111,7 @@ mod tests {
         let (mut gather, ran) = (Gather::default(), Arc::new(AtomicUsize::new(0)));
         start(20, &ran);
         poll_fn(|context| {
-            // As when one of the answers wakes the task that writes.
+            // This happens when a response wakes the writer.
             for _ in 0..3 {
                 assert!(gather.poll(context).is_pending());
             }

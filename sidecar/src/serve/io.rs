@@ -1,4 +1,4 @@
-//! A client's connection, with TLS or without, as the gRPC server sees it.
+//! A client's connection as the gRPC server sees it.
 
 use std::{
     io,
@@ -14,31 +14,31 @@ use waybill_net::tls::Stream;
 
 use super::{accept::Place, gather::Gather, link::Link};
 
-/// What every HTTP/2 client sends first.
+/// The first bytes from every HTTP/2 client.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// What each call says of the connection that it came over.
+/// The connection details attached to each call.
 #[derive(Clone, Debug)]
 pub struct ClientInfo {
-    /// The address of the other side.
+    /// The client's address.
     pub peer: SocketAddr,
-    /// How the connection stands.
+    /// The connection's state.
     pub link: Arc<Link>,
 }
 
-/// A connection that has shown that it speaks HTTP/2.
+/// A connection that has sent the HTTP/2 preface.
 pub struct ClientIo {
     socket: Stream,
-    /// How much of the preface, which was read already, is still to be given to the server.
+    /// Bytes of the consumed preface that must still be replayed to the server.
     preface_left: usize,
     info: ClientInfo,
     gather: Gather,
-    /// The connection's place among the permitted number, free again when this is dropped; it also says when to end it.
+    /// Counts against the connection limit and signals an abort.
     place: Place,
 }
 
 impl ClientIo {
-    /// `seen` was read already.
+    /// Reads the preface, of which the caller has already consumed `seen`.
     pub(super) async fn new(
         mut socket: Stream,
         seen: &[u8],

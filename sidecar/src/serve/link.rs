@@ -1,5 +1,7 @@
-//! How the connection of a client ended. Only its other side can tell that a client is gone: one that is merely silent may be busy, or its
-//! machine asleep.
+//! Records which side ended a client's connection.
+//!
+//! Only a close by the client proves that it has departed. A silent client may be busy or
+//! suspended.
 
 use std::io;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -8,23 +10,23 @@ const OPEN: u8 = 0;
 const CUT: u8 = 1;
 const LEFT: u8 = 2;
 
-/// A connection, for whoever asks after it later.
+/// The state of a connection, which outlives the connection.
 #[derive(Debug, Default)]
 pub struct Link(AtomicU8);
 
-/// What became of a connection.
+/// Whether a connection is open, or which side ended it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkState {
-    /// It is there.
+    /// The connection is open.
     Open,
-    /// Its other side closed or broke it.
+    /// The client closed or reset it.
     ClosedByPeer,
-    /// This side ended it, because nothing was heard or because the process stops.
+    /// The sidecar closed it, after a timeout or at shutdown.
     ClosedLocally,
 }
 
 impl Link {
-    /// What became of it so far.
+    /// Returns the current state.
     #[must_use]
     pub fn state(&self) -> LinkState {
         match self.0.load(Ordering::Relaxed) {
@@ -34,7 +36,7 @@ impl Link {
         }
     }
 
-    /// The other side closed it.
+    /// Records that the client closed the connection.
     pub(crate) fn cut(&self) {
         self.0.store(CUT, Ordering::Relaxed);
     }
@@ -47,9 +49,9 @@ impl Link {
         }
     }
 
-    /// This side lets go of it.
+    /// Records that the sidecar closed the connection.
     pub(crate) fn left(&self) {
-        // How it ended before stays.
+        // An earlier close by the client takes precedence.
         let _ended = self.0.compare_exchange(OPEN, LEFT, Ordering::Relaxed, Ordering::Relaxed);
     }
 }

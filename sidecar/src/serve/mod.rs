@@ -1,7 +1,7 @@
-//! The port that clients connect to: TLS and plaintext on the same one.
+//! The client port, which serves both TLS and plaintext.
 //!
-//! The first byte decides, as the official clients expect. A connection reaches the gRPC server only after it has shown
-//! that it speaks HTTP/2.
+//! The first byte decides, as the official clients expect. A connection reaches the gRPC server
+//! only after it has sent the HTTP/2 preface.
 
 mod accept;
 mod gather;

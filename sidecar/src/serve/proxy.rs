@@ -1,4 +1,4 @@
-//! The PROXY protocol: a load balancer says whose connection it passes on, before the client's own first bytes.
+//! The PROXY protocol: a header in which a load balancer names the client of a connection.
 
 use std::{
     io,
@@ -8,29 +8,29 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// What version 1 begins with, up to where HTTP/2 begins otherwise.
+/// The shortest prefix that distinguishes version 1 from the HTTP/2 preface.
 pub(super) const V1: &[u8; 3] = b"PRO";
-/// What follows [`V1`].
+/// The rest of the keyword after [`V1`].
 const V1_REST: &[u8] = b"XY ";
-/// The longest line of version 1, its end included.
+/// Maximum length of a version 1 line, including CRLF.
 const V1_MAX: usize = 107;
-/// What version 2 begins with.
+/// The signature of version 2.
 const V2: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 /// The first byte of [`V2`], with which neither TLS nor HTTP/2 begins.
 pub(super) const V2_FIRST: u8 = b'\r';
-/// The most bytes of addresses and notes of version 2. Load balancers send some hundred.
+/// Maximum size of addresses and extensions in version 2. Load balancers send a few hundred bytes.
 const V2_MAX: usize = 4 * 1024;
 const V2_LOCAL: u8 = 0x20;
 const V2_PROXY: u8 = 0x21;
 const TCP4: u8 = 0x11;
 const TCP6: u8 = 0x21;
 
-/// Reads the rest of a line of version 1 whose first bytes were [`V1`]. Nothing: the balancer does not say who it is.
+/// Reads a version 1 line after [`V1`]. Returns `None` if the client is unknown.
 pub(super) async fn read_v1(
     socket: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<Option<SocketAddr>> {
     let mut line = Vec::with_capacity(V1_MAX);
-    // Byte by byte: what follows belongs to the client.
+    // Read byte by byte, because the data after the line belongs to the client.
     while !line.ends_with(b"\r\n") {
         if line.len() + V1.len() >= V1_MAX {
             return Err(wrong("the PROXY line is too long"));
@@ -48,7 +48,7 @@ pub(super) async fn read_v1(
     }
 }
 
-/// The source of: source, destination, port of the source, port of the destination.
+/// Parses the source from: source, destination, source port, destination port.
 fn address<'a, A: FromStr + Into<IpAddr>>(
     mut words: impl Iterator<Item = &'a str>,
 ) -> io::Result<SocketAddr> {
@@ -60,7 +60,8 @@ fn address<'a, A: FromStr + Into<IpAddr>>(
     Ok(SocketAddr::new(source.into(), port))
 }
 
-/// Reads a whole header of version 2. Nothing: it is the balancer's own connection, or not by TCP.
+/// Reads a version 2 header. Returns `None` for the balancer's own connections and for non-TCP
+/// ones.
 pub(super) async fn read_v2(
     socket: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<Option<SocketAddr>> {
@@ -85,7 +86,7 @@ pub(super) async fn read_v2(
     }
 }
 
-/// The source of: source, destination, port of the source, port of the destination.
+/// Extracts the source from: source, destination, source port, destination port.
 fn source<const LENGTH: usize>(rest: &[u8]) -> io::Result<SocketAddr>
 where
     IpAddr: From<[u8; LENGTH]>,

@@ -13,13 +13,13 @@ const ALPN: &[u8] = b"h2";
 pub struct Tls(Option<Acceptor>);
 
 impl Tls {
-    /// Refuses TLS.
+    /// Rejects TLS.
     #[must_use]
     pub fn off() -> Self {
         Self(None)
     }
 
-    /// Serves the certificate of `source`. Client certificates are not asked for.
+    /// Serves the certificate of `source`. Client certificates are not requested.
     ///
     /// # Errors
     /// There is no usable certificate.
@@ -31,8 +31,7 @@ impl Tls {
         TlsDetector::new(self.0, max_handshakes)
     }
 
-    /// Reads the certificate again when its files have changed, until `stop`. New connections get the new one; a bad
-    /// one is reported and not used.
+    /// Reloads a changed certificate until `stop`; see [`Acceptor::watch`].
     pub async fn watch(self, every: Duration, stop: CancellationToken) {
         if let Some(acceptor) = self.0 {
             acceptor.watch(every, stop).await;

@@ -1,4 +1,4 @@
-//! One connection: many requests at a time, matched with their answers by the opaque number.
+//! One client connection. Concurrent requests are matched to responses by their opaque number.
 
 use std::{
     collections::HashMap,
@@ -31,28 +31,28 @@ use super::{
 use crate::remoting::{incoming::IncomingRequests, transport::TransportError};
 use crate::tls::{Connector, ReadHalf, Stream, WriteHalf};
 
-/// Requests that wait for the writer. Callers wait beyond that.
+/// Capacity of the writer's queue. Callers wait while it is full.
 const OUTBOX: usize = 1_024;
-/// The writer takes so many requests at a time …
+/// Maximum number of requests that the writer dequeues at a time.
 const TAKE: usize = 256;
-/// … and writes when so many bytes have gathered.
+/// Buffered bytes at which the writer writes without finishing its batch.
 const WRITE_BYTES: usize = 256 * 1_024;
-/// Bodies from this size on are written from where they are instead of being copied.
+/// Smaller bodies are copied into the write buffer; larger ones are written in place.
 const COPY_BELOW: usize = 32 * 1_024;
-/// How long the end of a connection may take to be told.
+/// Time limit for closing a connection in an orderly way.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// Who asks for a sign of life. No group belongs to it, so a broker learns nothing of it.
+/// Client id of probes. It has no groups, so a broker registers nothing for it.
 const ASKER: &str = "waybill-connection";
 /// The number of the first request.
 const FIRST_OPAQUE: i32 = 1;
-/// The least room for reading.
+/// Minimum free space in the buffer before a read.
 const READ_BYTES: usize = 16 * 1_024;
 
-/// Why a request was not sent.
+/// The reason why a request was not sent.
 pub(super) enum NotSent {
-    /// The connection is closed; here is the request again.
+    /// The connection is closed. The request is returned for a retry.
     Closed(Box<Command>),
-    /// Too many requests are waiting for answers.
+    /// Too many requests are in flight.
     Overloaded,
 }
 
@@ -95,11 +95,12 @@ struct Shared {
     waiting: Mutex<Waiting>,
     max_in_flight: usize,
     next_opaque: AtomicI32,
-    /// How often something was read.
+    /// Number of successful reads.
     heard: AtomicU64,
-    /// The broker said that it is going away: answers still come, nothing new is asked.
+    /// The server sent GO_AWAY: responses still arrive, but new requests need a new connection.
     retired: AtomicBool,
-    /// The broker is a Waybill, as its answers say, and reads the codes that a binary header cuts. Apache's do not.
+    /// Responses show that the server is Waybill. Unlike Apache's broker, it understands the
+    /// request codes that a binary header truncates.
     binary: AtomicBool,
     closed: CancellationToken,
     from_brokers: IncomingRequests,
@@ -108,11 +109,11 @@ struct Shared {
 #[derive(Default)]
 struct Waiting {
     answers: HashMap<i32, oneshot::Sender<Result<Command, TransportError>>>,
-    /// Set once, when the connection fails: nothing may be added afterwards, nobody would answer it.
+    /// Set once. No request may be added afterwards, because it would never complete.
     close_reason: Option<CloseReason>,
 }
 
-/// A request that was handed to the connection. Dropping it forgets the request; a late answer is then ignored.
+/// A queued request. Dropping it abandons the request, and a late response is ignored.
 pub(super) struct InFlight {
     opaque: i32,
     shared: Arc<Shared>,
@@ -172,7 +173,7 @@ impl Connection {
         });
         let (read, write) = stream.into_split();
         tokio::spawn(write_loop(write, inbox, Arc::clone(&shared)));
-        // Neither may keep the writer alive: dropping the connection ends all three.
+        // The reader gets a weak sender, so dropping the connection ends all its tasks.
         tokio::spawn(read_loop(read, options.max_frame, outbox.downgrade(), Arc::clone(&shared)));
         Self { outbox, shared, _abort: None }
     }
@@ -187,12 +188,12 @@ impl Connection {
         !self.shared.closed.is_cancelled() && !self.shared.retired.load(Ordering::Relaxed)
     }
 
-    /// Whether it was closed because the other side said nothing any more.
+    /// Whether the connection was closed because the server stopped responding.
     pub(super) fn fell_silent(&self) -> bool {
         matches!(self.shared.waiting.lock().close_reason, Some(CloseReason::Silence))
     }
 
-    /// Sends a request whose answer will be waited for.
+    /// Queues a request that expects a response.
     pub(super) async fn send(&self, mut request: Command) -> Result<InFlight, NotSent> {
         request.opaque = self.shared.next_opaque.fetch_add(1, Ordering::Relaxed);
         if self.shared.binary.load(Ordering::Relaxed) {
@@ -215,7 +216,7 @@ impl Connection {
         Ok(in_flight)
     }
 
-    /// Sends a command to which no answer is awaited.
+    /// Queues a command without registering for a response.
     pub(super) async fn post(&self, command: Command) -> Result<(), NotSent> {
         self.outbox
             .send(command)
@@ -225,7 +226,7 @@ impl Connection {
 }
 
 impl InFlight {
-    /// Waits for the answer, or for the connection to fail.
+    /// Waits for the response or for the connection to fail.
     pub(super) async fn answer(mut self) -> Result<Command, TransportError> {
         (&mut self.answer)
             .await
@@ -240,7 +241,7 @@ impl Drop for InFlight {
 }
 
 impl Shared {
-    /// Fails everything that waits. Only the first reason is kept.
+    /// Closes the connection and fails all requests in flight. Only the first reason is kept.
     fn close(&self, reason: CloseReason) {
         let failure = match &reason {
             CloseReason::Silence => TransportError::Silent(self.address.clone()),
@@ -257,13 +258,13 @@ impl Shared {
         self.closed.cancel();
         tracing::debug!(address = self.address, %failure, in_flight = answers.len(), "connection closed");
         for answer in answers.into_values() {
-            // A caller that stopped waiting needs no answer.
+            // The caller may have stopped waiting.
             let _ = answer.send(Err(failure.clone()));
         }
     }
 }
 
-/// Closes the connection when nothing comes any more though an answer is owed.
+/// Closes the connection if the server stays silent while it owes a response.
 async fn watch(outbox: mpsc::WeakSender<Command>, shared: Arc<Shared>) {
     let mut silence = Silence::new(FIRST_OPAQUE);
     loop {
@@ -279,7 +280,7 @@ async fn watch(outbox: mpsc::WeakSender<Command>, shared: Arc<Shared>) {
             Step::Ask => {
                 let Some(outbox) = outbox.upgrade() else { return };
                 let opaque = shared.next_opaque.fetch_add(1, Ordering::Relaxed);
-                // If there is no room, what waits asks as well.
+                // If the queue is full, the queued requests serve as probes.
                 let _ = outbox.try_send(Command { opaque, ..sign_of_life() });
             }
             Step::GiveUp => {
@@ -294,7 +295,9 @@ async fn watch(outbox: mpsc::WeakSender<Command>, shared: Arc<Shared>) {
     }
 }
 
-/// What every broker answers at once and from memory, however slow its disk is. A name server does not know it, and says so.
+/// Returns a request that every broker answers from memory, however slow its disk is.
+///
+/// A name server rejects it, which proves just as well that it is alive.
 pub(super) fn sign_of_life() -> Command {
     let beat = HeartbeatData { client_id: ASKER.to_owned(), ..HeartbeatData::default() };
     Command::request(request::HEART_BEAT).with_json(&beat)
@@ -315,7 +318,7 @@ async fn write_loop(
         if count == 0 {
             break;
         }
-        // Requests come in groups, as clients' packets are read: those that are about to come go out with the same call.
+        // Requests arrive in bursts. Yielding lets the rest of a burst join this system call.
         tokio::task::yield_now().await;
         while taken.len() < TAKE
             && let Ok(more) = inbox.try_recv()
@@ -333,7 +336,7 @@ async fn write_loop(
         taken.clear();
     }
     shared.close(CloseReason::Local);
-    // A broker that does not read need not hear the end of it.
+    // A server that does not read must not keep this task alive.
     let _ = timeout(FAREWELL, socket.shutdown()).await;
 }
 
@@ -372,7 +375,7 @@ async fn read_loop(
     shared.close(reason);
 }
 
-/// Reads until the connection ends; returns why.
+/// Reads until the connection ends, and returns the reason.
 async fn read_frames(
     socket: &mut ReadHalf,
     max_frame: usize,
@@ -410,7 +413,7 @@ fn receive(command: Command, outbox: &mpsc::WeakSender<Command>, shared: &Shared
         }
         let waiting = shared.waiting.lock().answers.remove(&command.opaque);
         match waiting {
-            // A caller that stopped waiting at this very moment needs no answer.
+            // The caller may have stopped waiting just now.
             Some(answer) => drop(answer.send(Ok(command))),
             None => tracing::debug!(
                 address = shared.address,
@@ -434,7 +437,7 @@ fn receive(command: Command, outbox: &mpsc::WeakSender<Command>, shared: &Shared
         let remark = format!("request type {} not supported", command.code);
         let answer =
             Command::response(response::REQUEST_CODE_NOT_SUPPORTED, remark).reply_to(&command);
-        // If the writer is that far behind, the broker can do without this answer.
+        // If the queue is full, the server can do without this response.
         let _ = outbox.try_send(answer);
     }
 }

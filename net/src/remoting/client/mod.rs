@@ -1,4 +1,4 @@
-//! Brokers over TCP: one multiplexed connection per address, made when it is needed and made again when it broke.
+//! The remoting client: one multiplexed connection per address, opened and reopened on demand.
 
 mod connection;
 mod silence;
@@ -30,57 +30,58 @@ use super::{
 };
 use crate::tls::{CertificateError, Connector};
 
-/// The first wait after a failed connect; each further failure doubles it up to [`BACKOFF_MAX`]. During the wait
-/// requests fail at once.
+/// Backoff after the first failed connect, doubling up to [`BACKOFF_MAX`]. Requests fail at once
+/// during the backoff.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// Short, so that a broker that is back is used again soon. Nothing is tried while nothing is asked for.
+/// Short, so a restarted broker is soon used again. Only a request triggers a new attempt.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// Limits of a [`RemoteTransport`].
+/// Limits of client connections.
 #[derive(Clone, Copy, Debug)]
 pub struct RemoteOptions {
-    /// How long a connection may take to be made, name resolution included.
+    /// Time limit for connecting, including name resolution and the TLS handshake.
     pub connect_timeout: Duration,
-    /// Requests that wait for their answer on one connection; at least 1.
+    /// Maximum number of requests in flight on one connection; at least 1.
     pub max_in_flight: usize,
     /// The largest frame accepted, in bytes.
     pub max_frame: usize,
 }
 
-/// Asked before each connection: how to speak TLS there, or `None` for plain text.
+/// Called before each new connection. Returns its TLS connector, or `None` for plaintext.
 pub type TlsProvider = Arc<dyn Fn() -> Result<Option<Connector>, CertificateError> + Send + Sync>;
 
-/// Talks to brokers and name servers over TCP.
+/// A [`Transport`] to brokers and name servers over TCP.
 ///
-/// Must be used within a tokio runtime. When it is dropped, its connections are closed.
+/// A connection is closed when its server stays silent while it owes a response, or when the
+/// transport is dropped. Needs a tokio runtime.
 pub struct RemoteTransport {
     options: RemoteOptions,
     tls: TlsProvider,
     peers: Mutex<HashMap<String, Arc<Peer>>>,
-    /// Connections made so far.
+    /// Number of connections opened so far.
     made: AtomicU64,
     from_brokers: IncomingRequests,
 }
 
-/// One address.
+/// The state of one server address.
 #[derive(Default)]
 struct Peer {
     current: Mutex<Option<Arc<Connection>>>,
-    /// The number of the connection that was made last.
+    /// Number of the latest connection.
     number: AtomicU64,
-    /// Held while connecting: one connects, the others wait for the outcome.
+    /// Locked while one caller connects; the others wait for its result.
     connecting: tokio::sync::Mutex<Backoff>,
 }
 
 #[derive(Default)]
 struct Backoff {
     failures: u32,
-    /// Until when not to try again, and why the last try failed.
+    /// The end of the backoff, and the error of the last attempt.
     down: Option<(Instant, String)>,
 }
 
 impl RemoteTransport {
-    /// A transport without connections, which will not be TLS.
+    /// Returns a transport that uses plaintext.
     #[must_use]
     pub fn new(options: RemoteOptions) -> Self {
         Self {
@@ -92,7 +93,7 @@ impl RemoteTransport {
         }
     }
 
-    /// The same, with connections as `tls` says at the time when each is made.
+    /// Lets `tls` decide how each new connection is secured.
     #[must_use]
     pub fn with_tls(self, tls: TlsProvider) -> Self {
         Self { tls, ..self }
@@ -103,12 +104,12 @@ impl RemoteTransport {
         if let Some(peer) = peers.get(address) {
             return Arc::clone(peer);
         }
-        // Brokers come and go, pods above all: forget the addresses that nobody uses and that have no connection.
+        // Addresses change, especially those of pods: drop the unused ones without a connection.
         peers.retain(|_, peer| Arc::strong_count(peer) > 1 || peer.open().is_some());
         Arc::clone(peers.entry(address.to_owned()).or_default())
     }
 
-    /// The open connection to `address`, made if there is none.
+    /// Returns the open connection to `address`, connecting first if necessary.
     async fn connection(
         &self,
         peer: &Peer,
@@ -157,8 +158,8 @@ impl RemoteTransport {
         let mut connection =
             Connection::start(address, stream, &self.options, self.from_brokers.clone());
         connection.watch_for_silence();
-        // A process that stands still, or a relay whose far side is gone, takes connections all the same. What was not sent there
-        // can go to another broker.
+        // A frozen process, or a relay that lost its backend, still accepts connections. Probe
+        // first, because an unsent request can go to another broker.
         if peer.fell_silent()
             && !matches!(timeout(limit, connection.call(sign_of_life())).await, Ok(Ok(_)))
         {
@@ -170,8 +171,8 @@ impl RemoteTransport {
         Ok(Arc::new(connection))
     }
 
-    /// Runs `step` on the connection to `address`; once more on a new one if the first turned out to be closed before
-    /// anything was sent.
+    /// Runs `step` on the connection to `address`. Retries once on a new connection if the first
+    /// was closed before anything was sent.
     async fn on_connection<T, F>(
         &self,
         address: &str,
@@ -195,7 +196,7 @@ impl RemoteTransport {
 }
 
 impl Peer {
-    /// Whether the last connection was given up because nothing came any more.
+    /// Whether the last connection was closed because the server stopped responding.
     fn fell_silent(&self) -> bool {
         self.current.lock().as_ref().is_some_and(|connection| connection.fell_silent())
     }

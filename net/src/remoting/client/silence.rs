@@ -1,30 +1,31 @@
-//! When a connection leads nowhere. Pure: somebody looks once a second and says what has happened since.
+//! Detects dead connections. Pure: the caller reports the connection's counters once a second.
 //!
-//! Whatever stands between here and a broker can lose the far side without a word: a relay, a NAT box, a node that is gone, a
-//! process that stands still. Nothing but an answer shows that a broker is there, and anything that comes is one.
+//! A connection can die without notice when a relay, a NAT gateway or a node fails, or when the
+//! server freezes. Only incoming data proves that the server is alive, and any data will do.
 
 use std::time::Duration;
 
-/// How often the connection is looked at.
+/// Interval between checks.
 pub(super) const LOOK: Duration = Duration::from_secs(1);
-/// An answer is owed and nothing has come for so many looks: a question that costs nothing is asked.
+/// Silent ticks, with a response outstanding, after which a probe is sent.
 const ASK: u32 = 2;
-/// Nothing has come for so many looks: nobody is there. Soon enough for a lease that is to be extended ten seconds before its end.
+/// Silent ticks after which the connection is closed. This leaves time to renew a lease, which
+/// begins ten seconds before its deadline.
 const GIVE_UP: u32 = 7;
 
-/// What is to be done about a connection.
+/// The action that a tick calls for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
     Nothing,
-    /// Ask for a sign of life.
+    /// Send a probe.
     Ask,
-    /// Close it.
+    /// Close the connection.
     GiveUp,
 }
 
-/// For how long nothing has come over a connection that owes an answer.
+/// Measures how long a server has been silent while it owes a response.
 ///
-/// Looks are counted, not seconds: a process that stood still itself does not hold that against the other side.
+/// It counts ticks instead of seconds, so a pause of this process is not blamed on the server.
 #[derive(Debug)]
 pub(super) struct Silence {
     heard: u64,
@@ -33,13 +34,13 @@ pub(super) struct Silence {
 }
 
 impl Silence {
-    /// A connection over which nothing came or went; the number of the first request will be `sent`.
+    /// Starts with an unused connection whose first request will have the number `sent`.
     pub(super) fn new(sent: i32) -> Self {
         Self { heard: 0, sent, looks: 0 }
     }
 
-    /// `heard` grows whenever something comes, `sent` with each request; `waits`: somebody waits for an answer. Requests whose
-    /// callers wait no longer are owed an answer, too.
+    /// Records a tick. `reads` grows with incoming data and `sent` with each request; `waits` is
+    /// true while a caller waits. Abandoned requests are owed a response too.
     pub(super) fn look(&mut self, heard: u64, sent: i32, waits: bool) -> Step {
         if heard != self.heard || (sent == self.sent && !waits) {
             *self = Self { heard, sent, looks: 0 };
@@ -58,7 +59,7 @@ impl Silence {
 mod tests {
     use super::*;
 
-    /// The steps at these looks, each with (heard, sent, waits).
+    /// Returns the action for each tick of (reads, sent, waits).
     fn steps(looks: impl IntoIterator<Item = (u64, i32, bool)>) -> Vec<Step> {
         let mut silence = Silence::new(0);
         looks.into_iter().map(|(heard, sent, waits)| silence.look(heard, sent, waits)).collect()

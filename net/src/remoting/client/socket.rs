@@ -1,4 +1,4 @@
-//! Making a connection that notices when its other end is gone, with TLS or without.
+//! Opens client sockets, with TCP keepalive and optional TLS.
 
 use std::{io, time::Duration};
 
@@ -9,14 +9,14 @@ use crate::{
 use socket2::{SockRef, TcpKeepalive};
 use tokio::time::timeout;
 
-/// A silent connection is asked for a sign of life after so long, …
+/// Idle time before the first keepalive probe.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
-/// … then so often, …
+/// Interval between keepalive probes.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
-/// … and given up after so many unanswered ones.
+/// Unanswered keepalive probes after which the connection fails.
 const KEEPALIVE_RETRIES: u32 = 3;
-/// Bytes that the other machine has not confirmed for so long: the machine is gone. A process that is only paused still
-/// confirms.
+/// Data unacknowledged for this long means the host is down. The kernel still acknowledges data for
+/// a paused process.
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(10);
 
 /// The step at which connecting failed.
@@ -33,8 +33,9 @@ pub enum ConnectError {
     Timeout,
 }
 
-/// Connects to `address` (`host:port`), and speaks TLS there if there is a connector. The name is resolved anew each time, since a pod
-/// that moved has a new address. All of it takes at most `limit`.
+/// Connects to `address` (`host:port`) within `limit`, with TLS if there is a connector.
+///
+/// The name is resolved each time, because a pod that moved has a new address.
 pub(super) async fn connect(
     address: &str,
     tls: Option<&Connector>,

@@ -148,26 +148,26 @@ keys! {
     shutdown_grace_seconds: u64 = "shutdownGraceSeconds", 10, Number(0, 3_600), "s", Restart;
 }
 
-/// When a send, a lease or an acknowledgement is answered.
+/// The moment at which a send, a pop or an ack is answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FlushDiskType {
-    /// When it is on disk (`fdatasync`); the default.
+    /// Once the data is on disk (`fdatasync`). The default.
     #[serde(rename = "SYNC_FLUSH")]
     Sync,
-    /// When the operating system has it; synced every 500 ms. Upstream's default.
+    /// Once the operating system has the data; synced every 500 ms. Apache's default.
     #[serde(rename = "ASYNC_FLUSH")]
     Async,
 }
 
-/// What connections to the remoting port may be.
+/// The connections that the remoting port accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TlsServerMode {
-    /// Plain text.
+    /// Plaintext only.
     Disabled,
-    /// TLS if there is a certificate, or plain text: the first byte decides.
+    /// Plaintext, and TLS if there is a certificate. The first byte decides.
     Permissive,
-    /// TLS.
+    /// TLS only.
     Enforcing,
 }
 

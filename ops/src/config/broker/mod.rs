@@ -1,4 +1,4 @@
-//! Configuration of the broker, by upstream's names and with upstream's defaults where upstream has them.
+//! The broker's configuration: its table of keys, and the checks that span several keys.
 
 mod keys;
 mod rocketmq;
@@ -11,7 +11,7 @@ pub use super::document::broker_page as document;
 use super::{Allowed, Guide, Invalid, Validate};
 
 impl BrokerConfig {
-    /// What the broker allows now: 2 write, 4 read.
+    /// Returns the permission bits (2 write, 4 read) after applying `readOnlyBrokers`.
     #[must_use]
     pub fn permission(&self) -> i32 {
         const READ: i32 = 4;
@@ -44,7 +44,7 @@ impl BrokerConfig {
         }
     }
 
-    /// Why the store cannot be where this says, if it is RocketMQ's own that lies there.
+    /// Returns an error message if `storePathRootDir` contains a store of Apache's broker.
     #[must_use]
     pub fn foreign_store_error(&self) -> Option<String> {
         let dir = &self.store_path_root_dir;

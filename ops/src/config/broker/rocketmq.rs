@@ -1,4 +1,4 @@
-//! What becomes of the keys of RocketMQ's `broker.conf` that Waybill's broker does not have.
+//! Advice on the keys of RocketMQ's `broker.conf` that Waybill's broker does not have.
 
 use crate::config::Guide;
 

@@ -1,6 +1,4 @@
-//! Every key of the configuration: name, default, range, unit, and whether a change takes effect without a restart.
-//!
-//! One table makes the struct, the defaults, the validation and the documentation page, so they cannot disagree.
+//! The table of the sidecar's keys.
 
 use std::net::IpAddr;
 
@@ -10,26 +8,26 @@ use crate::address;
 use crate::config::key::Allowed::{self, Any, Bool, Number, OneOf, Text};
 use crate::config::key::{DAY, HOUR, KIB, MIB, MINUTE, PATH, PORT, SECOND, keys};
 
-/// `receiptHandleMaxNum`, unless the configuration says otherwise.
+/// Default of `receiptHandleMaxNum`.
 pub const DEFAULT_MAX_HANDLES: u32 = 1_200_000;
 
-/// `receiptHandleMaxNumPerClient`, unless the configuration says otherwise.
+/// Default of `receiptHandleMaxNumPerClient`.
 pub const DEFAULT_MAX_HANDLES_PER_CLIENT: u32 = 100_000;
 
-/// No sidecar can hold more handles than this.
+/// Maximum number of receipt handles that a sidecar can address.
 pub const MAX_HANDLES: u32 = 1 << 24;
 
-/// What becomes of the messages that clients still hold when the sidecar stops.
+/// The treatment of open leases when the sidecar stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ShutdownPolicy {
-    /// They stay with their clients until their leases end.
+    /// Clients keep their leases until they expire.
     Leave,
-    /// They go back to the brokers.
+    /// The leases are released.
     Release,
 }
 
-/// One or more `host:port`.
+/// Whether `text` lists one or more `host:port`.
 fn address_list(text: &str) -> bool {
     let addresses = super::addresses(text);
     !addresses.is_empty() && addresses.iter().all(|address| address::check(address).is_ok())
@@ -37,252 +35,230 @@ fn address_list(text: &str) -> bool {
 
 const IP_ADDRESS: Allowed = Text(|text| text.parse::<IpAddr>().is_ok(), "an IP address");
 const ANY_COUNT: Allowed = Number(1, 1_000_000);
-/// What can be addressed.
+/// A number of receipt handles.
 const HANDLES: Allowed = Number(1, MAX_HANDLES as i64);
-/// Zero or less switches the check off, as upstream has it.
+/// Zero or less disables the check, as in Apache's proxy.
 const LIMIT: Allowed = Number(-1, i32::MAX as i64);
 
 keys! {
     /// The configuration of a sidecar. Keys that Apache's proxy has keep their names.
     pub struct Config;
 
-    /// Where to ask for routes: `host:port`, an IPv6 address in brackets, several separated by `;`
-    /// or `,`. Name servers and
-    /// Waybill brokers alike; every one is asked.
+    /// Name servers or Waybill brokers that supply routes; all are queried. Separate several
+    /// `host:port` with `;` or `,`, and put an IPv6 address in brackets.
     namesrv_addr: String =
         "namesrvAddr", "".into(), Text(address_list, "at least one host:port"), "", Dynamic;
-    /// The cluster whose brokers are asked for a consumer group of which no topic is known.
+    /// Cluster to query about a consumer group when none of its topics is known.
     cluster_name: String =
         "rocketMQClusterName", "DefaultCluster".into(), Any("a name"), "", Dynamic;
-    /// The address that gRPC clients connect to. `::` is every address, IPv6 and IPv4, or every one
-    /// of IPv4 where there is no IPv6;
-    /// `0.0.0.0` is every one of IPv4 alone.
+    /// Address of the gRPC port. `::` means all IPv6 and IPv4 addresses and also works without
+    /// IPv6; `0.0.0.0` means IPv4 only.
     grpc_server_host: String = "grpcServerHost", "::".into(), IP_ADDRESS, "", Restart;
-    /// The port that gRPC clients connect to, with TLS or without. 0 takes any free one.
+    /// Port for gRPC clients, both TLS and plaintext. 0 picks a free one.
     grpc_server_port: i64 = "grpcServerPort", 8081, PORT, "", Restart;
-    /// The address of the admin port (health, metrics, effective configuration), as
-    /// `grpcServerHost` has it.
+    /// Address of the admin port (health, metrics, effective configuration); see `grpcServerHost`.
     admin_server_host: String = "adminServerHost", "::".into(), IP_ADDRESS, "", Restart;
-    /// The admin port. 0 takes any free one.
+    /// Admin port. 0 picks a free one.
     admin_server_port: i64 = "adminServerPort", 8082, PORT, "", Restart;
 
-    /// Without a certificate, serve TLS with a self-signed one made at start. The official clients
-    /// accept it.
+    /// Without `tlsCertPath`, serve TLS with a self-signed certificate generated at start. The
+    /// official clients accept it.
     tls_test_mode_enable: bool = "tlsTestModeEnable", true, Bool, "", Restart;
-    /// PEM file with the certificate chain. Read again when it changes. Empty: see
-    /// `tlsTestModeEnable`.
+    /// PEM file with the certificate chain, reloaded on change. Empty: see `tlsTestModeEnable`.
     tls_cert_path: String = "tlsCertPath", "".into(), PATH, "", Restart;
-    /// PEM file with the private key, not encrypted. Read again when it changes.
+    /// PEM file with the unencrypted private key, reloaded on change.
     tls_key_path: String = "tlsKeyPath", "".into(), PATH, "", Restart;
-    /// How often to look whether the certificate has changed.
+    /// Interval between checks for a new certificate.
     tls_cert_watch_interval_ms: i64 =
         "tlsCertWatchIntervalMs", HOUR, Number(SECOND, DAY), "ms", Restart;
-    /// A connection that does not come to speak HTTP/2 by then, TLS handshake included, is closed.
+    /// Time limit for a new connection to finish the TLS handshake and send the HTTP/2 preface.
     tls_handshake_timeout_ms: i64 =
         "tlsHandshakeTimeoutMillis", 10 * SECOND, Number(100, 5 * MINUTE), "ms", Restart;
 
-    /// Ask every client for the credentials of a user: access-control.md.
+    /// Require credentials from every client; see access-control.md.
     authentication_enabled: bool = "authenticationEnabled", false, Bool, "", Restart;
-    /// Let users do only what they have a permission for. Needs `authenticationEnabled`.
+    /// Enforce the permissions of users. Needs `authenticationEnabled`.
     authorization_enabled: bool = "authorizationEnabled", false, Bool, "", Dynamic;
-    /// YAML file with the users, their secret keys and permissions. Read again when it changes.
+    /// YAML file with users, secret keys and permissions, reloaded on change.
     users_file_path: String = "usersFilePath", "".into(), PATH, "", Restart;
 
-    /// Connections from clients at the same time. More are closed at once.
+    /// Maximum number of client connections. More are closed at once.
     grpc_max_connections: i64 = "grpcMaxConnections", 10_000, ANY_COUNT, "", Restart;
-    /// TLS handshakes at the same time; more wait.
+    /// Maximum number of concurrent TLS handshakes. More wait.
     tls_max_concurrent_handshakes: i64 = "tlsMaxConcurrentHandshakes", 256, ANY_COUNT, "", Restart;
-    /// Take connections that begin with the PROXY protocol, version 1 or 2, of a load balancer, for
-    /// the client that it names. The
-    /// address is for logs and for the messages' `bornHost` only.
+    /// Accept a load balancer's PROXY protocol header, version 1 or 2. Its client address is used
+    /// only for logs and the `bornHost` of messages.
     proxy_protocol_enable: bool = "proxyProtocolEnable", true, Bool, "", Restart;
-    /// Calls in progress on one connection.
+    /// Maximum number of concurrent calls per connection.
     grpc_max_concurrent_calls_per_connection: i64 =
         "grpcMaxConcurrentCallsPerConnection", 10_000, ANY_COUNT, "", Restart;
-    /// The largest request.
+    /// Maximum size of a request.
     grpc_max_inbound_message_size: i64 =
         "grpcMaxInboundMessageSize", 130 * MIB, Number(KIB, 1_024 * MIB), "bytes", Restart;
-    /// A connection that is silent for so long is pinged, and closed if there is no answer within
-    /// 20 s.
+    /// Idle time after which a connection is pinged. It is closed without a reply within 20 s.
     grpc_client_idle_time_ms: i64 =
         "grpcClientIdleTimeMills", 30 * SECOND, Number(5 * SECOND, DAY), "ms", Restart;
-    /// How long stopping may take after SIGTERM. For three quarters of it clients may still
-    /// acknowledge what they hold;
-    /// nothing new is given out. Then calls in progress are finished.
+    /// Time limit for draining after SIGTERM. No new messages are delivered. Clients can
+    /// acknowledge for three quarters of this time; the rest is for calls in progress.
     grpc_shutdown_time_seconds: i64 = "grpcShutdownTimeSeconds", 10, Number(0, 3_600), "s", Dynamic;
-    /// After SIGTERM: for how long it goes on as before but says that it is not ready, for whatever
-    /// sends clients here to notice. In
-    /// addition to `grpcShutdownTimeSeconds`; nothing beside an application, which has nobody
-    /// between.
+    /// Time after SIGTERM during which the sidecar still serves but reports not ready, so that load
+    /// balancers notice. Adds to `grpcShutdownTimeSeconds`. Not needed inside an application's pod.
     shutdown_notice_seconds: i64 = "shutdownNoticeSeconds", 0, Number(0, 3_600), "s", Dynamic;
-    /// What becomes of the messages that clients still hold then. `leave`: they stay with the
-    /// clients until their invisible
-    /// duration ends, to be acknowledged through another sidecar. `release`: they are given to
-    /// others at once, for clients
-    /// that stop together with the sidecar.
+    /// Treatment of leases that are open after draining. `leave`: clients keep them until they
+    /// expire and can acknowledge through another sidecar. `release`: the messages are redelivered
+    /// at once, which suits clients that stop with the sidecar.
     shutdown_policy: ShutdownPolicy =
         "shutdownPolicy", ShutdownPolicy::Leave, OneOf(&["leave", "release"]), "", Dynamic;
-    /// Answer routes with the port the client used instead of `grpcServerPort`.
+    /// Announce the port that the client used in routes, instead of `grpcServerPort`.
     use_endpoint_port_from_request: bool = "useEndpointPortFromRequest", false, Bool, "", Dynamic;
 
-    /// The largest message body. 0 or less: no limit here.
+    /// Maximum size of a message body. 0 or less: not checked here.
     max_message_size: i64 = "maxMessageSize", 4 * MIB, LIMIT, "bytes", Dynamic;
-    /// Refuse messages without a body.
+    /// Reject messages with an empty body.
     enable_message_body_empty_check: bool = "enableMessageBodyEmptyCheck", true, Bool, "", Dynamic;
-    /// Sum of the bytes of a message's user properties, tag and keys. 0 or less: no limit here.
-    max_user_property_size: i64 = "maxUserPropertySize", 16 * KIB, LIMIT, "bytes", Dynamic;
-    /// User properties of a message. 0 or less: no limit here.
-    user_property_max_num: i64 = "userPropertyMaxNum", 128, LIMIT, "", Dynamic;
-    /// A message group must be shorter than this. 0 or less: no limit here.
-    max_message_group_size: i64 = "maxMessageGroupSize", 64, LIMIT, "bytes", Dynamic;
-    /// How far ahead a message may be delayed. 0 or less: no limit here.
-    max_delay_time_ms: i64 = "maxDelayTimeMills", DAY, Number(-1, 10 * 365 * DAY), "ms", Dynamic;
-    /// The longest time a client may ask for before its transaction is checked. 0 or less: no limit
+    /// Maximum total size of a message's user properties, tag and keys. 0 or less: not checked
     /// here.
+    max_user_property_size: i64 = "maxUserPropertySize", 16 * KIB, LIMIT, "bytes", Dynamic;
+    /// Maximum number of user properties per message. 0 or less: not checked here.
+    user_property_max_num: i64 = "userPropertyMaxNum", 128, LIMIT, "", Dynamic;
+    /// The name of a message group must be shorter than this. 0 or less: not checked here.
+    max_message_group_size: i64 = "maxMessageGroupSize", 64, LIMIT, "bytes", Dynamic;
+    /// Maximum delay of a message. 0 or less: not checked here.
+    max_delay_time_ms: i64 = "maxDelayTimeMills", DAY, Number(-1, 10 * 365 * DAY), "ms", Dynamic;
+    /// Maximum time until the first transaction check that a client may request. 0 or less: not
+    /// checked here.
     max_transaction_recovery_seconds: i64 =
         "maxTransactionRecoverySecond", 3_600, LIMIT, "s", Dynamic;
-    /// Refuse messages whose type is not the topic's.
+    /// Reject messages whose type differs from the topic's.
     enable_topic_message_type_check: bool = "enableTopicMessageTypeCheck", true, Bool, "", Dynamic;
 
-    /// Told to producers: how often they try to send a message.
+    /// Setting for producers: attempts per send.
     grpc_client_producer_max_attempts: i64 =
         "grpcClientProducerMaxAttempts", 3, Number(1, 100), "", Dynamic;
-    /// Told to producers: the first wait between two attempts.
+    /// Setting for producers: initial backoff between attempts.
     grpc_client_producer_backoff_initial_ms: i64 =
         "grpcClientProducerBackoffInitialMillis", 10, Number(1, HOUR), "ms", Dynamic;
-    /// Told to producers: the longest wait between two attempts.
+    /// Setting for producers: maximum backoff between attempts.
     grpc_client_producer_backoff_max_ms: i64 =
         "grpcClientProducerBackoffMaxMillis", SECOND, Number(1, HOUR), "ms", Dynamic;
-    /// Told to producers: each wait is so many times the one before.
+    /// Setting for producers: factor by which the backoff grows.
     grpc_client_producer_backoff_multiplier: i64 =
         "grpcClientProducerBackoffMultiplier", 2, Number(1, 100), "", Dynamic;
 
-    /// The shortest long poll.
+    /// Minimum duration of a long poll.
     grpc_client_consumer_min_long_polling_timeout_ms: i64 =
         "grpcClientConsumerMinLongPollingTimeoutMillis",
         5 * SECOND, Number(0, 10 * MINUTE), "ms", Dynamic;
-    /// The longest long poll.
+    /// Maximum duration of a long poll.
     grpc_client_consumer_max_long_polling_timeout_ms: i64 =
         "grpcClientConsumerMaxLongPollingTimeoutMillis",
         20 * SECOND, Number(0, 10 * MINUTE), "ms", Dynamic;
-    /// The most messages of one receive.
+    /// Maximum number of messages per receive.
     grpc_client_consumer_long_polling_batch_size: i64 =
         "grpcClientConsumerLongPollingBatchSize", 32, Number(1, 32), "", Dynamic;
-    /// A long poll ends so much before the call's deadline, for the answer to arrive in time.
+    /// A long poll ends this long before the call's deadline, so the response arrives in time.
     long_polling_reserve_time_ms: i64 =
         "longPollingReserveTimeInMillis", 100, Number(0, 10 * SECOND), "ms", Dynamic;
-    /// The shortest invisible duration that a receive may ask for.
+    /// Minimum invisible duration that a receive may request.
     min_invisible_time_ms_for_recv: i64 =
         "minInvisibleTimeMillsForRecv", 10 * SECOND, Number(0, DAY), "ms", Dynamic;
-    /// The longest invisible duration that may be asked for.
+    /// Maximum invisible duration that a client may request.
     max_invisible_time_ms: i64 =
         "maxInvisibleTimeMills", 12 * HOUR, Number(SECOND, 365 * DAY), "ms", Dynamic;
 
-    /// Keep the messages of clients that ask for it invisible for as long as the client works on
-    /// them.
+    /// Renew leases for as long as a client works on the messages, if the client requests it.
     enable_proxy_auto_renew: bool = "enableProxyAutoRenew", true, Bool, "", Dynamic;
-    /// Renew for gRPC clients. When false, their messages are taken for the group's
-    /// `consumeTimeoutMinute` and not
-    /// renewed.
+    /// Renew leases of gRPC clients. If false, their leases last for the group's
+    /// `consumeTimeoutMinute` instead.
     enable_grpc_channel_receipt_handle_renew: bool =
         "enableGrpcChannelReceiptHandleRenew", true, Bool, "", Dynamic;
-    /// The invisible duration at the receive, of messages that are renewed.
+    /// Initial invisible duration of leases that are renewed.
     default_invisible_time_ms: i64 =
         "defaultInvisibleTimeMills", MINUTE, Number(SECOND, DAY), "ms", Dynamic;
-    /// Renew so much before a message would become visible.
+    /// A lease is renewed this long before its deadline.
     renew_ahead_time_ms: i64 = "renewAheadTimeMillis", 10 * SECOND, Number(0, HOUR), "ms", Dynamic;
-    /// Longest work of a client on a message; time that the message waits in the client's own
-    /// buffer does not count.
-    /// Then others get it.
+    /// Maximum time that a client may work on a message before it is redelivered. Time in the
+    /// client's own buffer is not counted.
     renew_max_time_ms: i64 = "renewMaxTimeMillis", 3 * HOUR, Number(0, 365 * DAY), "ms", Dynamic;
-    /// Give a message up after so many failed renewals in a row.
+    /// Consecutive failed renewals after which a lease is no longer renewed.
     max_renew_retry_times: i64 = "maxRenewRetryTimes", 3, Number(0, 1_000), "", Dynamic;
-    /// Messages of a client that left become visible again after this.
+    /// Delay before the messages of a departed client are redelivered.
     invisible_time_ms_when_clear: i64 =
         "invisibleTimeMillisWhenClear", SECOND, Number(0, HOUR), "ms", Dynamic;
-    /// The most messages that are kept for all clients together. Over it the messages with the
-    /// latest deadline are no
-    /// longer renewed, nor returned when their client leaves: their leases end by themselves. The
-    /// log says so.
+    /// Maximum number of receipt handles tracked for all clients. Beyond it, the leases with the
+    /// latest deadlines are left to expire: they are neither renewed nor released when their client
+    /// departs. This is logged.
     receipt_handle_max_num: i64 =
         "receiptHandleMaxNum", i64::from(DEFAULT_MAX_HANDLES), HANDLES, "", Dynamic;
-    /// The same, for one client.
+    /// Like `receiptHandleMaxNum`, per client.
     receipt_handle_max_num_per_client: i64 = "receiptHandleMaxNumPerClient",
         i64::from(DEFAULT_MAX_HANDLES_PER_CLIENT), HANDLES, "", Dynamic;
-    /// A client that has not been heard for so long is gone.
+    /// Time without activity after which a client is forgotten.
     channel_expired_timeout_ms: i64 =
         "channelExpiredTimeout", 120 * SECOND, Number(SECOND, DAY), "ms", Dynamic;
 
-    /// Acknowledge many messages with one request to a broker, where that gives a result for each.
+    /// Send acks in batches to brokers that report a result per entry.
     enable_batch_ack: bool = "enableBatchAck", false, Bool, "", Dynamic;
-    /// Change the invisible duration of many messages with one request to a broker. Brokers that
-    /// cannot are asked one
-    /// by one.
+    /// Send changes of invisible durations in batches. Brokers without support get single requests.
     enable_batch_change_invisible_time: bool =
         "enableBatchChangeInvisibleTime", false, Bool, "", Dynamic;
-    /// The most entries of one such request, whether acks or changes. A broker that takes fewer is
-    /// sent fewer.
+    /// Maximum number of entries per batch of acks or changes. A broker's lower limit is respected.
     batch_change_invisible_time_max_num: i64 =
         "batchChangeInvisibleTimeMaxNum", 1_024, Number(1, 10_000), "", Dynamic;
-    /// A broker that could not is asked again after this, or when it was reached by a new
-    /// connection.
+    /// Time until batches are tried again on a broker without support. A new connection also
+    /// triggers a try.
     batch_probe_interval_ms: i64 =
         "batchProbeIntervalMillis", 10 * MINUTE, Number(SECOND, 365 * DAY), "ms", Dynamic;
 
-    /// A route that could not be refreshed for so long is no longer used.
+    /// Age at which a cached route is dropped if it cannot be refreshed.
     topic_route_service_cache_expired_seconds: i64 =
         "topicRouteServiceCacheExpiredSeconds", 300, Number(1, 86_400), "s", Dynamic;
-    /// A route is asked for again when it is used and so old.
+    /// Age at which a cached route is refreshed on use.
     topic_route_service_cache_refresh_seconds: i64 =
         "topicRouteServiceCacheRefreshSeconds", 20, Number(1, 86_400), "s", Dynamic;
-    /// The most routes remembered.
+    /// Maximum number of cached routes.
     topic_route_service_cache_max_num: i64 =
         "topicRouteServiceCacheMaxNum", 20_000, ANY_COUNT, "", Restart;
-    /// Settings of a topic that could not be refreshed for so long are no longer used.
+    /// Age at which cached topic settings are dropped if they cannot be refreshed.
     topic_config_cache_expired_seconds: i64 =
         "topicConfigCacheExpiredSeconds", 300, Number(1, 86_400), "s", Dynamic;
-    /// Settings of a topic are asked for again when they are used and so old.
+    /// Age at which cached topic settings are refreshed on use.
     topic_config_cache_refresh_seconds: i64 =
         "topicConfigCacheRefreshSeconds", 5, Number(1, 86_400), "s", Dynamic;
-    /// The most topics whose settings are remembered.
+    /// Maximum number of topics with cached settings.
     topic_config_cache_max_num: i64 = "topicConfigCacheMaxNum", 20_000, ANY_COUNT, "", Restart;
-    /// Settings of a consumer group that could not be refreshed for so long are no longer used.
+    /// Age at which cached group settings are dropped if they cannot be refreshed.
     subscription_group_config_cache_expired_seconds: i64 =
         "subscriptionGroupConfigCacheExpiredSeconds", 300, Number(1, 86_400), "s", Dynamic;
-    /// Settings of a consumer group are asked for again when they are used and so old.
+    /// Age at which cached group settings are refreshed on use.
     subscription_group_config_cache_refresh_seconds: i64 =
         "subscriptionGroupConfigCacheRefreshSeconds", 3, Number(1, 86_400), "s", Dynamic;
-    /// The most consumer groups whose settings are remembered.
+    /// Maximum number of consumer groups with cached settings.
     subscription_group_config_cache_max_num: i64 =
         "subscriptionGroupConfigCacheMaxNum", 20_000, ANY_COUNT, "", Restart;
 
-    /// Speak TLS with brokers and name servers (upstream's `tls.enable`); for connections that are
-    /// made from then on. What clients speak does
-    /// not depend on it.
+    /// Use TLS for new connections to brokers and name servers. Connections of clients are not
+    /// affected. Apache: `tls.enable`.
     tls_enable: bool = "tlsEnable", false, Bool, "", Dynamic;
-    /// PEM file with the authorities whose brokers are believed, if their certificate is for the
-    /// name or address they are reached by. Read
-    /// again when it changes. Empty: every broker is believed, as upstream's clients do.
+    /// PEM file with the CAs of brokers, reloaded on change. A broker's certificate must match the
+    /// name or address used to reach it. Empty: accept any certificate, like Apache's clients.
     tls_client_trust_cert_path: String = "tlsClientTrustCertPath", "".into(), PATH, "", Dynamic;
-    /// YAML file with `accessKey` and `secretKey`, for brokers that ask who calls: Apache's with
-    /// access control. Read again when it
-    /// changes.
+    /// YAML file with `accessKey` and `secretKey` for Apache brokers with access control, reloaded
+    /// on change.
     broker_credentials_path: String = "brokerCredentialsPath", "".into(), PATH, "", Restart;
-    /// How long a connection to a broker may take to be made.
+    /// Time limit for connecting to a broker.
     backend_connect_timeout_ms: i64 =
         "backendConnectTimeoutMillis", 1_500, Number(10, MINUTE), "ms", Restart;
-    /// How long a broker may take to answer, long polls aside.
+    /// Time limit for a broker's response, except for long polls.
     backend_request_timeout_ms: i64 =
         "backendRequestTimeoutMillis", 2 * SECOND, Number(10, 10 * MINUTE), "ms", Dynamic;
-    /// Requests to one broker that wait for their answer at the same time; more are refused as
-    /// busy.
+    /// Maximum number of requests in flight per broker. More are rejected as busy.
     backend_max_in_flight_requests: i64 =
         "backendMaxInFlightRequests", 65_536, ANY_COUNT, "", Restart;
-    /// Acks and changes that are sent one by one: requests to one broker at the same time. More
-    /// wait.
+    /// Maximum number of unbatched acks and changes in flight per broker. More wait.
     backend_fallback_concurrency: i64 =
         "backendFallbackConcurrency", 256, Number(1, 10_000), "", Dynamic;
-    /// The largest frame that is accepted from a broker; a larger one closes the connection.
+    /// Maximum size of a frame from a broker. A larger one closes the connection.
     backend_max_frame_size: i64 =
         "backendMaxFrameSize", 160 * MIB, Number(MIB, 1_024 * MIB), "bytes", Restart;
 }

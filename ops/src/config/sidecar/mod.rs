@@ -1,4 +1,4 @@
-//! The configuration of a sidecar: one table of keys, from which come the struct, the validation and the documentation.
+//! The sidecar's configuration: its table of keys, and the checks that span several keys.
 
 mod keys;
 mod reload;
@@ -14,7 +14,7 @@ pub use self::{
 };
 pub use super::document::sidecar_page as document;
 
-/// The addresses in a list separated by `;` or `,`, in order, without blanks and repetitions.
+/// Splits a list at `;` and `,`, keeping the order and dropping whitespace and duplicates.
 #[must_use]
 pub fn addresses(list: &str) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
@@ -80,7 +80,7 @@ impl Config {
         Ok(())
     }
 
-    /// Keys that must fit each other. The one that is not at its default is named: that one was set, and so has a line.
+    /// Checks keys that bound each other. Blames the one not at its default, which has a line.
     fn check_pairs(&self) -> Result<(), Invalid> {
         let defaults = Self::default().at_most();
         for ((lower, upper), (lower_default, upper_default)) in

@@ -1,4 +1,4 @@
-//! What happens when the file changes while the process runs.
+//! Reports changes of the file that need a restart.
 
 use std::sync::Arc;
 
@@ -8,8 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Config;
 
-/// For `/config`: the values that count, and which keys of the file wait for a restart. `running` is what the process
-/// was started with.
+/// Returns the body of `/config`. `running` is the configuration that the process started with.
 #[must_use]
 pub fn effective(running: &Config, live: &Live<Config>) -> Json {
     let file = live.get();
@@ -17,7 +16,7 @@ pub fn effective(running: &Config, live: &Live<Config>) -> Json {
     json!({ "config": config, "needsRestart": running.needs_restart(&file), "file": live.status() })
 }
 
-/// Says in the log which changes of the file wait for a restart, until `stop`.
+/// Logs each changed key that needs a restart, until `stop`.
 pub async fn report_changes(
     running: Arc<Config>,
     live: Arc<Live<Config>>,

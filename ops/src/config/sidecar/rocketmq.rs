@@ -1,4 +1,4 @@
-//! What becomes of the keys of RocketMQ's `rmq-proxy.json` that the sidecar does not have.
+//! Advice on the keys of RocketMQ's `rmq-proxy.json` that the sidecar does not have.
 
 use crate::config::Guide;
 

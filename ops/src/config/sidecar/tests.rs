@@ -100,7 +100,7 @@ fn a_wrong_value_is_refused_with_key_line_and_range() {
     }
 }
 
-/// Of keys that do not fit each other, with what follows the file's name in the message.
+/// Files with conflicting keys, each with the error text after the file name.
 const MISFITS: &[(&str, &str)] = &[
     (
         "namesrvAddr: a:1\nmaxInvisibleTimeMills: 5000\n",
@@ -115,7 +115,7 @@ const MISFITS: &[(&str, &str)] = &[
         " line 3, minInvisibleTimeMillsForRecv: 9000 is more than maxInvisibleTimeMills, which is 8000",
     ),
     (
-        // Written out, a default is no less a default.
+        // A default that is written out is still treated as the default.
         "minInvisibleTimeMillsForRecv: 10000\nmaxInvisibleTimeMills: 8000\nnamesrvAddr: a:1\n",
         " line 2, maxInvisibleTimeMills: 8000 is less than minInvisibleTimeMillsForRecv, which is 10000 by default",
     ),
