@@ -17,10 +17,10 @@ use tokio::time::timeout;
 /// The name has no address, or the last address failed.
 pub async fn connect(address: &str, limit: Duration) -> io::Result<TcpStream> {
     let addresses: Vec<SocketAddr> = lookup_host(address).await?.collect();
-    first(&addresses, limit, TcpStream::connect).await
+    try_in_order(&addresses, limit, TcpStream::connect).await
 }
 
-async fn first<T, F>(
+async fn try_in_order<T, F>(
     addresses: &[SocketAddr],
     limit: Duration,
     connect: impl Fn(SocketAddr) -> F,
@@ -63,7 +63,7 @@ mod tests {
                 _silent => pending().await,
             }
         };
-        first(&addresses(ports), LIMIT, connect).await
+        try_in_order(&addresses(ports), LIMIT, connect).await
     }
 
     #[tokio::test(start_paused = true)]

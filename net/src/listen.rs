@@ -17,17 +17,20 @@ const BACKLOG: u32 = 1024;
 /// # Errors
 /// Binding failed, usually because the port is in use. The message includes the address.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    listen_by(address, bind).map_err(|error| {
+    listen_with(address, bind).map_err(|error| {
         io::Error::new(error.kind(), format!("cannot listen on {address}: {error}"))
     })
 }
 
-fn listen_by<T>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<T>) -> io::Result<T> {
+fn listen_with<T>(
+    address: SocketAddr,
+    bind: impl Fn(SocketAddr) -> io::Result<T>,
+) -> io::Result<T> {
     match bind(address) {
         // Missing or forbidden IPv6 shows up as many different errors, a port in use as just one.
-        Err(error) if is_every_address(address) && error.kind() != ErrorKind::AddrInUse => {
+        Err(error) if is_dual_stack(address) && error.kind() != ErrorKind::AddrInUse => {
             let bound = bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, address.port())))?;
-            tracing::info!(%address, "there is no IPv6 here ({error}): listening by IPv4 alone");
+            tracing::info!(%address, "IPv6 is unavailable ({error}), listening on IPv4 only");
             Ok(bound)
         }
         bound => bound,
@@ -36,7 +39,7 @@ fn listen_by<T>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<T>)
 
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv6() { TcpSocket::new_v6() } else { TcpSocket::new_v4() }?;
-    if is_every_address(address) {
+    if is_dual_stack(address) {
         // Otherwise net.ipv6.bindv6only decides.
         SockRef::from(&socket).set_only_v6(false)?;
     }
@@ -47,7 +50,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-fn is_every_address(address: SocketAddr) -> bool {
+fn is_dual_stack(address: SocketAddr) -> bool {
     address.is_ipv6() && address.ip().is_unspecified()
 }
 
@@ -73,7 +76,7 @@ mod tests {
         refusal: impl Fn() -> io::Error,
     ) -> (Vec<String>, Result<String, ErrorKind>) {
         let tried = RefCell::new(Vec::new());
-        let ended = listen_by(address(asked), |address| {
+        let ended = listen_with(address(asked), |address| {
             tried.borrow_mut().push(address.to_string());
             if address.is_ipv6() { Err(refusal()) } else { Ok(address.to_string()) }
         });
@@ -81,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn without_ipv6_every_address_is_every_one_of_ipv4() {
+    fn the_wildcard_falls_back_to_ipv4() {
         let (tries, ended) = tried("[::]:8081", || ErrorKind::Unsupported.into());
         assert_eq!(
             (tries, ended),
@@ -99,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_port_that_is_taken_is_told() {
+    async fn a_port_in_use_is_reported() {
         let taken =
             listen(address("127.0.0.1:0")).expect("a free port").local_addr().expect("an address");
         let first = listen(taken).expect("free again");
@@ -113,7 +116,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_address_takes_both_families_and_tells_ipv4_as_it_is() {
+    async fn the_wildcard_accepts_both_families() {
         let listener = listen(address("[::]:0")).expect("a free port");
         let port = listener.local_addr().expect("an address").port();
         let four = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.expect("by IPv4");

@@ -12,7 +12,7 @@ const HOST_BYTES_MAX: usize = 253;
 pub fn to_listen_on(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_no_address| {
         let port = text.trim_start_matches(':').parse::<u16>().unwrap_or(8081);
-        format!("HOST:PORT is wanted, with the host as a number: 127.0.0.1:{port} or 0.0.0.0:{port} or [::]:{port}")
+        format!("expected HOST:PORT with an IP address, such as 127.0.0.1:{port} or 0.0.0.0:{port} or [::]:{port}")
     })
 }
 
@@ -22,15 +22,15 @@ pub fn to_listen_on(text: &str) -> Result<SocketAddr, String> {
 /// The message names the invalid part.
 pub fn check(text: &str) -> Result<(), String> {
     if text.contains("://") {
-        return Err("an address has no scheme".to_owned());
+        return Err("an address must not have a scheme".to_owned());
     }
     let (host, port) = text.rsplit_once(':').ok_or_else(|| "the port is missing".to_owned())?;
     if !is_host(host) {
-        return Err(format!("\"{host}\" is no host"));
+        return Err(format!("\"{host}\" is not a valid host"));
     }
     match port.parse::<u16>() {
         Ok(1..) if port.bytes().all(|byte| byte.is_ascii_digit()) => Ok(()),
-        _no_port => Err(format!("\"{port}\" is no port from 1 to 65535")),
+        _no_port => Err(format!("\"{port}\" is not a port from 1 to 65535")),
     }
 }
 

@@ -70,7 +70,7 @@ impl SystemClock {
     ///
     /// A pause between the two makes the offset too small, which the next reading corrects. In the
     /// opposite order the clock would stay ahead for good and deliver delayed messages early.
-    fn look(&self, wall_us: impl FnOnce() -> i64, monotonic_us: impl FnOnce() -> i64) -> i64 {
+    fn sample(&self, wall_us: impl FnOnce() -> i64, monotonic_us: impl FnOnce() -> i64) -> i64 {
         let wall_us = wall_us();
         self.read(monotonic_us(), wall_us)
     }
@@ -94,7 +94,7 @@ impl Default for SystemClock {
 impl Clock for SystemClock {
     fn now_ms(&self) -> i64 {
         let monotonic = || i64::try_from(self.start.elapsed().as_micros()).unwrap_or(i64::MAX);
-        self.look(wall_us, monotonic)
+        self.sample(wall_us, monotonic)
     }
 
     fn wall_ms(&self) -> i64 {
@@ -233,8 +233,8 @@ mod tests {
         let wall = || 5_000_000 + stopped_us.get();
         let monotonic = || 1_000_000 + stopped_us.get();
         let stop = |us| stopped_us.set(stopped_us.get() + us);
-        assert_eq!(clock.look(wall, monotonic), 5_000);
-        let stopped = clock.look(
+        assert_eq!(clock.sample(wall, monotonic), 5_000);
+        let stopped = clock.sample(
             || {
                 let seen = wall();
                 stop(3_000_000);
@@ -243,9 +243,9 @@ mod tests {
             monotonic,
         );
         assert_eq!(stopped, 8_000, "three seconds passed in between");
-        assert_eq!(clock.look(wall, monotonic), 8_000, "and it is not ahead afterwards");
+        assert_eq!(clock.sample(wall, monotonic), 8_000, "and it is not ahead afterwards");
         let first = blank();
-        first.look(
+        first.sample(
             || {
                 let seen = wall();
                 stop(2_000_000);
@@ -254,7 +254,7 @@ mod tests {
             monotonic,
         );
         assert_eq!(
-            first.look(wall, monotonic),
+            first.sample(wall, monotonic),
             10_000,
             "what the first reading missed is made good by the next"
         );

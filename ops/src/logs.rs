@@ -47,7 +47,7 @@ impl fmt::Display for LogFormat {
 /// logged and replaced by `info`, because a typo must not silence a server.
 pub fn init(format: LogFormat, default_filter: &str) {
     let wanted = std::env::var(FILTER_VARIABLE).ok().filter(|v| !v.trim().is_empty());
-    let (filter, complaint) = parse_filter(wanted.as_deref().unwrap_or(default_filter));
+    let (filter, warning) = parse_filter(wanted.as_deref().unwrap_or(default_filter));
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     // An error means that a subscriber is already set, as in tests. That one stays.
     let _already_set = match format {
@@ -56,8 +56,8 @@ pub fn init(format: LogFormat, default_filter: &str) {
         }
         LogFormat::Json => builder.json().flatten_event(true).with_current_span(false).try_init(),
     };
-    if let Some(complaint) = complaint {
-        tracing::warn!("{complaint}");
+    if let Some(warning) = warning {
+        tracing::warn!("{warning}");
     }
 }
 
@@ -116,11 +116,11 @@ mod tests {
 
     #[test]
     fn a_bad_filter_does_not_silence() {
-        let (filter, complaint) = parse_filter("info,broker=loud");
+        let (filter, warning) = parse_filter("info,broker=loud");
         assert_eq!(filter.to_string(), "info");
-        assert!(complaint.is_some_and(|c| c.contains("broker=loud")));
-        let (filter, complaint) = parse_filter("warn");
+        assert!(warning.is_some_and(|c| c.contains("broker=loud")));
+        let (filter, warning) = parse_filter("warn");
         assert_eq!(filter.to_string(), "warn");
-        assert_eq!(complaint, None);
+        assert_eq!(warning, None);
     }
 }

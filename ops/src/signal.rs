@@ -42,16 +42,16 @@ mod tests {
     use tokio::time::timeout;
 
     /// Generous time limit for events that must happen.
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test]
-    async fn a_signal_is_heard_that_came_before_anybody_waited() {
+    async fn a_signal_before_the_first_poll_is_caught() {
         let asked_to_stop = shutdown_requested();
         // A second listener shows when the signal has arrived.
         let mut arrived = signal(SignalKind::terminate()).expect("signal handler");
         let killed = Command::new("kill").args(["-TERM", &std::process::id().to_string()]).status();
         assert!(killed.is_ok_and(|status| status.success()));
-        timeout(PATIENCE, arrived.recv()).await.expect("it arrives");
-        timeout(PATIENCE, asked_to_stop).await.expect("it is heard");
+        timeout(TIMEOUT, arrived.recv()).await.expect("it arrives");
+        timeout(TIMEOUT, asked_to_stop).await.expect("it is heard");
     }
 }

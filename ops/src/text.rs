@@ -40,7 +40,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
     text.ok()
         .filter(|_| rest.is_empty())
-        .ok_or_else(|| "is not whole: it begins as text in UTF-16".to_owned())
+        .ok_or_else(|| "begins as UTF-16 but is incomplete or damaged".to_owned())
 }
 
 /// Strips the byte order mark and converts line endings to `\n`.

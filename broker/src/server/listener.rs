@@ -85,9 +85,9 @@ pub(crate) async fn serve(
     drop(listener);
     tasks.close();
     if timeout(grace, tasks.wait()).await.is_err() {
-        warn!(connections = tasks.len(), "stopped with requests in hand, the grace time is over");
+        warn!(connections = tasks.len(), "grace period expired with requests in progress");
     } else {
-        info!("every request in hand was answered");
+        info!("all requests in progress were answered");
     }
 }
 
@@ -114,7 +114,7 @@ impl Admission {
         let reject = |refusal: &'static str, cause: &dyn fmt::Display| {
             broker.metrics.tls_refused(refusal);
             if let Some(suppressed) = self.log.lock().record(Instant::now()) {
-                warn!(%address, refusal, suppressed, "a connection is closed: {cause}");
+                warn!(%address, refusal, suppressed, "connection rejected: {cause}");
             }
             None
         };

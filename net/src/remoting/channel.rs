@@ -10,8 +10,8 @@ pub struct Channel(Option<Arc<dyn Fn(Command) -> bool + Send + Sync>>);
 
 impl Channel {
     /// Passes requests to `sink`, which must not block and returns false if it drops a request.
-    pub fn new(take: impl Fn(Command) -> bool + Send + Sync + 'static) -> Self {
-        Self(Some(Arc::new(take)))
+    pub fn new(sink: impl Fn(Command) -> bool + Send + Sync + 'static) -> Self {
+        Self(Some(Arc::new(sink)))
     }
 
     /// Returns a channel that drops every request.
@@ -23,7 +23,7 @@ impl Channel {
     /// Queues a request. Returns false if it was dropped because the peer is closed or too slow.
     #[must_use]
     pub fn send(&self, request: Command) -> bool {
-        self.0.as_ref().is_some_and(|take| take(request.oneway()))
+        self.0.as_ref().is_some_and(|sink| sink(request.oneway()))
     }
 }
 

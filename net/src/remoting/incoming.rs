@@ -13,17 +13,17 @@ pub struct IncomingRequests(Arc<OnceLock<OnRequest>>);
 
 impl IncomingRequests {
     /// Sets the listener. Only the first call has an effect.
-    pub fn listen(&self, take: OnRequest) {
-        if self.0.set(take).is_err() {
-            tracing::debug!("somebody hears the requests of brokers already");
+    pub fn listen(&self, listener: OnRequest) {
+        if self.0.set(listener).is_err() {
+            tracing::debug!("incoming requests already have a listener");
         }
     }
 
     /// Passes a request to the listener. Returns false if there is no listener.
     pub fn dispatch(&self, address: &str, request: Command) -> bool {
         match self.0.get() {
-            Some(take) => {
-                take(address, request);
+            Some(listener) => {
+                listener(address, request);
                 true
             }
             None => false,

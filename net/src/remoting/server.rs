@@ -23,7 +23,7 @@ use crate::tls::{ReadHalf, Stream, WriteHalf};
 const WRITE_BATCH: usize = 256;
 const READ_CHUNK: usize = 64 * 1024;
 /// Time limit for closing a connection in an orderly way.
-const FAREWELL: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 static NEXT_CONNECTION: AtomicU64 = AtomicU64::new(1);
 
@@ -90,10 +90,10 @@ impl Peer {
     }
 }
 
-struct Outgoing {
+struct QueuedCommand {
     command: Command,
     /// The command's share of the [`WriteBudget`], released once it is written.
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 const KIB: usize = 1024;
@@ -128,47 +128,48 @@ pub async fn serve(
     stop: CancellationToken,
 ) {
     let (reader, writer) = stream.into_split();
-    let (answers, to_write) = mpsc::channel(WRITE_BATCH);
-    let room = WriteBudget::new(limits.response_bytes);
-    let channel = way_back(&answers, room.clone());
+    let (responses, to_write) = mpsc::channel(WRITE_BATCH);
+    let budget = WriteBudget::new(limits.response_bytes);
+    let channel = channel_to_peer(&responses, budget.clone());
     let connection = NEXT_CONNECTION.fetch_add(1, Ordering::Relaxed);
     let peer = Peer { address, connection, closed: CancellationToken::new(), channel };
-    let writing = tokio::spawn(write_answers(writer, to_write, peer.clone()));
-    let mut cut = read_requests(reader, answers, room, &handler, limits, &peer, &stop).await;
+    let writing = tokio::spawn(write_responses(writer, to_write, peer.clone()));
+    let mut closed_by_peer =
+        read_requests(reader, responses, budget, &handler, limits, &peer, &stop).await;
     // Requests in progress still own a sender. The writer ends after the last of them, or when a
     // write fails.
     match writing.await {
-        Ok(by_peer) => cut |= by_peer,
+        Ok(by_peer) => closed_by_peer |= by_peer,
         Err(error) => warn!(%address, %error, "the writer of a connection failed"),
     }
     peer.closed.cancel();
-    handler.on_close(&peer, cut);
+    handler.on_close(&peer, closed_by_peer);
 }
 
 /// Whether `error` means that the peer ended the connection, as opposed to a timeout.
-fn is_cut(error: &io::Error) -> bool {
+fn is_closed_by_peer(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
 }
 
 /// Returns a channel into the response queue. It neither waits nor keeps the connection open.
-fn way_back(answers: &mpsc::Sender<Outgoing>, room: WriteBudget) -> Channel {
-    let answers = answers.downgrade();
+fn channel_to_peer(responses: &mpsc::Sender<QueuedCommand>, budget: WriteBudget) -> Channel {
+    let responses = responses.downgrade();
     Channel::new(move |command| {
-        let Some(answers) = answers.upgrade() else { return false };
-        let Ok(permit) = Arc::clone(&room.permits).try_acquire_many_owned(room.cost(&command))
+        let Some(responses) = responses.upgrade() else { return false };
+        let Ok(permit) = Arc::clone(&budget.permits).try_acquire_many_owned(budget.cost(&command))
         else {
             return false;
         };
-        answers.try_send(Outgoing { command, _room: permit }).is_ok()
+        responses.try_send(QueuedCommand { command, _permit: permit }).is_ok()
     })
 }
 
 /// Returns whether the peer closed or broke the connection.
 async fn read_requests(
     mut reader: ReadHalf,
-    answers: mpsc::Sender<Outgoing>,
-    room: WriteBudget,
+    responses: mpsc::Sender<QueuedCommand>,
+    budget: WriteBudget,
     handler: &Arc<impl Handler>,
     limits: Limits,
     peer: &Peer,
@@ -181,22 +182,22 @@ async fn read_requests(
             match remoting::decode(&mut buffer, limits.frame_bytes) {
                 Ok(Some(command)) => {
                     // The semaphore is never closed.
-                    let Ok(turn) = Arc::clone(&requests).acquire_owned().await else {
+                    let Ok(permit) = Arc::clone(&requests).acquire_owned().await else {
                         return false;
                     };
                     let in_order = handler.is_ordered(&command);
-                    let (handler, answers, room) =
-                        (Arc::clone(handler), answers.clone(), room.clone());
-                    let answering = tokio::spawn(answer_one(
+                    let (handler, responses, budget) =
+                        (Arc::clone(handler), responses.clone(), budget.clone());
+                    let task = tokio::spawn(respond(
                         handler,
                         peer.clone(),
                         command,
-                        answers,
-                        room,
-                        turn,
+                        responses,
+                        budget,
+                        permit,
                     ));
                     if in_order {
-                        let _ended = answering.await;
+                        let _ended = task.await;
                     }
                 }
                 Ok(None) => break,
@@ -223,7 +224,7 @@ async fn read_requests(
                 Ok(Err(error)) => {
                     debug!(address = %peer.address, %error, "connection lost");
                     peer.closed.cancel();
-                    return is_cut(&error);
+                    return is_closed_by_peer(&error);
                 }
                 Err(_) if requests.available_permits() == limits.requests => {
                     debug!(address = %peer.address, "idle connection closed");
@@ -239,16 +240,16 @@ async fn read_requests(
     }
 }
 
-async fn answer_one(
+async fn respond(
     handler: Arc<impl Handler>,
     peer: Peer,
     request: Command,
-    answers: mpsc::Sender<Outgoing>,
-    room: WriteBudget,
-    _turn: OwnedSemaphorePermit,
+    responses: mpsc::Sender<QueuedCommand>,
+    budget: WriteBudget,
+    _permit: OwnedSemaphorePermit,
 ) {
     if request.is_response() {
-        debug!(address = %peer.address, opaque = request.opaque, "an answer nobody waits for");
+        debug!(address = %peer.address, opaque = request.opaque, "unexpected response");
         return;
     }
     let oneway = request.is_oneway();
@@ -256,17 +257,17 @@ async fn answer_one(
     if oneway {
         return;
     }
-    let cost = room.cost(&reply);
+    let cost = budget.cost(&reply);
     // Both steps fail only on a closed connection, where the response has nowhere to go.
-    if let Ok(permit) = room.permits.acquire_many_owned(cost).await {
-        let _ = answers.send(Outgoing { command: reply, _room: permit }).await;
+    if let Ok(permit) = budget.permits.acquire_many_owned(cost).await {
+        let _ = responses.send(QueuedCommand { command: reply, _permit: permit }).await;
     }
 }
 
 /// Returns whether the peer closed or broke the connection.
-async fn write_answers(
+async fn write_responses(
     mut writer: WriteHalf,
-    mut to_write: mpsc::Receiver<Outgoing>,
+    mut to_write: mpsc::Receiver<QueuedCommand>,
     peer: Peer,
 ) -> bool {
     let mut batch = Vec::with_capacity(WRITE_BATCH);
@@ -294,12 +295,12 @@ async fn write_answers(
             buffer.clear();
         }
         if let Err(error) = written {
-            debug!(address = %peer.address, %error, "answers could not be written");
+            debug!(address = %peer.address, %error, "cannot write responses");
             peer.closed.cancel();
-            return is_cut(&error);
+            return is_closed_by_peer(&error);
         }
     }
     // Sends TLS's close_notify. A peer that does not read must not keep this task alive.
-    let _told = tokio::time::timeout(FAREWELL, writer.shutdown()).await;
+    let _closed = tokio::time::timeout(SHUTDOWN_TIMEOUT, writer.shutdown()).await;
     false
 }

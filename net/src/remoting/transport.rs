@@ -17,7 +17,7 @@ pub enum TransportError {
     #[error("connection failed: {0}")]
     Connection(String),
     /// The broker stopped responding. Retryable, but the broker may have acted.
-    #[error("{0} answers nothing any more")]
+    #[error("{0} stopped responding")]
     Silent(String),
     /// The request timed out. The broker may have acted.
     #[error("no answer in time")]
@@ -48,7 +48,7 @@ pub trait Transport: Send + Sync {
     }
 
     /// Sets the listener for one-way requests from brokers, if the transport carries any.
-    fn on_request(&self, _take: OnRequest) {}
+    fn on_request(&self, _listener: OnRequest) {}
 
     /// Sends `request` to `address` as a one-way request.
     ///

@@ -26,12 +26,12 @@ pub enum CertificateError {
         error: io::Error,
     },
     /// A file holds no certificate, or no key.
-    #[error("{path} does not hold {wanted} in PEM form: {reason}")]
+    #[error("{path} does not hold {expected} in PEM form: {reason}")]
     Pem {
         /// The file.
         path: PathBuf,
         /// The expected content.
-        wanted: &'static str,
+        expected: &'static str,
         /// The parser's error.
         reason: String,
     },
@@ -123,9 +123,9 @@ pub(super) fn authorities(
     bytes: &[u8],
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
-    certificates(bytes).map_err(|reason| match form::of_certificate(path, bytes) {
+    certificates(bytes).map_err(|reason| match form::describe_certificate(path, bytes) {
         Some(found) => CertificateError::Form { path: path.to_owned(), found },
-        None => CertificateError::Pem { path: path.to_owned(), wanted: "a certificate", reason },
+        None => CertificateError::Pem { path: path.to_owned(), expected: "a certificate", reason },
     })
 }
 
@@ -133,17 +133,17 @@ pub(super) fn authorities(
 pub(super) fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&form::tidy(text)).collect();
     let all = all.map_err(|error| error.to_string())?;
-    if all.is_empty() { Err("there is none".to_owned()) } else { Ok(all) }
+    if all.is_empty() { Err("no certificate found".to_owned()) } else { Ok(all) }
 }
 
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateError> {
     let bytes = read(path)?;
     PrivateKeyDer::from_pem_slice(&form::tidy(&bytes)).map_err(|error| {
-        match form::of_key(path, &bytes) {
+        match form::describe_key(path, &bytes) {
             Some(found) => CertificateError::Form { path: path.to_owned(), found },
             None => CertificateError::Pem {
                 path: path.to_owned(),
-                wanted: "a private key",
+                expected: "a private key",
                 reason: error.to_string(),
             },
         }

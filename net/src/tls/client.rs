@@ -37,11 +37,11 @@ pub struct Connector(Arc<Inner>);
 struct Inner {
     /// The CA file, if the CAs come from one.
     file: Option<PathBuf>,
-    now: Mutex<Now>,
+    trust: Mutex<LoadedTrust>,
 }
 
 #[derive(Debug)]
-struct Now {
+struct LoadedTrust {
     /// The file's fingerprint at the last attempt to read it, successful or not.
     seen: Option<Fingerprint>,
     config: Arc<ClientConfig>,
@@ -54,13 +54,18 @@ impl Connector {
     /// The CA certificates are missing or invalid.
     pub fn new(trust: &Trust) -> Result<Self, CertificateError> {
         let (file, seen, config) = match trust {
-            Trust::AnyCertificate => (None, None, anybody()?),
-            Trust::Authorities(text) => (None, None, trusting(text, &PathBuf::from("ca.crt"))?),
+            Trust::AnyCertificate => (None, None, unverified_config()?),
+            Trust::Authorities(text) => {
+                (None, None, verifying_config(text, &PathBuf::from("ca.crt"))?)
+            }
             Trust::File(path) => {
-                (Some(path.clone()), fingerprint(path), trusting(&read(path)?, path)?)
+                (Some(path.clone()), fingerprint(path), verifying_config(&read(path)?, path)?)
             }
         };
-        Ok(Self(Arc::new(Inner { file, now: Mutex::new(Now { seen, config: Arc::new(config) }) })))
+        Ok(Self(Arc::new(Inner {
+            file,
+            trust: Mutex::new(LoadedTrust { seen, config: Arc::new(config) }),
+        })))
     }
 
     /// Performs the handshake with the server at `address` (`host:port`). The caller adds a
@@ -78,25 +83,25 @@ impl Connector {
         TlsConnector::from(self.config())
             .connect(name, socket)
             .await
-            .map_err(|error| in_words(&error))
+            .map_err(|error| describe_error(&error))
     }
 
     /// Returns the configuration for the current CA file. The check is cheap next to a handshake.
     fn config(&self) -> Arc<ClientConfig> {
-        let mut now = self.0.now.lock();
+        let mut trust = self.0.trust.lock();
         if let Some(path) = &self.0.file
             && let Some(seen) = fingerprint(path)
-            && now.seen != Some(seen)
+            && trust.seen != Some(seen)
         {
-            now.seen = Some(seen);
-            match read(path).and_then(|text| trusting(&text, path)) {
-                Ok(config) => now.config = Arc::new(config),
+            trust.seen = Some(seen);
+            match read(path).and_then(|text| verifying_config(&text, path)) {
+                Ok(config) => trust.config = Arc::new(config),
                 Err(error) => {
-                    tracing::error!(%error, "the changed authorities are not used; the old ones stay")
+                    tracing::error!(%error, "cannot load the changed CA file, keeping the old CAs")
                 }
             }
         }
-        Arc::clone(&now.config)
+        Arc::clone(&trust.config)
     }
 }
 
@@ -105,12 +110,15 @@ fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _port)| host);
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     ServerName::try_from(host.to_owned()).map_err(|_no_name| {
-        io::Error::new(io::ErrorKind::InvalidInput, format!("TLS: {host:?} is no name of a host"))
+        io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("TLS: {host:?} is not a valid host name"),
+        )
     })
 }
 
-fn in_words(error: &io::Error) -> io::Error {
-    let said = match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+fn describe_error(error: &io::Error) -> io::Error {
+    let message = match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         // The detailed messages of rustls include the current time, so they would keep changing.
         Some(rustls::Error::InvalidCertificate(why)) => match why {
             Untrusted::Expired | Untrusted::ExpiredContext { .. } => {
@@ -137,15 +145,15 @@ fn in_words(error: &io::Error) -> io::Error {
         }
         None => error.kind().to_string(),
     };
-    io::Error::new(error.kind(), format!("TLS: {said}"))
+    io::Error::new(error.kind(), format!("TLS: {message}"))
 }
 
-fn trusting(text: &[u8], path: &std::path::Path) -> Result<ClientConfig, CertificateError> {
+fn verifying_config(text: &[u8], path: &std::path::Path) -> Result<ClientConfig, CertificateError> {
     let mut roots = RootCertStore::empty();
     for authority in authorities(text, path)? {
         roots.add(authority).map_err(|error| CertificateError::Pem {
             path: path.to_owned(),
-            wanted: "a certificate",
+            expected: "a certificate",
             reason: error.to_string(),
         })?;
     }
@@ -155,7 +163,7 @@ fn trusting(text: &[u8], path: &std::path::Path) -> Result<ClientConfig, Certifi
         .with_no_client_auth())
 }
 
-fn anybody() -> Result<ClientConfig, CertificateError> {
+fn unverified_config() -> Result<ClientConfig, CertificateError> {
     Ok(ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
         .dangerous()

@@ -19,37 +19,35 @@ pub(super) fn tidy(bytes: &[u8]) -> Cow<'_, [u8]> {
 }
 
 /// Describes an unusable key file and its remedy. Returns `None` for an unknown format.
-pub(super) fn of_key(path: &Path, bytes: &[u8]) -> Option<String> {
-    let (file, made) = (shell_word(path, ""), shell_word(path, ".pem"));
+pub(super) fn describe_key(path: &Path, bytes: &[u8]) -> Option<String> {
+    let (file, output) = (shell_quote(path, ""), shell_quote(path, ".pem"));
     let pem = tidy(bytes);
     let has = |what: &str| contains(&pem, what);
     Some(match Der::of(bytes) {
         _ if has("BEGIN ENCRYPTED PRIVATE KEY") || has("4,ENCRYPTED") => {
             format!(
-                "is encrypted with a password; this makes a key without one: openssl pkey -in {file} -out {made}"
+                "is encrypted with a password; decrypt it with: openssl pkey -in {file} -out {output}"
             )
         }
         Some(Der::EncryptedKey) => {
-            let command = format!("openssl pkcs8 -inform DER -in {file} -out {made}");
+            let command = format!("openssl pkcs8 -inform DER -in {file} -out {output}");
             format!(
-                "is encrypted with a password, and binary (DER); this makes a key in PEM form without one: {command}"
+                "is encrypted with a password, and binary (DER); decrypt and convert it with: {command}"
             )
         }
         Some(Der::Key) => {
             format!(
-                "is binary (DER); this makes PEM of it: openssl pkey -inform DER -in {file} -out {made}"
+                "is binary (DER); convert it to PEM with: openssl pkey -inform DER -in {file} -out {output}"
             )
         }
         Some(Der::Archive) => {
-            let command = format!("openssl pkcs12 -in {file} -nocerts -nodes -out {made}");
-            format!("is a PKCS#12 archive; this takes the key out: {command}")
+            let command = format!("openssl pkcs12 -in {file} -nocerts -nodes -out {output}");
+            format!("is a PKCS#12 archive; extract the key with: {command}")
         }
         Some(Der::KeyStore) => key_store(&file),
         Some(Der::Certificate) => "holds a certificate, not its private key".to_owned(),
         None if has("BEGIN OPENSSH PRIVATE KEY") => {
-            format!(
-                "is a key of OpenSSH; this writes it anew as PEM: ssh-keygen -p -m PEM -f {file}"
-            )
+            format!("is an OpenSSH key; convert it to PEM with: ssh-keygen -p -m PEM -f {file}")
         }
         None if has("BEGIN CERTIFICATE") => "holds a certificate, not its private key".to_owned(),
         None if has("BEGIN PUBLIC KEY") => "holds a public key, not the private one".to_owned(),
@@ -58,29 +56,29 @@ pub(super) fn of_key(path: &Path, bytes: &[u8]) -> Option<String> {
 }
 
 /// Describes an unusable certificate file and its remedy. Returns `None` for an unknown format.
-pub(super) fn of_certificate(path: &Path, bytes: &[u8]) -> Option<String> {
-    let (file, made) = (shell_word(path, ""), shell_word(path, ".pem"));
+pub(super) fn describe_certificate(path: &Path, bytes: &[u8]) -> Option<String> {
+    let (file, output) = (shell_quote(path, ""), shell_quote(path, ".pem"));
     let pem = tidy(bytes);
     let has = |what: &str| contains(&pem, what);
     Some(match Der::of(bytes) {
         Some(Der::Certificate) => {
             format!(
-                "is binary (DER); this makes PEM of it: openssl x509 -inform DER -in {file} -out {made}"
+                "is binary (DER); convert it to PEM with: openssl x509 -inform DER -in {file} -out {output}"
             )
         }
         Some(Der::Archive) => {
-            let command = format!("openssl pkcs12 -in {file} -nokeys -out {made}");
-            format!("is a PKCS#12 archive; this takes the certificates out: {command}")
+            let command = format!("openssl pkcs12 -in {file} -nokeys -out {output}");
+            format!("is a PKCS#12 archive; extract the certificates with: {command}")
         }
         Some(Der::KeyStore) => key_store(&file),
         Some(Der::Key | Der::EncryptedKey) => "holds a private key, not a certificate".to_owned(),
         None if has("BEGIN PKCS7") => {
-            let command = format!("openssl pkcs7 -print_certs -in {file} -out {made}");
-            format!("is a PKCS#7 bundle; this takes the certificates out: {command}")
+            let command = format!("openssl pkcs7 -print_certs -in {file} -out {output}");
+            format!("is a PKCS#7 bundle; extract the certificates with: {command}")
         }
         None if has("BEGIN TRUSTED CERTIFICATE") => {
             format!(
-                "is a certificate in OpenSSL's own form; this makes the usual one: openssl x509 -in {file} -out {made}"
+                "is a certificate in OpenSSL's own format; convert it with: openssl x509 -in {file} -out {output}"
             )
         }
         None if has("BEGIN CERTIFICATE REQUEST") || has("BEGIN NEW CERTIFICATE REQUEST") => {
@@ -95,9 +93,7 @@ fn key_store(file: &str) -> String {
     let command = format!(
         "keytool -importkeystore -srckeystore {file} -destkeystore {file}.p12 -deststoretype PKCS12"
     );
-    format!(
-        "is a Java key store; this makes a PKCS#12 archive of it, from which openssl pkcs12 takes the rest: {command}"
-    )
+    format!("is a Java key store; convert it to PKCS#12, for openssl pkcs12, with: {command}")
 }
 
 /// The content of a binary file.
@@ -140,13 +136,17 @@ fn inside_sequence(bytes: &[u8]) -> Option<&[u8]> {
     }
 }
 
-fn contains(text: &[u8], words: &str) -> bool {
-    text.windows(words.len()).any(|window| window == words.as_bytes())
+fn contains(text: &[u8], data: &str) -> bool {
+    text.windows(data.len()).any(|window| window == data.as_bytes())
 }
 
 /// Appends `ending` to the path and quotes the result for a shell.
-fn shell_word(path: &Path, ending: &str) -> String {
-    let word = format!("{}{ending}", path.display());
+fn shell_quote(path: &Path, ending: &str) -> String {
+    let argument = format!("{}{ending}", path.display());
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@%,=".contains(c);
-    if word.chars().all(plain) { word } else { format!("'{}'", word.replace('\'', "'\\''")) }
+    if argument.chars().all(plain) {
+        argument
+    } else {
+        format!("'{}'", argument.replace('\'', "'\\''"))
+    }
 }

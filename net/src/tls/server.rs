@@ -20,19 +20,19 @@ use super::certificate::{CertificateError, CertificateSource, Fingerprint};
 #[derive(Clone)]
 pub struct Acceptor {
     acceptor: TlsAcceptor,
-    current: Arc<Current>,
+    current: Arc<CertificateResolver>,
 }
 
 /// The certificate that new connections get.
 #[derive(Debug)]
-struct Current {
+struct CertificateResolver {
     source: CertificateSource,
     /// The files' fingerprints from before the first read, so that no change is missed.
     first: Option<[Fingerprint; 2]>,
     key: ArcSwap<CertifiedKey>,
 }
 
-impl ResolvesServerCert for Current {
+impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.key.load_full())
     }
@@ -53,7 +53,7 @@ impl Acceptor {
     pub fn new(source: CertificateSource, protocols: &[&[u8]]) -> Result<Self, CertificateError> {
         let first = source.fingerprint();
         let key = ArcSwap::from_pointee(source.load()?);
-        let current = Arc::new(Current { source, first, key });
+        let current = Arc::new(CertificateResolver { source, first, key });
         let resolver: Arc<dyn ResolvesServerCert> = current.clone();
         let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
@@ -97,7 +97,7 @@ impl Acceptor {
                 Err(_) if reported == Some(now) => {}
                 Err(error) => {
                     reported = Some(now);
-                    tracing::error!(%error, "the changed certificate is not used; the old one stays");
+                    tracing::error!(%error, "cannot load the changed certificate, keeping the old one");
                 }
             }
         }

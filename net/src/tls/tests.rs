@@ -62,24 +62,24 @@ async fn talk(connector: &Connector, name: &str, port: u16) -> Result<(), String
     assert!(stream.is_tls());
     let (mut read, mut write) = stream.into_split();
     // More than fits into one record.
-    let words = vec![7; 100_000];
-    let said = async {
-        write.write_all(&words).await?;
+    let data = vec![7; 100_000];
+    let sent = async {
+        write.write_all(&data).await?;
         write.flush().await
     };
-    let mut heard = vec![0; words.len()];
-    let (said, heard_all) =
-        timeout(LONG, async { tokio::join!(said, read.read_exact(&mut heard)) })
+    let mut echoed = vec![0; data.len()];
+    let (sent, received) =
+        timeout(LONG, async { tokio::join!(sent, read.read_exact(&mut echoed)) })
             .await
             .expect("in time");
-    said.expect("said");
-    heard_all.expect("heard");
-    assert_eq!(heard, words);
+    sent.expect("sent");
+    received.expect("received");
+    assert_eq!(echoed, data);
     Ok(())
 }
 
 #[tokio::test]
-async fn a_client_believes_whom_it_is_told_to() {
+async fn a_client_trusts_only_its_authorities() {
     let dir = tempfile::tempdir().expect("a directory");
     write(dir.path(), "broker.test", |_| {});
     let port = echo(acceptor(dir.path())).await;
@@ -100,9 +100,9 @@ async fn a_client_believes_whom_it_is_told_to() {
     write(elsewhere.path(), "broker.test", |_| {});
     let impostor = echo(acceptor(elsewhere.path())).await;
     let connector = Connector::new(&Trust::File(file.clone())).expect("an authority");
-    let said = talk(&connector, "broker.test", impostor).await;
+    let message = talk(&connector, "broker.test", impostor).await;
     assert_eq!(
-        said,
+        message,
         Err("TLS: the server's certificate is not signed by a trusted authority".to_owned())
     );
     // The impostor is accepted only once its CA is in the file.
@@ -117,17 +117,17 @@ async fn a_client_believes_whom_it_is_told_to() {
 }
 
 #[tokio::test]
-async fn why_a_server_is_not_believed_is_always_said_in_the_same_words() {
+async fn certificate_errors_have_stable_texts() {
     let dir = tempfile::tempdir().expect("a directory");
     write(dir.path(), "broker.test", |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1));
     let port = echo(acceptor(dir.path())).await;
     let connector = Connector::new(&Trust::File(dir.path().join("ca.crt"))).expect("an authority");
-    let said = talk(&connector, "broker.test", port).await;
-    assert_eq!(said, Err("TLS: the server's certificate has expired".to_owned()));
+    let message = talk(&connector, "broker.test", port).await;
+    assert_eq!(message, Err("TLS: the server's certificate has expired".to_owned()));
 }
 
 #[tokio::test]
-async fn a_server_without_tls_is_told_as_that() {
+async fn a_server_without_tls_is_reported() {
     let connector = Connector::new(&Trust::AnyCertificate).expect("needs nothing");
     for answer in [&b"HTTP/1.1 400 Bad Request\r\n\r\n"[..], b""] {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -141,13 +141,13 @@ async fn a_server_without_tls_is_told_as_that() {
             // Unread data would reset the connection and discard the response.
             let _rest = socket.read(&mut [0; 4096]).await;
         });
-        let said = talk(&connector, "broker.test", port).await.expect_err("no TLS");
-        assert!(said.contains("not speak TLS"), "{said}");
+        let message = talk(&connector, "broker.test", port).await.expect_err("no TLS");
+        assert!(message.contains("not speak TLS"), "{message}");
     }
 }
 
 #[test]
-fn authorities_that_are_none_are_refused() {
+fn invalid_authorities_are_rejected() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("ca.crt");
     assert!(
@@ -224,10 +224,10 @@ fn other_forms_are_named_with_the_command_that_converts_them() {
         (b"hello".to_vec(), "does not hold a private key in PEM form", String::new()),
         (Vec::new(), "does not hold a private key in PEM form", String::new()),
     ] {
-        let said = loaded(dir.path(), &certificate, &key).expect_err(what);
+        let message = loaded(dir.path(), &certificate, &key).expect_err(what);
         assert!(
-            said.contains("my tls.key") && said.contains(what) && said.contains(&command),
-            "{said}"
+            message.contains("my tls.key") && message.contains(what) && message.contains(&command),
+            "{message}"
         );
     }
     for (certificate, what, command) in [
@@ -237,10 +237,10 @@ fn other_forms_are_named_with_the_command_that_converts_them() {
         (pem("CERTIFICATE REQUEST", ""), "the request for a certificate", ""),
         (key.clone(), "holds a private key, not a certificate", ""),
     ] {
-        let said = loaded(dir.path(), &certificate, &key).expect_err(what);
+        let message = loaded(dir.path(), &certificate, &key).expect_err(what);
         assert!(
-            said.contains("my tls.crt") && said.contains(what) && said.contains(command),
-            "{said}"
+            message.contains("my tls.crt") && message.contains(what) && message.contains(command),
+            "{message}"
         );
     }
 }

@@ -15,7 +15,7 @@ use super::AdminError;
 
 /// Fits the counts of tens of thousands of groups and topics. The author of a Broker chooses its
 /// image and must not be able to exhaust the operator's memory.
-const ANSWER_MAX: usize = 4 << 20;
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// Timeouts for a broker.
 #[derive(Debug, Clone, Copy)]
@@ -52,7 +52,7 @@ impl BrokerConnector {
         let options = RemoteOptions {
             connect_timeout: self.limits.connect,
             max_in_flight: 1,
-            max_frame: ANSWER_MAX,
+            max_frame: RESPONSE_BYTES_MAX,
         };
         let reason = match client::Connection::open(address, tls.as_ref(), &options).await {
             Ok(inner) => return Ok(Connection { inner, response_timeout: self.limits.answer }),
@@ -103,10 +103,10 @@ impl Connection {
 pub(super) fn refusal(answer: &Command) -> AdminError {
     let name = response::name(answer.code).map_or_else(|| answer.code.to_string(), str::to_owned);
     let remark = answer.remark.as_deref().unwrap_or("no reason given").trim();
-    let said = format!("{name}: {remark}");
+    let message = format!("{name}: {remark}");
     match answer.code {
         // These are temporary, so a retry may succeed.
-        response::SYSTEM_BUSY | response::SERVICE_NOT_AVAILABLE => AdminError::Unreachable(said),
-        _other => AdminError::Refused(said),
+        response::SYSTEM_BUSY | response::SERVICE_NOT_AVAILABLE => AdminError::Unreachable(message),
+        _other => AdminError::Refused(message),
     }
 }

@@ -46,21 +46,22 @@ const PATH: &str = "/inject";
 /// Maximum number of connections; more wait. Each address has a lower limit of its own.
 const CONNECTIONS: usize = 256;
 /// Time limit of a TLS handshake.
-const HANDSHAKE: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for reading a review, and again for answering it. The API server waits little longer.
-const PATIENCE: Duration = Duration::from_secs(4);
+const REQUEST_TIME_LIMIT: Duration = Duration::from_secs(4);
 /// Time that requests in progress get at shutdown.
-const STOPPING: Duration = Duration::from_secs(5);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 /// Intervals between checks for a new certificate: before the first one is loaded, and after.
-const LOOK: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+const CERTIFICATE_POLL: (Duration, Duration) =
+    (Duration::from_millis(500), Duration::from_secs(10));
 
 /// The certificate that new connections get.
 #[derive(Debug, Default)]
-struct Current {
+struct CertificateResolver {
     key: ArcSwapOption<CertifiedKey>,
 }
 
-impl ResolvesServerCert for Current {
+impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         self.key.load_full()
     }
@@ -82,7 +83,7 @@ pub async fn serve(
     ready: Arc<AtomicBool>,
     stop: CancellationToken,
 ) -> Result<(), rustls::Error> {
-    let current = Arc::new(Current::default());
+    let current = Arc::new(CertificateResolver::default());
     let resolver: Arc<dyn ResolvesServerCert> = current.clone();
     let mut tls = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
@@ -90,40 +91,41 @@ pub async fn serve(
         .with_cert_resolver(resolver);
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(tls));
-    let asked = Arc::new(Asked { context: context.clone(), scope, bounds: Bounds::default() });
+    let state =
+        Arc::new(ServerState { context: context.clone(), scope, bounds: Bounds::default() });
     let connections = TaskTracker::new();
-    let follow = follow(&current, &context, &webhook, &ready);
+    let watch_certificate = watch_certificate(&current, &context, &webhook, &ready);
     let (closing, leaving) = (CancellationToken::new(), context.intervals.leaving);
     let spawn = |NewConnection { socket, peer, permit }| {
-        let Some(seat) = asked.bounds.seat(peer.ip()) else {
-            debug!(%peer, "a connection is closed: the address has too many");
+        let Some(seat) = state.bounds.seat(peer.ip()) else {
+            debug!(%peer, "too many connections from this address, closing the new one");
             return;
         };
         let serving =
-            connection(socket, acceptor.clone(), asked.clone(), stop.clone(), closing.clone());
+            connection(socket, acceptor.clone(), state.clone(), stop.clone(), closing.clone());
         connections.spawn(async move {
             serving.await;
             drop((permit, seat));
         });
     };
     let accept = accept_loop(&listener, CONNECTIONS, Overflow::Wait, spawn);
-    let left = async {
+    let drained = async {
         stop.cancelled().await;
         tokio::time::sleep(leaving).await;
     };
     tokio::select! {
-        () = left => {}
+        () = drained => {}
         () = accept => {}
-        () = follow => {}
+        () = watch_certificate => {}
     }
     closing.cancel();
     connections.close();
-    let _all_or_too_long = timeout(STOPPING, connections.wait()).await;
+    let _all_or_too_long = timeout(SHUTDOWN_GRACE, connections.wait()).await;
     Ok(())
 }
 
 /// The state that all connections share.
-struct Asked {
+struct ServerState {
     context: Context,
     scope: Scope,
     bounds: Bounds,
@@ -132,19 +134,19 @@ struct Asked {
 async fn connection(
     socket: TcpStream,
     acceptor: TlsAcceptor,
-    asked: Arc<Asked>,
+    state: Arc<ServerState>,
     stop: CancellationToken,
     closing: CancellationToken,
 ) {
-    let stream = match timeout(HANDSHAKE, acceptor.accept(socket)).await {
+    let stream = match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)).await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return debug!(%error, "a connection does not speak TLS"),
-        Err(_late) => return debug!("a connection does not speak TLS in time"),
+        Ok(Err(error)) => return debug!(%error, "TLS handshake of the webhook failed"),
+        Err(_late) => return debug!("TLS handshake of the webhook timed out"),
     };
     let service = service_fn(move |request| {
-        let (asked, stop) = (asked.clone(), stop.clone());
+        let (state, stop) = (state.clone(), stop.clone());
         async move {
-            let mut response = respond(request, &asked).await;
+            let mut response = respond(request, &state).await;
             if stop.is_cancelled() {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
@@ -166,11 +168,11 @@ async fn connection(
     }
 }
 
-async fn respond(request: Request<Incoming>, asked: &Asked) -> Response<Full<Bytes>> {
+async fn respond(request: Request<Incoming>, state: &ServerState) -> Response<Full<Bytes>> {
     if request.uri().path() != PATH || request.method() != Method::POST {
-        return plain(StatusCode::NOT_FOUND, "there is POST /inject\n");
+        return plain(StatusCode::NOT_FOUND, "not found; use POST /inject\n");
     }
-    match answered(request, asked).await {
+    match handle_review(request, state).await {
         Ok(answer) => {
             let mut response = Response::new(Full::new(Bytes::from(answer.to_string())));
             response
@@ -179,22 +181,22 @@ async fn respond(request: Request<Incoming>, asked: &Asked) -> Response<Full<Byt
             response
         }
         Err((status, reason)) => {
-            asked.context.metrics.admission(Admission::Failed);
+            state.context.metrics.admission(Admission::Failed);
             plain(status, &format!("{reason}\n"))
         }
     }
 }
 
-async fn answered(
+async fn handle_review(
     request: Request<Incoming>,
-    asked: &Asked,
+    state: &ServerState,
 ) -> Result<Value, (StatusCode, String)> {
     let late = |status: StatusCode, why: &str| (status, why.to_owned());
-    let question = timeout(PATIENCE, asked.bounds.read(request))
+    let payload = timeout(REQUEST_TIME_LIMIT, state.bounds.read(request))
         .await
-        .map_err(|_late| late(StatusCode::REQUEST_TIMEOUT, "the question does not come in time"))?
+        .map_err(|_late| late(StatusCode::REQUEST_TIMEOUT, "timed out reading the request"))?
         .map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
-    timeout(PATIENCE, look_into(&question.body, asked))
+    timeout(REQUEST_TIME_LIMIT, evaluate(&payload.body, state))
         .await
         .map_err(|_late| {
             late(StatusCode::GATEWAY_TIMEOUT, "the API server does not answer the operator in time")
@@ -202,14 +204,14 @@ async fn answered(
         .map_err(|reason| (StatusCode::BAD_REQUEST, reason))
 }
 
-async fn look_into(question: &[u8], asked: &Asked) -> Result<Value, String> {
-    let _turn = asked.bounds.turn().await;
-    if !is_bounded(question) {
-        return Err("the question has too many parts".to_owned());
+async fn evaluate(payload: &[u8], state: &ServerState) -> Result<Value, String> {
+    let _permit = state.bounds.turn().await;
+    if !is_bounded(payload) {
+        return Err("the request has too many parts".to_owned());
     }
-    let review = serde_json::from_slice(question)
-        .map_err(|error| format!("the question is no JSON: {error}"))?;
-    answer(&review, &asked.context, &asked.scope).await
+    let review = serde_json::from_slice(payload)
+        .map_err(|error| format!("the request is not JSON: {error}"))?;
+    answer(&review, &state.context, &state.scope).await
 }
 
 fn plain(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
@@ -219,7 +221,12 @@ fn plain(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
 }
 
 /// Keeps `current` up to date with the certificate's source.
-async fn follow(current: &Current, context: &Context, webhook: &Webhook, ready: &AtomicBool) {
+async fn watch_certificate(
+    current: &CertificateResolver,
+    context: &Context,
+    webhook: &Webhook,
+    ready: &AtomicBool,
+) {
     let mut seen: Option<(Vec<u8>, Vec<u8>)> = None;
     loop {
         match pair(context, webhook).await {
@@ -235,10 +242,11 @@ async fn follow(current: &Current, context: &Context, webhook: &Webhook, ready: 
             },
             Err(error) if seen.is_none() => debug!("the webhook has no certificate yet: {error}"),
             Err(error) => {
-                warn!("the webhook's certificate cannot be read, the old one stays: {error}")
+                warn!("cannot read the webhook's certificate, keeping the old one: {error}")
             }
         }
-        tokio::time::sleep(if seen.is_none() { LOOK.0 } else { LOOK.1 }).await;
+        tokio::time::sleep(if seen.is_none() { CERTIFICATE_POLL.0 } else { CERTIFICATE_POLL.1 })
+            .await;
     }
 }
 

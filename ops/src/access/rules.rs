@@ -74,7 +74,7 @@ pub struct Permission {
 
 impl Permission {
     /// Returns how specific the match is, or `None` if resource or action do not match.
-    fn fits(&self, resource: Resource<'_>, action: Action) -> Option<usize> {
+    fn specificity(&self, resource: Resource<'_>, action: Action) -> Option<usize> {
         let (pattern, name, about) = match resource {
             Resource::Topic(name) => (self.topic.as_deref()?, name, self.actions.contains(&action)),
             Resource::Group(name) => (self.group.as_deref()?, name, action == Action::Sub),
@@ -83,23 +83,23 @@ impl Permission {
             return None;
         }
         match pattern.strip_suffix('*') {
-            Some(beginning) => name.starts_with(beginning).then_some(beginning.len()),
+            Some(prefix) => name.starts_with(prefix).then_some(prefix.len()),
             None => (pattern == name).then_some(usize::MAX),
         }
     }
 
     /// Returns the reason why the permission is invalid, if it is.
-    pub(super) fn mistake(&self) -> Option<&'static str> {
+    pub(super) fn problem(&self) -> Option<&'static str> {
         let (name, is_group) = match (&self.topic, &self.group) {
             (Some(name), None) => (name, false),
             (None, Some(name)) => (name, true),
-            _ => return Some("it names either a topic or a group"),
+            _ => return Some("set either topic or group"),
         };
         let bare = name.strip_suffix('*').unwrap_or(name);
         let allowed = |c: char| c.is_ascii_alphanumeric() || "_-%|".contains(c);
         if name.is_empty() || !bare.chars().all(allowed) {
             return Some(
-                "a name has letters, digits, _, -, % and |, and a * at its end if it is the beginning of names",
+                "a name has letters, digits, _, -, % and |, and may end in * to match a prefix",
             );
         }
         match (is_group, self.actions.as_slice()) {
@@ -120,7 +120,7 @@ pub(super) fn permit(permissions: &[Permission], need: Need<'_>) -> bool {
     }
     // Consumers of a group may also read its retry topic and its dead-letter topic.
     match need.resource {
-        Resource::Topic(name) if need.any_of.contains(&Action::Sub) => group_behind(name)
+        Resource::Topic(name) if need.any_of.contains(&Action::Sub) => owning_group(name)
             .is_some_and(|group| {
                 !denied(permissions, need.resource)
                     && decide(permissions, Resource::Group(group), Action::Sub)
@@ -130,7 +130,7 @@ pub(super) fn permit(permissions: &[Permission], need: Need<'_>) -> bool {
 }
 
 /// Returns the group that owns a retry topic or a dead-letter topic.
-fn group_behind(topic: &str) -> Option<&str> {
+fn owning_group(topic: &str) -> Option<&str> {
     [RETRY_PREFIX, DLQ_PREFIX].into_iter().find_map(|prefix| topic.strip_prefix(prefix))
 }
 
@@ -147,9 +147,10 @@ fn decision(
     resource: Resource<'_>,
     action: Action,
 ) -> Option<Decision> {
-    let fitting =
-        permissions.iter().filter_map(|one| Some((one.fits(resource, action)?, one.decision)));
-    fitting
+    let matching = permissions
+        .iter()
+        .filter_map(|one| Some((one.specificity(resource, action)?, one.decision)));
+    matching
         .max_by_key(|(exact, decision)| (*exact, *decision == Decision::Deny))
         .map(|(_, decision)| decision)
 }

@@ -86,7 +86,7 @@ fn our_own_client_signs_as_they_do() {
 }
 
 #[test]
-fn what_is_not_a_signature_is_told_apart() {
+fn missing_and_malformed_signatures_differ() {
     let good = sign("sk", "now");
     let read =
         |authorization: Option<&str>| CallSignature::read(authorization, Some("now")).map(drop);
@@ -120,7 +120,7 @@ fn what_is_not_a_signature_is_told_apart() {
 }
 
 #[test]
-fn who_is_no_user_is_not_let_in() {
+fn only_enabled_users_authenticate() {
     let users = users(
         "users: [{ accessKey: ak, secretKey: sk }, { accessKey: off, secretKey: sk, enabled: false }]",
     );
@@ -197,7 +197,7 @@ fn the_most_exact_permission_decides() {
 }
 
 #[test]
-fn dead_letters_and_retries_of_a_group_are_read_by_who_may_consume_in_it() {
+fn consumers_may_read_their_dead_letters_and_retries() {
     use Resource::Topic;
     let group = permissions(r#"[{"group": "shop%workers"}]"#);
     assert!(
@@ -228,7 +228,7 @@ fn a_super_user_may_do_everything_and_others_what_they_are_given() {
 }
 
 #[test]
-fn mistakes_in_the_file_are_told_with_their_place() {
+fn errors_name_their_location() {
     for (text, wanted) in [
         (
             "users: [{ accessKey: a, secretKey: s }, { accessKey: a, secretKey: t }]",
@@ -241,11 +241,11 @@ fn mistakes_in_the_file_are_told_with_their_place() {
         ("users: [{ accessKey: a }]", "secretKey is missing"),
         (
             "users: [{ accessKey: a, secretKey: s, permissions: [{ actions: [PUB] }] }]",
-            "users[0].permissions[0]: it names either",
+            "users[0].permissions[0]: set either",
         ),
         (
             "users: [{ accessKey: a, secretKey: s, permissions: [{ topic: t, group: g }] }]",
-            "permissions[0]: it names either",
+            "permissions[0]: set either",
         ),
         (
             "users: [{ accessKey: a, secretKey: s, permissions: [{ topic: t }] }]",
@@ -264,8 +264,8 @@ fn mistakes_in_the_file_are_told_with_their_place() {
             "a name has letters",
         ),
     ] {
-        let told = mistake(text);
-        assert!(told.contains(wanted) && told.contains("users.yaml"), "{told} for {text}");
+        let message = mistake(text);
+        assert!(message.contains(wanted) && message.contains("users.yaml"), "{message} for {text}");
     }
     assert_eq!(users("revision: '7'\nusers: []").revision(), "7");
     assert_eq!(users("{}").count(), 0, "nobody is let in");
@@ -291,8 +291,8 @@ fn with_secret_somewhere(value: &Json, secret: &Json) -> Vec<Json> {
             for (at, item) in items.iter().enumerate() {
                 for changed in with_secret_somewhere(item, secret) {
                     let mut copy = items.clone();
-                    if let Some(place) = copy.get_mut(at) {
-                        *place = changed;
+                    if let Some(position) = copy.get_mut(at) {
+                        *position = changed;
                     }
                     made.push(copy.into());
                 }
@@ -304,7 +304,7 @@ fn with_secret_somewhere(value: &Json, secret: &Json) -> Vec<Json> {
 }
 
 #[test]
-fn no_secret_is_told_wherever_it_was_put() {
+fn no_message_leaks_a_secret() {
     let good = json!({ "revision": "1", "users": [
         { "accessKey": "a", "secretKey": "s", "superUser": false, "enabled": true,
           "permissions": [{ "topic": "t", "actions": ["PUB"], "decision": "ALLOW" }, { "group": "g" }] },
@@ -314,7 +314,7 @@ fn no_secret_is_told_wherever_it_was_put() {
     {
         for text in with_secret_somewhere(&good, &secret).iter().map(Json::to_string) {
             let file = File::new(&text);
-            let told = match file.load() {
+            let message = match file.load() {
                 Ok(live) => format!("{:?} {:?}", live.status(), live),
                 Err(error) => {
                     refused += 1;
@@ -325,8 +325,8 @@ fn no_secret_is_told_wherever_it_was_put() {
             let is_name = ["accessKey", "revision", "topic", "group"]
                 .iter()
                 .any(|key| text.contains(&format!("\"{key}\":{secret}")));
-            let leaks = told.contains("hunter2") || told.contains("7234567890123");
-            assert!(!leaks || is_name, "{told} for {text}");
+            let leaks = message.contains("hunter2") || message.contains("7234567890123");
+            assert!(!leaks || is_name, "{message} for {text}");
         }
     }
     assert!(refused > 20, "{refused}");
@@ -335,10 +335,11 @@ fn no_secret_is_told_wherever_it_was_put() {
 proptest! {
     /// Arbitrary headers neither panic nor authenticate.
     #[test]
-    fn nothing_strange_is_let_in(authorization in "(MQv2-HMAC-SHA1 )?[ -~]{0,80}", date_time in "\\PC{0,20}") {
+    fn arbitrary_headers_are_rejected(authorization in "(MQv2-HMAC-SHA1 )?[ -~]{0,80}", date_time in "\\PC{0,20}") {
         let users = Users::default();
         if let Ok(signed) = CallSignature::read(Some(&authorization), Some(&date_time)) {
-            prop_assert_eq!(users.authenticate(&signed).map(drop), Err(AccessError::UnknownAccessKey));
+            let result = users.authenticate(&signed).map(drop);
+            prop_assert_eq!(result, Err(AccessError::UnknownAccessKey));
         }
     }
 

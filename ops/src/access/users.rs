@@ -48,13 +48,13 @@ pub struct Users {
     users: Vec<User>,
     /// Positions in `users`, by access key.
     #[serde(skip)]
-    places: HashMap<String, usize>,
+    positions: HashMap<String, usize>,
 }
 
 impl Users {
     /// Builds the index by access key. Call it after deserializing, before validation and lookups.
     pub fn index(&mut self) {
-        self.places = self.users.iter().map(|user| user.access_key.clone()).zip(0..).collect();
+        self.positions = self.users.iter().map(|user| user.access_key.clone()).zip(0..).collect();
     }
 
     /// Returns the file's `revision`.
@@ -72,7 +72,7 @@ impl Users {
     /// Looks up a user without authenticating the caller.
     #[must_use]
     pub fn get(&self, access_key: &str) -> Option<&User> {
-        self.places.get(access_key).and_then(|place| self.users.get(*place))
+        self.positions.get(access_key).and_then(|position| self.users.get(*position))
     }
 
     /// Returns the user that made the signature.
@@ -81,8 +81,8 @@ impl Users {
     /// The user is unknown or disabled, or the signature is wrong. All cases take the same time.
     pub fn authenticate(&self, signed: &CallSignature) -> Result<&User, AccessError> {
         let user = self.get(signed.access_key());
-        let nobody = SecretKey::new("");
-        let key = user.map_or(nobody.key(), |user| user.secret_key.key());
+        let dummy = SecretKey::new("");
+        let key = user.map_or(dummy.key(), |user| user.secret_key.key());
         let genuine = hmac::verify(key, signed.content(), signed.proof()).is_ok();
         match user {
             None => Err(AccessError::UnknownAccessKey),
@@ -97,7 +97,7 @@ impl Users {
 #[must_use]
 pub fn find_error(text: &str) -> Option<String> {
     let Ok(mut users) = serde_json::from_str::<Users>(text) else {
-        return Some("it is not in the form of such a file".to_owned());
+        return Some("the text is not a valid users file".to_owned());
     };
     users.index();
     users.validate().err().map(|invalid| format!("{}: {}", invalid.key, invalid.reason))
@@ -119,19 +119,22 @@ impl Validate for Users {
             let invalid =
                 |key: &str, reason: &str| Err(Invalid::new(format!("users[{at}].{key}"), reason));
             let key = &user.access_key;
-            if key.is_empty() || key.len() > ACCESS_KEY_BYTES || !key.bytes().all(of_access_key) {
+            if key.is_empty()
+                || key.len() > ACCESS_KEY_BYTES
+                || !key.bytes().all(is_access_key_byte)
+            {
                 let reason = "an access key has 1 to 128 visible ASCII characters, without comma, slash and equals sign";
                 return invalid("accessKey", reason);
             }
-            if self.places.get(key) != Some(&at) {
+            if self.positions.get(key) != Some(&at) {
                 return invalid("accessKey", "another user has the same access key");
             }
             if user.secret_key.is_empty() {
                 return invalid("secretKey", "it is empty");
             }
             for (number, permission) in user.permissions.iter().enumerate() {
-                if let Some(mistake) = permission.mistake() {
-                    return invalid(&format!("permissions[{number}]"), mistake);
+                if let Some(problem) = permission.problem() {
+                    return invalid(&format!("permissions[{number}]"), problem);
                 }
             }
         }
@@ -140,6 +143,6 @@ impl Validate for Users {
 }
 
 /// Whether the `authorization` header can carry this byte in an access key.
-fn of_access_key(byte: u8) -> bool {
+fn is_access_key_byte(byte: u8) -> bool {
     byte.is_ascii_graphic() && !b",/=".contains(&byte)
 }

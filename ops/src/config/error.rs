@@ -28,22 +28,22 @@ const SHOWN_MAX: usize = 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
     file: PathBuf,
-    first: Mistake,
-    more: Vec<Mistake>,
+    first: Finding,
+    more: Vec<Finding>,
     /// Number of further findings that are not listed.
-    unnamed: usize,
+    omitted: usize,
 }
 
 /// One error or warning.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Mistake {
+pub(super) struct Finding {
     /// Counted from 1.
     pub(super) line: Option<usize>,
     pub(super) key: Option<String>,
     pub(super) reason: String,
 }
 
-impl fmt::Display for Mistake {
+impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.line, &self.key) {
             (Some(line), Some(key)) => write!(f, "line {line}, {key}: {}", self.reason),
@@ -57,8 +57,8 @@ impl fmt::Display for Mistake {
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let between = match &self.first {
-            Mistake { line: Some(_), .. } => " ",
-            Mistake { key: Some(_), .. } => ", ",
+            Finding { line: Some(_), .. } => " ",
+            Finding { key: Some(_), .. } => ", ",
             _neither => ": ",
         };
         write!(
@@ -66,17 +66,17 @@ impl fmt::Display for ConfigError {
             "{}{between}{}{}",
             self.file.display(),
             self.first,
-            Others(&self.more, self.unnamed)
+            FindingList(&self.more, self.omitted)
         )
     }
 }
 
 /// Formats findings one per line, followed by the number of omitted ones.
-pub(super) struct Others<'a>(pub(super) &'a [Mistake], pub(super) usize);
+pub(super) struct FindingList<'a>(pub(super) &'a [Finding], pub(super) usize);
 
-impl fmt::Display for Others<'_> {
+impl fmt::Display for FindingList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|mistake| write!(f, "\n  {mistake}"))?;
+        self.0.iter().try_for_each(|finding| write!(f, "\n  {finding}"))?;
         if self.1 > 0 { write!(f, "\n  and {} more", self.1) } else { Ok(()) }
     }
 }
@@ -86,14 +86,14 @@ impl std::error::Error for ConfigError {}
 /// The findings in a file. Those beyond [`SHOWN_MAX`] are only counted.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
-    found: Vec<Mistake>,
-    unnamed: usize,
+    found: Vec<Finding>,
+    omitted: usize,
 }
 
 impl Findings {
     /// Adds a finding. The closure runs only if the finding will be listed.
-    pub(super) fn add(&mut self, mistake: impl FnOnce() -> Mistake) {
-        if self.found.len() < SHOWN_MAX { self.found.push(mistake()) } else { self.unnamed += 1 }
+    pub(super) fn add(&mut self, finding: impl FnOnce() -> Finding) {
+        if self.found.len() < SHOWN_MAX { self.found.push(finding()) } else { self.omitted += 1 }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -103,28 +103,28 @@ impl Findings {
     /// Returns the position of the finding about the top-level key of `key`.
     pub(super) fn position(&self, key: &str) -> Option<usize> {
         let outermost = key.split('.').next();
-        self.found.iter().position(|mistake| mistake.key.as_deref() == outermost)
+        self.found.iter().position(|finding| finding.key.as_deref() == outermost)
     }
 
     /// Replaces the finding at position `at`.
-    pub(super) fn replace(&mut self, at: usize, mistake: Mistake) {
+    pub(super) fn replace(&mut self, at: usize, finding: Finding) {
         if let Some(found) = self.found.get_mut(at) {
-            *found = mistake;
+            *found = finding;
         }
     }
 
     /// Returns the findings sorted by line, and the number of omitted ones.
-    pub(super) fn in_order(mut self) -> (Vec<Mistake>, usize) {
-        self.found.sort_by_key(|mistake| mistake.line.unwrap_or(usize::MAX));
-        (self.found, self.unnamed)
+    pub(super) fn in_order(mut self) -> (Vec<Finding>, usize) {
+        self.found.sort_by_key(|finding| finding.line.unwrap_or(usize::MAX));
+        (self.found, self.omitted)
     }
 
     /// Returns `None` if there are no findings.
     pub(super) fn into_error(self, path: &Path) -> Option<ConfigError> {
-        let (found, unnamed) = self.in_order();
+        let (found, omitted) = self.in_order();
         let mut found = found.into_iter();
         let first = found.next()?;
-        Some(ConfigError { file: path.to_owned(), first, more: found.collect(), unnamed })
+        Some(ConfigError { file: path.to_owned(), first, more: found.collect(), omitted })
     }
 }
 
@@ -132,9 +132,9 @@ impl ConfigError {
     fn one(path: &Path, line: Option<usize>, key: Option<String>, reason: String) -> Self {
         Self {
             file: path.to_owned(),
-            first: Mistake { line, key, reason },
+            first: Finding { line, key, reason },
             more: Vec::new(),
-            unnamed: 0,
+            omitted: 0,
         }
     }
 
@@ -146,13 +146,13 @@ impl ConfigError {
     /// Converts an error of the YAML parser.
     pub(super) fn syntax(path: &Path, text: &str, error: &serde_yaml::Error) -> Self {
         let error = error.without_snippet();
-        let said = error.to_string();
+        let message = error.to_string();
         let at = error.location().filter(|location| location.line() > 0);
         // Strip the parser's own location, because our message begins with the line.
-        let place = at
+        let location = at
             .map(|at| format!(" at line {}, column {}", at.line(), at.column()))
             .unwrap_or_default();
-        let reason = said.strip_suffix(&place).unwrap_or(&said).to_owned();
+        let reason = message.strip_suffix(&location).unwrap_or(&message).to_owned();
         let line = at.and_then(|at| usize::try_from(at.line()).ok());
         // For an unknown key the parser reports the start of the enclosing map: search from there.
         let line = line.map(|line| {
@@ -164,8 +164,8 @@ impl ConfigError {
 
     /// Converts an error of the JSON parser.
     pub(super) fn json(path: &Path, text: &str, error: &serde_json::Error) -> Self {
-        let said = error.to_string();
-        let reason = said.split(" at line ").next().unwrap_or(&said).to_owned();
+        let message = error.to_string();
+        let reason = message.split(" at line ").next().unwrap_or(&message).to_owned();
         let line = Some(error.line()).filter(|line| *line > 0);
         Self::one(path, line, line.and_then(|line| key_at(text, line)), reason)
     }
@@ -178,18 +178,17 @@ impl ConfigError {
         error: &serde_yaml::Error,
     ) -> Self {
         let line = key.as_deref().and_then(|key| line_of(text, key));
-        Self::one(path, line, key, in_words(error.to_string()))
+        Self::one(path, line, key, add_example(error.to_string()))
     }
 
     /// Converts a parser error in a file with secrets, without quoting the file.
-    pub(super) fn of_secrets(path: &Path, error: &serde_yaml::Error) -> Self {
-        let said = error.without_snippet().to_string();
+    pub(super) fn redacted(path: &Path, error: &serde_yaml::Error) -> Self {
+        let message = error.without_snippet().to_string();
         // The name of a missing field comes from the program, so it is safe to show.
-        let missing = said.strip_prefix("missing field `").and_then(|rest| rest.split_once('`'));
+        let missing = message.strip_prefix("missing field `").and_then(|rest| rest.split_once('`'));
         let reason = match missing {
             Some((field, _place)) => format!("{field} is missing"),
-            None => "what is written there is not what belongs there (and not repeated here: the file holds secrets)"
-                .to_owned(),
+            None => "invalid content (not shown, because the file holds secrets)".to_owned(),
         };
         let line = error
             .location()
@@ -205,7 +204,7 @@ impl ConfigError {
     }
 
     /// Returns the first finding.
-    pub(super) fn into_first(self) -> Mistake {
+    pub(super) fn into_first(self) -> Finding {
         self.first
     }
 
@@ -223,13 +222,13 @@ impl ConfigError {
 }
 
 /// Adds an example to the standard library's errors about addresses.
-pub(super) fn in_words(said: String) -> String {
-    match said.as_str() {
+pub(super) fn add_example(message: String) -> String {
+    match message.as_str() {
         "invalid socket address syntax" => {
-            "an address is wanted with its port, such as 0.0.0.0:8082".to_owned()
+            "expected an address and port, such as 0.0.0.0:8082".to_owned()
         }
-        "invalid IP address syntax" => "an address is wanted, such as 0.0.0.0".to_owned(),
-        _other => said,
+        "invalid IP address syntax" => "expected an address, such as 0.0.0.0".to_owned(),
+        _other => message,
     }
 }
 
@@ -269,14 +268,14 @@ fn unknown_field(reason: &str) -> Option<&str> {
 
 /// Rewrites serde's "unknown field" message, which may list a hundred known keys.
 fn unknown(key: &str, reason: &str) -> String {
-    unknown_beside(
+    unknown_key_message(
         key,
         reason.split_once("expected one of ").map_or("", |(_, known)| known).split(", "),
     )
 }
 
 /// Returns the message for an unknown key, suggesting a similar one from `known`.
-pub(super) fn unknown_beside<'a>(key: &str, known: impl Iterator<Item = &'a str>) -> String {
+pub(super) fn unknown_key_message<'a>(key: &str, known: impl Iterator<Item = &'a str>) -> String {
     match nearest(key, known) {
         Some(meant) => format!("unknown key; did you mean {meant}?"),
         None => "unknown key".to_owned(),
@@ -296,10 +295,10 @@ pub(super) fn line_of(text: &str, key: &str) -> Option<usize> {
 
 /// Finds `key` followed by a colon anywhere in a line, as in compact JSON.
 fn line_among_others(text: &str, key: &str) -> Option<usize> {
-    let of_a_word = |c: char| c.is_alphanumeric() || c == '_';
+    let is_name_char = |c: char| c.is_alphanumeric() || c == '_';
     text.match_indices(key).find_map(|(at, _)| {
         let (before, behind) = (text.get(..at)?, text.get(at + key.len()..)?);
-        let whole = !before.ends_with(of_a_word);
+        let whole = !before.ends_with(is_name_char);
         let sets = behind.trim_start_matches(['"', '\'']).trim_start().starts_with(':');
         (whole && sets).then(|| before.matches('\n').count() + 1)
     })

@@ -36,7 +36,7 @@ pub(super) fn read_up_to(path: &Path, bytes_max: u64) -> Result<String, ConfigEr
     let text = text::decode(bytes).map_err(cannot)?;
     if let Some(at) = text.bytes().position(|byte| byte == 0) {
         // The YAML parser would stop there and ignore the rest.
-        return Err(cannot(format!("has a NUL byte at {at}: it was not written whole")));
+        return Err(cannot(format!("has a NUL byte at {at}: the file is incomplete")));
     }
     Ok(text)
 }
@@ -47,14 +47,14 @@ pub(super) struct Hasher(Option<RandomState>);
 
 impl Hasher {
     /// Returns a hasher with a random key, whose hashes reveal nothing about the text.
-    pub(super) fn of_this_process() -> Self {
+    pub(super) fn keyed() -> Self {
         Self(Some(RandomState::new()))
     }
 
     /// Returns 16 hexadecimal digits.
     pub(super) fn hash(&self, text: &str) -> String {
         let hash = match &self.0 {
-            Some(drawn) => drawn.hash_one(text),
+            Some(state) => state.hash_one(text),
             None => fnv_1a(text),
         };
         format!("{hash:016x}")
@@ -93,7 +93,7 @@ impl Fingerprint {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum PollAction {
     /// Nothing to do now.
     Wait,
     /// Read the file.
@@ -110,16 +110,16 @@ pub(super) struct Poller {
 }
 
 impl Poller {
-    pub(super) fn step(&mut self, seen: Option<Fingerprint>) -> Step {
+    pub(super) fn step(&mut self, seen: Option<Fingerprint>) -> PollAction {
         let settled = self.last == Some(seen);
         let first = self.last.is_none();
         self.last = Some(seen);
         // The first poll reads too, because the file may have changed since the process started.
         if (settled || first) && self.loaded != Some(seen) {
             self.loaded = Some(seen);
-            return Step::Load;
+            return PollAction::Load;
         }
-        Step::Wait
+        PollAction::Wait
     }
 }
 
@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn loads_once_a_change_has_settled() {
         let mut poller = Poller::default();
-        let mut look = |seen| poller.step(seen) == Step::Load;
+        let mut look = |seen| poller.step(seen) == PollAction::Load;
         assert!(look(print(1)), "the first look");
         assert!(!look(print(1)));
         assert!(!look(print(2)), "changed just now");
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_file_or_was_not_written_whole_is_refused() {
+    fn directories_and_partial_files_are_rejected() {
         let dir = tempfile::tempdir().expect("directory");
         assert!(read(dir.path()).is_err_and(|e| e.to_string().contains("not a file")));
         let path = dir.path().join("half.yaml");

@@ -33,10 +33,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use error::{ConfigError, Invalid};
-use file::{Fingerprint, Hasher, Poller, Step};
+use file::{Fingerprint, Hasher, PollAction, Poller};
 pub use key::{Allowed, Effect, Key};
 use parse::parse;
-pub use rocketmq::Guide;
+pub use rocketmq::MigrationGuide;
 
 /// Interval between polls of the file's metadata.
 const POLL_EVERY: Duration = Duration::from_secs(1);
@@ -48,7 +48,7 @@ pub trait Validate {
     const SECRET: bool = false;
 
     /// The rules for reading RocketMQ's counterpart of this file, if it has one.
-    const ROCKETMQ: Option<&'static Guide> = None;
+    const ROCKETMQ: Option<&'static MigrationGuide> = None;
 
     /// Returns advice if an unparsable text is in a known foreign format.
     fn recognize(_text: &str) -> Option<&'static str> {
@@ -73,19 +73,19 @@ pub struct Status {
 }
 
 /// Settings from the command line, applied on top of every version of the file.
-struct Adjust<T> {
+struct Overrides<T> {
     apply: Box<dyn Fn(&mut T) + Send + Sync>,
     /// Top-level keys that the file must not set, each with the reason.
-    decided: Vec<Invalid>,
+    reserved: Vec<Invalid>,
 }
 
-impl<T> Adjust<T> {
+impl<T> Overrides<T> {
     fn nothing() -> Self {
-        Self { apply: Box::new(|_| {}), decided: Vec::new() }
+        Self { apply: Box::new(|_| {}), reserved: Vec::new() }
     }
 }
 
-impl<T> std::fmt::Debug for Adjust<T> {
+impl<T> std::fmt::Debug for Overrides<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Adjust")
     }
@@ -96,7 +96,7 @@ impl<T> std::fmt::Debug for Adjust<T> {
 pub struct Live<T> {
     path: Option<PathBuf>,
     hasher: Hasher,
-    adjust: Adjust<T>,
+    adjust: Overrides<T>,
     current: ArcSwap<T>,
     status: Mutex<Status>,
     generation: watch::Sender<u64>,
@@ -108,7 +108,7 @@ struct Metrics {
     reloads: Counter,
     failures: Counter,
     generation: Gauge<i64, AtomicI64>,
-    in_force: Gauge<i64, AtomicI64>,
+    effective: Gauge<i64, AtomicI64>,
     info: Family<Info, Gauge<i64, AtomicI64>>,
 }
 
@@ -130,11 +130,11 @@ impl<T> Live<T> {
         value: T,
         path: Option<PathBuf>,
         (hasher, hash): (Hasher, String),
-        adjust: Adjust<T>,
+        adjust: Overrides<T>,
     ) -> Self {
         let metrics = Metrics::default();
         metrics.generation.set(1);
-        metrics.in_force.set(1);
+        metrics.effective.set(1);
         metrics.show_hash(&hash);
         Self {
             path,
@@ -150,7 +150,7 @@ impl<T> Live<T> {
     /// A configuration without a file; it never changes.
     pub fn fixed(value: T) -> Self {
         let hash = (Hasher::default(), String::new());
-        Self::new(value, None, hash, Adjust::nothing())
+        Self::new(value, None, hash, Overrides::nothing())
     }
 
     /// Returns the effective configuration. Cheap; call it once per operation to see one state.
@@ -174,13 +174,13 @@ impl<T> Live<T> {
             ("waybill_config_reloads", "Changes of the configuration file that took effect"),
             (
                 "waybill_config_reload_failures",
-                "Changes of the configuration file that were refused",
+                "Changes of the configuration file that were rejected",
             ),
-            ("waybill_config_generation", "Number of the configuration in force"),
-            ("waybill_config_in_force", "1 while the file as it is now is in force"),
+            ("waybill_config_generation", "Generation of the effective configuration"),
+            ("waybill_config_in_force", "1 while the current file is in effect"),
         ];
         self.register_as(registry, names);
-        let about = "1, with the hash of the configuration in force: empty without a file";
+        let about = "1, with the hash of the effective configuration; empty without a file";
         registry.register("waybill_config_info", about, self.metrics.info.clone());
     }
 
@@ -189,12 +189,12 @@ impl<T> Live<T> {
     /// `names` has the name and help text for: reloads, failed reloads, the generation, and whether
     /// the file's current content is effective.
     pub fn register_as(&self, registry: &mut Registry, names: [(&'static str, &'static str); 4]) {
-        let [reloads, failures, generation, in_force] = names;
+        let [reloads, failures, generation, effective] = names;
         let m = &self.metrics;
         registry.register(reloads.0, reloads.1, m.reloads.clone());
         registry.register(failures.0, failures.1, m.failures.clone());
         registry.register(generation.0, generation.1, m.generation.clone());
-        registry.register(in_force.0, in_force.1, m.in_force.clone());
+        registry.register(effective.0, effective.1, m.effective.clone());
     }
 }
 
@@ -211,7 +211,7 @@ pub fn read_text(path: &Path, bytes_max: u64) -> Result<String, ConfigError> {
 /// # Errors
 /// As [`Live::load`].
 pub fn read<T: DeserializeOwned + Validate>(path: &Path) -> Result<T, ConfigError> {
-    Ok(parse(path, &file::read(path)?, &Adjust::nothing())?.value)
+    Ok(parse(path, &file::read(path)?, &Overrides::nothing())?.value)
 }
 
 impl<T: DeserializeOwned + Validate> Live<T> {
@@ -232,7 +232,7 @@ impl<T: DeserializeOwned + Validate> Live<T> {
         path: impl Into<PathBuf>,
         adjust: impl Fn(&mut T) + Send + Sync + 'static,
     ) -> Result<Self, ConfigError> {
-        Self::load_decided(path, Vec::new(), adjust)
+        Self::load_with_reserved(path, Vec::new(), adjust)
     }
 
     /// Like [`Live::load_adjusted`], but the file must not set the top-level keys in `reserved`.
@@ -241,16 +241,16 @@ impl<T: DeserializeOwned + Validate> Live<T> {
     ///
     /// # Errors
     /// As [`Live::load`], or the file sets a reserved key.
-    pub fn load_decided(
+    pub fn load_with_reserved(
         path: impl Into<PathBuf>,
-        decided: Vec<Invalid>,
+        reserved: Vec<Invalid>,
         adjust: impl Fn(&mut T) + Send + Sync + 'static,
     ) -> Result<Self, ConfigError> {
         let path = path.into();
         let text = file::read(&path)?;
-        let adjust = Adjust { apply: Box::new(adjust), decided };
+        let adjust = Overrides { apply: Box::new(adjust), reserved };
         let value = parse(&path, &text, &adjust)?.report(&path);
-        let hasher = if T::SECRET { Hasher::of_this_process() } else { Hasher::default() };
+        let hasher = if T::SECRET { Hasher::keyed() } else { Hasher::default() };
         let hash = hasher.hash(&text);
         Ok(Self::new(value, Some(path), (hasher, hash), adjust))
     }
@@ -272,7 +272,7 @@ impl<T: DeserializeOwned + Validate> Live<T> {
     }
 
     fn poll(&self, path: &Path, poller: &mut Poller) {
-        if poller.step(Fingerprint::of(path)) == Step::Load {
+        if poller.step(Fingerprint::of(path)) == PollAction::Load {
             self.reload(path);
         }
     }
@@ -287,17 +287,17 @@ impl<T: DeserializeOwned + Validate> Live<T> {
             ))
         });
         match loaded {
-            Ok((Some(value), hash)) => self.put_in_force(value, hash),
+            Ok((Some(value), hash)) => self.activate(value, hash),
             Ok((None, _same)) => self.set_error(None),
             Err(error) => {
-                tracing::error!(%error, "the changed configuration is refused; the last good one stays in force");
+                tracing::error!(%error, "the changed configuration is invalid, keeping the last valid one");
                 self.metrics.failures.inc();
                 self.set_error(Some(error.to_string()));
             }
         }
     }
 
-    fn put_in_force(&self, value: T, hash: String) {
+    fn activate(&self, value: T, hash: String) {
         self.current.store(Arc::new(value));
         let generation = {
             let mut status = self.status.lock();
@@ -309,12 +309,12 @@ impl<T: DeserializeOwned + Validate> Live<T> {
         self.metrics.reloads.inc();
         self.metrics.show_hash(&hash);
         self.metrics.generation.set(i64::try_from(generation).unwrap_or(i64::MAX));
-        tracing::info!(generation, hash, "the changed configuration is in force");
+        tracing::info!(generation, hash, "the changed configuration took effect");
         self.generation.send_replace(generation);
     }
 
     fn set_error(&self, error: Option<String>) {
-        self.metrics.in_force.set(i64::from(error.is_none()));
+        self.metrics.effective.set(i64::from(error.is_none()));
         self.status.lock().error = error;
     }
 }

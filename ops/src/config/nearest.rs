@@ -2,22 +2,25 @@
 
 /// Returns the known name closest to `written`, if at most a third of the letters differ.
 pub(super) fn nearest<'a>(written: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let letters = |word: &str| word.to_lowercase().chars().collect::<Vec<_>>();
+    let letters = |name: &str| name.to_lowercase().chars().collect::<Vec<_>>();
     let wanted = letters(written);
-    let (distance, word) = known.map(|word| (distance(&wanted, &letters(word)), word)).min()?;
-    (distance * 3 <= wanted.len().max(word.chars().count())).then_some(word)
+    let (distance, name) = known.map(|name| (distance(&wanted, &letters(name)), name)).min()?;
+    (distance * 3 <= wanted.len().max(name.chars().count())).then_some(name)
 }
 
 /// Returns a known name within two edits of `written`.
-pub(super) fn slip<'a>(written: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub(super) fn find_typo<'a>(
+    written: &str,
+    known: impl Iterator<Item = &'a str>,
+) -> Option<&'a str> {
     const LETTERS_MAX: usize = 2;
     let wanted: Vec<char> = written.chars().collect();
     // Comparing lengths first rules out most names cheaply.
     known
-        .filter(|word| {
-            word.len().abs_diff(written.len()) <= LETTERS_MAX && word.len() > 3 * LETTERS_MAX
+        .filter(|name| {
+            name.len().abs_diff(written.len()) <= LETTERS_MAX && name.len() > 3 * LETTERS_MAX
         })
-        .find(|word| distance(&wanted, &word.chars().collect::<Vec<_>>()) <= LETTERS_MAX)
+        .find(|name| distance(&wanted, &name.chars().collect::<Vec<_>>()) <= LETTERS_MAX)
 }
 
 /// Returns the Levenshtein distance.
@@ -69,8 +72,8 @@ mod tests {
         assert_eq!(nearest("brokerClusterNames"), Some("brokerClusterName"));
         assert_eq!(nearest("storePathRootDir"), None);
         assert_eq!(nearest(""), None);
-        let slip = |written| slip(written, known.into_iter());
-        assert_eq!(slip("brokrNames"), Some("brokerName"));
-        assert_eq!([slip("brokerRole"), slip("brokerNameNow"), slip("")], [None; 3]);
+        let find_typo = |written| find_typo(written, known.into_iter());
+        assert_eq!(find_typo("brokrNames"), Some("brokerName"));
+        assert_eq!([find_typo("brokerRole"), find_typo("brokerNameNow"), find_typo("")], [None; 3]);
     }
 }

@@ -8,23 +8,23 @@ use serde::de::{DeserializeOwned, Deserializer, Error, IgnoredAny, Visitor};
 use serde::forward_to_deserialize_any;
 use serde_json::{Map, Value};
 
-use super::error::{Findings, Mistake, Others, in_words, line_of, unknown_beside};
-use super::{Adjust, ConfigError, Invalid, Validate, rocketmq};
+use super::error::{Finding, FindingList, Findings, add_example, line_of, unknown_key_message};
+use super::{ConfigError, Invalid, Overrides, Validate, rocketmq};
 use crate::text;
 
 /// A configuration with its warnings.
-pub(super) struct Parsed<T> {
+pub(super) struct ParsedConfig<T> {
     pub(super) value: T,
     /// Keys without effect in a file that was written for RocketMQ.
     pub(super) ignored: Findings,
 }
 
-impl<T: Validate> Parsed<T> {
+impl<T: Validate> ParsedConfig<T> {
     /// Logs the ignored keys and returns the configuration.
     pub(super) fn report(self, path: &Path) -> T {
         if let (false, Some(guide)) = (self.ignored.is_empty(), T::ROCKETMQ) {
-            let (keys, unnamed) = self.ignored.in_order();
-            let (file, keys) = (path.display(), Others(&keys, unnamed));
+            let (keys, omitted) = self.ignored.in_order();
+            let (file, keys) = (path.display(), FindingList(&keys, omitted));
             tracing::warn!(
                 "{file} is read as RocketMQ's {}; these keys have no effect here:{keys}",
                 guide.file
@@ -37,36 +37,36 @@ impl<T: Validate> Parsed<T> {
 pub(super) fn parse<T: DeserializeOwned + Validate>(
     path: &Path,
     text: &str,
-    adjust: &Adjust<T>,
-) -> Result<Parsed<T>, ConfigError> {
+    adjust: &Overrides<T>,
+) -> Result<ParsedConfig<T>, ConfigError> {
     let text = &text::plain(text);
     if let Some(guide) = T::ROCKETMQ
         && let Some(entries) = rocketmq::entries(path, text, guide)?
     {
         return rocketmq::read(path, text, entries, guide, adjust);
     }
-    let value = strictly(path, text, adjust).or_else(|first| match T::recognize(text) {
+    let value = parse_strict(path, text, adjust).or_else(|first| match T::recognize(text) {
         Some(form) => Err(ConfigError::file(path, form.to_owned())),
         None if T::SECRET => Err(first),
-        None => every_mistake(path, text, adjust, first),
+        None => collect_errors(path, text, adjust, first),
     })?;
-    Ok(Parsed { value, ignored: Findings::default() })
+    Ok(ParsedConfig { value, ignored: Findings::default() })
 }
 
 /// Parses Waybill's own format and stops at the first error.
-fn strictly<T: DeserializeOwned + Validate>(
+fn parse_strict<T: DeserializeOwned + Validate>(
     path: &Path,
     text: &str,
-    adjust: &Adjust<T>,
+    adjust: &Overrides<T>,
 ) -> Result<T, ConfigError> {
     let mut value: T = serde_yaml::from_str(text).map_err(|error| match error.location() {
-        _ if T::SECRET => ConfigError::of_secrets(path, &error),
+        _ if T::SECRET => ConfigError::redacted(path, &error),
         Some(_) => ConfigError::syntax(path, text, &error),
         // Errors from a type's own parser have no location.
         None => ConfigError::value(path, text, wrong_key::<T>(text), &error),
     })?;
-    if let Some(decided) = decided(text, &adjust.decided) {
-        return Err(ConfigError::invalid(path, text, decided.clone()));
+    if let Some(reserved) = reserved(text, &adjust.reserved) {
+        return Err(ConfigError::invalid(path, text, reserved.clone()));
     }
     (adjust.apply)(&mut value);
     value.validate().map_err(|invalid| ConfigError::invalid(path, text, invalid))?;
@@ -80,64 +80,64 @@ fn wrong_key<T: DeserializeOwned>(text: &str) -> Option<String> {
 }
 
 /// Returns the first of `keys` that the text sets.
-fn decided<'a>(text: &str, keys: &'a [Invalid]) -> Option<&'a Invalid> {
+fn reserved<'a>(text: &str, keys: &'a [Invalid]) -> Option<&'a Invalid> {
     if keys.is_empty() {
         return None;
     }
     // A text that is not a map, such as an empty one, sets no keys.
     let set: BTreeMap<String, IgnoredAny> = serde_yaml::from_str(text).unwrap_or_default();
-    keys.iter().find(|decided| set.contains_key(&decided.key))
+    keys.iter().find(|reserved| set.contains_key(&reserved.key))
 }
 
 /// Checks each key separately to find the errors beyond `first`.
 ///
 /// Generated JSON may contain `48.0` for 48. If that was the only problem, the text is accepted.
-fn every_mistake<T: DeserializeOwned + Validate>(
+fn collect_errors<T: DeserializeOwned + Validate>(
     path: &Path,
     text: &str,
-    adjust: &Adjust<T>,
+    adjust: &Overrides<T>,
     first: ConfigError,
 ) -> Result<T, ConfigError> {
     let json = serde_json::from_str::<Map<String, Value>>(text).ok();
     let is_json = json.is_some();
     let Some(set) = json.or_else(|| serde_yaml::from_str(text).ok()) else { return Err(first) };
     let fields = fields::<T>();
-    let mut mistakes = Findings::default();
-    let mistake = |key: &str, reason: String| Mistake {
+    let mut errors = Findings::default();
+    let finding = |key: &str, reason: String| Finding {
         line: line_of(text, key),
         key: Some(key.to_owned()),
         reason,
     };
     let mut good = Map::new();
     for (key, value) in set {
-        if let Some(decided) = adjust.decided.iter().find(|decided| decided.key == key) {
-            mistakes.add(|| mistake(&key, decided.reason.clone()));
+        if let Some(reserved) = adjust.reserved.iter().find(|reserved| reserved.key == key) {
+            errors.add(|| finding(&key, reserved.reason.clone()));
         } else if !fields.contains(&key.as_str()) {
-            mistakes.add(|| mistake(&key, unknown_beside(&key, fields.iter().copied())));
+            errors.add(|| finding(&key, unknown_key_message(&key, fields.iter().copied())));
         } else {
-            let whole = whole(&value).filter(|_| is_json);
-            match fitting::<T>(&key, [Some(value.clone()), whole, plain_text(&value)]) {
+            let integer = to_integer(&value).filter(|_| is_json);
+            match first_accepted::<T>(&key, [Some(value.clone()), integer, plain_text(&value)]) {
                 Ok(value) => drop(good.insert(key, value)),
-                Err(reason) => mistakes.add(|| mistake(&key, reason)),
+                Err(reason) => errors.add(|| finding(&key, reason)),
             }
         }
     }
-    match settled(good, adjust) {
-        Ok(value) if mistakes.is_empty() && is_json => return Ok(value),
+    match build_valid(good, adjust) {
+        Ok(value) if errors.is_empty() && is_json => return Ok(value),
         Ok(_value) => {}
         Err(invalid) => {
             for Invalid { key, reason } in invalid {
-                mistakes.add(|| mistake(&key, reason));
+                errors.add(|| finding(&key, reason));
             }
         }
     }
     // Prefer the parser's message, which names nested keys and is more precise.
-    match first.key().and_then(|key| mistakes.position(key)) {
-        Some(at) => mistakes.replace(at, first.clone().into_first()),
-        None if mistakes.is_empty() => return Err(first),
+    match first.key().and_then(|key| errors.position(key)) {
+        Some(at) => errors.replace(at, first.clone().into_first()),
+        None if errors.is_empty() => return Err(first),
         None => {}
     }
-    Err(mistakes.into_error(path).unwrap_or(first))
+    Err(errors.into_error(path).unwrap_or(first))
 }
 
 /// Checks that `value` deserializes for `key`, with all other keys at their defaults.
@@ -146,7 +146,7 @@ fn fits<T: DeserializeOwned>(key: &str, value: &Value) -> Result<(), serde_json:
 }
 
 /// Returns the first of `forms` that deserializes for `key`, or the error of the first form.
-pub(super) fn fitting<T: DeserializeOwned>(
+pub(super) fn first_accepted<T: DeserializeOwned>(
     key: &str,
     forms: impl IntoIterator<Item = Option<Value>>,
 ) -> Result<Value, String> {
@@ -154,14 +154,14 @@ pub(super) fn fitting<T: DeserializeOwned>(
     for form in forms.into_iter().flatten() {
         match fits::<T>(key, &form) {
             Ok(()) => return Ok(form),
-            Err(error) => drop(reason.get_or_insert_with(|| in_words(error.to_string()))),
+            Err(error) => drop(reason.get_or_insert_with(|| add_example(error.to_string()))),
         }
     }
     Err(reason.unwrap_or_else(|| "it has no value".to_owned()))
 }
 
 /// Converts a float without a fraction to an integer: programs write 48 as `48.0` or `4.8e1`.
-pub(super) fn whole(value: &Value) -> Option<Value> {
+pub(super) fn to_integer(value: &Value) -> Option<Value> {
     let number = value.as_f64().filter(|number| value.is_f64() && number.fract() == 0.0)?;
     // Beyond 2^53, a float cannot represent every integer.
     (number.abs() < 9_007_199_254_740_992.0)
@@ -174,9 +174,9 @@ pub(super) fn plain_text(value: &Value) -> Option<Value> {
 }
 
 /// Builds the configuration from `set`, or returns all validation errors.
-pub(super) fn settled<T: DeserializeOwned + Validate>(
+pub(super) fn build_valid<T: DeserializeOwned + Validate>(
     mut set: Map<String, Value>,
-    adjust: &Adjust<T>,
+    adjust: &Overrides<T>,
 ) -> Result<T, Vec<Invalid>> {
     let mut found: Vec<Invalid> = Vec::new();
     loop {
@@ -231,7 +231,8 @@ impl<'de> Deserializer<'de> for Fields<'_> {
     }
 
     forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option unit unit_struct
-        newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf
+        option unit unit_struct newtype_struct seq tuple tuple_struct map enum identifier
+        ignored_any
     }
 }

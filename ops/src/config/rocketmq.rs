@@ -8,15 +8,15 @@ use std::path::Path;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::error::{Findings, Mistake, line_of, unknown_beside};
-use super::nearest::slip;
-use super::parse::{Parsed, fields, fitting, plain_text, settled, whole};
-use super::{Adjust, ConfigError, Invalid, Validate, properties};
+use super::error::{Finding, Findings, line_of, unknown_key_message};
+use super::nearest::find_typo;
+use super::parse::{ParsedConfig, build_valid, fields, first_accepted, plain_text, to_integer};
+use super::{ConfigError, Invalid, Overrides, Validate, properties};
 use crate::text;
 
 /// The mapping from one of RocketMQ's configuration files to a Waybill program.
 #[derive(Debug)]
-pub struct Guide {
+pub struct MigrationGuide {
     /// RocketMQ's name for the file.
     pub file: &'static str,
     /// Alternative key names with Waybill's names. Case, dots, dashes and underscores need no
@@ -28,7 +28,7 @@ pub struct Guide {
     pub others: &'static [(&'static [&'static str], &'static str)],
 }
 
-impl Guide {
+impl MigrationGuide {
     /// Whether only RocketMQ has a key of exactly this name.
     fn claims(&self, key: &str) -> bool {
         let guarded = self.guards.iter().any(|(guarded, _)| *guarded == key);
@@ -37,18 +37,18 @@ impl Guide {
 
     /// Returns the advice for an unsupported key.
     fn replacement(&self, key: &str) -> Option<&'static str> {
-        let speaks = |fits: fn(&str, &str) -> bool| {
+        let find_advice = |fits: fn(&str, &str) -> bool| {
             let mut others = self.others.iter();
             others
                 .find(|(keys, _)| keys.iter().any(|pattern| fits(pattern, key)))
                 .map(|(_, reason)| *reason)
         };
-        speaks(|name, key| name == key).or_else(|| speaks(matches))
+        find_advice(|name, key| name == key).or_else(|| find_advice(matches))
     }
 
     /// Returns the warning for an ignored key.
-    fn says_of(&self, key: &str, fields: &[&'static str]) -> String {
-        let meant = if self.claims(key) { None } else { slip(key, fields.iter().copied()) };
+    fn warning_for(&self, key: &str, fields: &[&'static str]) -> String {
+        let meant = if self.claims(key) { None } else { find_typo(key, fields.iter().copied()) };
         match (meant, self.replacement(key)) {
             (Some(meant), _) => format!("unknown key; did you mean {meant}?"),
             (None, Some(reason)) => reason.to_owned(),
@@ -58,13 +58,13 @@ impl Guide {
 
     /// Maps normalized names, including alternative ones, to the program's keys.
     fn names(&self, fields: &[&'static str]) -> HashMap<String, &'static str> {
-        let own = fields.iter().map(|field| (letters(field), *field));
-        own.chain(self.spellings.iter().map(|(former, name)| (letters(former), *name))).collect()
+        let own = fields.iter().map(|field| (normalize(field), *field));
+        own.chain(self.spellings.iter().map(|(former, name)| (normalize(former), *name))).collect()
     }
 }
 
 /// Lowercases a name and removes its separators.
-fn letters(name: &str) -> String {
+fn normalize(name: &str) -> String {
     name.chars().filter(|c| !matches!(c, '.' | '-' | '_')).map(|c| c.to_ascii_lowercase()).collect()
 }
 
@@ -83,13 +83,13 @@ fn matches(pattern: &str, key: &str) -> bool {
 }
 
 /// The entries of a file written for RocketMQ.
-pub(super) struct Entries {
-    set: Vec<Entry>,
+pub(super) struct FileEntries {
+    set: Vec<FileEntry>,
     /// YAML was converted for Waybill, so a key that neither program knows is an error.
     is_yaml: bool,
 }
 
-struct Entry {
+struct FileEntry {
     key: String,
     value: Value,
     /// If `None`, the line is searched for when a message needs it.
@@ -101,15 +101,15 @@ struct Entry {
 pub(super) fn entries(
     path: &Path,
     text: &str,
-    guide: &Guide,
-) -> Result<Option<Entries>, ConfigError> {
+    guide: &MigrationGuide,
+) -> Result<Option<FileEntries>, ConfigError> {
     if properties::is_properties(text) {
-        let entry = |p: properties::Property| Entry {
+        let entry = |p: properties::Property| FileEntry {
             key: p.key,
             value: Value::String(p.value),
             line: Some(p.line),
         };
-        return Ok(Some(Entries {
+        return Ok(Some(FileEntries {
             set: properties::read(text).into_iter().map(entry).collect(),
             is_yaml: false,
         }));
@@ -134,85 +134,85 @@ pub(super) fn entries(
     if !(is_json && is_named_json) && !set.keys().any(|key| guide.claims(key)) {
         return Ok(None);
     }
-    let entry = |(key, value)| Entry { key, value, line: None };
-    Ok(Some(Entries { set: set.into_iter().map(entry).collect(), is_yaml: !is_json }))
+    let entry = |(key, value)| FileEntry { key, value, line: None };
+    Ok(Some(FileEntries { set: set.into_iter().map(entry).collect(), is_yaml: !is_json }))
 }
 
 /// Builds the configuration from the known keys.
 pub(super) fn read<T: DeserializeOwned + Validate>(
     path: &Path,
     text: &str,
-    entries: Entries,
-    guide: &Guide,
-    adjust: &Adjust<T>,
-) -> Result<Parsed<T>, ConfigError> {
+    entries: FileEntries,
+    guide: &MigrationGuide,
+    adjust: &Overrides<T>,
+) -> Result<ParsedConfig<T>, ConfigError> {
     let fields = fields::<T>();
     let names = guide.names(fields);
-    let (mut mistakes, mut ignored) = (Findings::default(), Findings::default());
+    let (mut errors, mut ignored) = (Findings::default(), Findings::default());
     let mut known: Map<String, Value> = Map::new();
     // Each field with its spelling and line in the file.
     let mut written: Vec<(&str, String, Option<usize>)> = Vec::new();
-    for Entry { key, value, line } in entries.set {
+    for FileEntry { key, value, line } in entries.set {
         let at = |reason: &str| {
             let line = line.or_else(|| line_of(text, &key));
-            Mistake { line, key: Some(key.clone()), reason: reason.to_owned() }
+            Finding { line, key: Some(key.clone()), reason: reason.to_owned() }
         };
-        let letters_of_key = letters(&key);
-        let Some(field) = names.get(&letters_of_key).copied() else {
+        let normalized = normalize(&key);
+        let Some(field) = names.get(&normalized).copied() else {
             if let Some((_, reason)) =
-                guide.guards.iter().find(|(guarded, _)| letters(guarded) == letters_of_key)
+                guide.guards.iter().find(|(guarded, _)| normalize(guarded) == normalized)
             {
                 let off = ["false", ""].iter().any(|off| text_of(&value).eq_ignore_ascii_case(off));
                 if off {
                     ignored.add(|| at("nothing to switch off here"))
                 } else {
-                    mistakes.add(|| at(reason))
+                    errors.add(|| at(reason))
                 }
             } else if entries.is_yaml && guide.replacement(&key).is_none() {
-                mistakes.add(|| at(&unknown_beside(&key, fields.iter().copied())));
+                errors.add(|| at(&unknown_key_message(&key, fields.iter().copied())));
             } else {
-                ignored.add(|| at(&guide.says_of(&key, fields)));
+                ignored.add(|| at(&guide.warning_for(&key, fields)));
             }
             continue;
         };
-        if let Some(decided) = adjust.decided.iter().find(|decided| decided.key == field) {
-            ignored.add(|| at(&decided.reason));
+        if let Some(reserved) = adjust.reserved.iter().find(|reserved| reserved.key == field) {
+            ignored.add(|| at(&reserved.reason));
             continue;
         }
         // An empty value keeps the default.
         if value.is_null() || value.as_str().is_some_and(|text| text.trim().is_empty()) {
             continue;
         }
-        match fitting::<T>(field, forms(&value)) {
+        match first_accepted::<T>(field, forms(&value)) {
             Ok(value) => {
                 known.insert(field.to_owned(), value);
                 written.retain(|(other, ..)| *other != field);
                 written.push((field, key, line));
             }
-            Err(reason) => mistakes.add(|| at(&reason)),
+            Err(reason) => errors.add(|| at(&reason)),
         }
     }
-    match settled(known, adjust) {
-        Ok(value) if mistakes.is_empty() => return Ok(Parsed { value, ignored }),
+    match build_valid(known, adjust) {
+        Ok(value) if errors.is_empty() => return Ok(ParsedConfig { value, ignored }),
         Ok(_value) => {}
         Err(invalid) => {
-            invalid.into_iter().for_each(|invalid| mistakes.add(|| place(text, &written, invalid)))
+            invalid.into_iter().for_each(|invalid| errors.add(|| locate(text, &written, invalid)))
         }
     }
-    Err(mistakes
+    Err(errors
         .into_error(path)
         .unwrap_or_else(|| ConfigError::file(path, "cannot be used".to_owned())))
 }
 
 /// Reports a validation error with the file's spelling and line of the key.
-fn place(
+fn locate(
     text: &str,
     written: &[(&str, String, Option<usize>)],
     Invalid { key, reason }: Invalid,
-) -> Mistake {
+) -> Finding {
     let found = written.iter().find(|(field, ..)| *field == key);
     let (key, line) = found.map_or((key, None), |(_, written, line)| (written.clone(), *line));
-    Mistake { line: line.or_else(|| line_of(text, &key)), key: Some(key), reason }
+    Finding { line: line.or_else(|| line_of(text, &key)), key: Some(key), reason }
 }
 
 fn text_of(value: &Value) -> String {
@@ -226,7 +226,7 @@ fn forms(value: &Value) -> [Option<Value>; 6] {
     let read = read.filter(|read| read.is_number() || read.is_boolean());
     [
         Some(text.map_or_else(|| value.clone(), Value::from)),
-        whole(value).or_else(|| read.as_ref().and_then(whole)),
+        to_integer(value).or_else(|| read.as_ref().and_then(to_integer)),
         read,
         plain_text(value),
         text.map(|text| Value::from(text.to_uppercase())),
@@ -274,7 +274,7 @@ mod tests {
         }
     }
 
-    static GUIDE: Guide = Guide {
+    static GUIDE: MigrationGuide = MigrationGuide {
         file: "broker.conf",
         spellings: &[("fielSize", "fileSize")],
         guards: &[("aclEnable", "nobody would be asked")],
@@ -285,7 +285,7 @@ mod tests {
     };
 
     impl Validate for Broker {
-        const ROCKETMQ: Option<&'static Guide> = Some(&GUIDE);
+        const ROCKETMQ: Option<&'static MigrationGuide> = Some(&GUIDE);
 
         fn validate(&self) -> Result<(), Invalid> {
             if self.file_size > 100 {
@@ -362,9 +362,9 @@ mod tests {
     fn ignored(name: &str, text: &str) -> String {
         let (_dir, path) = write(name, text);
         let parsed =
-            super::super::parse::parse::<Broker>(&path, text, &Adjust::nothing()).expect("good");
-        let (keys, unnamed) = parsed.ignored.in_order();
-        super::super::error::Others(&keys, unnamed).to_string()
+            super::super::parse::parse::<Broker>(&path, text, &Overrides::nothing()).expect("good");
+        let (keys, omitted) = parsed.ignored.in_order();
+        super::super::error::FindingList(&keys, omitted).to_string()
     }
 
     #[test]
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_wrong_is_said_at_once_under_the_names_of_the_file() {
+    fn all_errors_are_reported_with_the_files_spelling() {
         for (name, text, wanted) in [
             (
                 "broker.conf",
@@ -440,11 +440,12 @@ mod tests {
     }
 
     #[test]
-    fn what_others_decide_has_no_effect_and_changes_are_followed() {
+    fn reserved_keys_are_ignored_and_changes_are_reloaded() {
         let (_dir, path) = write("broker.conf", "fileSize=2\nreservedHours=3\n");
-        let decided = vec![Invalid::new("fileSize", "somebody else decides")];
-        let live = Live::load_decided(&path, decided, |broker: &mut Broker| broker.file_size = 7)
-            .expect("good");
+        let reserved = vec![Invalid::new("fileSize", "somebody else decides")];
+        let live =
+            Live::load_with_reserved(&path, reserved, |broker: &mut Broker| broker.file_size = 7)
+                .expect("good");
         assert_eq!((live.get().file_size, live.get().reserved_hours), (7, 3));
         std::fs::write(&path, "fileSize=2\nreservedHours=4\n").expect("a file");
         live.reload(&path);

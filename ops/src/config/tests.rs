@@ -235,7 +235,7 @@ async fn watching_ends_with_the_process() {
 }
 
 #[test]
-fn the_command_line_goes_over_every_state_of_the_file() {
+fn the_command_line_overrides_every_reload() {
     let files = Files::new("renewAheadMs: 7\n");
     let adjust = |settings: &mut Settings| settings.store.segment_bytes = 50;
     let live = Live::load_adjusted(files.path(), adjust).expect("valid");
@@ -250,22 +250,22 @@ fn the_command_line_goes_over_every_state_of_the_file() {
 }
 
 #[test]
-fn what_the_command_line_decides_the_file_must_not_set() {
+fn the_file_must_not_set_reserved_keys() {
     let files = Files::new("renewAheadMs: 7\nflush: async\n");
     let load = || {
-        let decided = vec![Invalid::new("flush", "--flush says")];
-        Live::load_decided(files.path(), decided, |settings: &mut Settings| {
+        let reserved = vec![Invalid::new("flush", "--flush says")];
+        Live::load_with_reserved(files.path(), reserved, |settings: &mut Settings| {
             settings.flush = Flush::Sync
         })
     };
     let refused = load().expect_err("set");
     assert_eq!((refused.line(), refused.key()), (Some(2), Some("flush")));
     assert!(refused.to_string().ends_with("waybill.yaml line 2, flush: --flush says"), "{refused}");
-    for (same, said) in
+    for (same, message) in
         [("{renewAheadMs: 7, \"flush\": sync}", "sync as well"), ("'flush': sync\n", "quoted")]
     {
         files.write(same);
-        assert_eq!(load().expect_err(said).key(), Some("flush"));
+        assert_eq!(load().expect_err(message).key(), Some("flush"));
     }
     for sets_none in ["", "# flush: async\n", "store: {segmentBytes: 1}\n"] {
         files.write(sets_none);

@@ -13,11 +13,11 @@ use waybill_ops::logs::LogLimiter;
 use super::AccessError;
 
 /// Names and help texts of the metrics of the users file.
-pub(super) const OF_THE_FILE: [(&str, &str); 4] = [
-    ("waybill_users_reloads", "Changes of the file with the users that took effect"),
-    ("waybill_users_reload_failures", "Changes of the file with the users that were refused"),
-    ("waybill_users_generation", "Number of the state of the file with the users that is in force"),
-    ("waybill_users_in_force", "1 while the file with the users as it is now is in force"),
+pub(super) const USERS_FILE: [(&str, &str); 4] = [
+    ("waybill_users_reloads", "Changes of the users file that took effect"),
+    ("waybill_users_reload_failures", "Changes of the users file that were rejected"),
+    ("waybill_users_generation", "Generation of the effective users file"),
+    ("waybill_users_in_force", "1 while the current users file is in effect"),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -34,7 +34,7 @@ pub(super) struct Metrics {
 
 impl Metrics {
     pub(super) fn register(&self, registry: &mut Registry) {
-        let help = "Calls of clients refused by access control, by reason";
+        let help = "Client calls rejected by access control, by reason";
         registry.register("waybill_access_refused", help, self.refused.clone());
     }
 
@@ -42,12 +42,12 @@ impl Metrics {
     pub(super) fn refused(&self, refusal: &AccessError) {
         let reason = refusal.reason();
         self.refused.get_or_create(&Labels { reason }).inc();
-        let Some(unsaid) = self.to_be_said(reason, Instant::now()) else { return };
-        tracing::warn!(reason, unsaid, "a call is refused: {refusal}");
+        let Some(suppressed) = self.log_due(reason, Instant::now()) else { return };
+        tracing::warn!(reason, suppressed, "call rejected: {refusal}");
     }
 
     /// If a log line for `reason` is due, returns the number of lines suppressed since the last.
-    fn to_be_said(&self, reason: &'static str, now: Instant) -> Option<u64> {
+    fn log_due(&self, reason: &'static str, now: Instant) -> Option<u64> {
         self.limiters.lock().entry(reason).or_default().record(now)
     }
 }
@@ -62,12 +62,11 @@ mod tests {
     fn the_log_is_not_flooded_and_nothing_is_forgotten() {
         let metrics = Metrics::default();
         let start = Instant::now();
-        let said =
-            |reason, seconds| metrics.to_be_said(reason, start + Duration::from_secs(seconds));
-        assert_eq!(said("unsigned", 0), Some(0));
-        assert_eq!((said("unsigned", 1), said("unsigned", 4)), (None, None));
-        assert_eq!(said("forbidden", 4), Some(0), "each reason has its own line");
-        assert_eq!(said("unsigned", 5), Some(2));
-        assert_eq!((said("unsigned", 9), said("unsigned", 10)), (None, Some(1)));
+        let due = |reason, seconds| metrics.log_due(reason, start + Duration::from_secs(seconds));
+        assert_eq!(due("unsigned", 0), Some(0));
+        assert_eq!((due("unsigned", 1), due("unsigned", 4)), (None, None));
+        assert_eq!(due("forbidden", 4), Some(0), "each reason has its own line");
+        assert_eq!(due("unsigned", 5), Some(2));
+        assert_eq!((due("unsigned", 9), due("unsigned", 10)), (None, Some(1)));
     }
 }

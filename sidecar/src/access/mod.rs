@@ -79,26 +79,26 @@ impl Access {
     /// The first missing permission.
     pub fn authorize<'a>(
         &self,
-        pass: &CallerIdentity,
+        caller: &CallerIdentity,
         needs: impl IntoIterator<Item = Need<'a>>,
     ) -> Result<(), AccessError> {
-        self.allowed(pass, needs).inspect_err(|refusal| self.metrics.refused(refusal))
+        self.allowed(caller, needs).inspect_err(|refusal| self.metrics.refused(refusal))
     }
 
     /// Resolves when the caller's credentials or permissions are revoked; never without access
     /// control.
-    pub async fn revoked<'a, N>(&self, pass: &CallerIdentity, needs: N) -> AccessError
+    pub async fn revoked<'a, N>(&self, caller: &CallerIdentity, needs: N) -> AccessError
     where
         N: IntoIterator<Item = Need<'a>> + Clone,
     {
-        let (Some(users), Some(signed)) = (&self.users, &pass.0) else { return pending().await };
+        let (Some(users), Some(signed)) = (&self.users, &caller.0) else { return pending().await };
         let (mut users_changed, mut config_changed) = (users.subscribe(), self.config.subscribe());
         loop {
             let still = users
                 .get()
                 .authenticate(signed)
                 .map(drop)
-                .and_then(|()| self.allowed(pass, needs.clone()));
+                .and_then(|()| self.allowed(caller, needs.clone()));
             if let Err(refusal) = still {
                 self.metrics.refused(&refusal);
                 return refusal;
@@ -113,13 +113,13 @@ impl Access {
 
     fn allowed<'a>(
         &self,
-        pass: &CallerIdentity,
+        caller: &CallerIdentity,
         needs: impl IntoIterator<Item = Need<'a>>,
     ) -> Result<(), AccessError> {
         let (Some(users), true) = (&self.users, self.config.get().authorization_enabled) else {
             return Ok(());
         };
-        let signed = pass.0.as_ref().ok_or(AccessError::Unsigned)?;
+        let signed = caller.0.as_ref().ok_or(AccessError::Unsigned)?;
         let users = users.get();
         let user = users.get(signed.access_key()).ok_or(AccessError::UnknownAccessKey)?;
         match needs.into_iter().find(|need| !user.may(*need)) {
@@ -153,7 +153,7 @@ impl Access {
     pub fn register(&self, registry: &mut Registry) {
         self.metrics.register(registry);
         if let Some(users) = &self.users {
-            users.register_as(registry, metrics::OF_THE_FILE);
+            users.register_as(registry, metrics::USERS_FILE);
         }
     }
 }

@@ -57,54 +57,54 @@ impl ServeMetrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "waybill_sidecar_connections",
-            "Connections of clients that are open",
+            "Open client connections",
             self.open.clone(),
         );
         registry.register(
             "waybill_sidecar_connections_refused",
-            "Connections of clients that were closed because there were too many",
+            "Client connections rejected at the connection limit",
             self.refused.clone(),
         );
         registry.register(
             "waybill_sidecar_handshakes_failed",
-            "Connections of clients that did not come to speak HTTP/2 in time",
+            "Client connections that failed or timed out before the HTTP/2 preface",
             self.failed.clone(),
         );
     }
 }
 
 /// Counts a connection against the limit and in the gauge until dropped.
-pub(super) struct Place {
+pub(super) struct ConnectionSlot {
     open: Gauge,
     _permit: OwnedSemaphorePermit,
-    cut: Pin<Box<WaitForCancellationFutureOwned>>,
+    abort: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-impl Place {
-    fn new(permit: OwnedSemaphorePermit, open: &Gauge, cut: CancellationToken) -> Self {
+impl ConnectionSlot {
+    fn new(permit: OwnedSemaphorePermit, open: &Gauge, abort: CancellationToken) -> Self {
         open.inc();
-        Self { open: open.clone(), _permit: permit, cut: Box::pin(cut.cancelled_owned()) }
+        Self { open: open.clone(), _permit: permit, abort: Box::pin(abort.cancelled_owned()) }
     }
 
     /// Whether the connection must end now. Otherwise the task is woken when it must.
-    pub(super) fn cut(&mut self, context: &mut Context<'_>) -> bool {
-        self.cut.as_mut().poll(context).is_ready()
+    pub(super) fn poll_abort(&mut self, context: &mut Context<'_>) -> bool {
+        self.abort.as_mut().poll(context).is_ready()
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.open.dec();
     }
 }
 
 /// The shared state for turning a new socket into a [`ClientIo`].
-struct Door {
+struct Admission {
     detector: TlsDetector,
     limits: Limits,
     metrics: ServeMetrics,
     ready: mpsc::Sender<io::Result<ClientIo>>,
-    cut: CancellationToken,
+    abort: CancellationToken,
 }
 
 /// Yields admitted connections for the gRPC server until `stop`. `abort` ends those still open.
@@ -114,39 +114,41 @@ pub fn incoming(
     limits: Limits,
     metrics: ServeMetrics,
     stop: CancellationToken,
-    cut: CancellationToken,
+    abort: CancellationToken,
 ) -> ReceiverStream<io::Result<ClientIo>> {
     let (ready, connections) = mpsc::channel(READY);
     let detector = tls.into_detector(limits.handshakes);
-    let door = Arc::new(Door { detector, limits, metrics, ready, cut });
-    tokio::spawn(stop.run_until_cancelled_owned(accept_clients(listener, door)));
+    let admission = Arc::new(Admission { detector, limits, metrics, ready, abort });
+    tokio::spawn(stop.run_until_cancelled_owned(accept_clients(listener, admission)));
     ReceiverStream::new(connections)
 }
 
-async fn accept_clients(listener: TcpListener, door: Arc<Door>) {
+async fn accept_clients(listener: TcpListener, admission: Arc<Admission>) {
     let reject = |peer: SocketAddr| {
-        door.metrics.refused.inc();
+        admission.metrics.refused.inc();
         tracing::debug!(%peer, "too many connections");
     };
     let spawn = |NewConnection { socket, peer, permit }| {
-        let place = Place::new(permit, &door.metrics.open, door.cut.clone());
-        let door = Arc::clone(&door);
+        let slot = ConnectionSlot::new(permit, &admission.metrics.open, admission.abort.clone());
+        let admission = Arc::clone(&admission);
         tokio::spawn(async move {
-            match timeout(door.limits.handshake_timeout, door.admit(socket, peer, place)).await {
+            match timeout(admission.limits.handshake_timeout, admission.admit(socket, peer, slot))
+                .await
+            {
                 Ok(Ok(client)) => {
                     // If the server has stopped, this drops the connection.
-                    let _ = door.ready.send(Ok(client)).await;
+                    let _ = admission.ready.send(Ok(client)).await;
                 }
-                Ok(Err(error)) => door.refuse(peer, &error.to_string()),
-                Err(_late) => door.refuse(peer, "too slow"),
+                Ok(Err(error)) => admission.reject(peer, &error.to_string()),
+                Err(_late) => admission.reject(peer, "too slow"),
             }
         });
     };
-    accept_loop(&listener, door.limits.connections, Overflow::Reject(&reject), spawn).await;
+    accept_loop(&listener, admission.limits.connections, Overflow::Reject(&reject), spawn).await;
 }
 
-impl Door {
-    fn refuse(&self, peer: SocketAddr, reason: &str) {
+impl Admission {
+    fn reject(&self, peer: SocketAddr, reason: &str) {
         self.metrics.failed.inc();
         tracing::debug!(%peer, reason, "connection closed before its first call");
     }
@@ -155,7 +157,7 @@ impl Door {
         &self,
         mut socket: TcpStream,
         mut peer: SocketAddr,
-        place: Place,
+        slot: ConnectionSlot,
     ) -> io::Result<ClientIo> {
         let mut first = first_byte(&socket).await?;
         if self.limits.proxy_protocol {
@@ -166,7 +168,7 @@ impl Door {
                     let mut seen = [0; proxy::V1.len()];
                     socket.read_exact(&mut seen).await?;
                     if seen != *proxy::V1 {
-                        return ClientIo::new(Stream::Plain(socket), &seen, peer, place).await;
+                        return ClientIo::new(Stream::Plain(socket), &seen, peer, slot).await;
                     }
                     Some(proxy::read_v1(&mut socket).await?)
                 }
@@ -177,6 +179,6 @@ impl Door {
                 first = first_byte(&socket).await?;
             }
         }
-        ClientIo::new(self.detector.accept(socket, first).await?, &[], peer, place).await
+        ClientIo::new(self.detector.accept(socket, first).await?, &[], peer, slot).await
     }
 }

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 use waybill_net::tls::Stream;
 
-use super::{accept::Place, gather::Gather, link::Link};
+use super::{accept::ConnectionSlot, coalescer::WriteCoalescer, link::Link};
 
 /// The first bytes from every HTTP/2 client.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -32,9 +32,9 @@ pub struct ClientIo {
     /// Bytes of the consumed preface that must still be replayed to the server.
     preface_left: usize,
     info: ClientInfo,
-    gather: Gather,
+    coalescer: WriteCoalescer,
     /// Counts against the connection limit and signals an abort.
-    place: Place,
+    slot: ConnectionSlot,
 }
 
 impl ClientIo {
@@ -43,17 +43,23 @@ impl ClientIo {
         mut socket: Stream,
         seen: &[u8],
         peer: SocketAddr,
-        place: Place,
+        slot: ConnectionSlot,
     ) -> io::Result<Self> {
         match &mut socket {
             Stream::Plain(socket) => read_preface(&mut seen.chain(socket)).await?,
             Stream::Tls(socket) => read_preface(&mut seen.chain(socket)).await?,
         }
         let info = ClientInfo { peer, link: Arc::default() };
-        Ok(Self { socket, preface_left: PREFACE.len(), info, gather: Gather::default(), place })
+        Ok(Self {
+            socket,
+            preface_left: PREFACE.len(),
+            info,
+            coalescer: WriteCoalescer::default(),
+            slot,
+        })
     }
 
-    fn noting_failure<T>(&self, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn record_failure<T>(&self, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if let Poll::Ready(Err(error)) = &done {
             self.info.link.failed(error);
         }
@@ -85,7 +91,7 @@ impl AsyncRead for ClientIo {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.place.cut(context) {
+        if this.slot.poll_abort(context) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         if this.preface_left > 0 {
@@ -104,9 +110,9 @@ impl AsyncRead for ClientIo {
             && into.filled().len() == before
             && into.remaining() > 0
         {
-            this.info.link.cut();
+            this.info.link.mark_closed_by_peer();
         }
-        this.noting_failure(read)
+        this.record_failure(read)
     }
 }
 
@@ -116,9 +122,9 @@ impl AsyncWrite for ClientIo {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.gather.poll(context));
+        ready!(self.coalescer.poll(context));
         let written = self.as_mut().write_half().poll_write(context, bytes);
-        self.noting_failure(written)
+        self.record_failure(written)
     }
 
     fn poll_write_vectored(
@@ -126,9 +132,9 @@ impl AsyncWrite for ClientIo {
         context: &mut Context<'_>,
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.gather.poll(context));
+        ready!(self.coalescer.poll(context));
         let written = self.as_mut().write_half().poll_write_vectored(context, bytes);
-        self.noting_failure(written)
+        self.record_failure(written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -140,8 +146,8 @@ impl AsyncWrite for ClientIo {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = self.as_mut().write_half().poll_flush(context);
-        ready!(self.noting_failure(flushed))?;
-        self.gather.flushed();
+        ready!(self.record_failure(flushed))?;
+        self.coalescer.flushed();
         Poll::Ready(Ok(()))
     }
 
@@ -160,6 +166,6 @@ impl Connected for ClientIo {
 
 impl Drop for ClientIo {
     fn drop(&mut self) {
-        self.info.link.left();
+        self.info.link.mark_closed_locally();
     }
 }

@@ -7,8 +7,8 @@ use std::io;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 const OPEN: u8 = 0;
-const CUT: u8 = 1;
-const LEFT: u8 = 2;
+const CLOSED_BY_PEER: u8 = 1;
+const CLOSED_LOCALLY: u8 = 2;
 
 /// The state of a connection, which outlives the connection.
 #[derive(Debug, Default)]
@@ -31,28 +31,29 @@ impl Link {
     pub fn state(&self) -> LinkState {
         match self.0.load(Ordering::Relaxed) {
             OPEN => LinkState::Open,
-            CUT => LinkState::ClosedByPeer,
+            CLOSED_BY_PEER => LinkState::ClosedByPeer,
             _ => LinkState::ClosedLocally,
         }
     }
 
     /// Records that the client closed the connection.
-    pub(crate) fn cut(&self) {
-        self.0.store(CUT, Ordering::Relaxed);
+    pub(crate) fn mark_closed_by_peer(&self) {
+        self.0.store(CLOSED_BY_PEER, Ordering::Relaxed);
     }
 
     /// Reading or writing failed.
     pub(super) fn failed(&self, error: &io::Error) {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
         if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) {
-            self.cut();
+            self.mark_closed_by_peer();
         }
     }
 
     /// Records that the sidecar closed the connection.
-    pub(crate) fn left(&self) {
+    pub(crate) fn mark_closed_locally(&self) {
         // An earlier close by the client takes precedence.
-        let _ended = self.0.compare_exchange(OPEN, LEFT, Ordering::Relaxed, Ordering::Relaxed);
+        let _ended =
+            self.0.compare_exchange(OPEN, CLOSED_LOCALLY, Ordering::Relaxed, Ordering::Relaxed);
     }
 }
 
@@ -61,12 +62,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_end_counts_and_silence_is_none_of_the_other_side() {
+    fn only_a_reset_is_blamed_on_the_peer() {
         let ended = |kind: io::ErrorKind| {
             let link = Link::default();
             assert_eq!(link.state(), LinkState::Open);
             link.failed(&kind.into());
-            link.left();
+            link.mark_closed_locally();
             link.state()
         };
         assert_eq!(ended(io::ErrorKind::ConnectionReset), LinkState::ClosedByPeer);

@@ -4,7 +4,7 @@
 //! only after it has sent the HTTP/2 preface.
 
 mod accept;
-mod gather;
+mod coalescer;
 mod io;
 mod link;
 mod proxy;

@@ -33,29 +33,29 @@ pub(super) async fn read_v1(
     // Read byte by byte, because the data after the line belongs to the client.
     while !line.ends_with(b"\r\n") {
         if line.len() + V1.len() >= V1_MAX {
-            return Err(wrong("the PROXY line is too long"));
+            return Err(invalid("the PROXY line is too long"));
         }
         line.push(socket.read_u8().await?);
     }
     let line = line.strip_prefix(V1_REST).and_then(|line| std::str::from_utf8(line).ok());
-    let mut words =
-        line.map(|line| line.trim_end().split(' ')).ok_or_else(|| wrong("no PROXY line"))?;
-    match words.next() {
+    let mut fields =
+        line.map(|line| line.trim_end().split(' ')).ok_or_else(|| invalid("no PROXY line"))?;
+    match fields.next() {
         Some("UNKNOWN") => Ok(None),
-        Some("TCP4") => address::<Ipv4Addr>(words).map(Some),
-        Some("TCP6") => address::<Ipv6Addr>(words).map(Some),
-        _other => Err(wrong("the PROXY line names no protocol")),
+        Some("TCP4") => address::<Ipv4Addr>(fields).map(Some),
+        Some("TCP6") => address::<Ipv6Addr>(fields).map(Some),
+        _other => Err(invalid("the PROXY line names no protocol")),
     }
 }
 
 /// Parses the source from: source, destination, source port, destination port.
 fn address<'a, A: FromStr + Into<IpAddr>>(
-    mut words: impl Iterator<Item = &'a str>,
+    mut fields: impl Iterator<Item = &'a str>,
 ) -> io::Result<SocketAddr> {
-    let source = words.next().and_then(|word| word.parse::<A>().ok());
-    let port = words.nth(1).and_then(|word| word.parse().ok());
+    let source = fields.next().and_then(|field| field.parse::<A>().ok());
+    let port = fields.nth(1).and_then(|field| field.parse().ok());
     let (Some(source), Some(port)) = (source, port) else {
-        return Err(wrong("the PROXY line has no address"));
+        return Err(invalid("the PROXY line has no address"));
     };
     Ok(SocketAddr::new(source.into(), port))
 }
@@ -68,12 +68,12 @@ pub(super) async fn read_v2(
     let mut seen = [0; V2.len()];
     socket.read_exact(&mut seen).await?;
     if seen != *V2 {
-        return Err(wrong("no PROXY header"));
+        return Err(invalid("no PROXY header"));
     }
     let (command, family) = (socket.read_u8().await?, socket.read_u8().await?);
     let length = usize::from(socket.read_u16().await?);
     if length > V2_MAX {
-        return Err(wrong("the PROXY header is too long"));
+        return Err(invalid("the PROXY header is too long"));
     }
     let mut rest = vec![0; length];
     socket.read_exact(&mut rest).await?;
@@ -82,7 +82,7 @@ pub(super) async fn read_v2(
         (V2_PROXY, TCP4) => source::<4>(&rest).map(Some),
         (V2_PROXY, TCP6) => source::<16>(&rest).map(Some),
         (V2_PROXY, _) => Ok(None),
-        _other => Err(wrong("the PROXY header has an unknown command")),
+        _other => Err(invalid("the PROXY header has an unknown command")),
     }
 }
 
@@ -94,12 +94,12 @@ where
     let source = rest.first_chunk::<LENGTH>();
     let port = rest.get(2 * LENGTH..).and_then(|ports| ports.first_chunk::<2>());
     let (Some(source), Some(port)) = (source, port) else {
-        return Err(wrong("the PROXY header has no address"));
+        return Err(invalid("the PROXY header has no address"));
     };
     Ok(SocketAddr::new(IpAddr::from(*source), u16::from_be_bytes(*port)))
 }
 
-fn wrong(what: &str) -> io::Error {
+fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
@@ -135,7 +135,7 @@ mod tests {
         );
         assert_eq!(v1(b"XY UNKNOWN\r\nPRI").await, Ok(None));
         assert_eq!(v1(b"XY UNKNOWN ff::1 ff::2 1 2\r\nPRI").await, Ok(None));
-        let wrong = Err(io::ErrorKind::InvalidData);
+        let invalid = Err(io::ErrorKind::InvalidData);
         for line in [
             &b"XY TCP4 2001:db8::7 ::1 1 2\r\n"[..],
             b"XY TCP4 1.1.1.1\r\n",
@@ -143,7 +143,7 @@ mod tests {
             b"PATCH\r\n",
             &[b'x'; 200],
         ] {
-            assert_eq!(v1(line).await, wrong, "{line:?}");
+            assert_eq!(v1(line).await, invalid, "{line:?}");
         }
         assert_eq!(v1(b"XY TCP4").await, Err(io::ErrorKind::UnexpectedEof));
     }
@@ -158,9 +158,9 @@ mod tests {
         assert_eq!(v2(V2_PROXY, TCP6, &six).await, seven);
         assert_eq!(v2(V2_LOCAL, 0, b"").await, Ok(None), "a health check of the balancer");
         assert_eq!(v2(V2_PROXY, 0x31, &[0; 216]).await, Ok(None), "a socket of its machine");
-        let wrong = Err(io::ErrorKind::InvalidData);
-        assert_eq!(v2(V2_PROXY, TCP4, &[1; 9]).await, wrong);
-        assert_eq!(v2(0x11, TCP4, &four).await, wrong);
-        assert_eq!(v2(V2_PROXY, TCP4, &[0; V2_MAX + 1]).await, wrong);
+        let invalid = Err(io::ErrorKind::InvalidData);
+        assert_eq!(v2(V2_PROXY, TCP4, &[1; 9]).await, invalid);
+        assert_eq!(v2(0x11, TCP4, &four).await, invalid);
+        assert_eq!(v2(V2_PROXY, TCP4, &[0; V2_MAX + 1]).await, invalid);
     }
 }

@@ -342,7 +342,7 @@ where
 {
     let wrong = |invalid: Invalid| Failure::config(format!("{}: {}", invalid.key, invalid.reason));
     match path {
-        Some(path) => Live::load_decided(path, fixed_keys, adjust)
+        Some(path) => Live::load_with_reserved(path, fixed_keys, adjust)
             .map_err(|error: ConfigError| Failure::config(error.to_string()).hint(keys)),
         None => {
             let mut config = T::default();

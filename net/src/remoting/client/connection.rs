@@ -25,7 +25,7 @@ use waybill_protocol::remoting::{
 
 use super::{
     RemoteOptions,
-    silence::{self, Silence, Step},
+    silence::{self, Silence, SilenceAction},
     socket::{self, ConnectError},
 };
 use crate::remoting::{incoming::IncomingRequests, transport::TransportError};
@@ -34,22 +34,22 @@ use crate::tls::{Connector, ReadHalf, Stream, WriteHalf};
 /// Capacity of the writer's queue. Callers wait while it is full.
 const OUTBOX: usize = 1_024;
 /// Maximum number of requests that the writer dequeues at a time.
-const TAKE: usize = 256;
+const WRITE_BATCH: usize = 256;
 /// Buffered bytes at which the writer writes without finishing its batch.
 const WRITE_BYTES: usize = 256 * 1_024;
 /// Smaller bodies are copied into the write buffer; larger ones are written in place.
 const COPY_BELOW: usize = 32 * 1_024;
 /// Time limit for closing a connection in an orderly way.
-const FAREWELL: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Client id of probes. It has no groups, so a broker registers nothing for it.
-const ASKER: &str = "waybill-connection";
+const PROBE_CLIENT_ID: &str = "waybill-connection";
 /// The number of the first request.
 const FIRST_OPAQUE: i32 = 1;
 /// Minimum free space in the buffer before a read.
 const READ_BYTES: usize = 16 * 1_024;
 
 /// The reason why a request was not sent.
-pub(super) enum NotSent {
+pub(super) enum SendError {
     /// The connection is closed. The request is returned for a retry.
     Closed(Box<Command>),
     /// Too many requests are in flight.
@@ -79,7 +79,7 @@ pub enum CloseReason {
 /// A connection to one server, with a reader task and a writer task.
 pub struct Connection {
     outbox: mpsc::Sender<Command>,
-    shared: Arc<Shared>,
+    shared: Arc<ConnectionState>,
     /// Aborts the tasks on drop. Without it, queued requests are written first.
     _abort: Option<DropGuard>,
 }
@@ -90,25 +90,25 @@ impl fmt::Debug for Connection {
     }
 }
 
-struct Shared {
+struct ConnectionState {
     address: String,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<PendingRequests>,
     max_in_flight: usize,
     next_opaque: AtomicI32,
     /// Number of successful reads.
-    heard: AtomicU64,
+    reads: AtomicU64,
     /// The server sent GO_AWAY: responses still arrive, but new requests need a new connection.
     retired: AtomicBool,
     /// Responses show that the server is Waybill. Unlike Apache's broker, it understands the
     /// request codes that a binary header truncates.
     binary: AtomicBool,
     closed: CancellationToken,
-    from_brokers: IncomingRequests,
+    incoming: IncomingRequests,
 }
 
 #[derive(Default)]
-struct Waiting {
-    answers: HashMap<i32, oneshot::Sender<Result<Command, TransportError>>>,
+struct PendingRequests {
+    responses: HashMap<i32, oneshot::Sender<Result<Command, TransportError>>>,
     /// Set once. No request may be added afterwards, because it would never complete.
     close_reason: Option<CloseReason>,
 }
@@ -116,8 +116,8 @@ struct Waiting {
 /// A queued request. Dropping it abandons the request, and a late response is ignored.
 pub(super) struct InFlight {
     opaque: i32,
-    shared: Arc<Shared>,
-    answer: oneshot::Receiver<Result<Command, TransportError>>,
+    shared: Arc<ConnectionState>,
+    response: oneshot::Receiver<Result<Command, TransportError>>,
 }
 
 impl Connection {
@@ -145,7 +145,7 @@ impl Connection {
     pub async fn call(&mut self, request: Command) -> Result<Command, CloseReason> {
         // With `&mut self` no other request is in flight, so only a closed connection fails.
         if let Ok(in_flight) = self.send(request).await
-            && let Ok(response) = in_flight.answer().await
+            && let Ok(response) = in_flight.response().await
         {
             return Ok(response);
         }
@@ -157,19 +157,19 @@ impl Connection {
         address: &str,
         stream: Stream,
         options: &RemoteOptions,
-        from_brokers: IncomingRequests,
+        incoming: IncomingRequests,
     ) -> Self {
         let (outbox, inbox) = mpsc::channel(OUTBOX);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ConnectionState {
             address: address.to_owned(),
             waiting: Mutex::default(),
             max_in_flight: options.max_in_flight,
             next_opaque: AtomicI32::new(FIRST_OPAQUE),
-            heard: AtomicU64::new(0),
+            reads: AtomicU64::new(0),
             retired: AtomicBool::new(false),
             binary: AtomicBool::new(false),
             closed: CancellationToken::new(),
-            from_brokers,
+            incoming,
         });
         let (read, write) = stream.into_split();
         tokio::spawn(write_loop(write, inbox, Arc::clone(&shared)));
@@ -194,41 +194,41 @@ impl Connection {
     }
 
     /// Queues a request that expects a response.
-    pub(super) async fn send(&self, mut request: Command) -> Result<InFlight, NotSent> {
+    pub(super) async fn send(&self, mut request: Command) -> Result<InFlight, SendError> {
         request.opaque = self.shared.next_opaque.fetch_add(1, Ordering::Relaxed);
         if self.shared.binary.load(Ordering::Relaxed) {
             request.serialize = SerializeType::RocketMq;
         }
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         {
             let mut waiting = self.shared.waiting.lock();
             if waiting.close_reason.is_some() {
-                return Err(NotSent::Closed(Box::new(request)));
+                return Err(SendError::Closed(Box::new(request)));
             }
-            if waiting.answers.len() >= self.shared.max_in_flight {
-                return Err(NotSent::Overloaded);
+            if waiting.responses.len() >= self.shared.max_in_flight {
+                return Err(SendError::Overloaded);
             }
-            waiting.answers.insert(request.opaque, sender);
+            waiting.responses.insert(request.opaque, sender);
         }
         let in_flight =
-            InFlight { opaque: request.opaque, shared: Arc::clone(&self.shared), answer };
+            InFlight { opaque: request.opaque, shared: Arc::clone(&self.shared), response };
         self.post(request).await?;
         Ok(in_flight)
     }
 
     /// Queues a command without registering for a response.
-    pub(super) async fn post(&self, command: Command) -> Result<(), NotSent> {
+    pub(super) async fn post(&self, command: Command) -> Result<(), SendError> {
         self.outbox
             .send(command)
             .await
-            .map_err(|mpsc::error::SendError(command)| NotSent::Closed(Box::new(command)))
+            .map_err(|mpsc::error::SendError(command)| SendError::Closed(Box::new(command)))
     }
 }
 
 impl InFlight {
     /// Waits for the response or for the connection to fail.
-    pub(super) async fn answer(mut self) -> Result<Command, TransportError> {
-        (&mut self.answer)
+    pub(super) async fn response(mut self) -> Result<Command, TransportError> {
+        (&mut self.response)
             .await
             .unwrap_or_else(|_| Err(TransportError::Connection(self.shared.address.clone())))
     }
@@ -236,57 +236,57 @@ impl InFlight {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        self.shared.waiting.lock().answers.remove(&self.opaque);
+        self.shared.waiting.lock().responses.remove(&self.opaque);
     }
 }
 
-impl Shared {
+impl ConnectionState {
     /// Closes the connection and fails all requests in flight. Only the first reason is kept.
     fn close(&self, reason: CloseReason) {
         let failure = match &reason {
             CloseReason::Silence => TransportError::Silent(self.address.clone()),
             other => TransportError::Connection(format!("{}: {other}", self.address)),
         };
-        let answers = {
+        let responses = {
             let mut waiting = self.waiting.lock();
             if waiting.close_reason.is_some() {
                 return;
             }
             waiting.close_reason = Some(reason);
-            std::mem::take(&mut waiting.answers)
+            std::mem::take(&mut waiting.responses)
         };
         self.closed.cancel();
-        tracing::debug!(address = self.address, %failure, in_flight = answers.len(), "connection closed");
-        for answer in answers.into_values() {
+        tracing::debug!(address = self.address, %failure, in_flight = responses.len(), "connection closed");
+        for response in responses.into_values() {
             // The caller may have stopped waiting.
-            let _ = answer.send(Err(failure.clone()));
+            let _ = response.send(Err(failure.clone()));
         }
     }
 }
 
 /// Closes the connection if the server stays silent while it owes a response.
-async fn watch(outbox: mpsc::WeakSender<Command>, shared: Arc<Shared>) {
+async fn watch(outbox: mpsc::WeakSender<Command>, shared: Arc<ConnectionState>) {
     let mut silence = Silence::new(FIRST_OPAQUE);
     loop {
         tokio::select! {
-            () = sleep(silence::LOOK) => {}
+            () = sleep(silence::TICK) => {}
             () = shared.closed.cancelled() => return,
         }
-        let (heard, sent) =
-            (shared.heard.load(Ordering::Relaxed), shared.next_opaque.load(Ordering::Relaxed));
-        let waits = !shared.waiting.lock().answers.is_empty();
-        match silence.look(heard, sent, waits) {
-            Step::Nothing => {}
-            Step::Ask => {
+        let (reads, sent) =
+            (shared.reads.load(Ordering::Relaxed), shared.next_opaque.load(Ordering::Relaxed));
+        let waits = !shared.waiting.lock().responses.is_empty();
+        match silence.tick(reads, sent, waits) {
+            SilenceAction::Nothing => {}
+            SilenceAction::Probe => {
                 let Some(outbox) = outbox.upgrade() else { return };
                 let opaque = shared.next_opaque.fetch_add(1, Ordering::Relaxed);
                 // If the queue is full, the queued requests serve as probes.
-                let _ = outbox.try_send(Command { opaque, ..sign_of_life() });
+                let _ = outbox.try_send(Command { opaque, ..probe() });
             }
-            Step::GiveUp => {
+            SilenceAction::Close => {
                 tracing::warn!(
                     address = shared.address,
-                    "nothing comes from there any more, the connection is closed"
+                    "server stopped responding, closing the connection"
                 );
                 shared.close(CloseReason::Silence);
                 return;
@@ -298,21 +298,21 @@ async fn watch(outbox: mpsc::WeakSender<Command>, shared: Arc<Shared>) {
 /// Returns a request that every broker answers from memory, however slow its disk is.
 ///
 /// A name server rejects it, which proves just as well that it is alive.
-pub(super) fn sign_of_life() -> Command {
-    let beat = HeartbeatData { client_id: ASKER.to_owned(), ..HeartbeatData::default() };
+pub(super) fn probe() -> Command {
+    let beat = HeartbeatData { client_id: PROBE_CLIENT_ID.to_owned(), ..HeartbeatData::default() };
     Command::request(request::HEART_BEAT).with_json(&beat)
 }
 
 async fn write_loop(
     mut socket: WriteHalf,
     mut inbox: mpsc::Receiver<Command>,
-    shared: Arc<Shared>,
+    shared: Arc<ConnectionState>,
 ) {
-    let mut taken = Vec::with_capacity(TAKE);
+    let mut batch = Vec::with_capacity(WRITE_BATCH);
     let mut buffer = BytesMut::new();
     loop {
         let count = tokio::select! {
-            count = inbox.recv_many(&mut taken, TAKE) => count,
+            count = inbox.recv_many(&mut batch, WRITE_BATCH) => count,
             () = shared.closed.cancelled() => 0,
         };
         if count == 0 {
@@ -320,24 +320,24 @@ async fn write_loop(
         }
         // Requests arrive in bursts. Yielding lets the rest of a burst join this system call.
         tokio::task::yield_now().await;
-        while taken.len() < TAKE
+        while batch.len() < WRITE_BATCH
             && let Ok(more) = inbox.try_recv()
         {
-            taken.push(more);
+            batch.push(more);
         }
         let written = tokio::select! {
-            written = write_all(&mut socket, &mut buffer, taken.drain(..)) => written,
+            written = write_all(&mut socket, &mut buffer, batch.drain(..)) => written,
             () = shared.closed.cancelled() => break,
         };
         if let Err(error) = written {
             shared.close(CloseReason::Io(Arc::new(error)));
             break;
         }
-        taken.clear();
+        batch.clear();
     }
     shared.close(CloseReason::Local);
     // A server that does not read must not keep this task alive.
-    let _ = timeout(FAREWELL, socket.shutdown()).await;
+    let _ = timeout(SHUTDOWN_TIMEOUT, socket.shutdown()).await;
 }
 
 /// Writes many frames with few system calls.
@@ -366,7 +366,7 @@ async fn read_loop(
     mut socket: ReadHalf,
     max_frame: usize,
     outbox: mpsc::WeakSender<Command>,
-    shared: Arc<Shared>,
+    shared: Arc<ConnectionState>,
 ) {
     let reason = tokio::select! {
         reason = read_frames(&mut socket, max_frame, &outbox, &shared) => reason,
@@ -380,7 +380,7 @@ async fn read_frames(
     socket: &mut ReadHalf,
     max_frame: usize,
     outbox: &mpsc::WeakSender<Command>,
-    shared: &Shared,
+    shared: &ConnectionState,
 ) -> CloseReason {
     let mut buffer = BytesMut::new();
     loop {
@@ -389,7 +389,7 @@ async fn read_frames(
                 Ok(Some(command)) => receive(command, outbox, shared),
                 Ok(None) => break,
                 Err(error) => {
-                    tracing::warn!(address = shared.address, %error, "closing a connection that sent something that is no frame");
+                    tracing::warn!(address = shared.address, %error, "malformed frame from the server, closing the connection");
                     return CloseReason::BadFrame(error.to_string());
                 }
             }
@@ -397,13 +397,13 @@ async fn read_frames(
         buffer.reserve(READ_BYTES);
         match socket.read_buf(&mut buffer).await {
             Ok(0) => return CloseReason::Remote,
-            Ok(_) => shared.heard.fetch_add(1, Ordering::Relaxed),
+            Ok(_) => shared.reads.fetch_add(1, Ordering::Relaxed),
             Err(error) => return CloseReason::Io(Arc::new(error)),
         };
     }
 }
 
-fn receive(command: Command, outbox: &mpsc::WeakSender<Command>, shared: &Shared) {
+fn receive(command: Command, outbox: &mpsc::WeakSender<Command>, shared: &ConnectionState) {
     if command.is_response() {
         if command.code == response::GO_AWAY {
             shared.retired.store(true, Ordering::Relaxed);
@@ -411,33 +411,33 @@ fn receive(command: Command, outbox: &mpsc::WeakSender<Command>, shared: &Shared
         if command.language == Language::Rust {
             shared.binary.store(true, Ordering::Relaxed);
         }
-        let waiting = shared.waiting.lock().answers.remove(&command.opaque);
+        let waiting = shared.waiting.lock().responses.remove(&command.opaque);
         match waiting {
             // The caller may have stopped waiting just now.
-            Some(answer) => drop(answer.send(Ok(command))),
+            Some(response) => drop(response.send(Ok(command))),
             None => tracing::debug!(
                 address = shared.address,
                 opaque = command.opaque,
-                "answer came too late"
+                "response arrived too late"
             ),
         }
         return;
     }
-    if command.is_oneway() && shared.from_brokers.dispatch(&shared.address, command.clone()) {
+    if command.is_oneway() && shared.incoming.dispatch(&shared.address, command.clone()) {
         return;
     }
     tracing::debug!(
         address = shared.address,
         code = command.code,
-        "request from a broker is not for us"
+        "unsupported request from the server"
     );
     if !command.is_oneway()
         && let Some(outbox) = outbox.upgrade()
     {
         let remark = format!("request type {} not supported", command.code);
-        let answer =
+        let response =
             Command::response(response::REQUEST_CODE_NOT_SUPPORTED, remark).reply_to(&command);
         // If the queue is full, the server can do without this response.
-        let _ = outbox.try_send(answer);
+        let _ = outbox.try_send(response);
     }
 }

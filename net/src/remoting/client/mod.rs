@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 use waybill_protocol::remoting::{Command, FLAG_ONEWAY};
 
-use self::connection::{NotSent, sign_of_life};
+use self::connection::{SendError, probe};
 pub use self::{
     connection::{CloseReason, Connection},
     socket::ConnectError,
@@ -57,15 +57,15 @@ pub type TlsProvider = Arc<dyn Fn() -> Result<Option<Connector>, CertificateErro
 pub struct RemoteTransport {
     options: RemoteOptions,
     tls: TlsProvider,
-    peers: Mutex<HashMap<String, Arc<Peer>>>,
+    endpoints: Mutex<HashMap<String, Arc<Endpoint>>>,
     /// Number of connections opened so far.
-    made: AtomicU64,
-    from_brokers: IncomingRequests,
+    opened: AtomicU64,
+    incoming: IncomingRequests,
 }
 
 /// The state of one server address.
 #[derive(Default)]
-struct Peer {
+struct Endpoint {
     current: Mutex<Option<Arc<Connection>>>,
     /// Number of the latest connection.
     number: AtomicU64,
@@ -87,9 +87,9 @@ impl RemoteTransport {
         Self {
             options,
             tls: Arc::new(|| Ok(None)),
-            peers: Mutex::default(),
-            made: AtomicU64::new(0),
-            from_brokers: IncomingRequests::default(),
+            endpoints: Mutex::default(),
+            opened: AtomicU64::new(0),
+            incoming: IncomingRequests::default(),
         }
     }
 
@@ -99,27 +99,28 @@ impl RemoteTransport {
         Self { tls, ..self }
     }
 
-    fn peer(&self, address: &str) -> Arc<Peer> {
-        let mut peers = self.peers.lock();
-        if let Some(peer) = peers.get(address) {
-            return Arc::clone(peer);
+    fn endpoint(&self, address: &str) -> Arc<Endpoint> {
+        let mut endpoints = self.endpoints.lock();
+        if let Some(endpoint) = endpoints.get(address) {
+            return Arc::clone(endpoint);
         }
         // Addresses change, especially those of pods: drop the unused ones without a connection.
-        peers.retain(|_, peer| Arc::strong_count(peer) > 1 || peer.open().is_some());
-        Arc::clone(peers.entry(address.to_owned()).or_default())
+        endpoints
+            .retain(|_, endpoint| Arc::strong_count(endpoint) > 1 || endpoint.open().is_some());
+        Arc::clone(endpoints.entry(address.to_owned()).or_default())
     }
 
     /// Returns the open connection to `address`, connecting first if necessary.
     async fn connection(
         &self,
-        peer: &Peer,
+        endpoint: &Endpoint,
         address: &str,
     ) -> Result<Arc<Connection>, TransportError> {
-        if let Some(connection) = peer.open() {
+        if let Some(connection) = endpoint.open() {
             return Ok(connection);
         }
-        let mut backoff = peer.connecting.lock().await;
-        if let Some(connection) = peer.open() {
+        let mut backoff = endpoint.connecting.lock().await;
+        if let Some(connection) = endpoint.open() {
             return Ok(connection);
         }
         if let Some((until, reason)) = &backoff.down
@@ -127,14 +128,16 @@ impl RemoteTransport {
         {
             return Err(TransportError::Unreachable(reason.clone()));
         }
-        match self.connect(peer, address).await {
+        match self.connect(endpoint, address).await {
             Ok(connection) => {
                 if backoff.failures > 0 {
                     tracing::info!(address, "connected again");
                 }
                 *backoff = Backoff::default();
-                peer.number.store(self.made.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
-                *peer.current.lock() = Some(Arc::clone(&connection));
+                endpoint
+                    .number
+                    .store(self.opened.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
+                *endpoint.current.lock() = Some(Arc::clone(&connection));
                 Ok(connection)
             }
             Err(error) => {
@@ -151,21 +154,21 @@ impl RemoteTransport {
         }
     }
 
-    async fn connect(&self, peer: &Peer, address: &str) -> io::Result<Arc<Connection>> {
+    async fn connect(&self, endpoint: &Endpoint, address: &str) -> io::Result<Arc<Connection>> {
         let (limit, tls) = (self.options.connect_timeout, (self.tls)().map_err(io::Error::other)?);
         let stream =
             socket::connect(address, tls.as_ref(), limit).await.map_err(io::Error::other)?;
         let mut connection =
-            Connection::start(address, stream, &self.options, self.from_brokers.clone());
+            Connection::start(address, stream, &self.options, self.incoming.clone());
         connection.watch_for_silence();
         // A frozen process, or a relay that lost its backend, still accepts connections. Probe
         // first, because an unsent request can go to another broker.
-        if peer.fell_silent()
-            && !matches!(timeout(limit, connection.call(sign_of_life())).await, Ok(Ok(_)))
+        if endpoint.fell_silent()
+            && !matches!(timeout(limit, connection.call(probe())).await, Ok(Ok(_)))
         {
             return Err(io::Error::new(
                 io::ErrorKind::TimedOut,
-                "it takes connections and answers nothing",
+                "the server accepts connections but does not respond",
             ));
         }
         Ok(Arc::new(connection))
@@ -180,22 +183,22 @@ impl RemoteTransport {
         step: F,
     ) -> Result<T, TransportError>
     where
-        F: AsyncFn(&Connection, Command) -> Result<T, NotSent>,
+        F: AsyncFn(&Connection, Command) -> Result<T, SendError>,
     {
-        let peer = self.peer(address);
+        let endpoint = self.endpoint(address);
         for _ in 0..2 {
-            let connection = self.connection(&peer, address).await?;
+            let connection = self.connection(&endpoint, address).await?;
             match step(&connection, request).await {
                 Ok(done) => return Ok(done),
-                Err(NotSent::Overloaded) => return Err(TransportError::Overloaded),
-                Err(NotSent::Closed(unsent)) => request = *unsent,
+                Err(SendError::Overloaded) => return Err(TransportError::Overloaded),
+                Err(SendError::Closed(unsent)) => request = *unsent,
             }
         }
         Err(TransportError::Unreachable(format!("{address}: closes connections at once")))
     }
 }
 
-impl Peer {
+impl Endpoint {
     /// Whether the last connection was closed because the server stopped responding.
     fn fell_silent(&self) -> bool {
         self.current.lock().as_ref().is_some_and(|connection| connection.fell_silent())
@@ -220,15 +223,18 @@ impl Transport for RemoteTransport {
         });
         let waiting =
             timeout_at(deadline, sent).await.map_err(|_late| not_sent_in_time(address))??;
-        timeout_at(deadline, waiting.answer()).await.map_err(|_late| TransportError::Timeout)?
+        timeout_at(deadline, waiting.response()).await.map_err(|_late| TransportError::Timeout)?
     }
 
     fn connection(&self, address: &str) -> u64 {
-        self.peers.lock().get(address).map_or(0, |peer| peer.number.load(Ordering::Relaxed))
+        self.endpoints
+            .lock()
+            .get(address)
+            .map_or(0, |endpoint| endpoint.number.load(Ordering::Relaxed))
     }
 
-    fn on_request(&self, take: OnRequest) {
-        self.from_brokers.listen(take);
+    fn on_request(&self, listener: OnRequest) {
+        self.incoming.listen(listener);
     }
 
     async fn oneway(

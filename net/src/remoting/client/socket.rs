@@ -3,7 +3,7 @@
 use std::{io, time::Duration};
 
 use crate::{
-    connect::connect as reach,
+    connect::connect as connect_tcp,
     tls::{Connector, Stream},
 };
 use socket2::{SockRef, TcpKeepalive};
@@ -17,7 +17,7 @@ const KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
 const KEEPALIVE_RETRIES: u32 = 3;
 /// Data unacknowledged for this long means the host is down. The kernel still acknowledges data for
 /// a paused process.
-const UNCONFIRMED_MAX: Duration = Duration::from_secs(10);
+const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
 
 /// The step at which connecting failed.
 #[derive(Debug, thiserror::Error)]
@@ -41,15 +41,15 @@ pub(super) async fn connect(
     tls: Option<&Connector>,
     limit: Duration,
 ) -> Result<Stream, ConnectError> {
-    timeout(limit, connecting(address, tls, limit)).await.map_err(|_late| ConnectError::Timeout)?
+    timeout(limit, establish(address, tls, limit)).await.map_err(|_late| ConnectError::Timeout)?
 }
 
-async fn connecting(
+async fn establish(
     address: &str,
     tls: Option<&Connector>,
     limit: Duration,
 ) -> Result<Stream, ConnectError> {
-    let stream = reach(address, limit).await?;
+    let stream = connect_tcp(address, limit).await?;
     stream.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE_AFTER)
@@ -57,7 +57,7 @@ async fn connecting(
         .with_retries(KEEPALIVE_RETRIES);
     let socket = SockRef::from(&stream);
     socket.set_tcp_keepalive(&keepalive)?;
-    socket.set_tcp_user_timeout(Some(UNCONFIRMED_MAX))?;
+    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
     match tls {
         None => Ok(Stream::Plain(stream)),
         Some(tls) => Ok(tls.connect(stream, address).await.map_err(ConnectError::Tls)?.into()),

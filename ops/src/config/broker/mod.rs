@@ -8,7 +8,7 @@ use std::path::PathBuf;
 pub use self::keys::{BrokerConfig, FlushDiskType, TlsServerMode};
 use self::keys::{LOG_BYTES_MAX, MESSAGE_BYTES_MAX};
 pub use super::document::broker_page as document;
-use super::{Allowed, Guide, Invalid, Validate};
+use super::{Allowed, Invalid, MigrationGuide, Validate};
 
 impl BrokerConfig {
     /// Returns the permission bits (2 write, 4 read) after applying `readOnlyBrokers`.
@@ -23,9 +23,9 @@ impl BrokerConfig {
     }
 
     fn check_tls(&self) -> Result<(), Invalid> {
-        let said = |path: &PathBuf| !path.as_os_str().is_empty();
+        let is_set = |path: &PathBuf| !path.as_os_str().is_empty();
         let both = "; set both or neither";
-        match (said(&self.tls_server_cert_path), said(&self.tls_server_key_path)) {
+        match (is_set(&self.tls_server_cert_path), is_set(&self.tls_server_key_path)) {
             (true, false) => Err(Invalid::new(
                 "tlsServerCertPath",
                 format!("needs tlsServerKeyPath, which is not set{both}"),
@@ -57,7 +57,7 @@ impl BrokerConfig {
 }
 
 impl Validate for BrokerConfig {
-    const ROCKETMQ: Option<&'static Guide> = Some(&rocketmq::BROKER_CONF);
+    const ROCKETMQ: Option<&'static MigrationGuide> = Some(&rocketmq::BROKER_CONF);
 
     fn validate(&self) -> Result<(), Invalid> {
         // The segment size narrows two ranges. It comes earlier in the table and is checked first.

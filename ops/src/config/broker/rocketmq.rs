@@ -1,16 +1,16 @@
 //! Advice on the keys of RocketMQ's `broker.conf` that Waybill's broker does not have.
 
-use crate::config::Guide;
+use crate::config::MigrationGuide;
 
 const ROOT: &str = "everything is stored under storePathRootDir";
 const NO_NAME_SERVER: &str =
     "not needed: a broker knows its own routes, and clients and sidecars are given its address";
 const NO_REPLICAS: &str =
-    "nothing replaces it: a broker has no replicas; what must last is the disk of storePathRootDir";
-const OPEN: &str = "a broker asks nobody who calls, so this would open it; take the key out once only sidecars reach its port, and let \
-     these ask (docs/access-control.md)";
+    "nothing replaces it: a broker has no replicas; put storePathRootDir on a durable disk";
+const OPEN: &str = "the broker has no access control and would be open to all; remove the key once only sidecars reach its port, and let \
+     them authenticate clients (docs/access-control.md)";
 
-pub(super) static BROKER_CONF: Guide = Guide {
+pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
     file: "broker.conf",
     spellings: &[("mapedFileSizeCommitLog", "mappedFileSizeCommitLog")],
     guards: &[("aclEnable", OPEN), ("authenticationEnabled", OPEN), ("authorizationEnabled", OPEN)],
@@ -93,7 +93,7 @@ pub(super) static BROKER_CONF: Guide = Guide {
         ),
         (
             &["deleteWhen"],
-            "not needed: messages older than fileReservedTime go at any time of the day",
+            "not needed: messages older than fileReservedTime are dropped at any time of day",
         ),
         (
             &[
@@ -126,7 +126,7 @@ pub(super) static BROKER_CONF: Guide = Guide {
         ),
         (
             &["brokerTopicEnable", "clusterTopicEnable"],
-            "not needed: topics named like broker and cluster answer always",
+            "not needed: topics named after the broker and the cluster always resolve",
         ),
         (&["rejectTransactionMessage"], "the type of a topic says whether it takes transactions"),
         (&["enableMixedMessageType"], "not needed: a topic may have the type MIXED"),
@@ -158,7 +158,7 @@ pub(super) static BROKER_CONF: Guide = Guide {
                 "commitInterval*",
                 "syncFlushTimeout",
             ],
-            "flushDiskType alone says when it is on disk",
+            "flushDiskType alone controls syncing to disk",
         ),
         (
             &[
@@ -203,7 +203,7 @@ pub(super) static BROKER_CONF: Guide = Guide {
                 "useABSLock",
                 "topicQueueLockNum",
             ],
-            "not needed: there are no pools and queues of threads to be tuned",
+            "not needed: there are no thread pools to tune",
         ),
     ],
 };

@@ -4,7 +4,7 @@ mod keys;
 mod reload;
 mod rocketmq;
 
-use crate::config::{Guide, Invalid, Validate};
+use crate::config::{Invalid, MigrationGuide, Validate};
 
 pub use self::{
     keys::{
@@ -27,7 +27,7 @@ pub fn addresses(list: &str) -> Vec<String> {
 }
 
 impl Validate for Config {
-    const ROCKETMQ: Option<&'static Guide> = Some(&rocketmq::PROXY_JSON);
+    const ROCKETMQ: Option<&'static MigrationGuide> = Some(&rocketmq::PROXY_JSON);
 
     fn validate(&self) -> Result<(), Invalid> {
         for (key, value) in Self::keys().into_iter().zip(self.values()) {
@@ -48,7 +48,7 @@ impl Validate for Config {
 }
 
 /// The name of a key and its value.
-type Named = (&'static str, i64);
+type KeyValue = (&'static str, i64);
 
 impl Config {
     fn check_tls(&self) -> Result<(), Invalid> {
@@ -74,7 +74,7 @@ impl Config {
             return Err(Invalid::new("authenticationEnabled", reason));
         }
         if self.authorization_enabled && !self.authentication_enabled {
-            let reason = "needs authenticationEnabled: what somebody may do depends on who it is";
+            let reason = "needs authenticationEnabled: permissions apply to authenticated users";
             return Err(Invalid::new("authorizationEnabled", reason));
         }
         Ok(())
@@ -82,9 +82,9 @@ impl Config {
 
     /// Checks keys that bound each other. Blames the one not at its default, which has a line.
     fn check_pairs(&self) -> Result<(), Invalid> {
-        let defaults = Self::default().at_most();
+        let defaults = Self::default().ordered_pairs();
         for ((lower, upper), (lower_default, upper_default)) in
-            self.at_most().into_iter().zip(defaults)
+            self.ordered_pairs().into_iter().zip(defaults)
         {
             if lower.1 <= upper.1 {
                 continue;
@@ -111,7 +111,7 @@ impl Config {
     }
 
     /// The first of each pair must be at most the second.
-    fn at_most(&self) -> [(Named, Named); 7] {
+    fn ordered_pairs(&self) -> [(KeyValue, KeyValue); 7] {
         [
             (
                 ("minInvisibleTimeMillsForRecv", self.min_invisible_time_ms_for_recv),

@@ -29,7 +29,7 @@ pub async fn report_changes(
             changed = generations.changed() => if changed.is_err() { return },
         }
         for key in running.needs_restart(&live.get()) {
-            tracing::warn!(key, "the changed value counts after a restart");
+            tracing::warn!(key, "new value takes effect after a restart");
         }
     }
 }

@@ -1,15 +1,15 @@
 //! Advice on the keys of RocketMQ's `rmq-proxy.json` that the sidecar does not have.
 
-use crate::config::Guide;
+use crate::config::MigrationGuide;
 
 const ONE_PORT: &str = "nothing replaces it: clients of the remoting protocol (4.x) are not served";
 
-pub(super) static PROXY_JSON: Guide = Guide {
+pub(super) static PROXY_JSON: MigrationGuide = MigrationGuide {
     file: "rmq-proxy.json",
     spellings: &[("channelExpiredTimeoutMillis", "channelExpiredTimeout")],
     guards: &[(
         "enableACL",
-        "clients would be asked for nothing; set authenticationEnabled, authorizationEnabled and usersFilePath in its place \
+        "clients would not be authenticated; set authenticationEnabled, authorizationEnabled and usersFilePath in its place \
          (docs/access-control.md)",
     )],
     others: &[
@@ -38,7 +38,7 @@ pub(super) static PROXY_JSON: Guide = Guide {
         ),
         (
             &["enableAclRpcHookForClusterMode"],
-            "brokerCredentialsPath has the user that brokers are shown",
+            "brokerCredentialsPath holds the credentials for brokers",
         ),
         (
             &["aclCache*", "userCache*"],
@@ -53,7 +53,7 @@ pub(super) static PROXY_JSON: Guide = Guide {
                 "initAuthenticationUser",
                 "innerClient*",
             ],
-            "users and what they may do are in the file of usersFilePath (docs/access-control.md)",
+            "users and permissions are in the file of usersFilePath (docs/access-control.md)",
         ),
         (&["channelExpiredInSeconds"], "channelExpiredTimeout, in milliseconds"),
         (
@@ -84,11 +84,11 @@ pub(super) static PROXY_JSON: Guide = Guide {
                 "*ThreadPool*",
                 "*ThreadQueue*",
             ],
-            "not needed: there are no pools and queues of threads to be tuned",
+            "not needed: there are no thread pools to tune",
         ),
         (
             &["transactionData*", "transactionHeartbeat*"],
-            "not needed: the id of a transaction has all that its end needs",
+            "not needed: a transaction id carries all the data needed to end it",
         ),
         (
             &[

@@ -101,7 +101,7 @@ fn a_wrong_value_is_refused_with_key_line_and_range() {
 }
 
 /// Files with conflicting keys, each with the error text after the file name.
-const MISFITS: &[(&str, &str)] = &[
+const CONFLICTS: &[(&str, &str)] = &[
     (
         "namesrvAddr: a:1\nmaxInvisibleTimeMills: 5000\n",
         " line 2, maxInvisibleTimeMills: 5000 is less than minInvisibleTimeMillsForRecv, which is 10000 by default",
@@ -140,14 +140,14 @@ const MISFITS: &[(&str, &str)] = &[
 
 #[test]
 fn keys_that_do_not_fit_each_other_are_named_where_they_were_set() {
-    for (text, said) in MISFITS {
+    for (text, message) in CONFLICTS {
         let error = load(text).expect_err(text);
-        assert!(error.ends_with(&format!("sidecar.yaml{said}")), "not {said} but {error}");
+        assert!(error.ends_with(&format!("sidecar.yaml{message}")), "not {message} but {error}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn so_they_are_when_the_file_changes_and_the_last_good_one_stays() {
+async fn a_reload_reports_conflicts_and_keeps_the_last_valid_file() {
     let dir = tempfile::tempdir().expect("directory");
     let (path, next) = (dir.path().join("sidecar.yaml"), dir.path().join("next"));
     // A rename changes the inode, whatever the resolution of times.
@@ -158,11 +158,11 @@ async fn so_they_are_when_the_file_changes_and_the_last_good_one_stays() {
     let live = Arc::new(Live::<Config>::load(&path).expect("valid"));
     let stop = CancellationToken::new();
     let watching = tokio::spawn(Arc::clone(&live).watch(stop.clone()));
-    for (text, said) in MISFITS {
+    for (text, message) in CONFLICTS {
         write(text);
         tokio::time::sleep(Duration::from_secs(5)).await;
         let error = live.status().error.expect(text);
-        assert!(error.ends_with(&format!("sidecar.yaml{said}")), "not {said} but {error}");
+        assert!(error.ends_with(&format!("sidecar.yaml{message}")), "not {message} but {error}");
         assert_eq!(
             (live.status().generation, live.get().grpc_server_port),
             (1, 7),

@@ -37,8 +37,8 @@ fn wrong_usage() {
 fn an_invalid_address_is_a_usage_error() {
     for (wrong, what) in [
         ("foo", "the port is missing"),
-        ("::::", "no host"),
-        ("localhost:99999", "no port from 1 to 65535"),
+        ("::::", "not a valid host"),
+        ("localhost:99999", "not a port from 1 to 65535"),
     ] {
         run(&["topic", "list", "--broker", wrong])
             .fails(2, &["--broker", what, "such as 127.0.0.1:8081"]);

@@ -17,7 +17,7 @@ use futures::task::AtomicWaker;
 /// Each response has its own task and wakes the writer, which would otherwise send it alone. An
 /// idle server adds no delay.
 #[derive(Default)]
-pub(super) struct Gather {
+pub(super) struct WriteCoalescer {
     state: State,
 }
 
@@ -27,40 +27,40 @@ enum State {
     #[default]
     Flushed,
     /// Other tasks run first.
-    Waiting(Arc<Turn>),
+    Waiting(Arc<YieldSignal>),
     /// Writes proceed until the next flush.
     Writing,
 }
 
 /// Records that the runnable tasks have run, and wakes the writer.
 #[derive(Default)]
-struct Turn {
+struct YieldSignal {
     over: AtomicBool,
     waiting: AtomicWaker,
 }
 
-impl Wake for Turn {
+impl Wake for YieldSignal {
     fn wake(self: Arc<Self>) {
         self.over.store(true, Ordering::Release);
         self.waiting.wake();
     }
 }
 
-impl Gather {
+impl WriteCoalescer {
     /// Ready when it is time to write.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if let State::Flushed = self.state {
-            let turn = Arc::new(Turn::default());
-            let waker = Waker::from(Arc::clone(&turn));
+            let signal = Arc::new(YieldSignal::default());
+            let waker = Waker::from(Arc::clone(&signal));
             // One poll is enough: it makes the runtime call the waker after the other tasks.
             if pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&waker)).is_ready() {
-                turn.over.store(true, Ordering::Release);
+                signal.over.store(true, Ordering::Release);
             }
-            self.state = State::Waiting(turn);
+            self.state = State::Waiting(signal);
         }
-        if let State::Waiting(turn) = &self.state {
-            turn.waiting.register(context.waker());
-            if !turn.over.load(Ordering::Acquire) {
+        if let State::Waiting(signal) = &self.state {
+            signal.waiting.register(context.waker());
+            if !signal.over.load(Ordering::Acquire) {
                 return Poll::Pending;
             }
             self.state = State::Writing;
@@ -92,54 +92,54 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_ready_runs_before_the_first_write_after_a_flush() {
-        let (mut gather, ran) = (Gather::default(), Arc::new(AtomicUsize::new(0)));
+        let (mut coalescer, ran) = (WriteCoalescer::default(), Arc::new(AtomicUsize::new(0)));
         start(20, &ran);
-        poll_fn(|context| gather.poll(context)).await;
+        poll_fn(|context| coalescer.poll(context)).await;
         assert_eq!(ran.load(Ordering::SeqCst), 20);
 
         start(1, &ran);
-        poll_fn(|context| gather.poll(context)).await;
+        poll_fn(|context| coalescer.poll(context)).await;
         assert_eq!(ran.load(Ordering::SeqCst), 20, "until the flush, writing goes on at once");
 
-        gather.flushed();
-        poll_fn(|context| gather.poll(context)).await;
+        coalescer.flushed();
+        poll_fn(|context| coalescer.poll(context)).await;
         assert_eq!(ran.load(Ordering::SeqCst), 21);
     }
 
     #[tokio::test]
     async fn being_polled_early_does_not_end_the_wait() {
-        let (mut gather, ran) = (Gather::default(), Arc::new(AtomicUsize::new(0)));
+        let (mut coalescer, ran) = (WriteCoalescer::default(), Arc::new(AtomicUsize::new(0)));
         start(20, &ran);
         poll_fn(|context| {
             // This happens when a response wakes the writer.
             for _ in 0..3 {
-                assert!(gather.poll(context).is_pending());
+                assert!(coalescer.poll(context).is_pending());
             }
             Poll::Ready(())
         })
         .await;
-        poll_fn(|context| gather.poll(context)).await;
+        poll_fn(|context| coalescer.poll(context)).await;
         assert_eq!(ran.load(Ordering::SeqCst), 20);
     }
 
     #[tokio::test]
     async fn a_flush_while_others_run_changes_nothing() {
-        let (mut gather, ran) = (Gather::default(), Arc::new(AtomicUsize::new(0)));
+        let (mut coalescer, ran) = (WriteCoalescer::default(), Arc::new(AtomicUsize::new(0)));
         start(20, &ran);
         poll_fn(|context| {
-            assert!(gather.poll(context).is_pending());
-            gather.flushed();
+            assert!(coalescer.poll(context).is_pending());
+            coalescer.flushed();
             Poll::Ready(())
         })
         .await;
-        poll_fn(|context| gather.poll(context)).await;
+        poll_fn(|context| coalescer.poll(context)).await;
         assert_eq!(ran.load(Ordering::SeqCst), 20);
     }
 
     #[test]
     fn without_a_runtime_nobody_waits_for_ever() {
-        let mut gather = Gather::default();
+        let mut coalescer = WriteCoalescer::default();
         let mut context = Context::from_waker(Waker::noop());
-        while gather.poll(&mut context).is_pending() {}
+        while coalescer.poll(&mut context).is_pending() {}
     }
 }
