@@ -65,7 +65,8 @@ fn upstreams_names_and_defaults_are_kept() {
         ("grpcClientConsumerMaxLongPollingTimeoutMillis", json!(20_000)),
         ("grpcClientConsumerLongPollingBatchSize", json!(32)),
         ("grpcMaxInboundMessageSize", json!(136_314_880)),
-        ("grpcClientIdleTimeMills", json!(120_000)),
+        // Apache has 120 s, but load balancers drop connections after an idle minute.
+        ("grpcClientIdleTimeMills", json!(30_000)),
         ("grpcServerPort", json!(8_081)),
         ("maxMessageSize", json!(4_194_304)),
         ("maxUserPropertySize", json!(16_384)),
