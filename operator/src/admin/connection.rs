@@ -76,7 +76,7 @@ impl Connection {
     ///
     /// # Errors
     /// [`AdminError::Unreachable`].
-    pub async fn ask(&mut self, request: Command) -> Result<Command, AdminError> {
+    pub async fn call(&mut self, request: Command) -> Result<Command, AdminError> {
         let reason = match timeout(self.response_timeout, self.inner.call(request)).await {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(CloseReason::Io(error))) => error.kind().to_string(),
@@ -93,8 +93,8 @@ impl Connection {
     ///
     /// # Errors
     /// Both kinds of [`AdminError`].
-    pub async fn demand(&mut self, request: Command) -> Result<Command, AdminError> {
-        let answer = self.ask(request).await?;
+    pub async fn call_checked(&mut self, request: Command) -> Result<Command, AdminError> {
+        let answer = self.call(request).await?;
         if answer.code == response::SUCCESS { Ok(answer) } else { Err(refusal(&answer)) }
     }
 }

@@ -31,7 +31,7 @@ impl From<&admin::GroupCounts> for GroupCounts {
 pub(crate) async fn counts(
     broker: &mut Connection,
 ) -> Result<HashMap<String, GroupCounts>, AdminError> {
-    let answer = broker.demand(Command::request(own::COUNT_MESSAGES)).await?;
+    let answer = broker.call_checked(Command::request(own::COUNT_MESSAGES)).await?;
     let answer: CountAnswer = serde_json::from_slice(&answer.body)
         .map_err(|error| AdminError::Unreachable(format!("its answer cannot be read: {error}")))?;
     Ok(answer.groups.iter().map(|group| (group.group.clone(), GroupCounts::from(group))).collect())

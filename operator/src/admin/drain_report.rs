@@ -32,7 +32,7 @@ pub(crate) fn summary(report: &LeftBody) -> String {
 /// # Errors
 /// The broker is unreachable, or its version does not support the request.
 pub(crate) async fn drain_report(broker: &mut Connection) -> Result<LeftBody, AdminError> {
-    let answer = broker.demand(Command::request(own::COUNT_LEFT)).await?;
+    let answer = broker.call_checked(Command::request(own::COUNT_LEFT)).await?;
     answer
         .json()
         .map_err(|error| AdminError::Unreachable(format!("its answer cannot be read: {error}")))

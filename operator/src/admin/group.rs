@@ -50,7 +50,7 @@ impl GroupSettings {
         }
         let change = SubscriptionGroupConfig { attributes: self.attribute_changes(), ..wanted };
         broker
-            .demand(
+            .call_checked(
                 Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&change),
             )
             .await?;
@@ -102,7 +102,7 @@ pub(crate) async fn delete(broker: &mut Connection, name: &str) -> Result<(), Ad
         clean_offset: Some(true),
     };
     broker
-        .demand(Command::request(request::DELETE_SUBSCRIPTIONGROUP).with_header(&header))
+        .call_checked(Command::request(request::DELETE_SUBSCRIPTIONGROUP).with_header(&header))
         .await
         .map(drop)
 }
@@ -115,7 +115,7 @@ async fn look_up(
 ) -> Result<Option<SubscriptionGroupConfig>, AdminError> {
     let header = GetSubscriptionGroupConfigRequestHeader { group: name.to_owned() };
     let answer = broker
-        .ask(Command::request(request::GET_SUBSCRIPTIONGROUP_CONFIG).with_header(&header))
+        .call(Command::request(request::GET_SUBSCRIPTIONGROUP_CONFIG).with_header(&header))
         .await?;
     match answer.code {
         response::SUCCESS => match answer.json() {

@@ -66,7 +66,7 @@ impl TopicSettings {
             force: None,
         };
         broker
-            .demand(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header))
+            .call_checked(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header))
             .await?;
         Ok(if existing.is_some() { ApplyOutcome::Changed } else { ApplyOutcome::Created })
     }
@@ -122,7 +122,7 @@ pub(crate) async fn delete(
         only_if_empty: only_empty.then_some(true),
     };
     let answer =
-        broker.ask(Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&header)).await?;
+        broker.call(Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&header)).await?;
     match answer.code {
         response::SUCCESS => Ok(DeleteOutcome::Deleted),
         own_response::TOPIC_NOT_EMPTY if only_empty => Ok(DeleteOutcome::NotEmpty),
@@ -137,7 +137,7 @@ async fn look_up(
 ) -> Result<Option<(TopicConfig, u64)>, AdminError> {
     let header = GetTopicConfigRequestHeader { topic: name.to_owned(), lo: None };
     let answer =
-        broker.ask(Command::request(request::GET_TOPIC_CONFIG).with_header(&header)).await?;
+        broker.call(Command::request(request::GET_TOPIC_CONFIG).with_header(&header)).await?;
     match answer.code {
         response::SUCCESS => match answer.json() {
             Ok(config) => Ok(Some((config, delayed_messages(&answer.ext).unwrap_or(0)))),
@@ -155,7 +155,7 @@ async fn bound(
     code: i32,
     header: &QueueRequestHeader,
 ) -> Result<i64, AdminError> {
-    let answer = broker.demand(Command::request(code).with_header(header)).await?;
+    let answer = broker.call_checked(Command::request(code).with_header(header)).await?;
     let offset = OffsetResponseHeader::decode(&answer.ext);
     offset
         .map(|header| header.offset)

@@ -13,7 +13,7 @@ const SIDECAR_INTRO: &str = "\
 `namesrvAddr` is required; `--namesrv-addr` or the environment variable `NAMESRV_ADDR` can supply
 it instead. Keys that Apache's proxy has keep their names.
 
-A consumer group can [override](operations.md#leases) `enableGrpcChannelReceiptHandleRenew`,
+A consumer group can [override](leases.md#settings) `enableGrpcChannelReceiptHandleRenew`,
 `defaultInvisibleTimeMills`, `renewMaxTimeMillis` and `batchChangeInvisibleTimeMaxNum`.";
 
 const COMMON: &str = "\
