@@ -16,13 +16,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 /// Maximum connections per address, so that one pod cannot use them all. This is enough for an API
 /// server that admits a hundred pods at once.
-const OF_ONE_ADDRESS: usize = 192;
+const CONNECTIONS_PER_ADDRESS: usize = 192;
 /// Requests up to this many bytes may be read on every connection at once.
 const SMALL: u64 = 256 << 10;
 /// Maximum larger requests in progress; further ones wait.
 const LARGE_AT_ONCE: usize = 2;
 /// Maximum request size in bytes. The API server accepts no pod above 3 MiB.
-const QUESTION_MAX: usize = 4 << 20;
+const REQUEST_MAX: usize = 4 << 20;
 /// Maximum requests of any size processed at once; further ones wait. Parsed JSON is several times
 /// larger than its text.
 const ANSWERED_AT_ONCE: usize = 8;
@@ -31,16 +31,16 @@ const ANSWERED_AT_ONCE: usize = 8;
 const STRUCTURE_MAX: usize = 64 << 10;
 
 /// Limits on connections and requests.
-pub(super) struct Bounds {
-    seats: Arc<Mutex<HashMap<IpAddr, usize>>>,
+pub(super) struct RequestLimits {
+    slots: Arc<Mutex<HashMap<IpAddr, usize>>>,
     large: Arc<Semaphore>,
     answering: Semaphore,
 }
 
-impl Default for Bounds {
+impl Default for RequestLimits {
     fn default() -> Self {
         Self {
-            seats: Arc::default(),
+            slots: Arc::default(),
             large: Arc::new(Semaphore::new(LARGE_AT_ONCE)),
             answering: Semaphore::new(ANSWERED_AT_ONCE),
         }
@@ -48,61 +48,61 @@ impl Default for Bounds {
 }
 
 /// A connection slot, released on drop.
-pub(super) struct Seat {
-    seats: Arc<Mutex<HashMap<IpAddr, usize>>>,
+pub(super) struct ConnectionSlot {
+    slots: Arc<Mutex<HashMap<IpAddr, usize>>>,
     address: IpAddr,
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let mut seats = self.seats.lock();
-        let left = seats.get(&self.address).map_or(0, |taken| taken.saturating_sub(1));
+        let mut slots = self.slots.lock();
+        let left = slots.get(&self.address).map_or(0, |taken| taken.saturating_sub(1));
         if left == 0 {
-            seats.remove(&self.address)
+            slots.remove(&self.address)
         } else {
-            seats.insert(self.address, left)
+            slots.insert(self.address, left)
         };
     }
 }
 
 /// A raw request body, with its permit if it is large.
-pub(super) struct Question {
+pub(super) struct RequestBody {
     pub(super) body: Bytes,
-    _place: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Bounds {
+impl RequestLimits {
     /// Returns a slot for a connection, or `None` if `address` is at its limit.
-    pub(super) fn seat(&self, address: IpAddr) -> Option<Seat> {
+    pub(super) fn try_admit(&self, address: IpAddr) -> Option<ConnectionSlot> {
         let address = address.to_canonical();
-        let mut seats = self.seats.lock();
-        let taken = seats.entry(address).or_default();
-        if *taken >= OF_ONE_ADDRESS {
+        let mut slots = self.slots.lock();
+        let taken = slots.entry(address).or_default();
+        if *taken >= CONNECTIONS_PER_ADDRESS {
             return None;
         }
         *taken += 1;
-        Some(Seat { seats: self.seats.clone(), address })
+        Some(ConnectionSlot { slots: self.slots.clone(), address })
     }
 
     /// Reads a request body. A large request first waits for a permit.
     ///
     /// # Errors
     /// The body is too large, or the connection broke.
-    pub(super) async fn read(&self, request: Request<Incoming>) -> Result<Question, String> {
+    pub(super) async fn read(&self, request: Request<Incoming>) -> Result<RequestBody, String> {
         let large = request.body().size_hint().upper().is_none_or(|bytes| bytes > SMALL);
-        let place = match large {
+        let permit = match large {
             true => {
                 Some(self.large.clone().acquire_owned().await.map_err(|error| error.to_string())?)
             }
             false => None,
         };
-        let body = Limited::new(request.into_body(), QUESTION_MAX).collect().await;
+        let body = Limited::new(request.into_body(), REQUEST_MAX).collect().await;
         let body = body.map_err(|error| format!("cannot read the request: {error}"))?.to_bytes();
-        Ok(Question { body, _place: place })
+        Ok(RequestBody { body, _permit: permit })
     }
 
     /// Waits for a permit to process a request.
-    pub(super) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+    pub(super) async fn acquire(&self) -> Option<SemaphorePermit<'_>> {
         self.answering.acquire().await.ok()
     }
 }
@@ -126,23 +126,24 @@ pub(super) fn is_bounded(text: &[u8]) -> bool {
 mod tests {
     use std::net::IpAddr;
 
-    use super::{Bounds, OF_ONE_ADDRESS, STRUCTURE_MAX, is_bounded};
+    use super::{CONNECTIONS_PER_ADDRESS, RequestLimits, STRUCTURE_MAX, is_bounded};
 
     #[test]
     fn one_address_does_not_take_all_places() {
-        let (bounds, one) = (Bounds::default(), IpAddr::from([10, 0, 0, 1]));
-        let mut seats: Vec<_> = (0..OF_ONE_ADDRESS).map(|_| bounds.seat(one)).collect();
-        assert!(seats.iter().all(Option::is_some));
-        assert!(bounds.seat(one).is_none());
+        let (limits, one) = (RequestLimits::default(), IpAddr::from([10, 0, 0, 1]));
+        let mut slots: Vec<_> =
+            (0..CONNECTIONS_PER_ADDRESS).map(|_| limits.try_admit(one)).collect();
+        assert!(slots.iter().all(Option::is_some));
+        assert!(limits.try_admit(one).is_none());
         assert!(
-            bounds.seat(IpAddr::from([0, 0, 0, 0, 0, 0xffff, 0x0a00, 1])).is_none(),
+            limits.try_admit(IpAddr::from([0, 0, 0, 0, 0, 0xffff, 0x0a00, 1])).is_none(),
             "the same in another form"
         );
-        assert!(bounds.seat(IpAddr::from([10, 0, 0, 2])).is_some());
-        seats.pop();
-        assert!(bounds.seat(one).is_some());
-        drop(seats);
-        assert!(bounds.seats.lock().is_empty(), "nothing is kept of who has gone");
+        assert!(limits.try_admit(IpAddr::from([10, 0, 0, 2])).is_some());
+        slots.pop();
+        assert!(limits.try_admit(one).is_some());
+        drop(slots);
+        assert!(limits.slots.lock().is_empty(), "nothing is kept of who has gone");
     }
 
     #[test]

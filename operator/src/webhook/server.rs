@@ -34,7 +34,7 @@ use tracing::{debug, info, warn};
 use waybill_net::accept::{NewConnection, Overflow, accept_loop};
 
 use super::certificate_secret::{CERTIFICATE, KEY};
-use super::limits::{Bounds, is_bounded};
+use super::limits::{RequestLimits, is_bounded};
 use super::review::answer;
 use super::{Source, Webhook};
 use crate::metrics::Admission;
@@ -92,12 +92,12 @@ pub async fn serve(
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let state =
-        Arc::new(ServerState { context: context.clone(), scope, bounds: Bounds::default() });
+        Arc::new(ServerState { context: context.clone(), scope, limits: RequestLimits::default() });
     let connections = TaskTracker::new();
     let watch_certificate = watch_certificate(&current, &context, &webhook, &ready);
     let (closing, leaving) = (CancellationToken::new(), context.intervals.leaving);
     let spawn = |NewConnection { socket, peer, permit }| {
-        let Some(seat) = state.bounds.seat(peer.ip()) else {
+        let Some(slot) = state.limits.try_admit(peer.ip()) else {
             debug!(%peer, "too many connections from this address, closing the new one");
             return;
         };
@@ -105,7 +105,7 @@ pub async fn serve(
             connection(socket, acceptor.clone(), state.clone(), stop.clone(), closing.clone());
         connections.spawn(async move {
             serving.await;
-            drop((permit, seat));
+            drop((permit, slot));
         });
     };
     let accept = accept_loop(&listener, CONNECTIONS, Overflow::Wait, spawn);
@@ -128,7 +128,7 @@ pub async fn serve(
 struct ServerState {
     context: Context,
     scope: Scope,
-    bounds: Bounds,
+    limits: RequestLimits,
 }
 
 async fn connection(
@@ -192,7 +192,7 @@ async fn handle_review(
     state: &ServerState,
 ) -> Result<Value, (StatusCode, String)> {
     let late = |status: StatusCode, why: &str| (status, why.to_owned());
-    let payload = timeout(REQUEST_TIME_LIMIT, state.bounds.read(request))
+    let payload = timeout(REQUEST_TIME_LIMIT, state.limits.read(request))
         .await
         .map_err(|_late| late(StatusCode::REQUEST_TIMEOUT, "timed out reading the request"))?
         .map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
@@ -205,7 +205,7 @@ async fn handle_review(
 }
 
 async fn evaluate(payload: &[u8], state: &ServerState) -> Result<Value, String> {
-    let _permit = state.bounds.turn().await;
+    let _permit = state.limits.acquire().await;
     if !is_bounded(payload) {
         return Err("the request has too many parts".to_owned());
     }
