@@ -29,4 +29,4 @@ pub use broker::Broker;
 pub use config::{BrokerConfig, FlushDiskType, TlsServerMode};
 pub use error::BrokerError;
 pub use metrics::Metrics;
-pub use server::{Channel, Peer};
+pub use waybill_net::remoting::server::{Channel, Peer};
