@@ -102,7 +102,8 @@ impl CommitQueue {
     /// Returns a commit that completes after all earlier submissions, at once if there are none.
     pub(super) fn barrier(&self) -> Commit {
         match self.pending_bytes() {
-            0 => Commit::ready(Ok(Committed::default())),
+            // After a failure nothing is pending either, but memory is ahead of the disk.
+            0 => Commit::ready(self.rejection().map_or(Ok(Committed::default()), Err)),
             _ => self.put(|state, answer| state.arrived.barriers.push(answer)),
         }
     }
@@ -209,5 +210,18 @@ impl CommitQueue {
             Phase::Closing => Some(StoreError::Closed),
             Phase::Failed(reason) => Some(StoreError::Failed(reason.clone())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_barrier_fails_once_the_store_has_failed() {
+        let queue = CommitQueue::default();
+        assert!(queue.barrier().await.is_ok());
+        queue.fail("broken disk".into());
+        assert!(matches!(queue.barrier().await, Err(StoreError::Failed(_))));
     }
 }

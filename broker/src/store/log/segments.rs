@@ -149,7 +149,7 @@ impl Segments {
     }
 
     fn has(&self, segment: &Segment) -> bool {
-        self.base_of(segment.base) == segment.base
+        self.list.read().binary_search_by_key(&segment.base, |listed| listed.base).is_ok()
     }
 
     /// Returns the segment's file from the cache, opening it if necessary.
