@@ -8,7 +8,7 @@ mod yaml;
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -317,6 +317,10 @@ fn write(path: &Path, text: &str, args: &Args) -> Result<ImportResult, Failure> 
         let mut file = std::fs::OpenOptions::new();
         let mut file =
             file.create(true).write(true).truncate(true).mode(0o600).open(path).map_err(cannot)?;
+        // The mode above applies only to a new file.
+        if path.is_file() {
+            file.set_permissions(std::fs::Permissions::from_mode(0o600)).map_err(cannot)?;
+        }
         file.write_all(text.as_bytes()).map_err(cannot)?;
     }
     Ok(ImportResult::Written)
@@ -332,8 +336,8 @@ fn report(args: &Args, outcomes: &[ImportOutcome], format: Format) -> Result<(),
         count(&[ImportResult::Unchanged]),
     );
     let printed = serde_json::json!({
-        "dryRun": args.dry_run, "done": done, "unchanged": unchanged, "leftOut": count(&[ImportResult::LeftOut]), "failed": failed,
-        "outcomes": outcomes,
+        "dryRun": args.dry_run, "done": done, "unchanged": unchanged,
+        "leftOut": count(&[ImportResult::LeftOut]), "failed": failed, "outcomes": outcomes,
     });
     let text = |_json: &serde_json::Value| {
         let rows = outcomes.iter().map(|outcome| {

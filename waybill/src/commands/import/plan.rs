@@ -14,6 +14,9 @@ const QUEUES_MAX: i32 = 1024;
 /// Maximum retries per message.
 const RETRIES_MAX: i32 = 10_000;
 const MESSAGE_TYPE: &str = "message.type";
+/// Attributes that describe how every Waybill topic behaves.
+const DEFAULT_ATTRIBUTES: [(&str, &str); 2] =
+    [("queue.type", "SimpleCQ"), ("cleanup.policy", "DELETE")];
 const MESSAGE_TYPES: [&str; 5] = ["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"];
 
 /// The entries to import, each with remarks on how it differs from the source.
@@ -73,7 +76,13 @@ fn convert_topic(
     untyped: &str,
 ) -> Result<(TopicConfig, Vec<String>), String> {
     // The lowest permission bit marks the topics named after the broker and its cluster.
-    if topic::is_system(name) || name.starts_with(DLQ_PREFIX) || config.perm & 1 != 0 {
+    if config.perm & 1 != 0 && !topic::is_system(name) {
+        return Err(
+            "an odd perm marks the topic of a broker or cluster; if it is yours, set perm to 6"
+                .to_owned(),
+        );
+    }
+    if topic::is_system(name) || name.starts_with(DLQ_PREFIX) {
         return Err("brokers create it themselves".to_owned());
     }
     validate_topic(name).map_err(|error| error.to_string())?;
@@ -90,11 +99,10 @@ fn convert_topic(
     // Zero read or write queues are expressed as a missing permission.
     let perm = config.perm & if read > 0 { 6 } else { 2 } & if write > 0 { 6 } else { 4 };
     let queues = |number: i32, other: i32| if number > 0 { number } else { other.max(1) };
-    let changed = config
-        .attributes
-        .keys()
-        .filter(|key| ![MESSAGE_TYPE, "queue.type", "cleanup.policy"].contains(&key.as_str()));
-    remarks.extend(changed.map(|key| format!("without its attribute {key}")));
+    let dropped = config.attributes.iter().filter(|(key, value)| {
+        *key != MESSAGE_TYPE && !DEFAULT_ATTRIBUTES.contains(&(key.as_str(), value.as_str()))
+    });
+    remarks.extend(dropped.map(|(key, value)| format!("without its attribute {key}={value}")));
     let topic = TopicConfig {
         topic_name: name.to_owned(),
         read_queue_nums: queues(read, write),

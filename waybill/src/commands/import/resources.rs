@@ -8,7 +8,7 @@ use waybill_protocol::remoting::{GroupRetryPolicyType, SubscriptionGroupConfig, 
 
 use super::access::User;
 use super::plan::Plan;
-use super::{Args, EntryKind, ImportOutcome, write as write_file, yaml};
+use super::{Args, EntryKind, ImportOutcome, ImportResult, write as write_file, yaml};
 use crate::failure::Failure;
 
 /// Maximum length of a resource name, from which a Secret's name is also derived.
@@ -21,10 +21,21 @@ pub(super) fn write(args: &Args, plan: &Plan, file: &Path) -> Result<Vec<ImportO
     let broker = json!({ "name": args.broker_ref });
     let mut documents = Vec::new();
     let mut written = Vec::new();
+    let mut outcomes = Vec::new();
     let names = Names::new(plan.topics.iter().map(|(topic, _)| topic.topic_name.as_str()));
     for (topic, remarks) in &plan.topics {
+        if topic.perm == 0 {
+            let reason = "a Topic resource cannot forbid both sending and receiving".to_owned();
+            outcomes.push(ImportOutcome::new(
+                EntryKind::Topic,
+                &topic.topic_name,
+                ImportResult::LeftOut,
+                vec![reason],
+            ));
+            continue;
+        }
         documents.push(resource("Topic", &names.of(&topic.topic_name), topic_spec(topic, &broker)));
-        written.push((EntryKind::Topic, &topic.topic_name, remarks));
+        written.push((EntryKind::Topic, &topic.topic_name, remarks.clone()));
     }
     let names = Names::new(plan.groups.iter().map(|(group, _)| group.group_name.as_str()));
     for (group, remarks) in &plan.groups {
@@ -33,6 +44,13 @@ pub(super) fn write(args: &Args, plan: &Plan, file: &Path) -> Result<Vec<ImportO
             &names.of(&group.group_name),
             group_spec(group, &broker),
         ));
+        let mut remarks = remarks.clone();
+        if group.retry_max_times > RETRIES_MAX {
+            remarks.push(format!("a ConsumerGroup allows only {RETRIES_MAX} retries"));
+        }
+        if !(1..=TIMEOUT_MINUTES_MAX).contains(&group.consume_timeout_minute) {
+            remarks.push(format!("consume timeout limited to 1 to {TIMEOUT_MINUTES_MAX} minutes"));
+        }
         written.push((EntryKind::Group, &group.group_name, remarks));
     }
     let names = Names::new(plan.users.iter().map(|(user, _)| user.access_key.as_str()));
@@ -40,24 +58,30 @@ pub(super) fn write(args: &Args, plan: &Plan, file: &Path) -> Result<Vec<ImportO
         let name = names.of(&user.access_key);
         let secret = format!("{name}-secret-key");
         documents.push(json!({
-            "apiVersion": "v1", "kind": "Secret", "metadata": { "name": secret }, "stringData": { "secretKey": user.secret_key },
+            "apiVersion": "v1", "kind": "Secret", "metadata": { "name": secret },
+            "stringData": { "secretKey": user.secret_key },
         }));
         documents.push(resource("User", &name, user_spec(user, &broker, &secret)));
-        written.push((EntryKind::User, &user.access_key, remarks));
+        written.push((EntryKind::User, &user.access_key, remarks.clone()));
     }
     if documents.is_empty() {
-        return Ok(Vec::new());
+        return Ok(outcomes);
     }
     let text: Vec<String> = documents.iter().map(yaml::document).collect();
     let done = write_file(file, &text.join("---\n"), args)?;
-    Ok(written
-        .into_iter()
-        .map(|(kind, name, remarks)| ImportOutcome::new(kind, name, done, remarks.clone()))
-        .collect())
+    outcomes.extend(
+        written
+            .into_iter()
+            .map(|(kind, name, remarks)| ImportOutcome::new(kind, name, done, remarks)),
+    );
+    Ok(outcomes)
 }
 
 fn resource(kind: &str, name: &str, spec: Value) -> Value {
-    json!({ "apiVersion": "waybill.dev/v1alpha1", "kind": kind, "metadata": { "name": name }, "spec": spec })
+    json!({
+        "apiVersion": "waybill.dev/v1alpha1", "kind": kind, "metadata": { "name": name },
+        "spec": spec,
+    })
 }
 
 fn topic_spec(topic: &TopicConfig, broker: &Value) -> Value {
@@ -65,7 +89,7 @@ fn topic_spec(topic: &TopicConfig, broker: &Value) -> Value {
     let mut spec = json!({
         "brokerRef": broker, "topicName": topic.topic_name, "queues": queues,
         "messageType": topic.attributes.get("message.type"),
-        "permission": match topic.perm & 6 { 4 => "ReadOnly", 2 => "WriteOnly", _both => "ReadWrite" },
+        "permission": match topic.perm { 4 => "ReadOnly", 2 => "WriteOnly", _both => "ReadWrite" },
     });
     if topic.write_queue_nums < queues
         && let Some(spec) = spec.as_object_mut()
@@ -96,15 +120,16 @@ fn group_spec(group: &SubscriptionGroupConfig, broker: &Value) -> Value {
         retry.insert(key.to_owned(), delays);
     }
     json!({
-        "brokerRef": broker, "groupName": group.group_name, "orderly": group.consume_message_orderly, "retry": retry,
-        "consumeTimeoutMinutes": group.consume_timeout_minute.clamp(1, TIMEOUT_MINUTES_MAX), "paused": !group.consume_enable,
+        "brokerRef": broker, "groupName": group.group_name, "orderly": group.consume_message_orderly,
+        "retry": retry, "paused": !group.consume_enable,
+        "consumeTimeoutMinutes": group.consume_timeout_minute.clamp(1, TIMEOUT_MINUTES_MAX),
     })
 }
 
 fn user_spec(user: &User, broker: &Value, secret: &str) -> Value {
     json!({
-        "brokerRef": broker, "accessKey": user.access_key, "secretRef": { "name": secret }, "superUser": user.super_user,
-        "permissions": user.permissions,
+        "brokerRef": broker, "accessKey": user.access_key, "secretRef": { "name": secret },
+        "superUser": user.super_user, "permissions": user.permissions,
     })
 }
 

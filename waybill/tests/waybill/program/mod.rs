@@ -10,5 +10,6 @@ mod ipv6;
 mod leases;
 mod messages;
 mod metrics;
+mod rocketmq_files;
 mod standalone;
 mod tls;

@@ -1,0 +1,83 @@
+//! The files of a RocketMQ cluster: configuration, topics, groups and access rules.
+
+use std::os::unix::fs::PermissionsExt;
+
+use serde_json::Value;
+
+use crate::support::process::{Dir, Standalone, run};
+
+const TOPICS: &str = r#"{"topicConfigTable": {
+    "PAID": {"topicName": "PAID", "perm": 6, "readQueueNums": 3, "writeQueueNums": 3},
+    "closed": {"topicName": "closed", "perm": 0, "readQueueNums": 1, "writeQueueNums": 1},
+    "prices": {"topicName": "prices", "perm": 6, "readQueueNums": 1, "writeQueueNums": 1,
+        "attributes": {"cleanup.policy": "COMPACTION"}},
+    "TBW102": {"topicName": "TBW102", "perm": 7, "readQueueNums": 8, "writeQueueNums": 8}}}"#;
+const GROUPS: &str =
+    r#"{"subscriptionGroupTable": {"billing": {"groupName": "billing", "retryMaxTimes": 5000}}}"#;
+const ACL: &str = "accounts:\n  - accessKey: shop\n    secretKey: 00420815\n    admin: true\n";
+
+fn file(dir: &Dir, name: &str, text: &str) -> String {
+    dir.file(name, text).display().to_string()
+}
+
+/// Returns the report's entry for `name` as text.
+fn outcome(report: &Value, name: &str) -> String {
+    let outcomes = report["outcomes"].as_array().expect("outcomes");
+    outcomes.iter().find(|outcome| outcome["name"] == name).expect(name).to_string()
+}
+
+#[test]
+fn configuration_files_are_read_as_windows_saves_them() {
+    let dir = Dir::new();
+    let properties = "\u{feff}# ours\r\nfileReservedTime = 48 \r\ndeleteWhen=04\r\nbrokerId=0\r\n";
+    let broker = file(&dir, "broker.conf", properties);
+    let proxy = file(&dir, "rmq-proxy.json", r#"{"proxyMode": "CLUSTER", "enableBatchAck": true}"#);
+    let waybill =
+        Standalone::start(dir.path(), &["--broker-config", &broker, "--sidecar-config", &proxy]);
+    let config = waybill.get("/config").replace(' ', "");
+    assert!(config.contains(r#""fileReservedTime":48"#), "{config}");
+    assert!(config.contains(r#""enableBatchAck":true"#), "{config}");
+    for ignored in ["deleteWhen", "brokerId", "proxyMode"] {
+        assert!(waybill.log().contains(ignored), "{ignored}: {}", waybill.log());
+    }
+}
+
+#[test]
+fn an_import_can_be_previewed_and_repeated() {
+    let dir = Dir::new();
+    let (topics, groups) = (file(&dir, "t.json", TOPICS), file(&dir, "g.json", GROUPS));
+    let waybill = Standalone::start(dir.path(), &[]);
+    let import = ["import", &topics, &groups, "--output", "json"];
+    waybill.admin(&[&import[..], &["--dry-run"]].concat()).ok();
+    assert!(!waybill.admin(&["topic", "list"]).ok().out.contains("PAID"));
+
+    let first = waybill.admin(&import).json();
+    assert_eq!(first["done"], 4, "{first}");
+    assert!(outcome(&first, "TBW102").contains("leftOut"));
+    assert!(outcome(&first, "prices").contains("COMPACTION"));
+    assert!(waybill.admin(&["topic", "list"]).ok().out.contains("PAID"));
+    let second = waybill.admin(&import).json();
+    assert_eq!(second["unchanged"], 4, "{second}");
+}
+
+#[test]
+fn resources_report_what_they_cannot_express() {
+    let dir = Dir::new();
+    let (topics, groups) = (file(&dir, "t.json", TOPICS), file(&dir, "g.json", GROUPS));
+    let out = dir.path().join("out.yaml").display().to_string();
+    let report = run(&["import", &topics, &groups, "--resources", &out, "--output", "json"]).json();
+    assert!(outcome(&report, "closed").contains("leftOut"));
+    assert!(outcome(&report, "billing").contains("1000 retries"));
+    let written = std::fs::read_to_string(&out).expect("resources");
+    assert!(written.contains("PAID") && !written.contains("closed"), "{written}");
+}
+
+#[test]
+fn imported_secrets_stay_exact_and_private() {
+    let dir = Dir::new();
+    let (acl, users) = (file(&dir, "plain_acl.yml", ACL), file(&dir, "users.yaml", "old"));
+    run(&["import", &acl, "--users", &users]).fails(1, &["--update"]);
+    run(&["import", &acl, "--users", &users, "--update"]).ok();
+    assert!(std::fs::read_to_string(&users).expect("users").contains("\"00420815\""));
+    assert_eq!(std::fs::metadata(&users).expect("users").permissions().mode() & 0o777, 0o600);
+}
