@@ -9,6 +9,7 @@ mod bits;
 mod bodies;
 mod client;
 mod group;
+pub mod inspect;
 mod left;
 pub mod overrides;
 mod retry;

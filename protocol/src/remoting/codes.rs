@@ -239,6 +239,8 @@ pub mod own {
         DESCRIBE_MESSAGE = 200905,
         /// Counts the messages that removing the broker would lose. Response: `LeftBody`.
         COUNT_LEFT = 200906,
+        /// Reads one view for the console. Header: view. Bodies: see `inspect`.
+        INSPECT = 200910,
     }
 }
 

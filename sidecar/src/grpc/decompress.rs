@@ -15,11 +15,14 @@ const WINDOW_MIN: u64 = 8 << 20;
 
 /// The reason a body cannot be decompressed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum DecompressError {
+pub enum DecompressError {
+    /// The format is not recognized.
     #[error("unknown compression format")]
     Format,
+    /// The result exceeds this many bytes.
     #[error("decompressed body exceeds {0} bytes (maxMessageSize)")]
     TooLarge(usize),
+    /// The decoder failed.
     #[error("corrupt body: {0}")]
     Damaged(String),
 }
@@ -31,10 +34,7 @@ pub(super) enum DecompressError {
 ///
 /// # Errors
 /// The body is corrupt, too large or in an unknown format.
-pub(super) fn decompressed(
-    body: &[u8],
-    max_bytes: usize,
-) -> Result<Option<Bytes>, DecompressError> {
+pub fn decompressed(body: &[u8], max_bytes: usize) -> Result<Option<Bytes>, DecompressError> {
     match body {
         [0x1f, 0x8b, ..] => Ok(None),
         [0x04, 0x22, 0x4d, 0x18, ..] => bounded(FrameDecoder::new(body), max_bytes).map(Some),

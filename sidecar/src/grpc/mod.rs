@@ -6,7 +6,7 @@
 
 mod call_limits;
 mod convert;
-mod decompress;
+pub mod decompress;
 mod errors;
 mod implicit_settings;
 mod metadata;

@@ -1,0 +1,329 @@
+//! The read-only views of INSPECT, which feed `waybill console` and `waybill top`.
+//!
+//! Times are Unix milliseconds. An empty name in a query matches everything.
+
+use std::collections::BTreeMap;
+
+use super::bodies::bodies;
+use super::{JsonBody, TopicConfig};
+use crate::remoting::admin::{LeaseView, MessageDescription, TopicCounts};
+
+/// The request field that names the view.
+pub const VIEW: &str = "view";
+/// The response field with the microseconds that the view took, by which callers pace themselves.
+pub const COST_MICROS: &str = "costMicros";
+/// The view that takes a [`MessageQuery`] and returns the stored message instead of JSON.
+pub const PAYLOAD_VIEW: &str = "payload";
+
+/// The request body of a view.
+pub trait View: JsonBody {
+    /// The value of [`VIEW`].
+    const NAME: &'static str;
+    /// The response body.
+    type Answer: JsonBody;
+}
+
+macro_rules! views {
+    ($($name:literal: $query:ty => $answer:ty,)*) => {$(
+        impl View for $query {
+            const NAME: &'static str = $name;
+            type Answer = $answer;
+        }
+    )*};
+}
+
+views! {
+    "summary": SummaryQuery => Summary,
+    "topics": TopicsQuery => TopicPage,
+    "groups": GroupsQuery => GroupPage,
+    "topic": TopicQuery => TopicDetail,
+    "group": GroupQuery => GroupDetail,
+    "leases": LeasesQuery => LeasePage,
+    "reset": ResetQuery => ResetPreview,
+    "messages": MessagesQuery => MessagePage,
+    "message": MessageQuery => MessageHistory,
+}
+
+/// A lease's sort key: rank, [`LeasesQuery::source`], group id, topic id, queue and offset.
+pub type LeaseCursor = [i64; 6];
+
+bodies! {
+    /// Requests the counters of a whole broker.
+    SummaryQuery {}
+
+    /// The counters of a whole broker.
+    Summary {
+        /// The broker's name.
+        broker_name: String,
+        /// Used space of the store's disk, in percent, if known.
+        disk_percent: Option<u64>,
+        /// The usage above which retention drops messages early.
+        disk_max_percent: u64,
+        /// The reason why the store rejects messages, if it does.
+        store_problem: Option<String>,
+        /// For each topic that ever had a message: name, messages queued so far, delayed messages.
+        topics: Vec<(String, u64, u64)>,
+        /// The consumer groups.
+        groups: Vec<GroupSummary>,
+        /// Whether topics or groups were omitted to keep the response within its limit.
+        truncated: bool,
+    }
+
+    /// The counters of one consumer group.
+    GroupSummary {
+        /// The consumer group.
+        group: String,
+        /// Known consumers.
+        members: usize,
+        /// Dead letters that have not been redriven.
+        dead_letters: u64,
+        /// One entry per topic that the group reads.
+        topics: Vec<SubscriptionSummary>,
+    }
+
+    /// The counters of one consumer group on one topic.
+    SubscriptionSummary {
+        /// The topic, and its messages by state.
+        counts: TopicCounts,
+        /// Deliveries since the broker started.
+        delivered: u64,
+        /// The lag of each queue that has any.
+        queue_lags: Vec<(u32, u64)>,
+        /// Leases in the last tenth of their time that no sidecar has renewed.
+        ending_soon: u64,
+        /// Unfinished messages that have had three attempts or more.
+        failing: u64,
+        /// Unfinished messages that retention drops soon.
+        dropped_soon: u64,
+    }
+
+    /// Requests topics in the order of their names.
+    TopicsQuery {
+        /// A part of the name, in any case.
+        search: String,
+        /// The last name of the previous page.
+        after: String,
+        /// The page size. The broker may lower it.
+        max: usize,
+    }
+
+    /// A page of topics.
+    TopicPage {
+        /// Each topic with its number of stored messages.
+        topics: Vec<(TopicConfig, u64)>,
+    }
+
+    /// Requests consumer groups in the order of their names.
+    GroupsQuery {
+        /// A part of the name, in any case.
+        search: String,
+        /// The last name of the previous page.
+        after: String,
+        /// The page size. The broker may lower it.
+        max: usize,
+    }
+
+    /// A page of consumer groups.
+    GroupPage {
+        /// The names.
+        groups: Vec<String>,
+    }
+
+    /// Requests one topic.
+    TopicQuery {
+        /// The topic.
+        topic: String,
+    }
+
+    /// One topic.
+    TopicDetail {
+        /// The settings.
+        config: TopicConfig,
+        /// The broker's retention, which is both the default and the upper limit.
+        broker_retention_hours: u64,
+        /// For each queue: id, first offset, end offset, and last store time or 0.
+        queues: Vec<(u32, u64, u64, i64)>,
+        /// The groups that have read the topic.
+        groups: Vec<String>,
+        /// Undecided half messages.
+        half: u64,
+        /// Delayed messages.
+        delayed: u64,
+        /// Delayed messages by due day, in days since 1970. The scan is bounded, so the latest
+        /// messages may be missing.
+        delayed_by_day: Vec<(i64, u64)>,
+    }
+
+    /// Requests one consumer group.
+    GroupQuery {
+        /// The consumer group.
+        group: String,
+    }
+
+    /// One consumer group.
+    GroupDetail {
+        /// The broker's lease time.
+        now: i64,
+        /// Attempts before a message is dead-lettered.
+        max_attempts: u32,
+        /// Whether message groups are delivered in order.
+        ordered: bool,
+        /// Members and lease holders, by client id.
+        clients: BTreeMap<String, GroupClient>,
+        /// Whether clients were omitted to keep the response within its limit.
+        truncated: bool,
+    }
+
+    /// A member of a group, or a former member that still has leases.
+    GroupClient {
+        /// Whether the broker counts the client as a member.
+        member: bool,
+        /// The time of its last poll or of a sidecar's last vouch for it, if known.
+        last_seen: Option<i64>,
+        /// Its number of leases.
+        leases: u64,
+        /// The delivery time of its oldest lease.
+        oldest_lease: Option<i64>,
+    }
+
+    /// Requests open leases.
+    LeasesQuery {
+        /// The consumer group.
+        group: String,
+        /// The topic.
+        topic: String,
+        /// The holder's client id.
+        client: String,
+        /// One (queue, offset).
+        message: Option<(u32, u64)>,
+        /// Restricts the result to these (group, topic) pairs.
+        only: Option<Vec<(String, String)>>,
+        /// `age` (oldest first) or `attempts` (most first). The default is by deadline, with
+        /// expired leases last.
+        order: String,
+        /// The caller's number for this broker, so that one cursor spans several brokers.
+        source: u32,
+        /// The last cursor of the previous page.
+        after: Option<LeaseCursor>,
+        /// The page size. The broker may lower it.
+        max: usize,
+    }
+
+    /// A page of leases.
+    LeasePage {
+        /// The broker's lease time.
+        now: i64,
+        /// Matching leases on all pages.
+        total: u64,
+        /// The part of `total` that has not expired.
+        live: u64,
+        /// The part of `live` that is on its last attempt.
+        last_attempts: u64,
+        /// The leases of this page.
+        leases: Vec<LeaseRow>,
+    }
+
+    /// A lease with its message.
+    LeaseRow {
+        /// The lease.
+        lease: LeaseView,
+        /// The sort key.
+        cursor: LeaseCursor,
+        /// The time of the first delivery.
+        first_pop_time: i64,
+        /// Holders that died with the message.
+        deaths: u32,
+        /// The group's attempt limit.
+        max_attempts: u32,
+        /// The message's log position, unless retention has dropped it.
+        position: Option<u64>,
+    }
+
+    /// Requests the effect that a reset would have.
+    ResetQuery {
+        /// The consumer group.
+        group: String,
+        /// The topic.
+        topic: String,
+        /// The store time at which to resume; negative for the end.
+        timestamp: i64,
+    }
+
+    /// The effect of a reset.
+    ResetPreview {
+        /// Finished messages that are delivered again.
+        again: u64,
+        /// Unfinished messages that are skipped.
+        skipped: u64,
+        /// Live leases that end.
+        leases: u64,
+    }
+
+    /// Searches a topic by id, by key, or by time alone.
+    MessagesQuery {
+        /// The topic.
+        topic: String,
+        /// A message id.
+        id: String,
+        /// A message key.
+        key: String,
+        /// Whether to list delayed messages by due time instead of queued ones by store time.
+        delayed: bool,
+        /// The earliest time, inclusive.
+        since: i64,
+        /// The latest time, inclusive.
+        until: i64 = i64::MAX,
+        /// The page size. The broker may lower it.
+        max: usize,
+    }
+
+    /// The result of a search.
+    MessagePage {
+        /// The matches in search order, without group states and user properties.
+        messages: Vec<MessageRow>,
+        /// Whether the search ran from old to new.
+        oldest_first: bool,
+        /// The time at which to continue, if the search reached its scan limit.
+        cut_at: Option<i64>,
+    }
+
+    /// One stored message.
+    MessageRow {
+        /// Its location, properties and state in each group.
+        description: MessageDescription,
+        /// The start of the body, if that is text.
+        preview: String,
+        /// The time at which the broker stored it, even if it entered its queue later.
+        arrived: i64,
+        /// For a dead letter, the attempts that it had.
+        attempts: u32,
+        /// For a dead letter, whether it has been redriven.
+        redriven: bool,
+        /// For a redriven copy, the only group that receives it.
+        redriven_for: Option<String>,
+        /// Its open leases.
+        leases: Vec<LeaseRow>,
+    }
+
+    /// Requests one queued or parked message.
+    MessageQuery {
+        /// The topic.
+        topic: String,
+        /// The log position.
+        position: u64,
+    }
+
+    /// A message with its original, dead letters and redriven copies.
+    MessageHistory {
+        /// The broker's lease time.
+        now: i64,
+        /// The requested message.
+        message: MessageRow,
+        /// Other stored messages with the same id.
+        copies: Vec<MessageRow>,
+        /// Whether a search for copies reached its limit.
+        truncated: bool,
+        /// The recall handle of a delayed message.
+        recall_handle: Option<String>,
+    }
+}
