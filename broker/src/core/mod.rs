@@ -118,7 +118,7 @@ impl Core {
     }
 
     /// Returns the lease time, which measures all durations and ignores wall-clock jumps.
-    pub(crate) fn now(&self) -> i64 {
+    pub fn now(&self) -> i64 {
         self.lease_clock.now()
     }
 

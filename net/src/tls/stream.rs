@@ -4,7 +4,7 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio_rustls::TlsStream;
@@ -16,6 +16,8 @@ pub enum Stream {
     Plain(TcpStream),
     /// With TLS, after the handshake.
     Tls(Box<TlsStream<TcpStream>>),
+    /// Within this process, for a simulated network.
+    Memory(DuplexStream),
 }
 
 /// The reading half of a [`Stream`].
@@ -25,6 +27,8 @@ pub enum ReadHalf {
     Plain(OwnedReadHalf),
     /// With TLS.
     Tls(tokio::io::ReadHalf<TlsStream<TcpStream>>),
+    /// Within this process.
+    Memory(tokio::io::ReadHalf<DuplexStream>),
 }
 
 /// The writing half of a [`Stream`]. Flush after writing, because TLS buffers data.
@@ -34,6 +38,8 @@ pub enum WriteHalf {
     Plain(OwnedWriteHalf),
     /// With TLS.
     Tls(tokio::io::WriteHalf<TlsStream<TcpStream>>),
+    /// Within this process.
+    Memory(tokio::io::WriteHalf<DuplexStream>),
 }
 
 impl Stream {
@@ -48,6 +54,10 @@ impl Stream {
             Self::Tls(stream) => {
                 let (read, write) = tokio::io::split(*stream);
                 (ReadHalf::Tls(read), WriteHalf::Tls(write))
+            }
+            Self::Memory(stream) => {
+                let (read, write) = tokio::io::split(stream);
+                (ReadHalf::Memory(read), WriteHalf::Memory(write))
             }
         }
     }
@@ -71,60 +81,84 @@ impl From<tokio_rustls::client::TlsStream<TcpStream>> for Stream {
     }
 }
 
-impl AsyncRead for ReadHalf {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(read) => Pin::new(read).poll_read(context, into),
-            Self::Tls(read) => Pin::new(read).poll_read(context, into),
+/// Implements `AsyncRead` by passing each call to the variant.
+macro_rules! delegate_read {
+    ($type:ty) => {
+        impl AsyncRead for $type {
+            fn poll_read(
+                self: Pin<&mut Self>,
+                context: &mut Context<'_>,
+                into: &mut ReadBuf<'_>,
+            ) -> Poll<io::Result<()>> {
+                match self.get_mut() {
+                    Self::Plain(read) => Pin::new(read).poll_read(context, into),
+                    Self::Tls(read) => Pin::new(read).poll_read(context, into),
+                    Self::Memory(read) => Pin::new(read).poll_read(context, into),
+                }
+            }
         }
-    }
+    };
 }
 
-impl AsyncWrite for WriteHalf {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Plain(write) => Pin::new(write).poll_write(context, bytes),
-            Self::Tls(write) => Pin::new(write).poll_write(context, bytes),
-        }
-    }
+/// Implements `AsyncWrite` by passing each call to the variant.
+macro_rules! delegate_write {
+    ($type:ty) => {
+        impl AsyncWrite for $type {
+            fn poll_write(
+                self: Pin<&mut Self>,
+                context: &mut Context<'_>,
+                bytes: &[u8],
+            ) -> Poll<io::Result<usize>> {
+                match self.get_mut() {
+                    Self::Plain(write) => Pin::new(write).poll_write(context, bytes),
+                    Self::Tls(write) => Pin::new(write).poll_write(context, bytes),
+                    Self::Memory(write) => Pin::new(write).poll_write(context, bytes),
+                }
+            }
 
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Plain(write) => Pin::new(write).poll_write_vectored(context, bytes),
-            Self::Tls(write) => Pin::new(write).poll_write_vectored(context, bytes),
-        }
-    }
+            fn poll_write_vectored(
+                self: Pin<&mut Self>,
+                context: &mut Context<'_>,
+                bytes: &[IoSlice<'_>],
+            ) -> Poll<io::Result<usize>> {
+                match self.get_mut() {
+                    Self::Plain(write) => Pin::new(write).poll_write_vectored(context, bytes),
+                    Self::Tls(write) => Pin::new(write).poll_write_vectored(context, bytes),
+                    Self::Memory(write) => Pin::new(write).poll_write_vectored(context, bytes),
+                }
+            }
 
-    fn is_write_vectored(&self) -> bool {
-        match self {
-            Self::Plain(write) => write.is_write_vectored(),
-            Self::Tls(write) => write.is_write_vectored(),
-        }
-    }
+            fn is_write_vectored(&self) -> bool {
+                match self {
+                    Self::Plain(write) => write.is_write_vectored(),
+                    Self::Tls(write) => write.is_write_vectored(),
+                    Self::Memory(write) => write.is_write_vectored(),
+                }
+            }
 
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(write) => Pin::new(write).poll_flush(context),
-            Self::Tls(write) => Pin::new(write).poll_flush(context),
-        }
-    }
+            fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+                match self.get_mut() {
+                    Self::Plain(write) => Pin::new(write).poll_flush(context),
+                    Self::Tls(write) => Pin::new(write).poll_flush(context),
+                    Self::Memory(write) => Pin::new(write).poll_flush(context),
+                }
+            }
 
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(write) => Pin::new(write).poll_shutdown(context),
-            Self::Tls(write) => Pin::new(write).poll_shutdown(context),
+            fn poll_shutdown(
+                self: Pin<&mut Self>,
+                context: &mut Context<'_>,
+            ) -> Poll<io::Result<()>> {
+                match self.get_mut() {
+                    Self::Plain(write) => Pin::new(write).poll_shutdown(context),
+                    Self::Tls(write) => Pin::new(write).poll_shutdown(context),
+                    Self::Memory(write) => Pin::new(write).poll_shutdown(context),
+                }
+            }
         }
-    }
+    };
 }
+
+delegate_read!(Stream);
+delegate_read!(ReadHalf);
+delegate_write!(Stream);
+delegate_write!(WriteHalf);

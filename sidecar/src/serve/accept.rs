@@ -76,14 +76,19 @@ impl ServeMetrics {
 /// Counts a connection against the limit and in the gauge until dropped.
 pub(super) struct ConnectionSlot {
     open: Gauge,
-    _permit: OwnedSemaphorePermit,
+    _permit: Option<OwnedSemaphorePermit>,
     abort: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
 impl ConnectionSlot {
-    fn new(permit: OwnedSemaphorePermit, open: &Gauge, abort: CancellationToken) -> Self {
+    fn new(permit: Option<OwnedSemaphorePermit>, open: &Gauge, abort: CancellationToken) -> Self {
         open.inc();
         Self { open: open.clone(), _permit: permit, abort: Box::pin(abort.cancelled_owned()) }
+    }
+
+    /// Returns a slot that counts nowhere and is never aborted.
+    pub(super) fn unlimited() -> Self {
+        Self::new(None, &Gauge::default(), CancellationToken::new())
     }
 
     /// Whether the connection must end now. Otherwise the task is woken when it must.
@@ -129,7 +134,8 @@ async fn accept_clients(listener: TcpListener, admission: Arc<Admission>) {
         tracing::debug!(%peer, "too many connections");
     };
     let spawn = |NewConnection { socket, peer, permit }| {
-        let slot = ConnectionSlot::new(permit, &admission.metrics.open, admission.abort.clone());
+        let slot =
+            ConnectionSlot::new(Some(permit), &admission.metrics.open, admission.abort.clone());
         let admission = Arc::clone(&admission);
         tokio::spawn(async move {
             match timeout(admission.limits.handshake_timeout, admission.admit(socket, peer, slot))

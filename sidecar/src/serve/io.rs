@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, DuplexStream, ReadBuf};
 use tonic::transport::server::Connected;
 use waybill_net::tls::Stream;
 
@@ -45,10 +45,7 @@ impl ClientIo {
         peer: SocketAddr,
         slot: ConnectionSlot,
     ) -> io::Result<Self> {
-        match &mut socket {
-            Stream::Plain(socket) => read_preface(&mut seen.chain(socket)).await?,
-            Stream::Tls(socket) => read_preface(&mut seen.chain(socket)).await?,
-        }
+        read_preface(&mut seen.chain(&mut socket)).await?;
         let info = ClientInfo { peer, link: Arc::default() };
         Ok(Self {
             socket,
@@ -59,6 +56,14 @@ impl ClientIo {
         })
     }
 
+    /// Admits a connection of a simulated network, where no limit applies.
+    ///
+    /// # Errors
+    /// The client does not begin with the HTTP/2 preface.
+    pub async fn in_memory(stream: DuplexStream, peer: SocketAddr) -> io::Result<Self> {
+        Self::new(Stream::Memory(stream), &[], peer, ConnectionSlot::unlimited()).await
+    }
+
     fn record_failure<T>(&self, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if let Poll::Ready(Err(error)) = &done {
             self.info.link.failed(error);
@@ -66,12 +71,8 @@ impl ClientIo {
         done
     }
 
-    fn write_half(self: Pin<&mut Self>) -> Pin<&mut (dyn AsyncWrite + Send + Unpin)> {
-        let socket: &mut (dyn AsyncWrite + Send + Unpin) = match &mut self.get_mut().socket {
-            Stream::Plain(socket) => socket,
-            Stream::Tls(socket) => socket,
-        };
-        Pin::new(socket)
+    fn write_half(self: Pin<&mut Self>) -> Pin<&mut Stream> {
+        Pin::new(&mut self.get_mut().socket)
     }
 }
 
@@ -102,10 +103,7 @@ impl AsyncRead for ClientIo {
             return Poll::Ready(Ok(()));
         }
         let before = into.filled().len();
-        let read = match &mut this.socket {
-            Stream::Plain(socket) => Pin::new(socket).poll_read(context, into),
-            Stream::Tls(socket) => Pin::new(socket).poll_read(context, into),
-        };
+        let read = Pin::new(&mut this.socket).poll_read(context, into);
         if matches!(read, Poll::Ready(Ok(())))
             && into.filled().len() == before
             && into.remaining() > 0
@@ -138,10 +136,7 @@ impl AsyncWrite for ClientIo {
     }
 
     fn is_write_vectored(&self) -> bool {
-        match &self.socket {
-            Stream::Plain(socket) => socket.is_write_vectored(),
-            Stream::Tls(socket) => socket.is_write_vectored(),
-        }
+        self.socket.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

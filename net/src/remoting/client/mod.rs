@@ -28,7 +28,7 @@ use super::{
     incoming::{IncomingRequests, OnRequest},
     transport::{Transport, TransportError},
 };
-use crate::tls::{CertificateError, Connector};
+use crate::tls::{CertificateError, Connector, Stream};
 
 /// Backoff after the first failed connect, doubling up to [`BACKOFF_MAX`]. Requests fail at once
 /// during the backoff.
@@ -50,13 +50,30 @@ pub struct RemoteOptions {
 /// Called before each new connection. Returns its TLS connector, or `None` for plaintext.
 pub type TlsProvider = Arc<dyn Fn() -> Result<Option<Connector>, CertificateError> + Send + Sync>;
 
+/// Opens the streams of a [`RemoteTransport`].
+#[async_trait]
+pub trait Dialer: Send + Sync {
+    /// Connects to `address` (`host:port`) within `limit`.
+    async fn dial(&self, address: &str, limit: Duration) -> io::Result<Stream>;
+}
+
+struct TcpDialer(TlsProvider);
+
+#[async_trait]
+impl Dialer for TcpDialer {
+    async fn dial(&self, address: &str, limit: Duration) -> io::Result<Stream> {
+        let tls = (self.0)().map_err(io::Error::other)?;
+        socket::connect(address, tls.as_ref(), limit).await.map_err(io::Error::other)
+    }
+}
+
 /// A [`Transport`] to brokers and name servers over TCP.
 ///
 /// A connection is closed when its server stays silent while it owes a response, or when the
 /// transport is dropped. Needs a tokio runtime.
 pub struct RemoteTransport {
     options: RemoteOptions,
-    tls: TlsProvider,
+    dialer: Box<dyn Dialer>,
     endpoints: Mutex<HashMap<String, Arc<Endpoint>>>,
     /// Number of connections opened so far.
     opened: AtomicU64,
@@ -86,7 +103,7 @@ impl RemoteTransport {
     pub fn new(options: RemoteOptions) -> Self {
         Self {
             options,
-            tls: Arc::new(|| Ok(None)),
+            dialer: Box::new(TcpDialer(Arc::new(|| Ok(None)))),
             endpoints: Mutex::default(),
             opened: AtomicU64::new(0),
             incoming: IncomingRequests::default(),
@@ -96,7 +113,13 @@ impl RemoteTransport {
     /// Lets `tls` decide how each new connection is secured.
     #[must_use]
     pub fn with_tls(self, tls: TlsProvider) -> Self {
-        Self { tls, ..self }
+        self.with_dialer(TcpDialer(tls))
+    }
+
+    /// Replaces TCP and TLS with the streams of `dialer`, such as those of a simulated network.
+    #[must_use]
+    pub fn with_dialer(self, dialer: impl Dialer + 'static) -> Self {
+        Self { dialer: Box::new(dialer), ..self }
     }
 
     fn endpoint(&self, address: &str) -> Arc<Endpoint> {
@@ -155,9 +178,8 @@ impl RemoteTransport {
     }
 
     async fn connect(&self, endpoint: &Endpoint, address: &str) -> io::Result<Arc<Connection>> {
-        let (limit, tls) = (self.options.connect_timeout, (self.tls)().map_err(io::Error::other)?);
-        let stream =
-            socket::connect(address, tls.as_ref(), limit).await.map_err(io::Error::other)?;
+        let limit = self.options.connect_timeout;
+        let stream = self.dialer.dial(address, limit).await?;
         let mut connection =
             Connection::start(address, stream, &self.options, self.incoming.clone());
         connection.watch_for_silence();
