@@ -28,7 +28,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     topics.set_topics(vec!["orders"]);
     let mut producer = Producer::new(topics, option())?;
     producer.start().await?;
-    let message = MessageBuilder::builder().set_topic("orders").set_body(b"one coffee".to_vec()).build()?;
+    let message =
+        MessageBuilder::builder().set_topic("orders").set_body(b"one coffee".to_vec()).build()?;
     println!("sent {}", producer.send(message).await?.message_id());
     producer.shutdown().await?;
 
@@ -41,7 +42,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     while received.is_empty() {
         // An answer without messages only means that none came in time.
         let all = FilterExpression::new(FilterType::Tag, "*");
-        received = consumer.receive_with("orders", &all, 1, Duration::from_secs(30)).await.unwrap_or_default();
+        received = consumer
+            .receive_with("orders", &all, 1, Duration::from_secs(30))
+            .await
+            .unwrap_or_default();
     }
     for message in received {
         println!("received {}", String::from_utf8_lossy(message.body()));
