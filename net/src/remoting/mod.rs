@@ -2,6 +2,7 @@
 
 mod channel;
 pub mod client;
+pub mod cluster;
 mod incoming;
 pub mod server;
 mod transport;

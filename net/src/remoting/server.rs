@@ -249,7 +249,10 @@ async fn respond(
     _permit: OwnedSemaphorePermit,
 ) {
     if request.is_response() {
-        debug!(address = %peer.address, opaque = request.opaque, "unexpected response");
+        let opaque = request.opaque;
+        if !peer.channel.complete(request) {
+            debug!(address = %peer.address, opaque, "unexpected response");
+        }
         return;
     }
     let oneway = request.is_oneway();

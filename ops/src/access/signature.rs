@@ -33,7 +33,7 @@ pub fn authorization(access_key: &str, secret_key: &str, date_time: &str) -> Str
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallSignature {
     access_key: String,
-    date_time: String,
+    content: Vec<u8>,
     signature: [u8; SIGNATURE_BYTES],
 }
 
@@ -68,8 +68,17 @@ impl CallSignature {
         if access_key.len() > ACCESS_KEY_BYTES {
             return Err(AccessError::Malformed);
         }
-        let date_time = date_time.ok_or(AccessError::Malformed)?.to_owned();
-        Ok(Self { access_key: access_key.to_owned(), date_time, signature })
+        let content = date_time.ok_or(AccessError::Malformed)?.as_bytes().to_vec();
+        Ok(Self { access_key: access_key.to_owned(), content, signature })
+    }
+
+    /// Wraps a signature over any content, such as the fields and body of a remoting request.
+    ///
+    /// # Errors
+    /// [`AccessError::WrongSignature`] if `signature` has the wrong length.
+    pub fn over(access_key: &str, content: Vec<u8>, signature: &[u8]) -> Result<Self, AccessError> {
+        let signature = signature.try_into().map_err(|_length| AccessError::WrongSignature)?;
+        Ok(Self { access_key: access_key.to_owned(), content, signature })
     }
 
     /// Returns the claimed access key.
@@ -80,7 +89,7 @@ impl CallSignature {
 
     /// Returns the signed bytes.
     pub(super) fn content(&self) -> &[u8] {
-        self.date_time.as_bytes()
+        &self.content
     }
 
     /// Returns the HMAC.

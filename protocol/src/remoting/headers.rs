@@ -5,11 +5,13 @@
 mod admin;
 mod consume;
 mod inspect;
+mod pull;
 mod send;
 mod transaction;
 
 pub use admin::*;
 pub use consume::*;
 pub use inspect::*;
+pub use pull::*;
 pub use send::*;
 pub use transaction::*;

@@ -423,7 +423,9 @@ fn receive(command: Command, outbox: &mpsc::WeakSender<Command>, shared: &Connec
         }
         return;
     }
-    if command.is_oneway() && shared.incoming.dispatch(&shared.address, command.clone()) {
+    if (command.is_oneway() || shared.incoming.responds)
+        && shared.incoming.dispatch(&shared.address, command.clone())
+    {
         return;
     }
     tracing::debug!(

@@ -122,6 +122,15 @@ impl RemoteTransport {
         Self { dialer: Box::new(dialer), ..self }
     }
 
+    /// Also passes requests that expect a response to the listener of [`Transport::on_request`].
+    ///
+    /// The listener sends each response with [`Transport::oneway`].
+    #[must_use]
+    pub fn with_responding_listener(mut self) -> Self {
+        self.incoming.responds = true;
+        self
+    }
+
     fn endpoint(&self, address: &str) -> Arc<Endpoint> {
         let mut endpoints = self.endpoints.lock();
         if let Some(endpoint) = endpoints.get(address) {

@@ -38,6 +38,16 @@ keys! {
     listen_port: u16 = "listenPort", 10_911, PORT, "", Restart;
     /// Port that routes announce, behind a port mapping. 0 announces the bound port.
     announced_port: u16 = "announcedPort", 0, PORT, "", Restart;
+    /// Also serve the remoting port minus 2, which clients with `vipChannelEnabled` and the
+    /// dashboard use.
+    vip_channel_enabled: bool = "vipChannelEnabled", false, Bool, "", Restart;
+    /// The brokers of the cluster as `host:port`, separated by `;`. Remoting clients that use this
+    /// broker as their name server get the routes of them all. The list may include this broker.
+    cluster_brokers: String =
+        "clusterBrokers", String::new(), Text(are_addresses, "a list of host:port"), "", Dynamic;
+    /// PEM file with the CAs of `clusterBrokers`. Setting it makes connections to them use TLS.
+    tls_client_trust_cert_path: PathBuf =
+        "tlsClientTrustCertPath", PathBuf::new(), PATH, "", Restart;
     /// Whether new connections to the remoting port use plaintext (`disabled`), TLS (`enforcing`)
     /// or either, detected by their first byte (`permissive`). Without a certificate they use
     /// plaintext. Apache: `tls.server.mode`.
@@ -86,8 +96,13 @@ keys! {
         "NORMAL".into(), OneOf(&["NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"]), "", Dynamic;
     /// Create a consumer group on first use. Apache's default is true.
     auto_create_subscription_group: bool = "autoCreateSubscriptionGroup", false, Bool, "", Dynamic;
-    /// Queues of a topic created on first use. A producer can request fewer: 4.x clients request 4,
-    /// while the sidecar leaves the number to the broker.
+    /// Accept message traces in `RMQ_SYS_TRACE_TOPIC`, as `autoCreateTopicEnable` also does.
+    trace_topic_enable: bool = "traceTopicEnable", false, Bool, "", Dynamic;
+    /// Mode of remoting push consumers that let the broker assign their queues, unless
+    /// `mqadmin setConsumeMode` has set one.
+    default_message_request_mode: String =
+        "defaultMessageRequestMode", "PULL".into(), OneOf(&["PULL", "POP"]), "", Dynamic;
+    /// Queues of a topic created on first use.
     default_topic_queue_nums: u32 = "defaultTopicQueueNums", 8, Number(1, 1_024), "", Dynamic;
     /// Maximum size of a message body; at most half a segment.
     max_message_size: usize =
@@ -180,4 +195,8 @@ fn is_name(name: &str) -> bool {
 /// Clients must be able to parse the host in a route.
 fn is_host(host: &str) -> bool {
     address::check(&address::with_port(host, 1)).is_ok()
+}
+
+fn are_addresses(list: &str) -> bool {
+    crate::config::sidecar::addresses(list).iter().all(|one| address::check(one).is_ok())
 }

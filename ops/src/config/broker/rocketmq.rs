@@ -121,8 +121,8 @@ pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
             "not needed: there is no index",
         ),
         (
-            &["traceTopicEnable", "msgTraceTopicName", "traceOn"],
-            "nothing replaces it: traces are not kept",
+            &["msgTraceTopicName", "traceOn"],
+            "not needed: clients decide whether they trace, and name the topic",
         ),
         (
             &["brokerTopicEnable", "clusterTopicEnable"],
@@ -162,7 +162,6 @@ pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
         ),
         (
             &[
-                "defaultMessageRequestMode",
                 "reviveQueueNum",
                 "revive*",
                 "enablePop*",

@@ -33,6 +33,12 @@ fn address_list(text: &str) -> bool {
     !addresses.is_empty() && addresses.iter().all(|address| address::check(address).is_ok())
 }
 
+fn access_address(text: &str) -> bool {
+    text.is_empty()
+        || address::check(text).is_ok()
+        || address::check(&address::with_port(text, 1)).is_ok()
+}
+
 const IP_ADDRESS: Allowed = Text(|text| text.parse::<IpAddr>().is_ok(), "an IP address");
 const ANY_COUNT: Allowed = Number(1, 1_000_000);
 /// A number of receipt handles.
@@ -56,6 +62,13 @@ keys! {
     grpc_server_host: String = "grpcServerHost", "::".into(), IP_ADDRESS, "", Restart;
     /// Port for gRPC clients, both TLS and plaintext. 0 picks a free one.
     grpc_server_port: i64 = "grpcServerPort", 8081, PORT, "", Restart;
+    /// Port for remoting clients at `grpcServerHost`, both TLS and plaintext. -1 turns it off, and
+    /// 0 picks a free one. Apache's default is 8080, which applications often use themselves.
+    remoting_listen_port: i64 = "remotingListenPort", -1, Number(-1, 65_535), "", Restart;
+    /// Address that routes announce to remoting clients, such as that of a load balancer. Empty:
+    /// the address at which the client's connection arrived.
+    remoting_access_addr: String =
+        "remotingAccessAddr", "".into(), Text(access_address, "a host or host:port"), "", Dynamic;
     /// Address of the admin port (health, metrics, effective configuration); see `grpcServerHost`.
     admin_server_host: String = "adminServerHost", "::".into(), IP_ADDRESS, "", Restart;
     /// Admin port. 0 picks a free one.

@@ -2,8 +2,6 @@
 
 use crate::config::MigrationGuide;
 
-const ONE_PORT: &str = "nothing replaces it: clients of the remoting protocol (4.x) are not served";
-
 pub(super) static PROXY_JSON: MigrationGuide = MigrationGuide {
     file: "rmq-proxy.json",
     spellings: &[("channelExpiredTimeoutMillis", "channelExpiredTimeout")],
@@ -27,14 +25,8 @@ pub(super) static PROXY_JSON: MigrationGuide = MigrationGuide {
         ),
         (&["namesrvDomain", "namesrvDomainSubgroup"], "namesrvAddr has the addresses"),
         (
-            &[
-                "remotingListenPort",
-                "remotingAccessAddr",
-                "enableRemotingLocalProxyGrpc",
-                "remoting*",
-                "localProxy*",
-            ],
-            ONE_PORT,
+            &["enableRemotingLocalProxyGrpc", "remoting*", "localProxy*"],
+            "not needed: remotingListenPort and remotingAccessAddr configure the remoting port",
         ),
         (
             &["enableAclRpcHookForClusterMode"],
@@ -60,7 +52,7 @@ pub(super) static PROXY_JSON: MigrationGuide = MigrationGuide {
             &["useDelayLevel", "messageDelayLevel"],
             "not needed: messages are delayed to the time that they name",
         ),
-        (&["traceOn", "regionId"], "nothing replaces it: traces are not kept"),
+        (&["traceOn", "regionId"], "not needed: clients decide whether they trace"),
         (
             &["metricsExporterType", "metricsPromExporterPort", "metric*"],
             "metrics are at adminServerHost and adminServerPort, under /metrics",
