@@ -14,6 +14,7 @@ mod parse;
 mod properties;
 mod rocketmq;
 pub mod sidecar;
+mod values;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::error::{Finding, Findings, line_of, unknown_key_message};
 use super::nearest::find_typo;
-use super::parse::{ParsedConfig, build_valid, fields, first_accepted, plain_text, to_integer};
+use super::values::{ParsedConfig, build_valid, fields, first_accepted, plain_text, to_integer};
 use super::{ConfigError, Invalid, Overrides, Validate, properties};
 use crate::text;
 
