@@ -10,10 +10,9 @@ use waybill_protocol::handle::ReceiptHandle;
 use super::{
     changer::Changer,
     core::{DropReason, Intent, Lookup},
-    driver,
-    metrics::Scrape,
-    outlived_log, overload_log,
+    driver, outlived_log, overload_log,
     policy::Policy,
+    scrape::Scrape,
     shared::Shared,
     ticket::{AckTicket, ChangeTicket, Ticket},
     types::{ChannelKind, DrainPolicy, DrainReport, Holder, ReceivedLease, Registration, Stats},

@@ -9,6 +9,7 @@ mod metrics;
 mod outlived_log;
 mod overload_log;
 mod policy;
+mod scrape;
 mod shared;
 mod ticket;
 mod types;

@@ -1,8 +1,6 @@
 //! Admits client connections: PROXY header, TLS handshake and HTTP/2 preface, within a time limit.
 
-use std::{
-    future::Future, io, net::SocketAddr, pin::Pin, sync::Arc, task::Context, time::Duration,
-};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use prometheus_client::{
     metrics::{counter::Counter, gauge::Gauge},
@@ -11,11 +9,11 @@ use prometheus_client::{
 use tokio::{
     io::AsyncReadExt,
     net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, mpsc},
+    sync::mpsc,
     time::timeout,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::sync::CancellationToken;
 use waybill_net::{
     accept::{NewConnection, Overflow, accept_loop},
     listen::canonical,
@@ -25,6 +23,7 @@ use waybill_net::{
 use super::{
     io::{ClientIo, PREFACE},
     proxy,
+    slot::ConnectionSlot,
     tls::Tls,
 };
 
@@ -70,36 +69,6 @@ impl ServeMetrics {
             "Client connections that failed or timed out before the HTTP/2 preface",
             self.failed.clone(),
         );
-    }
-}
-
-/// Counts a connection against the limit and in the gauge until dropped.
-pub(super) struct ConnectionSlot {
-    open: Gauge,
-    _permit: Option<OwnedSemaphorePermit>,
-    abort: Pin<Box<WaitForCancellationFutureOwned>>,
-}
-
-impl ConnectionSlot {
-    fn new(permit: Option<OwnedSemaphorePermit>, open: &Gauge, abort: CancellationToken) -> Self {
-        open.inc();
-        Self { open: open.clone(), _permit: permit, abort: Box::pin(abort.cancelled_owned()) }
-    }
-
-    /// Returns a slot that counts nowhere and is never aborted.
-    pub(super) fn unlimited() -> Self {
-        Self::new(None, &Gauge::default(), CancellationToken::new())
-    }
-
-    /// Whether the connection must end now. Otherwise the task is woken when it must.
-    pub(super) fn poll_abort(&mut self, context: &mut Context<'_>) -> bool {
-        self.abort.as_mut().poll(context).is_ready()
-    }
-}
-
-impl Drop for ConnectionSlot {
-    fn drop(&mut self) {
-        self.open.dec();
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, DuplexStream, ReadBuf};
 use tonic::transport::server::Connected;
 use waybill_net::tls::Stream;
 
-use super::{accept::ConnectionSlot, coalescer::WriteCoalescer, link::Link};
+use super::{coalescer::WriteCoalescer, link::Link, slot::ConnectionSlot};
 
 /// The first bytes from every HTTP/2 client.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -8,6 +8,7 @@ mod coalescer;
 mod io;
 mod link;
 mod proxy;
+mod slot;
 mod tls;
 
 pub use self::{

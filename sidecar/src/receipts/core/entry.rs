@@ -1,8 +1,10 @@
 //! A tracked handle, and the slab that stores all of them.
 
-use waybill_protocol::handle::ReceiptHandle;
+use std::sync::Arc;
 
-use super::{interner::Target, work::DeliveryOrder};
+use waybill_protocol::handle::{ReceiptHandle, TopicType};
+
+use super::completions::DeliveryOrder;
 use crate::receipts::types::Mode;
 
 /// No slot: the end of a list.
@@ -13,6 +15,18 @@ const NO_COMMIT_LOG_OFFSET: i64 = i64::MIN;
 
 /// Ordered pops carry this instead of a revive queue; their pop time never changes, at any broker.
 const ORDERED_REVIVE_QUEUE: i32 = 999;
+
+/// The scope of one broker request: one group on one real topic at one broker.
+pub(super) struct Target {
+    pub(super) group: Arc<str>,
+    pub(super) topic: Arc<str>,
+    pub(super) broker: Arc<str>,
+    pub(super) topic_type: TopicType,
+    /// The broker's lane in the schedule.
+    pub(super) lane: u32,
+    /// The number of entries that refer to it.
+    pub(super) entries: u32,
+}
 
 /// The action to take when a handle is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,19 +8,10 @@ use std::{
 use hashbrown::HashTable;
 use waybill_protocol::handle::TopicType;
 
-use super::{entry::NONE, work::CompletionLog};
-
-/// The scope of one broker request: one group on one real topic at one broker.
-pub(super) struct Target {
-    pub(super) group: Arc<str>,
-    pub(super) topic: Arc<str>,
-    pub(super) broker: Arc<str>,
-    pub(super) topic_type: TopicType,
-    /// The broker's lane in the schedule.
-    pub(super) lane: u32,
-    /// The number of entries that refer to it.
-    pub(super) entries: u32,
-}
+use super::{
+    completions::CompletionLog,
+    entry::{NONE, Target},
+};
 
 /// A client in one group.
 pub(super) struct Owner {

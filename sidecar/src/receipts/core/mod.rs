@@ -18,6 +18,7 @@
 //! number, so a late result that no longer matches has no effect.
 
 mod ack;
+mod completions;
 mod counters;
 mod entry;
 mod interner;
@@ -44,12 +45,12 @@ pub use self::{
     renew::{Batch, BatchItem, ChangePurpose, Invisibility, Limits, OutlivedLease, Step},
 };
 use self::{
+    completions::DeliveryOrder,
     entry::{DueAction, Entry, NONE, QueueState, Slab},
     interner::Names,
     overload::Overload,
     schedule::RenewalSchedule,
     shed_order::ShedOrder,
-    work::DeliveryOrder,
 };
 use super::{
     policy::Policy,

@@ -4,8 +4,7 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     Core, DropReason,
-    entry::{DueAction, Entry, NONE},
-    interner::Target,
+    entry::{DueAction, Entry, NONE, Target},
 };
 use crate::receipts::types::{ChannelKind, DrainPolicy, Holder, Mode, ReceivedLease, Registration};
 
