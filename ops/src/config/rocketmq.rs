@@ -52,7 +52,7 @@ impl MigrationGuide {
         match (meant, self.replacement(key)) {
             (Some(meant), _) => format!("unknown key; did you mean {meant}?"),
             (None, Some(reason)) => reason.to_owned(),
-            (None, None) => "nothing here corresponds to it".to_owned(),
+            (None, None) => "Waybill has no equivalent".to_owned(),
         }
     }
 
@@ -164,7 +164,7 @@ pub(super) fn read<T: DeserializeOwned + Validate>(
             {
                 let off = ["false", ""].iter().any(|off| text_of(&value).eq_ignore_ascii_case(off));
                 if off {
-                    ignored.add(|| at("nothing to switch off here"))
+                    ignored.add(|| at("has no effect when false"))
                 } else {
                     errors.add(|| at(reason))
                 }
@@ -372,7 +372,7 @@ mod tests {
         let text = "brokerNam=x\nhaPort=1\nfileSize=2\nbrokerNameX=1\nbrokerRole=M\naclEnable=false\nfoo.bar=1\n";
         let wanted = "\n  line 1, brokerNam: unknown key; did you mean brokerName?\n  line 2, haPort: there are no replicas\
                       \n  line 4, brokerNameX: has a meaning there\n  line 5, brokerRole: there are no replicas\
-                      \n  line 6, aclEnable: nothing to switch off here\n  line 7, foo.bar: nothing here corresponds to it";
+                      \n  line 6, aclEnable: has no effect when false\n  line 7, foo.bar: Waybill has no equivalent";
         assert_eq!(ignored("broker.conf", text), wanted);
         let many: String = (0..100_000).map(|n| format!("key{n}=1\n")).collect();
         assert!(ignored("broker.conf", &many).ends_with("and 99980 more"));

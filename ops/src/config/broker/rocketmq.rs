@@ -6,9 +6,10 @@ const ROOT: &str = "everything is stored under storePathRootDir";
 const NO_NAME_SERVER: &str =
     "not needed: a broker knows its own routes, and clients and sidecars are given its address";
 const NO_REPLICAS: &str =
-    "nothing replaces it: a broker has no replicas; put storePathRootDir on a durable disk";
-const OPEN: &str = "the broker has no access control and would be open to all; remove the key once only sidecars reach its port, and let \
-     them authenticate clients (docs/access-control.md)";
+    "no equivalent: a broker has no replicas; put storePathRootDir on a durable disk";
+const OPEN: &str = "the broker has no access control and would be open to all; \
+     remove the key once only sidecars reach its port, \
+     and let them authenticate clients (docs/access-control.md)";
 
 pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
     file: "broker.conf",
@@ -103,10 +104,7 @@ pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
             ],
             "diskMaxUsedSpaceRatio alone decides how full the disk may be",
         ),
-        (
-            &["enablePropertyFilter"],
-            "not needed: conditions on properties (SQL92) are always understood",
-        ),
+        (&["enablePropertyFilter"], "not needed: SQL92 filters are always enabled"),
         (
             &["timerWheelEnable", "enableScheduleMessageStats"],
             "not needed: messages can always be delayed",
@@ -114,7 +112,7 @@ pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
         (&["recallMessageEnable"], "not needed: delayed messages can always be recalled"),
         (
             &["messageDelayLevel"],
-            "nothing replaces it: the 18 levels are RocketMQ's own; producers may name any time",
+            "no equivalent: RocketMQ's 18 default levels apply; producers can set any due time",
         ),
         (
             &["messageIndexEnable", "messageIndexSafe", "maxHashSlotNum", "maxIndexNum"],
@@ -128,7 +126,7 @@ pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
             &["brokerTopicEnable", "clusterTopicEnable"],
             "not needed: topics named after the broker and the cluster always resolve",
         ),
-        (&["rejectTransactionMessage"], "the type of a topic says whether it takes transactions"),
+        (&["rejectTransactionMessage"], "a topic's type decides whether it accepts transactions"),
         (&["enableMixedMessageType"], "not needed: a topic may have the type MIXED"),
         (
             &["longPollingEnable", "shortPollingTimeMills"],
@@ -136,11 +134,11 @@ pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
         ),
         (
             &["subscriptionExpiredTimeout"],
-            "nothing replaces it: a consumer group stays until it is deleted",
+            "no equivalent: a consumer group stays until it is deleted",
         ),
         (
             &["messageStorePlugIn", "tieredStore*", "tieredBackend*"],
-            "nothing replaces it: messages stay on the disk",
+            "no equivalent: messages stay on the disk",
         ),
         (
             &["storeType", "rocks*", "*Rocks*", "*CQType*", "combineCQ*"],
@@ -148,7 +146,7 @@ pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
         ),
         (
             &["transientStorePoolEnable", "warmMapedFileEnable"],
-            "not needed: the log is written without being mapped into memory",
+            "not needed: the log is not memory-mapped",
         ),
         (
             &[
@@ -169,7 +167,7 @@ pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
                 "popRevive*",
                 "*LoadBalancerEnable",
             ],
-            "not needed: every delivery is a lease, whose end the broker knows to the millisecond",
+            "not needed: the broker tracks each lease's deadline to the millisecond",
         ),
         (
             &[
@@ -181,7 +179,7 @@ pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
                 "*Stats*",
                 "commercial*",
             ],
-            "metrics are at the address of adminListen, under /metrics",
+            "metrics are served on adminListen at /metrics",
         ),
         (
             &[

@@ -7,23 +7,25 @@ pub(super) static PROXY_JSON: MigrationGuide = MigrationGuide {
     spellings: &[("channelExpiredTimeoutMillis", "channelExpiredTimeout")],
     guards: &[(
         "enableACL",
-        "clients would not be authenticated; set authenticationEnabled, authorizationEnabled and usersFilePath in its place \
+        "clients would not be authenticated; \
+         set authenticationEnabled, authorizationEnabled and usersFilePath instead \
          (docs/access-control.md)",
     )],
     others: &[
         (
             &["proxyMode"],
-            "not needed: a sidecar reaches its brokers over the network; `waybill standalone` has both in one process",
+            "not needed: a sidecar reaches its brokers over the network; \
+             `waybill standalone` has both in one process",
         ),
         (
             &["brokerConfigPath"],
-            "give that file to waybill-broker --config, or to waybill standalone --broker-config",
+            "pass that file to waybill-broker --config, or to waybill standalone --broker-config",
         ),
         (
             &["proxyClusterName", "proxyName", "localServeAddr", "heartbeatSyncer*"],
             "not needed: sidecars need not know each other",
         ),
-        (&["namesrvDomain", "namesrvDomainSubgroup"], "namesrvAddr has the addresses"),
+        (&["namesrvDomain", "namesrvDomainSubgroup"], "list the addresses in namesrvAddr"),
         (
             &["enableRemotingLocalProxyGrpc", "remoting*", "localProxy*"],
             "not needed: remotingListenPort and remotingAccessAddr configure the remoting port",
@@ -34,7 +36,7 @@ pub(super) static PROXY_JSON: MigrationGuide = MigrationGuide {
         ),
         (
             &["aclCache*", "userCache*"],
-            "not needed: the file of usersFilePath is read again when it changes",
+            "not needed: the usersFilePath file is reloaded when it changes",
         ),
         (
             &[
@@ -45,26 +47,23 @@ pub(super) static PROXY_JSON: MigrationGuide = MigrationGuide {
                 "initAuthenticationUser",
                 "innerClient*",
             ],
-            "users and permissions are in the file of usersFilePath (docs/access-control.md)",
+            "users and permissions are in the usersFilePath file (docs/access-control.md)",
         ),
-        (&["channelExpiredInSeconds"], "channelExpiredTimeout, in milliseconds"),
+        (&["channelExpiredInSeconds"], "use channelExpiredTimeout, in milliseconds"),
         (
             &["useDelayLevel", "messageDelayLevel"],
-            "not needed: messages are delayed to the time that they name",
+            "not needed: each delayed message has its own due time",
         ),
         (&["traceOn", "regionId"], "not needed: clients decide whether they trace"),
         (
             &["metricsExporterType", "metricsPromExporterPort", "metric*"],
-            "metrics are at adminServerHost and adminServerPort, under /metrics",
+            "metrics are served on adminServerHost and adminServerPort at /metrics",
         ),
         (
             &["renewSchedulePeriodMillis", "lockTimeoutMsInHandleGroup"],
-            "not needed: each lease is renewed when its time comes",
+            "not needed: each lease is renewed on its own schedule",
         ),
-        (
-            &["tlsKeyPassword"],
-            "tlsKeyPath takes a key that is not encrypted: openssl pkey -in KEY -out NEW",
-        ),
+        (&["tlsKeyPassword"], "tlsKeyPath needs an unencrypted key: openssl pkey -in KEY -out NEW"),
         (
             &[
                 "grpcThreadPoolNums",
