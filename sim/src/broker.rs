@@ -1,5 +1,6 @@
 //! A broker machine: the real broker, which can be killed and restarted, on a simulated disk.
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +24,9 @@ use crate::disk::SimDisk;
 use crate::known_bugs::{Bug, BugInjector};
 use crate::plan::GROUPS;
 use crate::sim::Sim;
-use crate::slow_disks;
+
+/// How long a sync of a slow disk takes, in milliseconds.
+const SLOW_SYNC_MS: RangeInclusive<i64> = 200..=2_000;
 
 /// The topic of ordinary messages.
 pub const TOPIC: &str = "t";
@@ -265,7 +268,7 @@ async fn commit(sim: Arc<Sim>, broker: Arc<Broker>, disk: Arc<SimDisk>, bell: Ar
     loop {
         // Also wake periodically, to check for free space.
         let _ = tokio::time::timeout(SPACE_RETRY, bell.notified()).await;
-        let takes = if disk.is_slow() { slow_disks::SYNC_MS } else { 0..=sim.plan.sync_ms };
+        let takes = if disk.is_slow() { SLOW_SYNC_MS } else { 0..=sim.plan.sync_ms };
         sim.sleep_within(takes).await;
         broker.core().store().work();
     }

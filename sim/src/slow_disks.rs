@@ -2,14 +2,10 @@
 //!
 //! This does not count as a fault: responses are late, but every lease guarantee still applies.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::broker::BrokerNode;
 use crate::sim::Sim;
-
-/// How long a sync of a slow disk takes, in milliseconds.
-pub const SYNC_MS: RangeInclusive<i64> = 200..=2_000;
 
 /// Runs until the period of faults ends.
 pub async fn slow_disks(sim: Arc<Sim>, brokers: Vec<Arc<BrokerNode>>) {
