@@ -612,7 +612,7 @@ def transaction_check(t):
 
 @check("topic-types", needs=["transaction"], timeout_s=120)
 def topic_types(t):
-    """C34: to a topic of no type, and of each, a producer sends what fits; the other kinds: MESSAGE_PROPERTY_CONFLICT_WITH_TYPE 40014."""
+    """To a topic of no type, and of each, a producer sends what fits; the other kinds: MESSAGE_PROPERTY_CONFLICT_WITH_TYPE 40014."""
     ways = {"NORMAL": {}, "FIFO": {"message_group": "m"}, "DELAY": {"deliver_at_s": int(time.time()) + 3600}}
     refusals = []
     for kind in (None, *ways, "TRANSACTION"):

@@ -1,4 +1,4 @@
-"""C17: order from the first message on, when a consumer starts on a backlog, and when only the first of several held messages is extended."""
+"""Order from the first message on, when a consumer starts on a backlog, and when only the first of several held messages is extended."""
 import base64
 import concurrent.futures
 import time
@@ -74,7 +74,7 @@ def one_extended(house, client):
     expect(numbers(found) == [1, 2, 3], f"came again as {numbers(found)}")
 
 
-@row("C17: consumers start on a backlog in order", kinds=("python", "java", "node"), seconds=45, modes=(BOTH,))
+@row("consumers start on a backlog in order", kinds=("python", "java", "node"), seconds=45, modes=(BOTH,))
 def cold_starts(folder, kind, mode):
     """Twenty push consumers of new groups, some at a time, with 100 messages of one message group each; and one that extends the first of three."""
     with House(folder, sidecar=switch("on")) as house:

@@ -65,7 +65,7 @@ def take_all(client, group, topic, count, since, seconds):
     return at, bodies
 
 
-@row("C03: acks meet renewals, broker frozen", kinds=("raw",), seconds=45, modes=(ON,))
+@row("acks meet renewals, broker frozen", kinds=("raw",), seconds=45, modes=(ON,))
 def c03(folder, kind, mode):
     """1,000 held on leases of 24 s, renewed after half of it; each acknowledged at a random moment around its renewal while the broker is
     frozen for 3 s three times; asked again with the same handle until there is a final answer."""
@@ -128,7 +128,7 @@ def c03(folder, kind, mode):
                          f"an ack of the acknowledged is answered {sorted(once_more, key=str)}")
 
 
-@row("C09: broker unreachable while the sidecar cleans up", seconds=35)
+@row("broker unreachable while the sidecar cleans up", seconds=35)
 def c09_unreachable(folder, kind, mode):
     """The client dies, and for 10 s the sidecars cannot reach the broker: all is back soon after they can."""
     forwarded = address()
@@ -146,7 +146,7 @@ def c09_unreachable(folder, kind, mode):
         return seen
 
 
-@row("C09: two thousand clients gone at once", kinds=("raw",), seconds=40)
+@row("two thousand clients gone at once", kinds=("raw",), seconds=40)
 def c09_crowd(folder, kind, mode):
     """A process with 2,000 clients that hold a message each is killed: one other consumer gets all. With renewal on, batches are on too."""
     count, batches = 2000, mode == ON
@@ -171,7 +171,7 @@ def c09_crowd(folder, kind, mode):
         return Seen((min(at), max(at)), len(bodies) - count, f"all given back after {back:.1f} s with {changes:.0f} requests to the broker about leases")
 
 
-@row("C12: acks near the end of leases, broker killed", kinds=("raw",), seconds=60, modes=(ON,))
+@row("acks near the end of leases, broker killed", kinds=("raw",), seconds=60, modes=(ON,))
 def c12(folder, kind, mode):
     """50,000 messages on leases of 1 s, acknowledged from 50 ms before their end to 50 ms after it, every tenth not; kill -9 three
     times. What was acknowledged never comes again, everything else does."""

@@ -1,4 +1,4 @@
-"""C11: the sidecar restarts, and dies, under clients of every kind that send and receive all the while."""
+"""The sidecar restarts, and dies, under clients of every kind that send and receive all the while."""
 import base64
 import collections
 import concurrent.futures
@@ -121,13 +121,13 @@ def c11(folder, push):
         return Seen(duplicates=duplicates, note=f"{sent} sent, none lost; goes on after " + "; ".join(notes))
 
 
-@row("C11: sidecar restarted and killed under simple consumers", kinds=("all",), seconds=100, modes=(ON,))
+@row("sidecar restarted and killed under simple consumers", kinds=("all",), seconds=100, modes=(ON,))
 def c11_simple(folder, kind, mode):
     """Every published client with a producer and a simple consumer."""
     return c11(folder, push=False)
 
 
-@row("C11: sidecar restarted and killed under push consumers", kinds=("all",), seconds=100, modes=(ON,))
+@row("sidecar restarted and killed under push consumers", kinds=("all",), seconds=100, modes=(ON,))
 def c11_push(folder, kind, mode):
     """Every published client that has a push consumer."""
     return c11(folder, push=True)

@@ -140,7 +140,7 @@ def client_killed(folder, kind, mode):
 
 @row("sidecar killed, client alive", kinds=("python", "java", "node"), seconds=80)
 def sidecar_killed(folder, kind, mode):
-    """C02. The client comes back through a second sidecar and acknowledges there with the handles of the first.
+    """The client comes back through a second sidecar and acknowledges there with the handles of the first.
 
     On: leases of 10 s, renewed after 5 s for a minute; the sidecar dies at 20 s, the acks come at 55 s. Off: a consume timeout of
     a minute; the acks come 8 s before its end. Both are later than clientGoneAfter, so the second sidecar must have vouched.

@@ -69,7 +69,7 @@ def refusal(call, what):
 
 @check("bad-resources", needs=["shop"])
 def bad_resources(cluster):
-    """Bad resources of each kind, and changes of what cannot be changed, are refused with the path of the field (C43)"""
+    """Bad resources of each kind, and changes of what cannot be changed, are refused with the path of the field"""
     api, tried = cluster.api, {"dryRun": "All", "fieldValidation": "Strict"}
     for kind, spec, path in BAD:
         where = api.path(PLURALS[kind], SHOP, **tried)
@@ -84,7 +84,7 @@ def bad_resources(cluster):
 
 @check("least-resources", needs=["shop"])
 def least_resources(cluster):
-    """C43: the least of each kind that is legal gets its defaults and a whole status; its namespace can be deleted at once"""
+    """The least of each kind that is legal gets its defaults and a whole status; its namespace can be deleted at once"""
     make_namespace(cluster, "least")
     api = cluster.api
     least = (("Broker", {"storage": {"ephemeral": True}}), ("Proxy", {**BY_MAIN, "accessControl": {"authentication": True}}), ("Topic", BY_MAIN),

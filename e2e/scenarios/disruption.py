@@ -44,7 +44,7 @@ def delete(cluster, namespace, pods):
 
 @check("pods-deleted", needs=["load"])
 def pods_deleted(cluster):
-    """Each proxy and each broker is deleted, one by one and all at once: clients go on within 30 s, by names that stay (C40)"""
+    """Each proxy and each broker is deleted, one by one and all at once: clients go on within 30 s, by names that stay"""
     gaps = {}
     for kind, selector, other in (("proxy", PROXIES, BROKERS), ("broker", BROKERS, PROXIES)):
         untouched = identities(cluster, other)
@@ -114,7 +114,7 @@ def nothing_lost(cluster):
 
 @check("proxy-dies", needs=["shop"])
 def proxy_dies(cluster):
-    """C02: the proxy that renews a message dies while its consumer works on: it is acknowledged through another, and never comes again"""
+    """The proxy that renews a message dies while its consumer works on: it is acknowledged through another, and never comes again"""
     new_topic(cluster, "contracts")
     new_group(cluster, "lawyers")
     book = push_client(cluster, "lawyers", "contracts", "lawyers", hold=30)

@@ -1,4 +1,4 @@
-"""C41: a broker that still has messages is taken away."""
+"""A broker that still has messages is taken away."""
 import time
 
 from house import check, expect, wait_for
@@ -43,7 +43,7 @@ def start(cluster, name, work, **options):
 
 @check("broker-taken-away", needs=["install"])
 def broker_taken_away(cluster):
-    """C41: the last of three brokers, with messages unread, held, delayed and half, is drained before it goes; its volume stays"""
+    """The last of three brokers, with messages unread, held, delayed and half, is drained before it goes; its volume stays"""
     make_namespace(cluster, SHOP)
     make_namespace(cluster, APPS)
     RESULTS.mkdir(exist_ok=True)

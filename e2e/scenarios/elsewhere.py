@@ -1,4 +1,4 @@
-"""C40: another cluster with the same names, whose broker has the network of its node."""
+"""Another cluster with the same names, whose broker has the network of its node."""
 import json
 import time
 
@@ -58,7 +58,7 @@ def stored(cluster):
 
 @check("host-network", needs=["shop"])
 def host_network(cluster):
-    """C40: a broker on its node's network announces a name that stays, or another that is said; its volume grows; clusters of the same names do not mix"""
+    """A broker on its node's network announces a name that stays, or another that is said; its volume grows; clusters of the same names do not mix"""
     make_namespace(cluster, METAL)
     before = stored(cluster)
     cluster.apply(MANIFEST, METAL)

@@ -1,4 +1,4 @@
-"""C40: addresses of IPv6 beside those of IPv4."""
+"""Addresses of IPv6 beside those of IPv4."""
 import contextlib
 import json
 import subprocess
@@ -65,7 +65,7 @@ def comes_from(cluster, message, brokers):
 
 @check("both-families", needs=["shop"])
 def both_families(cluster):
-    """C40: by IPv6 a published client sends and receives, brokers are found, and every port answers; Services have addresses of both families"""
+    """By IPv6 a published client sends and receives, brokers are found, and every port answers; Services have addresses of both families"""
     if why := (STATE / "no-ipv6").read_text():
         raise Skipped(why)
     services = {name: cluster.api.get("services", namespace, name) for namespace, name in

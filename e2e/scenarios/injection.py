@@ -52,7 +52,7 @@ def injected_deployment(cluster):
 
 @check("injected-jobs", needs=["shop"])
 def injected_jobs(cluster):
-    """C49: Jobs with a sidecar complete or fail within 30 s of their own container's end; what they sent is stored; no pod goes on"""
+    """Jobs with a sidecar complete or fail within 30 s of their own container's end; what they sent is stored; no pod goes on"""
     make_namespace(cluster, APPS)
     new_topic(cluster, "reports")
     new_group(cluster, "archive")

@@ -1,4 +1,4 @@
-"""C50: applications start when their sidecar takes connections, and wait for what comes late."""
+"""Applications start when their sidecar takes connections, and wait for what comes late."""
 import time
 
 from house import CLUSTER, check, expect, wait_for
@@ -46,7 +46,7 @@ def expect_all_started(pods, count, what):
 
 @check("start-order", needs=["shop"])
 def start_order(cluster):
-    """C50: fifty applications that connect once, at their start: none fails. Sidecars whose images come late, before a slow broker that comes later, too"""
+    """Fifty applications that connect once, at their start: none fails. Sidecars whose images come late, before a slow broker that comes later, too"""
     make_namespace(cluster, APPS)
     RESULTS.mkdir(exist_ok=True)
     began = time.monotonic()
