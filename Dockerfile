@@ -1,6 +1,7 @@
-# Images of Waybill's programs: docker build --target broker|sidecar|operator|cli -t waybill-broker:0.1.0 .
-# Each is from scratch: the program without its debugging data, the libraries that it is linked with, and an account. Nothing is fetched
-# but what cargo fetches. Without Docker, scripts/images makes the same images of what cargo has built.
+# Images of Waybill's programs:
+#   docker build --target broker|sidecar|operator|cli -t waybill-broker:0.1.0 .
+# Each image starts from scratch and has the stripped program, its libraries and a user account.
+# Only cargo downloads anything. scripts/images builds the same images without Docker.
 
 # Any image with Rust 1.90 or newer, a C compiler and binutils.
 ARG BUILDER=rust:1-bookworm
