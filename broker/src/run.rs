@@ -289,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_is_looked_at_again_soon() {
+    fn a_full_disk_is_checked_again_soon() {
         let parked = RetentionReport {
             pinned: 3,
             pinned_by: Some(PinReason::Timer),

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_amount_is_none() {
+    fn invalid_amounts_are_rejected() {
         for text in [
             "",
             "abc",

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn says_what_is_wanted() {
+    fn reports_what_is_expected() {
         assert_eq!(to_listen_on("127.0.0.1:0").map(|address| address.port()), Ok(0));
         assert_eq!(to_listen_on("[::1]:80").map(|address| address.port()), Ok(80));
         for (wrong, example) in [

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_each_question_and_stops() {
+    async fn answers_each_request_and_stops() {
         let mut registry = Registry::default();
         let counter = Counter::<u64>::default();
         registry.register("waybill_test", "A test", counter.clone());

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn families_are_whole_and_samples_tell_their_part() {
+    fn families_are_whole_and_samples_report_their_part() {
         let broker = "\
 # HELP in Messages in.
 # TYPE in counter

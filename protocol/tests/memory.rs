@@ -21,7 +21,7 @@ fn with(bytes: &[u8], at: usize, number: u32) -> Vec<u8> {
 }
 
 #[test]
-fn lies_cost_no_memory() {
+fn false_lengths_cost_no_memory() {
     // A binary frame: lengths of the header, the remark and the fields; a message: its size and its
     // body's.
     let frame = [&[0, 0, 0, 25, 1, 0, 0, 21][..], &[0; 21]].concat();

@@ -15,7 +15,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn says_what_an_address_looks_like() {
+    fn reports_what_an_address_looks_like() {
         assert_eq!(parse("[::1]:8081").as_deref(), Ok("[::1]:8081"));
         for wrong in ["foo", "::1:80"] {
             let said = parse(wrong).expect_err(wrong);

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn says_what_and_what_to_do() {
+    fn reports_what_and_what_to_do() {
         let failure = Failure::unavailable("nobody answers").hint("waybill standalone");
         assert_eq!(
             failure.render(Format::Text),

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn says_what_is_wrong_with_a_name() {
+    fn reports_what_is_wrong_with_a_name() {
         let long = "x".repeat(300);
         for name in [
             "orders",

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_gone_when_nobody_has_vouched_for_it_long_enough() {
+    fn a_client_is_lost_when_nobody_vouches_for_it_in_time() {
         let (a, b): (Arc<str>, Arc<str>) = ("a".into(), "b".into());
         let mut liveness = Liveness::new(0, GONE);
         assert!(liveness.seen(0, "only-seen"));
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_one_sidecar_is_elsewhere_only_while_another_vouches() {
+    fn a_client_that_leaves_a_sidecar_lives_only_while_another_vouches() {
         let (a, b): (Arc<str>, Arc<str>) = ("a".into(), "b".into());
         let mut liveness = Liveness::new(0, GONE);
         liveness.vouch(0, &b, "moved");
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_goodbye_is_watched_no_more_unless_another_sidecar_vouches() {
+    fn a_terminated_client_is_not_watched_unless_another_sidecar_vouches() {
         let (a, b): (Arc<str>, Arc<str>) = ("a".into(), "b".into());
         let mut liveness = Liveness::new(0, GONE);
         liveness.vouch(0, &a, "done");
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_elsewhere_before_is_gone_at_once_when_its_last_sidecar_says_so() {
+    fn a_moved_client_is_lost_at_once_when_its_last_sidecar_reports_it() {
         let (a, b): (Arc<str>, Arc<str>) = ("a".into(), "b".into());
         for bye in [true, false] {
             let mut liveness = Liveness::new(0, GONE);
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_back_in_time_is_not_gone() {
+    fn a_client_that_returns_in_time_is_not_lost() {
         let (a, b): (Arc<str>, Arc<str>) = ("a".into(), "b".into());
         let mut liveness = Liveness::new(0, GONE);
         liveness.vouch(0, &a, "moved");
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_is_cut_off_is_lost() {
+    fn only_a_disconnected_client_is_lost() {
         let (a, b): (Arc<str>, Arc<str>) = ("a".into(), "b".into());
         let mut liveness = Liveness::new(0, GONE);
         for (sidecar, connection) in [(&a, 1), (&a, 2), (&b, 3)] {

@@ -14,7 +14,7 @@ use waybill_protocol::remoting::{
 };
 
 #[tokio::test]
-async fn bad_bodies_get_a_clear_code_and_the_connection_goes_on() {
+async fn bad_bodies_get_a_clear_code_and_the_connection_continues() {
     let (rig, got) = Rig::with_messages(1).await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

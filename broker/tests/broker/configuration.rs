@@ -56,7 +56,7 @@ fn all_others() -> BrokerConfig {
 }
 
 #[test]
-fn keys_take_effect_when_the_page_says_so() {
+fn keys_take_effect_as_documented() {
     let (started, file) = (BrokerConfig::default(), all_others());
     let at_start = started.needs_restart(&file);
     for (key, _, takes_effect) in rows() {
@@ -75,7 +75,7 @@ fn keys_take_effect_when_the_page_says_so() {
 }
 
 #[test]
-fn a_broker_that_is_to_go_is_read_only() {
+fn a_draining_broker_is_read_only() {
     let of = |permission, names: &[&str]| {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
         BrokerConfig {

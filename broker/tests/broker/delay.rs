@@ -86,7 +86,7 @@ async fn a_day_passes() {
 }
 
 #[tokio::test]
-async fn it_is_the_same_message_and_says_when_it_was_due() {
+async fn it_is_the_same_message_and_reports_when_it_was_due() {
     let rig = rig().await;
     let at = START_MS + 5 * SECOND;
     let sent = send_at(&rig, "id-1", at).await;
@@ -246,7 +246,7 @@ async fn never_early_and_at_the_step_after_which_is_half_the_precision_away_at_m
 }
 
 #[tokio::test]
-async fn what_fell_due_while_the_broker_was_down_comes_in_order() {
+async fn messages_due_during_downtime_arrive_in_order() {
     let mut rig = rig_with(1, 10).await;
     let count = 3_000_i64;
     // Send them out of due order.
@@ -279,7 +279,7 @@ async fn what_fell_due_while_the_broker_was_down_comes_in_order() {
 /// A day's delayed messages fell due while the broker was down. New sends and newly due messages do
 /// not wait for this backlog, which still arrives in due order.
 #[tokio::test]
-async fn what_fell_due_while_the_broker_was_down_does_not_hold_up_new_traffic() {
+async fn messages_due_during_downtime_do_not_block_new_traffic() {
     let mut rig = rig_with(1, 10).await;
     let count = 6_000_i64;
     for n in 0..count {
@@ -356,7 +356,7 @@ async fn the_broker_does_it_by_itself() {
 }
 
 #[tokio::test]
-async fn a_topic_that_was_deleted_gets_nothing_nor_does_its_namesake() {
+async fn a_deleted_topic_gets_nothing_even_if_recreated() {
     let rig = rig().await;
     let sent = send_at(&rig, "old", START_MS + SECOND).await;
     rig.ok(Command::request(request::DELETE_TOPIC_IN_BROKER)
@@ -442,7 +442,7 @@ async fn a_batch_may_hold_delayed_messages() {
 
 /// A due time is a date, so it follows the wall clock forward and back.
 #[tokio::test]
-async fn a_delayed_message_comes_when_the_date_is_there() {
+async fn a_delayed_message_arrives_when_the_wall_clock_reaches_its_due_time() {
     let rig = rig_with(1, 10).await;
     send_at(&rig, "at one", START_MS + HOUR).await;
     send_at(&rig, "at two", START_MS + 2 * HOUR).await;

@@ -78,7 +78,7 @@ async fn deleting_topics_and_groups_beside_dead_letters_hangs_nothing() {
 /// When a send races with a delete-if-empty, only one of them succeeds. This applies to plain,
 /// delayed and half messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn what_was_sent_keeps_a_topic_that_is_to_go_only_if_it_is_empty() {
+async fn a_sent_message_prevents_deleting_a_topic_as_empty() {
     let rig = Arc::new(Rig::new());
     let header = DeleteTopicRequestHeader { topic: "t".into(), only_if_empty: Some(true) };
     let delete = Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&header);

@@ -46,7 +46,7 @@ async fn pass(rig: &Rig, seconds: i64) -> u64 {
 }
 
 #[tokio::test]
-async fn what_a_client_held_is_given_back_in_one_record_when_nobody_vouches_for_it() {
+async fn leases_of_a_lost_client_are_released_in_one_record() {
     let rig = rig_with(6).await;
     let dead = held_by(&rig, Some("dead"), 3).await;
     let alive = held_by(&rig, Some("alive"), 2).await;
@@ -87,7 +87,7 @@ async fn a_client_that_was_taken_for_dead_can_still_acknowledge_until_the_next_d
 }
 
 #[tokio::test]
-async fn who_moves_to_another_sidecar_is_not_gone() {
+async fn a_client_that_moves_to_another_sidecar_is_not_lost() {
     let rig = rig_with(1).await;
     held_by(&rig, Some("c"), 1).await;
     vouch(&rig, "old", &["c", "other"], &[]).await;
@@ -103,7 +103,7 @@ async fn who_moves_to_another_sidecar_is_not_gone() {
 }
 
 #[tokio::test]
-async fn who_says_goodbye_keeps_its_leases() {
+async fn a_client_that_terminates_keeps_its_leases() {
     let rig = rig_with(1).await;
     let got = held_by(&rig, Some("c"), 1).await;
     vouch(&rig, "s", &["c"], &[]).await;
@@ -124,7 +124,7 @@ async fn says_goodbye(rig: &Rig, sidecar: &str, client: &str) {
 }
 
 #[tokio::test]
-async fn who_moved_and_then_says_goodbye_keeps_nothing() {
+async fn a_client_that_terminates_after_moving_keeps_no_leases() {
     let rig = rig_with(2).await;
     held_by(&rig, Some("c"), 1).await;
     vouch(&rig, "old", &["c"], &[]).await;
@@ -136,7 +136,7 @@ async fn who_moved_and_then_says_goodbye_keeps_nothing() {
 }
 
 #[tokio::test]
-async fn who_moved_and_is_then_gone_from_the_new_sidecar_too_keeps_nothing() {
+async fn a_client_lost_after_moving_keeps_no_leases() {
     let rig = rig_with(1).await;
     held_by(&rig, Some("c"), 1).await;
     vouch(&rig, "old", &["c"], &[]).await;
@@ -147,7 +147,7 @@ async fn who_moved_and_is_then_gone_from_the_new_sidecar_too_keeps_nothing() {
 }
 
 #[tokio::test]
-async fn a_goodbye_after_the_first_sidecar_died_or_the_broker_started_anew_keeps_nothing() {
+async fn termination_after_a_sidecar_crash_or_broker_restart_releases_all_leases() {
     let rig = rig_with(2).await;
     held_by(&rig, Some("c"), 1).await;
     vouch(&rig, "dies", &["c"], &[]).await;
@@ -177,7 +177,7 @@ async fn a_restart_grants_everyone_the_full_time() {
 }
 
 #[tokio::test]
-async fn switched_off_it_gives_nothing_back_and_says_so() {
+async fn switched_off_it_releases_nothing_and_reports_it() {
     let rig = Rig::with(|config| config.client_gone_after = 0);
     rig.topic("t", 1).await;
     rig.group("g").await;

@@ -100,7 +100,7 @@ async fn an_old_handle_does_not_end_the_newer_delivery() {
 /// #10736: a message acknowledged while leases are being flushed returns after a restart. Here the
 /// restart follows a crash.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_acknowledged_near_a_checkpoint_and_near_its_deadline_stays_away() {
+async fn an_ack_near_a_checkpoint_and_the_deadline_is_not_undone() {
     const MESSAGES: usize = 6_000;
     let rig = Rig::with(|config| {
         config.flush_disk_type = FlushDiskType::Async;
@@ -186,7 +186,7 @@ async fn pops_at_the_same_time_never_share_a_message() {
 
 /// A redelivery does not wake a waiting poll (with v1 retry topics, the default).
 #[tokio::test]
-async fn a_poll_that_waits_gets_what_is_given_back() {
+async fn a_poll_that_waits_gets_what_is_released() {
     let rig = rig_with(1).await;
     let held = rig.pop("g", "t", 1, 600_000).await.remove(0);
     let (answer, changed) = tokio::join!(rig.poll("g", "t", 1), async {
@@ -223,7 +223,7 @@ async fn names_that_are_not_ascii_are_refused_and_harm_nobody() {
 
 /// #9956: a message to redeliver is copied under a wrong offset, or not at all, and is lost.
 #[tokio::test]
-async fn a_message_is_delivered_again_from_where_it_lies_as_often_as_needed() {
+async fn a_message_is_redelivered_from_its_log_position_as_often_as_needed() {
     let rig = rig_with(3).await;
     let mut rig = rig;
     for attempt in 1..=6 {
@@ -242,7 +242,7 @@ async fn a_message_is_delivered_again_from_where_it_lies_as_often_as_needed() {
 
 /// A redelivered message gets an unexpected topic, and the queue id as its start offset.
 #[tokio::test]
-async fn what_is_delivered_again_has_its_own_topic_and_start_offset() {
+async fn a_redelivery_has_its_own_topic_and_start_offset() {
     let rig = Rig::new();
     rig.topic("t", 8).await;
     rig.group("g").await;
@@ -361,7 +361,7 @@ async fn an_ordered_group_gets_usable_handles_and_loses_nothing() {
 
 /// FIFO: a poll for a blocked message spins on the lock.
 #[tokio::test]
-async fn a_poll_of_an_ordered_group_sleeps_while_the_head_is_held() {
+async fn a_poll_of_an_ordered_group_sleeps_while_the_head_is_leased() {
     let rig = Arc::new(ordered_with(2).await);
     rig.topic("elsewhere", 1).await;
     let head = rig.pop("g", "t", 1, 600_000).await.remove(0);

@@ -201,7 +201,7 @@ async fn after_the_last_attempt_there_is_one_copy_in_the_dead_letter_topic() {
 }
 
 #[tokio::test]
-async fn the_in_flight_limit_holds_and_an_ack_makes_room() {
+async fn the_in_flight_limit_holds_and_an_ack_frees_capacity() {
     let rig = Rig::with(|config| config.pop_inflight_message_threshold = 3);
     ten(&rig).await;
     let got = rig.pop("g", "t", 10, 30_000).await;
@@ -268,7 +268,7 @@ async fn setting_the_date_changes_no_lease() {
 }
 
 #[tokio::test]
-async fn a_poll_waits_as_long_as_it_was_told_whatever_the_date_does() {
+async fn a_poll_keeps_its_timeout_when_the_wall_clock_jumps() {
     let (rig, _got) = Rig::with_messages(1).await;
     let (answer, ()) = tokio::join!(rig.poll("g", "t", 1), async {
         rig.until_waiting("g", "t", 1).await;

@@ -123,7 +123,7 @@ fn told(answer: &Command) -> (bool, Option<bool>) {
 }
 
 #[tokio::test]
-async fn an_arrival_is_told_to_all_who_asked_and_its_wake_up_stays_with_the_poll() {
+async fn an_arrival_fires_all_notifications_and_still_wakes_the_poll() {
     let rig = Rig::new();
     rig.topic("t", 2).await;
     rig.group("g").await;
@@ -145,7 +145,7 @@ async fn an_arrival_is_told_to_all_who_asked_and_its_wake_up_stays_with_the_poll
 }
 
 #[tokio::test]
-async fn what_is_given_back_and_what_runs_out_is_told() {
+async fn released_and_expired_leases_are_reported() {
     for given_back in [true, false] {
         let rig = Rig::new();
         one_message(&rig).await;
@@ -164,7 +164,7 @@ async fn what_is_given_back_and_what_runs_out_is_told() {
 
 /// A poll of another queue has an earlier timer, but the notification must be woken as well.
 #[tokio::test]
-async fn an_end_that_comes_nearer_is_told_although_another_queue_has_one_before_it() {
+async fn an_advanced_deadline_is_reported_despite_an_earlier_one_in_another_queue() {
     let rig = Rig::new();
     rig.topic("t", 2).await;
     rig.group("g").await;
@@ -190,7 +190,7 @@ async fn an_end_that_comes_nearer_is_told_although_another_queue_has_one_before_
 }
 
 #[tokio::test]
-async fn those_who_wait_to_be_told_count_and_too_many_are_told_so() {
+async fn waiting_notifications_count_towards_the_limit_and_excess_is_rejected() {
     let rig = Rig::with(|config| config.pop_polling_size = 3);
     rig.topic("t", 2).await;
     rig.group("g").await;

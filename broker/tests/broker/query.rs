@@ -57,7 +57,7 @@ async fn rig() -> Rig {
 }
 
 #[tokio::test]
-async fn keys_are_words_and_the_newest_comes_first() {
+async fn keys_are_split_at_spaces_and_the_newest_comes_first() {
     let rig = rig().await;
     for n in 0..9 {
         send(&rig, &format!("m{n}"), if n % 2 == 0 { "even all" } else { "odd all" }, &[]).await;
@@ -93,7 +93,7 @@ async fn an_id_narrows_the_search_by_its_time() {
 }
 
 #[tokio::test]
-async fn the_brokers_id_says_where_a_message_lies() {
+async fn the_brokers_id_reports_where_a_message_lies() {
     let rig = rig().await;
     let ids = [send(&rig, "a", "k", &[]).await, send(&rig, "b", "k", &[]).await];
     for (id, name) in ids.iter().zip(["a", "b"]) {
@@ -144,7 +144,7 @@ async fn a_topic_that_is_made_again_shows_nothing_of_the_old_one() {
 
 /// A search that reaches its limit reports where it stopped, and resuming there finds the rest.
 #[tokio::test]
-async fn a_search_is_bounded_and_can_be_gone_on_with() {
+async fn a_search_is_bounded_and_can_be_resumed() {
     // The test needs many messages, and they do not have to be durable.
     let rig = Rig::with(|config| config.flush_disk_type = FlushDiskType::Async);
     rig.topic("t", 3).await;

@@ -24,7 +24,7 @@ async fn permission(rig: &Rig) -> Value {
 }
 
 #[tokio::test]
-async fn a_broker_that_is_to_go_offers_no_queue_to_write_and_gives_out_what_it_has() {
+async fn a_draining_broker_offers_no_writable_queue_and_still_delivers() {
     let (rig, got) = Rig::with_messages(3).await;
     let read_only = file(&rig, |file| file.read_only_brokers = vec!["broker-a".into()]);
     assert!(rig.broker.reconfigure(&read_only).unwrap().is_empty());
@@ -44,7 +44,7 @@ async fn a_broker_that_is_to_go_offers_no_queue_to_write_and_gives_out_what_it_h
 }
 
 #[tokio::test]
-async fn limits_count_from_then_on_and_the_rest_waits_for_a_restart() {
+async fn limits_take_effect_at_once_and_the_rest_after_a_restart() {
     let (rig, _got) = Rig::with_messages(1).await;
     let changed = file(&rig, |file| {
         file.max_message_size = 4;
@@ -57,7 +57,7 @@ async fn limits_count_from_then_on_and_the_rest_waits_for_a_restart() {
 }
 
 #[tokio::test]
-async fn what_does_not_fit_to_what_counts_since_the_start_changes_nothing() {
+async fn a_change_that_conflicts_with_startup_settings_is_ignored() {
     let rig = Rig::with(|config| {
         config.mapped_file_size_commit_log = 1 << 20;
         config.max_message_size = 1 << 18;

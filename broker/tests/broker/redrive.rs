@@ -59,7 +59,7 @@ async fn letters(rig: &Rig) -> u64 {
 }
 
 #[tokio::test]
-async fn a_letter_goes_back_as_the_message_that_it_was() {
+async fn a_redriven_message_equals_the_original() {
     let rig = dead(&["a"]).await;
     rig.group("undertaker").await;
     let letter = rig.pop("undertaker", "%DLQ%g", 1, 60_000).await.remove(0);
@@ -110,7 +110,7 @@ async fn only_the_group_that_gave_up_gets_it() {
 }
 
 #[tokio::test]
-async fn who_waits_is_woken() {
+async fn a_waiter_is_woken() {
     let rig = dead(&["a"]).await;
     let work = async {
         let (answer, _) = tokio::join!(rig.poll("g", "t", 1), async {
@@ -123,7 +123,7 @@ async fn who_waits_is_woken() {
 }
 
 #[tokio::test]
-async fn one_some_or_those_of_before() {
+async fn redrive_selects_by_id_count_or_time() {
     let rig = dead(&["a", "b", "c", "d", "e"]).await;
     let dry = ask(&rig, &[("dryRun", "true"), ("max", "2")], &[]).await;
     assert_eq!(ids(&dry, "moved").len(), 2);
@@ -147,7 +147,7 @@ async fn one_some_or_those_of_before() {
 
 /// A group that reads the dead-letter topic also sees a message that was dead-lettered twice.
 #[tokio::test]
-async fn what_dies_again_is_a_letter_for_everybody() {
+async fn a_message_dead_lettered_again_is_visible_to_all() {
     let rig = dead(&["a"]).await;
     ask(&rig, &[], &[]).await;
     die(&rig, 1).await;
@@ -164,7 +164,7 @@ async fn what_dies_again_is_a_letter_for_everybody() {
 }
 
 #[tokio::test]
-async fn what_cannot_go_back_is_told_and_stays() {
+async fn a_message_that_cannot_be_redriven_is_reported_and_kept() {
     let rig = dead(&["a"]).await;
     rig.group_with(SubscriptionGroupConfig {
         group_name: "h".into(),
@@ -221,7 +221,7 @@ async fn messages_of_a_group_go_back_to_their_queue_in_order() {
 
 /// Concurrent redrives move each dead letter once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn at_the_same_time_each_letter_goes_back_once() {
+async fn concurrent_redrives_move_each_message_once() {
     let names: Vec<String> = (0..30).map(|n| format!("m{n:02}")).collect();
     let rig = dead(&names.iter().map(String::as_str).collect::<Vec<_>>()).await;
     let some = || async { ids(&ask(&rig, &[("max", "7")], &[]).await, "moved") };

@@ -62,7 +62,7 @@ async fn a_message_that_is_sent_on_does_not_carry_the_handle_of_its_delivery() {
 }
 
 #[tokio::test]
-async fn a_batch_of_messages_lies_side_by_side_in_one_queue() {
+async fn a_batch_of_messages_is_contiguous_in_one_queue() {
     let rig = Rig::new();
     rig.topic("t", 4).await;
     rig.group("g").await;
@@ -165,7 +165,7 @@ async fn a_broker_answers_the_route_of_its_topics_and_of_its_own_name() {
 }
 
 #[tokio::test]
-async fn topics_and_groups_come_into_being_on_first_use_only_if_told() {
+async fn topics_and_groups_are_created_on_first_use_only_if_enabled() {
     let rig = Rig::new();
     let route = |name: &str| {
         let header = GetRouteInfoRequestHeader { topic: name.into(), ..Default::default() };
@@ -275,7 +275,7 @@ fn query_offset() -> Command {
 }
 
 #[tokio::test]
-async fn offsets_follow_what_is_done_and_what_a_pull_consumer_says() {
+async fn offsets_follow_acks_and_pull_consumer_commits() {
     let (rig, got) = Rig::with_messages(4).await;
     let offset = |answer: Command| OffsetResponseHeader::decode(&answer.ext).unwrap().offset;
     assert_eq!(offset(rig.ok(query_offset()).await), 0);
@@ -354,7 +354,7 @@ async fn pop_codes_cut_to_sixteen_bits_are_understood() {
 }
 
 #[tokio::test]
-async fn a_notification_tells_of_messages_without_taking_them() {
+async fn a_notification_reports_messages_without_leasing_them() {
     let rig = Rig::new();
     rig.topic("t", 1).await;
     rig.group("g").await;
@@ -387,7 +387,7 @@ fn metrics(rig: &Rig) -> String {
 
 /// If the volume disappears, a fresh store would hide the loss of all messages.
 #[tokio::test]
-async fn a_store_that_is_gone_is_not_replaced_by_an_empty_one() {
+async fn a_missing_store_is_not_replaced_by_an_empty_one() {
     let rig = Rig::new();
     rig.topic("t", 1).await;
     rig.send("t", "m").await;

@@ -42,7 +42,7 @@ async fn taken(rig: &Rig) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_group_goes_to_the_oldest_the_newest_a_time_or_an_offset() {
+async fn a_group_is_reset_to_the_oldest_the_newest_a_time_or_an_offset() {
     let rig = a_message_each_ten_seconds(5).await;
     assert_eq!(taken(&rig).await.len(), 5);
     for (command, offset) in [
@@ -90,7 +90,7 @@ async fn a_reset_survives_a_restart_also_of_a_group_that_never_read() {
 /// As documented, leased messages after the new offset are redelivered, those before it are done,
 /// and the old handles have no effect.
 #[tokio::test]
-async fn handles_of_before_a_reset_name_nothing() {
+async fn a_reset_invalidates_earlier_handles() {
     let rig = a_message_each_ten_seconds(4).await;
     let old = rig.pop("g", "t", 32, 3_600_000).await;
     assert_eq!(old.len(), 4);
@@ -113,7 +113,7 @@ async fn handles_of_before_a_reset_name_nothing() {
 }
 
 #[tokio::test]
-async fn who_waits_is_woken_by_a_reset() {
+async fn a_reset_wakes_waiting_polls() {
     let rig = a_message_each_ten_seconds(1).await;
     let got = rig.pop("g", "t", 1, 60_000).await;
     rig.ack("g", "t", &got[0].handle).await;

@@ -83,7 +83,7 @@ fn metric(rig: &Rig, name: &str) -> i64 {
 }
 
 #[tokio::test]
-async fn messages_go_when_they_are_old_and_offsets_go_on() {
+async fn old_messages_are_dropped_and_offsets_continue() {
     let rig = rig();
     rig.topic("t", 1).await;
     rig.topic("quiet", 1).await;
@@ -374,7 +374,7 @@ async fn time_off_and_clocks_set_forward_drop_nothing() {
 }
 
 #[tokio::test]
-async fn what_goes_unread_is_told_before_and_when_it_goes() {
+async fn unread_messages_are_reported_before_and_when_they_are_dropped() {
     let rig = rig();
     for topic in ["t", "nobody"] {
         rig.topic(topic, 1).await;

@@ -31,7 +31,7 @@ struct Seen {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn crashes_while_messages_are_dropped_break_no_promise() {
+async fn crashes_while_messages_are_dropped_break_no_invariant() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("broker.yaml");
     std::fs::write(

@@ -222,7 +222,7 @@ async fn a_dead_letter_is_there_at_once_whether_anybody_polls_or_not() {
 
 /// Limits of one and three attempts apply while clients stay idle for three minutes.
 #[tokio::test]
-async fn the_limit_is_kept_when_messages_run_out_of_time() {
+async fn the_limit_holds_when_leases_expire() {
     for limit in [1, 3] {
         let rig = rig(group(limit - 1)).await;
         rig.send_tagged("t", "m", "tag").await;

@@ -73,7 +73,7 @@ async fn in_time<T>(work: impl Future<Output = T>) -> T {
 }
 
 #[tokio::test]
-async fn what_was_renewed_in_time_is_given_to_nobody_however_long_the_sync_takes() {
+async fn a_lease_renewed_in_time_is_not_redelivered_however_slow_the_sync() {
     let (rig, disk) = rig_with(20).await;
     let held = rig.pop("g", "t", 20, LEASE_MS).await;
     assert_eq!(held.len(), 20);
@@ -196,7 +196,7 @@ async fn an_answer_that_nobody_waited_for_counts_all_the_same() {
 }
 
 #[tokio::test]
-async fn who_repeats_an_ack_hears_ok_only_when_the_first_is_on_the_disk() {
+async fn a_repeated_ack_succeeds_only_when_the_first_is_durable() {
     let (rig, disk) = rig_with(1).await;
     let held = rig.pop("g", "t", 1, LEASE_MS).await;
     disk.hold(true);

@@ -70,7 +70,7 @@ async fn a_batch_that_does_not_fit_into_a_file_is_refused_and_leaves_no_gap() {
 
 /// Four messages do not fit in a segment, yet each is dead-lettered and redriven exactly once.
 #[tokio::test]
-async fn letters_that_do_not_fit_into_a_file_together_die_and_go_back_one_after_the_other() {
+async fn messages_too_large_for_one_file_are_dead_lettered_and_redriven_in_sequence() {
     let rig = rig().await;
     for n in 0..4 {
         send(&rig, &format!("m{n}")).await;

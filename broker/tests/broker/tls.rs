@@ -161,7 +161,7 @@ async fn tls_and_plain_text_are_served_on_one_port() {
 }
 
 #[tokio::test]
-async fn what_may_come_in_follows_the_configuration_while_it_runs() {
+async fn admission_follows_configuration_reloads() {
     let rig = Rig::start(TlsServerMode::Enforcing).await;
     assert!(!rig.plain().await.is_answered().await);
     assert!(rig.tls(&rig.connector()).await.unwrap().is_answered().await);
@@ -233,7 +233,7 @@ async fn a_renewed_certificate_is_shown_to_new_connections() {
 }
 
 #[tokio::test]
-async fn without_a_certificate_it_does_not_start_and_without_being_told_it_is_plain_text() {
+async fn tls_needs_a_certificate_and_plain_text_is_the_default() {
     let dir = tempfile::tempdir().unwrap();
     let config = BrokerConfig {
         store_path_root_dir: dir.path().join("store"),

@@ -63,7 +63,7 @@ fn positions_grow_over_segments_and_only_they_are_read() {
 }
 
 #[test]
-fn what_is_parked_is_in_no_queue_until_it_is_linked_and_is_written_once() {
+fn a_parked_message_is_written_once_and_in_no_queue_until_linked() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = Model::default();
@@ -158,7 +158,7 @@ fn a_dropped_topic_is_forgotten_before_and_after_a_checkpoint() {
 }
 
 #[test]
-fn what_cannot_be_committed_changes_nothing() {
+fn a_failed_commit_changes_nothing() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = Model::default();
@@ -321,7 +321,7 @@ fn a_queue_of_many_blocks_is_read_from_anywhere() {
 }
 
 #[test]
-fn what_came_and_went_between_two_checkpoints_never_reaches_the_index() {
+fn rows_added_and_removed_between_checkpoints_never_reach_the_index() {
     let dir = temp_dir();
     let store = open(dir.path());
     for at in 0..2000u32 {

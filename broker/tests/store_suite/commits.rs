@@ -14,7 +14,7 @@ fn put_batch(key: &str, value: &str) -> Batch {
 }
 
 #[test]
-fn those_who_wait_share_a_sync() {
+fn waiting_commits_share_a_sync() {
     let dir = disk_dir();
     let disk = Arc::new(TestDisk::default());
     let store = open_on(dir.path(), &disk);
@@ -95,7 +95,7 @@ fn the_order_of_submits_is_the_order_of_the_log() {
 }
 
 #[test]
-fn work_goes_on_when_nobody_waits_for_it() {
+fn work_continues_when_nobody_waits_for_it() {
     let dir = temp_dir();
     let store = open(dir.path());
     drop(store.submit(put_batch("dropped", "x")));
@@ -176,7 +176,7 @@ fn a_failed_write_fails_the_store_until_it_is_opened_again() {
 }
 
 #[test]
-fn what_a_failed_sync_may_have_kept_from_the_disk_is_written_again_when_opening() {
+fn opening_rewrites_data_that_a_failed_sync_may_have_lost() {
     let dir = disk_dir();
     let disk = Arc::new(TestDisk::default());
     let store = open_on(dir.path(), &disk);

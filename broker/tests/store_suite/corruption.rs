@@ -96,7 +96,7 @@ fn a_torn_group_is_thrown_away_and_nothing_of_it_ever_comes_back() {
 }
 
 #[test]
-fn a_record_that_was_lost_from_an_unfinished_group_is_no_corruption_wherever_the_group_lies() {
+fn a_record_that_was_lost_from_an_unfinished_group_is_not_corruption_wherever_the_group_lies() {
     // The group crosses a segment boundary.
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::default());
@@ -287,7 +287,7 @@ fn damage_of_the_index_found_while_running_fails_the_store_and_is_mended_by_open
 }
 
 #[test]
-fn files_that_are_none_of_the_stores_are_left_alone() {
+fn foreign_files_in_the_store_are_left_alone() {
     let dir = temp_dir();
     let (store, models, _) = three(dir.path());
     store.close().unwrap();

@@ -8,7 +8,7 @@ use waybill_broker::store::{Admit, Batch, EntryMeta, Health, Keyspace, Store, St
 use crate::support::*;
 
 #[test]
-fn messages_are_refused_first_state_goes_on_and_all_resumes_by_itself() {
+fn messages_are_refused_first_state_continues_and_all_resumes_by_itself() {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::default());
     let store = open_on(dir.path(), &disk);
@@ -48,7 +48,7 @@ fn messages_are_refused_first_state_goes_on_and_all_resumes_by_itself() {
 }
 
 #[test]
-fn a_batch_without_room_changes_nothing_and_blocks_nothing() {
+fn a_batch_without_disk_space_changes_and_blocks_nothing() {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::default());
     let store = open_on(dir.path(), &disk);
@@ -154,7 +154,7 @@ fn what_nobody_needs_is_removed_in_as_many_batches_as_that_takes() {
 }
 
 #[test]
-fn a_store_without_room_for_its_first_segment_does_not_open() {
+fn a_store_without_space_for_its_first_segment_does_not_open() {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::default());
     disk.full.store(true, Ordering::SeqCst);

@@ -51,7 +51,7 @@ fn bases(dir: &Path) -> Vec<u64> {
 }
 
 #[test]
-fn what_lies_before_is_gone_and_everything_else_is_there_also_without_the_index() {
+fn only_truncated_records_are_missing_with_or_without_the_index() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = fill(&store);
@@ -216,7 +216,7 @@ fn park(keyspace: Keyspace, time_ms: u64, payload: &[u8]) -> Change {
 }
 
 #[test]
-fn what_is_parked_stays_and_goes_with_its_queue() {
+fn parked_messages_are_kept_and_deleted_with_their_queue() {
     for keyspace in [Keyspace::Timer, Keyspace::Half] {
         let dir = temp_dir();
         let store = open(dir.path());
@@ -265,7 +265,7 @@ fn what_is_parked_stays_and_goes_with_its_queue() {
 }
 
 #[test]
-fn a_parked_message_whose_row_moves_while_they_are_looked_at_stays() {
+fn a_parked_message_whose_row_moves_during_the_scan_is_kept() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = Model::default();
@@ -300,7 +300,7 @@ fn a_parked_message_whose_row_moves_while_they_are_looked_at_stays() {
 }
 
 #[test]
-fn nothing_goes_while_the_index_cannot_be_written() {
+fn nothing_is_dropped_while_the_index_cannot_be_written() {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::without_sync());
     let store = open_on(dir.path(), &disk);
@@ -318,7 +318,7 @@ fn nothing_goes_while_the_index_cannot_be_written() {
 }
 
 #[test]
-fn a_message_that_is_parked_after_they_were_looked_at_stays() {
+fn a_message_parked_after_the_scan_is_kept() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = fill(&store);
@@ -336,7 +336,7 @@ fn a_message_that_is_parked_after_they_were_looked_at_stays() {
 }
 
 #[test]
-fn of_rows_in_another_form_among_parked_ones_nothing_is_known_and_nothing_goes() {
+fn unknown_rows_among_parked_ones_prevent_truncation() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = fill(&store);
@@ -496,7 +496,7 @@ fn one_at_a_time() {
 }
 
 #[test]
-fn without_room_nothing_goes_and_it_works_again_later() {
+fn truncation_fails_without_disk_space_and_works_again_later() {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::without_sync());
     let store = open_on(dir.path(), &disk);
@@ -518,7 +518,7 @@ fn without_room_nothing_goes_and_it_works_again_later() {
 }
 
 #[test]
-fn without_waiting_for_the_disk_nothing_goes_before_the_disk_says_that_it_may() {
+fn with_async_flush_nothing_is_dropped_before_the_sync() {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::default());
     let mut options = options(dir.path());
@@ -541,7 +541,7 @@ fn without_waiting_for_the_disk_nothing_goes_before_the_disk_says_that_it_may() 
 }
 
 #[test]
-fn the_index_forgets_what_is_gone() {
+fn the_index_forgets_dropped_entries() {
     let dir = temp_dir();
     let store = open(dir.path());
     let size = || {

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_refuses_or_is_not_there_keeps_nobody_waiting() {
+    async fn a_rejecting_or_absent_peer_causes_no_wait() {
         let unresponsive = UnresponsiveBrokers::default();
         for error in
             [AdminError::Unreachable("refused".to_owned()), AdminError::Refused("no".to_owned())]

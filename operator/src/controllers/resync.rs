@@ -97,7 +97,7 @@ mod tests {
         assert!(at_once.len() > 50 && at_once.values().all(|many| *many < 20), "{at_once:?}");
     }
     #[tokio::test(start_paused = true)]
-    async fn what_is_listed_anew_comes_soon_and_once() {
+    async fn relisted_resources_arrive_soon_and_once() {
         let (known, mut writer) = reflector::store::<ConfigMap>();
         for n in 0..100 {
             let mut one = ConfigMap::default();

@@ -51,7 +51,7 @@ mod tests {
     use super::merge;
 
     #[test]
-    fn the_operator_keeps_what_it_says_and_lists_are_joined_by_name() {
+    fn the_operators_fields_win_and_lists_are_merged_by_name() {
         let ours = json!({ "spec": { "a": 1, "containers": [{ "name": "broker", "args": ["--x"], "env": [{ "name": "A", "value": "1" }] }] } });
         let specified = json!({
             "metadata": { "labels": { "team": "mq" } },

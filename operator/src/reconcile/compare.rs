@@ -75,7 +75,7 @@ mod tests {
     use super::{covers, surplus};
 
     #[test]
-    fn what_others_added_to_lists_is_to_go() {
+    fn list_entries_added_by_others_are_removed() {
         let container = json!({ "name": "broker", "env": [{ "name": "A", "value": "b" }], "args": ["--x"],
             "ports": [{ "name": "p", "containerPort": 1 }], "volumeMounts": [{ "name": "v", "mountPath": "/v" }] });
         let pod = |containers: serde_json::Value| json!({ "spec": { "replicas": 1, "containers": containers } });

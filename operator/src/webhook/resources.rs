@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_proxy_or_a_range_says_counts() {
+    fn values_of_the_proxy_or_a_limit_range_take_effect() {
         let plain = json!([{ "name": "app" }]);
         let specified = json!({ "limits": { "cpu": "300m" } });
         let expected = json!({ "limits": { "cpu": "300m" }, "requests": { "memory": "32Mi" } });

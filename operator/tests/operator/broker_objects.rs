@@ -159,7 +159,7 @@ fn restricted(pod: &Value) {
 }
 
 #[test]
-fn a_broker_in_recovery_is_let_be_and_its_pods_are_found_by_names_that_stay() {
+fn a_recovering_broker_is_left_alone_and_its_pods_have_stable_names() {
     let objects = built(json!({}));
     let template = &objects.set.value["spec"]["template"]["spec"];
     let container = &template["containers"][0];
@@ -204,7 +204,7 @@ fn a_broker_in_recovery_is_let_be_and_its_pods_are_found_by_names_that_stay() {
 }
 
 #[test]
-fn brokers_announce_a_name_that_stays_on_the_nodes_network_too_or_the_one_that_is_said() {
+fn brokers_announce_a_stable_or_configured_name_even_on_the_host_network() {
     let of = |spec: Value| built(spec).set.value["spec"]["template"]["spec"].clone();
     let pod = of(json!({ "pod": { "hostNetwork": true } }));
     assert_eq!(
@@ -227,7 +227,7 @@ fn brokers_announce_a_name_that_stays_on_the_nodes_network_too_or_the_one_that_i
 }
 
 #[test]
-fn only_what_counts_at_the_start_of_a_broker_restarts_its_pods() {
+fn only_startup_settings_of_a_broker_restart_its_pods() {
     let of = |spec: Value| {
         let objects = built(spec);
         (objects.set.value["spec"]["template"].clone(), objects.configuration)
@@ -251,7 +251,7 @@ fn only_what_counts_at_the_start_of_a_broker_restarts_its_pods() {
 }
 
 #[test]
-fn brokers_that_are_to_go_are_named_until_they_are_gone() {
+fn draining_brokers_are_listed_until_deleted() {
     let resource = broker(json!({ "replicas": 1 }));
     let read_only = |pods| {
         let observed = ObservedBroker { pods, ..ObservedBroker::default() };
@@ -286,7 +286,7 @@ fn a_volume_that_is_there_keeps_the_size_of_its_template() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_by_its_field() {
+fn invalid_values_are_rejected_by_field() {
     for (field, value, reported) in [
         ("configuration", json!({ "brokerName": "x" }), "spec.configuration.brokerName"),
         ("configuration", json!({ "brokerNam": "x" }), "spec.configuration.brokerNam"),

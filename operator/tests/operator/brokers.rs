@@ -117,7 +117,7 @@ async fn amounts_that_the_server_writes_in_another_way_are_the_same() {
 }
 
 #[tokio::test]
-async fn what_somebody_changed_or_deleted_is_put_back_and_told() {
+async fn external_changes_and_deletions_are_reverted_and_reported() {
     let rig = rig(&json!({ "replicas": 2 }));
     rig.settle().await;
     rig.api.edit("services", SET, |service| {
@@ -184,7 +184,7 @@ async fn a_changed_limit_reaches_running_pods_without_a_restart() {
 }
 
 #[tokio::test]
-async fn a_pod_that_refuses_or_does_not_tell_its_configuration_is_named() {
+async fn a_pod_that_refuses_or_does_not_report_its_configuration_is_named() {
     let rig = rig(&json!({}));
     rig.settle().await;
     let refuses = EffectiveConfig {
@@ -246,7 +246,7 @@ fn event(rig: &Rig, about: (&str, &str), kind: &str, note: &str, at_s: i64) {
 }
 
 #[tokio::test]
-async fn a_pod_that_the_server_refuses_shows_its_words_and_what_helps() {
+async fn a_rejected_pod_shows_the_servers_message_and_a_remedy() {
     let rig = rig(&json!({}));
     rig.pod_faults.lock().refused = true;
     rig.settle().await;
@@ -270,7 +270,7 @@ async fn a_pod_that_the_server_refuses_shows_its_words_and_what_helps() {
 }
 
 #[tokio::test]
-async fn a_pod_that_waits_for_its_volumes_or_for_its_node_says_what_ends_that() {
+async fn a_pod_waiting_for_volumes_or_a_node_reports_a_remedy() {
     let rig = rig(&json!({}));
     rig.settle().await;
     let since =
@@ -381,7 +381,7 @@ async fn a_bad_edit_is_named_and_changes_nothing_and_its_correction_is_applied()
 }
 
 #[tokio::test]
-async fn what_belongs_to_somebody_else_is_not_touched() {
+async fn foreign_objects_are_not_touched() {
     let rig = rig(&json!({}));
     let theirs = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": SET }, "data": { "a": "b" } });
     rig.api.put_whole(&theirs);
@@ -395,7 +395,7 @@ async fn what_belongs_to_somebody_else_is_not_touched() {
 }
 
 #[tokio::test]
-async fn what_was_left_behind_without_an_owner_is_taken_up_again() {
+async fn an_object_without_an_owner_is_adopted() {
     let rig = rig(&json!({}));
     rig.settle().await;
     // The state after `kubectl delete broker main --cascade=orphan` and a new `kubectl apply`.
@@ -414,7 +414,7 @@ async fn what_was_left_behind_without_an_owner_is_taken_up_again() {
 }
 
 #[tokio::test]
-async fn a_refusal_of_the_server_is_told_in_its_words_also_that_the_namespace_goes() {
+async fn api_server_rejections_are_quoted_including_a_terminating_namespace() {
     let rig = rig(&json!({}));
     rig.api.fail(Fault { method: "PATCH", path: "/statefulsets", code: 403, times: 1 });
     assert_eq!(rig.broker().await, after(60));

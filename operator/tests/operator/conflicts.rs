@@ -52,7 +52,7 @@ async fn names_of_other_kinds_brokers_and_namespaces_are_no_conflict() {
 }
 
 #[tokio::test]
-async fn what_another_resource_asks_for_too_stays_when_the_first_goes() {
+async fn an_object_that_two_resources_share_survives_the_first() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     rig.api.put(&topic("orders", json!({ "queues": 3, "deletionPolicy": "Delete" })));

@@ -42,7 +42,7 @@ async fn a_topic_comes_to_every_broker() {
 }
 
 #[tokio::test]
-async fn a_group_comes_with_all_its_settings_and_loses_those_that_are_taken_back() {
+async fn a_group_gets_all_its_settings_and_loses_removed_ones() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     let spec = json!({
@@ -81,7 +81,7 @@ async fn a_group_comes_with_all_its_settings_and_loses_those_that_are_taken_back
 }
 
 #[tokio::test]
-async fn what_differs_on_a_broker_is_put_back_and_told() {
+async fn drift_on_a_broker_is_reverted_and_reported() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     rig.api.put(&topic("orders", json!({ "queues": 4 })));
@@ -106,7 +106,7 @@ async fn what_differs_on_a_broker_is_put_back_and_told() {
 }
 
 #[tokio::test]
-async fn what_happens_again_is_counted_at_its_event() {
+async fn repetitions_are_counted_in_one_event() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     rig.api.put(&topic("orders", json!({ "queues": 4 })));
@@ -141,7 +141,7 @@ async fn what_happens_again_is_counted_at_its_event() {
 }
 
 #[tokio::test]
-async fn a_topic_keeps_its_messages_as_long_as_it_says() {
+async fn a_topic_keeps_messages_for_its_own_retention_time() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     let hours =
@@ -253,7 +253,7 @@ async fn brokers_that_come_later_get_it_and_one_that_is_away_is_waited_for() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_told_in_the_brokers_words() {
+async fn a_rejection_carries_the_brokers_message() {
     let broker = TestBroker::start().await;
     let address =
         refuse_all(waybill_protocol::remoting::codes::response::NO_PERMISSION, "not on a Sunday")

@@ -27,7 +27,7 @@ fn reported(rig: &Rig, reason: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn what_is_retained_stays_and_holds_nothing_back() {
+async fn retained_objects_stay_and_block_nothing() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     applied(&rig, json!({})).await;
@@ -180,7 +180,7 @@ async fn the_five_minutes_are_counted_by_one_clock() {
 }
 
 #[tokio::test]
-async fn what_comes_between_the_look_and_the_deletion_keeps_the_topic() {
+async fn a_send_between_check_and_deletion_keeps_the_topic() {
     let deletions: Arc<Mutex<Vec<Option<String>>>> = Arc::default();
     let seen = deletions.clone();
     let address = answer_all(move |asked| match asked.code {
@@ -219,7 +219,7 @@ async fn a_delayed_message_keeps_the_topic() {
 }
 
 #[tokio::test]
-async fn the_definition_of_brokers_may_be_gone_before_a_topic() {
+async fn the_broker_crd_may_be_deleted_before_a_topic() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     applied(&rig, json!({ "deletionPolicy": "Delete" })).await;

@@ -108,7 +108,7 @@ async fn topic(broker: &TestBroker, name: &str) {
 }
 
 #[tokio::test]
-async fn the_last_broker_goes_when_nobody_waits_for_anything_in_it() {
+async fn the_last_broker_is_removed_once_it_is_drained() {
     let two = DrainRig::start().await;
     for _message in 0..3 {
         two.draining.send("t").await;
@@ -209,7 +209,7 @@ async fn more_replicas_take_it_back() {
 }
 
 #[tokio::test]
-async fn a_broker_that_is_to_go_hears_of_changes_and_may_be_gone_already() {
+async fn a_draining_broker_gets_changes_and_may_already_be_deleted() {
     let two = DrainRig::start().await;
     two.rig.api.put(&rig::group("g", json!({ "paused": true })));
     two.rig.api.put(&rig::topic("orders", json!({ "deletionPolicy": "Delete" })));
@@ -234,7 +234,7 @@ async fn a_broker_that_is_to_go_hears_of_changes_and_may_be_gone_already() {
 }
 
 #[tokio::test]
-async fn a_stateful_set_that_somebody_deletes_meanwhile_comes_back_with_the_broker_that_is_to_go() {
+async fn a_deleted_stateful_set_is_recreated_with_its_draining_broker() {
     let two = DrainRig::start().await;
     two.draining.send("t").await;
     two.rig.scale(1);

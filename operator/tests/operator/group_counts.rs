@@ -45,7 +45,7 @@ fn reported(rig: &Rig) -> GroupCounts {
 }
 
 #[tokio::test]
-async fn a_group_tells_what_is_before_it_on_all_brokers() {
+async fn a_group_reports_its_backlog_on_all_brokers() {
     let (rig, one, two) = with_two_brokers().await;
     assert_eq!(
         rig.api.get(GROUPS, "billing").expect("it is there")["status"]["lag"],
@@ -91,7 +91,7 @@ async fn when_a_broker_does_not_answer_the_numbers_stay() {
 }
 
 #[tokio::test]
-async fn a_group_that_another_resource_stands_for_tells_nothing() {
+async fn a_group_owned_by_another_resource_reports_nothing() {
     let (rig, one, _two) = with_two_brokers().await;
     rig.clock.advance(1_000);
     rig.api.put(&group("younger", json!({ "groupName": "Billing" })));

@@ -178,7 +178,7 @@ async fn a_sidecar_has_what_quotas_autoscalers_registries_and_clusters_ask_for()
 }
 
 #[tokio::test]
-async fn what_a_pod_has_of_its_own_stays() {
+async fn a_pods_own_settings_are_kept() {
     let webhook = Webhook::new(json!({ "injection": { "port": 9081, "adminPort": 9082 } }));
     let job = pod(
         wants(),
@@ -213,7 +213,7 @@ async fn what_a_pod_has_of_its_own_stays() {
 }
 
 #[tokio::test]
-async fn a_pod_that_cannot_have_a_sidecar_is_let_in_with_a_warning() {
+async fn a_pod_that_cannot_have_a_sidecar_is_admitted_with_a_warning() {
     let webhook = Webhook::new(json!({ "injection": { "namespaces": ["shop"] } }));
     let elsewhere = |namespace: &str| {
         let labels =
@@ -393,7 +393,7 @@ async fn injected_sidecars_get_changes_and_lose_their_configuration_when_nobody_
 }
 
 #[tokio::test]
-async fn pods_that_came_without_their_sidecar_are_told() {
+async fn pods_that_came_without_their_sidecar_are_reported() {
     let webhook = Webhook::new(json!({ "replicas": 0 }));
     webhook.rig.reconcile().await;
     webhook.rig.pods_run(&webhook.rig.configuration());

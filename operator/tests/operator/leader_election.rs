@@ -129,7 +129,7 @@ async fn a_lease_that_nobody_renews_is_taken_and_no_sooner() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_of_the_name_from_before_goes_on_at_once() {
+async fn one_of_the_name_from_before_continues_at_once() {
     let all = Candidates::new();
     let first = all.start("one");
     all.led.notified().await;
@@ -141,7 +141,7 @@ async fn one_of_the_name_from_before_goes_on_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_cannot_renew_stops_before_another_may_begin() {
+async fn a_leader_that_cannot_renew_stops_before_another_may_begin() {
     let all = Candidates::new();
     let first = all.start("one");
     all.led.notified().await;
@@ -158,7 +158,7 @@ async fn who_cannot_renew_stops_before_another_may_begin() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_may_have_lost_the_lease_writes_nothing_more() {
+async fn a_leader_that_may_have_lost_the_lease_stops_writing() {
     let api = FakeApi::new(Arc::new(ManualClock::new(START_MS)));
     let clock = Arc::new(ManualClock::new(START_MS));
     let election =
@@ -225,7 +225,7 @@ async fn a_term_ends_by_the_clock_of_a_machine_that_slept() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_sees_that_another_leads_stops() {
+async fn a_leader_stops_when_it_sees_another() {
     let all = Candidates::new();
     let first = all.start("one");
     all.led.notified().await;

@@ -32,7 +32,7 @@ fn shown(metrics: &Metrics) -> BTreeMap<String, f64> {
 }
 
 #[tokio::test]
-async fn resources_are_counted_by_what_they_tell_and_reconciliations_by_how_they_end() {
+async fn resources_are_counted_by_what_they_report_and_reconciliations_by_how_they_end() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     let context = rig.context();

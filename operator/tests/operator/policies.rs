@@ -27,7 +27,7 @@ fn from(rig: &Rig, name: &str, port: u16) -> Option<Vec<Value>> {
 }
 
 #[tokio::test]
-async fn those_that_use_a_broker_reach_it_and_nobody_else() {
+async fn only_users_of_a_broker_can_reach_it() {
     let rig = protected();
     rig.rig.broker().await;
     let alone = from(&rig.rig, "main-broker", 10911).expect("not everybody");

@@ -68,7 +68,7 @@ async fn a_proxy_is_a_deployment_with_all_that_belongs_to_it() {
 }
 
 #[tokio::test]
-async fn clients_are_told_the_port_that_they_came_through() {
+async fn clients_get_the_port_that_they_connected_to() {
     let rig = ProxyRig::new();
     for (configuration, says) in
         [(json!({}), true), (json!({ "useEndpointPortFromRequest": false }), false)]
@@ -102,7 +102,7 @@ async fn pods_that_are_not_ready_hold_up_no_drain() {
 }
 
 #[tokio::test]
-async fn whatever_kubernetes_knows_can_be_said_of_pods_and_service() {
+async fn any_kubernetes_field_can_be_set_on_pods_and_service() {
     let rig = ProxyRig::new();
     let service = json!({ "type": "LoadBalancer", "port": 443, "nodePort": 30443, "appProtocol": "tcp",
                           "spec": { "loadBalancerClass": "internal", "selector": { "a": "b" }, "ipFamilyPolicy": "SingleStack" } });
@@ -133,7 +133,7 @@ async fn whatever_kubernetes_knows_can_be_said_of_pods_and_service() {
 }
 
 #[tokio::test]
-async fn what_a_quota_wants_to_be_said_is_said() {
+async fn fields_that_a_quota_requires_are_set() {
     let rig = ProxyRig::new();
     rig.put(json!({ "resources": { "requests": { "cpu": "700m" } } }));
     rig.reconcile().await;
@@ -153,7 +153,7 @@ async fn what_a_quota_wants_to_be_said_is_said() {
 }
 
 #[tokio::test]
-async fn a_paused_resource_is_let_be() {
+async fn a_paused_resource_is_left_alone() {
     let rig = ProxyRig::new();
     rig.put(json!({}));
     rig.reconcile().await;
@@ -173,7 +173,7 @@ async fn a_paused_resource_is_let_be() {
 }
 
 #[tokio::test]
-async fn pods_that_the_server_refuses_show_its_words() {
+async fn pods_that_the_server_refuses_show_its_message() {
     let rig = ProxyRig::new();
     rig.put(json!({}));
     rig.reconcile().await;
@@ -194,7 +194,7 @@ async fn pods_that_the_server_refuses_show_its_words() {
 }
 
 #[tokio::test]
-async fn users_that_cannot_be_written_are_told_by_the_proxy() {
+async fn users_that_cannot_be_written_are_reported_by_the_proxy() {
     let rig = ProxyRig::new();
     rig.put(json!({ "accessControl": { "authentication": true } }));
     rig.reconcile().await;
@@ -225,7 +225,7 @@ async fn users_that_cannot_be_written_are_told_by_the_proxy() {
 }
 
 #[tokio::test]
-async fn where_a_node_has_room_for_one_proxy_the_old_one_goes_first() {
+async fn where_a_node_has_space_for_one_proxy_the_old_one_goes_first() {
     let rig = ProxyRig::new();
     for (host_network, surge, unavailable) in [(false, 1, 0), (true, 0, 1)] {
         rig.put(json!({ "pod": { "hostNetwork": host_network } }));
@@ -236,7 +236,7 @@ async fn where_a_node_has_room_for_one_proxy_the_old_one_goes_first() {
 }
 
 #[tokio::test]
-async fn a_switch_reaches_running_pods_without_a_restart_and_the_status_says_which_have_it() {
+async fn a_switch_reaches_running_pods_without_a_restart_and_the_status_reports_which_have_it() {
     let rig = ProxyRig::new();
     rig.put(json!({}));
     rig.reconcile().await;
@@ -308,7 +308,7 @@ async fn a_switch_reaches_running_pods_without_a_restart_and_the_status_says_whi
 }
 
 #[tokio::test]
-async fn what_counts_at_start_only_replaces_the_pods() {
+async fn a_setting_that_needs_a_restart_replaces_the_pods() {
     let rig = ProxyRig::new();
     let template = async |spec: Value| {
         rig.put(spec);
@@ -374,7 +374,7 @@ async fn name_servers_of_others_are_asked() {
 }
 
 #[tokio::test]
-async fn what_a_sidecar_would_refuse_is_told_by_its_field_and_nothing_is_changed() {
+async fn an_invalid_sidecar_setting_is_reported_by_field_and_changes_nothing() {
     let rig = ProxyRig::new();
     rig.put(json!({}));
     rig.reconcile().await;
@@ -451,7 +451,7 @@ async fn an_autoscaler_decides_the_number_of_proxies_alone() {
 }
 
 #[tokio::test]
-async fn a_rollout_that_stops_and_a_pod_that_refuses_its_configuration_are_told() {
+async fn a_rollout_that_stops_and_a_pod_that_refuses_its_configuration_are_reported() {
     let rig = ProxyRig::new();
     rig.put(json!({}));
     rig.reconcile().await;
@@ -478,7 +478,7 @@ async fn a_rollout_that_stops_and_a_pod_that_refuses_its_configuration_are_told(
 }
 
 #[tokio::test]
-async fn what_somebody_changes_is_put_back_and_told_and_what_is_somebody_elses_is_let_be() {
+async fn drift_is_reverted_and_reported_and_foreign_objects_are_left_alone() {
     let rig = ProxyRig::new();
     rig.put(json!({}));
     rig.reconcile().await;

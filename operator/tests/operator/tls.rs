@@ -61,7 +61,7 @@ fn set_speaks_tls(rig: &Rig) {
 }
 
 #[tokio::test]
-async fn brokers_have_the_certificate_and_are_said_to_speak_tls_once_all_do() {
+async fn tls_is_reported_once_all_brokers_have_the_certificate() {
     let rig = Rig::new(["one:1", "two:2"]);
     put_broker(&rig, 2, Value::Null);
     rig.settle().await;
@@ -111,7 +111,7 @@ async fn brokers_have_the_certificate_and_are_said_to_speak_tls_once_all_do() {
 }
 
 #[tokio::test]
-async fn the_operator_speaks_tls_with_brokers_and_believes_only_whom_the_authority_vouches_for() {
+async fn the_operator_uses_tls_with_brokers_and_verifies_their_certificates() {
     let dir = tempfile::tempdir().expect("a directory");
     let (broker, authority) = broker(dir.path()).await;
     let rig = Rig::new([broker.address.as_str()]);
@@ -203,7 +203,7 @@ async fn sidecars_follow_the_broker_and_get_its_authority_but_never_its_key() {
 }
 
 #[tokio::test]
-async fn what_follows_from_the_broker_cannot_be_said_beside() {
+async fn settings_derived_from_the_broker_cannot_be_overridden() {
     let proxies = ProxyRig::new();
     for (key, value) in [("tlsEnable", json!(true)), ("tlsClientTrustCertPath", json!("/ca.crt"))] {
         proxies.put(json!({ "configuration": { key: value } }));

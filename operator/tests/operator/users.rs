@@ -188,7 +188,7 @@ async fn a_user_gets_credentials_once_and_its_proxies_know_it() {
 }
 
 #[tokio::test]
-async fn what_changes_arrives_and_who_is_deleted_is_no_user_any_more() {
+async fn user_changes_and_deletions_take_effect() {
     let users = Users::new();
     users.put(&proxy("edge", true));
     users.put(&user("shop", json!({})));
@@ -287,7 +287,7 @@ fn strip(users: &Users, secret: &str, labels: bool) {
 }
 
 #[tokio::test]
-async fn who_is_deleted_is_out_also_if_the_secrets_have_lost_their_owners() {
+async fn a_deleted_user_is_removed_even_if_secrets_lost_their_owners() {
     for labels in [false, true] {
         let users = Users::new();
         users.put(&proxy("edge", true));
@@ -371,7 +371,7 @@ async fn secrets_of_others_are_not_touched() {
 }
 
 #[tokio::test]
-async fn what_sidecars_would_not_take_does_not_reach_them() {
+async fn input_that_sidecars_would_reject_does_not_reach_them() {
     let users = Users::new();
     users.put(&proxy("edge", true));
     users.put(&user("good", json!({})));

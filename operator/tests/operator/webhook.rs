@@ -132,7 +132,7 @@ impl Server {
 }
 
 #[tokio::test]
-async fn the_api_server_gets_its_answers_by_https_from_an_authority_that_it_was_told() {
+async fn the_api_server_is_answered_over_https_with_the_registered_authority() {
     let rig = ProxyRig::new();
     rig.rig.clock.set(SystemClock::new().now_ms());
     rig.put(json!({}));
@@ -223,7 +223,7 @@ async fn certificates_that_somebody_else_makes_are_served() {
 }
 
 #[tokio::test]
-async fn told_to_stop_it_answers_until_nobody_is_sent_to_it_any_more_and_keeps_no_connection() {
+async fn on_shutdown_it_serves_until_traffic_ends_and_keeps_no_connection() {
     let rig = ProxyRig::new();
     let mut context = rig.context();
     context.intervals.leaving = Duration::from_secs(3_600);

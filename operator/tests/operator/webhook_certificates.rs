@@ -40,8 +40,7 @@ fn accepts(bundle: &str, certificate: &str, at_ms: i64) -> bool {
 }
 
 #[test]
-fn for_three_years_every_certificate_is_accepted_by_those_who_trust_the_bundle_of_half_an_hour_ago()
-{
+fn for_three_years_every_certificate_verifies_with_a_bundle_half_an_hour_old() {
     let mut kept = Certificates::next(None, &names(), START_MS).expect("made").expect("the first");
     let (mut authorities, mut certificates) = (1, 1);
     let mut trusted = kept.bundle();
@@ -99,7 +98,7 @@ fn a_new_authority_signs_nothing_for_an_hour() {
 }
 
 #[test]
-fn after_a_long_sleep_with_another_name_or_from_the_future_it_begins_anew() {
+fn after_a_long_sleep_with_another_name_or_from_the_future_it_begins_again() {
     let first = Certificates::next(None, &names(), START_MS).expect("made").expect("the first");
     let other = vec!["another.namespace.svc".to_owned()];
     for (names, now) in

@@ -26,7 +26,7 @@ async fn serving(rig: &ProxyRig) -> (Server, String) {
 }
 
 #[tokio::test]
-async fn questions_that_no_pod_could_be_are_not_kept() {
+async fn requests_that_match_no_possible_pod_are_not_kept() {
     let rig = ProxyRig::new();
     let (server, bundle) = serving(&rig).await;
     let asked = |body: String| {
@@ -49,7 +49,7 @@ async fn questions_that_no_pod_could_be_are_not_kept() {
 }
 
 #[tokio::test]
-async fn what_somebody_broke_in_the_secret_is_put_back() {
+async fn a_damaged_secret_is_repaired() {
     let rig = ProxyRig::new();
     let (server, bundle) = serving(&rig).await;
     let secret = || {

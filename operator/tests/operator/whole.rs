@@ -85,7 +85,7 @@ async fn it_sees_what_happened_while_its_watches_were_lost() {
 }
 
 #[tokio::test]
-async fn a_resource_that_this_version_cannot_read_says_so_and_holds_up_no_other() {
+async fn an_unreadable_resource_reports_it_and_blocks_no_other() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     rig.api.put(&topic("newer", json!({ "messageType": "OF_TOMORROW" })));
@@ -118,7 +118,7 @@ async fn a_resource_that_this_version_cannot_read_says_so_and_holds_up_no_other(
 }
 
 #[tokio::test]
-async fn it_ends_when_it_is_told_to_also_if_it_never_got_a_list() {
+async fn it_stops_on_request_even_before_its_first_list() {
     let rig = Rig::new([]);
     rig.api.fail(Fault { method: "GET", path: "/topics", code: 500, times: 1_000_000 });
     let (stop, mut context) = (CancellationToken::new(), rig.context());

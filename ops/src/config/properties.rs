@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn is_told_from_yaml() {
+    fn is_distinguished_from_yaml() {
         for text in ["a=b", "# c\n\na = b\n", "tls.server.mode=x", "a=b: c"] {
             assert!(is_properties(text), "{text}");
         }

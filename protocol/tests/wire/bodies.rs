@@ -58,7 +58,7 @@ fn missing_unknown_and_null() {
 }
 
 #[test]
-fn what_is_not_the_json_expected() {
+fn unexpected_json() {
     for bad in [
         "",
         "null",
@@ -75,7 +75,7 @@ fn what_is_not_the_json_expected() {
 
 /// This body decides whether a broker may be removed, so a partial one is rejected.
 #[test]
-fn what_is_left_is_said_in_full() {
+fn a_drain_report_requires_every_field() {
     let all = json!({"permission": 4, "unread": 1, "inFlight": 0, "delayed": 0, "half": 0, "deadLetters": 0, "topics": ["t"]});
     let left = LeftBody::from_json(all.to_string().as_bytes()).unwrap();
     assert_eq!(text(&left), all);
@@ -212,7 +212,7 @@ fn bodies_travel_in_commands() {
 
 proptest! {
     #[test]
-    fn bit_sets_go_there_and_back(bits in proptest::collection::btree_set(0..BitSet::MAX_BITS, 0..100)) {
+    fn bit_sets_round_trip(bits in proptest::collection::btree_set(0..BitSet::MAX_BITS, 0..100)) {
         let mut set = BitSet::new();
         for bit in &bits {
             set.set(*bit).unwrap();
@@ -223,7 +223,7 @@ proptest! {
     }
 
     #[test]
-    fn entries_go_there_and_back(
+    fn entries_round_trip(
         text in ".*", numbers in any::<(i32, i64, i64)>(), lite in proptest::option::of(".*"), suspend in any::<bool>(),
     ) {
         let entry = BatchChangeInvisibleEntry {
@@ -236,7 +236,7 @@ proptest! {
     }
 
     #[test]
-    fn routes_go_there_and_back(
+    fn routes_round_trip(
         names in proptest::collection::vec(".*", 0..4), ids in proptest::collection::btree_map(any::<i64>(), ".*", 0..4),
         numbers in any::<(i32, i32, i32)>(), conf in proptest::option::of(".*"),
     ) {

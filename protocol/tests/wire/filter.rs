@@ -90,7 +90,7 @@ fn a_missing_property_is_neither_true_nor_false() {
 }
 
 #[test]
-fn what_cannot_be_compared_is_false_and_not_null() {
+fn incomparable_values_yield_false_and_not_null() {
     assert!(!wants("a > 5", &["a=tall"]));
     assert!(wants("NOT a > 5", &["a=tall"]));
     assert!(wants("a <> 5", &["a=tall"]));
@@ -100,7 +100,7 @@ fn what_cannot_be_compared_is_false_and_not_null() {
 }
 
 #[test]
-fn a_mistake_is_told_with_its_place() {
+fn an_error_is_reported_with_its_location() {
     for (expression, place, expected) in [
         ("a >>> 5", 4, "a property or a number"),
         ("", 1, "a property, a string"),

@@ -76,7 +76,7 @@ fn json_that_others_write() {
 }
 
 #[test]
-fn json_that_is_none() {
+fn invalid_json() {
     for bad in [
         "",
         "null",
@@ -247,7 +247,7 @@ fn any_command() -> impl Strategy<Value = Command> {
 
 proptest! {
     #[test]
-    fn frames_go_there_and_back(commands in proptest::collection::vec(any_command(), 1..5), cut in any::<prop::sample::Index>()) {
+    fn frames_round_trip(commands in proptest::collection::vec(any_command(), 1..5), cut in any::<prop::sample::Index>()) {
         let mut stream = BytesMut::new();
         for command in &commands {
             let start = stream.len();

@@ -40,7 +40,7 @@ fn number(value: &Value) -> i64 {
 }
 
 #[test]
-fn every_frame_reads_as_the_index_says() {
+fn every_frame_matches_the_index() {
     let mut frames = 0;
     for (name, expected) in index().iter().filter(|(_, e)| e.get("messages").is_none()) {
         let command = frame(name);
@@ -113,7 +113,7 @@ fn frames_are_written_to_the_same_bytes() {
 }
 
 #[test]
-fn messages_read_as_the_index_says_and_are_written_to_the_same_bytes() {
+fn messages_match_the_index_and_encode_to_the_same_bytes() {
     let mut messages = 0;
     for (name, expected) in index().iter().filter(|(_, e)| e.get("messages").is_some()) {
         let bytes = file(name);

@@ -10,7 +10,7 @@ fn read(text: &str) -> Result<ReceiptHandle, HandleError> {
 }
 
 #[test]
-fn eight_words_nine_words_and_more() {
+fn eight_fields_nine_fields_and_more() {
     let nine = seeds::handle();
     assert_eq!(nine.to_string(), "0 1796017995585 60000 2 2 broker-a 1 77 863");
     let eight = ReceiptHandle { commit_log_offset: None, ..nine.clone() };
@@ -24,7 +24,7 @@ fn eight_words_nine_words_and_more() {
 }
 
 #[test]
-fn what_is_no_handle() {
+fn invalid_handles() {
     assert_eq!(read(""), Err(HandleError::TooShort(1)));
     assert_eq!(read("0 1 2 3 0 b 1"), Err(HandleError::TooShort(7)));
     for (text, word) in [
@@ -63,7 +63,7 @@ fn real_topics() {
 
 proptest! {
     #[test]
-    fn handles_go_there_and_back(
+    fn handles_round_trip(
         longs in any::<(i64, i64, i64, i64)>(), ints in any::<(i32, i32)>(), kind in 0usize..3, broker in "[^ ]+",
         log in proptest::option::of(0..i64::MAX),
     ) {

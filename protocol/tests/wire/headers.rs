@@ -170,7 +170,7 @@ fn a_send_has_long_names_in_the_first_version() {
 }
 
 #[test]
-fn values_that_are_none() {
+fn invalid_values() {
     let queue = |value: &str| {
         QueueRequestHeader::decode(&[("topic", "t"), ("queueId", value)].into_iter().collect())
     };
@@ -210,7 +210,7 @@ fn a_header_leaves_other_fields_alone() {
 
 proptest! {
     #[test]
-    fn numbers_and_text_go_there_and_back(
+    fn numbers_and_text_round_trip(
         group in ".*", extra in ".*", queue_id in any::<i32>(), offset in any::<i64>(), time in any::<i64>(),
         lite in proptest::option::of(".*"), suspend in proptest::option::of(any::<bool>()),
     ) {

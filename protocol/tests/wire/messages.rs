@@ -333,7 +333,7 @@ fn any_message() -> impl Strategy<Value = StoredMessage> {
 
 proptest! {
     #[test]
-    fn messages_go_there_and_back(messages in proptest::collection::vec(any_message(), 1..4)) {
+    fn messages_round_trip(messages in proptest::collection::vec(any_message(), 1..4)) {
         let mut out = BytesMut::new();
         for message in &messages {
             message.encode(&mut out).unwrap();
@@ -343,7 +343,7 @@ proptest! {
     }
 
     #[test]
-    fn properties_go_there_and_back(pairs in proptest::collection::vec(("[^\u{1}\u{2}]{1,20}", "[^\u{1}\u{2}]{0,20}"), 0..10)) {
+    fn properties_round_trip(pairs in proptest::collection::vec(("[^\u{1}\u{2}]{1,20}", "[^\u{1}\u{2}]{0,20}"), 0..10)) {
         let raw = properties::encode(pairs.iter().map(|(n, v)| (n, v))).unwrap();
         prop_assert!(properties::iter(&raw).eq(pairs.iter().map(|(n, v)| (n.as_str(), v.as_str()))));
         for (name, _) in &pairs {
@@ -353,7 +353,7 @@ proptest! {
     }
 
     #[test]
-    fn batches_go_there_and_back(parts in proptest::collection::vec((any::<i32>(), proptest::collection::vec(any::<u8>(), 0..50), ".{0,50}"), 0..6)) {
+    fn batches_round_trip(parts in proptest::collection::vec((any::<i32>(), proptest::collection::vec(any::<u8>(), 0..50), ".{0,50}"), 0..6)) {
         let items: Vec<_> = parts.into_iter().map(|(flag, body, properties)| BatchItem { flag, body: body.into(), properties }).collect();
         prop_assert_eq!(decode_batch(encode_batch(&items).unwrap()), Ok(items));
     }

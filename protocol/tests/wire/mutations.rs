@@ -55,7 +55,7 @@ impl Dice {
 }
 
 #[test]
-fn damaged_inputs_break_no_promise() {
+fn damaged_inputs_break_no_invariant() {
     for (name, target) in targets::ALL {
         let seeds = seeds::of(name);
         let mut dice = Dice(0x9E37_79B9_7F4A_7C15);
@@ -73,7 +73,7 @@ fn damaged_inputs_break_no_promise() {
 
 /// Random bytes cover inputs that are far from any valid one.
 #[test]
-fn bytes_by_chance_break_no_promise() {
+fn random_bytes_break_no_invariant() {
     for (_name, target) in targets::ALL {
         let mut dice = Dice(0xD1B5_4A32_D192_ED03);
         for _ in 0..ROUNDS {
@@ -88,7 +88,7 @@ fn bytes_by_chance_break_no_promise() {
 
 /// Tries every prefix of every valid input, because over-reads happen at the end of the input.
 #[test]
-fn prefixes_break_no_promise() {
+fn prefixes_break_no_invariant() {
     for (name, target) in targets::ALL {
         for seed in seeds::of(name) {
             (0..=seed.len()).for_each(|end| target(&seed[..end]));

@@ -15,7 +15,7 @@ fn handle() -> RecallHandle {
 }
 
 #[test]
-fn five_words_and_six() {
+fn five_fields_and_six() {
     // printf 'v1 delay-topic broker-a 1800000003000 01AB 4711' | basenc --base64url
     let text = "djEgZGVsYXktdG9waWMgYnJva2VyLWEgMTgwMDAwMDAwMzAwMCAwMUFCIDQ3MTE=";
     assert_eq!(handle().to_string(), text);
@@ -33,7 +33,7 @@ fn five_words_and_six() {
 }
 
 #[test]
-fn what_is_no_handle() {
+fn invalid_handles() {
     let read = |plain: &str| {
         base64::engine::general_purpose::URL_SAFE.encode(plain).parse::<RecallHandle>()
     };
@@ -62,7 +62,7 @@ proptest! {
     }
 
     #[test]
-    fn nothing_that_is_said_does_harm(text in ".{0,200}") {
+    fn no_input_does_harm(text in ".{0,200}") {
         let _refused_or_not = text.parse::<RecallHandle>();
     }
 }

@@ -14,7 +14,7 @@ fn id() -> TransactionId {
 }
 
 #[test]
-fn five_words() {
+fn five_fields() {
     // printf 't1 4711 3 broker-a orders' | basenc --base64url
     let text = "dDEgNDcxMSAzIGJyb2tlci1hIG9yZGVycw";
     assert_eq!(id().to_string(), text);
@@ -22,7 +22,7 @@ fn five_words() {
 }
 
 #[test]
-fn what_is_no_id() {
+fn invalid_ids() {
     let read = |plain: &str| {
         base64::engine::general_purpose::URL_SAFE_NO_PAD
             .encode(plain)
@@ -47,7 +47,7 @@ fn what_is_no_id() {
 
 proptest! {
     #[test]
-    fn there_and_back(position in 0..i64::MAX, place in 0..i64::MAX, broker_name in "[a-zA-Z0-9._-]{1,127}", topic in "[%|a-zA-Z0-9_-]{1,127}") {
+    fn round_trip(position in 0..i64::MAX, place in 0..i64::MAX, broker_name in "[a-zA-Z0-9._-]{1,127}", topic in "[%|a-zA-Z0-9_-]{1,127}") {
         let id = TransactionId { commit_log_offset: position, tran_state_table_offset: place, broker_name, topic };
         prop_assert_eq!(id.to_string().parse(), Ok(id));
     }

@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broker_without_messages_is_listened_to_once_and_nothing_is_kept_of_those_who_left() {
+    fn an_idle_broker_is_watched_once_and_departed_waiters_are_forgotten() {
         let all = AllArrivals::default();
         let brokers = ["a".to_owned(), "b".to_owned()];
         let (one, two) = (all.receive("g", "t"), all.receive("g", "t"));

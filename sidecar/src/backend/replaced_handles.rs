@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_delivery_starts_anew() {
+    fn a_new_delivery_starts_again() {
         let leases = ReplacedHandles::default();
         change(&leases, 1, 100, 200);
         change(&leases, 1, 900, 950);

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_receive_that_is_refused_hears_it_after_a_moment_but_not_all_do() {
+    async fn some_rejected_receives_are_answered_after_a_delay() {
         let (call_limits, stop) = (CallLimits::default(), CancellationToken::new());
         let began = tokio::time::Instant::now();
         call_limits.delay_rejection(&stop).await;

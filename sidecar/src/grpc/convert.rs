@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_letters_say_where_they_come_from() {
+    fn dead_letters_report_where_they_come_from() {
         let dead =
             system(&[("DLQ_ORIGIN_TOPIC", "t"), ("DLQ_ORIGIN_MESSAGE_ID", "M")]).dead_letter_queue;
         assert_eq!(dead, Some(DeadLetterQueue { topic: "t".into(), message_id: "M".into() }));

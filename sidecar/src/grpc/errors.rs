@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_said_back_in_part() {
+    fn echoed_names_are_truncated() {
         let name = "é".repeat(100_000);
         let declared = Problem::of_topic(&name, NameError::IllegalCharacter('é')).to_string();
         assert!(declared.len() < 1_000, "{}", declared.len());

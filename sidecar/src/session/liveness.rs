@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_is_new_is_named_at_once_and_everybody_again_and_again() {
+    async fn new_clients_are_reported_at_once_and_all_periodically() {
         let (liveness, mut told) = running(Some(9_000));
         let start = Instant::now();
         liveness.arrived("new");
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_goodbye_takes_the_place_of_an_arrival() {
+    async fn a_termination_replaces_an_arrival() {
         let (liveness, mut told) = running(None);
         liveness.arrived("short");
         liveness.left("short");

@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_starts_the_timeout_anew() {
+    fn a_heartbeat_starts_the_timeout_again() {
         let mut registry = with_client();
         assert!(!registry.record_activity(100_000, "c", None));
         assert_eq!(registry.sweep(219_999, TIMEOUTS), []);
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn goodbye_is_for_known_clients() {
+    fn termination_applies_to_known_clients_only() {
         let mut registry = with_client();
         assert!(!registry.terminate("d"));
         assert!(registry.terminate("c"));
@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_leave_no_trace() {
+    fn unknown_clients_leave_no_trace() {
         let mut registry: Registry<()> = Registry::default();
         registry.record_activity(1, "x", None);
         registry.call_began("x");
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_room_for_so_many_and_no_more() {
+    fn capacity_is_never_exceeded() {
         let mut registry = Registry::default();
         for n in 0..limits::CLIENTS {
             registry.register(0, &n.to_string(), profile(), (1, ())).expect("room");

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_producer_is_told_how_to_send() {
+    fn a_producer_gets_its_publishing_settings() {
         let own = Settings {
             pub_sub: Some(PubSub::Publishing(Publishing::default())),
             ..Default::default()
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_is_told_of_its_group() {
+    fn a_consumer_gets_its_groups_settings() {
         let merged = merge(&consumer(), &SubscriptionGroupConfig::default(), &Config::default());
         let told = subscription(&merged);
         assert_eq!((told.fifo, told.receive_batch_size), (Some(false), Some(32)));
@@ -289,7 +289,7 @@ mod tests {
 
     /// Python misreads a formula as 17 attempts one second apart, and Node a list as one attempt.
     #[test]
-    fn each_client_is_told_delays_in_the_form_that_it_knows() {
+    fn each_client_gets_delays_in_the_form_that_it_knows() {
         let growing =
             GroupRetryPolicy { kind: GroupRetryPolicyType::Exponential, ..Default::default() };
         let growing = SubscriptionGroupConfig { group_retry_policy: growing, ..Default::default() };
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_told_before_is_kept() {
+    fn earlier_reports_are_kept() {
         let group = SubscriptionGroupConfig {
             consume_message_orderly: true,
             retry_max_times: 1,

@@ -77,7 +77,7 @@ fn is_served(receipts: &Receipts, offset: i64) -> bool {
 }
 
 #[tokio::test]
-async fn whoever_is_known_again_is_served_again() {
+async fn a_client_that_is_known_again_is_served_again() {
     let (sessions, receipts) = sessions();
     let (sender, _commands) = mpsc::channel(1);
     sessions.register("c", profile(), 1, sender.clone()).expect("room");
@@ -93,7 +93,7 @@ async fn whoever_is_known_again_is_served_again() {
 }
 
 #[tokio::test]
-async fn a_client_that_is_here_is_not_gone_whatever_was_thought() {
+async fn a_present_client_is_never_treated_as_lost() {
     let (sessions, receipts) = sessions();
     let (sender, _commands) = mpsc::channel(1);
     sessions.register("c", profile(), 1, sender).expect("room");
@@ -105,7 +105,7 @@ async fn a_client_that_is_here_is_not_gone_whatever_was_thought() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_was_under_way_at_a_goodbye_does_not_bring_the_client_back() {
+async fn a_call_in_flight_at_termination_does_not_revive_the_client() {
     let (report, mut told) = mpsc::unbounded_channel();
     let (sessions, _receipts) = sessions_with(Arc::new(RecordingVoucher(report)));
     let (sender, _commands) = mpsc::channel(1);

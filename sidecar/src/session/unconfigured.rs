@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stranger_is_remembered_while_it_calls() {
+    fn an_unconfigured_client_is_remembered_while_it_calls() {
         let mut unconfigured = UnconfiguredClients::default();
         assert_eq!(unconfigured.record_activity(1_000, "c"), Call::First);
         assert_eq!(unconfigured.record_activity(11_000, "c"), Call::Since(1_000));
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_under_way_at_a_goodbye_is_no_sign_of_life() {
+    fn a_call_in_flight_at_termination_is_not_a_sign_of_life() {
         let mut unconfigured = UnconfiguredClients::default();
         assert!(!unconfigured.terminate(1_000, "c"), "it was known");
         assert_eq!(unconfigured.record_activity(1_001, "c"), Call::Late);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_room_for_so_many_and_no_more() {
+    fn capacity_is_never_exceeded() {
         let mut unconfigured = UnconfiguredClients::default();
         for n in 0..limits::CLIENTS + 10 {
             assert_eq!(unconfigured.record_activity(0, &n.to_string()), Call::First);

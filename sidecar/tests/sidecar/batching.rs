@@ -91,7 +91,7 @@ impl World {
 }
 
 #[test]
-fn nothing_waits_when_nothing_is_under_way_and_what_comes_meanwhile_goes_together() {
+fn an_idle_batcher_sends_at_once_and_a_busy_one_batches() {
     let mut world = World::new(ROOMY);
     let plan = batches(100);
     for value in 1..=2 {
@@ -164,7 +164,7 @@ fn targets_take_turns_and_none_takes_all_there_is() {
 }
 
 #[test]
-fn what_cannot_go_together_goes_one_by_one_with_a_limit() {
+fn unbatchable_entries_are_sent_singly_with_a_limit() {
     let mut world = World::new(ROOMY);
     assert!(world.push("t", items(0..5)).is_empty());
     assert!(world.push("u", items(5..7)).is_empty());
@@ -246,7 +246,7 @@ fn what_has_waited_too_long_is_not_sent() {
 }
 
 #[test]
-fn there_is_room_for_so_many_of_a_broker_and_of_all() {
+fn capacity_is_bounded_per_broker_and_in_total() {
     let limits = Limits { per_broker: 3, total: 5 };
     let mut world = World::new(limits);
     assert_eq!(world.push("t", items(0..5)), [3, 4]);
@@ -393,7 +393,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_entry_is_sent_once_or_told_that_it_was_not(
+    fn every_entry_is_sent_once_or_reported_as_unsent(
         events in prop::collection::vec(events(), 1..120),
         first in plans(),
     ) {

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_to_do() {
+    fn a_refusal_reports_what_to_do() {
         let failure = Failure::from(check(status(40402)).expect_err("refused"));
         assert_eq!(
             failure,

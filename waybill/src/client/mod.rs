@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_tell_what_kind_of_address_they_are() {
+    fn endpoints_report_what_kind_of_address_they_are() {
         let told = |text| {
             let v2::Endpoints { scheme, addresses } = endpoints(text);
             let scheme = v2::AddressScheme::try_from(scheme).expect("known");

@@ -291,7 +291,7 @@ async fn another_producer_is_asked_within_one_process() {
 /// Many checks at once, as after an outage. A lost one would be retried much later, and only a
 /// limited number of times.
 #[tokio::test]
-async fn a_producer_is_asked_about_each_of_many_open_transactions() {
+async fn each_of_many_open_transactions_is_checked_with_the_producer() {
     const HALVES: usize = 200;
     let rig = BrokerRig::with(|config| {
         config.auto_create_topic_message_type = "TRANSACTION".into();

@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number() {
+    fn invalid_numbers() {
         for name in ["DELAY", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS"] {
             let refused = parse_delay(&raw(&[(name, "soon")]), NOW, MAX);
             assert!(

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_in_the_same_boot_goes_on_whatever_the_date_is() {
+    fn a_restart_in_the_same_boot_continues_whatever_the_date_is() {
         for step in [HOUR, -HOUR, 0] {
             let clock = ManualClock::new(START);
             let before = row(&clock, START, clock.boot());
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_reboot_the_wall_clock_tells_how_long_it_took() {
+    fn after_a_reboot_the_wall_clock_reports_how_long_it_took() {
         let clock = ManualClock::new(START);
         clock.step(HOUR);
         let before = row(&clock, START, "another boot");

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asked_a_moment_ago_is_a_member_and_later_whoever_is_alive() {
+    fn members_are_recent_callers_and_later_live_clients() {
         let group = Subscriptions::default();
         group.note_member(0, "a");
         group.note_member(0, "b");

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_who_want_to_be_told_are_told_and_a_poll_keeps_its_wake_up() {
+    async fn all_notifications_fire_and_a_poll_keeps_its_wake_up() {
         let waiters = Arc::new(Waiters::default());
         let total = Arc::new(AtomicUsize::new(0));
         let _polls = poll(&waiters, &total);

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_old_goes_and_never_the_last() {
+    fn old_data_is_dropped_but_never_the_last() {
         let old = segments(&[100, 80, 73, 72, 71, 1]);
         let found = plan(0, POLICY, &old, None, None);
         assert_eq!(causes(&found), [TruncationCause::Age; 3]);
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_have_filled_is_not_paid_for_with_messages() {
+    fn disk_use_by_others_drops_no_messages() {
         let disk = |used| Some(DiskUsage { used, total: 10_000 });
         // Other files exceed the limit of 7500, but the log may always use 500.
         let found = plan(0, POLICY, &segments(&[5, 4, 3, 2, 1]), disk(8_100), None);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_promised_stays_and_what_comes_after_it() {
+    fn pinned_records_and_all_later_ones_are_kept() {
         let old = segments(&[100, 99, 98, 97, 1]);
         for (position, dropped) in
             [(0, 0), (99, 0), (100, 1), (250, 2), (399, 3), (400, 4), (480, 4)]
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_held_is_promised_for_a_while_after_it_came_into_its_queue() {
+    fn a_parked_message_stays_pinned_for_a_while_after_it_is_queued() {
         const MINUTE: i64 = 60_000;
         let now = -HOUR;
         let mut all = segments(&[5, 4, 3, 2]);
@@ -315,7 +315,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_promise_is_broken_and_nothing_young_goes_without_need(
+        fn no_pin_is_violated_and_no_recent_message_is_dropped_needlessly(
             hours in prop::collection::vec(prop_oneof![Just(None), (0..200i64).prop_map(Some)], 0..12),
             used in 0..2000u64,
             log_bytes_max in 0..1500u64,

@@ -28,7 +28,7 @@ async fn a_batch_over_a_limit_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_broken_body_changes_nothing_and_says_so() {
+async fn a_broken_body_changes_nothing_and_reports_it() {
     let (rig, got) = Rig::with_messages(1).await;
     let good = batch_change(vec![entry(&got[0].handle, 0)]).body;
     let good = std::str::from_utf8(&good).unwrap();

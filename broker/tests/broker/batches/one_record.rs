@@ -10,7 +10,7 @@ use waybill_protocol::remoting::{
 
 /// The response identifies the failed entry if the request asks for per-entry results.
 #[tokio::test]
-async fn a_batch_ack_says_which_entry_failed_if_it_is_asked() {
+async fn a_batch_ack_reports_which_entry_failed_if_it_is_asked() {
     let (rig, got) = Rig::with_messages(8).await;
     let first = &got[0].handle;
     let stale = ReceiptHandle { pop_time: first.pop_time - 1, start_offset: 5, ..first.clone() };
@@ -85,7 +85,7 @@ async fn a_batch_change_is_one_record_and_bad_entries_fail_alone() {
 }
 
 #[tokio::test]
-async fn suspend_gives_back_without_counting() {
+async fn suspend_releases_without_counting() {
     let (rig, got) = Rig::with_messages(1).await;
     let entry = BatchChangeInvisibleEntry { suspend: true, ..entry(&got[0].handle, 0) };
     rig.ok(batch_change(vec![entry])).await;
@@ -207,7 +207,7 @@ async fn an_ordered_group_gets_its_messages_in_order_after_a_batch_gave_them_bac
 }
 
 #[tokio::test]
-async fn what_was_delivered_again_is_changed_by_its_newest_handle_only() {
+async fn a_redelivery_is_changed_by_its_newest_handle_only() {
     let (rig, got) = Rig::with_messages(4).await;
     rig.clock.advance(60_000);
     let again = rig.pop("g", "t", 4, 60_000).await;

@@ -98,7 +98,7 @@ fn several_killers_take_nobody_along() {
 /// A message leased alone uses up attempts normally, and its dead letter records the number of
 /// holder deaths. After other failures, the dead letter has no such property.
 #[test]
-fn a_dead_letter_says_that_its_holders_died() {
+fn a_dead_letter_reports_that_its_holders_died() {
     for died in [true, false] {
         let mut w = World::new(Topic::with(&[1]), false);
         for attempt in 1..=3 {

@@ -13,7 +13,7 @@ fn world(groups: &[u32]) -> World {
 }
 
 #[test]
-fn a_group_is_given_out_in_order_and_held_back_while_one_is_open() {
+fn a_message_group_is_delivered_in_order_one_open_message_at_a_time() {
     let mut w = world(&[A, A, A, A]);
     let first = w.pop_max(2);
     assert_eq!(offsets(&first), [0, 1]);
@@ -133,7 +133,7 @@ fn messages_without_a_group_form_one() {
 }
 
 #[test]
-fn a_deferred_message_was_never_given_out() {
+fn a_deferred_message_was_never_delivered() {
     let mut w = world(&[A, A]);
     w.pop_max(1);
     w.pop();
@@ -208,7 +208,7 @@ fn a_group_that_becomes_ordered_keeps_order_among_open_messages() {
 }
 
 #[test]
-fn a_group_that_is_no_longer_ordered_gives_out_what_was_deferred() {
+fn a_group_that_is_no_longer_ordered_delivers_what_was_deferred() {
     let mut w = world(&[A, A, A]);
     w.pop_max(1);
     w.pop_max(32);

@@ -26,7 +26,7 @@ fn gives_out_once_until_the_deadline_and_again_from_then_on() {
 }
 
 #[test]
-fn acked_is_never_given_out_again_and_a_repeated_ack_is_harmless() {
+fn acked_is_never_delivered_again_and_a_repeated_ack_is_harmless() {
     let mut w = world(2);
     let handles = refs(&w.pop());
     assert_eq!(w.ack(handles[0]), ACKED);
@@ -49,7 +49,7 @@ fn an_expired_lease_can_be_acked_until_somebody_else_has_it() {
 }
 
 #[test]
-fn what_was_never_given_out_is_unknown() {
+fn an_undelivered_message_is_unknown() {
     let mut w = world(5);
     w.pop_max(2);
     let strange = |queue, offset| DeliveryRef { queue, offset, pop_time_ms: 1000 };
@@ -187,7 +187,7 @@ fn attempts_end_exactly_at_the_limit() {
 }
 
 #[test]
-fn without_room_for_dead_letters_they_stay_and_others_go_on() {
+fn without_space_for_dead_letters_they_stay_and_other_messages_continue() {
     let mut w = world(3);
     w.args.max_attempts = 1;
     w.pop_max(2);
@@ -210,7 +210,7 @@ fn never_more_than_max_dead_letters_included() {
 }
 
 #[test]
-fn the_in_flight_limit_holds_per_queue_and_an_ack_makes_room() {
+fn the_in_flight_limit_holds_per_queue_and_an_ack_frees_capacity() {
     let mut w = World::new(Topic::with(&[10, 10]), false);
     w.args.in_flight_max = 3;
     let popped = w.pop();
@@ -228,7 +228,7 @@ fn the_in_flight_limit_holds_per_queue_and_an_ack_makes_room() {
 }
 
 #[test]
-fn an_ack_wakes_who_was_kept_from_an_expired_lease_by_the_limit() {
+fn an_ack_wakes_a_poll_that_the_limit_kept_from_an_expired_lease() {
     let mut w = world(3);
     let handles = refs(&w.pop());
     w.change(handles[0], 10);
@@ -267,7 +267,7 @@ fn filtered_messages_are_passed_for_good() {
 }
 
 #[test]
-fn a_scan_is_bounded_and_says_that_more_may_follow() {
+fn a_scan_is_bounded_and_reports_that_more_may_follow() {
     let mut w = world(0);
     for _ in 0..25 {
         w.topic.send(0, Verdict::Filtered, None);
@@ -286,7 +286,7 @@ fn a_scan_is_bounded_and_says_that_more_may_follow() {
 }
 
 #[test]
-fn what_retention_took_is_done() {
+fn messages_dropped_by_retention_count_as_done() {
     let mut w = world(10);
     let popped = w.pop_max(4);
     w.topic.queues[0].min = 6;
@@ -311,7 +311,7 @@ fn stop_ends_the_pop_before_the_message() {
 }
 
 #[test]
-fn a_group_starts_where_the_source_says_and_remembers_it() {
+fn a_group_starts_at_the_sources_offset_and_remembers_it() {
     let mut w = world(5);
     w.topic.start = 3;
     assert_eq!(w.ledger.rest(w.now, 0..1, 10, &mut w.topic), 2);
@@ -457,7 +457,7 @@ fn batches_answer_each_entry_as_single_calls_would() {
 }
 
 #[test]
-fn a_client_that_is_gone_gives_everything_back_in_one_go() {
+fn all_leases_of_a_lost_client_are_released_together() {
     let mut w = world(5);
     w.args.holder = 4;
     let mine = refs(&w.pop_max(3));
@@ -493,7 +493,7 @@ fn a_client_that_is_gone_gives_everything_back_in_one_go() {
 }
 
 #[test]
-fn what_a_client_gave_back_keeps_its_time_when_the_client_is_gone() {
+fn a_nacked_message_keeps_its_delay_when_the_client_is_lost() {
     let mut w = world(2);
     let mine = refs(&w.pop());
     let args = ChangeArgs {
@@ -534,7 +534,7 @@ fn a_reset_forgets_leases_and_old_handles_name_nothing() {
 }
 
 #[test]
-fn counts_tell_the_states_apart() {
+fn counts_distinguish_the_states() {
     let mut w = world(10);
     let bounds = |_| (0, 10);
     let handles = refs(&w.pop_max(5));
@@ -554,7 +554,7 @@ fn counts_tell_the_states_apart() {
 }
 
 #[test]
-fn a_row_beyond_the_progress_is_not_given_out_twice() {
+fn a_row_beyond_the_progress_is_not_delivered_twice() {
     let mut w = world(3);
     w.pop_max(2);
     let lease = *w.ledger.get(0, 1).unwrap();

@@ -17,7 +17,7 @@ async fn leases_are_listed_with_their_holder() {
 
 /// Each lease records the origin of its deadline, also across a restart.
 #[tokio::test]
-async fn leases_say_by_whom_they_were_changed() {
+async fn leases_report_by_whom_they_were_changed() {
     let (rig, got) = Rig::with_messages(6).await;
     let single = |got: &Got, by: Option<&str>| {
         let header = ChangeInvisibleTimeRequestHeader {
@@ -92,7 +92,7 @@ async fn leases_say_by_whom_they_were_changed() {
 }
 
 #[tokio::test]
-async fn leases_are_found_by_what_is_said_of_them() {
+async fn leases_are_found_by_their_attributes() {
     let rig = Rig::new();
     for topic in ["t", "u"] {
         rig.topic(topic, 2).await;

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn the_metrics_say_what_each_group_has_before_it() {
+async fn the_metrics_report_each_groups_backlog() {
     let (rig, got) = Rig::with_messages(5).await;
     rig.ack("g", "t", &got[0].handle).await;
     rig.change("g", "t", &got[1].handle, 0).await.unwrap();

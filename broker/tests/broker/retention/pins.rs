@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn what_is_held_by_a_consumer_stays_and_can_be_acknowledged() {
+async fn a_leased_message_is_kept_and_can_be_acknowledged() {
     let rig = rig();
     rig.topic("t", 1).await;
     rig.group("g").await;
@@ -88,7 +88,7 @@ async fn on_what_is_to_go_no_group_begins() {
 }
 
 #[tokio::test]
-async fn what_is_before_a_held_message_goes() {
+async fn messages_before_a_leased_one_are_dropped() {
     let rig = rig();
     rig.topic("t", 1).await;
     rig.group("g").await;
@@ -116,7 +116,7 @@ async fn what_is_before_a_held_message_goes() {
 }
 
 #[tokio::test]
-async fn what_is_held_by_nobody_any_more_goes_and_groups_go_on_after_it() {
+async fn messages_no_longer_leased_are_dropped_and_groups_continue() {
     for ordered in [false, true] {
         let rig = rig();
         rig.topic("t", 1).await;
@@ -163,7 +163,7 @@ async fn hold(rig: &Rig, keyspace: Keyspace) -> u64 {
 }
 
 #[tokio::test]
-async fn what_is_delayed_or_undecided_stays() {
+async fn delayed_and_half_messages_are_kept() {
     for (keyspace, by) in [(Keyspace::Timer, PinReason::Timer), (Keyspace::Half, PinReason::Half)] {
         let rig = rig();
         rig.topic("t", 1).await;
@@ -184,7 +184,7 @@ async fn what_is_delayed_or_undecided_stays() {
 /// A delayed message lies in the oldest segments, which are dropped first when space is short.
 /// Consumers still get some time to receive it.
 #[tokio::test]
-async fn what_came_into_its_queue_late_can_be_received() {
+async fn a_message_queued_late_can_be_received() {
     let rig = Rig::with(|config| {
         small(config);
         config.log_bytes_max = 4 * SEGMENT;

@@ -43,7 +43,7 @@ async fn check(rig: &Rig) -> u64 {
 }
 
 #[tokio::test]
-async fn a_question_says_all_that_an_answer_needs() {
+async fn a_transaction_check_has_all_that_its_answer_needs() {
     let rig = rig().await;
     let producer = Producer::new(&rig, "c", &[GROUP], true).await;
     let sent = send(&rig, half("m")).await;
@@ -77,7 +77,7 @@ async fn a_question_says_all_that_an_answer_needs() {
 }
 
 #[tokio::test]
-async fn questions_come_at_their_times_and_end() {
+async fn transaction_checks_run_on_schedule_and_end() {
     let mut rig = rig_with(|config| config.transaction_check_max = 4).await;
     let mut producer = Producer::new(&rig, "c", &[GROUP], true).await;
     let sent = send(&rig, half("m")).await;
@@ -115,7 +115,7 @@ async fn questions_come_at_their_times_and_end() {
 
 /// A check that could not be sent to a slow producer is not counted.
 #[tokio::test]
-async fn what_could_not_be_told_is_no_question() {
+async fn an_unsent_transaction_check_does_not_count() {
     let rig = rig_with(|config| config.transaction_check_max = 2).await;
     let _deaf = Producer::new(&rig, "c", &[GROUP], false).await;
     let sent = send(&rig, half("m")).await;
@@ -151,7 +151,7 @@ async fn an_answer_that_comes_after_the_decision_changes_nothing() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_no_question_and_who_comes_is_asked() {
+async fn checks_wait_for_a_producer_and_go_to_the_next_that_connects() {
     let rig = rig_with(|config| {
         (config.transaction_check_max, config.transaction_give_up_after) = (1, 600_000)
     })
@@ -213,7 +213,7 @@ async fn producers_of_a_group_are_asked_in_turn() {
 }
 
 #[tokio::test]
-async fn the_message_says_when_it_is_first_asked_about() {
+async fn the_message_sets_the_time_of_its_first_check() {
     let rig = rig().await;
     let producer = Producer::new(&rig, "c", &[GROUP], true).await;
     for (id, seconds) in [("soon", "1"), ("late", "60"), ("odd", "soon"), ("negative", "-1")] {
@@ -235,7 +235,7 @@ async fn the_message_says_when_it_is_first_asked_about() {
 }
 
 #[tokio::test]
-async fn many_open_transactions_are_all_asked_about() {
+async fn many_open_transactions_are_all_checked() {
     let rig = rig().await;
     let producer = Producer::new(&rig, "c", &[GROUP], true).await;
     let halves: Vec<_> = (0..600).map(|n| half(&format!("m{n:03}"))).collect();

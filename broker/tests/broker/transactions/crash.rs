@@ -163,7 +163,7 @@ async fn sixty_crashes_change_no_decision() {
 
 /// A producer gets a check over its own connection in real time, and its response decides.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_question_comes_over_the_producers_connection() {
+async fn a_transaction_check_uses_the_producers_connection() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("broker.yaml");
     std::fs::write(&config, "transactionTimeOut: 100\ntransactionCheckInterval: 100\n").unwrap();

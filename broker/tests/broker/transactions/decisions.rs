@@ -175,7 +175,7 @@ async fn nobody_ends_what_is_not_his() {
 
 /// A client that may not decide a transaction learns neither its outcome nor that it has ended.
 #[tokio::test]
-async fn what_was_decided_is_told_to_its_owner_only() {
+async fn a_decision_is_reported_to_its_owner_only() {
     let mut rig = rig().await;
     for decision in [COMMIT, ROLLBACK] {
         let sent = send(&rig, half("m")).await;
@@ -211,7 +211,7 @@ async fn what_was_decided_is_told_to_its_owner_only() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_a_half_is_refused_and_not_stored() {
+async fn an_invalid_half_message_is_rejected_and_not_stored() {
     let rig = rig().await;
     for (name, value) in [(properties::DELAY, "3"), (properties::TIMER_DELIVER_MS, "1900000000000")]
     {

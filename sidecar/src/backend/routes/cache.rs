@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_asked_for_before_it_was_outdated_is_outdated_however_late_the_answer() {
+    async fn a_lookup_begun_before_invalidation_is_stale_however_late_it_ends() {
         let (cache, source) = (Cache::new(10), Source::default());
         let late = cache.get("key", AGES, || async {
             tokio::time::sleep(RETRY).await;

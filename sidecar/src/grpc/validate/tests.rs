@@ -149,7 +149,7 @@ fn tags_are_compared_letter_by_letter() {
 }
 
 #[test]
-fn what_a_batch_must_be() {
+fn batches_are_validated() {
     assert_eq!(check(&[]), Err(Problem::NoMessage));
     assert_eq!(check(&[message(), message()]), Ok("t"));
     let other = Message { topic: Some(resource("u")), ..message() };
@@ -233,7 +233,7 @@ fn sizes_of_properties() {
 }
 
 #[test]
-fn a_limit_of_zero_is_none() {
+fn a_limit_of_zero_means_unlimited() {
     let free = Config {
         max_message_size: 0,
         enable_message_body_empty_check: false,
@@ -278,7 +278,7 @@ fn delivery_times() {
 }
 
 #[test]
-fn the_type_is_told_by_the_properties() {
+fn the_type_follows_from_the_properties() {
     let of = |change: fn(&mut SystemProperties)| {
         let mut system = SystemProperties::default();
         change(&mut system);

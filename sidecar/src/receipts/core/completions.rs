@@ -76,7 +76,7 @@ mod tests {
     /// For every open message the compact log agrees with the full history, and its size stays
     /// bounded.
     #[test]
-    fn the_last_end_of_an_earlier_delivery_is_known_of_all_that_is_held() {
+    fn the_compact_log_agrees_with_the_full_history() {
         for seed in 0..200 {
             let mut rng = rng(seed);
             let (mut order, mut now, mut tracked, mut all, mut ends) =

@@ -179,7 +179,7 @@ async fn many_that_wait_cost_the_brokers_as_much_as_one() {
 /// Messages arrive at arbitrary times and brokers, singly and in bursts, while receives come and
 /// go.
 #[tokio::test(start_paused = true)]
-async fn nothing_lies_anywhere_while_somebody_waits() {
+async fn no_message_stays_undelivered_while_a_consumer_waits() {
     let (messages, transport) = Messages::new();
     let setup = service(transport.clone(), |_| {});
     let came: Mutex<BTreeMap<i64, Instant>> = Mutex::default();
@@ -218,7 +218,7 @@ async fn nothing_lies_anywhere_while_somebody_waits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_receive_that_is_given_up_takes_nobodys_turn() {
+async fn a_cancelled_receive_does_not_displace_another() {
     let (messages, transport) = Messages::new();
     let setup = service(transport, |_| {});
     let waits = receive(&setup.service, 32);

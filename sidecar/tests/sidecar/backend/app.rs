@@ -167,7 +167,7 @@ async fn clients_with_tls_and_without_use_the_same_port() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_admin_port_says_how_it_is() {
+async fn the_admin_port_reports_the_status() {
     let running =
         start(broker(None, Arc::default()), |config| config.enable_batch_ack = true).await;
     soon(async { while !get(running.admin, "/readyz").await.starts_with("HTTP/1.1 200") {} }).await;
@@ -209,7 +209,7 @@ async fn a_call_in_progress_is_finished_before_the_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_goes_on_until_whatever_sends_clients_has_noticed() {
+async fn it_continues_until_whatever_sends_clients_has_noticed() {
     let running =
         start(broker(None, Arc::default()), |config| config.shutdown_notice_seconds = 3_600).await;
     soon(async { while !get(running.admin, "/readyz").await.starts_with("HTTP/1.1 200") {} }).await;
@@ -238,7 +238,7 @@ async fn the_grace_time_ends_what_does_not_end_by_itself() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_cannot_be_used_is_no_start() {
+async fn an_unusable_certificate_prevents_the_start() {
     let config = Config {
         namesrv_addr: "ns:9876".into(),
         tls_cert_path: "/nowhere/tls.crt".into(),

@@ -96,7 +96,7 @@ pub(crate) fn offsets(command: &Command) -> Vec<i64> {
 }
 
 #[tokio::test]
-async fn acks_and_changes_of_many_callers_gather_while_requests_are_under_way() {
+async fn acks_and_changes_of_many_callers_gather_while_requests_are_in_flight() {
     for (single, batch) in [
         (request::ACK_MESSAGE, request::BATCH_ACK_MESSAGE),
         (request::CHANGE_MESSAGE_INVISIBLETIME, request::BATCH_CHANGE_MESSAGE_INVISIBLETIME),
@@ -141,7 +141,7 @@ async fn acks_and_changes_of_many_callers_gather_while_requests_are_under_way() 
 }
 
 #[tokio::test]
-async fn what_was_handed_over_is_sent_though_its_caller_is_gone() {
+async fn an_enqueued_entry_is_sent_even_if_its_caller_cancels() {
     let (transport, gate) = gated();
     let service = service(transport.clone(), both).service;
     let held: Vec<_> = (0..4)
@@ -170,7 +170,7 @@ async fn what_was_handed_over_is_sent_though_its_caller_is_gone() {
 }
 
 #[tokio::test]
-async fn one_slow_broker_holds_up_no_other_and_there_is_an_end_to_what_waits() {
+async fn a_slow_broker_blocks_no_other_and_waiting_entries_are_bounded() {
     let (transport, _gate) = gated();
     let metrics = BackendMetrics::default();
     let mut config = Config { namesrv_addr: "ns:9876".into(), ..Config::default() };
@@ -279,7 +279,7 @@ async fn an_entry_for_which_all_are_refused_fails_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_broker_lacks_is_asked_again_over_a_new_connection() {
+async fn missing_broker_features_are_probed_again_on_a_new_connection() {
     let transport = two_brokers(|_, command| match command.code {
         request::BATCH_CHANGE_MESSAGE_INVISIBLETIME | request::BATCH_ACK_MESSAGE => {
             refuse(response::REQUEST_CODE_NOT_SUPPORTED, "no")
@@ -306,7 +306,7 @@ async fn what_a_broker_lacks_is_asked_again_over_a_new_connection() {
 }
 
 #[tokio::test]
-async fn singles_to_one_broker_are_limited_whoever_sends_them() {
+async fn single_requests_to_one_broker_share_one_limit() {
     let (transport, gate) = gated();
     let service =
         service(transport.clone(), |config| config.backend_fallback_concurrency = 8).service;
@@ -348,7 +348,7 @@ async fn handles_that_name_no_delivery_are_answered_here_without_their_neighbour
 }
 
 #[tokio::test]
-async fn an_ack_that_no_bit_can_tell_goes_alone() {
+async fn an_ack_that_fits_no_bitmap_is_sent_alone() {
     let transport = two_brokers(|_, command| willing(command));
     let service = service(transport.clone(), both).service;
     let mut far = lease("a", 100_000);

@@ -89,7 +89,7 @@ async fn a_send_to_a_queue_that_went_away_finds_the_new_route_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_that_no_newer_route_explains_is_told() {
+async fn a_refusal_that_no_newer_route_explains_is_reported() {
     let transport = Scripted::new(|_, command| match command.code {
         request::GET_ROUTEINFO_BY_TOPIC => route(&["a", "b"], 4),
         _ => refuse(response::NO_PERMISSION, "no"),

@@ -97,7 +97,7 @@ async fn acks_are_answered_one_by_one_in_order() {
 }
 
 #[tokio::test]
-async fn a_lease_that_is_over_is_refused_where_the_broker_would_say_ok() {
+async fn an_expired_lease_is_rejected_even_if_the_broker_would_accept_it() {
     let apache = two_brokers(|_, command| match command.code {
         request::POP_MESSAGE => Ok(java(popped(&[stored("T", 0, 1, "")], &[]))),
         _ => Ok(java(ok())),
@@ -222,7 +222,7 @@ async fn a_batch_of_changes_costs_as_few_requests_as_the_limit_allows() {
 
 /// `waybill lease list` needs the initiator to explain a lease's deadline.
 #[tokio::test]
-async fn changes_say_on_whose_behalf_they_are() {
+async fn changes_name_their_initiator() {
     for batches in [false, true] {
         let transport = two_brokers(|_, command| match command.code {
             request::BATCH_CHANGE_MESSAGE_INVISIBLETIME => changed_batch(command),
@@ -362,7 +362,7 @@ async fn a_batch_that_fails_as_a_whole() {
 }
 
 #[tokio::test]
-async fn batch_acks_are_used_where_they_say_what_became_of_each() {
+async fn batch_acks_are_used_if_they_report_each_result() {
     let waybill = two_brokers(|_, command| match command.code {
         request::BATCH_ACK_MESSAGE if command.ext.get("entryResults") == Some("true") => {
             let body = BatchAckBody::from_json(&command.body).expect("acks");

@@ -89,7 +89,7 @@ async fn apaches_redelivery_brings_its_handle_with_it() {
 }
 
 #[tokio::test]
-async fn apaches_empty_answer_is_no_error() {
+async fn apaches_empty_answer_is_not_an_error() {
     assert_eq!(pop_answered_by(golden("json-pop-message-none.response.bin")).await, Ok(Vec::new()));
 }
 
@@ -182,7 +182,7 @@ async fn nonsense_is_an_error_and_not_a_panic() {
 }
 
 #[tokio::test]
-async fn the_request_says_who_wants_what() {
+async fn the_request_names_the_caller_and_its_parameters() {
     let transport = two_brokers(|_, _| refuse(response::POLLING_TIMEOUT, ""));
     let fifo = PopRequest { fifo: true, attempt_id: Some("attempt".into()), ..pop_request() };
     service(transport.clone(), |_| {}).service.pop(fifo).await.expect("no error");
@@ -344,7 +344,7 @@ impl SlowBroker {
 }
 
 #[tokio::test]
-async fn messages_for_a_client_that_has_gone_are_given_back() {
+async fn messages_for_a_lost_client_are_released() {
     let broker = SlowBroker::new();
     let setup = service(broker.transport.clone(), |_| {});
     {
@@ -360,7 +360,7 @@ async fn messages_for_a_client_that_has_gone_are_given_back() {
 /// After a broker stall the client has timed out, and its messages must not stay invisible until
 /// expiry.
 #[tokio::test(start_paused = true)]
-async fn messages_of_an_answer_that_comes_too_late_are_given_back() {
+async fn messages_of_an_answer_that_comes_too_late_are_released() {
     let broker = SlowBroker::new();
     let setup = service(broker.transport.clone(), |_| {});
     let late = setup.service.pop(pop_request()).await;

@@ -70,7 +70,7 @@ fn help_and_documentation_go_to_standard_output() {
 }
 
 #[test]
-fn it_serves_until_it_is_told_to_stop() {
+fn it_serves_until_stopped() {
     let mut child = Command::new(PROGRAM)
         .args([
             "--namesrv-addr",

@@ -47,7 +47,7 @@ async fn the_broker_of_the_handle_is_asked() {
 }
 
 #[tokio::test]
-async fn refusals_are_told_apart() {
+async fn refusals_are_distinguished() {
     for (code, expected) in [
         (response::ILLEGAL_OPERATION, BackendError::TooLate("why".into())),
         (response::QUERY_NOT_FOUND, BackendError::MessageNotFound("why".into())),
@@ -67,7 +67,7 @@ async fn refusals_are_told_apart() {
 
 /// The broker's maximum delay is shorter than the sidecar's.
 #[tokio::test]
-async fn what_is_too_far_for_the_broker_is_an_illegal_time_and_no_other_refusal_is() {
+async fn only_a_delay_beyond_the_brokers_limit_is_an_illegal_time() {
     let remark =
         "timer message illegal, the delay time should not be bigger than the max delay 259200000ms";
     for (remark, too_far) in [(remark, true), ("message body size 5 over max 4", false)] {

@@ -221,7 +221,7 @@ async fn a_frame_may_come_in_pieces_and_two_in_one() {
 }
 
 #[tokio::test]
-async fn what_a_broker_asks_is_answered_politely() {
+async fn requests_from_a_broker_are_answered() {
     let broker = FakeBroker::start(|command, reply: &Reply| {
         if command.is_response() {
             return;
@@ -295,7 +295,7 @@ async fn large_bodies_arrive_whole() {
 }
 
 #[tokio::test]
-async fn a_broker_that_says_go_away_is_left() {
+async fn go_away_from_a_broker_ends_the_use_of_its_connection() {
     let broker = FakeBroker::start(|command, reply: &Reply| {
         let out = match command.body.as_ref() {
             b"leave" => Out::Frame(Command::response(response::GO_AWAY, "").reply_to(&command)),

@@ -89,7 +89,7 @@ fn only_brokers_with_a_master_and_the_right_take_messages() {
 }
 
 #[tokio::test]
-async fn a_topic_is_missing_if_most_sources_say_so_and_none_knows_it() {
+async fn a_topic_is_missing_if_most_sources_agree_and_none_knows_it() {
     let missing = Scripted::new(|_, _| refuse(response::TOPIC_NOT_EXIST, ""));
     let result = service(missing, sources).service.route("T").await;
     assert_eq!(result.err(), Some(BackendError::TopicNotFound("T".into())));

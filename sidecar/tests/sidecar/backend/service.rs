@@ -225,7 +225,7 @@ async fn a_group_is_found_though_a_broker_is_down() {
 }
 
 #[tokio::test]
-async fn every_broker_hears_who_is_alive_and_the_most_impatient_one_counts() {
+async fn every_broker_gets_liveness_reports_and_the_shortest_timeout_applies() {
     let transport = two_brokers(|address, command| match (address, command.code) {
         ("a:10911", own::VOUCH_FOR_CLIENTS) => {
             Ok(Command::response(response::REQUEST_CODE_NOT_SUPPORTED, "what?"))
@@ -272,7 +272,7 @@ async fn every_broker_hears_who_is_alive_and_the_most_impatient_one_counts() {
 /// An unresponsive broker must not delay liveness reports to another, which would then release
 /// leases.
 #[tokio::test(start_paused = true)]
-async fn a_silent_source_of_routes_does_not_keep_known_brokers_from_hearing_who_is_alive() {
+async fn a_silent_route_source_does_not_block_liveness_reports() {
     let transport = Scripted::waiting(|_, command| match command.code {
         request::GET_BROKER_CLUSTER_INFO => std::future::pending().boxed(),
         request::GET_ROUTEINFO_BY_TOPIC => {

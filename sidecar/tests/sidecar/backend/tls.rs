@@ -123,7 +123,7 @@ async fn ask(
 }
 
 #[tokio::test]
-async fn brokers_are_spoken_with_as_the_configuration_says() {
+async fn broker_connections_follow_the_configuration() {
     let dir = tempfile::tempdir().expect("a directory");
     write_certificate(dir.path());
     let broker = Broker::start(dir.path()).await;

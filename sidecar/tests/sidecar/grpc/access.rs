@@ -153,7 +153,7 @@ fn refused(codes: &[(&'static str, Code)], with: Code) -> Vec<&'static str> {
 }
 
 #[tokio::test]
-async fn who_is_no_user_gets_nothing_and_brokers_hear_nothing() {
+async fn an_unknown_user_is_rejected_before_any_broker_request() {
     let guarded = Guarded::new(USERS, true).await;
     for (id, credentials) in [
         ("nobody", None),
@@ -180,7 +180,7 @@ async fn who_is_no_user_gets_nothing_and_brokers_hear_nothing() {
 }
 
 #[tokio::test]
-async fn who_does_not_say_which_client_it_is_gets_nothing() {
+async fn a_call_without_a_client_id_is_rejected() {
     let guarded = Guarded::new(USERS, true).await;
     let open = World::new().await;
     for (mut peer, who) in [
@@ -348,7 +348,7 @@ async fn a_namespace_is_part_of_the_name() {
 }
 
 #[tokio::test]
-async fn who_is_no_user_any_more_is_sent_away_at_once() {
+async fn a_removed_user_is_disconnected_at_once() {
     let guarded = Guarded::new(USERS, true).await;
     let mut worker = guarded.peer("w", Some(WORKER)).await;
     worker.open(simple()).await.expect("settings");

@@ -185,7 +185,7 @@ impl Asker {
 }
 
 #[tokio::test]
-async fn the_same_questions_get_the_same_answers() {
+async fn the_same_requests_get_the_same_answers() {
     let world = World::new().await;
     for (topic, kind) in
         [("fifo", "FIFO"), ("delay", "DELAY"), ("trans", "TRANSACTION"), ("other", "NORMAL")]

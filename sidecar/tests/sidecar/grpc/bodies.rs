@@ -40,7 +40,7 @@ async fn a_body_comes_as_it_was_sent_with_its_encoding_and_digest() {
 
 /// Remoting producers use zlib, which gRPC could label only as GZIP. Some clients fail on that.
 #[tokio::test]
-async fn what_clients_cannot_read_comes_as_it_was_before_it_was_compressed() {
+async fn bodies_that_clients_cannot_read_are_decompressed() {
     let world = World::new().await;
     let mut peer = world.client("c", simple()).await;
     let mut sent = with(|system| system.body_encoding = Encoding::Gzip.into());

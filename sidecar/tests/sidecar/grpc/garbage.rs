@@ -153,7 +153,7 @@ fn frame(bytes: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) 
 
 /// After a stall, the server reads at once all calls that clients started and cancelled meanwhile.
 #[tokio::test]
-async fn calls_that_were_given_up_before_they_were_seen_do_not_end_the_connection() {
+async fn calls_cancelled_before_dispatch_do_not_close_the_connection() {
     const HEADERS: u8 = 1;
     const RESET: u8 = 3;
     const SETTINGS: u8 = 4;

@@ -221,7 +221,7 @@ async fn a_namespace_that_cannot_be_one_is_refused_and_nothing_is_taken() {
 /// The published Node client sends its namespace in every call's header, but not in a receive's
 /// resources.
 #[tokio::test]
-async fn a_namespace_in_the_header_is_that_of_all_that_says_none() {
+async fn the_namespace_in_the_header_is_the_default() {
     fn within<Q>(peer: &Peer, namespace: &str, message: Q) -> tonic::Request<Q> {
         let mut request = peer.request(message);
         request.metadata_mut().insert("x-mq-namespace", namespace.parse().expect("a header value"));

@@ -137,7 +137,7 @@ async fn how_a_brokers_answer_to_a_pop_reaches_the_client() {
 }
 
 #[tokio::test]
-async fn tags_with_equal_hashes_are_told_apart() {
+async fn tags_with_equal_hashes_are_distinguished() {
     let world = World::new().await;
     let mut peer = world.client("c", simple()).await;
     for (id, tag) in [("A", "AaAa"), ("B", "BBBB")] {
@@ -168,7 +168,7 @@ async fn tags_with_equal_hashes_are_told_apart() {
 }
 
 #[tokio::test]
-async fn a_message_tried_too_often_is_buried() {
+async fn a_message_tried_too_often_is_dead_lettered() {
     let world = World::new().await;
     world.brokers.group(SubscriptionGroupConfig { retry_max_times: 1, ..group("g") });
     let mut peer = world.client("c", simple()).await;
@@ -203,7 +203,7 @@ async fn an_ordered_group_is_popped_in_order() {
 /// The broker needs the list to detect members with different subscriptions. Only settings can
 /// supply it.
 #[tokio::test]
-async fn all_topics_that_a_client_subscribes_to_are_told_to_the_broker() {
+async fn all_topics_that_a_client_subscribes_to_are_reported_to_the_broker() {
     let world = World::new().await;
     let mut settings = simple();
     if let Some(PubSub::Subscription(subscription)) = &mut settings.pub_sub {
@@ -246,7 +246,7 @@ async fn the_broker_that_is_asked_for_is_asked() {
 /// The connection breaks during the poll. Messages leased afterwards must not stay invisible until
 /// expiry.
 #[tokio::test]
-async fn messages_popped_for_a_client_that_went_away_are_given_back() {
+async fn messages_popped_for_a_client_that_went_away_are_released() {
     for request in [receive(), auto_renew()] {
         let world = World::new().await;
         let mut gone = world.client("gone", simple()).await;
@@ -280,7 +280,7 @@ async fn messages_popped_for_a_client_that_went_away_are_given_back() {
 
 /// The client resets the stream before reading it to the end.
 #[tokio::test]
-async fn messages_of_an_answer_that_is_not_read_are_given_back() {
+async fn messages_of_an_answer_that_is_not_read_are_released() {
     for request in [receive(), auto_renew()] {
         let world = World::new().await;
         let mut peer = world.client("c", simple()).await;
@@ -326,7 +326,7 @@ async fn a_stop_ends_polls_at_once() {
 }
 
 #[tokio::test]
-async fn a_poll_that_waits_ends_when_its_messages_are_to_be_leased_in_another_way() {
+async fn a_waiting_poll_ends_when_the_lease_mode_changes() {
     let world =
         World::with(Config { subscription_group_config_cache_refresh_seconds: 1, ..config() })
             .await;

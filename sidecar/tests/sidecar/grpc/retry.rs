@@ -48,7 +48,7 @@ async fn give_back(world: &World, peer: &mut Peer, how: &ReceiveMessageRequest, 
 /// The published Node client cannot read delay lists and requests 0 s. The group's policy still
 /// applies.
 #[tokio::test]
-async fn a_push_consumer_that_asks_for_no_time_waits_as_its_group_says() {
+async fn a_push_consumer_without_a_poll_time_uses_its_groups() {
     let world = World::new().await;
     let mut peer = world.client("c", push()).await;
     peer.send(vec![message("ID")]).await;

@@ -222,7 +222,7 @@ async fn how_a_brokers_answer_to_a_send_reaches_the_client() {
 }
 
 #[tokio::test]
-async fn a_send_that_succeeds_in_part_says_which() {
+async fn a_send_that_succeeds_in_part_reports_which() {
     let world = World::new().await;
     world.brokers.topic("fifo", "FIFO", 1);
     let mut peer = world.peer("c").await;
@@ -269,7 +269,7 @@ async fn a_wrong_type_is_named() {
 }
 
 #[tokio::test]
-async fn calls_that_are_not_built_say_so() {
+async fn unimplemented_calls_report_it() {
     let world = World::new().await;
     let mut peer = world.peer("c").await;
     let pull =

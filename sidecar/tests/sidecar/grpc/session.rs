@@ -96,7 +96,7 @@ async fn settings_that_are_refused_end_the_stream() {
 }
 
 #[tokio::test]
-async fn a_client_of_a_missing_group_is_told_when_it_receives_and_when_the_group_comes() {
+async fn a_client_learns_of_a_missing_group_on_receive_and_of_its_creation() {
     let world = World::with(forgetful()).await;
     let mut peer = world.client("c", consumer("late", "t", v2::ClientType::SimpleConsumer)).await;
     let request = v2::ReceiveMessageRequest { group: Some(resource("late")), ..receive() };
@@ -151,7 +151,7 @@ async fn a_group_that_cannot_be_asked_for_is_not_guessed() {
 }
 
 #[tokio::test]
-async fn headers_come_before_the_client_has_said_anything() {
+async fn headers_are_sent_before_the_clients_first_message() {
     let world = World::new().await;
     let mut client = world.connect().await;
     let (_commands, silent) = tokio::sync::mpsc::channel::<v2::TelemetryCommand>(1);
@@ -250,7 +250,7 @@ async fn heartbeats_are_for_producers_and_consumers() {
 }
 
 #[tokio::test]
-async fn a_change_of_the_group_is_told_at_the_next_heartbeat() {
+async fn a_change_of_the_group_is_reported_at_the_next_heartbeat() {
     let world = World::with(forgetful()).await;
     let mut peer = world.client("c", simple()).await;
     world.brokers.group(SubscriptionGroupConfig {
@@ -307,7 +307,7 @@ async fn hold(world: &World, peer: &mut Peer, count: usize) {
 
 /// The client leaves with a termination notice.
 #[tokio::test]
-async fn a_client_that_says_goodbye_gives_back_what_it_holds() {
+async fn a_client_that_terminates_releases_what_it_holds() {
     let world = World::new().await;
     let mut a = world.client("a", push()).await;
     hold(&world, &mut a, 10).await;
@@ -336,7 +336,7 @@ async fn others_get_it(world: &World, count: usize) {
 
 /// The client's process dies, and its connection with it.
 #[tokio::test]
-async fn a_client_whose_connection_broke_is_gone_after_a_grace() {
+async fn a_client_whose_connection_broke_is_lost_after_a_grace() {
     let world = World::new().await;
     let mut a = world.client("a", push()).await;
     hold(&world, &mut a, 10).await;
@@ -357,7 +357,7 @@ async fn a_client_whose_connection_broke_is_gone_after_a_grace() {
 
 /// A load balancer moved the client to another sidecar. Its leases here are kept, not released.
 #[tokio::test]
-async fn a_client_that_moved_to_another_sidecar_is_not_gone() {
+async fn a_client_that_moved_to_another_sidecar_is_not_lost() {
     let world = World::new().await;
     let mut a = world.client("a", push()).await;
     let mut b = world.client("b", push()).await;
@@ -389,7 +389,7 @@ async fn a_client_that_moved_to_another_sidecar_is_not_gone() {
 /// This sidecar loses the broker, and the client moves to one that still reaches it. When the
 /// network recovers, the live client's leases must not be released.
 #[tokio::test]
-async fn a_client_of_which_the_broker_did_not_say_where_it_is_is_asked_about_again() {
+async fn a_client_that_the_broker_did_not_locate_is_queried_again() {
     for moved in [true, false] {
         let world = World::new().await;
         let mut a = world.client("a", push()).await;
@@ -461,7 +461,7 @@ async fn a_receive_that_overtook_the_settings_waits_for_them() {
 /// The consumer moved here without resending its settings, and may have leases from its old
 /// sidecar.
 #[tokio::test]
-async fn a_consumer_that_goes_on_without_settings_counts_as_alive_and_is_served_in_the_end() {
+async fn a_consumer_that_continues_without_settings_counts_as_alive_and_is_served_in_the_end() {
     let world = World::new().await;
     tokio::spawn(world.sessions.clone().run(world.stop.clone()));
     let mut peer = world.peer("moved").await;

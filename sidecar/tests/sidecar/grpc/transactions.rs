@@ -53,7 +53,7 @@ async fn ended(peer: &mut Peer, request: v2::EndTransactionRequest) -> (Code, St
 }
 
 #[tokio::test]
-async fn a_half_says_that_it_is_one_and_its_id_says_where_it_is() {
+async fn a_half_message_is_marked_and_its_id_has_its_position() {
     let (world, mut peer) = world().await;
     let mut first = half("M0");
     first

@@ -236,7 +236,7 @@ async fn a_broker_that_hangs_holds_no_ack_longer_than_a_request_may_take() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_waits_and_is_the_last_word() {
+async fn a_change_waits_and_is_applied_last() {
     let world = World::new(Policy::default());
     world.brokers.behave(|b| b.takes = Duration::from_secs(1));
     let first = handle(1, 77);
@@ -256,7 +256,7 @@ async fn a_change_waits_and_is_the_last_word() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_goes_alone_is_followed_by_what_waits_for_it() {
+async fn a_single_request_is_followed_by_the_entries_waiting_for_it() {
     for (finish, cancelled) in [(true, false), (true, true), (false, false), (false, true)] {
         let world = World::new(Policy::default());
         world.brokers.behave(|b| b.shape = moved);
@@ -288,7 +288,7 @@ async fn what_goes_alone_is_followed_by_what_waits_for_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_that_waits_for_an_ack_goes_on_when_the_message_is_acked() {
+async fn a_change_that_waits_for_an_ack_continues_when_the_message_is_acked() {
     let world = World::new(Policy::default());
     world.brokers.behave(|b| b.shape = moved);
     let first = handle(1, 77);
@@ -319,7 +319,7 @@ async fn a_dropped_ticket_counts_as_failed() {
 
 /// This applies both to a call in flight and to one waiting for a renewal.
 #[tokio::test(start_paused = true)]
-async fn what_a_client_gives_back_goes_back_though_its_call_was_cancelled() {
+async fn a_nack_is_sent_even_if_its_call_is_cancelled() {
     for waits in [false, true] {
         let world = World::new(Policy::default());
         world.brokers.behave(|b| b.takes = Duration::from_secs(2));
@@ -506,7 +506,7 @@ async fn outliving_the_longest_time_asks_for_the_groups_back_off() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_settings_count_at_once() {
+async fn new_settings_take_effect_at_once() {
     let world = World::new(Policy::default());
     world.hold(&handle(1, 77), Mode::Renew);
     world.receipts.set_policy(Policy {

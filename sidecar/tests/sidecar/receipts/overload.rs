@@ -61,7 +61,7 @@ fn one_clients_limit_sheds_its_own_latest_deadline() {
 }
 
 #[test]
-fn the_limit_of_all_sheds_the_latest_deadline_whoever_has_it() {
+fn the_global_limit_sheds_the_latest_deadline_of_any_client() {
     let mut world = world(3, 100);
     world.hold(&lease(1, 60_000), Mode::Renew);
     world.hold_for(C, &lease(2, 61_000), Mode::Renew);
@@ -234,7 +234,7 @@ fn of_a_flood_what_ends_first_is_kept() {
 /// Compares with a naive model while deadlines move and limits are approached, left, reached and
 /// changed.
 #[test]
-fn what_ends_last_goes_however_limits_are_neared_and_left() {
+fn the_latest_deadline_is_shed_however_limits_are_approached() {
     const CLIENTS: [&str; 5] = ["c0", "c1", "c2", "c3", "c4"];
     let mut world = world(400, 120);
     let mut rng = 88_172_645_463_325_252_u64;
@@ -315,7 +315,7 @@ fn what_ends_last_goes_however_limits_are_neared_and_left() {
 
 /// With many consumers at their limits, the report stays small and counts all handles.
 #[test]
-fn what_is_told_is_bounded() {
+fn reports_are_bounded() {
     let mut world = world(1, 1);
     world.hold(&lease(0, 1_000), Mode::Keep);
     for offset in 1..=5_000 {
@@ -445,7 +445,7 @@ async fn pass(ms: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_log_says_at_once_what_is_not_kept_and_then_how_much_every_few_seconds() {
+async fn overload_is_logged_at_once_and_then_summarized_periodically() {
     let log = Log::default();
     let _guard = tracing::subscriber::set_default(log.clone());
     let receipts = receipts(Policy { max_handles_per_client: 2, ..Policy::default() });
@@ -476,7 +476,7 @@ async fn the_log_says_at_once_what_is_not_kept_and_then_how_much_every_few_secon
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_metrics_say_how_late_it_is_while_no_broker_answers() {
+async fn the_metrics_report_how_late_it_is_while_no_broker_answers() {
     let receipts =
         receipts(Policy { max_requests_per_broker: 1, max_batch: 1, ..Policy::default() });
     let mut registry = Registry::default();

@@ -138,7 +138,7 @@ fn forward_removes_only_when_it_happened() {
 
 /// An entry that is never acked is always dropped when its last lease expires.
 #[test]
-fn nothing_is_held_for_ever() {
+fn no_handle_is_tracked_forever() {
     for error in ChangeError::ALL {
         let mut world = World::new();
         world.hold(&handle(1, 77), Mode::Renew);
@@ -207,7 +207,7 @@ fn a_flow_limited_change_loses_no_handle() {
 
 /// The client leaves during a renewal. The resulting handle is released, and renewal stops.
 #[test]
-fn a_client_that_leaves_during_a_renewal_gives_back_the_newest_handle() {
+fn a_client_that_leaves_during_a_renewal_releases_the_newest_handle() {
     for shape in SHAPES {
         let mut world = World::new();
         let first = handle(1, 77);
@@ -328,7 +328,7 @@ fn a_failed_write_is_returned_once_and_not_renewed() {
 
 /// Apache answers a renewal of an ordered message that was acked meanwhile with success and zeros.
 #[test]
-fn an_answer_of_zeros_means_gone() {
+fn an_answer_of_zeros_means_the_lease_has_ended() {
     let mut world = World::new();
     let first = handle(1, 77);
     world.hold(&first, Mode::Renew);

@@ -7,7 +7,7 @@ use waybill_sidecar::receipts::{
 };
 
 #[test]
-fn what_a_client_held_is_returned_at_once_when_it_leaves() {
+fn leases_are_released_at_once_when_a_client_leaves() {
     let mut world = World::with(Policy { clear_invisible_ms: 1_500, ..Policy::default() });
     for offset in 0..10 {
         let mode = if offset % 2 == 0 { Mode::Renew } else { Mode::Keep };
@@ -29,7 +29,7 @@ fn what_a_client_held_is_returned_at_once_when_it_leaves() {
 }
 
 #[test]
-fn what_was_held_of_many_topics_goes_back_in_full_requests() {
+fn leases_of_many_topics_are_released_in_full_requests() {
     let mut world =
         World::with(Policy { max_batch: 256, max_requests_per_broker: 2, ..Policy::default() });
     // Eight interleaved targets have 500 leases each. Another client has one of each, due later.
@@ -130,7 +130,7 @@ fn a_client_that_is_back_keeps_what_was_not_returned_yet() {
 }
 
 #[test]
-fn messages_that_arrive_for_a_client_that_left_go_back_uncounted() {
+fn messages_for_a_departed_client_are_released_without_counting_an_attempt() {
     let mut world = World::new();
     world.core.client_lost(world.now, HOLDER.client, None);
     let registered = world.hold(&handle(1, 77), Mode::Renew);
@@ -154,7 +154,7 @@ fn that_a_client_left_is_remembered_for_as_long_as_a_poll_may_last() {
 }
 
 #[test]
-fn what_could_not_be_written_goes_back_whether_held_or_not() {
+fn unwritten_messages_are_released_whether_tracked_or_not() {
     let mut world = World::new();
     let (held, unknown, older) = (handle(1, 77), handle(2, 77), handle(3, 60));
     world.hold(&held, Mode::Renew);
@@ -242,7 +242,7 @@ fn names_and_queues_are_forgotten_with_their_last_handle() {
 }
 
 #[test]
-fn what_could_not_be_written_and_is_received_again_is_kept() {
+fn an_unwritten_message_that_is_received_again_is_kept() {
     let mut world = World::new();
     let first = handle(1, 77);
     world.core.release_undelivered(world.now, HOLDER, ChannelKind::Grpc, vec![first.clone()]);

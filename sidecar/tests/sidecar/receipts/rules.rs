@@ -39,7 +39,7 @@ fn renews_ahead_of_the_deadline_along_the_policy() {
 }
 
 #[test]
-fn lets_go_with_the_groups_back_off_after_the_longest_time() {
+fn releases_with_the_groups_backoff_at_the_time_limit() {
     let mut world = World::with(Policy { renew_max_time_ms: 5 * MINUTE, ..Policy::default() });
     let first = handle(1, 77);
     let mut item = received(first.clone(), Mode::Renew);
@@ -74,7 +74,7 @@ fn lets_go_with_the_groups_back_off_after_the_longest_time() {
 /// One thread spends two minutes on each of five messages received together. The limit is three
 /// minutes.
 #[test]
-fn time_in_the_clients_own_buffer_is_no_work() {
+fn time_in_the_clients_buffer_is_not_processing_time() {
     let mut world = World::with(Policy { renew_max_time_ms: 3 * MINUTE, ..Policy::default() });
     let handles: Vec<_> = (0..5).map(|offset| handle(offset, 77)).collect();
     let received: Vec<_> =
@@ -194,7 +194,7 @@ fn the_newest_handle_keeps_all_its_parts() {
 }
 
 #[test]
-fn a_newer_delivery_replaces_the_older_whoever_held_it() {
+fn a_newer_delivery_replaces_the_older_of_any_holder() {
     let mut world = World::new();
     let (old, new) = (handle(1, 100), handle(1, 200));
     world.hold(&old, Mode::Renew);
@@ -212,7 +212,7 @@ fn a_newer_delivery_replaces_the_older_whoever_held_it() {
 }
 
 #[test]
-fn a_delivery_that_is_held_already_stays_as_it_is() {
+fn registering_a_tracked_delivery_again_changes_nothing() {
     let mut world = World::new();
     let first = handle(1, 77);
     world.hold(&first, Mode::Renew);
@@ -393,7 +393,7 @@ fn a_broker_that_does_not_answer_delays_no_other_and_the_most_urgent_go_first() 
 }
 
 #[test]
-fn an_ack_forgets_the_handle_only_when_it_is_done_or_gone() {
+fn an_ack_forgets_the_handle_only_when_done_or_no_longer_valid() {
     let mut world = World::new();
     for (outcome, stays) in
         [(AckOutcome::Done, false), (AckOutcome::Gone, false), (AckOutcome::Failed, true)]
@@ -410,7 +410,7 @@ fn an_ack_forgets_the_handle_only_when_it_is_done_or_gone() {
 }
 
 #[test]
-fn nothing_is_sent_while_an_ack_is_under_way() {
+fn nothing_is_sent_while_an_ack_is_in_flight() {
     let mut world = World::new();
     let first = handle(1, 77);
     world.hold(&first, Mode::Renew);
@@ -425,7 +425,7 @@ fn nothing_is_sent_while_an_ack_is_under_way() {
 }
 
 #[test]
-fn an_extending_change_goes_on_with_the_new_handle_from_the_new_deadline() {
+fn an_extending_change_continues_with_the_new_handle_from_the_new_deadline() {
     let mut world = World::new();
     let first = handle(1, 77);
     world.hold(&first, Mode::Renew);
@@ -442,7 +442,7 @@ fn an_extending_change_goes_on_with_the_new_handle_from_the_new_deadline() {
 }
 
 #[test]
-fn a_negative_ack_lets_go() {
+fn a_negative_ack_ends_renewal() {
     let mut world = World::new();
     let first = handle(1, 77);
     world.hold(&first, Mode::Renew);
@@ -506,7 +506,7 @@ fn a_failed_change_changes_nothing() {
 }
 
 #[test]
-fn a_flip_of_the_switch_leaves_what_was_popped_before_under_its_promise() {
+fn flipping_the_switch_keeps_the_terms_of_earlier_pops() {
     let settings = |grpc_renew| LeaseSettings {
         grpc_renew,
         group_renew: None,
@@ -560,7 +560,7 @@ fn promises() {
 }
 
 #[test]
-fn remoting_clients_are_renewed_whatever_was_said() {
+fn remoting_clients_are_always_renewed() {
     let mut world = World::new();
     world.core.register(
         world.now,

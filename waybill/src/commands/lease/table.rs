@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn says_why_a_lease_ends_when_it_does() {
+    fn reports_why_a_lease_ends_when_it_does() {
         let leases = leases(r#"{"groups":{"g":{"consumeTimeoutMinutes":15}}}"#);
         let lease = |changes, changed_by: Option<&str>, invisible_time| {
             let changed_by = changed_by.map(str::to_owned);

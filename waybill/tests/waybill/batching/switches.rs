@@ -33,7 +33,7 @@ async fn work(mut client: Client, mut handle: String, stop: Arc<AtomicBool>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn flipping_the_switch_in_the_file_takes_effect_with_changes_under_way() {
+async fn flipping_the_switch_in_the_file_takes_effect_with_changes_in_flight() {
     let rig = BrokerRig::start().await;
     let file = rig.dir.path().join("sidecar.yaml");
     write(&file, &rig.address, false);

@@ -30,7 +30,7 @@ async fn route(grpc: &mut Grpc, told: &v2::Endpoints) -> Vec<v2::MessageQueue> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_goes_the_whole_way_by_ipv6() {
+async fn a_message_travels_end_to_end_by_ipv6() {
     if !has_ipv6() {
         return;
     }

@@ -24,7 +24,7 @@ async fn draining(rig: &BrokerRig, sidecar: &Sidecar) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leave_keeps_the_leases_and_says_nothing_of_the_clients() {
+async fn draining_keeps_leases_and_reports_no_client_as_lost() {
     let rig = BrokerRig::start().await;
     let (first, second) = tokio::join!(
         rig.sidecar("first", "shutdownPolicy: leave\ngrpcShutdownTimeSeconds: 10\n"),

@@ -166,7 +166,7 @@ fn receive(waybill: &Standalone, topic: &str, group: &str) -> Vec<serde_json::Va
 }
 
 #[test]
-fn a_group_goes_on_elsewhere() {
+fn a_group_continues_elsewhere() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     let json = |words: &[&str]| waybill.admin(&[words, &["--output", "json"]].concat()).json();

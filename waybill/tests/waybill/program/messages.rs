@@ -16,7 +16,7 @@ fn leases(waybill: &Standalone) -> Value {
 }
 
 #[test]
-fn a_message_goes_the_whole_way() {
+fn a_message_travels_end_to_end() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     let send = [

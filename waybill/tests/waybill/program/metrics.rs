@@ -85,7 +85,7 @@ fn the_page_names_what_the_code_names() {
 }
 
 #[test]
-fn the_page_says_what_a_running_program_shows() {
+fn the_page_matches_a_running_program() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &["--flush", "async"]);
     waybill.client(&["message", "send", "--topic", "t", "--body", "b"]).ok();

@@ -108,7 +108,7 @@ fn what_was_put_is_there_after_a_restart() {
 }
 
 #[test]
-fn a_number_is_never_given_out_twice() {
+fn a_number_is_never_assigned_twice() {
     let dir = tempfile::tempdir().unwrap();
     let mut ids = Vec::new();
     for round in 0..3 {
@@ -225,7 +225,7 @@ fn groups_out_of_range_are_refused_and_leave_no_trace() {
 }
 
 #[test]
-fn numbers_that_are_used_up_are_said_to_be() {
+fn exhausted_numbers_are_reported() {
     let catalog = Catalog::new();
     *catalog.writer.lock() = u32::MAX - 1;
     let last = catalog.writer().put_topic(topic("last", 1), 0, &mut Batch::new()).unwrap();

@@ -76,7 +76,7 @@ fn a_producer_is_asked_so_often_and_no_more() {
 }
 
 #[test]
-fn what_nobody_can_be_asked_about_is_given_up_by_its_age() {
+fn a_half_message_without_a_producer_expires_by_age() {
     let mut all = empty();
     let row = half(7, 6);
     all.accept(row);
@@ -102,13 +102,13 @@ fn what_nobody_can_be_asked_about_is_given_up_by_its_age() {
 }
 
 #[test]
-fn immunity_is_what_the_message_says_within_bounds() {
+fn immunity_follows_the_message_within_bounds() {
     let at = |immunity_s| RULES.first_check_ms(100, immunity_s);
     assert_eq!([at(None), at(Some(-1)), at(Some(0)), at(Some(i64::MAX))], [106, 106, 100, 1_100]);
 }
 
 #[test]
-fn decisions_are_remembered_for_a_while_and_so_many() {
+fn remembered_decisions_are_bounded_by_age_and_count() {
     let (mut all, mut changes) = (empty(), Vec::new());
     for position in 0..6 {
         all.accept(half(position, 6));
@@ -133,7 +133,7 @@ fn decisions_are_remembered_for_a_while_and_so_many() {
 }
 
 #[test]
-fn there_is_room_for_so_many() {
+fn capacity_is_bounded() {
     let mut all = empty();
     for position in 0..8 {
         assert!(all.has_capacity());
