@@ -275,6 +275,8 @@ impl Broker {
     /// The store rejects writes. The next call retries the same clients.
     pub async fn release_lost_clients(&self) -> Result<u64, BrokerError> {
         let Some(liveness) = &self.liveness else { return Ok(0) };
+        let cut_off = liveness.lock().cut_off();
+        self.core().record_likely_deaths(&cut_off);
         let gone = liveness.lock().sweep(self.now());
         if gone == ExpiredClients::default() {
             return Ok(0);

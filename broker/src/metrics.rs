@@ -338,6 +338,8 @@ impl Metrics {
         self.bytes_in.remove(&label);
         self.timer_parked.remove(&label);
         self.timer_moved.remove(&label);
+        // Messages of a topic without readers are counted under these names.
+        self.forget(topic, topic.strip_prefix(waybill_protocol::names::DLQ_PREFIX).unwrap_or(""));
         for group in groups {
             self.forget(topic, group);
         }

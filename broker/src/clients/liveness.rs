@@ -224,6 +224,12 @@ impl Liveness {
         gone
     }
 
+    /// Returns the clients whose connection has ended, but which may still come back.
+    pub(crate) fn cut_off(&self) -> Vec<Arc<str>> {
+        let cut_off = self.clients.iter().filter(|(_, client)| client.cut_off);
+        cut_off.map(|(name, _)| Arc::clone(name)).collect()
+    }
+
     /// Returns the time of a watched client's last vouch or poll.
     pub(crate) fn last_ms(&self, client: &str) -> Option<i64> {
         self.clients.get(client).map(|known| known.last_ms)

@@ -8,9 +8,8 @@ use waybill_protocol::remoting::pop_info::{
     MsgOffsets, StartOffset, encode_msg_offsets, encode_start_offsets,
 };
 use waybill_protocol::remoting::{
-    Command, HELD_ELSEWHERE, HELD_MAX, NAMED_BY_CLIENT, NotificationRequestHeader,
-    NotificationResponseHeader, PopMessageRequestHeader, PopMessageResponseHeader,
-    QueueRequestHeader, SUBSCRIBED_TOPICS,
+    Command, HELD_MAX, NAMED_BY_CLIENT, NotificationRequestHeader, NotificationResponseHeader,
+    PopMessageRequestHeader, PopMessageResponseHeader, QueueRequestHeader, SUBSCRIBED_TOPICS,
 };
 
 use super::{HandlerResult, Peer, ok_with};
@@ -34,20 +33,10 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
         attempt_id: header.attempt_id,
         subscribed_topics: command.ext.get(SUBSCRIBED_TOPICS).map(str::to_owned),
         named: command.ext.get(NAMED_BY_CLIENT) == Some("true"),
-        held_elsewhere: number(command.ext.get(HELD_ELSEWHERE)).unwrap_or(0),
     };
     if let Some(client) = &pop.client_id {
         broker.client_seen(client);
     }
-    broker
-        .core()
-        .topic_for_pop(
-            &pop.topic,
-            &pop.group,
-            pop.born_ms.saturating_add(pop.poll_ms),
-            &peer.closed,
-        )
-        .await?;
     let answer = broker.core().pop(&pop, &peer.closed).await?;
     Ok(found(&answer))
 }
@@ -68,17 +57,7 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
         attempt_id: None,
         subscribed_topics: None,
         named: false,
-        held_elsewhere: 0,
     };
-    broker
-        .core()
-        .topic_for_pop(
-            &pop.topic,
-            &pop.group,
-            pop.born_ms.saturating_add(pop.poll_ms),
-            &peer.closed,
-        )
-        .await?;
     let notice = broker.core().notice(&pop, &peer.closed).await?;
     Ok(ok_with(&NotificationResponseHeader {
         has_msg: notice == Notice::Messages,

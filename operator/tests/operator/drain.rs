@@ -79,7 +79,6 @@ impl DrainRig {
             attempt_id: None,
             subscribed_topics: None,
             named: false,
-            held_elsewhere: 0,
         };
         let answer = self
             .draining

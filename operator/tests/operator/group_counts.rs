@@ -34,7 +34,6 @@ async fn receive(broker: &TestBroker) {
         attempt_id: None,
         subscribed_topics: None,
         named: false,
-        held_elsewhere: 0,
     };
     let _one_or_none = broker.broker.core().pop(&pop, &CancellationToken::new()).await;
 }

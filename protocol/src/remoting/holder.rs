@@ -14,9 +14,6 @@ pub const NAMED_BY_CLIENT: &str = "namedByClient";
 /// including this one. A clean shutdown does not count as a death.
 pub const HOLDER_DIED_WITH: &str = "holderDiedWith";
 
-/// Ext field of POP_MESSAGE: the number of the client's leases in other groups, topics or brokers.
-pub const HELD_ELSEWHERE: &str = "heldElsewhere";
-
 /// Ext field of the POP_MESSAGE response: a limit on the client's total number of leases.
 ///
 /// The limit spans all topics and brokers, and applies while the client holds the messages of this

@@ -139,7 +139,9 @@ impl Core {
         }
         match outcome {
             AckOutcome::Acked { wake } => {
-                if wake {
+                if self.suspects.has(group_topic.group) {
+                    self.wake_group(group_topic.group);
+                } else if wake {
                     group_topic.waiters.wake_queue(handle.queue);
                 }
                 Ok(())

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::group_topic::GroupTopic;
-use super::ledger::{AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, DeliveryRef, LedgerChange};
+use super::ledger::{
+    AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, DeliveryRef, Ledger, LedgerChange,
+};
 use super::record::record_changes;
 use crate::core::Core;
 use crate::error::BrokerError;
@@ -115,23 +117,8 @@ impl Core {
             return (vec![ChangeOutcome::Unknown; entries.len()], None);
         };
         let max_attempts = group_topic.max_attempts.load(Ordering::Relaxed);
-        // A message is not redelivered after its last failure, so the retry delay is skipped.
-        let is_last = |entry: &ChangeEntry| {
-            let releases = entry.by == ChangedBy::Client && entry.count;
-            let lease = || ledger.get(entry.handle.queue, entry.handle.offset);
-            releases && lease().is_some_and(|lease| lease.is_exhausted(max_attempts))
-        };
-        let args: Vec<ChangeArgs> = entries
-            .iter()
-            .map(|entry| ChangeArgs {
-                lease: entry.handle,
-                invisible_ms: if is_last(entry) { 0 } else { entry.invisible_ms },
-                count: entry.count,
-                by: entry.by,
-                named: entry.named,
-                died_with: entry.died_with,
-            })
-            .collect();
+        let args: Vec<ChangeArgs> =
+            entries.iter().map(|entry| change_args(&ledger, entry, max_attempts)).collect();
         let mut changes = Vec::with_capacity(args.len());
         let outcomes = ledger.change_many(self.now(), &args, &mut changes);
         let commit = self.submit_if_any(group_topic, &changes);
@@ -181,6 +168,24 @@ impl Core {
         let topic = self.topic(topic)?;
         let Some(group) = self.catalog.group(group) else { return Ok(None) };
         Ok(self.find_group_topic(group.id, topic.id))
+    }
+}
+
+/// Adapts a requested change to the state of its lease.
+fn change_args(ledger: &Ledger, entry: &ChangeEntry, max_attempts: u32) -> ChangeArgs {
+    let ChangeEntry { handle, invisible_ms, count, by, named, died_with } = *entry;
+    let args = ChangeArgs { lease: handle, invisible_ms, count, by, named, died_with };
+    if !matches!(by, ChangedBy::Client | ChangedBy::Return) || !count || died_with.is_some() {
+        return args;
+    }
+    match ledger.get(handle.queue, handle.offset) {
+        // A sidecar without the client's settings cannot tell an extension from a nack.
+        Some(lease) if lease.named && by == ChangedBy::Client => {
+            ChangeArgs { by: ChangedBy::Extension, ..args }
+        }
+        // A message is not redelivered after its last failure, so the retry delay is skipped.
+        Some(lease) if lease.is_exhausted(max_attempts) => ChangeArgs { invisible_ms: 0, ..args },
+        _ => args,
     }
 }
 

@@ -28,7 +28,15 @@ impl Core {
     /// # Errors
     /// [`BrokerError::PollingTimeout`] if `gone` is cancelled, or the request is invalid.
     pub async fn notice(&self, pop: &Pop, gone: &CancellationToken) -> Result<Notice, BrokerError> {
-        let mut resolved = self.resolve(pop).await?;
+        let resolved = match self.resolve(pop).await {
+            Err(BrokerError::TopicNotFound(_)) => self.wait_for_topic(pop, gone).await,
+            resolved => resolved,
+        };
+        let mut resolved = match resolved {
+            Err(BrokerError::PollingTimeout) => return Ok(Notice::Nothing),
+            Err(BrokerError::PollingFull(_)) => return Ok(Notice::Full),
+            resolved => resolved?,
+        };
         if self.peek(&resolved)?.0 {
             return Ok(Notice::Messages);
         }
@@ -63,6 +71,10 @@ impl Core {
                 () = tokio::time::sleep(pause) => {}
                 () = gone.cancelled() => return Err(BrokerError::PollingTimeout),
                 () = self.stop.cancelled() => return Ok(Notice::Nothing),
+            }
+            // Resolving would auto-create a group that was deleted meanwhile.
+            if self.catalog.group(&pop.group).is_none() {
+                return Ok(Notice::Nothing);
             }
             // The topic may have gained queues, or been replaced by one of the same name.
             resolved = self.resolve(pop).await?;

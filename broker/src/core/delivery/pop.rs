@@ -14,9 +14,9 @@ use super::ack::ChangeEntry;
 use super::candidates::{LogCandidates, ResolvedPop};
 use super::filter::Filter;
 use super::group_topic::max_attempts;
-use super::ledger::{ChangedBy, DeliveryRef, HolderLoad, LeasedBatch, PopArgs};
+use super::ledger::{ChangedBy, DeliveryRef, LeasedBatch, PopArgs};
 use super::record::record_changes;
-use super::waiters::{WaitGuard, WaitKind};
+use super::waiters::{WaitGuard, WaitKind, Waiters};
 use crate::core::Core;
 use crate::core::dead_letters::forward::{PendingCommit, letters};
 use crate::error::BrokerError;
@@ -58,8 +58,6 @@ pub struct Pop {
     pub subscribed_topics: Option<String>,
     /// Whether the client chose the invisible duration itself.
     pub named: bool,
-    /// The client's leases in other groups, topics and brokers, as reported by its sidecar.
-    pub held_elsewhere: usize,
 }
 
 /// The location of a delivered message.
@@ -114,7 +112,10 @@ impl Core {
         if self.now() > poll_end.saturating_add(limits::POP_LATE_MS) {
             return Err(BrokerError::PollingTimeout);
         }
-        let mut resolved = self.resolve(pop).await?;
+        let mut resolved = match self.resolve(pop).await {
+            Err(BrokerError::TopicNotFound(_)) => Box::pin(self.wait_for_topic(pop, gone)).await?,
+            resolved => resolved?,
+        };
         self.note_subscription(pop, &resolved);
         if let Some(answer) = self.pop_available(pop, &resolved, gone).await?.0 {
             return Ok(answer);
@@ -159,6 +160,30 @@ impl Core {
             }
             resolved = fresh;
         }
+    }
+
+    /// Waits for a topic that a first send may still create. Until then it looks empty.
+    pub(super) async fn wait_for_topic(
+        &self,
+        pop: &Pop,
+        gone: &CancellationToken,
+    ) -> Result<ResolvedPop, BrokerError> {
+        let wait_end = pop.born_ms.saturating_add(pop.poll_ms.max(0)) - limits::POLL_EARLY_MS;
+        let max = self.config.load().max_pop_polling_size;
+        let _waiting = Arc::new(Waiters::default())
+            .enter(WaitKind::Notification, &self.polls, max, max)
+            .map_err(BrokerError::PollingFull)?;
+        while self.topic(&pop.topic).is_err() && self.auto_topic_config(&pop.topic, 0).is_some() {
+            if !self.config.load().auto_create_subscription_group {
+                self.group(&pop.group)?;
+            }
+            let left = u64::try_from(wait_end - self.now()).unwrap_or(0);
+            if left == 0 || gone.is_cancelled() || self.stop.is_cancelled() {
+                return Err(BrokerError::PollingTimeout);
+            }
+            tokio::time::sleep(limits::NEW_TOPIC_INTERVAL.min(Duration::from_millis(left))).await;
+        }
+        self.resolve(pop).await
     }
 
     /// Returns the number of waiting pops and notifications of a group on a topic.
@@ -309,7 +334,7 @@ impl Core {
             scan_max: SCAN_MAX,
             dead_letter: self.store.admit(Admit::Append).is_ok(),
             named: pop.named,
-            elsewhere: HolderLoad { leased: elsewhere.leased.max(pop.held_elsewhere), ..elsewhere },
+            elsewhere,
         };
         let popped = ledger.pop(&args, &mut source, &mut changes);
         if popped.limited {

@@ -5,11 +5,15 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 
-use super::ledger::Lease;
+use super::group_topic::GroupTopic;
+use super::ledger::{ChangeArgs, ChangedBy, Lease};
 use crate::clients::liveness::ExpiredClients;
 use crate::core::Core;
 use crate::error::BrokerError;
 use crate::store::Admit;
+
+/// A lease that ends within this time may expire before the next check of lost clients.
+const EXPIRING_MS: i64 = 2_000;
 
 impl Core {
     /// Returns the ids of clients that have leases, or had some at startup.
@@ -35,14 +39,8 @@ impl Core {
         let is_over = |lease: &Lease| {
             lost.contains(&lease.holder) || (silent.contains(&lease.holder) && !lease.named)
         };
-        // The fewer messages a client had leased, the more likely each one is to have crashed it.
-        let mut leased: HashMap<u32, u32> = HashMap::new();
-        for group_topic in &group_topics {
-            let Some(ledger) = group_topic.open_ledger() else { continue };
-            for lease in ledger.leased(self.now()).filter(|lease| is_over(lease)) {
-                *leased.entry(lease.holder).or_default() += 1;
-            }
-        }
+        let mut leased = self.count_by_holder(&group_topics, is_over);
+        leased.extend(self.suspects.last_loads.lock().iter());
         let mut released = 0;
         let mut commits = Vec::new();
         for group_topic in group_topics {
@@ -61,5 +59,73 @@ impl Core {
         }
         join_all(commits).await.into_iter().collect::<Result<Vec<_>, _>>()?;
         Ok(released as u64)
+    }
+
+    /// Records a death on the expiring leases of disconnected clients, keeping their deadlines.
+    ///
+    /// A lease shorter than `clientGoneAfter` would otherwise expire as an ordinary failure, and a
+    /// lethal message would use up the attempts of its whole batch. A client that comes back can
+    /// still acknowledge and extend.
+    pub(crate) fn record_likely_deaths(&self, cut_off: &[Arc<str>]) {
+        let holders = self.holders.numbers(cut_off);
+        let mut loads = self.suspects.last_loads.lock();
+        loads.retain(|holder, _| holders.contains(holder));
+        if holders.is_empty() || self.store.admit(Admit::State).is_err() {
+            return;
+        }
+        let is_cut_off = |lease: &Lease| holders.contains(&lease.holder);
+        let group_topics: Vec<_> = self.ledgers.read().values().cloned().collect();
+        let is_expiring = |group_topic: &&Arc<GroupTopic>| {
+            let now = self.now();
+            group_topic.open_ledger().is_some_and(|ledger| {
+                ledger.expiring(now, now + EXPIRING_MS).any(|(_, lease)| is_cut_off(lease))
+            })
+        };
+        let expiring: Vec<_> = group_topics.iter().filter(is_expiring).collect();
+        if expiring.is_empty() {
+            return;
+        }
+        for (holder, load) in self.count_by_holder(&group_topics, is_cut_off) {
+            loads.entry(holder).or_insert(load);
+        }
+        for group_topic in expiring {
+            let Some(mut ledger) = group_topic.open_ledger() else { continue };
+            let now = self.now();
+            let deaths: Vec<_> = ledger
+                .expiring(now, now + EXPIRING_MS)
+                .filter_map(|(delivery, lease)| {
+                    Some(ChangeArgs {
+                        lease: delivery,
+                        invisible_ms: lease.deadline_ms() - now,
+                        count: true,
+                        by: ChangedBy::Broker,
+                        named: Some(lease.named),
+                        died_with: Some(*loads.get(&lease.holder)?),
+                    })
+                })
+                .collect();
+            let mut changes = Vec::new();
+            ledger.change_many(now, &deaths, &mut changes);
+            // No need to wait: if the write fails, the leases simply expire.
+            drop(self.submit_if_any(group_topic, &changes));
+            drop(ledger);
+            self.suspects.add(group_topic.group);
+        }
+    }
+
+    /// Counts leases by holder. The fewer a client had, the more likely each is to have crashed it.
+    fn count_by_holder(
+        &self,
+        group_topics: &[Arc<GroupTopic>],
+        include: impl Fn(&Lease) -> bool,
+    ) -> HashMap<u32, u32> {
+        let mut leased = HashMap::new();
+        for group_topic in group_topics {
+            let Some(ledger) = group_topic.open_ledger() else { continue };
+            for lease in ledger.leased(self.now()).filter(|lease| include(lease)) {
+                *leased.entry(lease.holder).or_default() += 1;
+            }
+        }
+        leased
     }
 }

@@ -4,7 +4,7 @@
 //! group has suspects, a poll also counts the client's leases on the group's other topics. Without
 //! suspects, the cost is one atomic load.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
@@ -18,6 +18,8 @@ use crate::core::Core;
 pub(in crate::core) struct Suspects {
     groups: Mutex<HashSet<u32>>,
     count: AtomicUsize,
+    /// The load of each disconnected holder before the first of its leases expired.
+    pub(super) last_loads: Mutex<HashMap<u32, u32>>,
 }
 
 impl Suspects {

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio_util::sync::CancellationToken;
 use tracing::info;
 use waybill_protocol::names::{self, validate_group, validate_topic};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
@@ -15,7 +13,6 @@ use crate::core::Core;
 use crate::core::delivery::group_topic::lock_all;
 use crate::core::delivery::ledger::Ledger;
 use crate::error::BrokerError;
-use crate::limits;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Batch, Commit};
@@ -178,35 +175,6 @@ impl Core {
         let queues = if default_queues > 0 { default_queues.min(most) } else { most };
         let kind = config.auto_create_topic_message_type.clone();
         Some(topic_config(name, queues, BTreeMap::from([(MESSAGE_TYPE.to_owned(), kind)])))
-    }
-
-    /// Waits for a topic that a first send may still create. Until then it looks empty to
-    /// consumers.
-    ///
-    /// # Errors
-    /// [`BrokerError::PollingTimeout`] at `end_ms`, or [`BrokerError::GroupNotFound`].
-    pub(crate) async fn topic_for_pop(
-        &self,
-        name: &str,
-        group: &str,
-        end_ms: i64,
-        gone: &CancellationToken,
-    ) -> Result<(), BrokerError> {
-        while self.topic(name).is_err() && self.auto_topic_config(name, 0).is_some() {
-            if !self.config.load().auto_create_subscription_group {
-                self.group(group)?;
-            }
-            let left = u64::try_from(end_ms.saturating_sub(self.now())).unwrap_or(0);
-            if left == 0 {
-                return Err(BrokerError::PollingTimeout);
-            }
-            tokio::select! {
-                () = tokio::time::sleep(limits::NEW_TOPIC_INTERVAL.min(Duration::from_millis(left))) => {}
-                () = gone.cancelled() => return Err(BrokerError::PollingTimeout),
-                () = self.stop.cancelled() => return Err(BrokerError::PollingTimeout),
-            }
-        }
-        Ok(())
     }
 
     /// Returns a group, creating it on first use if that is enabled.

@@ -7,7 +7,7 @@
 
 use super::Ledger;
 use super::queue::Queue;
-use super::types::{HolderLoad, Lease, MAX_COUNT, PopArgs};
+use super::types::{DeliveryRef, HolderLoad, Lease, MAX_COUNT, PopArgs};
 
 /// Time that a suspect waits for a lightly loaded holder before one is reserved for it.
 const WAIT_MS: i64 = 60_000;
@@ -30,8 +30,10 @@ impl Lease {
             return usize::MAX;
         }
         let by_deaths = match self.deaths {
-            1 => 8,
-            2 => 2,
+            // Most deaths are not caused by a message, and the survivors must take over at once.
+            1 => usize::MAX,
+            2 => 8,
+            3 => 2,
             _ => 1,
         };
         // Isolate the message while attempts remain. A lethal message's deaths are already counted.
@@ -85,6 +87,20 @@ impl Ledger {
     /// Returns the leases that clients are working on.
     pub fn leased(&self, now_ms: i64) -> impl Iterator<Item = &Lease> {
         self.iter().filter(move |(_, _, lease)| lease.is_leased(now_ms)).map(|(_, _, lease)| lease)
+    }
+
+    /// Returns the leases that clients are working on and that expire by `until_ms`.
+    pub fn expiring(
+        &self,
+        now_ms: i64,
+        until_ms: i64,
+    ) -> impl Iterator<Item = (DeliveryRef, &Lease)> {
+        self.queues.iter().flat_map(move |(id, queue)| {
+            let due = queue.by_deadline().take_while(move |(deadline, ..)| *deadline <= until_ms);
+            due.filter(move |(.., lease)| lease.is_leased(now_ms)).map(|(_, offset, lease)| {
+                (DeliveryRef { queue: *id, offset, pop_time_ms: lease.pop_time_ms }, lease)
+            })
+        })
     }
 
     /// Returns a holder's load in this ledger. Scans every open row.
