@@ -36,9 +36,7 @@ pub(super) enum BatchAnswer {
 
 fn as_change(entry: &PendingLease) -> Option<ChangeRequest<'_>> {
     match entry.request {
-        LeaseRequest::Change { invisible_ms, suspend } => {
-            Some((&entry.lease, invisible_ms, suspend, entry.caller))
-        }
+        LeaseRequest::Change(change) => Some((&entry.lease, change, entry.caller)),
         LeaseRequest::Ack => None,
     }
 }
@@ -153,8 +151,8 @@ impl MessageService {
             LeaseRequest::Ack => {
                 self.ack_one(&entry.lease).await.map(|()| entry.lease.handle.clone())
             }
-            LeaseRequest::Change { invisible_ms, suspend } => {
-                self.change_one((&entry.lease, invisible_ms, suspend, entry.caller)).await
+            LeaseRequest::Change(change) => {
+                self.change_one((&entry.lease, change, entry.caller)).await
             }
         }
     }
@@ -245,7 +243,7 @@ impl MessageService {
         self.inner.metrics.lease(entry.kind(), entry.caller, outcome);
         match (&result, entry.request) {
             (Ok(_), LeaseRequest::Ack) => self.inner.replaced_handles.finished(&entry.lease),
-            (Ok(newest), LeaseRequest::Change { .. }) => {
+            (Ok(newest), LeaseRequest::Change(_)) => {
                 self.inner.replaced_handles.replaced(
                     &entry.lease,
                     newest,

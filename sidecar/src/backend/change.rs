@@ -6,7 +6,7 @@ use waybill_protocol::{
         BatchChangeInvisibleBody, BatchChangeInvisibleEntry, BatchChangeInvisibleResult,
         BatchChangeInvisibleResultEntry, BatchChangeInvisibleTimeRequestHeader, CHANGED_BY,
         ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader, ChangedBy, Command,
-        JsonBody,
+        HOLDER_DIED_WITH, JsonBody,
         codes::{request, response},
     },
 };
@@ -15,18 +15,19 @@ use super::{
     batches::BatchAnswer,
     error::{BackendError, Subject, from_entry, from_response, unreadable},
     handles::{changed, real_topic},
+    leases::LeaseChange,
     service::MessageService,
     types::LeaseRef,
 };
 use crate::batching::Initiator;
 
-/// A lease, its new duration in milliseconds, the `suspend` flag and the initiator.
-pub(super) type ChangeRequest<'a> = (&'a LeaseRef, i64, bool, Initiator);
+/// A lease, its change and the initiator.
+pub(super) type ChangeRequest<'a> = (&'a LeaseRef, LeaseChange, Initiator);
 
 impl MessageService {
     pub(super) async fn change_one(
         &self,
-        (lease, ms, suspend, caller): ChangeRequest<'_>,
+        (lease, change, caller): ChangeRequest<'_>,
     ) -> Result<ReceiptHandle, BackendError> {
         let header = ChangeInvisibleTimeRequestHeader {
             consumer_group: lease.group.to_string(),
@@ -34,14 +35,17 @@ impl MessageService {
             queue_id: lease.handle.queue_id,
             extra_info: lease.handle.to_string(),
             offset: lease.handle.offset,
-            invisible_time: ms,
+            invisible_time: change.invisible_ms,
             lite_topic: None,
-            suspend: Some(suspend),
+            suspend: Some(change.suspend),
         };
         let mut request =
             Command::request(request::CHANGE_MESSAGE_INVISIBLETIME).with_header(&header);
         if let Some(word) = changed_by(caller).word() {
             request.ext.set(CHANGED_BY, word);
+        }
+        if let Some(leased) = change.died_with {
+            request.ext.set(HOLDER_DIED_WITH, leased.to_string());
         }
         let answer = self.call_for_lease(lease, request).await?;
         if answer.code != response::SUCCESS {
@@ -59,19 +63,19 @@ impl MessageService {
             consumer_group: first.group.to_string(),
             topic: topic.clone(),
         };
-        let entries =
-            changes.iter().map(|(lease, ms, suspend, caller)| BatchChangeInvisibleEntry {
-                consumer_group: lease.group.to_string(),
-                topic: topic.clone(),
-                queue_id: lease.handle.queue_id,
-                extra_info: lease.handle.to_string(),
-                offset: lease.handle.offset,
-                invisible_time: *ms,
-                lite_topic: None,
-                suspend: *suspend,
-                changed_by: changed_by(*caller).word().map(str::to_owned),
-                ..BatchChangeInvisibleEntry::default()
-            });
+        let entries = changes.iter().map(|(lease, change, caller)| BatchChangeInvisibleEntry {
+            consumer_group: lease.group.to_string(),
+            topic: topic.clone(),
+            queue_id: lease.handle.queue_id,
+            extra_info: lease.handle.to_string(),
+            offset: lease.handle.offset,
+            invisible_time: change.invisible_ms,
+            lite_topic: None,
+            suspend: change.suspend,
+            holder_died_with: change.died_with,
+            changed_by: changed_by(*caller).word().map(str::to_owned),
+            ..BatchChangeInvisibleEntry::default()
+        });
         let body = BatchChangeInvisibleBody { entries: entries.collect() };
         let request = Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
             .with_header(&header)
@@ -113,7 +117,10 @@ fn changed_by(caller: Initiator) -> ChangedBy {
         Initiator::Client => ChangedBy::Client,
         Initiator::Extension => ChangedBy::Extension,
         Initiator::Renewal => ChangedBy::Renewal,
-        Initiator::Disconnect | Initiator::Undelivered | Initiator::Filter => ChangedBy::Return,
+        Initiator::Disconnect
+        | Initiator::Undelivered
+        | Initiator::Filter
+        | Initiator::WorkLimit => ChangedBy::Return,
     }
 }
 

@@ -11,8 +11,9 @@ use waybill_protocol::{
 
 use super::{
     error::BackendError,
+    leases::{LeaseChange, LeaseRequest},
     service::MessageService,
-    types::{ChangeEntry, LeaseRef},
+    types::LeaseRef,
 };
 use crate::{
     batching::{LeaseAction, SendMode},
@@ -35,15 +36,15 @@ impl Changer for MessageService {
                     topic: Arc::clone(topic),
                     handle: change.handle,
                 };
-                let entry = ChangeEntry {
-                    lease,
+                let request = LeaseChange {
                     invisible_ms: change.invisible_ms,
                     suspend: change.suspend,
+                    died_with: change.died_with,
                 };
-                (change.caller, entry)
+                (lease, LeaseRequest::Change(request), change.caller)
             })
             .collect();
-        self.change_for(entries)
+        self.wait_for(entries)
             .await
             .into_iter()
             .map(|result| result.map_err(to_change_error))

@@ -23,7 +23,15 @@ pub(super) type LeaseResult = Result<ReceiptHandle, BackendError>;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LeaseRequest {
     Ack,
-    Change { invisible_ms: i64, suspend: bool },
+    Change(LeaseChange),
+}
+
+/// The arguments of a change; see [`crate::receipts::Change`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LeaseChange {
+    pub(super) invisible_ms: i64,
+    pub(super) suspend: bool,
+    pub(super) died_with: Option<u32>,
 }
 
 /// A queued lease operation and the destination of its result.
@@ -65,7 +73,7 @@ impl PendingLease {
     pub(super) fn kind(&self) -> LeaseAction {
         match self.request {
             LeaseRequest::Ack => LeaseAction::Ack,
-            LeaseRequest::Change { .. } => LeaseAction::Change,
+            LeaseRequest::Change(_) => LeaseAction::Change,
         }
     }
 
@@ -110,7 +118,7 @@ impl PendingLease {
     fn max_entries(&self) -> usize {
         match self.request {
             LeaseRequest::Ack if bit_of(&self.lease).is_none() => 1,
-            LeaseRequest::Ack | LeaseRequest::Change { .. } => usize::MAX,
+            LeaseRequest::Ack | LeaseRequest::Change(_) => usize::MAX,
         }
     }
 }
@@ -155,12 +163,16 @@ impl MessageService {
         entries: Vec<(Initiator, ChangeEntry)>,
     ) -> Vec<LeaseResult> {
         let request = |(caller, ChangeEntry { lease, invisible_ms, suspend })| {
-            (lease, LeaseRequest::Change { invisible_ms, suspend }, caller)
+            (
+                lease,
+                LeaseRequest::Change(LeaseChange { invisible_ms, suspend, died_with: None }),
+                caller,
+            )
         };
         self.wait_for(entries.into_iter().map(request).collect()).await
     }
 
-    async fn wait_for(
+    pub(super) async fn wait_for(
         &self,
         requests: Vec<(LeaseRef, LeaseRequest, Initiator)>,
     ) -> Vec<LeaseResult> {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::{sync::oneshot, time::Instant};
 use waybill_protocol::remoting::{
-    Command, PopMessageRequestHeader, SUBSCRIBED_TOPICS, codes::request,
+    Command, NAMED_BY_CLIENT, PopMessageRequestHeader, SUBSCRIBED_TOPICS, codes::request,
 };
 
 use super::{
@@ -142,6 +142,9 @@ impl MessageService {
             client_id: Some(request.client_id.clone()),
         };
         let mut command = Command::request(request::POP_MESSAGE).with_header(&header);
+        if request.named {
+            command.ext.set(NAMED_BY_CLIENT, "true");
+        }
         if let Some(topics) = &request.subscribed_topics {
             command.ext.set(SUBSCRIBED_TOPICS, &**topics);
         }

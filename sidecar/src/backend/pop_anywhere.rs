@@ -63,11 +63,7 @@ impl MessageService {
                 let failure = receiver.failure(brokers);
                 let until = if failure.is_some() { end.min(Instant::now() + RETRY) } else { end };
                 if over || timeout_at(until, woken).await.is_err() {
-                    let nothing = PopResult {
-                        status: PopStatus::NoNewMessage,
-                        messages: Vec::new(),
-                        rest: 0,
-                    };
+                    let nothing = PopResult::empty(PopStatus::NoNewMessage);
                     return failure.map_or(Ok(nothing), Err);
                 }
                 continue;

@@ -6,7 +6,7 @@ use waybill_protocol::{
     handle::{ReceiptHandle, TopicType},
     message::{StoredMessage, offset_msg_id, properties},
     remoting::{
-        Command, PopMessageResponseHeader,
+        Command, HELD_MAX, PopMessageResponseHeader,
         codes::response,
         pop_info::{PopInfoError, decode_msg_offsets, decode_order_counts, decode_start_offsets},
     },
@@ -44,7 +44,7 @@ pub(super) fn read_answer(
     topic: &str,
     metrics: &BackendMetrics,
 ) -> Option<Result<PopResult, BackendError>> {
-    let nothing = |status| Some(Ok(PopResult { status, messages: Vec::new(), rest: 0 }));
+    let nothing = |status| Some(Ok(PopResult::empty(status)));
     match answer.code {
         response::SUCCESS => Some(read_messages(answer, broker, topic, metrics)),
         response::POLLING_FULL => nothing(PopStatus::PollingFull),
@@ -62,10 +62,11 @@ fn read_messages(
     metrics: &BackendMetrics,
 ) -> Result<PopResult, BackendError> {
     if answer.body.is_empty() {
-        return Ok(PopResult { status: PopStatus::NoNewMessage, messages: Vec::new(), rest: 0 });
+        return Ok(PopResult::empty(PopStatus::NoNewMessage));
     }
     let header: PopMessageResponseHeader = answer.header().map_err(unreadable)?;
     let mut deliveries = Deliveries::read(&header).map_err(unreadable)?;
+    let held_max = answer.ext.get(HELD_MAX).and_then(|max| max.parse().ok());
     let stored = StoredMessage::decode_all(answer.body).map_err(unreadable)?;
     let queue_offsets = queue_offsets(&stored, &mut deliveries.starts);
     let mut messages = Vec::with_capacity(stored.len());
@@ -86,7 +87,7 @@ fn read_messages(
         }
     }
     let status = if messages.is_empty() { PopStatus::NoNewMessage } else { PopStatus::Found };
-    Ok(PopResult { status, messages, rest: u64::try_from(header.rest_num).unwrap_or(0) })
+    Ok(PopResult { status, messages, rest: u64::try_from(header.rest_num).unwrap_or(0), held_max })
 }
 
 fn queue_of(message: &StoredMessage) -> Queue {

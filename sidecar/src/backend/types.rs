@@ -111,6 +111,8 @@ pub struct PopRequest {
     pub max_messages: i32,
     /// The invisible duration.
     pub invisible_ms: i64,
+    /// The client chose the invisible duration, so its silence must not end the lease.
+    pub named: bool,
     /// The longest time the broker may wait for a message; 0 returns at once.
     pub poll_ms: i64,
     /// The subscription's filter.
@@ -155,6 +157,14 @@ pub struct PopResult {
     pub messages: Vec<PoppedMessage>,
     /// The broker's estimate of its remaining messages.
     pub rest: u64,
+    /// The broker's limit on the client's total leases while it has these messages.
+    pub held_max: Option<usize>,
+}
+
+impl PopResult {
+    pub(super) fn empty(status: PopStatus) -> Self {
+        Self { status, messages: Vec::new(), rest: 0, held_max: None }
+    }
 }
 
 /// Identifies a lease.

@@ -29,17 +29,20 @@ pub enum Initiator {
     Filter,
     /// A simple consumer extends its lease.
     Extension,
+    /// The lease is ended because the work on its message takes too long.
+    WorkLimit,
 }
 
 impl Initiator {
     /// All variants in discriminant order.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Client,
         Self::Renewal,
         Self::Disconnect,
         Self::Undelivered,
         Self::Filter,
         Self::Extension,
+        Self::WorkLimit,
     ];
 }
 

@@ -47,6 +47,7 @@ pub(super) async fn profile(
         .sessions
         .adopt(&caller.client_id, profile.clone())
         .map_err(|_full| Problem::TooManyClients)?;
+    context.record_activity(caller)?;
     tracing::info!(
         client_id = caller.client_id,
         group,

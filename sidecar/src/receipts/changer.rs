@@ -16,6 +16,8 @@ pub struct Change {
     pub invisible_ms: i64,
     /// The client never got the message: do not count the delivery as an attempt.
     pub suspend: bool,
+    /// If the holder died, the number of messages that it had.
+    pub died_with: Option<u32>,
     /// The origin of the change.
     pub caller: Initiator,
 }

@@ -86,6 +86,7 @@ async fn call(
                 handle: item.handle.clone(),
                 invisible_ms,
                 suspend: item.suspend,
+                died_with: item.died_with,
                 caller: caller(item),
             })
         })
@@ -107,7 +108,9 @@ async fn call(
 
 fn caller(item: &BatchItem) -> Initiator {
     match item.purpose {
-        ChangePurpose::Renew | ChangePurpose::LetGo => Initiator::Renewal,
+        ChangePurpose::Renew => Initiator::Renewal,
+        ChangePurpose::LetGo => Initiator::WorkLimit,
+        ChangePurpose::Nack if item.undelivered => Initiator::Undelivered,
         ChangePurpose::Nack => Initiator::Client,
         ChangePurpose::Return if item.suspend => Initiator::Undelivered,
         ChangePurpose::Return => Initiator::Disconnect,

@@ -9,13 +9,15 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     changer::Changer,
-    core::{DropReason, Intent, Lookup},
+    core::{Core, DropReason, Intent, Lookup},
     driver, outlived_log, overload_log,
     policy::Policy,
     scrape::Scrape,
     shared::Shared,
     ticket::{AckTicket, ChangeTicket, Ticket},
-    types::{ChannelKind, DrainPolicy, DrainReport, Holder, ReceivedLease, Registration, Stats},
+    types::{
+        ChannelKind, DrainPolicy, DrainReport, Holder, Offer, ReceivedLease, Registration, Stats,
+    },
 };
 
 /// Slots released under one lock when the sidecar stops.
@@ -60,12 +62,43 @@ impl Receipts {
         kind: ChannelKind,
         received: Vec<ReceivedLease>,
     ) -> Registration {
+        self.registering(holder, |core, now| core.register(now, holder, kind, &received))
+    }
+
+    /// Like [`Self::register`], but registers nothing unless [`Self::admits`] allows it.
+    #[must_use = "messages that were not registered must be released"]
+    pub fn register_offer(
+        &self,
+        holder: Holder<'_>,
+        kind: ChannelKind,
+        received: &[ReceivedLease],
+        offer: Offer<'_>,
+    ) -> Option<Registration> {
+        self.registering(holder, |core, now| {
+            if !core.admits(now, holder.client, offer) {
+                return None;
+            }
+            let registered = core.register(now, holder, kind, received);
+            if let Some(max) = offer.held_max {
+                core.limit_load(holder, received, max);
+            }
+            Some(registered)
+        })
+    }
+
+    /// Returns whether a client may get these messages beside those from other brokers.
+    #[must_use]
+    pub fn admits(&self, client: &str, offer: Offer<'_>) -> bool {
+        self.shared.with(|core, now| core.admits(now, client, offer))
+    }
+
+    fn registering<T>(&self, holder: Holder<'_>, register: impl FnOnce(&mut Core, i64) -> T) -> T {
         let limit_ms = self.changer.work_limit_ms(holder.group);
         let registered = self.shared.with(|core, now| {
             if let Some(limit_ms) = limit_ms {
                 core.set_work_limit(holder.group, limit_ms);
             }
-            core.register(now, holder, kind, &received)
+            register(core, now)
         });
         self.shared.notify_overload();
         registered
@@ -174,12 +207,15 @@ impl Receipts {
         self.shared.with(|core, now| core.client_lost(now, client, group));
     }
 
-    /// Like [`Self::client_lost`] for all groups, but keeps the leases on `brokers` and returns
-    /// their number.
+    /// Releases the leases of a client that died, but keeps those on `brokers` and returns their
+    /// number.
     ///
     /// Those brokers have not yet reported whether the client moved to another sidecar.
     pub fn client_lost_except(&self, client: &str, brokers: &[Arc<str>]) -> usize {
-        self.shared.with(|core, now| core.client_lost_except(now, client, None, brokers))
+        self.shared.with(|core, now| {
+            core.record_death(client);
+            core.client_lost_except(now, client, None, brokers)
+        })
     }
 
     /// Marks a client as present and resumes renewing its unreleased leases. Call it on every

@@ -16,7 +16,8 @@ pub(super) async fn run(shared: Arc<Shared>, changer: Arc<dyn Changer>, stop: Ca
             () = shared.outlived.notified() => {}
         }
         for outlived in shared.take_outlived() {
-            log_outlived(&outlived, changer.as_ref()).await;
+            let lookup = changer.message_id(&outlived.topic, &outlived.handle);
+            log_outlived(&outlived, stop.run_until_cancelled(lookup).await.flatten());
         }
         tokio::select! {
             () = stop.cancelled() => return,
@@ -25,9 +26,8 @@ pub(super) async fn run(shared: Arc<Shared>, changer: Arc<dyn Changer>, stop: Ca
     }
 }
 
-async fn log_outlived(outlived: &OutlivedLease, changer: &dyn Changer) {
+fn log_outlived(outlived: &OutlivedLease, message_id: Option<String>) {
     let OutlivedLease { group, topic, client, handle, limit_ms } = outlived;
-    let message_id = changer.message_id(topic, handle).await;
     tracing::warn!(
         group = &**group,
         topic = &**topic,

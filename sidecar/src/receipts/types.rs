@@ -123,3 +123,14 @@ pub struct Stats {
     /// Clients that have leases or were lost recently.
     pub clients: u64,
 }
+
+/// The messages of one pop, before the client gets them.
+#[derive(Clone, Copy, Debug)]
+pub struct Offer<'a> {
+    /// The broker that leased them.
+    pub broker: &'a str,
+    /// Their number.
+    pub messages: usize,
+    /// The broker's limit on the client's total leases, if suspects are involved.
+    pub held_max: Option<usize>,
+}

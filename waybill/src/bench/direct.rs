@@ -205,6 +205,7 @@ impl DirectClient {
             fifo,
             attempt_id: None,
             subscribed_topics: None,
+            named: false,
         };
         Ok(self.service.pop(request).await.map_err(refused)?.messages)
     }

@@ -85,8 +85,8 @@ fn nacks_by_change(kind: ClientType) -> bool {
     matches!(kind, ClientType::PushConsumer | ClientType::LitePushConsumer)
 }
 
-/// Returns the group's retry delay for a nack with zero duration, or `None` if the lease is
-/// untracked.
+/// Returns the group's retry delay for a nack with zero duration; the first if the lease is
+/// untracked, as after a restart.
 ///
 /// A client that does not understand the policy requests zero and would use up all attempts at
 /// once. The published Node client does this for lists of delays.
@@ -95,5 +95,6 @@ async fn backoff_ms(
     holder: Holder<'_>,
     handle: &ReceiptHandle,
 ) -> Option<i64> {
-    context.backoff_ms(holder, context.receipts.earlier_deliveries(holder, handle)?).await
+    let earlier = context.receipts.earlier_deliveries(holder, handle).unwrap_or(0);
+    context.backoff_ms(holder, earlier).await
 }

@@ -118,6 +118,8 @@ impl TelemetrySession {
             self.sender.clone(),
         );
         registered.map_err(|_full| Problem::TooManyClients)?;
+        // Only a registered client has its connection recorded, which tells silence from death.
+        self.context.record_activity(&self.caller)?;
         Ok((own, command))
     }
 

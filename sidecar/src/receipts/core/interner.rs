@@ -42,6 +42,8 @@ pub(super) struct Client {
     pub(super) gone_from: Vec<Arc<str>>,
     /// The time at which these marks expire.
     pub(super) gone_until: i64,
+    /// The number of messages that it had when it died.
+    pub(super) died_with: Option<u32>,
 }
 
 impl Client {
@@ -53,6 +55,7 @@ impl Client {
             gone: false,
             gone_from: Vec::new(),
             gone_until: i64::MIN,
+            died_with: None,
         }
     }
 

@@ -22,6 +22,7 @@ mod completions;
 mod counters;
 mod entry;
 mod interner;
+mod isolation;
 mod overload;
 mod register;
 mod release;
@@ -48,6 +49,7 @@ use self::{
     completions::DeliveryOrder,
     entry::{DueAction, Entry, NONE, QueueState, Slab},
     interner::Names,
+    isolation::IsolatedClients,
     overload::Overload,
     schedule::RenewalSchedule,
     shed_order::ShedOrder,
@@ -108,6 +110,7 @@ pub struct Core {
     nacks: HashMap<u32, i64>,
     /// Leases that exceeded the processing time limit and are not logged yet.
     outlived: Vec<OutlivedLease>,
+    isolated: IsolatedClients,
     counters: Counters,
     by_action: [u64; DueAction::ALL],
     in_flight: u64,
@@ -132,6 +135,7 @@ impl Core {
             work_limits: HashMap::new(),
             nacks: HashMap::new(),
             outlived: Vec::new(),
+            isolated: IsolatedClients::new(),
             counters: Counters::default(),
             by_action: [0; DueAction::ALL],
             in_flight: 0,

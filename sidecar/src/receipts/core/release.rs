@@ -65,6 +65,7 @@ impl Core {
         let Some(number) = self.names.find_client(client) else { return };
         let Some(found) = self.names.clients.get_mut(number) else { return };
         found.gone = false;
+        found.died_with = None;
         found.gone_from.clear();
         let owners = found.owners.clone();
         self.names.release_client(number);
@@ -124,8 +125,11 @@ impl Core {
         for handle in handles {
             if self.find_delivery(holder, &handle).is_none()
                 && self.supersede(holder, &handle).is_ok()
-                && self.can_track_release(holder)
             {
+                if !self.can_track_release(holder) {
+                    self.counters.refused += 1;
+                    continue;
+                }
                 let item = ReceivedLease {
                     handle: handle.clone(),
                     message_id: String::new(),
@@ -133,6 +137,10 @@ impl Core {
                     mode: Mode::Keep,
                 };
                 self.track(now, holder, kind, &item, false);
+            }
+            let slot = self.find_delivery(holder, &handle);
+            if let Some(entry) = slot.and_then(|slot| self.entries.get_mut(slot)) {
+                entry.undelivered = true;
             }
             self.nack_found(now, holder, Lookup::Handle(&handle), visible_at);
         }

@@ -60,6 +60,10 @@ pub struct BatchItem {
     pub invisibility: Invisibility,
     /// The client never got the message: do not count the delivery.
     pub suspend: bool,
+    /// The client never got the message, whether or not the delivery counts.
+    pub undelivered: bool,
+    /// If the holder died, the number of messages that it had.
+    pub died_with: Option<u32>,
 }
 
 /// One request to one broker. However it ends, settle each item and free the lane.
@@ -480,6 +484,8 @@ impl Core {
             purpose,
             invisibility,
             suspend,
+            undelivered: entry.undelivered,
+            died_with: if action == DueAction::Return { self.died_with(slot) } else { None },
         })
     }
 

@@ -236,6 +236,7 @@ async fn changes_name_their_initiator() {
             invisible_ms: 30_000,
             suspend: false,
             caller,
+            died_with: None,
         };
         let callers = [
             Initiator::Renewal,

@@ -24,6 +24,7 @@ pub(super) struct Delivery {
     group: String,
     topic: String,
     handles: Vec<ReceiptHandle>,
+    /// The size of the bodies passed to the transport.
     bytes: usize,
     largest: usize,
     /// The number of messages passed to the transport.
@@ -47,7 +48,7 @@ impl Delivery {
         keeps_written: bool,
         messages: &[PoppedMessage],
     ) -> Self {
-        let sizes = || messages.iter().map(|message| message.message.body.len());
+        let sizes = messages.iter().map(|message| message.message.body.len());
         let alone = match messages {
             [one] => Some(SingleMessage {
                 message_id: one.message_id.clone(),
@@ -61,8 +62,8 @@ impl Delivery {
             group: pop.group.clone(),
             topic: pop.topic.clone(),
             handles: messages.iter().map(|message| message.handle.clone()).collect(),
-            bytes: sizes().sum(),
-            largest: sizes().max().unwrap_or_default(),
+            bytes: 0,
+            largest: sizes.max().unwrap_or_default(),
             written: 0,
             keeps_written,
             alone,
@@ -73,7 +74,7 @@ impl Delivery {
     fn done(mut self) {
         self.context.metrics.delivered(self.handles.len(), self.bytes);
         self.context.resets.read(
-            self.context.clock.now_ms(),
+            self.context.clock.steady_ms(),
             &self.client,
             &self.group,
             self.largest,
@@ -90,7 +91,7 @@ impl Delivery {
         let mut handles = std::mem::take(&mut self.handles);
         if self.keeps_written {
             let written = handles.drain(..self.written.min(handles.len()));
-            self.context.metrics.delivered(written.len(), 0);
+            self.context.metrics.delivered(written.len(), self.bytes);
         }
         if handles.is_empty() {
             return;
@@ -99,7 +100,9 @@ impl Delivery {
         // A stream that carried no message does not count as reset.
         let read_bytes = match self.written {
             0 => None,
-            _ => self.context.resets.reset(self.context.clock.now_ms(), &self.client, &self.group),
+            _ => {
+                self.context.resets.reset(self.context.clock.steady_ms(), &self.client, &self.group)
+            }
         };
         match (self.alone.take(), read_bytes) {
             (Some(alone), Some(read_bytes)) => self.refused(alone, read_bytes, handles),
@@ -232,6 +235,7 @@ impl Stream for ReceiveStream {
                 Some(message) => {
                     if let Some(delivery) = &mut delivery {
                         delivery.written += 1;
+                        delivery.bytes += message.message.body.len();
                     }
                     this.state = State::Messages(messages, delivery);
                     let mut message = convert::incoming(message, this.context.body_max());

@@ -30,7 +30,9 @@ use crate::grpc::{
     resource_names::ResourceNames as _, validate,
 };
 use crate::namespace;
-use crate::receipts::{self, ChannelKind, Holder, LeaseSettings, Mode, ReceivedLease};
+use crate::receipts::{
+    self, ChannelKind, Holder, LeaseSettings, Mode, Offer, ReceivedLease, Registration,
+};
 use crate::session::{Profile, is_fifo, max_attempts};
 
 /// A validated receive.
@@ -50,6 +52,8 @@ struct Receive {
 
 /// The interval at which a waiting poll checks for changed lease settings.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval at which a receive checks whether its client can take suspects.
+const ISOLATION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the response stream, which starts at once on an error and otherwise after the poll.
 pub(in crate::grpc) async fn answer(
@@ -114,7 +118,8 @@ async fn check(
     let (mode, invisible_ms) = lease.resolve(&config, &settings);
     let batch_max =
         i32::try_from(config.grpc_client_consumer_long_polling_batch_size).unwrap_or(1).max(1);
-    let singly = context.resets.is_limited_to_one(context.clock.now_ms(), &caller.client_id, group);
+    let singly =
+        context.resets.is_limited_to_one(context.clock.steady_ms(), &caller.client_id, group);
     let broker_name = queue.broker.map(|broker| broker.name).filter(|name| !name.trim().is_empty());
     // A push consumer polls all brokers at once. Other consumers pick one blindly.
     let anywhere = match profile.own.client_type() {
@@ -130,6 +135,7 @@ async fn check(
         anywhere,
         max_messages: if singly { 1 } else { request.batch_size.clamp(1, batch_max) },
         invisible_ms,
+        named: !request.auto_renew && profile.own.client_type() != ClientType::PushConsumer,
         poll_ms,
         filter,
         fifo: settings.fifo,
@@ -238,14 +244,14 @@ impl GroupSettings {
 async fn poll(context: Arc<ServiceContext>, receive: Receive) -> ReceiveOutcome {
     let Receive { pop, pass, lease, mode, max_attempts, keeps_written, permit } = receive;
     let _waits = context.metrics.track_receive();
-    let began = tokio::time::Instant::now();
+    let end = tokio::time::Instant::now()
+        + Duration::from_millis(u64::try_from(pop.poll_ms).unwrap_or_default());
     let result = tokio::select! {
         biased;
         () = context.draining.cancelled() => {
             // Deliveries have stopped. Wait out the poll, or the client would retry in a tight
             // loop.
-            let poll = Duration::from_millis(u64::try_from(pop.poll_ms).unwrap_or_default());
-            let _stopped = tokio::time::timeout_at(began + poll, context.stop.cancelled()).await;
+            let _stopped = tokio::time::timeout_at(end, context.stop.cancelled()).await;
             return ReceiveOutcome::refused(&Problem::NoNewMessage);
         }
         // The cancelled pop releases any messages it gets.
@@ -266,14 +272,9 @@ async fn poll(context: Arc<ServiceContext>, receive: Receive) -> ReceiveOutcome 
     if full {
         context.call_limits.delay_rejection(&context.stop).await;
     }
-    let (outcome, rejected) =
-        MessageSorter { context: &context, pop: &pop, mode, max_attempts, keeps_written }
-            .sort(result);
-    if !rejected.is_empty() {
-        let context = context.clone();
-        tokio::spawn(async move { rejected.finish(&context, &pop).await });
-    }
-    outcome
+    MessageSorter { context: &context, pop: &pop, mode, max_attempts, keeps_written, end }
+        .sort(result)
+        .await
 }
 
 /// Completes when a sidecar or group setting changes the lease that this poll should request.
@@ -306,43 +307,46 @@ struct MessageSorter<'a> {
     mode: Option<Mode>,
     max_attempts: i32,
     keeps_written: bool,
+    /// The end of the poll.
+    end: tokio::time::Instant,
 }
 
 impl MessageSorter<'_> {
-    fn sort(&self, result: Result<PopResult, BackendError>) -> (ReceiveOutcome, RejectedMessages) {
+    async fn sort(&self, result: Result<PopResult, BackendError>) -> ReceiveOutcome {
         let result = match result {
             Ok(result) => result,
-            Err(error) => {
-                return (ReceiveOutcome::refused(&error.into()), RejectedMessages::default());
-            }
+            Err(error) => return ReceiveOutcome::refused(&error.into()),
         };
         match result.status {
             PopStatus::Found => {}
-            PopStatus::NoNewMessage => {
-                return (
-                    ReceiveOutcome::refused(&Problem::NoNewMessage),
-                    RejectedMessages::default(),
-                );
-            }
-            PopStatus::PollingFull => {
-                return (
-                    ReceiveOutcome::refused(&Problem::PollingFull),
-                    RejectedMessages::default(),
-                );
-            }
+            PopStatus::NoNewMessage => return ReceiveOutcome::refused(&Problem::NoNewMessage),
+            PopStatus::PollingFull => return ReceiveOutcome::refused(&Problem::PollingFull),
         }
         let (messages, rejected) = self.split(result.messages);
-        if messages.is_empty() {
-            return (ReceiveOutcome::refused(&Problem::NoMatchingMessage), rejected);
+        if !rejected.is_empty() {
+            let (context, pop) = (self.context.clone(), self.pop.clone());
+            tokio::spawn(async move { rejected.finish(&context, &pop).await });
         }
+        let Some(first) = messages.first() else {
+            return ReceiveOutcome::refused(&Problem::NoMatchingMessage);
+        };
+        let offer = Offer {
+            broker: &first.handle.broker_name,
+            messages: messages.len(),
+            held_max: result.held_max,
+        };
         let delivery = Delivery::new(self.context.clone(), self.pop, self.keeps_written, &messages);
-        if self.keep(&messages) {
-            (ReceiveOutcome::found(errors::ok(), messages, delivery), rejected)
-        } else {
-            // The client has left, and the receipt manager is already releasing the messages.
-            delivery.disarm();
-            (ReceiveOutcome::refused(&Problem::NoNewMessage), rejected)
+        match self.register(&messages, offer) {
+            // The receipt manager is already releasing the messages.
+            Some(registered) if registered.client_gone => delivery.disarm(),
+            Some(_) => return ReceiveOutcome::found(errors::ok(), messages, delivery),
+            None => {
+                // This releases the messages for other clients, without counting an attempt.
+                drop(delivery);
+                self.wait_for_admission(offer).await;
+            }
         }
+        ReceiveOutcome::refused(&Problem::NoNewMessage)
     }
 
     /// Separates the deliverable messages. Some brokers compare only tag hashes, or leave
@@ -363,18 +367,27 @@ impl MessageSorter<'_> {
         (wanted, rejected)
     }
 
-    /// Registers the leases if this sidecar tracks them. Returns false if the client has left.
-    fn keep(&self, messages: &[PoppedMessage]) -> bool {
-        let Some(mode) = self.mode else { return true };
+    /// Waits until the client could take such messages, or it would pop them again at once.
+    async fn wait_for_admission(&self, offer: Offer<'_>) {
+        while tokio::time::Instant::now() + ISOLATION_INTERVAL < self.end
+            && !self.context.stop.is_cancelled()
+            && !self.context.receipts.admits(&self.pop.client_id, offer)
+        {
+            tokio::time::sleep(ISOLATION_INTERVAL).await;
+        }
+    }
+
+    /// Registers the leases if this sidecar tracks them. Returns `None` if a suspect forbids it.
+    fn register(&self, messages: &[PoppedMessage], offer: Offer<'_>) -> Option<Registration> {
+        let Some(mode) = self.mode else { return Some(Registration::default()) };
         let received = messages.iter().map(|message| ReceivedLease {
             handle: message.handle.clone(),
             message_id: message.message_id.clone(),
             reconsume_times: message.message.reconsume_times,
             mode,
         });
-        let registered =
-            self.context.receipts.register(holder(self.pop), ChannelKind::Grpc, received.collect());
-        !registered.client_gone
+        let received: Vec<_> = received.collect();
+        self.context.receipts.register_offer(holder(self.pop), ChannelKind::Grpc, &received, offer)
     }
 }
 

@@ -1,0 +1,103 @@
+//! Isolates suspects, messages whose holder died, across brokers.
+//!
+//! A broker limits the load of a suspect's holder, but it sees only its own leases, and a push
+//! consumer polls all brokers at once. The sidecar therefore applies each limit to the total.
+
+use std::{collections::HashMap, sync::Arc};
+
+use super::{
+    Core, Id,
+    entry::{DueAction, Entry},
+};
+use crate::receipts::types::{Holder, Offer, ReceivedLease};
+
+/// Time for a client to fetch a suspect again once that has become visible.
+const RESERVED_MS: i64 = 1_000;
+
+/// The clients that have suspects or wait for one. Nearly always empty.
+pub(super) type IsolatedClients = HashMap<Arc<str>, Isolation>;
+
+#[derive(Default)]
+pub(super) struct Isolation {
+    /// Leases that limit the client's load, each with its limit.
+    limits: Vec<(Id, usize)>,
+    /// Until then the client gets only suspects, which a busy broker would otherwise starve.
+    reserved_until: i64,
+}
+
+impl Core {
+    /// Records that a client died, so that its releases report how many messages it had.
+    pub fn record_death(&mut self, client: &str) {
+        let leased = u32::try_from(self.unfinished(client).count()).unwrap_or(u32::MAX);
+        let number = self.names.find_client(client);
+        if let Some(client) = number.and_then(|number| self.names.clients.get_mut(number)) {
+            // The first count stands, although brokers confirm the departure one by one.
+            client.died_with.get_or_insert(leased);
+        }
+    }
+
+    /// Returns the load with which the holder of a lease died, if it did.
+    pub(super) fn died_with(&self, slot: u32) -> Option<u32> {
+        let entry = self.entries.get(slot).filter(|entry| !entry.undelivered)?;
+        self.names.clients.get(self.names.owners.get(entry.owner)?.client)?.died_with
+    }
+
+    /// Returns whether a client may get these messages. Rejecting suspects reserves the client.
+    pub fn admits(&mut self, now: i64, client: &str, offer: Offer<'_>) -> bool {
+        if offer.held_max.is_none() && self.isolated.is_empty() {
+            return true;
+        }
+        self.end_isolations(now);
+        let isolation = self.isolated.get(client);
+        if offer.held_max.is_none() && isolation.is_some_and(|it| now < it.reserved_until) {
+            return false;
+        }
+        let limits = isolation.iter().flat_map(|it| &it.limits).map(|(_, max)| *max);
+        let Some(max) = limits.chain(offer.held_max).min() else { return true };
+        // A broker knows its own leases better: it sees acks through other sidecars, for example.
+        let is_known_to_broker = |entry: &Entry| {
+            self.names.targets.get(entry.target).is_some_and(|it| *it.broker == *offer.broker)
+        };
+        let fits = self.unfinished(client).count() + offer.messages <= max
+            || self.unfinished(client).all(is_known_to_broker);
+        if !fits && offer.held_max.is_some() {
+            self.isolated.entry(client.into()).or_default().reserved_until =
+                now.saturating_add(self.policy.clear_invisible_ms).saturating_add(RESERVED_MS);
+        }
+        fits
+    }
+
+    /// Limits a client to `max` leases while it has one of these registered leases.
+    pub fn limit_load(&mut self, holder: Holder<'_>, received: &[ReceivedLease], max: usize) {
+        let limit = |lease: &ReceivedLease| {
+            Some((self.id_of(self.find_delivery(holder, &lease.handle)?)?, max))
+        };
+        let limits: Vec<_> = received.iter().filter_map(limit).collect();
+        let isolation = self.isolated.entry(holder.client.into()).or_default();
+        isolation.limits.extend(limits);
+        isolation.reserved_until = 0;
+    }
+
+    fn end_isolations(&mut self, now: i64) {
+        let mut isolated = std::mem::take(&mut self.isolated);
+        isolated.retain(|_, isolation| {
+            isolation.limits.retain(|(id, _)| self.unfinished_entry(*id).is_some());
+            !isolation.limits.is_empty() || now < isolation.reserved_until
+        });
+        self.isolated = isolated;
+    }
+
+    /// Returns the messages that a client has received, and neither acked nor nacked.
+    fn unfinished(&self, client: &str) -> impl Iterator<Item = &Entry> {
+        let client = self.names.find_client(client).and_then(|it| self.names.clients.get(it));
+        let ids = client.map(|client| self.entries_of(&client.owners)).unwrap_or_default();
+        ids.into_iter().filter_map(|id| self.unfinished_entry(id))
+    }
+
+    fn unfinished_entry(&self, id: Id) -> Option<&Entry> {
+        self.entries.get(self.slot_of(id)?).filter(|entry| {
+            entry.operations == 0
+                && matches!(entry.action, DueAction::Renew | DueAction::Keep | DueAction::GaveUp)
+        })
+    }
+}
