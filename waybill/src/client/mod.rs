@@ -156,7 +156,12 @@ impl Client {
         let request = self.request(body, options.wait + POLL_RESERVE);
         let mut stream = self.stub.clone().receive_message(request).await?.into_inner();
         let mut messages = Vec::new();
-        while let Some(part) = stream.next().await {
+        // The request's timeout covers only the response headers.
+        let silent = |_| tonic::Status::deadline_exceeded("the server stopped responding");
+        while let Some(part) = tokio::time::timeout(options.wait + POLL_RESERVE, stream.next())
+            .await
+            .map_err(silent)?
+        {
             match part?.content {
                 Some(v2::receive_message_response::Content::Status(status)) => {
                     match error::check(Some(status)) {
