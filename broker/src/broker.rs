@@ -38,6 +38,8 @@ pub struct Broker {
     clients: Mutex<Clients>,
     /// `None` disables the early release of leases.
     liveness: Option<Mutex<Liveness>>,
+    /// Closes the connections over which sidecars have vouched, by their number.
+    sidecar_connections: Mutex<BTreeMap<u64, CancellationToken>>,
     retention: Mutex<RetentionState>,
     port: AtomicU16,
     tls: Option<Acceptor>,
@@ -88,6 +90,7 @@ impl Broker {
             core: ArcSwap::from_pointee(core),
             clients: Mutex::default(),
             liveness,
+            sidecar_connections: Mutex::default(),
             retention,
             stop: CancellationToken::new(),
         })
@@ -218,6 +221,7 @@ impl Broker {
     /// Records the end of a connection. `cut` means closed or broken by the peer, not just silent.
     pub(crate) fn connection_closed(&self, peer: &Peer, cut: bool) {
         self.clients.lock().connection_closed(peer.connection);
+        self.sidecar_connections.lock().remove(&peer.connection);
         if let Some(liveness) = &self.liveness {
             liveness.lock().connection_ended(self.now(), peer.connection, cut);
         }
@@ -253,7 +257,13 @@ impl Broker {
         let now = self.now();
         let sidecar: Arc<str> = body.sidecar_id.into();
         let mut liveness = liveness.lock();
-        liveness.sidecar_seen(&sidecar, peer.connection);
+        self.sidecar_connections.lock().insert(peer.connection, peer.closed.clone());
+        if let Some(abandoned) = liveness.sidecar_seen(&sidecar, peer.connection)
+            && let Some(closed) = self.sidecar_connections.lock().remove(&abandoned)
+        {
+            // Its polls would lease messages that no client receives.
+            closed.cancel();
+        }
         for client in &body.alive {
             if !client.is_empty() && !liveness.vouch(now, &sidecar, client) {
                 self.metrics.client_not_watched();

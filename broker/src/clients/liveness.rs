@@ -106,11 +106,9 @@ impl Liveness {
         true
     }
 
-    /// Records the connection that a sidecar uses.
-    pub(crate) fn sidecar_seen(&mut self, sidecar: &Arc<str>, connection: u64) {
-        if self.sidecars.get(sidecar) != Some(&connection) {
-            self.sidecars.insert(Arc::clone(sidecar), connection);
-        }
+    /// Records the connection that a sidecar uses. Returns an older one that it has abandoned.
+    pub(crate) fn sidecar_seen(&mut self, sidecar: &Arc<str>, connection: u64) -> Option<u64> {
+        self.sidecars.insert(Arc::clone(sidecar), connection).filter(|old| *old < connection)
     }
 
     /// Records the end of a connection. `cut` means that the peer closed or broke it.

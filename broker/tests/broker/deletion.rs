@@ -171,3 +171,37 @@ async fn what_is_deleted_leaves_no_metrics() {
     assert!(!page.contains("first-topic") && !page.contains("second-group"), "{page}");
     assert!(page.contains("kept-topic"));
 }
+
+/// A new group of the same name would receive the acknowledged messages again.
+#[tokio::test]
+async fn a_waiting_request_does_not_create_its_deleted_group_again() {
+    for code in [request::POP_MESSAGE, request::NOTIFICATION] {
+        let rig = Rig::with(|config| config.auto_create_subscription_group = true);
+        rig.topic("t", 1).await;
+        rig.send("t", "m").await;
+        assert_eq!(rig.drain_ids("g", "t").await, ["m"]);
+        let mut wait = Command::request(code);
+        let fields = [
+            ("consumerGroup", "g"),
+            ("topic", "t"),
+            ("queueId", "-1"),
+            ("maxMsgNums", "1"),
+            ("invisibleTime", "60000"),
+            ("pollTime", "30000"),
+            ("bornTime", "0"),
+            ("initMode", "0"),
+        ];
+        for (key, value) in fields {
+            wait.ext.set(key, value);
+        }
+        let delete = async {
+            rig.until_waiting("g", "t", 1).await;
+            let mut command = Command::request(request::DELETE_SUBSCRIPTIONGROUP);
+            command.ext.set("groupName", "g");
+            rig.ok(command).await;
+        };
+        let (answer, ()) = tokio::join!(rig.call(wait), delete);
+        assert!(answer.body.is_empty(), "{answer:?}");
+        assert!(rig.broker.core().polling("g", "t").is_err(), "the group exists again");
+    }
+}

@@ -194,6 +194,13 @@ impl Sessions {
         Ok(())
     }
 
+    /// Vouches for a present consumer now, instead of with the next periodic report.
+    pub fn vouch_now(&self, client_id: &str) {
+        if self.inner.registry.lock().is_present(client_id) {
+            self.inner.liveness.arrived(client_id);
+        }
+    }
+
     /// Keeps a client alive for a long poll, until the guard is dropped.
     #[must_use]
     pub fn waiting_call(&self, client_id: &str) -> WaitingCall {

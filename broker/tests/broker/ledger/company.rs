@@ -150,3 +150,14 @@ fn a_suspect_does_not_wait_for_ever_for_a_client_with_free_hands() {
     }
     assert!(w.now > start + 60_000, "until then everybody works on");
 }
+
+/// Most clients die for other reasons than a message, such as the loss of their node.
+#[test]
+fn one_death_does_not_throttle_the_survivors() {
+    let mut w = World::new(Topic::with(&[32]), false);
+    (w.args.max_attempts, w.args.holder) = (17, 1);
+    let first = attempts(&w.pop_max(32));
+    w.with(|w, changes| w.ledger.release_of_lost_holders(w.now, |_| Some(32), 0, changes));
+    w.args.holder = 2;
+    assert_eq!(attempts(&w.pop_max(32)), first);
+}

@@ -201,6 +201,7 @@ fn reserved_properties() {
         "TRACE_CONTEXT",
         "DELAY",
         "__BORNHOST",
+        "__LITE_TOPIC",
     ] {
         let message =
             Message { user_properties: [(key.to_owned(), "v".to_owned())].into(), ..message() };

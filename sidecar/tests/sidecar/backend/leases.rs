@@ -338,6 +338,10 @@ async fn a_batch_that_fails_as_a_whole() {
     let results = service(too_large, enable).service.change_invisible(three()).await;
     assert!(results.iter().all(Result::is_ok), "each gets its own answer: {results:?}");
 
+    let results =
+        service(refused_with(|| Ok(ok())), enable).service.change_invisible(three()).await;
+    assert!(results.iter().all(Result::is_ok), "an OK without results means singles: {results:?}");
+
     let busy = refused_with(|| refuse(response::SYSTEM_BUSY, "later"));
     let results = service(busy.clone(), enable).service.change_invisible(three()).await;
     assert!(

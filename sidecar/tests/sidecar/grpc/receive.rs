@@ -383,3 +383,26 @@ async fn a_message_comes_as_it_was_sent() {
         Some("0416DAB819887333AF831F8C765AC2AE".into())
     );
 }
+
+/// The C++ client processes the messages of a response that broke off.
+#[tokio::test]
+async fn a_cpp_client_keeps_the_messages_that_were_written() {
+    let world = World::new().await;
+    let mut peer = world.client("c", simple()).await;
+    for n in 0..16 {
+        let body = vec![1; 1024 * 1024].into();
+        peer.send(vec![v2::Message { body, ..message(&format!("M{n}")) }]).await;
+    }
+    let mut call = peer.request(receive());
+    call.metadata_mut().insert("x-mq-language", "CPP".parse().expect("a header value"));
+    let mut stream = peer.client.receive_message(call).await.expect("a stream").into_inner();
+    for part in ["the status", "the first message"] {
+        stream.message().await.expect(part);
+    }
+    drop(stream);
+    let releases = || world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME).len();
+    world
+        .until("the rest is released", || releases() > 0 && world.receipts.stats().held == 0)
+        .await;
+    assert!(releases() < 16);
+}

@@ -3,6 +3,7 @@
 mod cases;
 mod common;
 mod driver;
+mod isolation;
 mod model;
 mod overload;
 mod races;

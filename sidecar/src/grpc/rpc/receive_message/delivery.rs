@@ -17,6 +17,9 @@ use crate::namespace;
 use crate::receipts::{ChannelKind, Holder};
 use crate::session::WaitingCall;
 
+/// A larger response may exceed the client's flow control window or its size limit.
+const LARGE_BYTES: usize = 64 * 1024;
+
 /// Messages leased for a client. Dropping this before [`Delivery::done`] releases them.
 pub(super) struct Delivery {
     context: Arc<ServiceContext>,
@@ -187,6 +190,9 @@ enum State {
     Polling(BoxFuture<'static, ReceiveOutcome>),
     Status(ReceiveOutcome),
     Messages(std::vec::IntoIter<PoppedMessage>, Option<Delivery>),
+    /// Yields once, which makes the transport wait until the client has read most of the response.
+    /// Otherwise the stream would end before the client could reject a message.
+    Flushing(Option<Delivery>),
     Ending(Option<Delivery>),
     Done,
 }
@@ -243,10 +249,17 @@ impl Stream for ReceiveStream {
                     Content::Message(message)
                 }
                 None => {
-                    this.state = State::Ending(delivery);
+                    let large = delivery.as_ref().is_some_and(|it| it.bytes > LARGE_BYTES);
+                    this.state =
+                        if large { State::Flushing(delivery) } else { State::Ending(delivery) };
                     Content::DeliveryTimestamp(convert::timestamp(this.context.clock.now_ms()))
                 }
             },
+            State::Flushing(delivery) => {
+                this.state = State::Ending(delivery);
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             State::Ending(Some(delivery)) => {
                 delivery.done();
                 return Poll::Ready(None);

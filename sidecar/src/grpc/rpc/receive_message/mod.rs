@@ -265,6 +265,11 @@ async fn poll(context: Arc<ServiceContext>, receive: Receive) -> ReceiveOutcome 
         result = context.messages.pop(pop.clone()) => result,
     };
     drop(permit);
+    if let Err(BackendError::Unavailable(_)) = result {
+        // The poll may live on at the broker and swallow a message. A report over a new connection
+        // makes the broker close the old one.
+        context.sessions.vouch_now(&pop.client_id);
+    }
     let full = match &result {
         Ok(popped) => popped.status == PopStatus::PollingFull,
         Err(error) => matches!(error, BackendError::Busy(_)),
