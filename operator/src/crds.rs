@@ -53,7 +53,10 @@ fn strip(schema: &mut JSONSchemaProps, in_list: bool) {
     for property in schema.properties.iter_mut().flat_map(|properties| properties.values_mut()) {
         strip(property, in_list);
     }
-    if let Some(JSONSchemaPropsOrArray::Schema(items)) = &mut schema.items {
+    // The API server merges keyed lists by item, and requires the default of an optional key.
+    if schema.x_kubernetes_list_map_keys.is_none()
+        && let Some(JSONSchemaPropsOrArray::Schema(items)) = &mut schema.items
+    {
         strip(items, true);
     }
 }

@@ -33,7 +33,30 @@ fn nothing_in_a_list_has_a_default_that_the_server_would_write_into_it() {
             fields.iter().for_each(|(name, field)| look(field, in_list || name == "items"));
         }
     }
-    crds::all().iter().for_each(|crd| look(&json!(crd), false));
+    schemas().iter().for_each(|schema| look(&schema["properties"]["spec"], false));
+}
+
+fn schemas() -> Vec<Value> {
+    crds::all()
+        .iter()
+        .map(|crd| json!(crd.spec.versions[0].schema)["openAPIV3Schema"].clone())
+        .collect()
+}
+
+/// The API server rejects the whole definition otherwise.
+#[test]
+fn the_key_of_a_list_is_required_or_has_a_default() {
+    fn count_keys(schema: &Value) -> usize {
+        let Some(fields) = schema.as_object() else { return 0 };
+        let Some(key) = schema["x-kubernetes-list-map-keys"][0].as_str() else {
+            return fields.values().map(count_keys).sum();
+        };
+        let items = &schema["items"];
+        let required = items["required"].as_array().is_some_and(|all| all.contains(&json!(key)));
+        assert!(required || !items["properties"][key]["default"].is_null(), "{schema}");
+        1
+    }
+    assert!(schemas().iter().all(|schema| count_keys(schema) > 0));
 }
 
 #[test]
