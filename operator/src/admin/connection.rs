@@ -56,6 +56,10 @@ impl BrokerConnector {
         };
         let reason = match client::Connection::open(address, tls.as_ref(), &options).await {
             Ok(inner) => return Ok(Connection { inner, response_timeout: self.limits.answer }),
+            // A failed lookup has no error kind of its own.
+            Err(ConnectError::Tcp(error)) if error.to_string().contains("failed to lookup") => {
+                "its name does not resolve".to_owned()
+            }
             Err(ConnectError::Tcp(error)) => error.kind().to_string(),
             Err(ConnectError::Tls(error)) => error.to_string(),
             Err(ConnectError::Timeout) => "it does not take the connection in time".to_owned(),

@@ -73,7 +73,11 @@ pub(super) async fn run_broker_controller(
                                 proxy.status.clone(),
                             );
                             if concerns {
-                                select(&known, |broker| uses(&proxy, broker))
+                                // The Proxy may have used another Broker of its namespace before.
+                                select(&known, |broker| {
+                                    broker.metadata.namespace == proxy.metadata.namespace
+                                        || uses(&proxy, broker)
+                                })
                             } else {
                                 Vec::new()
                             }

@@ -33,9 +33,12 @@ impl<M: PartialEq, S: PartialEq> ChangeFilter<M, S> {
     ) -> bool {
         let mut seen = self.0.lock();
         let key = key(resource);
-        let concerns = seen
-            .get(&key)
-            .is_none_or(|(before, last_status)| *before != relevant || *last_status == status);
+        let before = seen.remove(&key);
+        let concerns = before.as_ref().is_none_or(|(before, _)| *before != relevant);
+        if !concerns && before.is_some_and(|(_, last_status)| last_status == status) {
+            // The resource may be deleted, so its entry is dropped.
+            return true;
+        }
         seen.insert(key, (relevant, status));
         concerns
     }

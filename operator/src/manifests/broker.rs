@@ -35,8 +35,8 @@ const GRACE_SECONDS: i64 = 10;
 /// A broker does not respond while it replays its log, and must not be killed for that. This allows
 /// a day of probes at one per second.
 const STARTUP_FAILURES: i32 = 86_400;
-/// Defaults that apply only if a quota requires a value.
-const RESOURCES: pods::Defaults = [("cpu", "100m", "1"), ("memory", "256Mi", "1Gi")];
+/// Defaults for the values in [`ObservedBroker::quotas`].
+const RESOURCES: pods::Defaults = [("cpu", "100m", "1"), ("memory", "128Mi", "1Gi")];
 /// Default size of a log segment, in bytes.
 const SEGMENT_BYTES: i64 = 64 << 20;
 
@@ -58,7 +58,7 @@ pub struct ObservedBroker {
     pub pods: i32,
     /// The size in the immutable volume claim template; `None` without a StatefulSet.
     pub volume_size: Option<String>,
-    /// The resources that the namespace's quotas limit, such as `limits.cpu`.
+    /// The values that the container must have, such as `limits.cpu`.
     pub quotas: BTreeSet<String>,
     /// The labels in the immutable volume claim template.
     pub volume_labels: Option<BTreeMap<String, String>>,

@@ -3,6 +3,7 @@
 pub mod backups;
 mod broker;
 mod broker_keys;
+pub(crate) mod injectable;
 mod injected;
 mod merge;
 pub(crate) mod pods;

@@ -106,8 +106,10 @@ pub(super) fn with_quotas(
                 specified_request.filter(|least| quantity::parse(least) > quantity::parse(limit));
             all.limits.insert((*name).to_owned(), least.map_or((*limit).to_owned(), Clone::clone));
         }
-        let wanted = quotas.contains(&format!("requests.{name}")) || quotas.contains(*name);
-        // An explicit limit also serves as the request.
+        let wanted = quotas.contains(&format!("requests.{name}"))
+            || quotas.contains(*name)
+            || all.limits.contains_key(*name);
+        // An explicit limit also serves as the request; a default limit would reserve too much.
         if wanted && specified_request.is_none() && !specified.limits.contains_key(*name) {
             all.requests.insert((*name).to_owned(), (*request).to_owned());
         }

@@ -51,8 +51,8 @@ impl Policies {
         let labels = labels("broker", &broker.name_any());
         let spec = json!({
             "podSelector": { "matchLabels": labels },
-            // A broker opens no outgoing connections.
-            "policyTypes": ["Ingress", "Egress"],
+            // Egress stays open for other containers in the pod, such as the proxy of a mesh.
+            "policyTypes": ["Ingress"],
             "ingress": [port(REMOTING_PORT, &from), self.admin(BROKER_ADMIN_PORT)],
         });
         object::<NetworkPolicy>(

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
+use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt};
 use tracing::warn;
@@ -15,7 +16,9 @@ use super::pause::is_paused;
 use super::pods::{self, ObservedPod};
 use super::rollouts::waits_for;
 use super::status::{self, Outcome};
-use super::{ApiError, Context, backups, list, policies, quotas, volume_claims, while_doing};
+use super::{
+    ApiError, Context, backups, list_permitted, policies, quotas, volume_claims, while_doing,
+};
 use crate::api::{Broker, BrokerStatus, HasConditions, Proxy, Reason};
 use crate::manifests::{self, ObservedBroker, Policies};
 use crate::names::{BROKER_ADMIN_PORT, broker_set, key};
@@ -190,8 +193,9 @@ async fn converge(
     before: &StatefulSetState,
 ) -> Result<BrokerOutcome, Interruption> {
     let namespace = broker.namespace().unwrap_or_default();
-    let observed =
-        ObservedBroker { quotas: quotas(context, &namespace).await?, ..before.observed() };
+    // A pod without a request is the first to be evicted when its node runs out of memory.
+    let quotas = quotas::required(context, &namespace, &["requests.memory"]).await?;
+    let observed = ObservedBroker { quotas, ..before.observed() };
     let build = |replicas| {
         manifests::broker(broker, &context.images, &observed, replicas)
             .map_err(|invalid| Interruption::Invalid(invalid.to_string()))
@@ -261,10 +265,9 @@ async fn reconcile_policy(broker: &Broker, context: &Context) -> Result<(), ApiE
         )
         .await;
     };
-    let mut proxies: Vec<Proxy> = Vec::new();
-    for api in context.scope.apis(&context.client) {
-        proxies.extend(list(api).await.map_err(while_doing("list Proxies"))?);
-    }
+    let apis = context.scope.apis::<DeserializeGuard<Proxy>>(&context.client);
+    let listed = list_permitted(apis, "", "list Proxies").await?;
+    let proxies: Vec<Proxy> = listed.into_iter().filter_map(|proxy| proxy.0.ok()).collect();
     policies::reconcile(broker, context, &wanted.of_broker(broker, &proxies), true).await
 }
 

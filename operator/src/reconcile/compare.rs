@@ -17,7 +17,7 @@ fn compare(live: &Value, wanted: &Value, amounts: bool) -> bool {
     match (live, wanted) {
         (Value::Object(live), Value::Object(wanted)) => wanted.iter().all(|(name, wanted)| {
             let amounts = amounts || matches!(name.as_str(), "requests" | "limits" | "sizeLimit");
-            live.get(name).is_some_and(|live| compare(live, wanted, amounts))
+            live.get(name).map_or_else(|| is_empty(wanted), |live| compare(live, wanted, amounts))
         }),
         (Value::Array(live), Value::Array(wanted)) => {
             live.len() == wanted.len()
@@ -30,6 +30,11 @@ fn compare(live: &Value, wanted: &Value, amounts: bool) -> bool {
         }
         (live, wanted) => live == wanted,
     }
+}
+
+/// The API server omits empty lists and strings, which a user's pod template may contain.
+fn is_empty(value: &Value) -> bool {
+    value.as_array().is_some_and(Vec::is_empty) || value.as_str() == Some("")
 }
 
 /// Merge keys of list items, as in the API server. The first key that all items have is used.

@@ -13,8 +13,9 @@ use super::objects::{self, ApplyError};
 use super::pods::{self, ObservedPod};
 use super::proxy_sources::ProxyContext;
 use super::shared_users;
-use super::{ApiError, Context, status, while_doing};
+use super::{ApiError, Context, list_permitted, status, while_doing};
 use crate::api::{FIELD_MANAGER, InjectedStatus, PodState, Proxy, Reason};
+use crate::manifests::injectable::{check_pod, check_ports};
 use crate::manifests::{
     self, INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, Object, PROXY_NAMESPACE, SIDECAR,
     Sources, UNUSED_SINCE,
@@ -32,6 +33,8 @@ const MISSED_MAX: usize = 20;
 /// The observed state of a Proxy's injected sidecars.
 pub(super) struct InjectionReport {
     pub(super) status: InjectedStatus,
+    /// The first pods that lack their sidecar, each with the reason if the pod shows it.
+    pub(super) explained: Vec<String>,
     /// Running pods that do not have the configuration yet.
     pub(super) pending: Vec<String>,
     /// Pods that reject the configuration, with their reasons.
@@ -91,6 +94,7 @@ pub(super) async fn reconcile(
     reported.truncate(NAMED_MAX);
     let mut missed_pods: Vec<String> =
         if proxy.spec.injection.enabled { missed.iter().map(key).collect() } else { Vec::new() };
+    let explained = missed.iter().take(MISSED_MAX).map(|pod| explain_missed(pod, proxy)).collect();
     let count = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
     let missed = count(missed_pods.len());
     missed_pods.truncate(MISSED_MAX);
@@ -102,7 +106,15 @@ pub(super) async fn reconcile(
         missed,
         missed_pods,
     };
-    Ok(InjectionReport { status, pending, refused, unapplied })
+    Ok(InjectionReport { status, explained, pending, refused, unapplied })
+}
+
+fn explain_missed(pod: &Pod, proxy: &Proxy) -> String {
+    let manifest = json!(pod);
+    match check_pod(&manifest).and_then(|()| check_ports(&manifest, proxy)) {
+        Ok(()) => key(pod),
+        Err(reason) => format!("{}, which must be changed first: {reason}", key(pod)),
+    }
 }
 
 /// Returns the status entry of an injected pod. Problems of the application are not reported.
@@ -159,11 +171,7 @@ async fn requesting_pods(proxy: &Proxy, proxies: &ProxyContext) -> Result<Vec<Po
     if !proxy.spec.injection.namespaces.is_empty() {
         apis.extend(proxies.scope.apis::<Pod>(client));
     }
-    let mut pods: Vec<Pod> = Vec::new();
-    for api in apis {
-        let listed = api.list(&ListParams::default().labels(&format!("{INJECT}={name}"))).await;
-        pods.extend(listed.map_err(while_doing("list pods"))?.items);
-    }
+    let mut pods = list_permitted(apis, &format!("{INJECT}={name}"), "list pods").await?;
     pods.retain(|pod| {
         let namespace = pod.namespace().unwrap_or_default();
         refers_to(pod, &home)
@@ -263,12 +271,10 @@ async fn ensure(proxy: &Proxy, namespace: &str, context: &Context) -> Result<(),
 pub async fn sweep(context: &Context, scope: &Scope) -> Result<(), ApiError> {
     let selector = format!("app.kubernetes.io/component={INJECTION},{MANAGED_BY}={FIELD_MANAGER}");
     let mut failed = Ok(());
-    for api in scope.apis::<ConfigMap>(&context.client) {
-        let listed = api.list(&ListParams::default().labels(&selector)).await;
-        for config_map in listed.map_err(while_doing("list ConfigMaps"))?.items {
-            if let Err(error) = sweep_one(context, &config_map).await {
-                failed = Err(error);
-            }
+    let apis = scope.apis::<ConfigMap>(&context.client);
+    for config_map in list_permitted(apis, &selector, "list ConfigMaps").await? {
+        if let Err(error) = sweep_one(context, &config_map).await {
+            failed = Err(error);
         }
     }
     failed

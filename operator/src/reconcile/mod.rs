@@ -23,6 +23,7 @@ mod policies;
 mod proxy;
 mod proxy_sources;
 mod proxy_users;
+mod quotas;
 mod rollouts;
 mod shared_users;
 mod status;
@@ -32,14 +33,12 @@ mod user;
 mod users_file;
 mod volume_claims;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::ResourceQuota;
 use kube::api::ListParams;
 use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action;
@@ -239,18 +238,27 @@ where
         .collect())
 }
 
-/// Returns the resources that a namespace's quotas limit, such as `limits.cpu`. The set is empty if
-/// the operator may not read quotas.
-async fn quotas(context: &Context, namespace: &str) -> Result<BTreeSet<String>, ApiError> {
-    let api: Api<ResourceQuota> = Api::namespaced(context.client.clone(), namespace);
-    let quotas =
-        match api.list(&ListParams::default()).await.map_err(while_doing("list the quotas")) {
-            Ok(quotas) => quotas.items,
-            Err(error) if error.forbidden().is_some() => Vec::new(),
-            Err(error) => return Err(error),
-        };
-    let hard = quotas.into_iter().filter_map(|quota| quota.spec?.hard);
-    Ok(hard.flat_map(BTreeMap::into_keys).collect())
+/// Lists the objects with these labels in all of `apis`.
+///
+/// A forbidden namespace is skipped: deleting a namespace also deletes the operator's Role there,
+/// and must not affect the others.
+async fn list_permitted<K>(
+    apis: Vec<Api<K>>,
+    labels: &str,
+    doing: &'static str,
+) -> Result<Vec<K>, ApiError>
+where
+    K: kube::Resource + Clone + fmt::Debug + DeserializeOwned,
+{
+    let mut all = Vec::new();
+    for api in apis {
+        match api.list(&ListParams::default().labels(labels)).await {
+            Ok(listed) => all.extend(listed.items),
+            Err(kube::Error::Api(status)) if status.code == 403 && api.namespace().is_some() => {}
+            Err(error) => return Err(while_doing(doing)(error)),
+        }
+    }
+    Ok(all)
 }
 
 /// Returns a function that labels an error with the failed operation.

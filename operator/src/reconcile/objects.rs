@@ -158,7 +158,7 @@ pub(super) async fn drift(
     context.events.warning(owner, "DriftCorrected", note).await;
 }
 
-/// Deletes the object if it exists and has the expected owner UID. Returns whether it was deleted.
+/// Deletes the object if it exists and belongs to its resource. Returns whether it was deleted.
 ///
 /// # Errors
 /// An API request failed.
@@ -168,7 +168,9 @@ pub(super) async fn remove(client: &Client, object: &Object) -> Result<bool, Api
         return Ok(false);
     };
     let owner = |value: &Value| value.pointer("/metadata/ownerReferences/0/uid").cloned();
-    if owner(&json!(live)) != owner(&object.value) || live.metadata.deletion_timestamp.is_some() {
+    let found = json!(live);
+    let owned = owner(&found) == owner(&object.value) || is_orphan(&found, &object.value);
+    if !owned || live.metadata.deletion_timestamp.is_some() {
         return Ok(false);
     }
     // The UID protects a new object created under the same name meanwhile.

@@ -68,9 +68,13 @@ impl ObservedPod {
         self.configuration.as_ref()?.as_ref().ok()?.error.as_deref()
     }
 
-    /// Explains why a terminating pod is overdue. Only its node can confirm that it has stopped.
+    /// Explains a wait for the pod's node: only the node can confirm that a pod runs or has ended.
     pub(super) fn overdue(&self) -> Option<String> {
-        let due = self.pod.metadata.deletion_timestamp.as_ref()?.0;
+        let Some(due) = self.pod.metadata.deletion_timestamp.as_ref().map(|time| time.0) else {
+            return self
+                .has_lost_its_node()
+                .then(|| format!("is not ready, and {}", self.node_advice()));
+        };
         if self.at_ms.saturating_sub(due.as_millisecond()) < ENDING_MS {
             return None;
         }
@@ -81,12 +85,26 @@ impl ObservedPod {
                 "should have ended by {due}, but is blocked by finalizers: {finalizers}"
             ));
         }
+        Some(format!("should have ended by {due}, and {}", self.node_advice()))
+    }
+
+    /// When a node stops reporting, Kubernetes marks its pods unready, but not their containers.
+    fn has_lost_its_node(&self) -> bool {
+        let mut conditions =
+            self.pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        !self.ready()
+            && self.pod.spec.as_ref().is_some_and(|spec| spec.readiness_gates.is_none())
+            && conditions.any(|it| it.type_ == "ContainersReady" && it.status == "True")
+    }
+
+    fn node_advice(&self) -> String {
         let node =
-            self.pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or("its node");
-        Some(format!(
-            "should have ended by {due}, and {node} has not confirmed that. The rollout resumes when the node is back. If the node is lost and certainly off: \
+            self.pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or("NODE");
+        format!(
+            "its node {node} does not report. The wait ends when the node is back. If the node is \
+             certainly off: \
              kubectl taint node {node} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
-        ))
+        )
     }
 
     /// Returns whether the pod is scheduled but its containers are overdue.
@@ -126,7 +144,7 @@ impl ObservedPod {
         if let Some(condition) = unschedulable {
             return Some(format!(
                 "cannot be scheduled: {}",
-                condition.message.as_deref().unwrap_or_default()
+                with_advice(condition.message.as_deref().unwrap_or_default())
             ));
         }
         status
@@ -165,12 +183,17 @@ impl ObservedPod {
 
 /// Returns a recurring failure from a container's status.
 fn container_failure(container: &ContainerStatus) -> Option<String> {
-    let waiting = container.state.as_ref()?.waiting.as_ref()?;
-    let reason = waiting.reason.as_deref().unwrap_or_default();
+    let state = container.state.as_ref()?;
+    let waiting = state.waiting.clone().unwrap_or_default();
+    // The kubelet may show a crashing container as terminated for most of its back-off.
+    let crashed =
+        state.terminated.as_ref().filter(|end| end.exit_code != 0 && container.restart_count > 1);
+    let reason =
+        crashed.map_or(waiting.reason.as_deref().unwrap_or_default(), |_| "CrashLoopBackOff");
     if is_usual(reason) {
         return None;
     }
-    let last = container.last_state.as_ref().and_then(|last| last.terminated.as_ref());
+    let last = crashed.or_else(|| container.last_state.as_ref()?.terminated.as_ref());
     let detail = match last {
         Some(last) => {
             let message = last.message.as_deref().unwrap_or_default().trim();
@@ -185,7 +208,7 @@ fn container_failure(container: &ContainerStatus) -> Option<String> {
                 message.get(from..).unwrap_or_default()
             )
         }
-        None => waiting.message.clone().unwrap_or_default(),
+        None => with_advice(waiting.message.as_deref().unwrap_or_default()),
     };
     Some(format!("{}: {reason}: {detail}", container.name))
 }

@@ -111,7 +111,7 @@ async fn converge(proxy: &Proxy, proxies: &ProxyContext) -> Result<ProxyOutcome,
         let message = format!("there is no Broker {name} in this namespace");
         return Ok(ProxyOutcome::blocked(proxy, Reason::BrokerNotFound, message));
     };
-    let quotas = quotas(context, &proxy.namespace().unwrap_or_default()).await?;
+    let quotas = quotas::required(context, &proxy.namespace().unwrap_or_default(), &[]).await?;
     let wanted = match manifests::proxy(proxy, &sources, &context.images, &quotas) {
         Ok(wanted) => wanted,
         Err(invalid) => {
@@ -276,7 +276,9 @@ fn outcome(counts: &DeploymentState, seen: &[ObservedPod], hash: &str, injected:
     let pods = format!("{ready} of {wanted} pods are ready");
     let (reason, message) = if !refused.is_empty() {
         (Reason::ConfigurationRefused, summary(&refused))
-    } else if known && (stopped || (!failures.is_empty() && ready < wanted)) {
+    } else if known
+        && (stopped || (!failures.is_empty() && (ready < wanted.max(current) || updated < wanted)))
+    {
         (
             Reason::RolloutStopped,
             format!("{updated} of {wanted} pods are up to date, {ready} are ready{why}"),
@@ -304,7 +306,7 @@ fn outcome(counts: &DeploymentState, seen: &[ObservedPod], hash: &str, injected:
 /// Picks the most important problem of the injected sidecars. They run in application pods, so the
 /// Proxy stays `Ready`.
 fn injection_outcome(injected: &InjectionReport) -> Option<Outcome> {
-    let InjectedStatus { missed, missed_pods, .. } = &injected.status;
+    let InjectedStatus { missed, .. } = &injected.status;
     let (reason, message) = if !injected.refused.is_empty() {
         (Reason::ConfigurationRefused, summary(&injected.refused))
     } else if let Some((reason, _)) = injected.unapplied.first() {
@@ -318,7 +320,7 @@ fn injection_outcome(injected: &InjectionReport) -> Option<Outcome> {
     } else if *missed > 0 {
         let message = format!(
             "{missed} pods started without their sidecar; recreate them: {}",
-            summary(missed_pods)
+            summary(&injected.explained)
         );
         (Reason::InjectionMissed, message)
     } else if !injected.pending.is_empty() {

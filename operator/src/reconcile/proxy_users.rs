@@ -27,6 +27,9 @@ use crate::names::key;
 /// The pod annotation with the desired version of the Secret.
 const USERS_VERSION: &str = "waybill.dev/users";
 
+/// Size from which a warning precedes the limit of a Secret, which is 1 MiB.
+const NEARLY_FULL_BYTES: usize = 800 << 10;
+
 /// Failures to write users files, by the Proxy's `namespace/name`. The sidecars keep their previous
 /// users, so the Proxy reports the failure.
 #[derive(Debug, Clone, Default)]
@@ -100,6 +103,10 @@ pub async fn reconcile_proxy_users(
             }
             Err(error) => return Err(while_doing("write the users of a Proxy")(error)),
         };
+        if file.len() + owners.len() > NEARLY_FULL_BYTES {
+            let note = format!("the Secret {name} is nearly full: move Users to another Proxy");
+            context.events.warning(&*proxy, "UsersNearlyFull", note).await;
+        }
         trigger_sync(&proxy, context, &namespace, &written.resource_version().unwrap_or_default())
             .await;
     }

@@ -5,7 +5,7 @@
 
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::api::{ListParams, Patch, PatchParams};
+use kube::api::{Patch, PatchParams};
 use kube::core::PartialObjectMeta;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use super::objects::ApplyError;
 use super::ownership::{Ownership, adopt, ownership};
 use super::proxy_sources::ProxyContext;
 use super::users_file::{self, file_of};
-use super::{ApiError, Context, while_doing};
+use super::{ApiError, Context, list_permitted, while_doing};
 use crate::api::{FIELD_MANAGER, Proxy};
 use crate::manifests::users::{USERS_FILE, injected_users_secret, users_secret};
 use crate::manifests::{self, INJECTION, MANAGED_BY, PROXY_LABEL, PROXY_NAMESPACE};
@@ -82,11 +82,8 @@ async fn foreign_config_maps(
     let selector = format!(
         "app.kubernetes.io/component={INJECTION},{PROXY_NAMESPACE}={home},{MANAGED_BY}={FIELD_MANAGER}"
     );
-    let mut maps = Vec::new();
-    for api in proxies.scope.apis::<ConfigMap>(&proxies.context.client) {
-        let listed = api.list_metadata(&ListParams::default().labels(&selector)).await;
-        maps.extend(listed.map_err(while_doing("list ConfigMaps"))?.items);
-    }
+    let apis = proxies.scope.apis::<PartialObjectMeta<ConfigMap>>(&proxies.context.client);
+    let mut maps = list_permitted(apis, &selector, "list ConfigMaps").await?;
     maps.retain(|map| {
         map.namespace().as_deref() != Some(home.as_str())
             && manifests::proxy_of(map.labels()) == Some(name.as_str())

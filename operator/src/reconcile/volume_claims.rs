@@ -85,7 +85,8 @@ fn changes(claim: &PersistentVolumeClaim, broker: &Broker) -> Value {
             changes["metadata"]["labels"][key] = json!(value);
         }
     }
-    // An older operator's template set this label. A claim applied by a user keeps its labels.
+    // Kubernetes copies this label from the StatefulSet's selector. A claim applied by a user keeps
+    // its labels.
     if claim.labels().get(INSTANCE) == Some(&name)
         && !claim.annotations().contains_key(LAST_APPLIED)
     {

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use crate::manifests::injectable::has;
 use crate::manifests::{ENDPOINTS, SIDECAR, Sidecar};
 
 const PULL_SECRETS: &str = "/spec/imagePullSecrets";
@@ -44,11 +45,6 @@ pub fn patch(pod: &Value, sidecar: &Sidecar) -> Vec<Value> {
         }
     }
     changes
-}
-
-/// Whether a list has an item of this name.
-pub(super) fn has(list: &Value, name: &str) -> bool {
-    list.as_array().is_some_and(|items| items.iter().any(|item| item["name"] == name))
 }
 
 /// Adds an item to a list, creating the list if necessary.

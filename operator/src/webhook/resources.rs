@@ -58,12 +58,18 @@ pub(super) fn resources(
         .filter(|resource| resource.always)
         .all(|resource| is_fixed(pod, resource.name));
     for Defaults { name, request, always, limit: (least, most) } in DEFAULTS {
-        let is_specified =
-            specified.requests.contains_key(name) || specified.limits.contains_key(name);
-        if is_specified || ranged.contains(name) {
+        if specified.limits.contains_key(name) || ranged.contains(name) {
             continue;
         }
         let limit = sum(pod, "limits", name).map(|limit| limit.clamp(least, most));
+        if let Some(request) = specified.requests.get(name) {
+            // A quota may require the limit, which must not be below the request.
+            if let Some(limit) = limit.map(|limit| format_amount(name, limit)) {
+                let larger = std::cmp::max_by_key(limit, request.clone(), |it| quantity::parse(it));
+                all.limits.insert(name.to_owned(), larger);
+            }
+            continue;
+        }
         if let Some(limit) = limit {
             all.limits.insert(name.to_owned(), format_amount(name, limit));
         }

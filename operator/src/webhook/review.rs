@@ -8,16 +8,14 @@ use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use tracing::{info, warn};
 
-use super::patch::{has, patch};
+use super::patch::patch;
 use super::resources::{ranged, resources};
 use crate::api::Proxy;
+use crate::manifests::injectable::{check_pod, check_ports};
 use crate::manifests::{self, INJECT, INJECT_NAMESPACE, SIDECAR, Sidecar};
 use crate::metrics::Admission;
 use crate::reconcile::{Context, provide};
 use crate::scope::Scope;
-
-/// The annotation that marks the mirror of a static pod.
-const MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// Answers an AdmissionReview (v1).
 ///
@@ -81,48 +79,6 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Ve
         info!(namespace, proxy = name, "injecting a sidecar");
     }
     Ok(changes)
-}
-
-/// Checks that the pod can run a sidecar.
-fn check_pod(pod: &Value) -> Result<(), String> {
-    if pod["spec"]["hostNetwork"] == true {
-        return Err("its ports would be those of the node (hostNetwork)".to_owned());
-    }
-    if pod["spec"]["os"]["name"].as_str().is_some_and(|os| os != "linux") {
-        return Err("it is not for Linux".to_owned());
-    }
-    if !pod["metadata"]["annotations"][MIRROR].is_null() {
-        return Err("it is a static pod, defined by a file on its node".to_owned());
-    }
-    // The API server rejects duplicate container names, and the sidecar needs its own volume to
-    // start.
-    if has(&pod["spec"]["containers"], SIDECAR) {
-        return Err(format!("one of its containers is called {SIDECAR}"));
-    }
-    if has(&pod["spec"]["volumes"], SIDECAR) && !has(&pod["spec"]["initContainers"], SIDECAR) {
-        return Err(format!("one of its volumes is called {SIDECAR}"));
-    }
-    Ok(())
-}
-
-/// Checks that the application does not use the sidecar's ports, which the sidecar would bind
-/// first.
-fn check_ports(pod: &Value, proxy: &Proxy) -> Result<(), String> {
-    let injection = &proxy.spec.injection;
-    let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
-    let ports = items(&pod["spec"]["containers"])
-        .into_iter()
-        .flat_map(|container| items(&container["ports"]));
-    let taken = ports.filter_map(|port| port["containerPort"].as_i64());
-    match taken
-        .into_iter()
-        .find(|port| [injection.port, injection.admin_port].map(i64::from).contains(port))
-    {
-        Some(port) => Err(format!(
-            "one of its containers has port {port}: give the sidecar another (spec.injection)"
-        )),
-        None => Ok(()),
-    }
 }
 
 /// Returns whether `text` is a valid Proxy or namespace name.

@@ -14,7 +14,7 @@ use crate::rig::{Rig, START_MS, after};
 const SET: &str = "main-broker";
 
 /// Replaces the spec of the Broker "main", which the rig has created.
-fn put(rig: &Rig, spec: &Value) {
+pub(crate) fn put(rig: &Rig, spec: &Value) {
     rig.api.put(&json!({ "apiVersion": "waybill.dev/v1alpha1", "kind": "Broker", "metadata": { "name": "main" }, "spec": spec }));
 }
 
@@ -24,7 +24,7 @@ pub(crate) fn rig(spec: &Value) -> Rig {
     rig
 }
 
-fn reported(rig: &Rig) -> (Reason, String) {
+pub(crate) fn reported(rig: &Rig) -> (Reason, String) {
     let (_condition, reason, message) = rig.reported("brokers", "main");
     (reason, message)
 }

@@ -18,6 +18,7 @@ mod group_counts;
 mod injection;
 mod injection_hostile;
 mod leader_election;
+mod locked_down;
 mod metrics;
 mod policies;
 mod proxies;
