@@ -9,6 +9,7 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use tokio_util::sync::CancellationToken;
 
 use super::change_filter::{ChangeFilter, select};
+use super::recovery::retries;
 use super::resync::resync;
 use super::triggers::by_resource;
 use super::watch::{controller_of_many, log_watch_errors};
@@ -35,6 +36,7 @@ pub(super) async fn run_resource_controller<K: BrokerResource>(
         let background = K::background(kind.clone(), stop.clone());
         let controller = controller
             .reconcile_on(again)
+            .reconcile_on(retries(kind.known.clone(), context.intervals.progress_poll))
             .reconcile_on(by_resource(brokers, move |broker: Broker| {
                 // A change in the spec, or in the number of existing or ready pods, affects all
                 // topics and groups of the Broker.

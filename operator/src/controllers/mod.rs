@@ -4,6 +4,7 @@ mod broker_resources;
 mod brokers;
 mod change_filter;
 mod proxies;
+mod recovery;
 mod resync;
 mod triggers;
 mod users;

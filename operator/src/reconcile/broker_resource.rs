@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::pause::is_paused;
 use super::status::{self, Outcome};
 use super::{ApiError, Context, KindContext, broker_tls, finalizer};
 use crate::admin::{AdminError, ApplyOutcome, BrokerConnector, Connection, DeleteOutcome};
@@ -102,6 +103,9 @@ pub async fn reconcile<K: BrokerResource>(
         return delete(&api, &object, &kind).await;
     }
     finalizer::set(&api, &*object, object.deletion_policy() != DeletionPolicy::Retain).await?;
+    if is_paused(&*object, context).await? {
+        return Ok(Action::await_change());
+    }
     let result = converge(&*object, &kind).await?;
     update_status(&*object, context, &result).await?;
     Ok(match result.outcome.reason {

@@ -60,6 +60,7 @@ pub use events::Events;
 pub use group_counts::count_groups;
 pub(crate) use injection::provide;
 pub use injection::sweep;
+pub(crate) use pause::requests_pause;
 pub use pending_deletions::PendingDeletions;
 pub use proxy::{on_proxy_error, reconcile_proxy};
 pub use proxy_sources::ProxyContext;

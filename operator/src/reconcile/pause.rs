@@ -16,6 +16,11 @@ const PAUSE: &str = "waybill.dev/pause";
 /// Prefix of condition messages during a pause.
 const PAUSED: &str = "paused by the annotation waybill.dev/pause; before: ";
 
+/// Returns whether `object` has the annotation.
+pub(crate) fn requests_pause(object: &impl ResourceExt) -> bool {
+    object.annotations().get(PAUSE).is_some_and(|value| value == "true")
+}
+
 /// Returns whether `object` is paused. If so, prefixes its condition messages and changes nothing
 /// else.
 ///
@@ -29,7 +34,7 @@ where
         + Debug
         + DeserializeOwned,
 {
-    if object.annotations().get(PAUSE).is_none_or(|said| said != "true") {
+    if !requests_pause(object) {
         return Ok(false);
     }
     if object.conditions().iter().all(|condition| condition.message.starts_with(PAUSED)) {

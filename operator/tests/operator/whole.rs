@@ -7,6 +7,7 @@ use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use waybill_operator::api::Reason;
+use waybill_operator::reconcile::Intervals;
 use waybill_operator::{Scope, run};
 
 use crate::fake_api::{FakeApi, Fault};
@@ -144,4 +145,39 @@ async fn of_other_namespaces_it_knows_nothing() {
     operator.until_applied(TOPICS, "mine", 1).await;
     operator.stop().await;
     assert!(served.topic("orders").is_none() && served.topic("mine").is_some());
+}
+
+#[tokio::test]
+async fn all_topics_reach_a_broker_that_answers_again_whatever_their_backoff() {
+    // The kernel completes connections to this port, and nothing answers them.
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let rig = Rig::new([silent.local_addr().expect("an address").to_string().as_str()]);
+    let names = ["one", "two", "three"];
+    names.iter().for_each(|name| rig.api.put(&topic(name, json!({}))));
+    let (stop, mut context) = (CancellationToken::new(), rig.context());
+    // The request in progress times out, then the probe runs, then the others.
+    assert!(context.limits.answer + context.intervals.progress_poll * 2 < Duration::from_secs(15));
+    let hour = Duration::from_secs(3_600);
+    context.limits.answer = Duration::from_millis(300);
+    context.intervals = Intervals {
+        progress_poll: Duration::from_millis(200),
+        retry_min: hour,
+        retry_max: hour,
+        resync: hour * 24,
+        ..context.intervals
+    };
+    let task = tokio::spawn(run(Scope::Cluster, context, stop.clone()));
+    let operator = RunningOperator { rig: Arc::new(rig), stop, task };
+    // More attempts than the start and the status updates cause.
+    let mut connections = Vec::new();
+    while connections.len() < 20 {
+        let accepted = tokio::time::timeout(Duration::from_secs(60), silent.accept()).await;
+        connections.push(accepted.expect("another attempt"));
+    }
+    let broker = TestBroker::start().await;
+    *operator.rig.addresses.lock() = vec![broker.address.clone()];
+    for name in names {
+        operator.until_applied(TOPICS, name, 1).await;
+    }
+    operator.stop().await;
 }
