@@ -5,7 +5,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{Condition, HasConditions, ImagePullPolicy, PodOverrides, PodState, Resources};
+use super::{
+    Condition, HasConditions, ImagePullPolicy, PodOverrides, PodState, Resources, RolloutWindow,
+};
 
 /// Brokers that share their topics and groups, each a pod with its own volume.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, CustomResource, KubeSchema)]
@@ -57,6 +59,9 @@ pub struct BrokerSpec {
     /// Scheduled snapshots of the volumes. If absent, none are taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
+    /// When the operator may start to replace healthy pods. If absent, at any time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout_window: Option<RolloutWindow>,
     /// When the broker confirms a send, lease or acknowledgement (flushDiskType).
     #[serde(default)]
     pub flush: Flush,

@@ -9,6 +9,7 @@ mod condition;
 mod consumer_group;
 mod pods;
 mod proxy;
+mod rollout_window;
 mod schema;
 mod topic;
 mod user;
@@ -28,6 +29,7 @@ pub use proxy::{
     Autoscaling, Batch, InjectedStatus, Injection, Proxy, ProxyService, ProxySpec, ProxyStatus,
     ProxyTls, Renewal, ServiceType, Shutdown, ShutdownPolicy,
 };
+pub use rollout_window::{RolloutWindow, Weekday};
 pub use topic::{MessageType, Permission, Topic, TopicRetention, TopicSpec};
 pub use user::{
     ProxyRef, SecretRef, User, UserAction, UserDecision, UserPermission, UserSpec, UserStatus,

@@ -245,6 +245,7 @@ fn stateful_set(
     {
         volumes.push(json!({ "name": "tls", "secret": { "secretName": tls.secret_name } }));
     }
+    pods::copy_restart(&mut template, broker.annotations());
     pods::override_pod(&mut template, &spec.pod, images);
     let mut stateful_set = json!({
         "replicas": replicas,

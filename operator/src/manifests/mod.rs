@@ -38,6 +38,8 @@ pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 pub const CONFIGURATION: &str = "waybill.dev/configuration";
 /// The pod template annotation with the hash of the keys that need a restart.
 pub const RESTART_CONFIGURATION: &str = "waybill.dev/restart-configuration";
+/// The annotation of a Broker or Proxy that is copied to its pods, so that a change restarts them.
+pub const RESTART: &str = "waybill.dev/restart";
 /// The label with the name of an object's Broker.
 pub const BROKER_LABEL: &str = "waybill.dev/broker";
 /// The label with the name of an object's Proxy.

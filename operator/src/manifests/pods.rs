@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value, json};
 
 use super::merge::merge;
-use super::{Images, InvalidSpec};
+use super::{Images, InvalidSpec, RESTART};
 use crate::api::{PodOverrides, Resources};
 use crate::quantity;
 
@@ -150,6 +150,13 @@ pub(crate) fn zone_spread(labels: &BTreeMap<String, String>) -> Value {
         "whenUnsatisfiable": "ScheduleAnyway",
         "labelSelector": { "matchLabels": labels },
     }])
+}
+
+/// Copies the resource's restart request to its pod template.
+pub(super) fn copy_restart(template: &mut Value, annotations: &BTreeMap<String, String>) {
+    if let Some(request) = annotations.get(RESTART) {
+        template["metadata"]["annotations"][RESTART] = json!(request);
+    }
 }
 
 /// Applies the overrides to a pod template. Existing labels and annotations take precedence.

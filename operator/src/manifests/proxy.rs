@@ -195,6 +195,7 @@ fn deployment(
             "volumes": volumes,
         },
     });
+    pods::copy_restart(&mut template, proxy.annotations());
     pods::override_pod(&mut template, &proxy.spec.pod, images);
     // Replace one pod at a time and wait until it is ready. With host networking only one pod fits
     // on a node, so the old one stops first.

@@ -14,7 +14,7 @@ use super::objects::{self, ApplyError};
 use super::obstacles::{newest_warning, with_advice};
 use super::pause::is_paused;
 use super::pods::{self, ObservedPod};
-use super::rollouts::waits_for;
+use super::rollouts::{self, RolloutDelay};
 use super::status::{self, Outcome};
 use super::{
     ApiError, Context, backups, list_permitted, policies, quotas, volume_claims, while_doing,
@@ -61,7 +61,10 @@ pub async fn reconcile_broker(
     let intervals = context.intervals;
     Ok(match result.outcome.reason {
         // No event signals that the wait is over, so poll.
-        Reason::PodsReady if result.waits || !result.grown => {
+        Reason::PodsReady if matches!(result.delay, Some(RolloutDelay::Window)) => {
+            Action::requeue(intervals.retry_max)
+        }
+        Reason::PodsReady if result.delay.is_some() || !result.grown => {
             Action::requeue(intervals.progress_poll * 5)
         }
         Reason::PodsReady => intervals.resync(&key(&*broker)),
@@ -164,8 +167,7 @@ struct BrokerOutcome {
     configuration: String,
     /// `None` if the pods were not inspected.
     pods: Option<Vec<ObservedPod>>,
-    /// Whether the rollout is waiting for another Broker's.
-    waits: bool,
+    delay: Option<RolloutDelay>,
     /// Whether all volumes have the desired size.
     grown: bool,
     /// A problem with the backups.
@@ -179,7 +181,7 @@ impl BrokerOutcome {
             counts,
             configuration: String::new(),
             pods: None,
-            waits: false,
+            delay: None,
             grown: false,
             backup: None,
         }
@@ -216,14 +218,8 @@ async fn converge(
     if live.is_none() {
         backups::restore(broker, context).await?;
     }
-    let waits = waits_for(broker, context, live.as_ref(), &set);
-    let live = match live {
-        Some(live) if waits.is_some() => live,
-        _may_roll => {
-            let applied = objects::apply_all(broker, context, std::slice::from_ref(&set)).await?;
-            applied.into_iter().next().unwrap_or_default()
-        }
-    };
+    let failing = is_failing(broker, &pods, before);
+    let (live, delay) = rollouts::apply(broker, context, set, live, failing).await?;
     let grown = volume_claims::reconcile(broker, context).await?;
     let backup = backups::reconcile(broker, before.current, context).await?;
     let counts = StatefulSetState::of(serde_json::from_value(live).ok().as_ref());
@@ -236,20 +232,30 @@ async fn converge(
         false => None,
     };
     let mut outcome = outcome(&pods, &counts, &drained, &objects.configuration, refused.as_deref());
-    let done = waits.is_none() && outcome.reason == Reason::PodsReady;
-    context.rollouts.record_progress(&key(broker), done, context.clock.now_ms());
-    if let Some(other) = &waits {
-        outcome.message = format!("{}; their upgrade waits for Broker {other}", outcome.message);
+    match &delay {
+        Some(RolloutDelay::Window) => outcome.message += "; a rollout waits for spec.rolloutWindow",
+        Some(RolloutDelay::Upgrade(other)) => {
+            outcome.message += &format!("; their upgrade waits for Broker {other}");
+        }
+        None => {}
     }
     Ok(BrokerOutcome {
         outcome,
         counts,
         configuration: objects.configuration,
         pods: Some(pods),
-        waits: waits.is_some(),
+        delay,
         grown,
         backup,
     })
+}
+
+/// Returns whether a pod cannot be created or cannot run as configured.
+fn is_failing(broker: &Broker, pods: &[ObservedPod], set: &StatefulSetState) -> bool {
+    let stopped = status::ready(broker.conditions())
+        .is_some_and(|ready| ready.reason == Reason::RolloutStopped);
+    (stopped && set.current < set.desired)
+        || pods.iter().any(|pod| pod.failure().is_some() || pod.refusal().is_some())
 }
 
 /// Updates the network policy to admit the Proxies that use the brokers.

@@ -91,7 +91,7 @@ pub struct Context {
     pub pending_deletions: PendingDeletions,
     /// Proxies whose users file cannot be written.
     pub unwritten_users: UnwrittenUsers,
-    /// The Broker that is being upgraded.
+    /// Keeps two upgrades from starting at once.
     pub rollouts: Rollouts,
     /// Tracks whether this operator is certain to be the leader.
     pub fence: LeadershipFence,

@@ -1,67 +1,119 @@
-//! Upgrades one Broker at a time.
+//! Decides when a Broker's pods are replaced: in its window, and one upgrade at a time.
 //!
-//! A new operator version changes the pods of all Brokers at once, and replacing pods interrupts
-//! each of them briefly.
+//! An upgrade is a rollout without a spec change, as a new operator causes for all Brokers at once.
+//! Its state is on the StatefulSet, so a failed upgrade also stops the next operator.
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-use serde_json::Value;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use kube::ResourceExt;
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
 
 use super::compare::covers;
-use super::{Context, status};
-use crate::api::{Broker, ConditionStatus, HasConditions};
-use crate::manifests::Object;
-use crate::names::key;
+use super::objects::{self, ApplyError};
+use super::{ApiError, Context, list_permitted};
+use crate::api::Broker;
+use crate::hash;
+use crate::manifests::{INSTANCE, Object, RESTART};
 
-/// Milliseconds without a reconciliation after which the active Broker is assumed to be deleted.
-const FORGOTTEN_MS: i64 = 180_000;
+/// The StatefulSet annotation with the hash of its pod template.
+const TEMPLATE: &str = "waybill.dev/template";
+/// The StatefulSet label that marks an upgrade in progress.
+const UPGRADING: &str = "waybill.dev/upgrading";
 
-/// The Broker whose pods are being replaced without a spec change.
-///
-/// Other Brokers wait until those pods are ready, and stay untouched if they never are.
+/// Locked from the search for another upgrade until a new one is recorded.
 #[derive(Debug, Clone, Default)]
-pub struct Rollouts(Arc<Mutex<Option<(String, i64)>>>);
+pub struct Rollouts(Arc<Mutex<()>>);
 
-impl Rollouts {
-    /// Starts the rollout of `broker`, or returns the Broker that is already rolling out.
-    fn try_start(&self, broker: &str, now_ms: i64) -> Result<(), String> {
-        let mut active = self.0.lock();
-        match &*active {
-            Some((other, seen_ms)) if other != broker && now_ms - seen_ms < FORGOTTEN_MS => {
-                Err(other.clone())
-            }
-            _free_or_its_own => {
-                *active = Some((broker.to_owned(), now_ms));
-                Ok(())
-            }
+/// Why outdated pods are not replaced yet.
+#[derive(Debug)]
+pub(super) enum RolloutDelay {
+    Window,
+    /// This Broker, as `namespace/name`, is being upgraded.
+    Upgrade(String),
+}
+
+/// Applies the StatefulSet, with its old pod template if the rollout must wait. Returns the live
+/// object. A Broker with `failing` pods never waits, because the change may be their fix.
+pub(super) async fn apply(
+    broker: &Broker,
+    context: &Context,
+    mut set: Object,
+    live: Option<Value>,
+    failing: bool,
+) -> Result<(Value, Option<RolloutDelay>), ApplyError> {
+    let hash = hash::of(&set.value["spec"]["template"].to_string());
+    set.value["metadata"]["annotations"][TEMPLATE] = json!(hash);
+    let Some(live) = live else { return Ok((write(broker, context, set).await?, None)) };
+    if !replaces_pods(&live, &set.value) || failing || is_urgent(&live, &set.value) {
+        if is_upgrading(&live) {
+            set.value["metadata"]["labels"][UPGRADING] = json!("true");
         }
+        return Ok((write(broker, context, set).await?, None));
     }
+    let window = broker.spec.rollout_window.as_ref();
+    let observed = broker.status.as_ref().map(|status| status.observed_generation);
+    let delay = if window.is_some_and(|window| !window.is_open(context.clock.now_ms())) {
+        RolloutDelay::Window
+    } else if observed != broker.metadata.generation {
+        return Ok((write(broker, context, set).await?, None));
+    } else {
+        let _starting = context.rollouts.0.lock().await;
+        let Some(other) = find_upgrade(context).await? else {
+            set.value["metadata"]["labels"][UPGRADING] = json!("true");
+            return Ok((write(broker, context, set).await?, None));
+        };
+        RolloutDelay::Upgrade(other)
+    };
+    // Other changes, such as the number of pods, do not wait.
+    set.value["spec"]["template"] = live["spec"]["template"].clone();
+    let old_hash = live["metadata"]["annotations"][TEMPLATE].as_str().unwrap_or("unknown");
+    set.value["metadata"]["annotations"][TEMPLATE] = json!(old_hash);
+    let live = if covers(&live, &set.value) { live } else { write(broker, context, set).await? };
+    Ok((live, Some(delay)))
+}
 
-    /// Records that `broker` still exists, and whether its pods are ready and up to date.
-    pub(super) fn record_progress(&self, broker: &str, done: bool, now_ms: i64) {
-        let mut active = self.0.lock();
-        if active.as_ref().is_some_and(|(holder, _)| holder == broker) {
-            *active = (!done).then(|| (broker.to_owned(), now_ms));
-        }
+async fn write(broker: &Broker, context: &Context, set: Object) -> Result<Value, ApplyError> {
+    Ok(objects::apply_all(broker, context, &[set]).await?.pop().unwrap_or_default())
+}
+
+fn replaces_pods(live: &Value, desired: &Value) -> bool {
+    match &live["metadata"]["annotations"][TEMPLATE] {
+        // An older operator wrote the StatefulSet.
+        Value::Null => !covers(&live["spec"]["template"], &desired["spec"]["template"]),
+        hash => *hash != desired["metadata"]["annotations"][TEMPLATE],
     }
 }
 
-/// Returns the Broker to wait for, if the pods of `broker` would be replaced without a spec change.
-pub(super) fn waits_for(
-    broker: &Broker,
-    context: &Context,
-    live: Option<&Value>,
-    wanted: &Object,
-) -> Option<String> {
-    let template = |set: &Value| set["spec"]["template"].clone();
-    let replaces = live.is_some_and(|live| !covers(&template(live), &template(&wanted.value)));
-    let observed = broker.status.as_ref().map(|status| status.observed_generation)
-        == broker.metadata.generation;
-    let ready = status::ready(broker.conditions())
-        .is_some_and(|ready| ready.status == ConditionStatus::True);
-    if !(replaces && observed && ready) {
-        return None;
-    }
-    context.rollouts.try_start(&key(broker), context.clock.now_ms()).err()
+/// Returns whether the change corrects a rollout in progress, is a requested restart, or changes
+/// the certificate, which the configuration and the sidecars follow at once.
+fn is_urgent(live: &Value, desired: &Value) -> bool {
+    let urgent_parts = |set: &Value| {
+        let template = &set["spec"]["template"];
+        let mut volumes = template["spec"]["volumes"].as_array().into_iter().flatten();
+        let tls = volumes.find(|volume| volume["name"] == "tls");
+        let secret = tls.map(|volume| volume["secret"]["secretName"].clone());
+        (template["metadata"]["annotations"][RESTART].clone(), secret)
+    };
+    is_rolling(live) || urgent_parts(live) != urgent_parts(desired)
+}
+
+/// The revisions differ until all pods are replaced and ready.
+fn is_rolling(set: &Value) -> bool {
+    set["status"]["currentRevision"] != set["status"]["updateRevision"]
+}
+
+fn is_upgrading(set: &Value) -> bool {
+    let unobserved = set["status"]["observedGeneration"] != set["metadata"]["generation"];
+    set["metadata"]["labels"][UPGRADING].is_string() && (unobserved || is_rolling(set))
+}
+
+/// Returns the Broker that is being upgraded.
+async fn find_upgrade(context: &Context) -> Result<Option<String>, ApiError> {
+    let apis = context.scope.apis::<StatefulSet>(&context.client);
+    let sets = list_permitted(apis, UPGRADING, "list the upgrades in progress").await?;
+    let mut upgrading = sets.iter().filter(|set| is_upgrading(&json!(set)));
+    Ok(upgrading
+        .find_map(|set| Some(format!("{}/{}", set.namespace()?, set.labels().get(INSTANCE)?))))
 }

@@ -91,7 +91,10 @@ impl Cluster {
         }
         let pods = self.api.all("pods");
         let count = |is: &dyn Fn(&Value) -> bool| pods.iter().filter(|pod| is(pod)).count();
+        let finished = pods.iter().all(|pod| is_ready(pod) && is_updated(pod));
+        let current = set["status"]["currentRevision"].as_str().filter(|_| !finished);
         let status = json!({
+            "currentRevision": current.unwrap_or(&revision),
             "observedGeneration": set["metadata"]["generation"],
             "replicas": pods.len(),
             "readyReplicas": count(&is_ready),

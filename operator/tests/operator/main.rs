@@ -24,6 +24,7 @@ mod policies;
 mod proxies;
 mod proxy_rig;
 mod rig;
+mod rollouts;
 mod shared_users;
 mod tls;
 mod users;

@@ -188,7 +188,6 @@ pub(crate) struct Rig {
     pub(crate) pod_faults: SharedPodFaults,
     pub(crate) pending_deletions: PendingDeletions,
     pub(crate) unwritten_users: UnwrittenUsers,
-    pub(crate) rollouts: Rollouts,
     /// The default broker image.
     pub(crate) broker_image: String,
     pub(crate) policies: Option<Arc<Policies>>,
@@ -206,7 +205,6 @@ impl Rig {
             pod_faults: SharedPodFaults::default(),
             pending_deletions: PendingDeletions::default(),
             unwritten_users: UnwrittenUsers::default(),
-            rollouts: Rollouts::default(),
             broker_image: "waybill-broker:1".to_owned(),
             policies: None,
         };
@@ -231,7 +229,7 @@ impl Rig {
             unresponsive: UnresponsiveBrokers::default(),
             pending_deletions: self.pending_deletions.clone(),
             unwritten_users: self.unwritten_users.clone(),
-            rollouts: self.rollouts.clone(),
+            rollouts: Rollouts::default(),
             fence: LeadershipFence::default(),
             address: Arc::new(move |_broker, number| {
                 let number = usize::try_from(number).expect("a number");

@@ -74,6 +74,10 @@ impl FakeApi {
         });
     }
 
+    pub(crate) fn annotate(&self, plural: &str, name: &str, key: &str, value: &str) {
+        self.edit(plural, name, |object| object["metadata"]["annotations"][key] = value.into());
+    }
+
     pub(crate) fn delete(&self, plural: &str, name: &str) {
         let key = Key::named(plural, "default", name);
         self.change(|state, now| drop(state.delete(&key, now)));
