@@ -119,7 +119,7 @@ pub struct Storage {
     /// What happens to a volume when the Broker is deleted or scaled down.
     #[serde(default)]
     pub reclaim: Reclaim,
-    /// The backup from which a new Broker's volumes are created. Existing volumes are not affected.
+    /// The backup from which a new Broker's volumes are created. A running Broker is not affected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
     /// Use a directory on the node instead of a volume, for trials. The data is lost with the pod.

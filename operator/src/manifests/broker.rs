@@ -82,6 +82,11 @@ pub fn broker(
     observed: &ObservedBroker,
     replicas: i32,
 ) -> Result<BrokerObjects, InvalidSpec> {
+    let storage = &broker.spec.storage;
+    if storage.ephemeral && (broker.spec.backup.is_some() || storage.restore.is_some()) {
+        let reason = "leaves no volume to back up or restore";
+        return Err(InvalidSpec::new("spec.storage.ephemeral", reason));
+    }
     let set = broker_set(&broker.name_any());
     let labels = labels("broker", &broker.name_any());
     let metadata = metadata(&set, &labels, broker);

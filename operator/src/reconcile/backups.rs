@@ -10,6 +10,8 @@ use super::{ApiError, Context, while_doing};
 use crate::api::{Broker, Reason};
 use crate::manifests::backups::{claims, plan, selector, snapshots};
 
+const NO_SNAPSHOTS: &str = "the cluster has no VolumeSnapshots: install a snapshot controller";
+
 /// Creates due backups and deletes expired ones. Returns any problem, which does not affect the
 /// brokers.
 ///
@@ -20,13 +22,13 @@ pub(super) async fn reconcile(
     brokers: i32,
     context: &Context,
 ) -> Result<Option<Outcome>, ApiError> {
-    let Some(backup) = broker.spec.backup.as_ref().filter(|_| !broker.spec.storage.ephemeral)
-    else {
+    let Some(backup) = broker.spec.backup.as_ref() else {
         return Ok(None);
     };
     match apply_plan(broker, backup, brokers, context).await {
         Ok(failure) => Ok(failure.map(|message| failed(&message))),
-        Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 404 | 422) => {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(Some(failed(NO_SNAPSHOTS))),
+        Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
             Ok(Some(failed(&status.message)))
         }
         Err(error) => Err(while_doing("back up a Broker")(error)),
@@ -47,6 +49,14 @@ async fn apply_plan(
     let existing =
         api.list(&ListParams::default().labels(&selector(&broker.name_any()))).await?.items;
     let plan = plan(broker, backup, brokers, &existing, context.clock.now_ms());
+    // Delete first, because a quota may limit the number of snapshots.
+    for name in plan.delete {
+        match api.delete(&name, &DeleteParams::default()).await {
+            Ok(_deleted) => {}
+            Err(kube::Error::Api(status)) if status.code == 404 => {}
+            Err(error) => return Err(error),
+        }
+    }
     for snapshot in plan.make {
         let snapshot: DynamicObject =
             serde_json::from_value(snapshot).map_err(kube::Error::SerdeError)?;
@@ -54,13 +64,6 @@ async fn apply_plan(
             Ok(_made) => {}
             // An operator that was interrupted already created it.
             Err(kube::Error::Api(status)) if status.code == 409 => {}
-            Err(error) => return Err(error),
-        }
-    }
-    for name in plan.delete {
-        match api.delete(&name, &DeleteParams::default()).await {
-            Ok(_deleted) => {}
-            Err(kube::Error::Api(status)) if status.code == 404 => {}
             Err(error) => return Err(error),
         }
     }
@@ -75,8 +78,11 @@ pub(super) async fn restore(broker: &Broker, context: &Context) -> Result<(), Ap
     let Some(restore) = &broker.spec.storage.restore else { return Ok(()) };
     let list = ListParams::default().labels(&selector(&restore.broker));
     let found = match api(broker, context).list(&list).await {
-        Ok(found) => found.items.iter().map(ResourceExt::name_any).collect(),
-        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {
+        Ok(found) => found.items,
+        Err(kube::Error::Api(status)) if status.code == 404 => {
+            return Err(ApplyError::Refused(NO_SNAPSHOTS.to_owned()));
+        }
+        Err(kube::Error::Api(status)) if status.code == 403 => {
             return Err(ApplyError::Refused(status.message));
         }
         Err(error) => return Err(while_doing("list the snapshots")(error).into()),
@@ -84,20 +90,9 @@ pub(super) async fn restore(broker: &Broker, context: &Context) -> Result<(), Ap
     let api: Api<PersistentVolumeClaim> =
         Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
     let existing =
-        api.list_metadata(&ListParams::default()).await.map_err(while_doing("list the claims"))?;
-    let existing = existing.items.iter().map(ResourceExt::name_any).collect();
-    let made = claims(broker, &existing, &found);
-    if made.is_empty()
-        && !existing
-            .iter()
-            .any(|name| name.starts_with(&format!("data-{}-broker-", broker.name_any())))
-    {
-        let detail = format!(
-            "there is no backup {} of the Broker {} in this namespace",
-            restore.backup, restore.broker
-        );
-        return Err(ApplyError::Refused(detail));
-    }
+        api.list(&ListParams::default()).await.map_err(while_doing("list the claims"))?;
+    let made = claims(broker, restore, &existing.items, &found)
+        .map_err(|reason| ApplyError::Refused(format!("spec.storage.restore: {reason}")))?;
     for claim in made {
         let claim = serde_json::from_value(claim).unwrap_or_default();
         match api.create(&PostParams::default(), &claim).await {

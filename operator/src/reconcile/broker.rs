@@ -221,7 +221,7 @@ async fn converge(
     let failing = is_failing(broker, &pods, before);
     let (live, delay) = rollouts::apply(broker, context, set, live, failing).await?;
     let grown = volume_claims::reconcile(broker, context).await?;
-    let backup = backups::reconcile(broker, before.current, context).await?;
+    let backup = backups::reconcile(broker, before.desired, context).await?;
     let counts = StatefulSetState::of(serde_json::from_value(live).ok().as_ref());
     delete_stuck_pod(context, &namespace, &pods, &counts).await?;
     let refused = match counts.current < counts.desired {

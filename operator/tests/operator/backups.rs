@@ -1,24 +1,105 @@
 //! Scheduled backups of a Broker, and restores from them.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use waybill_operator::api::{ConditionType, Reason};
 use waybill_operator::reconcile::reconcile_broker;
 
-use crate::brokers::{rig, status};
+use crate::brokers::{put, reported, rig, status};
 use crate::rig::{Rig, START_MS};
+
+const HOUR_MS: i64 = 3_600_000;
+const SNAPSHOTS: &str = "volumesnapshots";
+
+fn names(rig: &Rig) -> Vec<String> {
+    let name = |it: &Value| it["metadata"]["name"].as_str().expect("a name").to_owned();
+    rig.api.all(SNAPSHOTS).iter().map(name).collect()
+}
+
+/// Gives this status to the snapshots that have none.
+fn finish(rig: &Rig, status: &Value) {
+    for name in names(rig) {
+        rig.api.edit(SNAPSHOTS, &name, |it| {
+            if it["status"].is_null() {
+                it["status"] = status.clone();
+            }
+        });
+    }
+}
+
+/// Returns two brokers with one complete backup, named 20270115-080000.
+async fn backed_up() -> Rig {
+    let rig = rig(&json!({ "replicas": 2, "backup": { "everyHours": 6, "keep": 1 } }));
+    rig.settle().await;
+    finish(&rig, &json!({ "readyToUse": true, "restoreSize": "10Gi" }));
+    rig
+}
+
+#[tokio::test]
+async fn an_interrupted_backup_is_finished_before_it_replaces_a_good_one() {
+    let rig = backed_up().await;
+    rig.clock.set(START_MS + HOUR_MS);
+    rig.api.annotate("brokers", "main", "waybill.dev/backup-request", "1");
+    rig.settle().await;
+    let both = names(&rig);
+    rig.api.delete(SNAPSHOTS, &both[3]);
+    finish(&rig, &json!({ "readyToUse": true }));
+    rig.settle().await;
+    assert_eq!(names(&rig), both);
+    finish(&rig, &json!({ "readyToUse": true }));
+    rig.settle().await;
+    assert_eq!(names(&rig), [both[1].as_str(), &both[3]]);
+}
+
+#[tokio::test]
+async fn failed_and_stuck_backups_are_reported_and_do_not_pile_up() {
+    for status in [json!({ "error": { "message": "no space" } }), json!({ "readyToUse": false })] {
+        let rig = backed_up().await;
+        let good = names(&rig);
+        for round in 1..=4 {
+            rig.clock.set(START_MS + round * 7 * HOUR_MS);
+            rig.settle().await;
+            finish(&rig, &status);
+        }
+        rig.settle().await;
+        let left = names(&rig);
+        assert!(left.len() == 4 && good.iter().all(|name| left.contains(name)), "{left:?}");
+        assert_eq!(reported(&rig).0, Reason::ObjectRefused);
+    }
+}
+
+#[tokio::test]
+async fn no_broker_starts_from_a_part_of_a_backup() {
+    let rig = backed_up().await;
+    rig.api.delete("statefulsets", "main-broker");
+    let expect_refusal = async |replicas: i32, size: &str, expected: &str| {
+        let restore = json!({ "broker": "main", "backup": "20270115-080000" });
+        put(
+            &rig,
+            &json!({ "replicas": replicas, "storage": { "size": size, "restore": restore } }),
+        );
+        rig.api.edit("brokers", "main", |broker| broker["status"] = json!({}));
+        rig.broker().await;
+        assert!(reported(&rig).1.contains(expected), "{:?}", reported(&rig));
+        assert!(rig.api.all("statefulsets").is_empty());
+    };
+    expect_refusal(1, "10Gi", "raise spec.replicas").await;
+    expect_refusal(2, "1Gi", "raise spec.storage.size").await;
+    let last = &names(&rig)[1];
+    rig.api.edit(SNAPSHOTS, last, |it| it["status"]["readyToUse"] = json!(false));
+    expect_refusal(2, "10Gi", last).await;
+    rig.api.delete(SNAPSHOTS, last);
+    expect_refusal(2, "10Gi", last).await;
+    let metadata = json!({ "name": "data-main-broker-0" });
+    rig.api.put_whole(
+        &json!({ "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata }),
+    );
+    expect_refusal(2, "10Gi", "has other data").await;
+}
 
 #[tokio::test]
 async fn backups_are_made_by_schedule_kept_for_a_while_and_become_volumes_again() {
-    const HOUR_MS: i64 = 3_600_000;
     let rig = rig(&json!({ "replicas": 2, "backup": { "everyHours": 6, "keep": 2 } }));
     rig.settle().await;
-    let names = |rig: &Rig| -> Vec<String> {
-        let snapshots = rig.api.all("volumesnapshots");
-        snapshots
-            .iter()
-            .map(|it| it["metadata"]["name"].as_str().expect("a name").to_owned())
-            .collect()
-    };
     rig.broker().await;
     let first = names(&rig);
     assert_eq!(first.len(), 2, "{first:?}");
