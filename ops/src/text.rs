@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn leaves_comments_out_of_json() {
         let json = "{ // one\n \"a//b\": \"\\\"/*\", /* two\n three */ \"c\": 1 / 2 }";
-        let blank = "{       \n \"a//b\": \"\\\"/*\",       \n           \"c\": 1 / 2 }";
+        let blank = "{       \n \"a//b\": \"\\\"/*\",       \n          \"c\": 1 / 2 }";
         assert_eq!(without_comments(json), blank);
         for cut in ["/*", "\"a", "\"\\", "//", "/"] {
             assert_eq!(without_comments(cut).len(), cut.len(), "{cut}");

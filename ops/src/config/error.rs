@@ -163,11 +163,11 @@ impl ConfigError {
     }
 
     /// Converts an error of the JSON parser.
-    pub(super) fn json(path: &Path, text: &str, error: &serde_json::Error) -> Self {
+    pub(super) fn json(path: &Path, error: &serde_json::Error) -> Self {
         let message = error.to_string();
         let reason = message.split(" at line ").next().unwrap_or(&message).to_owned();
         let line = Some(error.line()).filter(|line| *line > 0);
-        Self::one(path, line, line.and_then(|line| key_at(text, line)), reason)
+        Self::one(path, line, None, format!("{reason} at column {}", error.column()))
     }
 
     /// Converts a parser error without a location, using `key` to find the line.

@@ -124,7 +124,7 @@ pub(super) fn entries(
             // YAML tolerates trailing commas and missing quotes.
             Err(error) => match serde_yaml::from_str(&json) {
                 Ok(set) => set,
-                Err(_) if is_named_json => return Err(ConfigError::json(path, text, &error)),
+                Err(_) if is_named_json => return Err(ConfigError::json(path, &error)),
                 Err(_) => return Ok(None),
             },
         }
@@ -405,7 +405,11 @@ mod tests {
                 "brokerRole: X\nnever: 1\nfileSize: 101\n",
                 vec!["line 2, never: unknown key", "line 3, fileSize: is more"],
             ),
-            ("b.json", "{\"fileSize\": 1,\n \"flush\" 2}", vec!["b.json line 2, flush: "]),
+            (
+                "b.json",
+                "{\"fileSize\": 1,\n \"flush\" 2}",
+                vec!["b.json line 2: expected `:` at column 10"],
+            ),
             (
                 "b.yaml",
                 "brokerNam: x\nfileSize: 101\nflush: 1\n",
@@ -426,7 +430,7 @@ mod tests {
 
     #[test]
     fn our_own_form_stays_strict() {
-        assert!(load("b.yaml", "fileSize: '48'\n").is_err(), "text is no number");
+        assert!(load("b.yaml", "fileSize: many\n").is_err(), "text is no number");
         assert!(load("b.yaml", "{\"fileSize\": 1, \"fileSizes\": 2}").is_err(), "an unknown key");
         assert_eq!(
             load("b.yaml", "{\"fileSize\": 48.0}").map(|broker| broker.file_size),

@@ -81,7 +81,9 @@ pub(super) fn build_valid<T: DeserializeOwned + Validate>(
             Err(invalid) => {
                 // Validation stops at the first error, so it runs again without that key. A later
                 // error that mentions a removed key is only a consequence of the removal.
-                let follows = found.iter().any(|found| invalid.reason.contains(&found.key));
+                let follows = found
+                    .iter()
+                    .any(|found| invalid.key == found.key || invalid.reason.contains(&found.key));
                 let was_set = set.remove(&invalid.key).is_some();
                 if !follows {
                     found.push(invalid);
