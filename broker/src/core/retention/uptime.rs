@@ -8,7 +8,7 @@ use crate::rows::meta::{Span, Uptime};
 
 /// Smaller differences between the date and elapsed time are routine corrections, not jumps.
 const JUMP_MS: i64 = 60_000;
-/// Maximum number of spans. Beyond it, the two closest spans are merged.
+/// Maximum number of spans. Beyond it, the oldest is dropped, and its messages look younger.
 const SPANS: usize = 128;
 
 impl Uptime {
@@ -27,7 +27,9 @@ impl Uptime {
         if jumped {
             let lived_ms = self.now().saturating_add(passed_ms);
             self.spans.push(Span { date_ms, lived_ms });
-            self.merge_spans();
+            if self.spans.len() > SPANS {
+                self.spans.remove(0);
+            }
         }
         self.seen_ms = date_ms;
         jumped
@@ -49,7 +51,9 @@ impl Uptime {
         let mut end_ms = self.now();
         for (index, span) in self.spans.iter().enumerate().rev() {
             let last_ms = span.date_ms.saturating_add(end_ms.saturating_sub(span.lived_ms));
-            let first_ms = if index == 0 { i64::MIN } else { span.date_ms };
+            // Only a complete history may count the dates before it as uptime.
+            let first_ms =
+                if index == 0 && self.spans.len() < SPANS { i64::MIN } else { span.date_ms };
             let within_ms = date_ms.clamp(first_ms.min(last_ms), last_ms);
             // A date in a gap belongs to the unsaved end of one span or to the start of the next.
             if within_ms.abs_diff(date_ms) < nearest {
@@ -65,25 +69,6 @@ impl Uptime {
     #[must_use]
     pub fn age_ms(&self, date_ms: i64) -> i64 {
         self.now().saturating_sub(self.at(date_ms))
-    }
-
-    /// Drops the smallest jump if there are too many. Later messages then look younger and stay
-    /// longer.
-    fn merge_spans(&mut self) {
-        if self.spans.len() <= SPANS {
-            return;
-        }
-        let jump = |index: usize| {
-            let (before, after) = (self.spans.get(index - 1)?, self.spans.get(index)?);
-            let end_ms =
-                before.date_ms.saturating_add(after.lived_ms.saturating_sub(before.lived_ms));
-            // Prefer forward jumps: dropping a backward jump would make messages look older.
-            Some((after.date_ms < end_ms, after.date_ms.abs_diff(end_ms)))
-        };
-        // The last span is still running and must stay.
-        if let Some(least) = (1..self.spans.len() - 1).min_by_key(|index| jump(*index)) {
-            self.spans.remove(least);
-        }
     }
 }
 
