@@ -391,7 +391,8 @@ async fn unread_messages_are_reported_before_and_when_they_are_dropped() {
     rig.clock.advance(59 * HOUR);
     assert_eq!(rig.broker.forecast_unread().await.unwrap(), []);
     rig.clock.advance(2 * HOUR);
-    let soon = rig.broker.forecast_unread().await.unwrap();
+    let mut soon = rig.broker.forecast_unread().await.unwrap();
+    soon.sort_by(|a, b| a.topic.cmp(&b.topic));
     let names: Vec<_> =
         soon.iter().map(|unread| (unread.topic.as_str(), unread.group.as_str())).collect();
     assert_eq!(names, [("nobody", ""), ("t", "sleeps")]);

@@ -83,8 +83,8 @@ async fn the_first_decision_holds_also_across_restarts() {
             let answer = rig.call(end(&sent, second)).await;
             let (code, word) = match first == second {
                 true => (response::SUCCESS, ""),
-                false if first == COMMIT => (response::ILLEGAL_OPERATION, "committed before"),
-                false => (response::ILLEGAL_OPERATION, "rolled back before"),
+                false if first == COMMIT => (response::ILLEGAL_OPERATION, "already committed"),
+                false => (response::ILLEGAL_OPERATION, "already rolled back"),
             };
             assert_eq!(answer.code, code, "{first} {second} {restarts}");
             assert!(answer.remark.unwrap_or_default().contains(word));

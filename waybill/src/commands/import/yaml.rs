@@ -66,7 +66,10 @@ mod tests {
     #[test]
     fn text_stays_text() {
         let value = serde_json::json!({
-            "a": {"yes": "no", "list": [{"x": 1, "y": [true, null]}, "00420815", "1e5", "a: b", "#", "", "é\n"], "none": {}},
+            "a": {
+                "list": [{"x": 1, "y": [true, null]}, "00420815", "1e5", "a: b", "#", "", "é\n"],
+                "none": {}, "yes": "no",
+            },
             "b": [[1], []], "plain": "orders-2",
         });
         let text = document(&value);

@@ -110,7 +110,10 @@ async fn a_groups_own_values_come_before_the_sidecars() {
         assert_eq!(kept(sidecar).await.as_deref(), Some(if renew { "0" } else { "1" }), "{group}");
         let shown = sidecar.config().await["groups"][group].clone();
         let wanted = if group == "plain" { json!([]) } else { overridden.clone() };
-        let wanted = json!({"renew": renew, "invisibleTimeMillis": ms, "batchMaxNum": 1_024, "overrides": wanted});
+        let wanted = json!({
+            "renew": renew, "invisibleTimeMillis": ms, "renewMaxTimeMillis": 10_800_000,
+            "batchMaxNum": 1_024, "overrides": wanted,
+        });
         assert_eq!(shown, wanted, "{group}");
         assert_eq!(client.ack(&handle).await, Some(Code::Ok));
         producer.send(1).await;

@@ -100,7 +100,7 @@ fn messages_are_found_and_described() {
         "{text}"
     );
     shop.waybill.admin(&["lease", "release", "--group", "billing"]).ok();
-    assert_eq!(state(), "Ready");
+    crate::support::process::until("a dead letter without a poll", || state() == "DLQ");
     assert!(shop.receive("orders", &[]).is_empty());
     assert_eq!(state(), "DLQ");
     shop.waybill
