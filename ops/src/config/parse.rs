@@ -19,12 +19,15 @@ pub(super) fn parse<T: DeserializeOwned + Validate>(
     adjust: &Overrides<T>,
 ) -> Result<ParsedConfig<T>, ConfigError> {
     let text = &text::plain(text);
-    if let Some(guide) = T::ROCKETMQ
+    // A file that is valid in Waybill's own format keeps its meaning, whatever its name.
+    let strict = parse_strict(path, text, adjust);
+    if strict.is_err()
+        && let Some(guide) = T::ROCKETMQ
         && let Some(entries) = rocketmq::entries(path, text, guide)?
     {
         return rocketmq::read(path, text, entries, guide, adjust);
     }
-    let value = parse_strict(path, text, adjust).or_else(|first| match T::recognize(text) {
+    let value = strict.or_else(|first| match T::recognize(text) {
         Some(form) => Err(ConfigError::file(path, form.to_owned())),
         None if T::SECRET => Err(first),
         None => collect_errors(path, text, adjust, first),
