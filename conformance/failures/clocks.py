@@ -1,23 +1,26 @@
-"""Clocks that are set wrong, while broker and sidecar run and while they are off: leases last as long as they were to, and nothing comes twice."""
+"""Clock steps change no lease, and downtime does not count against retention."""
 
-import base64
-import pathlib
+import random
 import time
+from collections.abc import Callable
+from pathlib import Path
 
-from house import PATIENCE_S, House, expect, wait_for
-from rows import BOTH, Seen, row, switch
+from house import House, expect
+from rows import BOTH, ON, Held, Seen, late_s, row, switch
+from steps import Scene, bodies
 
-LIBRARY = next(pathlib.Path("/usr/lib").glob("*/faketime/libfaketime.so.1"), None)
+LIBRARY = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
 HOUR_S = 3600
-LEASE_S, EXTENDED_S = 10, 14
-# A lease may end so much early or late, seconds; late also by what the machine is busy with.
-OFF_S = 1
+LEASE_S = 12
+# Offsets of the broker's and the sidecar's clock.
+STEPS = ((HOUR_S, 0), (0, HOUR_S), (-HOUR_S, -HOUR_S), (HOUR_S, -HOUR_S), (-HOUR_S, HOUR_S))
 
 
-class Wall:
-    """The clock on the wall of one machine, which may be set to anything. Time passes there as it does everywhere."""
+class WallClock:
+    """The settable clock of one machine."""
 
-    def __init__(self, file):
+    def __init__(self, file: Path) -> None:
+        file.parent.mkdir(parents=True, exist_ok=True)
         self.file = file
         self.environment = {
             "LD_PRELOAD": str(LIBRARY),
@@ -27,103 +30,88 @@ class Wall:
         }
         self.set(0)
 
-    def set(self, seconds):
-        """So much before or behind the true time."""
+    def set(self, offset_s: int) -> None:
         new = self.file.with_suffix(".new")
-        new.write_text(f"{seconds:+d}\n")
+        new.write_text(f"{offset_s:+d}\n")
         new.rename(self.file)
 
 
-def held_while(house, sidecar, client, steps):
-    """Two messages are held, the second of which is extended, while `steps` happen. Answers when the first came again; the second is
-    acknowledged, and does not."""
-    topic, group = house.topic_and_group("clocks")
-    for name in ("holds", "waits"):
-        client.call(
-            "consumer",
-            name=f"{name}-{topic}",
-            group=group,
-            topic=topic,
-            filter="*",
-            await_s=client.client.await_s,
-        )
-    for body in (b"ends", b"done"):
-        client.call("send", name="p", topic=topic, body=base64.b64encode(body).decode())
-    held, asked = {}, time.monotonic()
-    while len(held) < 2:
-        asked = min(asked, time.monotonic()) if held else time.monotonic()
-        held |= {
-            base64.b64decode(m["body"]): m["ref"]
-            for m in client.receive(f"holds-{topic}", max=2, invisible_s=LEASE_S)
-        }
-    received = time.monotonic()
-    client.call("change", name=f"holds-{topic}", ref=held[b"done"], invisible_s=EXTENDED_S)
-    for step in steps:
-        step()
-
-    def again():
-        return client.receive(f"waits-{topic}", max=2, invisible_s=EXTENDED_S)
-
-    came = wait_for("the first comes again", LEASE_S + PATIENCE_S, again)
-    at = time.monotonic()
-    expect([base64.b64decode(m["body"]) for m in came] == [b"ends"], f"came again: {came}")
-    expect(
-        at - received >= LEASE_S - OFF_S,
-        f"a lease of {LEASE_S} s ended after {at - received:.1f} s",
-    )
-    for name, ref in (("waits", came[0]["ref"]), ("holds", held[b"done"])):
-        client.call("ack", name=f"{name}-{topic}", ref=ref)
-    wait_for(
-        lambda: f"all is done: {house.open_at_broker(topic, group)}",
-        PATIENCE_S,
-        lambda: house.open_at_broker(topic, group) == (0, 0),
-    )
-    return at - asked
+def step_clocks(broker: WallClock, sidecar: WallClock) -> None:
+    for broker_s, sidecar_s in STEPS:
+        broker.set(broker_s)
+        sidecar.set(sidecar_s)
+        time.sleep(1.2)
 
 
-def clocks_set_wrong(folder, kind, _mode):
-    """Both machines' clocks go forward and back by an hour during a lease; then once more while broker and sidecar are off."""
-    folder.mkdir(parents=True)
-    broker_wall, sidecar_wall = Wall(folder / "broker-clock"), Wall(folder / "sidecar-clock")
-    with House(
-        folder / "house", sidecar=switch("on"), environment=broker_wall.environment
-    ) as house:
-        house.environment = sidecar_wall.environment
-        sidecar = house.sidecar("a")
-        client = house.client(kind, sidecar.endpoint)
-        client.call("producer", name="p", topics=[])
+def measure_lease(scene: Scene, disturb: Callable[[], None]) -> float:
+    """Lets one lease expire across a disturbance, and returns its length."""
+    scene.send("job")
+    asked = time.monotonic()
+    scene.receive(1, LEASE_S)
+    deadline = time.monotonic() + LEASE_S
+    disturb()
+    latest = max(deadline, time.monotonic())
+    again = scene.receive(1, 600)
+    now = time.monotonic()
+    expect(asked + LEASE_S - 1 <= now <= latest + late_s(1), f"it lasted {now - asked:.1f} s")
+    scene.client.call("ack", name="c", ref=again[0]["ref"])
+    return now - asked
 
-        def steps(*settings):
-            for broker_s, sidecar_s in settings:
-                yield lambda: (
-                    broker_wall.set(broker_s),
-                    sidecar_wall.set(sidecar_s),
-                    time.sleep(1.2),
-                )
 
-        def off(broker_s, sidecar_s):
-            for program in (sidecar, house.broker):
-                program.stop()
-            broker_wall.set(broker_s)
-            sidecar_wall.set(sidecar_s)
-            for program in (house.broker, sidecar):
-                program.start()
+def chosen_leases(folder: Path, kind: str, mode: str) -> Seen:
+    """The clocks jump while the programs run, then twice while the broker is off."""
+    broker, sidecar = WallClock(folder / "broker-clock"), WallClock(folder / "sidecar-clock")
+    with House(folder / "house", environment=broker.environment) as house:
+        house.environment = sidecar.environment
+        scene = Scene(house, kind)
+        scene.start_simple()
 
-        took = [
-            held_while(
-                house,
-                sidecar,
-                client,
-                steps((HOUR_S, 0), (0, HOUR_S), (-HOUR_S, -HOUR_S), (HOUR_S, -HOUR_S)),
-            ),
-            held_while(house, sidecar, client, [lambda: off(0, HOUR_S)]),
-            held_while(house, sidecar, client, [lambda: off(HOUR_S, 0)]),
+        def restart(offset_s: int) -> None:
+            house.broker.kill()
+            broker.set(offset_s)
+            house.broker.start()
+            time.sleep(1.1)  # the sidecar's longest backoff between connects
+
+        lengths = [
+            measure_lease(scene, lambda: step_clocks(broker, sidecar)),
+            measure_lease(scene, lambda: restart(HOUR_S)),
+            measure_lease(scene, lambda: restart(0)),
         ]
-        late = max(took) - LEASE_S
-        return Seen(
-            note=f"leases of {LEASE_S} s ended after {', '.join(f'{s:.1f} s' for s in took)}; the latest {late:.1f} s late"
-        )
+        return Seen(note=f"leases of {LEASE_S} s lasted {min(lengths):.1f}–{max(lengths):.1f} s")
+
+
+def renewed_leases(folder: Path, kind: str, mode: str) -> Seen:
+    broker, sidecar = WallClock(folder / "broker-clock"), WallClock(folder / "sidecar-clock")
+    with House(folder / "house", sidecar=switch(ON, 16), environment=broker.environment) as house:
+        house.environment = sidecar.environment
+        endpoint = house.sidecar("a").endpoint
+        held = Held(house, kind, endpoint, endpoint)
+        step_clocks(broker, sidecar)
+        held.until(18)
+        held.release()
+        return Seen()
+
+
+def downtime(folder: Path, kind: str, mode: str) -> Seen:
+    """Messages are kept for three days, and fill several segments."""
+    clock = WallClock(folder / "clock")
+    segments = {"mappedFileSizeCommitLog": 1 << 20, "maxMessageSize": 1 << 18}
+    with House(folder / "house", segments, environment=clock.environment) as house:
+        scene = Scene(house, kind)
+        jobs = [random.randbytes(100_000).hex() for _ in range(16)]
+        for job in jobs:
+            scene.send(job)
+        house.broker.stop()
+        clock.set(4 * 24 * HOUR_S)
+        house.broker.start()
+        time.sleep(4)  # retention runs every second
+        scene.start_simple()
+        expect(bodies(scene.receive(1, 600)) == jobs[:1], "the oldest message is gone")
+        expect(scene.unfinished() == len(jobs), f"{scene.unfinished():.0f} messages are left")
+        return Seen()
 
 
 if LIBRARY:
-    row("clocks are set forward and back by an hour", seconds=50, modes=(BOTH,))(clocks_set_wrong)
+    row("clocks jump under a simple consumer", seconds=45, modes=(BOTH,))(chosen_leases)
+    row("clocks jump under a push consumer", seconds=30, modes=(ON,))(renewed_leases)
+    row("the broker is off for four days", seconds=15, modes=(BOTH,))(downtime)

@@ -1,144 +1,119 @@
-"""Connections that lead nowhere though nobody closed them, and a topic that lies on several brokers."""
+"""Connections that die without notice, and a topic on several brokers."""
 
-import base64
-import itertools
 import signal
 import time
+from collections.abc import Callable
+from pathlib import Path
 
-from house import BRISK, PATIENCE_S, House, address, clients, expect
+from forwarder import Forwarder
+from house import BRISK, PATIENCE_S, Client, House, address, clients, expect, wait_for
 from rows import ON, Held, Seen, late_s, row, switch
+from steps import Scene, encode
 
-# Once the broker can be reached again, or anew, sends work within this, seconds.
+# Sends work within this time once the broker is reachable again.
 BACK_WITHIN_S = 15
-# A message comes within this to a consumer that waits, seconds.
-DELIVERED_WITHIN_S = 1
-BROKERS = 3
 
 
-def sends_again(house, client, topic, since):
-    """Seconds from `since` until a send is answered OK."""
-    while time.time() < since + BACK_WITHIN_S + 2 * PATIENCE_S:
-        try:
-            client.call("send", name="p2", topic=topic, body="")
-            return time.time() - since
-        except (clients.OperationError, TimeoutError):
-            time.sleep(0.2)
-    return float("inf")
+def can_send(client: Client, topic: str) -> bool:
+    try:
+        client.call("send", name="p2", topic=topic, body=encode("job"))
+    except (clients.OperationError, TimeoutError):
+        return False
+    return True
 
 
-def held_through(folder, kind, fail):
-    """A consumer holds messages with leases of 20 s, which are to be extended after 10 s. `fail` answers when the broker can be reached again."""
+def hold_through(folder: Path, kind: str, fail: Callable[[House, Forwarder], None]) -> Seen:
+    """Leases of 30 s are due for renewal after 15 s, which falls into the failure."""
     forwarded = address()
-    with House(folder, sidecar=switch(ON, 20, 10) | BRISK, broker_behind=forwarded) as house:
+    with House(folder, sidecar=switch(ON, 30, 15) | BRISK, broker_behind=forwarded) as house:
         network = house.forwarder(house.broker_address, forwarded)
         a, b = house.sidecar("a"), house.sidecar("b")
         held = Held(house, kind, a.endpoint, b.endpoint)
         topic, _ = house.topic_and_group("sends")
         held.other.call("producer", name="p2", topics=[topic])
-        held.other.call("send", name="p2", topic=topic, body="")
-        back = sends_again(house, held.other, topic, fail(house, network))
+        held.until(9)
+        fail(house, network)
+        since = time.time()
+        wait_for("a send works", 2 * PATIENCE_S, lambda: can_send(held.other, topic), every=0.2)
+        back = time.time() - since
         expect(back <= BACK_WITHIN_S + late_s(), f"sends work again after {back:.1f} s")
         held.until(32)
-        took = held.release()
-        return Seen(
-            note=f"sends work again after {back:.1f} s, all leases held, acks done in {took:.1f} s"
-        )
+        held.release()
+        return Seen(note=f"sends work again after {back:.1f} s")
 
 
-@row(
-    "the far side of all connections to the broker is lost",
-    kinds=("python", "node"),
-    seconds=50,
-    modes=(ON,),
-)
-def far_side_lost(folder, kind, mode):
-    """As behind a relay whose other node is gone: connections stay, swallow everything and say nothing. New ones work."""
+@row("a relay loses its connections to the broker", seconds=50, modes=(ON,), soak=("node",))
+def far_side_lost(folder: Path, kind: str, mode: str) -> Seen:
+    return hold_through(folder, kind, lambda _, network: network.lose())
 
-    def fail(_, network):
+
+@row("a poll on a lost connection swallows no later message", seconds=20, modes=(ON,))
+def orphaned_poll(folder: Path, kind: str, mode: str) -> Seen:
+    forwarded = address()
+    settings = switch(ON, 600) | {"grpcClientConsumerMaxLongPollingTimeoutMillis": 60_000}
+    with House(folder, sidecar=settings, broker_behind=forwarded) as house:
+        network = house.forwarder(house.broker_address, forwarded)
+        scene = Scene(house, kind)
+        scene.start_push()
+        scene.send("before")
+        scene.wait_for_runs(1)
+        scene.wait_until_done()
+        time.sleep(1)
         network.lose()
-        return time.time()
+        wait_for("a close", PATIENCE_S, lambda: scene.sidecar.has_logged("stopped responding"))
+        time.sleep(late_s(1))
+        scene.send("after")
+        scene.wait_for_runs(2)
+        return Seen()
 
-    return held_through(folder, kind, fail)
 
-
-@row("the broker stands still for 11 s", seconds=50, modes=(ON,))
-def broker_stands_still(folder, kind, mode):
-    """It takes connections meanwhile, and answers nothing."""
-
-    def fail(house, _):
-        broker = house.broker.server.process
-        broker.send_signal(signal.SIGSTOP)
+@row("the broker freezes for 11 s", seconds=50, modes=(ON,))
+def frozen_broker(folder: Path, kind: str, mode: str) -> Seen:
+    def freeze(house: House, _: Forwarder) -> None:
+        house.broker.server.process.send_signal(signal.SIGSTOP)
         time.sleep(11)
-        broker.send_signal(signal.SIGCONT)
-        return time.time()
+        house.broker.server.process.send_signal(signal.SIGCONT)
 
-    return held_through(folder, kind, fail)
+    return hold_through(folder, kind, freeze)
 
 
-@row(
-    "a simple consumer waits, the message lies on any of three brokers",
-    kinds=("python", "node", "java"),
-    seconds=25,
-    modes=(ON,),
-)
-def any_broker(folder, kind, mode):
-    """Each message is sent to the next broker while the consumer waits for it."""
-    with House(folder, broker={"brokerName": "broker-0"}) as house:
-        for n in range(1, BROKERS):
-            listen, admin = address(), address()
-            place = folder / f"broker-{n}"
-            place.mkdir()
-            (place / "broker.yaml").write_text(f"brokerName: broker-{n}\n")
-            more = house._program(
-                "waybill-broker",
-                f"broker-{n}",
-                [
-                    "--config",
-                    place / "broker.yaml",
-                    "--store",
-                    place / "data",
-                    "--listen",
-                    listen,
-                    "--admin-listen",
-                    admin,
-                    "--host",
-                    "127.0.0.1",
-                ],
-                admin,
-            )
-            more.start()
-            house.admin.brokers.append(listen)
-        house.announced = ";".join(house.admin.brokers)
-        sidecar = house.sidecar("a")
-        topic, group = house.topic_and_group("any")
-        client, sender = (
-            house.client(kind, sidecar.endpoint),
-            house.client("python", sidecar.endpoint),
-        )
-        client.call(
-            "consumer",
-            name="c",
-            group=group,
-            topic=topic,
-            filter="*",
-            await_s=client.client.await_s,
-        )
-        sender.call("producer", name="p", topics=[topic])
-        late = []
-        for n in itertools.count():
-            if len(late) == 2 * BROKERS + 1:
-                break
-            expect(n < 10 * BROKERS, "the consumer gets nothing")
-            answer = client.start("receive", name="c", max=16, invisible_s=20)
-            time.sleep(0.7)  # it waits by now, as far as the brokers are concerned
+@row("no connection of a busy client is silent for 60 s", (), 90, (ON,), soak=("python", "node"))
+def behind_ingress(folder: Path, kind: str, mode: str) -> Seen:
+    """An ingress would cut it. The frozen client sends nothing, so the sidecar has to."""
+    with House(folder) as house:
+        scene = Scene(house, "python")
+        ingress = house.forwarder(scene.sidecar.endpoint)
+        client = house.client(kind, ingress.address)
+        scene.start_simple(client)
+        scene.send("job")
+        scene.receive(1, 600, client)
+        client.process.send_signal(signal.SIGSTOP)
+        for _ in range(75):
+            time.sleep(1)
+            silent_s = time.monotonic() - ingress.last_traffic
+            expect(silent_s < 60, "the connection was silent for a minute")
+        return Seen()
+
+
+@row("a waiting consumer and three brokers", ("python", "java"), 25, (ON,), soak=("node", "rust"))
+def any_broker(folder: Path, kind: str, mode: str) -> Seen:
+    """Each round has two receives and three messages, so the two rotations drift apart."""
+    with House(folder) as house:
+        house.add_brokers(2)
+        scene = Scene(house, "python")
+        client = house.client(kind, scene.sidecar.endpoint)
+        scene.start_simple(client, tags="wanted")
+        delays = []
+        for _ in range(6):
+            scene.send("filtered", tag="other")
+            scene.send("ready", tag="wanted")
+            client.call("ack", name="c", ref=scene.receive(1, 600, client)[0]["ref"])
+            answer = client.start("receive", name="c", max=16, invisible_s=600)
+            time.sleep(0.7)
+            scene.send("awaited", tag="wanted")
             sent = time.time()
-            sender.call("send", name="p", topic=topic, body=base64.b64encode(b"%d" % n).decode())
-            messages = answer(PATIENCE_S)["messages"]
-            late.append(time.time() - sent)
-            expect(len(messages) == 1, f"{len(messages)} messages")
+            messages = answer(PATIENCE_S)["messages"] or scene.receive(1, 600, client)
+            delays.append(time.time() - sent)
             client.call("ack", name="c", ref=messages[0]["ref"])
-        expect(
-            max(late) <= DELIVERED_WITHIN_S * max(1, late_s() / 3),
-            f"they came after {', '.join(f'{s:.2f}' for s in late)} s",
-        )
-        return Seen(note=f"{len(late)} messages, each within {max(late):.2f} s")
+        expect(max(delays) <= late_s(1), f"delays in seconds: {delays}")
+        return Seen(note=f"{len(delays)} messages, each within {max(delays):.2f} s")

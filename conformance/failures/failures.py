@@ -31,6 +31,11 @@ import clocks  # noqa: E402,F401  (the same)
 import orphans  # noqa: E402,F401  (the same)
 import crash  # noqa: E402,F401  (the same)
 import connections  # noqa: E402,F401  (the same)
+import attempts  # noqa: E402,F401  (the same)
+import handles  # noqa: E402,F401  (the same)
+import lethal  # noqa: E402,F401  (the same)
+import long_work  # noqa: E402,F401  (the same)
+import surprises  # noqa: E402,F401  (the same)
 from house import SUITE, clients  # noqa: E402
 
 KEPT_LOGS = SUITE / ".cache" / "logs" / "failures"
@@ -85,20 +90,24 @@ def attempt(report, row, kind, mode, folder, patience):
 def main():
     parser = argparse.ArgumentParser(prog="run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter,
                                      epilog="\n".join(f"  {row.title}" for row in rows.ROWS))
-    parser.add_argument("--rows", default="", metavar="TEXT", help="only rows whose title contains this")
+    parser.add_argument("--rows", nargs="+", default=[""], metavar="TEXT", help="only rows whose title contains one of these")
     parser.add_argument("--clients", help="only these holders, separated by commas")
     parser.add_argument("--modes", nargs="+", choices=[rows.ON, rows.OFF], default=[rows.ON, rows.OFF], help="of the renewal switch")
     parser.add_argument("--no-apache", action="store_true", help="leave out what needs Apache's broker")
+    parser.add_argument("--soak", action="store_true", help="the long checks and further clients, instead of the usual ones")
     parser.add_argument("--parallel", type=int, default=12, help="checks at once; they mostly wait (default %(default)s)")
     parser.add_argument("--keep-logs", action="store_true", help="also when nothing failed")
     arguments = parser.parse_args()
 
-    chosen = [(row, kind, mode) for row in rows.ROWS if arguments.rows in row.title and not (arguments.no_apache and "Apache" in row.title) for kind in row.kinds
+    chosen = [(row, kind, mode) for row in rows.ROWS if any(text in row.title for text in arguments.rows) and not (arguments.no_apache and "Apache" in row.title)
+              for kind in (row.soak if arguments.soak else row.kinds)
               for mode in row.modes if mode in [*arguments.modes, rows.BOTH] and (not arguments.clients or kind in arguments.clients.split(","))]
     # What takes longest begins first.
     chosen.sort(key=lambda check: -check[0].seconds)
     # The clients are installed before anything is timed, by one process.
-    subprocess.run([SUITE / "run", "--endpoint", "none:0", "--admin", "none:0", "--install-only"], check=True, timeout=1200,
+    kinds = {"python", *(kind for _, kind, _ in chosen)}
+    needed = ",".join(name for name in clients.CLIENTS if kinds & {name, "all"})
+    subprocess.run([SUITE / "run", "--endpoint", "none:0", "--admin", "none:0", "--clients", needed, "--install-only"], check=True, timeout=1200,
                    stdin=subprocess.DEVNULL, stdout=sys.stderr)
     report, ended = Report(), threading.Event()
 

@@ -2,6 +2,7 @@
 import contextlib
 import socket
 import threading
+import time
 
 CHUNK = 1 << 16
 
@@ -15,6 +16,8 @@ class Forwarder:
         self.place = (host, int(port))
         self.lock, self.connections, self.closed = threading.Lock(), set(), False
         self.lost = set()
+        self.header = b""  # sent to the target at the start of each connection
+        self.last_traffic = time.monotonic()
         # Set while bytes may pass; connections live on without it, as over a network that loses everything.
         self.passing = threading.Event()
         self.passing.set()
@@ -37,6 +40,7 @@ class Forwarder:
             host, _, port = self.target.rpartition(":")
             far = socket.create_connection((host, int(port)), timeout=5)
             far.settimeout(None)
+            far.sendall(self.header)
         except OSError:
             near.close()
             return
@@ -58,7 +62,9 @@ class Forwarder:
                 self.passing.wait()
                 if pair not in self.lost:
                     sink.sendall(data)
-        self._break(pair)
+                    self.last_traffic = time.monotonic()
+        if pair not in self.lost:
+            self._break(pair)
 
     def _break(self, pair):
         with self.lock:

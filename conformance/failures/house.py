@@ -127,6 +127,10 @@ class Program:
     def log(self):
         return self.server.log.read_text(errors="replace")
 
+    def has_logged(self, *words):
+        """Whether one line of its log contains all these words."""
+        return any(all(word in line for word in words) for line in self.log().splitlines())
+
 
 class Client(clients.Agent):
     """A published client in a process of its own."""
@@ -141,9 +145,9 @@ class Client(clients.Agent):
         self.process.wait(PATIENCE_S)
         return at
 
-    def push(self, name, group, topic, **how):
+    def push(self, name, group, topic, fail_attempts=0, **how):
         """`hold`: its listener returns only after `release`; `dies_of`: the body of a message on which its process ends."""
-        return self.call("push", name=name, group=group, topic=topic, filter="*", fail_attempts=0, **how)
+        return self.call("push", name=name, group=group, topic=topic, filter="*", fail_attempts=fail_attempts, **how)
 
     def receive(self, name, **arguments):
         """Messages: none when a long poll ended empty, be it in the client's own time-out, or while the server has no settings of it yet."""
@@ -274,6 +278,17 @@ class House(Processes):
         # Topics and groups are made at the broker itself, whatever address it announces.
         self.admin = remoting.Admin("")
         self.admin.brokers.append(self.broker_address)
+
+    def add_brokers(self, count):
+        """Starts more brokers, for the sidecars, topics and groups that follow."""
+        for n in range(count):
+            name, listen, admin = f"broker-{n}", address(), address()
+            file = configuration(self.folder / f"{name}.yaml", {"brokerName": name})
+            self._program("waybill-broker", name, [
+                "--config", file, "--store", self.folder / name / "data", "--listen", listen,
+                "--admin-listen", admin, "--host", "127.0.0.1"], admin).start()
+            self.admin.brokers.append(listen)
+        self.announced = ";".join(self.admin.brokers)
 
     def open_at_broker(self, topic, group):
         """What the broker says of the group on the topic: messages not done, and of these those that somebody holds; None before the

@@ -117,7 +117,7 @@ def killer(folder, kind, mode):
         died = time.time()
         dead = f"%DLQ%{group}"
         # Nobody asks for messages of the group.
-        wait_for("there is a dead-letter topic", 2 * PATIENCE_S, lambda: house.admin.topic_routed(dead))
+        wait_for("there is a dead-letter topic", 2 * PATIENCE_S, lambda: any(name.startswith("rocketmq_send_to_dlq") for name in house.broker.metrics()), 0.2)
         after = time.time() - died
         house.admin.create_group("undertaker")
         watcher.push("u", "undertaker", dead)

@@ -19,9 +19,9 @@ LATE_S = 3
 WATCH_S = 5
 
 
-def late_s():
+def late_s(idle_s=LATE_S):
     """What a message is late, at most, now: as many times as long as there are who want a core."""
-    return LATE_S * max(1, os.getloadavg()[0] / os.cpu_count())
+    return idle_s * max(1, os.getloadavg()[0] / os.cpu_count())
 
 
 @dataclasses.dataclass
@@ -114,12 +114,13 @@ class Row:
     kinds: tuple
     seconds: float
     modes: tuple
+    soak: tuple
 
 
-def row(title, kinds=("python",), seconds=60, modes=(ON, OFF)):
-    """Registers a row."""
+def row(title, kinds=("python",), seconds=60, modes=(ON, OFF), soak=()):
+    """Registers a row. The clients in `soak` run only with --soak."""
     def add(function):
-        ROWS.append(Row(title, function, kinds, seconds, modes))
+        ROWS.append(Row(title, function, kinds, seconds, modes, soak))
         return function
     return add
 

@@ -131,10 +131,11 @@ class Agent:
                 if seen[-1]["body"] == c.get("dies_of"):
                     os._exit(137)
                 gate.wait()
+                time.sleep(c.get("work_s", 0))
                 return ConsumeResult.FAILURE if m.delivery_attempt <= c["fail_attempts"] else ConsumeResult.SUCCESS
 
         for attempts_left in (2, 1, 0):
-            client = PushConsumer(self.configuration(c), c["group"], Listener(), subscription(c),
+            client = PushConsumer(self.configuration(c), c["group"], Listener(), subscription(c), consumption_thread_count=c.get("threads", 20),
                                   tls_enable=c.get("tls", False))
             try:
                 client.startup()
