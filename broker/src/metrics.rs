@@ -331,6 +331,12 @@ impl Metrics {
             .inc_by(messages.iter().map(|(_, payload)| payload.len() as u64).sum());
     }
 
+    /// Returns the number of deliveries to a group since the start.
+    pub(crate) fn delivered(&self, topic: &str, group: &str) -> u64 {
+        let label = ByTopicAndGroup { topic: topic.to_owned(), consumer_group: group.to_owned() };
+        self.messages_out.get(&label).map_or(0, |counter| counter.get())
+    }
+
     /// Removes a deleted topic's series, so that short-lived names do not leak memory.
     pub(crate) fn topic_deleted<'a>(&self, topic: &str, groups: impl Iterator<Item = &'a str>) {
         let label = ByTopic { topic: topic.to_owned() };

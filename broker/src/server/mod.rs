@@ -4,6 +4,7 @@ mod ack;
 mod clients;
 mod counts;
 mod groups;
+mod inspect;
 mod leases;
 mod listener;
 mod offsets;
@@ -104,6 +105,8 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         request::QUERY_MESSAGE => query::by_key(broker, command).await,
         request::VIEW_MESSAGE_BY_ID => query::by_position(broker, command).await,
         own::DESCRIBE_MESSAGE => query::describe(broker, command).await,
+        // Boxed, or every request would move this large future.
+        own::INSPECT => Box::pin(inspect::inspect(broker, command)).await,
         own::LIST_LEASES => leases::list(broker, command),
         _ => Ok(Command::response(
             response::REQUEST_CODE_NOT_SUPPORTED,

@@ -18,7 +18,7 @@ use waybill_protocol::remoting::{
 };
 
 /// The number of supported requests.
-const ROWS: u32 = 46;
+const ROWS: u32 = 47;
 
 /// Every request added to `dispatch` needs a case here.
 #[tokio::test]
@@ -216,6 +216,10 @@ async fn row(code: i32) -> bool {
             let of_topic = json!({"topic": "t", "lag": 3, "ready": 1, "inFlight": 2, "waitingRetry": 0, "blocked": 0, "limited": 0, "delayed": 0});
             let expected = json!({"groups": [{"group": "g", "deadLetters": 0, "topics": [of_topic], "members": 1}], "truncated": false});
             assert_eq!(counts, expected);
+        }
+        own::INSPECT => {
+            let summary = body(&rig.ok(with(ask, &[("view", "summary")])).await);
+            assert_eq!(summary["topics"], json!([["t", 3, 0]]));
         }
         own::COUNT_LEFT => {
             rig.ack("g", "t", &got[0].handle).await;

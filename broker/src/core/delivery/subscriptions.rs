@@ -113,6 +113,16 @@ impl Subscriptions {
         members.len()
     }
 
+    /// Returns the members with the times of their last polls.
+    pub(in crate::core) fn last_polls(
+        &self,
+        now_ms: i64,
+        alive: &dyn Fn(&str) -> bool,
+    ) -> HashMap<String, i64> {
+        self.members(now_ms, alive);
+        self.0.lock().members.clone()
+    }
+
     /// Returns the filters in use.
     fn now(&self, now_ms: i64) -> Vec<String> {
         let fresh =

@@ -42,7 +42,7 @@ impl Core {
         Ok(answer)
     }
 
-    fn described(
+    pub(super) fn described(
         &self,
         payload: &bytes::Bytes,
         position: u64,
@@ -72,7 +72,7 @@ impl Core {
 
     /// Searches parked messages. They are ordered by due time, not arrival, so the earliest are
     /// read.
-    async fn describe_parked(
+    pub(super) async fn describe_parked(
         &self,
         query: &Query,
         topic: &TopicInfo,
@@ -164,7 +164,13 @@ impl Core {
     }
 
     /// Returns `None` if the group has been deleted.
-    fn group_state(&self, name: &str, group: u32, topic: u32, found: &Match) -> Option<GroupState> {
+    pub(super) fn group_state(
+        &self,
+        name: &str,
+        group: u32,
+        topic: u32,
+        found: &Match,
+    ) -> Option<GroupState> {
         let group_topic = self.find_group_topic(group, topic)?;
         let ledger = group_topic.open_ledger()?;
         let (queue, offset) = (found.queue, found.entry.offset);

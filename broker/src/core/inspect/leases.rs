@@ -72,29 +72,46 @@ impl Core {
                     && query.wants(&group.group_name, &topic.topic_name, *queue, *offset)
             };
             for (queue, offset, lease) in ledger.iter().filter(wanted).take(max - views.len()) {
-                views.push(LeaseView {
-                    group: group.group_name.clone(),
-                    topic: topic.topic_name.clone(),
-                    queue_id: queue,
+                views.push(self.lease_view(
+                    &group.group_name,
+                    &topic.topic_name,
+                    queue,
                     offset,
-                    holder: self
-                        .holders
-                        .name(lease.holder)
-                        .map(|name| name.to_string())
-                        .unwrap_or_default(),
-                    pop_time: lease.pop_time_ms,
-                    invisible_time: lease.invisible_ms,
-                    deadline: lease.deadline_ms(),
-                    attempts: lease.attempts,
-                    changes: lease.changes,
-                    renewals: lease.renewals,
-                    changed_by: lease.changed_by.word().map(str::to_owned),
-                });
+                    lease,
+                ));
             }
             if views.len() >= max {
                 break;
             }
         }
         Ok(views)
+    }
+
+    pub(super) fn lease_view(
+        &self,
+        group: &str,
+        topic: &str,
+        queue: u32,
+        offset: u64,
+        lease: &Lease,
+    ) -> LeaseView {
+        LeaseView {
+            group: group.to_owned(),
+            topic: topic.to_owned(),
+            queue_id: queue,
+            offset,
+            holder: self
+                .holders
+                .name(lease.holder)
+                .map(|name| name.to_string())
+                .unwrap_or_default(),
+            pop_time: lease.pop_time_ms,
+            invisible_time: lease.invisible_ms,
+            deadline: lease.deadline_ms(),
+            attempts: lease.attempts,
+            changes: lease.changes,
+            renewals: lease.renewals,
+            changed_by: lease.changed_by.word().map(str::to_owned),
+        }
     }
 }

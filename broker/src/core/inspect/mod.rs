@@ -1,7 +1,15 @@
 //! Read-only views for administration: counts, searches, leases and the drain report.
 
+mod browse;
+mod catalog;
 pub(super) mod counts;
 pub(super) mod describe;
 pub(super) mod drain_report;
+mod history;
+mod lease_page;
 pub(super) mod leases;
 pub(super) mod query;
+mod summary;
+
+/// Rows per page of the console's lists.
+const PAGE_MAX: usize = 2_048;

@@ -34,6 +34,8 @@ pub enum MessageSelector {
     Id(String),
     /// One of the message's keys.
     Key(String),
+    /// Every message.
+    Any,
 }
 
 /// A search.
@@ -106,7 +108,7 @@ impl Core {
         }
         let made_ms = match &query.wanted {
             MessageSelector::Id(id) => time_of_id(id),
-            MessageSelector::Key(_) => None,
+            MessageSelector::Key(_) | MessageSelector::Any => None,
         };
         let since_ms =
             made_ms.map_or(query.since_ms, |made_ms| query.since_ms.max(made_ms - CLOCKS_APART_MS));
@@ -234,6 +236,7 @@ impl MessageSelector {
     fn is(&self, raw: &str) -> bool {
         match self {
             Self::Id(id) => properties::get(raw, properties::UNIQ_KEY) == Some(id),
+            Self::Any => true,
             Self::Key(key) => properties::get(raw, properties::KEYS)
                 .is_some_and(|keys| keys.split(' ').any(|candidate| candidate == key)),
         }

@@ -1,0 +1,141 @@
+//! Topics and groups for the console: searched lists, details, and the preview of a reset.
+
+use std::collections::BTreeMap;
+
+use waybill_protocol::remoting::inspect::{
+    GroupClient, GroupDetail, GroupPage, GroupsQuery, ResetPreview, ResetQuery, TopicDetail,
+    TopicPage, TopicsQuery,
+};
+
+use super::PAGE_MAX;
+use super::counts::queues;
+use crate::core::Core;
+use crate::core::delivery::group_topic::max_attempts;
+use crate::error::BrokerError;
+use crate::store::QueueKey;
+
+const DAY_MS: u64 = 24 * 3_600_000;
+
+impl Core {
+    pub(crate) fn topic_page(&self, query: &TopicsQuery) -> TopicPage {
+        let topics = self.catalog.topics().into_iter();
+        let found =
+            topics.filter(|topic| matches(&topic.config.topic_name, &query.search, &query.after));
+        let rows = found.take(query.max.min(PAGE_MAX)).map(|topic| {
+            let bounds = (0..queues(&topic))
+                .map(|queue| self.store.bounds(QueueKey { topic: topic.id, queue }));
+            (topic.config.clone(), bounds.map(|(min, end)| end.saturating_sub(min)).sum())
+        });
+        TopicPage { topics: rows.collect() }
+    }
+
+    pub(crate) fn group_page(&self, query: &GroupsQuery) -> GroupPage {
+        let groups = self.catalog.groups();
+        let names = groups.iter().map(|group| &group.config.group_name);
+        let found = names.filter(|name| matches(name, &query.search, &query.after));
+        GroupPage { groups: found.take(query.max.min(PAGE_MAX)).cloned().collect() }
+    }
+
+    pub(crate) async fn topic_detail(&self, name: &str) -> Result<TopicDetail, BrokerError> {
+        let topic = self.topic(name)?;
+        let mut days = BTreeMap::new();
+        let count = |due_ms: u64, _position| {
+            *days.entry((due_ms / DAY_MS).cast_signed()).or_default() += 1;
+            true
+        };
+        self.scan_delayed(&topic, 0, i64::MAX, count).await?;
+        Ok(TopicDetail {
+            config: topic.config.clone(),
+            broker_retention_hours: self.config.load().file_reserved_time,
+            queues: self.topic_stats(name)?,
+            groups: self
+                .groups_of(name)?
+                .iter()
+                .map(|group| group.config.group_name.clone())
+                .collect(),
+            half: self.open_halves().iter().filter(|half| half.queue.topic == topic.id).count()
+                as u64,
+            delayed: self.delayed(&topic),
+            delayed_by_day: days.into_iter().collect(),
+        })
+    }
+
+    /// Lists the clients that poll for a group or have its leases. Scans the group's open rows.
+    pub(crate) fn group_detail(
+        &self,
+        name: &str,
+        alive: &dyn Fn(&str) -> bool,
+    ) -> Result<GroupDetail, BrokerError> {
+        let (group, now) = (self.group(name)?, self.now());
+        let mut holders: BTreeMap<u32, (u64, i64)> = BTreeMap::new();
+        for group_topic in self.group_topics_of(group.id) {
+            let Some(ledger) = group_topic.open_ledger() else { continue };
+            for (_, _, lease) in ledger.iter() {
+                if lease.is_live(now) && !lease.is_released() {
+                    let (leases, oldest) = holders.entry(lease.holder).or_insert((0, i64::MAX));
+                    *leases += 1;
+                    *oldest = lease.pop_time_ms.min(*oldest);
+                }
+            }
+        }
+        let truncated = holders.len() > PAGE_MAX;
+        let mut clients = BTreeMap::new();
+        for (holder, (leases, oldest)) in holders.into_iter().take(PAGE_MAX) {
+            let id = self.holders.name(holder).map(|id| id.to_string()).unwrap_or_default();
+            let client = GroupClient {
+                member: alive(&id),
+                last_seen: None,
+                leases,
+                oldest_lease: Some(oldest),
+            };
+            clients.insert(id, client);
+        }
+        let subscribed = self.subscribed.lock().get(&group.id).cloned();
+        for (id, polled) in subscribed.iter().flat_map(|members| members.last_polls(now, alive)) {
+            let client = clients.entry(id).or_default();
+            (client.member, client.last_seen) = (true, Some(polled));
+        }
+        let ordered = group.config.consume_message_orderly;
+        Ok(GroupDetail { now, max_attempts: max_attempts(&group), ordered, clients, truncated })
+    }
+
+    /// Counts single messages, because offsets alone would miss acks that came out of order.
+    pub(crate) fn preview_reset(&self, query: &ResetQuery) -> Result<ResetPreview, BrokerError> {
+        let (group, topic) = (self.group(&query.group)?, self.topic(&query.topic)?);
+        let mut offsets = Vec::new();
+        for queue in 0..queues(&topic) {
+            let key = QueueKey { topic: topic.id, queue };
+            let (min, end) = self.floor.bounds(key, &self.store);
+            let target = match query.timestamp {
+                ..0 => end,
+                time => self.offset_at(key, time)?.max(min),
+            };
+            let committed = self.consumer_offset(&query.group, &query.topic, queue)?;
+            offsets.push((committed.unwrap_or(0).max(min), target));
+        }
+        let group_topic = self.find_group_topic(group.id, topic.id);
+        let ledger = group_topic.as_ref().and_then(|group_topic| group_topic.open_ledger());
+        let (mut preview, now) = (ResetPreview::default(), self.now());
+        for (queue, &(committed, target)) in (0..).zip(&offsets) {
+            let next =
+                ledger.as_ref().and_then(|ledger| ledger.next(queue)).unwrap_or(0).max(committed);
+            preview.again += next.saturating_sub(target);
+            preview.skipped += target.saturating_sub(next);
+        }
+        for (queue, offset, lease) in ledger.iter().flat_map(|ledger| ledger.iter()) {
+            let Some(&(_, target)) = offsets.get(queue as usize) else { continue };
+            if offset < target {
+                preview.skipped += 1;
+            } else {
+                preview.again = preview.again.saturating_sub(1);
+            }
+            preview.leases += u64::from(lease.is_live(now) && !lease.is_released());
+        }
+        Ok(preview)
+    }
+}
+
+fn matches(name: &str, search: &str, after: &str) -> bool {
+    let is_search = |part: &[u8]| part.eq_ignore_ascii_case(search.as_bytes());
+    name > after && (search.is_empty() || name.as_bytes().windows(search.len()).any(is_search))
+}

@@ -1,0 +1,142 @@
+//! The counters of a whole broker, which the console samples.
+
+use std::collections::{BTreeMap, HashMap};
+
+use waybill_protocol::remoting::admin::TopicCounts;
+use waybill_protocol::remoting::inspect::{GroupSummary, SubscriptionSummary, Summary};
+
+use super::counts::queues;
+use crate::core::delivery::ledger::{ChangedBy, Lease};
+use crate::core::{Core, UnreadCount};
+use crate::error::BrokerError;
+use crate::store::{Health, QueueKey};
+
+/// Estimated bytes allowed for the topics, and again for the groups. Both fit into one frame.
+const BYTES_MAX: usize = 6 << 20;
+/// A message on this attempt or a later one counts as failing.
+const FAILING_ATTEMPTS: u32 = 3;
+
+impl Core {
+    /// Counts everything but the members of groups. Scans every queue and every open row.
+    pub(crate) fn summary(&self, expiring: &[UnreadCount]) -> Result<Summary, BrokerError> {
+        let config = self.config.load();
+        let disk = self.store.disk_usage().ok();
+        let mut summary = Summary {
+            broker_name: config.broker_name.clone(),
+            disk_percent: disk
+                .and_then(|disk| disk.used.saturating_mul(100).checked_div(disk.total)),
+            disk_max_percent: config.disk_max_used_space_ratio,
+            store_problem: match self.store.health() {
+                Health::Ok => None,
+                Health::DiskFull => Some("the disk is full".to_owned()),
+                Health::Failed(reason) => Some(reason),
+            },
+            ..Summary::default()
+        };
+        self.summarize_topics(&mut summary);
+        self.summarize_groups(expiring, &mut summary)?;
+        Ok(summary)
+    }
+
+    fn summarize_topics(&self, summary: &mut Summary) {
+        let mut bytes = 0;
+        for topic in self.catalog.topics() {
+            let end = |queue| self.store.bounds(QueueKey { topic: topic.id, queue }).1;
+            let (queued, delayed) = ((0..queues(&topic)).map(end).sum(), self.delayed(&topic));
+            if (queued, delayed) == (0, 0) {
+                continue;
+            }
+            bytes += topic.config.topic_name.len() + 32;
+            if bytes > BYTES_MAX {
+                summary.truncated = true;
+                return;
+            }
+            summary.topics.push((topic.config.topic_name.clone(), queued, delayed));
+        }
+    }
+
+    fn summarize_groups(
+        &self,
+        expiring: &[UnreadCount],
+        summary: &mut Summary,
+    ) -> Result<(), BrokerError> {
+        let expiring: HashMap<_, _> = expiring
+            .iter()
+            .map(|unread| ((unread.group.as_str(), unread.topic.as_str()), unread.messages))
+            .collect();
+        let mut bytes = 0;
+        for group in self.counts(None, None)? {
+            bytes += group.group.len() + 64;
+            let mut topics = Vec::new();
+            for counts in group.topics {
+                let dropped_soon =
+                    expiring.get(&(group.group.as_str(), counts.topic.as_str())).copied();
+                let mut row = self.subscription(&group.group, counts);
+                row.dropped_soon = dropped_soon.unwrap_or(0);
+                let filters: usize = row.counts.differing_filters.iter().map(String::len).sum();
+                bytes += row.counts.topic.len() + filters + 16 * row.queue_lags.len() + 224;
+                if bytes <= BYTES_MAX {
+                    topics.push(row);
+                }
+            }
+            let dead_letters = group.dead_letters;
+            summary.groups.push(GroupSummary {
+                group: group.group,
+                members: 0,
+                dead_letters,
+                topics,
+            });
+            if bytes > BYTES_MAX {
+                summary.truncated = true;
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn subscription(&self, group: &str, counts: TopicCounts) -> SubscriptionSummary {
+        let delivered = self.metrics.delivered(&counts.topic, group);
+        let mut row = SubscriptionSummary { counts, delivered, ..Default::default() };
+        if row.counts.lag == 0 {
+            return row;
+        }
+        let (Some(info), Some(topic)) =
+            (self.catalog.group(group), self.catalog.topic(&row.counts.topic))
+        else {
+            return row;
+        };
+        let now = self.now();
+        let mut open = vec![0; queues(&topic) as usize];
+        let mut next = BTreeMap::new();
+        if let Some(group_topic) = self.find_group_topic(info.id, topic.id)
+            && let Some(ledger) = group_topic.open_ledger()
+        {
+            next.extend(ledger.progress().map(|(queue, progress)| (queue, progress.next)));
+            for (queue, _, lease) in ledger.iter() {
+                if let Some(open) = open.get_mut(queue as usize) {
+                    *open += 1;
+                }
+                row.ending_soon += u64::from(ends_soon(lease, now));
+                row.failing += u64::from(lease.attempts >= FAILING_ATTEMPTS);
+            }
+        }
+        for (queue, open) in (0..).zip(open) {
+            let (min, end) = self.floor.bounds(QueueKey { topic: topic.id, queue }, &self.store);
+            // Pull consumers commit offsets and have no progress in the ledger.
+            let committed = || self.consumer_offset(group, &row.counts.topic, queue).ok().flatten();
+            let next = next.get(&queue).copied().or_else(committed).unwrap_or(0);
+            let lag = end.saturating_sub(next.max(min)) + open;
+            if lag > 0 {
+                row.queue_lags.push((queue, lag));
+            }
+        }
+        row
+    }
+}
+
+fn ends_soon(lease: &Lease, now: i64) -> bool {
+    lease.is_live(now)
+        && !lease.is_released()
+        && lease.changed_by != ChangedBy::Renewal
+        && lease.deadline_ms() - now < lease.invisible_ms / 10
+}
