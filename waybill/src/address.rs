@@ -1,5 +1,7 @@
 //! Parsing of `host:port` arguments.
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
 /// Validates `HOST:PORT` (an IPv6 host goes in brackets) and returns it unchanged.
 ///
 /// # Errors
@@ -8,6 +10,14 @@ pub(crate) fn parse(text: &str) -> Result<String, String> {
     waybill_ops::address::check(text).map(|()| text.to_owned()).map_err(|wrong| {
         format!("{wrong}; an address is host:port, such as 127.0.0.1:8081, broker-0.example:10911 or [::1]:8081")
     })
+}
+
+/// Replaces a wildcard address with loopback, so that clients can connect to it.
+pub(crate) fn reachable(mut address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() {
+        address.set_ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
+    }
+    address
 }
 
 #[cfg(test)]

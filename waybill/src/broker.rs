@@ -25,6 +25,13 @@ pub(crate) struct Address {
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911")]
     #[arg(value_parser = address::parse)]
     pub(crate) broker: String,
+    #[command(flatten)]
+    tls: TlsOptions,
+}
+
+/// Options for TLS towards brokers.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct TlsOptions {
     /// Connect with TLS; without --tls-ca, any certificate is accepted
     #[arg(long)]
     tls: bool,
@@ -44,14 +51,29 @@ pub(crate) struct Broker {
 impl Address {
     /// Returns a client that connects on its first request.
     pub(crate) fn broker(&self) -> Broker {
+        self.tls.broker(&self.broker, 8)
+    }
+}
+
+impl TlsOptions {
+    /// Returns the options as they were given on the command line.
+    pub(crate) fn words(&self) -> Vec<String> {
+        match &self.tls_ca {
+            Some(file) => vec!["--tls-ca".to_owned(), file.display().to_string()],
+            None => self.tls.then(|| "--tls".to_owned()).into_iter().collect(),
+        }
+    }
+
+    /// Returns a client that connects on its first request.
+    pub(crate) fn broker(&self, address: &str, max_in_flight: usize) -> Broker {
         let options = RemoteOptions {
             connect_timeout: CONNECT_TIMEOUT,
-            max_in_flight: 8,
+            max_in_flight,
             max_frame: DEFAULT_MAX_FRAME,
         };
         let transport = RemoteTransport::new(options).with_tls(self.tls());
         let uses_tls = self.uses_tls();
-        Broker { transport: Arc::new(transport), address: self.broker.clone(), uses_tls }
+        Broker { transport: Arc::new(transport), address: address.to_owned(), uses_tls }
     }
 
     fn uses_tls(&self) -> bool {
@@ -66,6 +88,11 @@ impl Address {
 }
 
 impl Broker {
+    /// Returns a client for a broker in this process.
+    pub(crate) fn local(transport: Arc<dyn Transport>, address: String) -> Self {
+        Self { transport, address, uses_tls: false }
+    }
+
     /// Sends a request and returns the response, whatever its code.
     pub(crate) async fn call(&self, request: Command) -> Result<Command, Failure> {
         let failure = |error| match error {

@@ -2,7 +2,7 @@
 
 use crate::failure::{EXIT_CODES, Failure};
 use crate::output::Format;
-use crate::{bench, commands, shutdown, standalone};
+use crate::{bench, commands, console, shutdown, standalone, top};
 
 /// Run, administer, try out and benchmark RocketMQ 5 messaging
 #[derive(Debug, clap::Parser)]
@@ -19,6 +19,10 @@ pub(crate) struct Cli {
 enum Command {
     /// Run a broker and a sidecar in this process: everything a client needs
     Standalone(standalone::Args),
+    /// Serve web pages that show and manage topics, groups, leases and messages
+    Console(console::Args),
+    /// Show the console's overview in the terminal
+    Top(top::Args),
     /// Manage a broker's topics
     #[command(subcommand, arg_required_else_help = true)]
     Topic(commands::topic::Command),
@@ -42,12 +46,14 @@ enum Command {
 impl Cli {
     /// Runs the subcommand.
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        // Standalone handles signals itself, so that it can drain.
-        if !matches!(self.command, Command::Standalone(_)) {
+        // The servers handle signals themselves, so that they can drain.
+        if !matches!(self.command, Command::Standalone(_) | Command::Console(_)) {
             shutdown::exit_on_signal();
         }
         match self.command {
             Command::Standalone(args) => args.run(self.output).await,
+            Command::Console(args) => args.run(self.output).await,
+            Command::Top(args) => args.run(self.output).await,
             Command::Topic(command) => command.run(self.output).await,
             Command::Group(command) => command.run(self.output).await,
             Command::Import(args) => commands::import::run(args, self.output).await,

@@ -1,5 +1,5 @@
 //! The `waybill` command: a standalone server, broker administration, a client for single messages,
-//! and a load generator.
+//! a console, and a load generator.
 
 #![forbid(unsafe_code)]
 
@@ -10,7 +10,9 @@ mod broker;
 mod cli;
 mod client;
 mod commands;
+mod console;
 mod failure;
+mod monitor;
 mod names;
 mod output;
 mod protocol_probe;
@@ -18,6 +20,7 @@ mod quantity;
 mod shutdown;
 mod standalone;
 mod timestamp;
+mod top;
 
 use std::process::ExitCode;
 

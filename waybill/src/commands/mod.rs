@@ -4,5 +4,5 @@ pub(crate) mod group;
 pub(crate) mod import;
 pub(crate) mod lease;
 pub(crate) mod message;
-mod retention;
+pub(crate) mod retention;
 pub(crate) mod topic;

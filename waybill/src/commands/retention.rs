@@ -36,12 +36,12 @@ pub(super) fn parse(text: &str) -> Result<Retention, String> {
 }
 
 /// Formats hours in the form that `parse` accepts.
-pub(super) fn text(hours: i64) -> String {
+pub(crate) fn text(hours: i64) -> String {
     if hours % 24 == 0 { format!("{}d", hours / 24) } else { format!("{hours}h") }
 }
 
 /// Returns a topic's own retention in hours, if it has one.
-pub(super) fn of(attributes: &BTreeMap<String, String>) -> Option<i64> {
+pub(crate) fn of(attributes: &BTreeMap<String, String>) -> Option<i64> {
     attributes.get(RESERVE_TIME)?.parse().ok().filter(|hours| *hours > 0)
 }
 

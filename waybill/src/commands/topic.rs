@@ -127,12 +127,12 @@ enum Permission {
 /// A topic as it is printed.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Topic {
+pub(crate) struct Topic {
     name: String,
-    message_type: String,
+    pub(crate) message_type: String,
     read_queues: i32,
     write_queues: i32,
-    permission: &'static str,
+    pub(crate) permission: &'static str,
     /// The topic's own retention, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     retention_hours: Option<i64>,
@@ -187,8 +187,14 @@ impl Command {
 }
 
 impl CreateArgs {
+    /// Creates or updates the topic without printing, and returns the report.
+    pub(crate) async fn apply(&self, broker: &Broker) -> Result<String, Failure> {
+        let (topic, done) = put(broker, self).await?;
+        Ok(format!("topic {} {done}: {}", topic.name, topic.settings()))
+    }
+
     /// Omitted options keep their current value, or the default for a new topic.
-    fn wanted(&self, existing: Option<&TopicConfig>) -> TopicConfig {
+    pub(crate) fn wanted(&self, existing: Option<&TopicConfig>) -> TopicConfig {
         let new = || TopicConfig {
             topic_name: self.name.name.clone(),
             read_queue_nums: 8,
@@ -220,7 +226,15 @@ impl CreateArgs {
 }
 
 async fn create(args: CreateArgs, format: Format) -> Result<(), Failure> {
-    let broker = args.name.address.broker();
+    let (topic, done) = put(&args.name.address.broker(), &args).await?;
+    let printed = serde_json::json!({"topic": topic, "result": done});
+    output::print(format, &printed, |_json| {
+        format!("topic {} {done}: {}", topic.name, topic.settings())
+    })
+}
+
+/// Creates or updates the topic. Returns it with a word for the result.
+async fn put(broker: &Broker, args: &CreateArgs) -> Result<(Topic, &'static str), Failure> {
     let existing = broker.topic(&args.name.name).await?;
     let wanted = args.wanted(existing.as_ref());
     let attributes =
@@ -254,10 +268,7 @@ async fn create(args: CreateArgs, format: Format) -> Result<(), Failure> {
             if existing.is_some() { "updated" } else { "created" }
         }
     };
-    let printed = serde_json::json!({"topic": topic, "result": done});
-    output::print(format, &printed, |_json| {
-        format!("topic {} {done}: {}", topic.name, topic.settings())
-    })
+    Ok((topic, done))
 }
 
 /// Encodes attribute changes for the broker, which rejects the removal of an absent key.
@@ -342,12 +353,21 @@ async fn describe(args: NameArgs, format: Format) -> Result<(), Failure> {
 }
 
 async fn delete(args: NameArgs, format: Format) -> Result<(), Failure> {
-    let broker = args.address.broker();
-    broker.topic(&args.name).await?.ok_or_else(|| missing(&args.name))?;
-    let header = DeleteTopicRequestHeader { topic: args.name.clone(), only_if_empty: None };
-    broker.call_ok(Remoting::request(request::DELETE_TOPIC_IN_BROKER).with_header(&header)).await?;
+    let report = args.delete(&args.address.broker()).await?;
     let printed = serde_json::json!({"topic": args.name, "result": "deleted"});
-    output::print(format, &printed, |_json| format!("topic {} deleted", args.name))
+    output::print(format, &printed, |_json| report)
+}
+
+impl NameArgs {
+    /// Deletes the topic without printing, and returns the report.
+    pub(crate) async fn delete(&self, broker: &Broker) -> Result<String, Failure> {
+        broker.topic(&self.name).await?.ok_or_else(|| missing(&self.name))?;
+        let header = DeleteTopicRequestHeader { topic: self.name.clone(), only_if_empty: None };
+        broker
+            .call_ok(Remoting::request(request::DELETE_TOPIC_IN_BROKER).with_header(&header))
+            .await?;
+        Ok(format!("topic {} deleted", self.name))
+    }
 }
 
 fn missing(name: &str) -> Failure {
@@ -398,7 +418,7 @@ impl Broker {
             .unwrap_or(0))
     }
 
-    pub(super) async fn offset(&self, code: i32, header: &impl Header) -> Result<i64, Failure> {
+    pub(crate) async fn offset(&self, code: i32, header: &impl Header) -> Result<i64, Failure> {
         let answer = self.call_ok(Remoting::request(code).with_header(header)).await?;
         let header: OffsetResponseHeader = answer.header().map_err(|error| {
             Failure::failed(format!("the broker's answer cannot be read: {error}"))
@@ -463,12 +483,12 @@ impl TopicDescription {
 }
 
 /// Summarizes a topic's settings. Equal summaries mean equal settings.
-pub(super) fn settings(config: &TopicConfig) -> String {
+pub(crate) fn settings(config: &TopicConfig) -> String {
     Topic::from(config.clone()).settings()
 }
 
 /// Whether `name` is a system topic.
-pub(super) fn is_system(name: &str) -> bool {
+pub(crate) fn is_system(name: &str) -> bool {
     let prefixed =
         ["rmq_sys_", "RMQ_SYS_", RETRY_PREFIX].iter().any(|prefix| name.starts_with(prefix));
     prefixed || name.ends_with("_REPLY_TOPIC") || SYSTEM_TOPICS.contains(&name)

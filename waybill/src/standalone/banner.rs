@@ -16,6 +16,8 @@ pub(super) struct Banner {
     endpoint: SocketAddr,
     broker: SocketAddr,
     admin: SocketAddr,
+    /// The console's URL, unless it is off.
+    console: Option<String>,
     data_dir: PathBuf,
     flush: &'static str,
     /// Whether both topics and groups are created automatically.
@@ -37,6 +39,7 @@ impl Banner {
             endpoint: reachable(addresses.clients),
             broker: reachable(addresses.broker),
             admin: reachable(addresses.admin),
+            console: None,
             data_dir: std::path::absolute(data_dir).unwrap_or_else(|_error| data_dir.to_owned()),
             flush: if flush_sync { "sync" } else { "async" },
             auto_create: topics && groups,
@@ -44,6 +47,10 @@ impl Banner {
             auto_create_groups: groups,
             pid: std::process::id(),
         }
+    }
+
+    pub(super) fn with_console(self, console: Option<String>) -> Self {
+        Self { console, ..self }
     }
 
     /// The JSON form is one line, which scripts can wait for as a sign of readiness.
@@ -84,6 +91,7 @@ Waybill is running; Ctrl-C stops it.
 
   clients connect to  {endpoint}  (gRPC, plain text or TLS)
   broker              {broker}  (remoting; for waybill topic, group, lease)
+  console             {console}
   health, metrics     http://{admin}/readyz, /metrics, /config
   messages are in     {dir}  ({flush})
 
@@ -103,6 +111,7 @@ By hand, in another terminal:
   waybill message send --endpoint {endpoint} --topic hello --body 'hello, world'
   waybill message receive --endpoint {endpoint} --topic hello --group readers --ack
 ",
+            console = self.console.as_deref().unwrap_or("off"),
             dir = self.data_dir.display(),
         )
     }

@@ -3,7 +3,7 @@
 mod banner;
 
 use std::future::Future;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
@@ -27,7 +27,10 @@ use waybill_sidecar::backend::{IncomingRequests, LocalTransport};
 use waybill_sidecar::config::Config as SidecarConfig;
 use waybill_sidecar::{App, BuildError, Listeners, ShutdownOutcome};
 
+use crate::address::reachable;
+use crate::console::{self, Console};
 use crate::failure::Failure;
+use crate::monitor::Cluster;
 use crate::output::{self, Format};
 
 /// Interval between readiness checks during startup.
@@ -80,6 +83,13 @@ pub(crate) struct Args {
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8082")]
     #[arg(value_parser = to_listen_on)]
     admin_listen: SocketAddr,
+    /// Address of the web console; by default 127.0.0.1:8090, or a free port if that is taken.
+    /// Beyond loopback, the sidecar must have authenticationEnabled
+    #[arg(long, value_name = "IP:PORT", value_parser = to_listen_on)]
+    console_listen: Option<SocketAddr>,
+    /// Serve no web console
+    #[arg(long, conflicts_with = "console_listen")]
+    no_console: bool,
     /// When a send is confirmed
     #[arg(long, value_enum, default_value_t)]
     flush: Flush,
@@ -130,6 +140,9 @@ impl Args {
         let sidecar_config = Arc::new(self.sidecar_config(&addresses)?);
         let broker = open((*broker_config.get()).clone(), &self.data_dir)?;
 
+        let console = self.console(&broker, &sidecar_config.get(), &addresses)?;
+        let console_url = console.as_ref().map(Console::url);
+
         let listeners = Listeners { grpc: ports.clients, admin: None };
         let transport = Arc::new(local(Arc::clone(&broker)));
         let app = App::build(sidecar_config, transport, Arc::new(SystemClock::new()), listeners)
@@ -151,6 +164,7 @@ impl Args {
             tokio::spawn(async move { broker.serve(ports.broker, broker_stopped).await });
         let sidecar_runs = tokio::spawn(app.run(sidecar_stop.clone()));
         let admin_runs = tokio::spawn(admin.clone().serve(ports.admin, admin_stop.clone()));
+        let console_runs = console.map(|console| tokio::spawn(console.serve(sidecar_stop.clone())));
 
         let running = banner::Banner::new(
             &addresses,
@@ -158,7 +172,8 @@ impl Args {
             self.flush == Flush::Sync,
             self.creates_topics(),
             self.creates_groups(),
-        );
+        )
+        .with_console(console_url);
         let started = async {
             ready(&admin, format).await;
             running.print(format)
@@ -175,6 +190,9 @@ impl Args {
         let drained = async {
             sidecar_stop.cancel();
             let ended = sidecar_runs.await;
+            if let Some(console_runs) = console_runs {
+                let _served = console_runs.await;
+            }
             broker_stop.cancel();
             let closed = broker_runs.await;
             admin_stop.cancel();
@@ -193,6 +211,30 @@ impl Args {
             },
             () = shutdown_requested() => Err(Failure::failed("asked to stop twice: stopped at once")),
         }
+    }
+
+    /// Binds the console, which asks for credentials whenever the sidecar does.
+    fn console(
+        &self,
+        broker: &Arc<Broker>,
+        sidecar: &SidecarConfig,
+        addresses: &Addresses,
+    ) -> Result<Option<Console>, Failure> {
+        if self.no_console {
+            return Ok(None);
+        }
+        let transport = Arc::new(local(Arc::clone(broker)));
+        let client =
+            crate::broker::Broker::local(transport, reachable(addresses.broker).to_string());
+        let options = console::Options {
+            listen: self.console_listen,
+            users_file: sidecar
+                .authentication_enabled
+                .then(|| PathBuf::from(&sidecar.users_file_path)),
+            endpoint: Some(reachable(addresses.clients).to_string()),
+            certificate: None,
+        };
+        Console::bind(Cluster::single(client), options).map(Some)
     }
 
     fn bind(&self) -> Result<Ports, Failure> {
@@ -315,14 +357,6 @@ fn bind(address: SocketAddr, option: &str) -> Result<TcpListener, Failure> {
         Failure::failed(error.to_string())
             .hint(format!("{option} with another address; port 0 picks a free one"))
     })
-}
-
-/// Replaces a wildcard address with loopback, so that clients can connect to it.
-fn reachable(mut address: SocketAddr) -> SocketAddr {
-    if address.ip().is_unspecified() {
-        address.set_ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
-    }
-    address
 }
 
 fn invalid(fixed_keys: &[(&str, &str)]) -> Vec<Invalid> {

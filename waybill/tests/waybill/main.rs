@@ -8,6 +8,7 @@
 )]
 
 mod batching;
+mod console;
 mod lifecycle;
 mod program;
 mod support;

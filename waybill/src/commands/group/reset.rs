@@ -44,6 +44,17 @@ enum ResetTarget {
     Time(i64),
 }
 
+impl ResetArgs {
+    /// Returns the target as brokers expect it: a store time, or -1 for the end.
+    fn timestamp(&self) -> i64 {
+        match self.to {
+            ResetTarget::Earliest => 0,
+            ResetTarget::Latest => -1,
+            ResetTarget::Time(ms) => ms,
+        }
+    }
+}
+
 fn parse_target(text: &str) -> Result<ResetTarget, String> {
     match text {
         "earliest" => Ok(ResetTarget::Earliest),
@@ -153,15 +164,15 @@ impl Broker {
         }
     }
 
-    async fn reset(&self, args: &ResetArgs) -> Result<Vec<(MessageQueue, i64)>, Failure> {
+    /// Returns the new offset of each queue.
+    pub(crate) async fn reset(
+        &self,
+        args: &ResetArgs,
+    ) -> Result<Vec<(MessageQueue, i64)>, Failure> {
         let header = ResetOffsetRequestHeader {
             topic: args.topic.clone(),
             group: args.group.clone(),
-            timestamp: match args.to {
-                ResetTarget::Earliest => 0,
-                ResetTarget::Latest => -1,
-                ResetTarget::Time(ms) => ms,
-            },
+            timestamp: args.timestamp(),
             is_force: true,
             queue_id: Some(args.queue.unwrap_or(-1)),
             offset: None,

@@ -67,7 +67,28 @@ pub(super) async fn run(
     requested: LeaseChange,
     format: Format,
 ) -> Result<(), Failure> {
-    let broker = args.address.broker();
+    let outcome = change_all(&args.address.broker(), &args, requested, format).await?;
+    output::print(format, &outcome, |outcome| text(outcome, requested))?;
+    check(&outcome, requested)
+}
+
+/// Changes the leases without printing. Returns the report, as a failure if any change failed.
+pub(super) async fn report(
+    broker: &Broker,
+    args: &ChangeArgs,
+    requested: LeaseChange,
+) -> Result<String, Failure> {
+    let outcome = change_all(broker, args, requested, Format::Json).await?;
+    let report = text(&outcome, requested);
+    if outcome.failed.is_empty() { Ok(report) } else { Err(Failure::failed(report)) }
+}
+
+async fn change_all(
+    broker: &Broker,
+    args: &ChangeArgs,
+    requested: LeaseChange,
+    format: Format,
+) -> Result<ChangeOutcome, Failure> {
     let mut outcome = ChangeOutcome { dry_run: args.dry_run, ..ChangeOutcome::default() };
     let mut after = None;
     loop {
@@ -76,7 +97,7 @@ pub(super) async fn run(
             listed.leases.iter().filter(|lease| lease.deadline > listed.now).collect();
         outcome.found += live.len();
         if !args.dry_run {
-            apply(&broker, &listed, &live, requested, &mut outcome).await?;
+            apply(broker, &listed, &live, requested, &mut outcome).await?;
         }
         if !listed.truncated {
             break;
@@ -87,7 +108,10 @@ pub(super) async fn run(
         );
         after = listed.leases.last().cloned();
     }
-    output::print(format, &outcome, |outcome| text(outcome, requested))?;
+    Ok(outcome)
+}
+
+fn check(outcome: &ChangeOutcome, requested: LeaseChange) -> Result<(), Failure> {
     let failed: usize = outcome.failed.values().sum();
     match failed {
         0 => Ok(()),

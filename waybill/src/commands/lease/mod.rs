@@ -2,14 +2,14 @@
 
 mod change;
 mod list;
-mod table;
+pub(crate) mod table;
 
 use std::time::Duration;
 
 use clap::ArgGroup;
 use clap::builder::NonEmptyStringValueParser;
 
-use crate::broker::Address;
+use crate::broker::{Address, Broker};
 use crate::failure::Failure;
 use crate::names;
 use crate::output::{self, Format};
@@ -129,14 +129,30 @@ impl Command {
             Self::List(args) => list(args, format).await,
             Self::Release(args) => change::run(args, change::LeaseChange::Release, format).await,
             Self::Extend(args) => {
-                let requested = match (args.by, args.from_now) {
-                    (Some(by), _) => change::LeaseChange::ExtendBy(millis(by)),
-                    (None, from_now) => {
-                        change::LeaseChange::ExpireIn(millis(from_now.unwrap_or_default()))
-                    }
-                };
+                let requested = args.requested();
                 change::run(args.change, requested, format).await
             }
+        }
+    }
+}
+
+impl ChangeArgs {
+    /// Releases the leases without printing, and returns the report.
+    pub(crate) async fn release(&self, broker: &Broker) -> Result<String, Failure> {
+        change::report(broker, self, change::LeaseChange::Release).await
+    }
+}
+
+impl ExtendArgs {
+    /// Extends the leases without printing, and returns the report.
+    pub(crate) async fn apply(&self, broker: &Broker) -> Result<String, Failure> {
+        change::report(broker, &self.change, self.requested()).await
+    }
+
+    fn requested(&self) -> change::LeaseChange {
+        match (self.by, self.from_now) {
+            (Some(by), _) => change::LeaseChange::ExtendBy(millis(by)),
+            (None, from_now) => change::LeaseChange::ExpireIn(millis(from_now.unwrap_or_default())),
         }
     }
 }

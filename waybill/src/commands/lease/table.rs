@@ -51,7 +51,7 @@ pub(super) fn table(leases: &LeaseList) -> String {
 }
 
 /// Escapes characters in a client-chosen name that could move the cursor or reverse the text.
-fn printable(name: &str) -> String {
+pub(crate) fn printable(name: &str) -> String {
     let mut printable = String::with_capacity(name.len());
     for c in name.chars() {
         match c {

@@ -101,10 +101,10 @@ pub(crate) struct RecallArgs {
     endpoint: Endpoint,
     /// The topic the message was sent to
     #[arg(long)]
-    topic: String,
+    pub(crate) topic: String,
     /// The recall handle as printed by `waybill message send --delay`
     #[arg(value_name = "HANDLE")]
-    handle: String,
+    pub(crate) handle: String,
 }
 
 #[derive(Debug, clap::Args)]

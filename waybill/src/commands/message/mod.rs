@@ -1,9 +1,10 @@
-//! `waybill message`: client commands over gRPC; query, describe and redrive over remoting.
+//! `waybill message`: client commands over gRPC; the others over remoting.
 
 pub(crate) mod client;
 mod describe;
 mod query;
 mod redrive;
+mod resend;
 
 use crate::failure::Failure;
 use crate::output::Format;
@@ -45,6 +46,14 @@ Examples:
   waybill message redrive --group billing --max 10
   waybill message redrive --group billing --id 01AABBCCDDEEFF1234071A2B3C00000001")]
     Redrive(redrive::RedriveArgs),
+    /// Send a copy of a stored message, which every group receives
+    #[command(after_help = "\
+The copy has a new id and the same body, tag, keys, message group and user properties. It is
+neither delayed nor part of a transaction.
+
+Example:
+  waybill message resend --topic orders --position 52480")]
+    Resend(resend::ResendArgs),
 }
 
 impl Command {
@@ -53,6 +62,7 @@ impl Command {
             Self::Client(command) => command.run(format).await,
             Self::Query(args) => query::run(args, format).await,
             Self::Describe(args) => describe::run(args, format).await,
+            Self::Resend(args) => resend::run(args, format).await,
             Self::Redrive(args) => redrive::run(args, format).await,
         }
     }

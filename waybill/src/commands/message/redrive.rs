@@ -49,7 +49,27 @@ struct RedriveReport {
 }
 
 pub(crate) async fn run(args: RedriveArgs, format: Format) -> Result<(), Failure> {
-    let broker = args.address.broker();
+    let done = redrive_all(&args.address.broker(), &args, format).await?;
+    output::print(format, &done, text)?;
+    check(&args, &done)
+}
+
+impl RedriveArgs {
+    /// Redrives without printing, and returns the report. A failure includes the report.
+    pub(crate) async fn apply(&self, broker: &Broker) -> Result<String, Failure> {
+        let done = redrive_all(broker, self, Format::Json).await?;
+        match check(self, &done) {
+            Ok(()) => Ok(text(&RedriveReport { letters: Vec::new(), ..done })),
+            Err(failure) => Err(Failure::failed(text(&done) + failure.message())),
+        }
+    }
+}
+
+async fn redrive_all(
+    broker: &Broker,
+    args: &RedriveArgs,
+    format: Format,
+) -> Result<RedriveReport, Failure> {
     let mut done = RedriveReport {
         group: args.group.clone(),
         dry_run: args.dry_run,
@@ -58,7 +78,7 @@ pub(crate) async fn run(args: RedriveArgs, format: Format) -> Result<(), Failure
     let (mut from, mut until, mut looked_at) = (Some((0, 0)), None, 0);
     let most = args.max.unwrap_or(u64::MAX);
     while let Some(at) = from.filter(|_| done.moved < most) {
-        let answer = broker.redrive(&args, at, until, most - done.moved).await?;
+        let answer = broker.redrive(args, at, until, most - done.moved).await?;
         // Skip messages dead-lettered since the start, or the loop might never end.
         until = until.or(Some(answer.now));
         from = answer.next.filter(|next| *next > at);
@@ -77,7 +97,10 @@ pub(crate) async fn run(args: RedriveArgs, format: Format) -> Result<(), Failure
             );
         }
     }
-    output::print(format, &done, text)?;
+    Ok(done)
+}
+
+fn check(args: &RedriveArgs, done: &RedriveReport) -> Result<(), Failure> {
     let missing = (args.ids.len() as u64).saturating_sub(done.moved + done.refused);
     match (done.refused, missing) {
         (0, 0) => Ok(()),
@@ -113,7 +136,8 @@ fn text(done: &RedriveReport) -> String {
         false => output::table(["MESSAGE", "TOPIC", "DIED AT", ""], rows),
     };
     let more = (done.moved + done.refused).saturating_sub(done.letters.len() as u64);
-    let more = if more == 0 { String::new() } else { format!("and {more} more\n") };
+    let more =
+        if more == 0 || table.is_empty() { String::new() } else { format!("and {more} more\n") };
     let went = if done.dry_run { "would be redriven" } else { "redriven" };
     let letters = output::counted(done.moved, "dead letter", "dead letters");
     format!("{table}{more}{letters} of group {} {went}\n", done.group)

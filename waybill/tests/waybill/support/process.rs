@@ -21,6 +21,7 @@ pub(crate) struct Standalone {
     pub(crate) endpoint: String,
     pub(crate) broker: String,
     pub(crate) admin: String,
+    pub(crate) console: Option<String>,
     log: PathBuf,
 }
 
@@ -111,6 +112,7 @@ impl Standalone {
             endpoint: text("endpoint"),
             broker: text("broker"),
             admin: text("admin"),
+            console: said["console"].as_str().map(str::to_owned),
             log,
         }
     }

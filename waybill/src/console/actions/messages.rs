@@ -1,0 +1,150 @@
+//! Plans that deliver messages again or cancel them: reset, redrive, resend and recall.
+
+use waybill_protocol::names::{DLQ_PREFIX, dlq_topic};
+use waybill_protocol::remoting::inspect::{ResetPreview, ResetQuery};
+
+use super::step::Words;
+use super::{Plan, count};
+use crate::console::access::Right;
+use crate::console::pages::{message, topic};
+use crate::console::visit::{Problem, Visit, link};
+use crate::console::widgets::message_address;
+use crate::monitor::counted;
+use crate::timestamp;
+
+pub(super) async fn reset(visit: &Visit) -> Result<Plan, Problem> {
+    let (group, topic): (String, String) = (visit.required("group")?, visit.required("topic")?);
+    let title = format!("Reset {group} on {topic}");
+    let mut plan = Plan {
+        title,
+        destructive: true,
+        back: link("/group", &[("group", &group)]),
+        ..Plan::default()
+    };
+    plan.require(visit, Right::Group(group.clone()))?;
+    plan.require(visit, Right::Consume(topic.clone()))?;
+    let (timestamp, to) = match visit.get("to") {
+        to @ "earliest" => (0, to.to_owned()),
+        to @ "latest" => (-1, to.to_owned()),
+        // A relative time is fixed here, so that the reset goes where its preview went.
+        time => {
+            let ms = timestamp::parse(time).map_err(Problem::invalid)?.max(0);
+            let text = Some(timestamp::text(ms)).filter(|text| text.ends_with('Z'));
+            (ms, text.ok_or_else(|| Problem::invalid("The time is after the year 9999."))?)
+        }
+    };
+    let words =
+        Words::new("group reset").option("group", &group).option("topic", &topic).option("to", to);
+    let name = format!("{group} with a topic {topic}");
+    let previews = visit.ask(&ResetQuery { group, topic, timestamp }).await?;
+    if previews.is_empty() {
+        return Err(visit.missing("group", &name));
+    }
+    for (broker, _) in &previews {
+        plan.steps.push(words.clone().for_broker(visit, broker)?);
+    }
+    let sum = |count: fn(&ResetPreview) -> u64, noun| {
+        counted(previews.iter().map(|(_, preview)| count(preview)).sum(), noun)
+    };
+    plan.effects = vec![
+        sum(|preview| preview.again, "finished message")
+            + " will be delivered again, subject to filters.",
+        sum(|preview| preview.skipped, "unfinished message") + " will be skipped.",
+        sum(|preview| preview.leases, "lease") + " will end; late acks have no effect.",
+    ];
+    Ok(plan)
+}
+
+pub(super) async fn redrive_all(visit: &Visit) -> Result<Plan, Problem> {
+    let group: String = visit.required("group")?;
+    let mut plan =
+        Plan { back: link("/messages", &[("topic", &dlq_topic(&group))]), ..Plan::default() };
+    plan.require(visit, Right::Group(group.clone()))?;
+    let mut total = 0;
+    for (broker, counts) in count(visit, "consumerGroup", &group).await? {
+        let letters: u64 = counts.groups.iter().map(|group| group.dead_letters).sum();
+        if letters > 0 {
+            let words =
+                Words::new("message redrive").option("group", &group).option("max", letters);
+            plan.steps.push(words.for_broker(visit, &broker)?);
+            total += letters;
+        }
+    }
+    Ok(describe_redrive(plan, &group, total))
+}
+
+pub(super) async fn redrive(visit: &Visit) -> Result<Plan, Problem> {
+    let (broker, history) = message::fetch(visit).await?;
+    let letter = &history.message.description;
+    let group = letter.topic.strip_prefix(DLQ_PREFIX).filter(|_| !letter.message_id.is_empty());
+    let group = group
+        .ok_or_else(|| Problem::invalid("Only a dead letter with an id can be redriven alone."))?;
+    let mut plan = Plan {
+        back: message_address(&broker.address, &letter.topic, letter.position),
+        ..Plan::default()
+    };
+    plan.require(visit, Right::Group(group.to_owned()))?;
+    if !history.message.redriven {
+        let words =
+            Words::new("message redrive").option("group", group).option("id", &letter.message_id);
+        plan.steps.push(words.option("max", 1).for_broker(visit, &broker)?);
+    }
+    Ok(describe_redrive(plan, group, u64::from(!history.message.redriven)))
+}
+
+fn describe_redrive(plan: Plan, group: &str, count: u64) -> Plan {
+    let letters = counted(count, "dead letter");
+    let effects = vec![
+        format!("{letters} will return to the original topic, with a fresh attempt count."),
+        format!("No group but {group} is affected."),
+    ];
+    Plan { title: format!("Redrive {letters}"), effects, ..plan }
+}
+
+pub(super) async fn resend(visit: &Visit) -> Result<Plan, Problem> {
+    let (broker, history) = message::fetch(visit).await?;
+    let message = &history.message.description;
+    let name = &message.topic;
+    let mut plan = Plan {
+        title: "Send 1 message again".to_owned(),
+        back: link("/messages", &[("topic", name)]),
+        ..Plan::default()
+    };
+    plan.require(visit, Right::Consume(name.clone()))?;
+    plan.require(visit, Right::Send(name.clone()))?;
+    let readers =
+        topic::fetch(visit, name).await?.iter().map(|(_, detail)| detail.groups.len()).max();
+    let size = counted(message.body_bytes as u64, "byte");
+    plan.effects = vec![
+        format!("1 copy of {size} will enter {name} at once, with a new id."),
+        format!(
+            "{} will receive it, subject to filters.",
+            counted(readers.unwrap_or(0) as u64, "group")
+        ),
+    ];
+    let words =
+        Words::new("message resend").option("topic", name).option("position", message.position);
+    plan.steps.push(words.for_broker(visit, &broker)?);
+    Ok(plan)
+}
+
+pub(super) async fn recall(visit: &Visit) -> Result<Plan, Problem> {
+    let mut plan =
+        Plan { title: "Recall 1 message".to_owned(), destructive: true, ..Plan::default() };
+    // A producer can recall only its own messages, so PUB is not enough.
+    plan.require(visit, Right::Administer)?;
+    let (broker, history) = message::fetch(visit).await?;
+    let message = &history.message.description;
+    let (handle, due) =
+        history.recall_handle.as_ref().zip(message.due).ok_or_else(|| {
+            Problem::invalid("Only a message that is still delayed can be recalled.")
+        })?;
+    plan.back = link("/topic", &[("topic", &message.topic)]);
+    plan.effects =
+        vec![format!("1 message that is due at {} will never be delivered.", timestamp::text(due))];
+    let endpoint = visit.state.endpoint.as_deref().unwrap_or_default();
+    let words =
+        Words::new("message recall").option("topic", &message.topic).option("endpoint", endpoint);
+    plan.steps.push(words.operand(handle).parse(&broker)?);
+    Ok(plan)
+}

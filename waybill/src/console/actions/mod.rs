@@ -1,0 +1,239 @@
+//! Actions: a page previews a plan and issues a ticket, and posting the ticket runs the plan once.
+//!
+//! A foreign page cannot read a ticket, and a repeated post does nothing.
+
+mod leases;
+mod messages;
+mod step;
+mod topics;
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use maud::{Markup, html};
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+use tokio_util::task::TaskTracker;
+use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::admin::CountAnswer;
+use waybill_protocol::remoting::codes::own;
+
+use super::access::Right;
+use super::layout::Page;
+use super::visit::{Answers, Problem, Visit, decode, link};
+use crate::failure::Failure;
+use step::Step;
+
+/// Tickets kept; the oldest is dropped first.
+const TICKETS_MAX: usize = 256;
+/// After this time, the numbers of a preview are too old to act on.
+const TICKET_LIFETIME: Duration = Duration::from_secs(600);
+const RUNNING_MAX: usize = 16;
+/// A longer action gets a page that waits for it.
+const RESPONSE_WAIT: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An action with its predicted effects.
+#[derive(Default)]
+struct Plan {
+    /// The action in the imperative, for the heading and the button.
+    title: String,
+    effects: Vec<String>,
+    /// Whether the action can lose messages or work.
+    destructive: bool,
+    rights: Vec<Right>,
+    steps: Vec<Step>,
+    /// The address to return to.
+    back: String,
+}
+
+impl Plan {
+    /// Checks a right now, and records it to be checked again at the confirmation.
+    fn require(&mut self, visit: &Visit, right: Right) -> Result<(), Problem> {
+        visit.viewer.require(&right)?;
+        self.rights.push(right);
+        Ok(())
+    }
+}
+
+struct Ticket {
+    id: String,
+    user: Option<String>,
+    issued: Instant,
+    plan: Plan,
+    started: AtomicBool,
+    /// One result per step.
+    results: OnceLock<Vec<Result<String, Failure>>>,
+}
+
+/// Recent plans, and the tasks that run them.
+#[derive(Default)]
+pub(super) struct Tickets {
+    recent: Mutex<VecDeque<Arc<Ticket>>>,
+    running: TaskTracker,
+}
+
+impl Tickets {
+    fn issue(&self, visit: &Visit, plan: Plan) -> Arc<Ticket> {
+        let ticket = Arc::new(Ticket {
+            id: format!("{:032x}", rand::random::<u128>()),
+            user: visit.viewer.name().map(str::to_owned),
+            issued: Instant::now(),
+            plan,
+            started: AtomicBool::new(false),
+            results: OnceLock::new(),
+        });
+        let mut recent = self.recent.lock();
+        recent.push_front(Arc::clone(&ticket));
+        recent.truncate(TICKETS_MAX);
+        ticket
+    }
+
+    /// Returns the ticket in the address, provided that the viewer has the rights for its plan.
+    fn find(&self, visit: &Visit) -> Result<Arc<Ticket>, Problem> {
+        let id = visit.get("ticket");
+        let ticket = self.recent.lock().iter().find(|ticket| ticket.id == id).cloned();
+        let ticket = ticket.ok_or_else(|| {
+            Problem::not_found("The console no longer knows this action. Preview it again.")
+        })?;
+        ticket.plan.rights.iter().try_for_each(|right| visit.viewer.require(right))?;
+        Ok(ticket)
+    }
+
+    pub(super) async fn drain(&self) {
+        self.running.close();
+        if timeout(DRAIN_TIMEOUT, self.running.wait()).await.is_err() {
+            tracing::warn!(
+                actions = self.running.len(),
+                "the console stops with unfinished actions"
+            );
+        }
+    }
+}
+
+/// Shows the effects of an action, without changing anything.
+pub(super) async fn confirm(visit: &Visit) -> Result<Page, Problem> {
+    let plan = match visit.get("action") {
+        action @ ("release" | "extend") => leases::change(visit, action).await?,
+        "reset" => messages::reset(visit).await?,
+        "redrive" => messages::redrive_all(visit).await?,
+        "redrive-one" => messages::redrive(visit).await?,
+        "resend" => messages::resend(visit).await?,
+        "recall" => messages::recall(visit).await?,
+        "create" => topics::create(visit).await?,
+        "change" => topics::change(visit).await?,
+        "delete" => topics::delete(visit).await?,
+        _other => return Err(Problem::invalid("There is no such action.")),
+    };
+    let ticket = visit.state.tickets.issue(visit, plan);
+    let plan = &ticket.plan;
+    let content = html! {
+        form.card.dialog method="post" action=(link("/action", &[("ticket", &ticket.id)])) {
+            @if plan.steps.is_empty() {
+                p { "There is nothing to do." }
+                div.buttons { a.button href=(plan.back) { "Back" } }
+            } @else {
+                ul.effects { @for effect in &plan.effects { li { (effect) } } }
+                (commands(plan))
+                div.buttons {
+                    button.primary.danger[plan.destructive] { (plan.title) }
+                    a.button href=(plan.back) { "Cancel" }
+                }
+            }
+        }
+    };
+    let subtitle = html! { "Nothing has changed yet. The numbers are those of this moment." };
+    Ok(Page { title: format!("{}?", plan.title), subtitle, content, ..Page::default() })
+}
+
+fn commands(plan: &Plan) -> Markup {
+    let lines: Vec<_> = plan.steps.iter().map(|step| step.line.as_str()).collect();
+    html! {
+        div {
+            small { "The same on the command line" }
+            pre.command { (lines.join("\n")) }
+        }
+    }
+}
+
+/// Runs a confirmed plan in its own task, so that closing the page cannot cut it short.
+pub(super) async fn start(visit: &Visit) -> Result<(), Problem> {
+    let (tickets, state) = (&visit.state.tickets, Arc::clone(&visit.state));
+    let ticket = tickets.find(visit)?;
+    if ticket.user.as_deref() != visit.viewer.name() || ticket.issued.elapsed() > TICKET_LIFETIME {
+        return Err(Problem::forbidden(
+            "The preview is too old or not yours. Go back and reload it.",
+        ));
+    }
+    if tickets.running.len() >= RUNNING_MAX {
+        return Err(Problem::new(
+            http::StatusCode::TOO_MANY_REQUESTS,
+            "Too many actions are running. Try again later.",
+        ));
+    }
+    if ticket.started.swap(true, Ordering::SeqCst) {
+        return Ok(());
+    }
+    let task = tickets.running.spawn(async move {
+        let mut results = Vec::new();
+        for step in &ticket.plan.steps {
+            let result = step.run().await;
+            let (user, error) =
+                (ticket.user.as_deref(), result.as_ref().err().map(Failure::message));
+            tracing::info!(user, command = step.line, error, "the console ran a command");
+            results.push(result);
+        }
+        ticket.results.get_or_init(|| results);
+        state.resample.notify_one();
+    });
+    let _still_running = timeout(RESPONSE_WAIT, task).await;
+    Ok(())
+}
+
+/// Shows the results of a confirmed plan.
+pub(super) fn outcome(visit: &Visit) -> Result<Page, Problem> {
+    let ticket = visit.state.tickets.find(visit)?;
+    if !ticket.started.load(Ordering::SeqCst) {
+        return Err(Problem::not_found("This action has not been confirmed."));
+    }
+    let (plan, results) = (&ticket.plan, ticket.results.get());
+    let title = match results {
+        None => "Running",
+        Some(results) if results.iter().all(Result::is_ok) => "Done",
+        Some(results) if results.iter().any(Result::is_ok) => "Partly done",
+        Some(_) => "Failed",
+    };
+    let content = html! {
+        section.card.dialog {
+            @for result in results.into_iter().flatten() {
+                @match result {
+                    Ok(report) => p.banner.good { (report.trim()) },
+                    Err(failure) => p.banner { (failure.message()) },
+                }
+            }
+            (commands(plan))
+            div.buttons { a.button.primary href=(plan.back) autofocus { "Continue" } }
+        }
+    };
+    let subtitle = html! { (plan.title) };
+    Ok(Page {
+        title: title.to_owned(),
+        subtitle,
+        content,
+        live: results.is_none(),
+        ..Page::default()
+    })
+}
+
+/// Counts the messages of a group or topic afresh, since the latest sample may be outdated.
+async fn count(
+    visit: &Visit,
+    field: &'static str,
+    name: &str,
+) -> Result<Answers<CountAnswer>, Problem> {
+    let mut command = Command::request(own::COUNT_MESSAGES);
+    command.ext.set(field, name);
+    decode(visit.call_all(&|_| command.clone()).await?)
+}

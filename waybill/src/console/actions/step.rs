@@ -1,0 +1,156 @@
+//! One `waybill` command for one broker.
+//!
+//! The console parses and runs the very words that it shows, so the two cannot drift apart.
+
+use std::sync::Arc;
+
+use clap::Parser;
+use waybill_protocol::remoting::codes::request;
+use waybill_protocol::remoting::{Command, RecallMessageRequestHeader};
+
+use crate::broker::Broker;
+use crate::commands::{group, lease, message, topic};
+use crate::console::visit::{Problem, Visit};
+use crate::failure::Failure;
+use crate::monitor::counted;
+
+#[derive(Debug, Parser)]
+pub(super) enum Operation {
+    #[command(subcommand)]
+    Topic(topic::Command),
+    #[command(subcommand)]
+    Group(group::Command),
+    #[command(subcommand)]
+    Message(message::Command),
+    #[command(subcommand)]
+    Lease(lease::Command),
+}
+
+/// The words of a command.
+#[derive(Clone)]
+pub(super) struct Words {
+    words: Vec<String>,
+    operand: Option<String>,
+}
+
+impl Words {
+    /// Starts with the subcommands and flags in `fixed`, which must not come from a request.
+    pub(super) fn new(fixed: &str) -> Self {
+        Self {
+            words: ["waybill"].into_iter().chain(fixed.split(' ')).map(str::to_owned).collect(),
+            operand: None,
+        }
+    }
+
+    /// Adds an option unless its value is empty. The value can never be read as another option.
+    pub(super) fn option(mut self, name: &str, value: impl ToString) -> Self {
+        match value.to_string() {
+            value if value.is_empty() => {}
+            value if value.starts_with('-') => self.words.push(format!("--{name}={value}")),
+            value => self.words.extend([format!("--{name}"), value]),
+        }
+        self
+    }
+
+    pub(super) fn operand(self, operand: &str) -> Self {
+        Self { operand: Some(operand.to_owned()), ..self }
+    }
+
+    /// Adds the options that select a broker, and parses the command.
+    pub(super) fn for_broker(self, visit: &Visit, broker: &Arc<Broker>) -> Result<Step, Problem> {
+        let mut command = self.option("broker", &broker.address);
+        command.words.extend(visit.state.monitor.cluster.tls.words());
+        command.parse(broker)
+    }
+
+    pub(super) fn parse(self, broker: &Arc<Broker>) -> Result<Step, Problem> {
+        let Self { mut words, operand } = self;
+        match operand {
+            Some(operand) if operand.starts_with('-') => words.extend(["--".to_owned(), operand]),
+            // Operands read best right after the two subcommands.
+            Some(operand) => words.insert(3, operand),
+            None => {}
+        }
+        let operation = Operation::try_parse_from(&words).map_err(|error| {
+            let text = error.to_string();
+            Problem::invalid(
+                text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: "),
+            )
+        })?;
+        let line = words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ");
+        Ok(Step { broker: Arc::clone(broker), line, operation })
+    }
+}
+
+/// Quotes a word for a shell. Clients choose their ids, and users paste these commands.
+fn quote(word: &str) -> String {
+    if word.chars().all(|c| c.is_ascii_alphanumeric() || "-_%@:./=".contains(c)) {
+        word.to_owned()
+    } else if word.contains(char::is_control) {
+        // A terminal would act on pasted control characters even within quotes.
+        format!("$'{}'", word.as_bytes().escape_ascii())
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
+pub(super) struct Step {
+    broker: Arc<Broker>,
+    /// The command as a user would type it.
+    pub(super) line: String,
+    pub(super) operation: Operation,
+}
+
+impl Step {
+    /// Runs the command and returns its report.
+    pub(super) async fn run(&self) -> Result<String, Failure> {
+        let broker = &self.broker;
+        match &self.operation {
+            Operation::Topic(topic::Command::Create(args)) => args.apply(broker).await,
+            Operation::Topic(topic::Command::Delete(args)) => args.delete(broker).await,
+            Operation::Lease(lease::Command::Release(args)) => args.release(broker).await,
+            Operation::Lease(lease::Command::Extend(args)) => args.apply(broker).await,
+            Operation::Group(group::Command::Reset(args)) => {
+                let queues = broker.reset(args).await?.len();
+                Ok(format!("{} reset", counted(queues as u64, "queue")))
+            }
+            Operation::Message(message::Command::Redrive(args)) => args.apply(broker).await,
+            Operation::Message(message::Command::Resend(args)) => {
+                Ok(format!("sent again as {}", args.apply(broker).await?))
+            }
+            Operation::Message(message::Command::Client(message::client::Command::Recall(
+                args,
+            ))) => {
+                // The command goes through a sidecar, which sends this request.
+                let header = RecallMessageRequestHeader {
+                    topic: args.topic.clone(),
+                    recall_handle: args.handle.clone(),
+                    ..Default::default()
+                };
+                broker
+                    .call_ok(Command::request(request::RECALL_MESSAGE).with_header(&header))
+                    .await?;
+                Ok("1 message recalled".to_owned())
+            }
+            _other => Err(Failure::usage("the console cannot run this command")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shell_reads_quoted_words_unchanged() {
+        for word in ["pod@1", "a|b", "it's $(echo x) `echo y`", "line\n'\u{3}é\\"] {
+            assert!(!quote(word).contains(char::is_control));
+            let script = format!("printf %s {}", quote(word));
+            let printed = std::process::Command::new("bash")
+                .args(["-c", &script])
+                .output()
+                .expect("bash runs");
+            assert_eq!(printed.stdout, word.as_bytes());
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! One consumer group: its members, its lag, and the form for a reset.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use waybill_protocol::names::dlq_topic;
+use waybill_protocol::remoting::inspect::{GroupDetail, GroupQuery};
+
+use crate::commands::lease::table::printable;
+use crate::console::access::Right;
+use crate::console::layout::Page;
+use crate::console::plot::{spark, tiles};
+use crate::console::visit::{Answers, Problem, Visit, link};
+use crate::console::widgets::{
+    ROWS, TOPIC_METRICS, button, card, client_link, field, figures, hidden, notices, span, table,
+    topic_link,
+};
+use crate::monitor::{Metric, Subject, counted, exact};
+
+/// A client across all brokers. It has durations, since each broker has its own lease time.
+#[derive(Default)]
+struct Client {
+    member: bool,
+    leases: u64,
+    longest_ms: Option<i64>,
+    silent_ms: Option<i64>,
+}
+
+pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
+    let name: String = visit.required("group")?;
+    visit.viewer.require(&Right::Group(name.clone()))?;
+    let parts = visit.ask(&GroupQuery { group: name.clone() }).await?;
+    let (_, first) = parts.first().ok_or_else(|| visit.missing("group", &name))?;
+    let subscriptions = visit
+        .snapshot
+        .subscriptions()
+        .filter(|(group, topic)| **group == name && visit.viewer.sees_topic(topic));
+    let mut topics: Vec<_> = subscriptions.map(|(_, topic)| topic).collect();
+    let subject = |topic: &String| Subject::Subscription(name.clone(), topic.clone());
+    topics.sort_by_cached_key(|topic| Reverse(lag(visit, &subject(topic))));
+    let shown = most_lag(topics.len());
+    topics.truncate(ROWS);
+    let rows = html! {
+        @for topic in &topics {
+            tr { td.name { (topic_link(topic)) } (figures(visit, &subject(topic), &TOPIC_METRICS)) }
+        }
+    };
+    let table = table(&["Topic"], &TOPIC_METRICS, rows, "The group has not read any topic.");
+    let content = html! {
+        (notices(visit, |notice| notice.group.as_ref() == Some(&name)).unwrap_or_default())
+        (tiles(visit, &Subject::Group(name.clone()), &Metric::ALL))
+        (members(&name, &parts))
+        (card("Topics", shown, table))
+        (queues(visit, &name))
+        (reset_form(&name, &topics))
+    };
+    let subtitle = html! {
+        "Consumer group, " (counted(first.max_attempts.into(), "attempt")) " per message"
+        @if first.ordered { ", ordered" }
+    };
+    let buttons = html! {
+        (button("Leases", "/leases", &[("group", &name)]))
+        (button("Dead letters", "/messages", &[("topic", &dlq_topic(&name))]))
+    };
+    Ok(Page { title: name, subtitle, buttons, content, live: true })
+}
+
+fn lag(visit: &Visit, subject: &Subject) -> u64 {
+    visit.snapshot.value(subject, Metric::Lag).unwrap_or(0.0) as u64
+}
+
+fn most_lag(count: usize) -> Markup {
+    html! { @if count > ROWS { "The " (ROWS) " of " (exact(count as u64)) " with the most lag" } }
+}
+
+fn members(group: &str, parts: &Answers<GroupDetail>) -> Markup {
+    let mut clients: BTreeMap<&str, Client> = BTreeMap::new();
+    for (_, detail) in parts {
+        for (id, seen) in &detail.clients {
+            let client = clients.entry(id).or_default();
+            client.member |= seen.member;
+            client.leases += seen.leases;
+            client.longest_ms = client.longest_ms.max(seen.oldest_lease.map(|at| detail.now - at));
+            client.silent_ms =
+                client.silent_ms.into_iter().chain(seen.last_seen.map(|at| detail.now - at)).min();
+        }
+    }
+    let rows = html! {
+        @for (id, client) in &clients {
+            @let leases = link("/leases", &[("group", group), ("client", id)]);
+            tr {
+                td.name { (client_link(id)) }
+                td data-label="Host" {
+                    (printable(id.split_once('@').map_or("–", |(host, _)| host)))
+                }
+                td data-label="Last seen" {
+                    @if !client.member { span.badge.warn { "Left or lost" } }
+                    @else if let Some(ms) = client.silent_ms { (span(ms)) " ago" }
+                    @else { "connected" }
+                }
+                td data-label="Leases" { a href=(leases) { (exact(client.leases)) } }
+                td data-label="Longest held" { (client.longest_ms.map_or("–".to_owned(), span)) }
+            }
+        }
+    };
+    let note = html! {
+        @if parts.iter().any(|(_, detail)| detail.truncated) { "Not all holders are listed. " }
+        "Hosts are as the clients report them"
+    };
+    let headings = ["Client", "Host", "Last seen", "Leases", "Longest held"];
+    card("Members", note, table(&headings, &[], rows, "No consumer is connected."))
+}
+
+fn queues(visit: &Visit, name: &str) -> Markup {
+    let is_wanted = |subject: &&Subject| match subject {
+        Subject::Queue { group, topic, .. } => group == name && visit.viewer.sees_topic(topic),
+        _other => false,
+    };
+    let mut subjects: Vec<_> =
+        visit.state.monitor.history.lock().subjects().filter(is_wanted).cloned().collect();
+    let shown = most_lag(subjects.len());
+    subjects.sort_by_cached_key(|subject| Reverse(lag(visit, subject)));
+    subjects.truncate(ROWS);
+    subjects.sort();
+    let plots = html! {
+        @if subjects.is_empty() { p.empty { "No sample has shown any lag." } }
+        div.queues {
+            @for subject in &subjects {
+                @if let Subject::Queue { topic, broker, queue, .. } = subject {
+                    div {
+                        small {
+                            (topic) " · queue " (queue)
+                            @if visit.snapshot.brokers.len() > 1 { " · " (broker) }
+                        }
+                        (spark(visit, subject, Metric::Lag))
+                    }
+                }
+            }
+        }
+    };
+    card("Lag by queue", shown, plots)
+}
+
+fn reset_form(group: &str, topics: &[&String]) -> Markup {
+    let form = html! {
+        form.fields action="/confirm" {
+            (hidden("action", "reset")) (hidden("group", group))
+            label { "Topic" input name="topic" list="topics" required value=[topics.first()]; }
+            datalist #topics { @for topic in topics { option value=(topic) {} } }
+            (field("Continue at", "to", "", "earliest, latest, 2h or 2026-11-30T16:00:00Z"))
+            button { "Preview reset" }
+        }
+    };
+    card("Reset", html! { "Deliver messages again, or skip them" }, form)
+}

@@ -1,0 +1,145 @@
+//! The live list of leases.
+
+use maud::{Markup, html};
+use waybill_protocol::remoting::admin::LeaseView;
+use waybill_protocol::remoting::inspect::{LeaseCursor, LeasePage, LeaseRow, LeasesQuery};
+
+use crate::console::layout::Page;
+use crate::console::visit::{Answers, Problem, Visit, decode};
+use crate::console::widgets::{
+    ROWS, choice, client_link, field, group_link, hidden, message_address, pager, span, table,
+    topic_link,
+};
+use crate::monitor::{counted, exact, request};
+
+const ORDERS: [(&str, &str); 3] =
+    [("", "Expiring first"), ("age", "Held longest"), ("attempts", "Most attempts")];
+
+/// Returns the query for the filters in the address.
+pub(in crate::console) fn filters(visit: &Visit) -> LeasesQuery {
+    let [group, topic, client, order] =
+        ["group", "topic", "client", "order"].map(|name| visit.get(name).to_owned());
+    LeasesQuery { group, topic, client, order, ..LeasesQuery::default() }
+}
+
+pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
+    let mut query =
+        LeasesQuery { after: cursor(visit.get("after"))?, max: ROWS + 1, ..filters(visit) };
+    if !visit.viewer.is_administrator() {
+        let pairs = visit.snapshot.subscriptions();
+        let pairs = pairs.filter(|(group, topic)| {
+            visit.viewer.sees_group(group) && visit.viewer.reads_topic(topic)
+        });
+        query.only = Some(pairs.map(|(group, topic)| (group.clone(), topic.clone())).collect());
+    }
+    let numbered = |source| request(&LeasesQuery { source: source as u32, ..query.clone() });
+    let pages: Answers<LeasePage> = decode(visit.call_all(&numbered).await?)?;
+    let mut leases = Vec::new();
+    for (broker, page) in &pages {
+        leases.extend(page.leases.iter().map(|lease| (broker.address.as_str(), page.now, lease)));
+    }
+    leases.sort_by_key(|(_, _, lease)| lease.cursor);
+    let total: u64 = pages.iter().map(|(_, page)| page.total).sum();
+    let live: u64 = pages.iter().map(|(_, page)| page.live).sum();
+    let last = leases.get(ROWS - 1).filter(|_| leases.len() > ROWS);
+    let next = last.map(|(_, _, lease)| lease.cursor.map(|part| part.to_string()).join("_"));
+    let rows = html! {
+        @for (broker, now, lease) in leases.iter().take(ROWS) { (row(broker, *now, lease)) }
+    };
+    let headings =
+        ["Message", "Group", "Holder", "Attempt", "Delivered", "Expires in", "Changes", "Deadline"];
+    let content = html! {
+        section.card {
+            form.fields role="search" {
+                (field("Group", "group", &query.group, "any"))
+                (field("Topic", "topic", &query.topic, "any"))
+                (field("Holder", "client", &query.client, "any"))
+                (choice("Order", "order", &query.order, &ORDERS))
+                button { "Filter" }
+            }
+        }
+        form.card action="/confirm" {
+            @if live > 0 { (toolbar(&query, live)) }
+            (table(&headings, &[], rows, "No leases match."))
+        }
+        (pager(visit, next.as_deref()))
+    };
+    let subtitle = html! {
+        (counted(live, "live lease"))
+        @if total > live { ", " (exact(total - live)) " expired and awaiting redelivery" }
+    };
+    Ok(Page { title: "Leases".to_owned(), subtitle, content, live: true, ..Page::default() })
+}
+
+fn cursor(text: &str) -> Result<Option<LeaseCursor>, Problem> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let parts: Option<Vec<i64>> = text.split('_').map(|part| part.parse().ok()).collect();
+    let cursor = parts.and_then(|parts| parts.try_into().ok());
+    cursor
+        .map(Some)
+        .ok_or_else(|| Problem::invalid("The page's address is damaged. Start at the first page."))
+}
+
+fn toolbar(query: &LeasesQuery, live: u64) -> Markup {
+    html! {
+        (hidden("group", &query.group)) (hidden("topic", &query.topic))
+        (hidden("client", &query.client))
+        div.title {
+            p.muted {
+                span.unticked { "Act on all " (exact(live)) ", or tick some" }
+                span.ticked { "Act on the ticked leases" }
+            }
+            div.buttons {
+                input.short name="by" value="5m" aria-label="Time to extend by";
+                button name="action" value="extend" { "Extend" }
+                button name="action" value="release" { "Release" }
+            }
+        }
+    }
+}
+
+fn row(broker: &str, now: i64, row: &LeaseRow) -> Markup {
+    let LeaseView { group, topic, queue_id, offset, holder, .. } = &row.lease;
+    let (lease, left) = (&row.lease, row.lease.deadline - now);
+    let message = row.position.map(|position| message_address(broker, topic, position));
+    let selector = format!("{broker},{group},{topic},{queue_id},{offset},{holder}");
+    let name = format!("Queue {queue_id}, offset {offset}");
+    html! {
+        tr {
+            td.name {
+                input type="checkbox" name="lease" value=(selector) aria-label=(name)
+                    disabled[left <= 0];
+                (topic_link(topic)) " "
+                a.mono.chip href=[message] title=(name) { (queue_id) ":" (offset) }
+            }
+            td data-label="Group" { (group_link(group)) }
+            td.wide data-label="Holder" { (client_link(holder)) }
+            td data-label="Attempt" {
+                span.badge.warn[lease.attempts > 1] { (lease.attempts) " of " (row.max_attempts) }
+            }
+            td data-label="Delivered" { (span(now - lease.pop_time)) " ago" }
+            td.countdown data-label="Expires in" data-left=(left) {
+                progress max=(lease.invisible_time.max(1)) value=(left.max(0)) aria-hidden="true" {}
+                span { @if left > 0 { (span(left)) } @else { "expired" } }
+            }
+            td.muted[lease.changes == 0] data-label="Changes" { (lease.changes) }
+            td.wide data-label="Deadline" { (deadline_reason(lease)) }
+        }
+    }
+}
+
+/// Explains the last change of a lease.
+pub(super) fn deadline_reason(lease: &LeaseView) -> &'static str {
+    match lease.changed_by.as_deref() {
+        Some("renewal") => "Renewed by the sidecar",
+        Some("extension") => "Extended by the consumer",
+        Some("client") => "Released by the consumer for a retry",
+        Some("return") => "Released by the sidecar",
+        Some("broker") => "Released because the client was lost",
+        Some("operator") => "Set by an administrator",
+        _ if lease.changes > 0 => "Changed without a reason",
+        _ => "As received",
+    }
+}

@@ -1,0 +1,119 @@
+//! One message: its history, body and properties.
+
+use std::sync::Arc;
+
+use maud::{Markup, html};
+use waybill_protocol::message::properties;
+use waybill_protocol::names::DLQ_PREFIX;
+use waybill_protocol::remoting::admin::MessageDescription;
+use waybill_protocol::remoting::inspect::{MessageHistory, MessageQuery};
+
+use super::{body, timeline};
+use crate::broker::Broker;
+use crate::commands::lease::table::printable;
+use crate::console::access::Right;
+use crate::console::layout::Page;
+use crate::console::visit::{Problem, Visit};
+use crate::console::widgets::{button, card, topic_link};
+
+/// Reads a message's location from the address, provided that the viewer may read its topic.
+pub(super) fn locate(visit: &Visit) -> Result<(Arc<Broker>, MessageQuery), Problem> {
+    let query =
+        MessageQuery { topic: visit.required("topic")?, position: visit.required("position")? };
+    visit.viewer.require(&Right::Consume(query.topic.clone()))?;
+    Ok((visit.broker(visit.get("broker"))?, query))
+}
+
+pub(super) fn missing() -> Problem {
+    Problem::not_found(
+        "There is no such message. It may have been recalled, rolled back or dropped by retention.",
+    )
+}
+
+pub(in crate::console) async fn fetch(
+    visit: &Visit,
+) -> Result<(Arc<Broker>, MessageHistory), Problem> {
+    let (broker, query) = locate(visit)?;
+    let history = visit.ask_one(&broker, &query).await?.ok_or_else(missing)?;
+    Ok((broker, history))
+}
+
+/// Returns the id by which consumers know a message.
+pub(super) fn id(message: &MessageDescription) -> String {
+    printable(if message.message_id.is_empty() {
+        &message.offset_message_id
+    } else {
+        &message.message_id
+    })
+}
+
+pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
+    let (broker, history) = fetch(visit).await?;
+    let body = body::fetch(visit).await?;
+    let message = &history.message.description;
+    let content = html! {
+        div.columns {
+            div { (timeline::render(visit, &broker.address, &history)) }
+            div { (body.render(visit)) (property_list(message)) }
+        }
+    };
+    let subtitle = html! {
+        span.mono { (id(message)) } " in " (topic_link(&message.topic)) " on " (broker.address)
+    };
+    let title = match message.state.as_str() {
+        "Timing" => "Delayed message",
+        "Half" => "Half message",
+        _ if message.topic.starts_with(DLQ_PREFIX) => "Dead letter",
+        _ => "Message",
+    };
+    Ok(Page {
+        title: title.to_owned(),
+        subtitle,
+        buttons: buttons(visit, &history),
+        content,
+        live: true,
+    })
+}
+
+fn buttons(visit: &Visit, history: &MessageHistory) -> Markup {
+    let action = |label: &str, action, message: &MessageDescription| {
+        let position = message.position.to_string();
+        let parameters = [
+            ("action", action),
+            ("broker", visit.get("broker")),
+            ("topic", &message.topic),
+            ("position", &position),
+        ];
+        button(label, "/confirm", &parameters)
+    };
+    let message = &history.message.description;
+    let may_send = visit.viewer.require(&Right::Send(message.topic.clone())).is_ok();
+    html! {
+        @for row in history.copies.iter().chain([&history.message]).filter(|row| !row.redriven) {
+            @let owner = row.description.topic.strip_prefix(DLQ_PREFIX);
+            @if let Some(group) = owner.filter(|group| visit.viewer.sees_group(group)) {
+                (action(&format!("Redrive for {group}"), "redrive-one", &row.description))
+            }
+        }
+        @if history.recall_handle.is_some() && visit.viewer.is_administrator() {
+            (action("Recall", "recall", message))
+        }
+        @if may_send && message.offset.is_some() && !message.topic.starts_with(DLQ_PREFIX) {
+            (action("Send again", "resend", message))
+        }
+    }
+}
+
+fn property_list(message: &MessageDescription) -> Markup {
+    let mut all: Vec<_> = message.properties.iter().collect();
+    all.sort_by_key(|(name, _)| properties::is_reserved(name));
+    let list = html! {
+        dl.mono {
+            @for (name, value) in all {
+                dt.muted[properties::is_reserved(name)] { (printable(name)) }
+                dd { (printable(value)) }
+            }
+        }
+    };
+    card("Properties", Markup::default(), list)
+}

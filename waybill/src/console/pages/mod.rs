@@ -1,0 +1,11 @@
+//! The pages that only read.
+
+pub(super) mod body;
+pub(super) mod group;
+pub(super) mod leases;
+pub(super) mod lists;
+pub(super) mod message;
+pub(super) mod overview;
+pub(super) mod search;
+mod timeline;
+pub(super) mod topic;

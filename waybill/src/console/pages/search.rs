@@ -1,0 +1,195 @@
+//! Finds messages by id, key or time.
+
+use std::sync::Arc;
+
+use maud::{Markup, html};
+use waybill_protocol::message::properties;
+use waybill_protocol::names::DLQ_PREFIX;
+use waybill_protocol::remoting::inspect::{MessageRow, MessagesQuery};
+
+use crate::commands::lease::table::printable;
+use crate::console::access::Right;
+use crate::console::layout::Page;
+use crate::console::visit::{Answers, Problem, Visit, link};
+use crate::console::widgets::{ROWS, button, choice, field, message_address, pager, table, time};
+use crate::monitor::counted;
+use crate::timestamp;
+
+/// Scans per request while nothing is found. The user can then continue.
+const SCANS_MAX: usize = 16;
+/// Messages of one millisecond that can be paged through, within the brokers' page size.
+const SKIP_MAX: usize = 1_950;
+
+/// The point at which a search continues.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Cursor {
+    oldest_first: bool,
+    time: i64,
+    /// Messages with exactly this time that earlier pages have shown.
+    skip: usize,
+}
+
+impl Cursor {
+    fn parse(text: &str) -> Option<Self> {
+        let [direction, time, skip] = text.split('_').collect::<Vec<_>>().try_into().ok()?;
+        let skip = skip.parse().ok().filter(|skip| *skip <= SKIP_MAX)?;
+        Some(Self { oldest_first: direction == "from", time: time.parse().ok()?, skip })
+    }
+
+    fn text(self) -> String {
+        format!("{}_{}_{}", if self.oldest_first { "from" } else { "to" }, self.time, self.skip)
+    }
+}
+
+#[derive(Default)]
+struct Results {
+    rows: Answers<MessageRow>,
+    next: Option<Cursor>,
+    /// Whether the next page omits the rest of a millisecond.
+    crowded: bool,
+}
+
+pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
+    let topic = visit.get("topic");
+    let known = visit.snapshot.topics.iter().filter(|topic| visit.viewer.reads_topic(topic));
+    let known: Vec<_> = known.take(ROWS).collect();
+    let results = if topic.is_empty() { None } else { Some(search(visit).await?) };
+    let content = html! {
+        section.card {
+            form.fields role="search" {
+                label { "Topic" input name="topic" list="topics" required value=(topic); }
+                datalist #topics { @for name in &known { option value=(name) {} } }
+                (field("Message id", "id", visit.get("id"), "any"))
+                (field("Or key", "key", visit.get("key"), "any"))
+                (field("Since", "since", visit.get("since"), "2h, or a UTC time"))
+                (field("Until", "until", visit.get("until"), "2026-11-30T16:00:00Z"))
+                @let states = [("", "Queued"), ("delayed", "Delayed")];
+                (choice("State", "state", visit.get("state"), &states))
+                button.primary { "Find" }
+            }
+        }
+        @if let Some(results) = &results {
+            (list(visit, results))
+        } @else {
+            p.muted { "Choose a topic to see its latest messages." }
+            div.buttons {
+                @for name in &known {
+                    a.button href=(link("/messages", &[("topic", name)])) { (name) }
+                }
+            }
+        }
+    };
+    let mut page = Page { title: "Messages".to_owned(), content, ..Page::default() };
+    if let Some(group) = topic.strip_prefix(DLQ_PREFIX) {
+        page.title = format!("Dead letters of {group}");
+        page.buttons =
+            button("Redrive all", "/confirm", &[("action", "redrive"), ("group", group)]);
+    }
+    Ok(page)
+}
+
+async fn search(visit: &Visit) -> Result<Results, Problem> {
+    let [topic, id, key] = ["topic", "id", "key"].map(|name| visit.get(name).to_owned());
+    visit.viewer.require(&Right::Consume(topic.clone()))?;
+    let bound = |name, default| match visit.get(name) {
+        "" => Ok(default),
+        text => timestamp::parse(text).map_err(Problem::invalid),
+    };
+    let (since, until) = (bound("since", 0)?, bound("until", i64::MAX)?);
+    let query = MessagesQuery {
+        topic,
+        id,
+        key,
+        delayed: visit.get("state") == "delayed",
+        since,
+        until,
+        max: ROWS + 1,
+    };
+    let mut results = Results { next: Cursor::parse(visit.get("after")), ..Results::default() };
+    for _ in 0..SCANS_MAX {
+        results = scan(visit, query.clone(), results.next).await?;
+        if !results.rows.is_empty() || results.next.is_none() || results.crowded {
+            break;
+        }
+    }
+    Ok(results)
+}
+
+async fn scan(
+    visit: &Visit,
+    mut query: MessagesQuery,
+    cursor: Option<Cursor>,
+) -> Result<Results, Problem> {
+    match cursor {
+        Some(Cursor { oldest_first: true, time, .. }) => query.since = time,
+        Some(Cursor { time, .. }) => query.until = time,
+        None => {}
+    }
+    let skip = cursor.map_or(0, |cursor| cursor.skip);
+    query.max += skip;
+    let pages = visit.ask(&query).await?;
+    // A dead-letter topic exists only once it has a message.
+    if pages.is_empty() && !query.topic.starts_with(DLQ_PREFIX) {
+        return Err(visit.missing("topic", &query.topic));
+    }
+    let oldest_first = pages.iter().any(|(_, page)| page.oldest_first);
+    let sign = if oldest_first { 1 } else { -1 };
+    let cut = pages.iter().filter_map(|(_, page)| page.cut_at).min_by_key(|time| sign * time);
+    let mut rows = Vec::new();
+    for (broker, page) in pages {
+        rows.extend(page.messages.into_iter().map(|row| (Arc::clone(&broker), row)));
+    }
+    rows.sort_by_key(|(_, row)| sign * time_of(row));
+    let has_more = rows.len() > skip + ROWS;
+    rows.truncate(skip + ROWS);
+    // The next page starts where the slowest broker stopped. It may repeat rows, but misses none.
+    let end = rows.last().filter(|_| has_more).map(|(_, row)| time_of(row));
+    let next = end.into_iter().chain(cut).min_by_key(|time| sign * time).map(|time| {
+        let skip = rows.iter().filter(|(_, row)| time_of(row) == time).count();
+        Cursor { oldest_first, time, skip }
+    });
+    let stuck = next.filter(|next| next.skip > SKIP_MAX || Some(*next) == cursor);
+    let next = stuck.map(|stuck| Cursor { time: stuck.time + sign, skip: 0, ..stuck }).or(next);
+    Ok(Results { rows: rows.into_iter().skip(skip).collect(), next, crowded: stuck.is_some() })
+}
+
+fn time_of(row: &MessageRow) -> i64 {
+    row.description.due.unwrap_or(row.description.store_timestamp)
+}
+
+fn list(visit: &Visit, results: &Results) -> Markup {
+    let rows =
+        html! { @for (broker, message) in &results.rows { (row(&broker.address, message)) } };
+    let headings = ["Message id", "Time", "Tag", "Keys", "Body"];
+    html! {
+        section.card { (table(&headings, &[], rows, "No messages found.")) }
+        @if results.crowded {
+            p.banner { "One millisecond has too many messages; the next page skips its rest." }
+        }
+        @if let Some(next) = results.next.filter(|_| results.rows.len() < ROWS) {
+            p.muted { "The search stopped at " (time(next.time)) ". The next page continues it." }
+        }
+        (pager(visit, results.next.map(Cursor::text).as_deref()))
+    }
+}
+
+fn row(broker: &str, row: &MessageRow) -> Markup {
+    let message = &row.description;
+    let property = |name| printable(message.properties.get(name).map_or("", String::as_str));
+    let address = message_address(broker, &message.topic, message.position);
+    html! {
+        tr {
+            td.name {
+                a.mono href=(address) { (super::message::id(message)) }
+                @if row.redriven { " " span.badge.good { "Redriven" } }
+            }
+            td.wide data-label="Time" { @if message.due.is_some() { "due " } (time(time_of(row))) }
+            td data-label="Tag" { (property(properties::TAGS)) }
+            td data-label="Keys" { (property(properties::KEYS)) }
+            td.wide.preview.mono.muted data-label="Body" {
+                @if row.preview.is_empty() { (counted(message.body_bytes as u64, "byte")) }
+                @else { (printable(&row.preview)) }
+            }
+        }
+    }
+}

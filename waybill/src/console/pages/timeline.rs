@@ -1,0 +1,192 @@
+//! The life of a message, as far as the broker's records show it.
+
+use maud::{Markup, html};
+use waybill_ops::clock;
+use waybill_protocol::message::properties;
+use waybill_protocol::names::DLQ_PREFIX;
+use waybill_protocol::remoting::admin::GroupState;
+use waybill_protocol::remoting::inspect::{LeaseRow, MessageHistory, MessageRow};
+
+use super::leases::deadline_reason;
+use crate::commands::lease::table::printable;
+use crate::console::visit::Visit;
+use crate::console::widgets::{card, client_link, group_link, message_address, span, time};
+use crate::monitor::counted;
+
+struct Event {
+    /// `None` for a present state whose start is not recorded.
+    at: Option<i64>,
+    /// The class that colours the event.
+    tone: &'static str,
+    title: Markup,
+    detail: Markup,
+}
+
+struct Timeline<'a> {
+    broker: &'a str,
+    /// The broker's lease time, which differs from the date after a clock step.
+    lease_now: i64,
+    now: i64,
+    events: Vec<Event>,
+}
+
+pub(super) fn render(visit: &Visit, broker: &str, history: &MessageHistory) -> Markup {
+    let rows = history.copies.iter().chain([&history.message]);
+    let mut rows: Vec<_> =
+        rows.filter(|row| visit.viewer.reads_topic(&row.description.topic)).collect();
+    rows.retain(|row| row.redriven_for.as_ref().is_none_or(|group| visit.viewer.sees_group(group)));
+    rows.sort_by_key(|row| row.description.position);
+    let mut timeline =
+        Timeline { broker, lease_now: history.now, now: clock::now_ms(), events: Vec::new() };
+    for (index, row) in rows.iter().enumerate() {
+        timeline.add_arrival(row);
+        for state in
+            row.description.groups.iter().filter(|state| visit.viewer.sees_group(&state.group))
+        {
+            let is_letter = |later: &&MessageRow| {
+                later.description.topic.strip_prefix(DLQ_PREFIX) == Some(&state.group)
+            };
+            match row.leases.iter().find(|row| row.lease.group == state.group) {
+                Some(lease) => timeline.add_lease(lease, state),
+                None if state.state == "Commit" && rows.iter().skip(index + 1).any(is_letter) => {}
+                None => timeline.add_state(state, history.truncated),
+            }
+        }
+    }
+    timeline.events.sort_by_key(|event| event.at.unwrap_or(timeline.now));
+    let message = &history.message.description;
+    let host = message.properties.get(properties::BORN_HOST).unwrap_or(&message.born_host);
+    let list = html! {
+        ol.timeline {
+            // The producer's clock may be wrong, so this event is not sorted with the others.
+            li {
+                strong { "Sent" } small { (time(message.born_timestamp)) }
+                p { "From " (printable(host)) "." }
+            }
+            @for event in &timeline.events {
+                li.(event.tone) {
+                    strong { (event.title) }
+                    small { @if let Some(at) = event.at { (time(at)) } @else { "now" } }
+                    p { (event.detail) }
+                }
+            }
+        }
+        p.note {
+            "A broker knows only the latest holder of an unfinished message, and consumers do not "
+            "report why they fail."
+            @if history.truncated { " The search for copies hit its limit; some may be missing." }
+        }
+    };
+    card("History", Markup::default(), list)
+}
+
+impl Timeline<'_> {
+    fn add(&mut self, at: i64, tone: &'static str, title: Markup, detail: Markup) {
+        self.events.push(Event { at: Some(at), tone, title, detail });
+    }
+
+    fn add_arrival(&mut self, row: &MessageRow) {
+        let message = &row.description;
+        let location = html! {
+            a href=(message_address(self.broker, &message.topic, message.position)) {
+                (message.topic) ", queue " (message.queue_id)
+                @if let Some(offset) = message.offset { ", offset " (offset) }
+            }
+        };
+        let stored = message.store_timestamp;
+        if let Some(group) = message.topic.strip_prefix(DLQ_PREFIX) {
+            let deaths = message
+                .properties
+                .get(properties::HOLDER_DEATHS)
+                .and_then(|count| count.parse().ok());
+            let detail = html! {
+                (counted(row.attempts.into(), "attempt")) " ended without an ack. "
+                @if let Some(deaths) = deaths { (counted(deaths, "holder")) " died with it. " }
+                @if row.redriven { "It has since been redriven. " }
+                (location)
+            };
+            return self.add(
+                stored,
+                "bad",
+                html! { "Dead-lettered by " (group_link(group)) },
+                detail,
+            );
+        }
+        if let Some(group) = &row.redriven_for {
+            return self.add(stored, "", html! { "Redriven for " (group_link(group)) }, location);
+        }
+        let due = message
+            .properties
+            .get(properties::TIMER_OUT_MS)
+            .and_then(|due| due.parse::<i64>().ok());
+        if let Some(due) = due.filter(|due| *due > row.arrived) {
+            self.add(
+                row.arrived,
+                "",
+                html! { "Delayed" },
+                html! { "By " (span(due - row.arrived)) "." },
+            );
+        }
+        match (message.offset, message.due) {
+            (Some(_), _) => self.add(stored, "", html! { "Queued" }, location),
+            (None, Some(due)) => {
+                self.add(due, "future", html! { "Due in " (span(due - self.now)) }, location)
+            }
+            (None, None) => self.add(
+                stored,
+                "warn",
+                html! { "Stored" },
+                html! { "Its transaction is undecided." },
+            ),
+        }
+    }
+
+    fn add_lease(&mut self, row: &LeaseRow, state: &GroupState) {
+        let (lease, shift) = (&row.lease, self.now - self.lease_now);
+        // Below a second, the shift is only the time that the response took.
+        let shift = if shift.abs() < 1_000 { 0 } else { shift };
+        let group = group_link(&lease.group);
+        if row.first_pop_time < lease.pop_time {
+            let detail = html! {
+                (counted(lease.attempts.saturating_sub(1).into(), "attempt"))
+                " ended without an ack."
+                @if row.deaths > 0 { " " (counted(row.deaths.into(), "holder")) " died with it." }
+            };
+            self.add(
+                row.first_pop_time + shift,
+                "warn",
+                html! { "First delivered to " (group) },
+                detail,
+            );
+        }
+        let detail = html! {
+            "Attempt " (lease.attempts) " of " (row.max_attempts)
+            ", to " (client_link(&lease.holder))
+        };
+        self.add(lease.pop_time + shift, "", html! { "Delivered to " (group) }, detail);
+        let left = span(lease.deadline - self.lease_now);
+        let (tone, title) = match state.state.as_str() {
+            "Inflight" => ("future", html! { "Lease of " (group) " expires in " (left) }),
+            "WaitingRetry" => ("future", html! { (group) " retries in " (left) }),
+            _ => ("warn", html! { "Lease of " (group) " ended without an ack" }),
+        };
+        let detail =
+            html! { (deadline_reason(lease)) "; " (counted(lease.changes.into(), "change")) "." };
+        self.add(lease.deadline + shift, tone, title, detail);
+    }
+
+    fn add_state(&mut self, state: &GroupState, truncated: bool) {
+        let (tone, title, detail) = match state.state.as_str() {
+            "Commit" if truncated => {
+                ("", "Finished by ", "Acknowledged, skipped or dead-lettered.")
+            }
+            "Commit" => ("good", "Finished by ", "Acknowledged, or skipped by a filter or reset."),
+            _ if state.blocked => {
+                ("warn", "Blocked in ", "Its message group has an earlier message.")
+            }
+            _ => ("future", "Waiting for ", "Not delivered yet."),
+        };
+        let title = html! { (title) (group_link(&state.group)) };
+        self.events.push(Event { at: None, tone, title, detail: html! { (detail) } });
+    }
+}

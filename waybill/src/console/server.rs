@@ -1,0 +1,173 @@
+//! HTTP: connections, limits, response headers and routes.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE, LOCATION, WWW_AUTHENTICATE};
+use http::request::Parts;
+use http::{HeaderValue, Method, Request, StatusCode};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
+use tokio::time::timeout;
+use tokio_util::either::Either;
+use tokio_util::sync::CancellationToken;
+use waybill_net::accept::{NewConnection, Overflow, accept_loop};
+use waybill_net::tls::Acceptor;
+
+use super::access::Viewer;
+use super::layout::{self, Page};
+use super::visit::{Problem, Visit};
+use super::{State, actions, pages};
+
+const CONNECTIONS_MAX: usize = 256;
+const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// Time limit for a handshake, and for the head of the next request.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Connections are closed at this age, so that one that stops reading cannot stay.
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(300);
+
+const HTML: &str = "text/html; charset=utf-8";
+const HEADERS: [(&str, &str); 6] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+         connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("x-content-type-options", "nosniff"),
+    ("x-frame-options", "DENY"),
+    ("referrer-policy", "same-origin"),
+    ("cache-control", "no-store"),
+];
+/// Path, type and content of everything that needs no credentials.
+const FILES: [(&str, &str, &str); 4] = [
+    ("/healthz", "text/plain", "ok\n"),
+    ("/console.css", "text/css; charset=utf-8", include_str!("assets/console.css")),
+    ("/console.js", "text/javascript; charset=utf-8", include_str!("assets/console.js")),
+    ("/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+];
+
+type Response = http::Response<Full<Bytes>>;
+
+pub(super) async fn serve(
+    listener: TcpListener,
+    tls: Option<Acceptor>,
+    state: &Arc<State>,
+    stop: &CancellationToken,
+) {
+    let accept = |NewConnection { socket, permit, .. }| {
+        let (tls, state) = (tls.clone(), Arc::clone(state));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+            let stream = match tls {
+                None => Either::Left(socket),
+                Some(tls) => match timeout(HEAD_TIMEOUT, tls.accept(socket)).await {
+                    Ok(Ok(stream)) => Either::Right(stream),
+                    _failed => return,
+                },
+            };
+            serve_connection(stream, state).await;
+            drop(permit);
+        }));
+    };
+    stop.run_until_cancelled(accept_loop(&listener, CONNECTIONS_MAX, Overflow::Wait, accept)).await;
+}
+
+async fn serve_connection(stream: impl AsyncRead + AsyncWrite + Unpin, state: Arc<State>) {
+    let service = service_fn(move |request: Request<Incoming>| {
+        // No route reads a body.
+        let (state, (head, _body)) = (Arc::clone(&state), request.into_parts());
+        async move { Ok::<_, Infallible>(respond(state, head).await) }
+    });
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
+    let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
+    if timeout(CONNECTION_LIFETIME, connection.as_mut()).await.is_err() {
+        connection.as_mut().graceful_shutdown();
+        let _closed = timeout(PAGE_TIMEOUT, connection).await;
+    }
+}
+
+async fn respond(state: Arc<State>, head: Parts) -> Response {
+    if let Some((_, content_type, content)) =
+        FILES.iter().find(|(path, ..)| *path == head.uri.path())
+    {
+        return response(StatusCode::OK, content_type, *content);
+    }
+    let users = state.users.as_ref().map(|users| users.get());
+    let viewer = match Viewer::admit(&head.method, &head.headers, users) {
+        Ok(viewer) => viewer,
+        Err(problem) => {
+            let mut rejected = response(problem.status, "text/plain; charset=utf-8", problem.text);
+            if problem.status == StatusCode::UNAUTHORIZED {
+                let challenge =
+                    HeaderValue::from_static("Basic realm=\"Waybill\", charset=\"UTF-8\"");
+                rejected.headers_mut().insert(WWW_AUTHENTICATE, challenge);
+            }
+            return rejected;
+        }
+    };
+    let visit = Visit::new(state, viewer, &head.uri);
+    let routed = timeout(PAGE_TIMEOUT, route(&head.method, &visit)).await;
+    let routed = routed
+        .unwrap_or_else(|_late| Err(Problem::unavailable("The brokers do not answer in time.")));
+    routed.unwrap_or_else(|problem| {
+        response(problem.status, HTML, layout::render(&visit, Page::from(problem)))
+    })
+}
+
+async fn route(method: &Method, visit: &Visit) -> Result<Response, Problem> {
+    let _permit = visit.state.renders.acquire().await;
+    if (method, visit.path.as_str()) == (&Method::POST, "/action") {
+        actions::start(visit).await?;
+        let mut redirect = response(StatusCode::SEE_OTHER, HTML, "");
+        redirect
+            .headers_mut()
+            .extend(HeaderValue::try_from(visit.link_with(&[])).map(|target| (LOCATION, target)));
+        return Ok(redirect);
+    }
+    if method != Method::GET && method != Method::HEAD {
+        return Err(Problem::new(StatusCode::METHOD_NOT_ALLOWED, "This address can only be read."));
+    }
+    let page = match visit.path.as_str() {
+        "/" => pages::overview::show(visit),
+        "/topics" => pages::lists::topics(visit).await?,
+        "/topic" => pages::topic::show(visit).await?,
+        "/topic/edit" => pages::topic::edit(visit).await?,
+        "/groups" => pages::lists::groups(visit).await?,
+        "/group" => pages::group::show(visit).await?,
+        "/leases" => pages::leases::show(visit).await?,
+        "/messages" => pages::search::show(visit).await?,
+        "/message" => pages::message::show(visit).await?,
+        "/message/body" => {
+            let body = pages::body::fetch(visit).await?.bytes;
+            let mut download = response(StatusCode::OK, "application/octet-stream", body);
+            download.headers_mut().insert(
+                CONTENT_DISPOSITION,
+                HeaderValue::from_static("attachment; filename=body.bin"),
+            );
+            return Ok(download);
+        }
+        "/confirm" => actions::confirm(visit).await?,
+        "/action" => actions::outcome(visit)?,
+        _other => return Err(Problem::not_found("There is no such page.")),
+    };
+    Ok(response(StatusCode::OK, HTML, layout::render(visit, page)))
+}
+
+fn response(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {
+    let mut response = Response::new(Full::new(body.into()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    for (name, value) in HEADERS {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}

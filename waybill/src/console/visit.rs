@@ -1,0 +1,199 @@
+//! One request: its parameters, its viewer, and its calls to brokers.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use http::{StatusCode, Uri};
+use parking_lot::Mutex;
+use waybill_protocol::remoting::inspect::View;
+use waybill_protocol::remoting::{Command, JsonBody};
+
+use super::State;
+use super::access::Viewer;
+use crate::broker::{Broker, body};
+use crate::failure::Failure;
+use crate::monitor::{Snapshot, request};
+
+/// The answers of the brokers that have the subject of a request.
+pub(super) type Answers<T> = Vec<(Arc<Broker>, T)>;
+
+/// The reason why a page cannot be shown.
+#[derive(Debug)]
+pub(super) struct Problem {
+    pub(super) status: StatusCode,
+    pub(super) text: String,
+}
+
+impl Problem {
+    pub(super) fn new(status: StatusCode, text: impl Into<String>) -> Self {
+        Self { status, text: text.into() }
+    }
+
+    pub(super) fn invalid(text: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, text)
+    }
+
+    pub(super) fn forbidden(text: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, text)
+    }
+
+    pub(super) fn not_found(text: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, text)
+    }
+
+    pub(super) fn unavailable(text: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
+    }
+}
+
+impl From<Failure> for Problem {
+    fn from(failure: Failure) -> Self {
+        Self::unavailable(failure.message())
+    }
+}
+
+pub(super) struct Visit {
+    pub(super) state: Arc<State>,
+    pub(super) viewer: Viewer,
+    pub(super) snapshot: Arc<Snapshot>,
+    pub(super) path: String,
+    parameters: Vec<(String, String)>,
+    /// The CPU time that the page has cost a broker so far.
+    pub(super) cost: Mutex<Duration>,
+    /// The errors of brokers whose part of the page is missing.
+    pub(super) gaps: Mutex<BTreeSet<String>>,
+}
+
+impl Visit {
+    pub(super) fn new(state: Arc<State>, viewer: Viewer, uri: &Uri) -> Self {
+        let query = uri.query().unwrap_or_default().as_bytes();
+        Self {
+            snapshot: state.monitor.snapshot(),
+            state,
+            viewer,
+            path: uri.path().to_owned(),
+            parameters: form_urlencoded::parse(query).into_owned().collect(),
+            cost: Mutex::default(),
+            gaps: Mutex::default(),
+        }
+    }
+
+    pub(super) fn all(&self, name: &str) -> Vec<&str> {
+        self.parameters
+            .iter()
+            .filter(|(key, _)| key == name)
+            .map(|(_, value)| value.trim())
+            .collect()
+    }
+
+    /// Returns a parameter, which is empty if absent.
+    pub(super) fn get(&self, name: &str) -> &str {
+        self.all(name).first().copied().unwrap_or_default()
+    }
+
+    pub(super) fn required<T: FromStr>(&self, name: &str) -> Result<T, Problem> {
+        let value =
+            Some(self.get(name)).filter(|text| !text.is_empty()).and_then(|text| text.parse().ok());
+        value
+            .ok_or_else(|| Problem::invalid(format!("The field \"{name}\" is missing or invalid.")))
+    }
+
+    /// Returns this page's address with some parameters replaced.
+    pub(super) fn link_with(&self, changes: &[(&str, &str)]) -> String {
+        let current = self.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let kept = current.filter(|(name, _)| changes.iter().all(|(changed, _)| changed != name));
+        link(&self.path, &kept.chain(changes.iter().copied()).collect::<Vec<_>>())
+    }
+
+    /// Looks up a configured broker. A request can never name another address.
+    pub(super) fn broker(&self, address: &str) -> Result<Arc<Broker>, Problem> {
+        let found =
+            self.state.monitor.cluster.brokers.iter().find(|broker| broker.address == address);
+        found
+            .cloned()
+            .ok_or_else(|| Problem::not_found(format!("This console has no broker \"{address}\".")))
+    }
+
+    /// Sends a request to one broker. Returns `None` if the broker lacks its subject.
+    pub(super) async fn call(
+        &self,
+        broker: &Broker,
+        request: Command,
+    ) -> Result<Option<Command>, Problem> {
+        let (answer, cost) = broker.inspect(request).await?;
+        *self.cost.lock() += cost;
+        Ok(answer)
+    }
+
+    pub(super) async fn ask_one<V: View>(
+        &self,
+        broker: &Broker,
+        query: &V,
+    ) -> Result<Option<V::Answer>, Problem> {
+        Ok(self.call(broker, request(query)).await?.as_ref().map(body).transpose()?)
+    }
+
+    pub(super) async fn ask<V: View>(&self, query: &V) -> Result<Answers<V::Answer>, Problem> {
+        let request = request(query);
+        decode(self.call_all(&|_| request.clone()).await?)
+    }
+
+    /// Sends each broker the request for its number, and records failures as gaps.
+    pub(super) async fn call_all(
+        &self,
+        request: &(dyn Fn(usize) -> Command + Sync),
+    ) -> Result<Answers<Command>, Problem> {
+        let brokers = &self.state.monitor.cluster.brokers;
+        let mut calls = Vec::new();
+        for (number, broker) in brokers.iter().enumerate() {
+            // Only the sampler retries a failed broker, so that it cannot slow down every page.
+            let known = self.snapshot.brokers.get(number).and_then(|status| status.error.clone());
+            calls.push(async move {
+                match known {
+                    Some(error) => Err(Failure::unavailable(error)),
+                    None => broker.inspect(request(number)).await,
+                }
+            });
+        }
+        let results = join_all(calls).await;
+        let (mut answers, mut highest) = (Vec::new(), None);
+        for (broker, result) in brokers.iter().zip(results) {
+            match result {
+                Ok((answer, cost)) => {
+                    highest = highest.max(Some(cost));
+                    answers.extend(answer.map(|answer| (Arc::clone(broker), answer)));
+                }
+                Err(failure) => self.gaps.lock().extend([failure.message().to_owned()]),
+            }
+        }
+        *self.cost.lock() +=
+            highest.ok_or_else(|| Problem::unavailable("No broker answers; retrying."))?;
+        Ok(answers)
+    }
+
+    /// Reports a missing topic or group, which may only be on a broker that does not answer.
+    pub(super) fn missing(&self, kind: &str, name: &str) -> Problem {
+        match self.gaps.lock().is_empty() {
+            true => Problem::not_found(format!("There is no {kind} {name}.")),
+            false => {
+                Problem::unavailable(format!("The brokers that answer have no {kind} {name}."))
+            }
+        }
+    }
+}
+
+pub(super) fn decode<T: JsonBody>(answers: Answers<Command>) -> Result<Answers<T>, Problem> {
+    answers.into_iter().map(|(broker, answer)| Ok((broker, body(&answer)?))).collect()
+}
+
+/// Builds an address. Empty parameters are omitted.
+pub(super) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
+    let given = parameters.iter().filter(|(_, value)| !value.is_empty());
+    match form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish().as_str() {
+        "" => path.to_owned(),
+        query => format!("{path}?{query}"),
+    }
+}

@@ -1,0 +1,190 @@
+//! Pieces that several pages share.
+
+use maud::{Markup, html};
+use waybill_protocol::names::dlq_topic;
+
+use super::plot::spark;
+use super::visit::{Visit, link};
+use crate::commands::lease::table::printable;
+use crate::monitor::{Metric, Notice, Remedy, Severity, Subject};
+use crate::timestamp;
+
+/// Rows per page.
+pub(super) const ROWS: usize = 50;
+const NOTICES_FOLDED: usize = 6;
+const NOTICES_MAX: usize = 500;
+/// Dead letters are counted by group only.
+pub(super) const TOPIC_METRICS: [Metric; 6] =
+    [Metric::In, Metric::Out, Metric::Lag, Metric::InFlight, Metric::Waiting, Metric::Delayed];
+
+pub(super) fn card(title: &str, aside: Markup, content: Markup) -> Markup {
+    html! { section.card { div.title { h2 { (title) } div.muted { (aside) } } (content) } }
+}
+
+/// Renders a table with a column per heading and metric, or `empty` if it has no rows.
+pub(super) fn table(headings: &[&str], metrics: &[Metric], rows: Markup, empty: &str) -> Markup {
+    html! {
+        @if rows.0.is_empty() {
+            p.empty { (empty) }
+        } @else {
+            div.scroll { table {
+                thead { tr {
+                    @for heading in headings { th scope="col" { (heading) } }
+                    @for metric in metrics {
+                        th.figure scope="col" title=(metric.meaning()) { (metric.label()) }
+                    }
+                } }
+                tbody { (rows) }
+            } }
+        }
+    }
+}
+
+pub(super) fn figures(visit: &Visit, subject: &Subject, metrics: &[Metric]) -> Markup {
+    html! {
+        @for &metric in metrics {
+            td.figure data-label=(metric.label()) { (spark(visit, subject, metric)) }
+        }
+    }
+}
+
+pub(super) fn group_table(visit: &Visit, groups: &[&String]) -> Markup {
+    let rows = html! {
+        @for &name in groups {
+            tr {
+                td.name { (group_link(name)) }
+                td data-label="Members" {
+                    @if let Some(count) = visit.snapshot.members.get(name) { (count) }
+                    @else { "–" }
+                }
+                (figures(visit, &Subject::Group(name.clone()), &Metric::ALL))
+            }
+        }
+    };
+    table(&["Group", "Members"], &Metric::ALL, rows, "No consumer groups to show.")
+}
+
+/// Renders the matching notices that the viewer may see, if there are any.
+pub(super) fn notices(visit: &Visit, matches: impl Fn(&Notice) -> bool) -> Option<Markup> {
+    let visible = visit.snapshot.notices.iter().filter(|notice| {
+        matches(notice)
+            && notice.group.as_ref().is_none_or(|group| visit.viewer.sees_group(group))
+            && notice.topic.as_ref().is_none_or(|topic| visit.viewer.sees_topic(topic))
+    });
+    let notices: Vec<_> = visible.collect();
+    let max = if visit.get("attention").is_empty() { NOTICES_FOLDED } else { NOTICES_MAX };
+    let more = html! {
+        @if notices.len() > max {
+            (max) " of " (notices.len())
+            @if max < NOTICES_MAX {
+                " · " a href=(visit.link_with(&[("attention", "all")])) { "Show more" }
+            }
+        }
+    };
+    let list = html! { ul.notices { @for item in notices.iter().take(max) { (notice(item)) } } };
+    (!notices.is_empty()).then(|| card("Needs attention", more, list))
+}
+
+fn notice(notice: &Notice) -> Markup {
+    let [group, topic] =
+        [&notice.group, &notice.topic].map(|name| name.as_deref().unwrap_or_default());
+    let leases = |order| link("/leases", &[("group", group), ("topic", topic), ("order", order)]);
+    let remedy = match notice.remedy {
+        Remedy::None => None,
+        Remedy::Group => Some(("Open group", link("/group", &[("group", group)]))),
+        Remedy::Leases => Some(("See leases", leases(""))),
+        Remedy::FailingLeases => Some(("See messages", leases("attempts"))),
+        Remedy::DeadLetters => {
+            Some(("See dead letters", link("/messages", &[("topic", &dlq_topic(group))])))
+        }
+    };
+    html! {
+        li {
+            @match notice.severity {
+                Severity::Critical => span.badge.bad { "Critical" },
+                Severity::Warning => span.badge.warn { "Warning" },
+            }
+            p { strong { (notice.title) } " " span.muted { (notice.reason) } }
+            @if let Some((label, target)) = remedy { a href=(target) { (label) } }
+        }
+    }
+}
+
+pub(super) fn topic_link(topic: &str) -> Markup {
+    html! { a href=(link("/topic", &[("topic", topic)])) { (topic) } }
+}
+
+pub(super) fn group_link(group: &str) -> Markup {
+    html! { a href=(link("/group", &[("group", group)])) { (group) } }
+}
+
+pub(super) fn client_link(client: &str) -> Markup {
+    html! {
+        @if client.is_empty() {
+            span.muted { "an unnamed client" }
+        } @else {
+            a.mono href=(link("/leases", &[("client", client)])) { (printable(client)) }
+        }
+    }
+}
+
+pub(super) fn message_address(broker: &str, topic: &str, position: u64) -> String {
+    link("/message", &[("broker", broker), ("topic", topic), ("position", &position.to_string())])
+}
+
+pub(super) fn button(label: &str, path: &str, parameters: &[(&str, &str)]) -> Markup {
+    html! { a.button href=(link(path, parameters)) { (label) } }
+}
+
+pub(super) fn field(label: &str, name: &str, value: &str, placeholder: &str) -> Markup {
+    html! {
+        label {
+            (label) input name=(name) value=(value) placeholder=(placeholder) spellcheck="false";
+        }
+    }
+}
+
+/// Renders a choice among (value, label).
+pub(super) fn choice(label: &str, name: &str, current: &str, options: &[(&str, &str)]) -> Markup {
+    html! {
+        label { (label) select name=(name) {
+            @for (value, text) in options {
+                option value=(value) selected[*value == current] { (text) }
+            }
+        } }
+    }
+}
+
+pub(super) fn hidden(name: &str, value: &str) -> Markup {
+    html! { input type="hidden" name=(name) value=(value); }
+}
+
+/// Renders the links of a list that is paged by the parameter `after`.
+pub(super) fn pager(visit: &Visit, next: Option<&str>) -> Markup {
+    html! {
+        div.pager {
+            @if !visit.get("after").is_empty() {
+                a.button href=(visit.link_with(&[("after", "")])) { "First page" }
+            }
+            @if let Some(next) = next {
+                a.button rel="next" href=(visit.link_with(&[("after", next)])) { "Next page" }
+            }
+        }
+    }
+}
+
+pub(super) fn time(ms: i64) -> Markup {
+    let exact = timestamp::text(ms);
+    let short = exact.get(..19).unwrap_or(&exact).replace('T', " ");
+    html! { time datetime=(exact) title=(exact) { (short) } }
+}
+
+/// Formats a duration in its two largest units, as the countdown in `console.js` does.
+pub(super) fn span(ms: i64) -> String {
+    match ms.max(0) / 1_000 {
+        s @ ..60 => format!("{s}s"),
+        s @ ..3_600 => format!("{}m {}s", s / 60, s % 60),
+        s @ ..86_400 => format!("{}h {}m", s / 3_600, s / 60 % 60),
+        s => format!("{}d {}h", s / 86_400, s / 3_600 % 24),
+    }
+}

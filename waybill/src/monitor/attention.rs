@@ -1,0 +1,170 @@
+//! Finds the conditions that need attention, and explains them. Pure.
+
+use std::collections::{BTreeMap, HashMap};
+
+use serde::Serialize;
+use waybill_protocol::remoting::inspect::{SubscriptionSummary, Summary};
+
+use super::figures::counted;
+use super::snapshot::Reading;
+
+/// A disk is reported this many percent before retention starts to drop messages early.
+const DISK_MARGIN_PERCENT: u64 = 5;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Severity {
+    Critical,
+    Warning,
+}
+
+/// The view that helps with a notice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Remedy {
+    None,
+    Group,
+    Leases,
+    FailingLeases,
+    DeadLetters,
+}
+
+/// A condition that needs attention. Without a group, it concerns a broker.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Notice {
+    pub(crate) severity: Severity,
+    pub(crate) title: String,
+    pub(crate) reason: String,
+    pub(crate) group: Option<String>,
+    pub(crate) topic: Option<String>,
+    #[serde(skip)]
+    pub(crate) remedy: Remedy,
+}
+
+impl Notice {
+    fn new(severity: Severity, title: String, reason: impl Into<String>) -> Self {
+        Self {
+            severity,
+            title,
+            reason: reason.into(),
+            group: None,
+            topic: None,
+            remedy: Remedy::None,
+        }
+    }
+}
+
+pub(super) fn notices(readings: &[Reading], members: &HashMap<String, usize>) -> Vec<Notice> {
+    let mut notices = Vec::new();
+    let mut subscriptions: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let mut dead_letters: BTreeMap<_, u64> = BTreeMap::new();
+    for Reading { address, sample } in readings {
+        let summary = match sample {
+            Ok(sample) => &sample.summary,
+            Err(error) => {
+                let reason = format!("Its figures are missing; retrying. Cause: {error}.");
+                notices.push(Notice::new(
+                    Severity::Critical,
+                    format!("Broker {address} does not answer"),
+                    reason,
+                ));
+                continue;
+            }
+        };
+        check_broker(summary, &mut notices);
+        for group in &summary.groups {
+            *dead_letters.entry(&group.group).or_default() += group.dead_letters;
+            for row in &group.topics {
+                subscriptions.entry((&group.group, &row.counts.topic)).or_default().push(row);
+            }
+        }
+    }
+    for ((group, topic), rows) in subscriptions {
+        check_subscription(group, topic, &rows, members.get(group) == Some(&0), &mut notices);
+    }
+    for (group, count) in dead_letters.into_iter().filter(|(_, count)| *count > 0) {
+        let title = format!("{group} has {}", counted(count, "dead letter"));
+        let notice = Notice::new(
+            Severity::Warning,
+            title,
+            "Every attempt failed. Fix the cause, then redrive.",
+        );
+        notices.push(Notice { group: Some(group.clone()), remedy: Remedy::DeadLetters, ..notice });
+    }
+    notices.sort_by_key(|notice| notice.severity);
+    notices
+}
+
+fn check_broker(summary: &Summary, notices: &mut Vec<Notice>) {
+    let (name, limit) = (&summary.broker_name, summary.disk_max_percent);
+    if let Some(problem) = &summary.store_problem {
+        notices.push(Notice::new(
+            Severity::Critical,
+            format!("{name} rejects messages"),
+            format!("Cause: {problem}."),
+        ));
+    } else if let Some(used) =
+        summary.disk_percent.filter(|used| used + DISK_MARGIN_PERCENT >= limit)
+    {
+        let reason = match limit {
+            100 => "A full disk rejects messages.".to_owned(),
+            _ => format!("Above {limit} %, retention may drop the oldest messages early."),
+        };
+        notices.push(Notice::new(
+            Severity::Warning,
+            format!("The disk of {name} is {used} % full"),
+            reason,
+        ));
+    }
+    if summary.truncated {
+        let title = format!("{name} has too many topics or groups for one sample");
+        notices.push(Notice::new(
+            Severity::Warning,
+            title,
+            "The totals omit those with the last names.",
+        ));
+    }
+}
+
+/// `rows` has one entry per broker.
+fn check_subscription(
+    group: &str,
+    topic: &str,
+    rows: &[&SubscriptionSummary],
+    is_empty: bool,
+    notices: &mut Vec<Notice>,
+) {
+    let sum = |count: fn(&SubscriptionSummary) -> u64| {
+        Some(rows.iter().map(|row| count(row)).sum()).filter(|sum: &u64| *sum > 0)
+    };
+    let messages = |count| format!("{} of {topic}", counted(count, "message"));
+    let mut report = |severity, remedy, title: &str, reason: String| {
+        let (title, group, topic) =
+            (format!("{group} {title}"), Some(group.to_owned()), Some(topic.to_owned()));
+        notices.push(Notice { severity, title, reason, group, topic, remedy });
+    };
+    if let Some(count) = sum(|row| row.dropped_soon) {
+        let reason = format!("Retention will soon drop {} unfinished.", messages(count));
+        report(Severity::Critical, Remedy::Group, "is about to lose messages", reason);
+    }
+    if let Some(lag) = sum(|row| row.counts.lag).filter(|_| is_empty) {
+        let reason = format!("{} will wait until a consumer connects.", messages(lag));
+        report(Severity::Critical, Remedy::Group, "has no members", reason);
+    }
+    if let Some(count) = sum(|row| row.counts.limited) {
+        let reason = format!("{} must wait until consumers acknowledge others.", messages(count));
+        report(Severity::Critical, Remedy::Leases, "is at its in-flight limit", reason);
+    }
+    if let Some(count) = sum(|row| row.failing) {
+        let reason = format!("{} reached a third attempt without an ack.", messages(count));
+        report(Severity::Warning, Remedy::FailingLeases, "keeps failing", reason);
+    }
+    if let Some(count) = sum(|row| row.ending_soon) {
+        let reason = format!("{} used 90 % of the time without a renewal.", messages(count));
+        report(Severity::Warning, Remedy::Leases, "has leases that expire soon", reason);
+    }
+    if sum(|row| row.counts.differing_filters.len() as u64).is_some() {
+        let reason = format!("A message of {topic} that one member skips is skipped for all.");
+        report(Severity::Warning, Remedy::Group, "has members with different filters", reason);
+    }
+}

@@ -1,0 +1,76 @@
+//! The brokers to watch.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::codes::{own, response};
+use waybill_protocol::remoting::inspect::{COST_MICROS, VIEW, View};
+
+use crate::address;
+use crate::broker::{Broker, TlsOptions};
+use crate::failure::Failure;
+
+const IN_FLIGHT_MAX: usize = 64;
+
+/// Options for connecting to several brokers.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Brokers {
+    /// Address of a broker's remoting port; may be repeated
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911")]
+    #[arg(value_parser = address::parse)]
+    broker: Vec<String>,
+    #[command(flatten)]
+    tls: TlsOptions,
+}
+
+/// Clients for several brokers.
+pub(crate) struct Cluster {
+    pub(crate) brokers: Vec<Arc<Broker>>,
+    pub(crate) tls: TlsOptions,
+}
+
+impl From<Brokers> for Cluster {
+    fn from(Brokers { broker, tls }: Brokers) -> Self {
+        let addresses = BTreeSet::from_iter(broker);
+        let brokers = addresses.iter().map(|address| Arc::new(tls.broker(address, IN_FLIGHT_MAX)));
+        Self { brokers: brokers.collect(), tls }
+    }
+}
+
+impl Cluster {
+    pub(crate) fn single(broker: Broker) -> Self {
+        Self { brokers: vec![Arc::new(broker)], tls: TlsOptions::default() }
+    }
+}
+
+/// Builds the request for a view.
+pub(crate) fn request<V: View>(query: &V) -> Command {
+    let mut command = Command::request(own::INSPECT).with_json(query);
+    command.ext.set(VIEW, V::NAME);
+    command
+}
+
+impl Broker {
+    /// Returns the response, unless the broker lacks its subject, and the CPU time that it cost.
+    pub(crate) async fn inspect(
+        &self,
+        request: Command,
+    ) -> Result<(Option<Command>, Duration), Failure> {
+        let answer = self.call(request).await?;
+        let micros = answer.ext.get(COST_MICROS).and_then(|micros| micros.parse().ok());
+        let cost = Duration::from_micros(micros.unwrap_or(0));
+        match answer.code {
+            response::SUCCESS => Ok((Some(answer), cost)),
+            response::TOPIC_NOT_EXIST
+            | response::SUBSCRIPTION_GROUP_NOT_EXIST
+            | response::QUERY_NOT_FOUND => Ok((None, cost)),
+            response::REQUEST_CODE_NOT_SUPPORTED => Err(Failure::failed(format!(
+                "the broker at {} cannot be inspected: use a Waybill broker newer than 0.1.0",
+                self.address
+            ))),
+            _other => Err(self.refused(&answer)),
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Samples brokers for `waybill console` and `waybill top`.
+
+mod attention;
+mod cluster;
+mod figures;
+mod history;
+mod snapshot;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use waybill_ops::clock;
+use waybill_protocol::remoting::inspect::SummaryQuery;
+
+pub(crate) use attention::{Notice, Remedy, Severity};
+pub(crate) use cluster::{Brokers, Cluster, request};
+pub(crate) use figures::{Metric, Subject, compact, counted, exact};
+pub(crate) use snapshot::Snapshot;
+
+use crate::broker::body;
+use history::History;
+use snapshot::{Reading, Sample};
+
+/// The wait before the second sample, which gives the first rates.
+pub(crate) const FIRST_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns a pause of at least `shortest` that keeps a repeated request at 0.2 % of a core.
+///
+/// The sampler and one open page together then stay below 0.5 %.
+pub(crate) fn pace(shortest: Duration, cost: Duration) -> Duration {
+    cost.saturating_mul(500).min(Duration::from_secs(300)).max(shortest)
+}
+
+/// The latest figures of some brokers, and those of the last hour.
+pub(crate) struct Monitor {
+    pub(crate) cluster: Cluster,
+    started: Instant,
+    previous: Mutex<Vec<Reading>>,
+    snapshot: Mutex<Arc<Snapshot>>,
+    pub(crate) history: Mutex<History>,
+}
+
+impl Monitor {
+    pub(crate) fn new(cluster: Cluster) -> Self {
+        Self {
+            cluster,
+            started: Instant::now(),
+            previous: Mutex::default(),
+            snapshot: Mutex::default(),
+            history: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.snapshot.lock())
+    }
+
+    /// Samples every broker once. Returns the highest CPU time that this cost a broker.
+    pub(crate) async fn sample(&self) -> Duration {
+        let reads = self.cluster.brokers.iter().map(|broker| async move {
+            let sample =
+                broker.inspect(request(&SummaryQuery {})).await.and_then(|(answer, cost)| {
+                    let summary = answer.as_ref().map(body).transpose()?.unwrap_or_default();
+                    Ok(Sample { at: self.started.elapsed(), cost, summary })
+                });
+            let sample = sample.map_err(|failure| failure.message().to_owned());
+            Reading { address: broker.address.clone(), sample }
+        });
+        let readings = join_all(reads).await;
+        let cost =
+            readings.iter().flat_map(|reading| &reading.sample).map(|sample| sample.cost).max();
+        let mut previous = self.previous.lock();
+        let snapshot = Snapshot::new(clock::now_ms(), &readings, &previous);
+        self.history.lock().record(self.started.elapsed(), &snapshot);
+        *self.snapshot.lock() = Arc::new(snapshot);
+        *previous = readings;
+        cost.unwrap_or_default()
+    }
+}

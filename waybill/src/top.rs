@@ -1,0 +1,160 @@
+//! `waybill top`: the console's overview in a terminal.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+use tokio::time::sleep;
+
+use crate::commands::lease::table::printable;
+use crate::failure::Failure;
+use crate::monitor::{
+    Brokers, FIRST_INTERVAL, Metric, Monitor, Severity, Snapshot, Subject, compact, pace,
+};
+use crate::output::{self, Format};
+use crate::timestamp;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Moves the cursor home and clears the screen. It sets no mode, so Ctrl-C has nothing to restore.
+const CLEAR: &str = "\x1b[H\x1b[J";
+const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+In a terminal, the overview is redrawn until Ctrl-C. Otherwise it is printed once.
+
+Examples:
+  waybill top
+  waybill top --broker broker-0:10911 --broker broker-1:10911 --rows 20
+  waybill top --output json")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    brokers: Brokers,
+    /// Print the overview once
+    #[arg(long)]
+    once: bool,
+    /// Rows per section of the text; JSON has all
+    #[arg(long, value_name = "N", default_value_t = 8)]
+    rows: usize,
+}
+
+impl Args {
+    pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
+        let monitor = Monitor::new(self.brokers.into());
+        monitor.sample().await;
+        check_answers(&monitor.snapshot())?;
+        if self.once || format == Format::Json || !std::io::stdout().is_terminal() {
+            sleep(FIRST_INTERVAL).await;
+            monitor.sample().await;
+            let snapshot = monitor.snapshot();
+            check_answers(&snapshot)?;
+            return output::print(format, &document(&snapshot), |_json| text(&monitor, self.rows));
+        }
+        let mut pause = FIRST_INTERVAL;
+        loop {
+            output::write(&format!("{CLEAR}{}", text(&monitor, self.rows)))?;
+            sleep(pause).await;
+            pause = pace(INTERVAL, monitor.sample().await);
+        }
+    }
+}
+
+fn check_answers(snapshot: &Snapshot) -> Result<(), Failure> {
+    if snapshot.has_answers() {
+        return Ok(());
+    }
+    let errors: Vec<_> =
+        snapshot.brokers.iter().filter_map(|broker| broker.error.as_deref()).collect();
+    Err(Failure::unavailable(errors.join("; "))
+        .hint("--broker with the address of a running broker"))
+}
+
+fn value(snapshot: &Snapshot, subject: &Subject, metric: Metric) -> Option<f64> {
+    // Dead letters are counted by group only.
+    let applies = !matches!((subject, metric), (Subject::Topic(_), Metric::DeadLetters));
+    snapshot.value(subject, metric).filter(|_| applies)
+}
+
+fn document(snapshot: &Snapshot) -> Value {
+    let figures = |subject: Subject| {
+        let mut figures = Map::new();
+        for metric in Metric::ALL {
+            let value = value(snapshot, &subject, metric);
+            let value = if metric.is_rate() {
+                json!(value)
+            } else {
+                json!(value.map(|count| count as u64))
+            };
+            figures.insert(metric.key().to_owned(), value);
+        }
+        if let Subject::Group(name) = &subject {
+            figures.insert("members".to_owned(), json!(snapshot.members.get(name)));
+        }
+        Value::Object(figures)
+    };
+    let by_name = |names: &[String], subject: fn(String) -> Subject| -> Map<_, _> {
+        names.iter().map(|name| (name.clone(), figures(subject(name.clone())))).collect()
+    };
+    json!({
+        "now": snapshot.at,
+        "brokers": snapshot.brokers,
+        "attention": snapshot.notices,
+        "total": figures(Subject::All),
+        "groups": by_name(&snapshot.groups, Subject::Group),
+        "topics": by_name(&snapshot.topics, Subject::Topic),
+    })
+}
+
+fn text(monitor: &Monitor, max: usize) -> String {
+    let snapshot = monitor.snapshot();
+    let answering = snapshot.brokers.iter().filter(|broker| broker.error.is_none()).count();
+    let mut out = format!(
+        "{}  {answering} of {} brokers answering\n\n",
+        timestamp::text(snapshot.at),
+        snapshot.brokers.len()
+    );
+    for notice in snapshot.notices.iter().take(max) {
+        let mark = if notice.severity == Severity::Critical { "!!" } else { " !" };
+        out += &format!("{mark} {}. {}\n", printable(&notice.title), printable(&notice.reason));
+    }
+    if snapshot.notices.is_empty() {
+        out += "Nothing needs attention.\n";
+    }
+    let row = |name: String, subject: Subject| {
+        let [rate_in, rate_out, lag, in_flight, waiting, delayed, dead] =
+            Metric::ALL.map(|metric| compact(value(&snapshot, &subject, metric)));
+        let trend = bars(&monitor.history.lock().points(&subject, Metric::Lag, 12));
+        [printable(&name), rate_in, rate_out, lag, trend, in_flight, waiting, delayed, dead]
+    };
+    let mut rows = vec![row("total".to_owned(), Subject::All)];
+    rows.extend(
+        snapshot
+            .groups
+            .iter()
+            .take(max)
+            .map(|name| row(format!("group {name}"), Subject::Group(name.clone()))),
+    );
+    rows.extend(
+        snapshot
+            .topics
+            .iter()
+            .take(max)
+            .map(|name| row(format!("topic {name}"), Subject::Topic(name.clone()))),
+    );
+    out.push('\n');
+    out += &output::table(
+        ["", "IN/S", "OUT/S", "LAG", "", "IN FLIGHT", "WAITING", "DELAYED", "DEAD"],
+        rows,
+    );
+    let sections = [snapshot.notices.len(), snapshot.groups.len(), snapshot.topics.len()];
+    match sections.iter().map(|rows| rows.saturating_sub(max)).sum::<usize>() {
+        0 => out,
+        more => format!("{out}and {more} more: --rows shows them\n"),
+    }
+}
+
+fn bars(points: &[(f64, Option<f64>)]) -> String {
+    let peak = points.iter().filter_map(|(_, value)| *value).fold(1.0, f64::max);
+    let bar = |value: f64| BARS.get((value / peak * 7.0).round() as usize);
+    points.iter().map(|(_, value)| value.and_then(bar).unwrap_or(&' ')).collect()
+}

@@ -1,0 +1,124 @@
+//! Each action: its preview, its command and its effect.
+
+use serde_json::json;
+
+use super::rig::Shop;
+
+#[test]
+fn leases_are_extended_together_and_released_alone() {
+    let shop = Shop::open();
+    shop.send("--body one");
+    shop.send("--body two");
+    assert_eq!(shop.receive("--max 2").len(), 2);
+    let browser = &shop.browser;
+    let preview = browser.get("/confirm?action=extend&group=billing&by=2h");
+    let preview =
+        preview.has(&["Extend 2 leases?", "waybill lease extend --group billing --by 2h --broker"]);
+    assert_eq!(shop.admin("lease list")["leases"][0]["changes"], 0);
+    browser.confirm(&preview).has(&["2 of 2 leases extended"]);
+    browser.confirm(&preview);
+    assert_eq!(shop.admin("lease list")["leases"][0]["changes"], 1, "a ticket runs once");
+
+    let ticked =
+        browser.get("/leases").has(&["Set by an administrator"]).link(",billing,orders,0,1,");
+    browser.confirm(
+        &browser.get(&format!("/confirm?action=release&lease={ticked}")).has(&["Release 1 lease?"]),
+    );
+    let again = shop.receive("--max 2");
+    assert_eq!((again.len(), &again[0]["body"]), (1, &json!("two")));
+    assert!(browser.get("/leases?order=attempts").link(",billing,").contains(",0,1,"));
+    assert!(browser.get("/leases?order=age").link(",billing,").contains(",0,0,"));
+}
+
+#[test]
+fn a_reset_is_previewed_by_message_and_not_by_offset() {
+    let shop = Shop::open();
+    (0..5).for_each(|number| drop(shop.send(&format!("--body {number}"))));
+    shop.receive("--max 1");
+    shop.receive("--max 2 --ack");
+    let preview =
+        |to| shop.browser.get(&format!("/confirm?action=reset&group=billing&topic=orders&to={to}"));
+    preview("latest").has(&[">0 finished", ">3 unfinished", ">1 lease "]);
+    shop.browser.confirm(&preview("2h").has(&[">2 finished", ">0 unfinished"]).lacks("--to 2h"));
+    assert_eq!(shop.receive("--max 32").len(), 5);
+}
+
+#[test]
+fn a_message_is_followed_through_its_dead_letter_and_back() {
+    let shop = Shop::open();
+    shop.admin("group create billing --retry-max-times 0 --update");
+    let id = shop.send("--body one");
+    shop.send("--body two");
+    shop.receive("--max 2");
+    let (browser, address) = (&shop.browser, shop.find(&format!("id={id}")));
+    browser.get(&address).has(&["Delivered to", "Attempt 1 of 1"]);
+    browser.confirm(
+        &browser.get("/confirm?action=release").has(&["2 messages on the last attempt", "--all"]),
+    );
+    browser.wait_for("/", "billing has 2 dead letters");
+    let page = browser.get(&address).has(&["Dead-lettered by"]).lacks("Finished by");
+    browser.confirm(&browser.get(&page.link("action=redrive-one")));
+    let again = shop.receive("--max 2 --ack");
+    assert_eq!((again.len(), &again[0]["body"]), (1, &json!("one")));
+    browser
+        .get(&address)
+        .has(&["Dead-lettered by", "Redriven for", "Finished by"])
+        .lacks("redrive-one");
+    browser.confirm(
+        &browser.get("/confirm?action=redrive&group=billing").has(&["Redrive 1 dead letter?"]),
+    );
+    assert_eq!(shop.receive("")[0]["body"], "two");
+}
+
+#[test]
+fn messages_are_sent_again_and_recalled() {
+    let shop = Shop::open();
+    let id = shop.send("--body one --tag paid --key k --property a=b");
+    let browser = &shop.browser;
+    let address = shop.find("key=k");
+    browser.confirm(&browser.get(&browser.get(&address).link("action=resend")));
+    shop.admin(&format!(
+        "message resend --topic orders --position {}",
+        address.rsplit('=').next().unwrap()
+    ));
+    let received = shop.receive("--max 32");
+    assert_eq!(received.len(), 3);
+    for copy in &received[1..] {
+        assert_ne!(copy["messageId"], id);
+        assert_eq!(
+            json!([copy["body"], copy["tag"], copy["properties"]]),
+            json!(["one", "paid", {"a": "b"}])
+        );
+    }
+
+    let id = shop.send("--body later --delay 5h");
+    let address =
+        browser.get(&browser.get("/topic?topic=orders").link("state=delayed")).link("/message?");
+    assert_eq!(address, shop.find(&format!("id={id}")));
+    browser.confirm(&browser.get(&browser.get(&address).has(&["Due in"]).link("action=recall")));
+    assert_eq!(shop.admin("topic describe orders")["delayed"], 0);
+    browser.get(&address).status(404);
+}
+
+#[test]
+fn topics_are_created_changed_and_deleted() {
+    let shop = Shop::open();
+    let browser = &shop.browser;
+    browser.confirm(&browser.get("/confirm?action=create&topic=--update&queues=2&type=fifo"));
+    let change = browser.get("/confirm?action=change&topic=--update&retention=12h");
+    browser.confirm(&change.has(&["0 messages older than 12h"]));
+    shop.send("--body one");
+    shop.receive("");
+    let delete = browser.get("/confirm?action=delete&topic=orders");
+    browser.confirm(&delete.has(&["1 stored message,", "1 unfinished message and 1 lease"]));
+    let topics = shop.admin("topic list");
+    assert_eq!(
+        json!([
+            topics[0]["name"],
+            topics[0]["messageType"],
+            topics[0]["retentionHours"],
+            topics[1]
+        ]),
+        json!(["--update", "FIFO", 12, null])
+    );
+}

@@ -1,0 +1,6 @@
+//! The console over HTTP, and `waybill top`. conformance/console runs the console in a browser.
+
+mod access;
+mod actions;
+mod pages;
+mod rig;
