@@ -7,8 +7,10 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
+use waybill_net::remoting::client::RemoteTransport;
 use waybill_net::remoting::server::Peer;
 use waybill_net::tls::Acceptor;
 use waybill_ops::address::with_port;
@@ -36,6 +38,10 @@ pub struct Broker {
     pub(crate) metrics: Arc<Metrics>,
     core: ArcSwap<Core>,
     clients: Mutex<Clients>,
+    /// One permit per pull in progress.
+    pub(crate) pulls: Semaphore,
+    /// Connections to `clusterBrokers`.
+    pub(crate) cluster: RemoteTransport,
     /// `None` disables the early release of leases.
     liveness: Option<Mutex<Liveness>>,
     /// Closes the connections over which sidecars have vouched, by their number.
@@ -65,6 +71,9 @@ impl Broker {
         let tls = crate::config::tls_acceptor(&config).map_err(|error| {
             BrokerError::InvalidParameter(format!("tlsServerCertPath: {error}"))
         })?;
+        let cluster = crate::config::cluster_transport(&config).map_err(|error| {
+            BrokerError::InvalidParameter(format!("tlsClientTrustCertPath: {error}"))
+        })?;
         let config = Arc::new(config);
         let metrics = Arc::new(Metrics::default());
         let mut store_options = store_options(&config);
@@ -89,6 +98,8 @@ impl Broker {
             metrics,
             core: ArcSwap::from_pointee(core),
             clients: Mutex::default(),
+            pulls: Semaphore::new(crate::limits::PULLS_MAX),
+            cluster,
             liveness,
             sidecar_connections: Mutex::default(),
             retention,

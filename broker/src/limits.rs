@@ -40,6 +40,28 @@ pub const WATCHED_CLIENTS_MAX: usize = 1_000_000;
 pub const VOUCHERS_PER_CLIENT_MAX: usize = 8;
 /// Groups one client may register.
 pub const GROUPS_PER_CLIENT_MAX: usize = 1_024;
+/// Bytes of a heartbeat, and of the body of a lock, assignment or subscription request.
+pub const CLIENT_BODY_BYTES_MAX: usize = 1024 * 1024;
+/// Bytes of the latest heartbeats of all clients together.
+pub const HEARTBEAT_BYTES_TOTAL_MAX: usize = 256 * 1024 * 1024;
+/// Bytes of the client id in a heartbeat or a queue lock.
+pub const CLIENT_ID_BYTES_MAX: usize = 512;
+/// Queue locks of all orderly consumers. Further queues are not granted.
+pub const QUEUE_LOCKS_MAX: usize = 200_000;
+/// Messages per pull. A request for more gets this many.
+pub const PULL_MAX_MESSAGES: usize = 1_024;
+/// Offsets that one pull passes, delivered or not.
+pub const PULL_SCAN_MAX: u64 = 1_024;
+/// Pulls in progress or waiting. More get SYSTEM_BUSY.
+pub const PULLS_MAX: usize = 200_000;
+/// The longest wait of a pull. Clients time out after 30 seconds.
+pub const PULL_WAIT_MAX: Duration = Duration::from_secs(25);
+/// Time limit for a client's response to a reply message or to a tool's request.
+pub const CLIENT_CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for the response of another broker. Clients wait three seconds for a route.
+pub const CLUSTER_CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Requests in flight to one other broker.
+pub const CLUSTER_CALLS_MAX: usize = 4_096;
 /// Producers tried for one transaction check.
 pub const PRODUCERS_TRIED: usize = 16;
 /// Undecided half messages; further ones are rejected.

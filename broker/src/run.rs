@@ -21,6 +21,9 @@ use crate::store::{Health, Options};
 /// Interval between checks of the store, lost clients and open transactions.
 const HOUSEKEEPING: Duration = Duration::from_secs(1);
 
+/// Interval between checks for retries that no consumer reads.
+const STRANDED_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Interval between checks for a new certificate.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -111,6 +114,7 @@ impl Broker {
             self.deliver_delayed(),
             self.end_last_attempts(),
             self.run_retention(),
+            self.watch_retry_topics(),
             self.check_health()
         );
     }
@@ -185,6 +189,30 @@ impl Broker {
         }
     }
 
+    /// Moves retries that no remoting consumer reads back to their topics; returns their number.
+    ///
+    /// # Errors
+    /// The store rejects writes. The call can be retried.
+    pub async fn move_stranded_retries(&self) -> Result<usize, BrokerError> {
+        let reader =
+            |group: &str, topic: &str| self.clients().subscription(group, topic, None).is_some();
+        self.core().move_stranded_retries(reader).await
+    }
+
+    async fn watch_retry_topics(&self) {
+        let mut pause = STRANDED_INTERVAL;
+        while self.stopping().run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
+            pause = match self.move_stranded_retries().await {
+                Ok(0) => STRANDED_INTERVAL,
+                Ok(_) => Duration::ZERO,
+                Err(error) => {
+                    warn!(%error, "cannot move stranded retries to their topics, retrying");
+                    STRANDED_INTERVAL
+                }
+            };
+        }
+    }
+
     async fn check_health(&self) {
         let expiry = i64::try_from(self.config().channel_expired_timeout).unwrap_or(i64::MAX);
         loop {
@@ -194,6 +222,7 @@ impl Broker {
             }
             let now = self.now();
             self.clients().expire(now, expiry);
+            self.notify_unbalanced_groups();
             self.core().save_lease_clock(false);
             self.reopen_if_failed();
             if let Err(error) = self.release_lost_clients().await {

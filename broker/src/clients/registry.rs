@@ -1,34 +1,78 @@
 //! The clients registered by HEART_BEAT and their groups. Pure: time is an argument.
+//!
+//! A client is identified by id and connection, because broadcasting consumers on one host share
+//! an id.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
+use waybill_net::remoting::server::{Channel, Peer};
+use waybill_protocol::remoting::{
+    Command, ConsumerData, HeartbeatData, Language, SubscriptionData,
+};
+
+use super::locks::QueueLocks;
 use crate::error::BrokerError;
 use crate::limits;
-use waybill_net::remoting::server::Channel;
 
-/// The connection between a client and the broker.
-#[derive(Debug, Clone)]
-pub(crate) struct ClientConnection {
-    /// The connection's id.
-    pub(crate) connection: u64,
-    /// Carries requests from the broker to the client.
+/// Client id and connection.
+type ClientKey = (String, u64);
+/// The connections and ids of each group's members.
+type Memberships = BTreeMap<String, BTreeSet<(u64, String)>>;
+
+/// A client as its latest heartbeat describes it.
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) id: String,
+    pub(crate) address: SocketAddr,
+    pub(crate) language: Language,
+    pub(crate) version: i32,
     pub(crate) channel: Channel,
+    pub(crate) last_heartbeat_ms: i64,
+    connection: u64,
+    bytes: usize,
+    consumer_groups: BTreeMap<String, ConsumerData>,
+    producer_groups: BTreeSet<String>,
 }
 
-#[derive(Debug)]
-struct Client {
-    link: ClientConnection,
-    last_heartbeat_ms: i64,
-    consumer_groups: BTreeSet<String>,
-    producer_groups: BTreeSet<String>,
+impl Client {
+    pub(crate) fn new(peer: &Peer, heartbeat: &Command, data: HeartbeatData) -> Self {
+        let consumers = data.consumer_data_set.into_iter();
+        Self {
+            id: data.client_id,
+            address: peer.address,
+            language: heartbeat.language,
+            version: heartbeat.version,
+            channel: peer.channel.clone(),
+            last_heartbeat_ms: 0,
+            connection: peer.connection,
+            bytes: heartbeat.body.len(),
+            consumer_groups: consumers.map(|one| (one.group_name.clone(), one)).collect(),
+            producer_groups: data.producer_data_set.into_iter().map(|one| one.group_name).collect(),
+        }
+    }
+
+    fn topics(&self, group: &str) -> Option<BTreeSet<&str>> {
+        let subscriptions = &self.consumer_groups.get(group)?.subscription_data_set;
+        Some(subscriptions.iter().map(|one| one.topic.as_str()).collect())
+    }
+}
+
+/// Returns whether every member of the group receives every message.
+pub(crate) fn is_broadcasting(consumer: &ConsumerData) -> bool {
+    consumer.message_model.eq_ignore_ascii_case("BROADCASTING")
 }
 
 /// The clients known to this broker.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
-    clients: HashMap<String, Client>,
-    consumers: BTreeMap<String, BTreeSet<String>>,
-    producers: BTreeMap<String, BTreeSet<String>>,
+    clients: BTreeMap<ClientKey, Client>,
+    consumers: Memberships,
+    producers: Memberships,
+    bytes: usize,
+    /// The groups whose members must be notified to rebalance.
+    pub(crate) unbalanced: BTreeSet<String>,
+    pub(crate) locks: QueueLocks,
 }
 
 impl Clients {
@@ -36,113 +80,196 @@ impl Clients {
     ///
     /// # Errors
     /// The client id is empty, or there are too many clients or groups.
-    pub(crate) fn heartbeat(
-        &mut self,
-        now_ms: i64,
-        link: ClientConnection,
-        client_id: &str,
-        consumer_groups: BTreeSet<String>,
-        producer_groups: BTreeSet<String>,
-    ) -> Result<(), BrokerError> {
-        if client_id.is_empty() {
-            return Err(BrokerError::InvalidParameter("clientID is empty".into()));
+    pub(crate) fn heartbeat(&mut self, now_ms: i64, client: Client) -> Result<(), BrokerError> {
+        let key = (client.id.clone(), client.connection);
+        self.check_limits(&key, &client)?;
+        // A producer that reconnects must get no transaction check on its old connection.
+        let replaced = self.with_id(&client.id).filter(|old| old.consumer_groups.is_empty());
+        for connection in replaced.map(|old| old.connection).collect::<Vec<_>>() {
+            self.remove(&(client.id.clone(), connection));
         }
-        if consumer_groups.len() + producer_groups.len() > limits::GROUPS_PER_CLIENT_MAX {
+        let old = self.remove(&key);
+        for group in old.iter().chain([&client]).flat_map(|one| one.consumer_groups.keys()) {
+            if old.as_ref().and_then(|old| old.topics(group)) != client.topics(group) {
+                self.unbalanced.insert(group.clone());
+            }
+        }
+        self.insert(Client { last_heartbeat_ms: now_ms, ..client });
+        Ok(())
+    }
+
+    fn check_limits(&self, key: &ClientKey, client: &Client) -> Result<(), BrokerError> {
+        if !(1..=limits::CLIENT_ID_BYTES_MAX).contains(&client.id.len()) {
             return Err(BrokerError::InvalidParameter(format!(
-                "client {client_id} names more than {} groups",
+                "clientID is empty or has more than {} bytes",
+                limits::CLIENT_ID_BYTES_MAX
+            )));
+        }
+        let groups = client.consumer_groups.len() + client.producer_groups.len();
+        if groups > limits::GROUPS_PER_CLIENT_MAX {
+            return Err(BrokerError::InvalidParameter(format!(
+                "client {} names more than {} groups",
+                client.id,
                 limits::GROUPS_PER_CLIENT_MAX
             )));
         }
-        if self.clients.len() >= limits::CLIENTS_MAX && !self.clients.contains_key(client_id) {
+        let old = self.clients.get(key);
+        let bytes = self.bytes - old.map_or(0, |old| old.bytes) + client.bytes;
+        let is_full = self.clients.len() >= limits::CLIENTS_MAX && old.is_none();
+        if is_full || bytes > limits::HEARTBEAT_BYTES_TOTAL_MAX {
             return Err(BrokerError::Busy(format!(
-                "{} clients are registered, which is the limit",
-                limits::CLIENTS_MAX
+                "{} clients are registered with {} bytes of heartbeats, which is the limit",
+                self.clients.len(),
+                self.bytes
             )));
         }
-        self.unlink(client_id);
-        for group in &consumer_groups {
-            self.consumers.entry(group.clone()).or_default().insert(client_id.to_owned());
-        }
-        for group in &producer_groups {
-            self.producers.entry(group.clone()).or_default().insert(client_id.to_owned());
-        }
-        let client = Client { link, last_heartbeat_ms: now_ms, consumer_groups, producer_groups };
-        self.clients.insert(client_id.to_owned(), client);
         Ok(())
     }
 
     /// Removes a client from the given groups, and forgets the client if it has no group left.
     pub(crate) fn unregister(
         &mut self,
+        connection: u64,
         client_id: &str,
         consumer_group: Option<&str>,
         producer_group: Option<&str>,
     ) {
-        let Some(client) = self.clients.get_mut(client_id) else { return };
-        if let Some(group) = consumer_group {
-            client.consumer_groups.remove(group);
-            remove_member(&mut self.consumers, group, client_id);
+        let mut connections: Vec<u64> = self.with_id(client_id).map(|one| one.connection).collect();
+        if connections.contains(&connection) {
+            connections = vec![connection];
         }
-        if let Some(group) = producer_group {
-            client.producer_groups.remove(group);
-            remove_member(&mut self.producers, group, client_id);
-        }
-        if client.consumer_groups.is_empty() && client.producer_groups.is_empty() {
-            self.clients.remove(client_id);
+        for connection in connections {
+            let Some(mut client) = self.remove(&(client_id.to_owned(), connection)) else {
+                continue;
+            };
+            let left = consumer_group.and_then(|group| client.consumer_groups.remove(group));
+            self.unbalanced.extend(left.map(|consumer| consumer.group_name));
+            if let Some(group) = producer_group {
+                client.producer_groups.remove(group);
+            }
+            self.insert(client);
         }
     }
 
-    /// Forgets the clients whose last heartbeat came over this connection.
+    /// Forgets the clients whose heartbeats came over this connection.
     pub(crate) fn connection_closed(&mut self, connection: u64) {
-        self.forget(|client| client.link.connection == connection);
+        self.forget(|client| client.connection == connection);
     }
 
-    /// Forgets clients that sent no heartbeat for `expiry_ms`.
+    /// Forgets expired locks, and clients that sent no heartbeat for `expiry_ms`.
     pub(crate) fn expire(&mut self, now_ms: i64, expiry_ms: i64) {
         self.forget(|client| now_ms - client.last_heartbeat_ms > expiry_ms);
+        self.locks.expire(now_ms);
     }
 
     /// Returns the sorted client ids of a consumer group.
     pub(crate) fn consumers(&self, group: &str) -> Vec<String> {
-        self.consumers.get(group).map(|ids| ids.iter().cloned().collect()).unwrap_or_default()
+        let members = self.consumers.get(group).into_iter().flatten();
+        members.map(|(_, id)| id).collect::<BTreeSet<_>>().into_iter().cloned().collect()
     }
 
-    /// Returns the channels to try for one transaction check, sorted by client id.
+    /// Returns the members of a consumer group with their settings.
+    pub(crate) fn members<'a>(
+        &'a self,
+        group: &'a str,
+    ) -> impl Iterator<Item = (&'a Client, &'a ConsumerData)> {
+        let clients = self.consumers.get(group).into_iter().flatten().filter_map(|at| self.get(at));
+        clients.filter_map(move |client| Some((client, client.consumer_groups.get(group)?)))
+    }
+
+    /// Returns the settings of the member on this connection.
+    pub(crate) fn member(&self, group: &str, connection: u64) -> Option<&ConsumerData> {
+        let first = self.consumers.get(group)?.range((connection, String::new())..).next();
+        self.get(first.filter(|(at, _)| *at == connection)?)?.consumer_groups.get(group)
+    }
+
+    /// Returns the subscription of the member on this connection, or else the group's newest.
+    ///
+    /// A client that has reconnected pulls for up to 30 seconds before its next heartbeat.
+    pub(crate) fn subscription<'a>(
+        &'a self,
+        group: &'a str,
+        topic: &str,
+        connection: Option<u64>,
+    ) -> Option<(&'a ConsumerData, &'a SubscriptionData)> {
+        let find = |consumer: &'a ConsumerData| {
+            Some((consumer, consumer.subscription_data_set.iter().find(|one| one.topic == topic)?))
+        };
+        connection.and_then(|at| self.member(group, at)).and_then(find).or_else(|| {
+            let all = self.members(group).filter_map(|(_, consumer)| find(consumer));
+            all.max_by_key(|(_, subscription)| subscription.sub_version)
+        })
+    }
+
+    /// Returns the channels to try for one transaction check.
     pub(crate) fn producers(&self, group: &str) -> Vec<Channel> {
-        let ids = self.producers.get(group).into_iter().flatten().take(limits::PRODUCERS_TRIED);
-        ids.filter_map(|id| self.clients.get(id))
-            .map(|client| client.link.channel.clone())
-            .collect()
+        let tried = self.producer_clients(group).take(limits::PRODUCERS_TRIED);
+        tried.map(|client| client.channel.clone()).collect()
     }
 
-    fn forget(&mut self, gone: impl Fn(&Client) -> bool) {
-        let ids: Vec<String> = self
-            .clients
-            .iter()
-            .filter(|(_, client)| gone(client))
-            .map(|(id, _)| id.clone())
-            .collect();
-        for id in ids {
-            self.unlink(&id);
-            self.clients.remove(&id);
+    pub(crate) fn producer_groups(&self) -> impl Iterator<Item = &String> {
+        self.producers.keys()
+    }
+
+    pub(crate) fn producer_clients(&self, group: &str) -> impl Iterator<Item = &Client> {
+        self.producers.get(group).into_iter().flatten().filter_map(|at| self.get(at))
+    }
+
+    /// Returns the channel of a client's newest connection.
+    pub(crate) fn channel(&self, client_id: &str) -> Option<Channel> {
+        self.with_id(client_id).next_back().map(|client| client.channel.clone())
+    }
+
+    fn get(&self, (connection, id): &(u64, String)) -> Option<&Client> {
+        self.clients.get(&(id.clone(), *connection))
+    }
+
+    fn with_id(&self, id: &str) -> impl DoubleEndedIterator<Item = &Client> {
+        self.clients.range((id.to_owned(), 0)..=(id.to_owned(), u64::MAX)).map(|(_, one)| one)
+    }
+
+    fn forget(&mut self, is_lost: impl Fn(&Client) -> bool) {
+        let lost = self.clients.iter().filter(|(_, client)| is_lost(client));
+        for key in lost.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            if let Some(client) = self.remove(&key) {
+                self.unbalanced.extend(client.consumer_groups.into_keys());
+            }
         }
     }
 
-    fn unlink(&mut self, client_id: &str) {
-        if let Some(client) = self.clients.get(client_id) {
-            for group in &client.consumer_groups {
-                remove_member(&mut self.consumers, group, client_id);
-            }
-            for group in &client.producer_groups {
-                remove_member(&mut self.producers, group, client_id);
-            }
+    /// Adds a client, unless it has no group.
+    fn insert(&mut self, client: Client) {
+        if client.consumer_groups.is_empty() && client.producer_groups.is_empty() {
+            return;
         }
+        let member = (client.connection, client.id.clone());
+        for group in client.consumer_groups.keys() {
+            self.consumers.entry(group.clone()).or_default().insert(member.clone());
+        }
+        for group in &client.producer_groups {
+            self.producers.entry(group.clone()).or_default().insert(member.clone());
+        }
+        self.bytes += client.bytes;
+        self.clients.insert((member.1, member.0), client);
+    }
+
+    fn remove(&mut self, key: &ClientKey) -> Option<Client> {
+        let client = self.clients.remove(key)?;
+        let member = (client.connection, client.id.clone());
+        for group in client.consumer_groups.keys() {
+            remove_member(&mut self.consumers, group, &member);
+        }
+        for group in &client.producer_groups {
+            remove_member(&mut self.producers, group, &member);
+        }
+        self.bytes -= client.bytes;
+        Some(client)
     }
 }
 
-fn remove_member(all: &mut BTreeMap<String, BTreeSet<String>>, group: &str, client_id: &str) {
+fn remove_member(all: &mut Memberships, group: &str, member: &(u64, String)) {
     if let Some(members) = all.get_mut(group) {
-        members.remove(client_id);
+        members.remove(member);
         if members.is_empty() {
             all.remove(group);
         }
@@ -151,39 +278,46 @@ fn remove_member(all: &mut BTreeMap<String, BTreeSet<String>>, group: &str, clie
 
 #[cfg(test)]
 mod tests {
+    use waybill_protocol::remoting::ProducerData;
+
     use super::*;
 
-    fn groups(names: &[&str]) -> BTreeSet<String> {
-        names.iter().map(|name| (*name).to_owned()).collect()
-    }
-
-    fn by(connection: u64) -> ClientConnection {
-        ClientConnection { connection, channel: Channel::none() }
+    fn beat(connection: u64, id: &str, consumers: &[&str], producers: &[&str]) -> Client {
+        let consumer =
+            |name: &&str| ConsumerData { group_name: (*name).into(), ..ConsumerData::default() };
+        let producer = |name: &&str| ProducerData { group_name: (*name).into() };
+        let data = HeartbeatData {
+            client_id: id.into(),
+            consumer_data_set: consumers.iter().map(consumer).collect(),
+            producer_data_set: producers.iter().map(producer).collect(),
+            ..HeartbeatData::default()
+        };
+        Client::new(&Peer { connection, ..Peer::local() }, &Command::request(0), data)
     }
 
     #[test]
     fn a_heartbeat_replaces_what_the_client_named_before() {
         let mut clients = Clients::default();
-        clients.heartbeat(0, by(1), "c", groups(&["a", "b"]), groups(&[])).expect("taken");
-        clients.heartbeat(1, by(1), "c", groups(&["b"]), groups(&["p"])).expect("taken");
+        clients.heartbeat(0, beat(1, "c", &["a", "b"], &[])).expect("taken");
+        clients.heartbeat(1, beat(1, "c", &["b"], &["p"])).expect("taken");
         assert!(clients.consumers("a").is_empty());
         assert_eq!(clients.consumers("b"), ["c"]);
-        clients.unregister("c", Some("b"), None);
+        clients.unregister(1, "c", Some("b"), None);
         assert!(clients.consumers("b").is_empty());
         assert_eq!(
             (clients.clients.len(), clients.producers("p").len()),
             (1, 1),
             "it still produces"
         );
-        clients.unregister("c", None, Some("p"));
+        clients.unregister(1, "c", None, Some("p"));
         assert!(clients.clients.is_empty() && clients.producers("p").is_empty());
     }
 
     #[test]
     fn silence_and_a_closed_connection_both_forget() {
         let mut clients = Clients::default();
-        clients.heartbeat(0, by(1), "old", groups(&["g"]), groups(&[])).expect("taken");
-        clients.heartbeat(100, by(2), "new", groups(&["g"]), groups(&[])).expect("taken");
+        clients.heartbeat(0, beat(1, "old", &["g"], &[])).expect("taken");
+        clients.heartbeat(100, beat(2, "new", &["g"], &[])).expect("taken");
         clients.expire(101, 100);
         assert_eq!(clients.consumers("g"), ["new"]);
         clients.connection_closed(1);
@@ -195,11 +329,11 @@ mod tests {
     #[test]
     fn producers_are_found_by_their_groups_as_long_as_they_are_connected() {
         let mut clients = Clients::default();
-        clients.heartbeat(0, by(1), "c", groups(&[]), groups(&["p", "q"])).expect("taken");
-        clients.heartbeat(0, by(2), "d", groups(&[]), groups(&["q"])).expect("taken");
+        clients.heartbeat(0, beat(1, "c", &[], &["p", "q"])).expect("taken");
+        clients.heartbeat(0, beat(2, "d", &[], &["q"])).expect("taken");
         let found = |clients: &Clients| ["p", "q", "r"].map(|group| clients.producers(group).len());
         assert_eq!(found(&clients), [1, 2, 0]);
-        clients.heartbeat(1, by(1), "c", groups(&[]), groups(&["r"])).expect("taken");
+        clients.heartbeat(1, beat(1, "c", &[], &["r"])).expect("taken");
         assert_eq!(found(&clients), [0, 1, 1]);
         clients.connection_closed(1);
         assert_eq!(found(&clients), [0, 1, 0]);
@@ -211,7 +345,7 @@ mod tests {
     fn a_nameless_client_is_refused() {
         let mut clients = Clients::default();
         assert!(matches!(
-            clients.heartbeat(0, by(1), "", groups(&[]), groups(&[])),
+            clients.heartbeat(0, beat(1, "", &[], &[])),
             Err(BrokerError::InvalidParameter(_))
         ));
     }

@@ -1,4 +1,6 @@
-//! Keyspace `Offset`: offsets that pull consumers commit themselves.
+//! Keyspace `Offset`: offsets that version 0.1.0 kept apart from the ledger.
+//!
+//! A row is reported as the consumer offset until the next commit or reset deletes it.
 //!
 //! - Key: consumer group u32, topic u32, queue u32, as in keyspace `Progress`.
 //! - Value: offset u64, big-endian.
@@ -7,10 +9,6 @@ use super::lease::progress_key;
 
 pub(crate) fn key(group: u32, topic: u32, queue: u32) -> [u8; 12] {
     progress_key(group, topic, queue)
-}
-
-pub(crate) fn value(offset: u64) -> [u8; 8] {
-    offset.to_be_bytes()
 }
 
 pub(crate) fn read(value: &[u8]) -> Option<u64> {

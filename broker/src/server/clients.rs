@@ -1,39 +1,53 @@
 //! HEART_BEAT, UNREGISTER_CLIENT, GET_CONSUMER_LIST_BY_GROUP and VOUCH_FOR_CLIENTS.
 
+use waybill_protocol::names::retry_topic_of_group;
 use waybill_protocol::remoting::{
     Command, ConsumerList, GetConsumerListByGroupRequestHeader, HeartbeatData, SILENT,
     UnregisterClientRequestHeader, VouchAnswer, VouchBody,
 };
 
-use super::{HandlerResult, Peer, ok, ok_json};
+use super::{HandlerResult, Peer, bounded_body, ok, ok_json};
 use crate::Broker;
-use crate::clients::registry::ClientConnection;
+use crate::clients::registry::Client;
 use crate::error::BrokerError;
 use crate::limits;
 
 pub(super) async fn heartbeat(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
-    let data: HeartbeatData = command.json()?;
-    if broker.effective_config().auto_create_subscription_group {
-        for consumer in &data.consumer_data_set {
-            broker.core().group_for_pop(&consumer.group_name).await?;
+    let data = HeartbeatData::from_any_client(bounded_body(command)?)?;
+    let groups: Vec<(String, Option<String>)> = data
+        .consumer_data_set
+        .iter()
+        .map(|consumer| {
+            let retries = retry_topic_of_group(&consumer.group_name);
+            let reads = consumer.subscription_data_set.iter().any(|one| one.topic == retries);
+            (consumer.group_name.clone(), reads.then_some(retries))
+        })
+        .collect();
+    // Register first, so that a heartbeat beyond the limits creates nothing.
+    broker.clients().heartbeat(broker.now(), Client::new(peer, command, data))?;
+    let core = broker.core();
+    for (group, retry_topic) in groups {
+        if broker.effective_config().auto_create_subscription_group {
+            core.group_for_pop(&group).await?;
+        }
+        // Tools find groups by their retry topics.
+        if let Some(topic) = retry_topic {
+            core.create_future_topic(&topic).await?;
         }
     }
-    let consumers =
-        data.consumer_data_set.into_iter().map(|consumer| consumer.group_name).collect();
-    let producers =
-        data.producer_data_set.into_iter().map(|producer| producer.group_name).collect();
-    let link = ClientConnection { connection: peer.connection, channel: peer.channel.clone() };
-    broker.clients().heartbeat(broker.now(), link, &data.client_id, consumers, producers)?;
+    broker.notify_unbalanced_groups();
     Ok(ok())
 }
 
-pub(super) fn unregister(broker: &Broker, command: &Command) -> HandlerResult {
+pub(super) fn unregister(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
     let header: UnregisterClientRequestHeader = command.header()?;
     broker.clients().unregister(
+        peer.connection,
         &header.client_id,
         header.consumer_group.as_deref(),
         header.producer_group.as_deref(),
     );
+    broker.notify_unbalanced_groups();
     Ok(ok())
 }
 

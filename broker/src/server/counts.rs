@@ -7,7 +7,7 @@ use waybill_protocol::remoting::{
     Command, GetConsumeStatsRequestHeader, MessageQueue, TopicRequestHeader, queue_table,
 };
 
-use super::{HandlerResult, ok, ok_json, selector_field};
+use super::{HandlerResult, ok, ok_json, required_field, selector_field};
 use crate::Broker;
 use crate::error::BrokerError;
 use crate::limits;
@@ -33,7 +33,8 @@ pub(super) fn messages(broker: &Broker, command: &Command) -> HandlerResult {
     let truncated = groups.len() < all;
     let alive = |client: &str| broker.is_watched(client);
     let groups = groups.into_iter().map(|counts| {
-        let members = broker.core().members(&counts.group, &alive);
+        let members = broker.core().members(&counts.group, &alive)
+            + broker.clients().consumers(&counts.group).len();
         GroupCounts { members, ..counts }
     });
     Ok(ok_json(&CountAnswer { groups: groups.collect(), truncated }))
@@ -78,6 +79,13 @@ pub(super) fn groups_of(broker: &Broker, command: &Command) -> HandlerResult {
     let groups = broker.core().groups_of(&header.topic)?;
     let names: Vec<&str> = groups.iter().map(|group| group.config.group_name.as_str()).collect();
     json_body(&json!({ "groupList": names }))
+}
+
+/// QUERY_TOPICS_BY_CONSUMER.
+pub(super) fn topics_of(broker: &Broker, command: &Command) -> HandlerResult {
+    let counts = broker.core().counts(Some(required_field(command, "group")?), None)?;
+    let topics = counts.iter().flat_map(|group| &group.topics);
+    json_body(&json!({ "topicList": topics.map(|one| &one.topic).collect::<Vec<_>>() }))
 }
 
 fn queue_of(broker: &Broker, topic: &str, queue: u32) -> MessageQueue {

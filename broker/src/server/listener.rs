@@ -10,12 +10,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 use waybill_net::accept::{NewConnection, Overflow, accept_loop};
 use waybill_net::remoting::server::{self, Handler, Limits, Peer};
 use waybill_net::tls::{Stream, TlsDetector, first_byte};
 use waybill_ops::logs::LogLimiter;
-use waybill_protocol::remoting::codes::own;
+use waybill_protocol::remoting::codes::{own, request};
 use waybill_protocol::remoting::{Command, DEFAULT_MAX_FRAME};
 
 use crate::broker::Broker;
@@ -43,7 +43,12 @@ impl Handler for Broker {
 
     fn is_ordered(&self, request: &Command) -> bool {
         // Of two reports about a client the later one wins, so it must not overtake the earlier.
-        request.code == own::VOUCH_FOR_CLIENTS
+        // A query must see the one-way commit before it, and a lock the one-way unlock.
+        match request.code {
+            own::VOUCH_FOR_CLIENTS => true,
+            request::UPDATE_CONSUMER_OFFSET | request::UNLOCK_BATCH_MQ => request.is_oneway(),
+            _ => false,
+        }
     }
 
     fn on_malformed_frame(&self) {
@@ -52,6 +57,7 @@ impl Handler for Broker {
 
     fn on_close(&self, peer: &Peer, by_peer: bool) {
         self.connection_closed(peer, by_peer);
+        self.notify_unbalanced_groups();
     }
 }
 
@@ -81,14 +87,28 @@ pub(crate) async fn serve(
             drop(permit);
         });
     };
-    stop.run_until_cancelled(accept_loop(&listener, limit, Overflow::Reject(&reject), spawn)).await;
-    drop(listener);
+    let vip = broker.config().vip_channel_enabled.then(|| listen_vip(&listener)).flatten();
+    let listeners: Vec<_> = vip.into_iter().chain([listener]).collect();
+    let mut loops = Vec::new();
+    for listener in &listeners {
+        loops.push(accept_loop(listener, limit, Overflow::Reject(&reject), spawn));
+    }
+    stop.run_until_cancelled(futures::future::join_all(loops)).await;
+    drop(listeners);
     tasks.close();
     if timeout(grace, tasks.wait()).await.is_err() {
         warn!(connections = tasks.len(), "grace period expired with requests in progress");
     } else {
         info!("all requests in progress were answered");
     }
+}
+
+/// Listens two ports below `main`. A failure is only logged, since most clients use `main` alone.
+fn listen_vip(main: &TcpListener) -> Option<TcpListener> {
+    let listener = main.local_addr().and_then(|main| {
+        waybill_net::listen::listen(SocketAddr::new(main.ip(), main.port().saturating_sub(2)))
+    });
+    listener.inspect_err(|error| error!(%error, "cannot serve the port of vipChannelEnabled")).ok()
 }
 
 /// Applies `tlsServerMode` to new connections.

@@ -2,6 +2,7 @@
 
 mod ack;
 mod clients;
+mod connections;
 mod counts;
 mod groups;
 mod inspect;
@@ -9,9 +10,12 @@ mod leases;
 mod listener;
 mod offsets;
 mod pop;
+mod pull;
 mod query;
+mod rebalance;
 mod recall;
 mod redrive;
+mod reply;
 mod reset;
 mod route;
 mod send;
@@ -22,10 +26,11 @@ pub(crate) use listener::serve;
 pub use waybill_net::remoting::server::{Channel, Peer};
 
 use waybill_protocol::remoting::codes::{canonical, own, request, response};
-use waybill_protocol::remoting::{BodyError, Command, Header, HeaderError, JsonBody};
+use waybill_protocol::remoting::{BodyError, Command, Header, HeaderError, JsonBody, Language};
 
 use crate::Broker;
 use crate::error::BrokerError;
+use crate::limits;
 
 /// A response, or the error to report instead.
 type HandlerResult = Result<Command, BrokerError>;
@@ -73,9 +78,6 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         request::BATCH_ACK_MESSAGE => ack::batch_ack(broker, command).await,
         request::CHANGE_MESSAGE_INVISIBLETIME => ack::change(broker, command).await,
         request::BATCH_CHANGE_MESSAGE_INVISIBLETIME => ack::batch_change(broker, command).await,
-        request::GET_ROUTEINFO_BY_TOPIC => route::route(broker, command),
-        request::GET_BROKER_CLUSTER_INFO => Ok(route::cluster_info(broker)),
-        request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER => Ok(topics::names(broker)),
         request::UPDATE_AND_CREATE_TOPIC => topics::create(broker, command).await,
         request::DELETE_TOPIC_IN_BROKER => topics::delete(broker, command).await,
         request::DELETE_TOPIC_IN_NAMESRV => Ok(ok()),
@@ -85,12 +87,8 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         request::DELETE_SUBSCRIPTIONGROUP => groups::delete(broker, command).await,
         request::GET_SUBSCRIPTIONGROUP_CONFIG => groups::get(broker, command).await,
         request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG => Ok(groups::all(broker)),
-        request::HEART_BEAT => clients::heartbeat(broker, peer, command).await,
-        request::UNREGISTER_CLIENT => clients::unregister(broker, command),
         request::GET_CONSUMER_LIST_BY_GROUP => clients::consumers(broker, command),
         own::VOUCH_FOR_CLIENTS => clients::vouch(broker, peer, command),
-        request::QUERY_CONSUMER_OFFSET => offsets::query(broker, command),
-        request::UPDATE_CONSUMER_OFFSET => offsets::update(broker, command).await,
         request::GET_MAX_OFFSET => offsets::bound(broker, command, offsets::Bound::Max),
         request::GET_MIN_OFFSET => offsets::bound(broker, command, offsets::Bound::Min),
         request::SEARCH_OFFSET_BY_TIMESTAMP => offsets::search(broker, command),
@@ -108,14 +106,74 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         // Boxed, or every request would move this large future.
         own::INSPECT => Box::pin(inspect::inspect(broker, command)).await,
         own::LIST_LEASES => leases::list(broker, command),
-        _ => Ok(Command::response(
-            response::REQUEST_CODE_NOT_SUPPORTED,
-            format!(" request type {} not supported", command.code),
-        )),
+        // Boxed, so that these handlers do not enlarge the future of every send and ack.
+        _ => Box::pin(dispatch_client_request(broker, peer, command)).await,
     };
     let answer = answer.unwrap_or_else(|error| error.to_response());
     broker.metrics.request(canonical(command.code), answer.code);
     answer.reply_to(command)
+}
+
+/// Routes the requests that come mainly from RocketMQ's remoting clients and tools.
+async fn dispatch_client_request(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
+    let merged = |own| route::with_cluster(broker, command, own);
+    match command.code {
+        request::GET_ROUTEINFO_BY_TOPIC => merged(route::route(broker, command)).await,
+        request::GET_BROKER_CLUSTER_INFO => merged(Ok(route::cluster_info(broker))).await,
+        request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER => merged(Ok(topics::names(broker))).await,
+        request::GET_TOPICS_BY_CLUSTER => merged(topics::of_cluster(broker, command)).await,
+        request::GET_SYSTEM_TOPIC_LIST_FROM_NS => merged(Ok(topics::system(broker))).await,
+        request::GET_SYSTEM_TOPIC_LIST_FROM_BROKER => Ok(topics::system(broker)),
+        request::HEART_BEAT => clients::heartbeat(broker, peer, command).await,
+        request::UNREGISTER_CLIENT => clients::unregister(broker, peer, command),
+        request::PULL_MESSAGE | request::LITE_PULL_MESSAGE => {
+            pull::pull(broker, peer, command).await
+        }
+        request::CHECK_CLIENT_CONFIG => pull::check_subscription(command),
+        request::QUERY_CONSUMER_OFFSET => offsets::query(broker, peer, command),
+        request::UPDATE_CONSUMER_OFFSET => offsets::update(broker, command).await,
+        request::LOCK_BATCH_MQ => rebalance::lock(broker, command),
+        request::UNLOCK_BATCH_MQ => rebalance::unlock(broker, command),
+        request::QUERY_ASSIGNMENT => merged(rebalance::assign(broker, command)).await,
+        request::SET_MESSAGE_REQUEST_MODE => rebalance::set_mode(broker, command).await,
+        request::SEND_REPLY_MESSAGE | request::SEND_REPLY_MESSAGE_V2 => {
+            reply::reply(broker, peer, command).await
+        }
+        request::GET_CONSUMER_CONNECTION_LIST => connections::consumers(broker, command),
+        request::GET_PRODUCER_CONNECTION_LIST => connections::producers(broker, command),
+        request::GET_ALL_PRODUCER_INFO => connections::all_producers(broker),
+        request::QUERY_SUBSCRIPTION_BY_CONSUMER => connections::subscription(broker, command),
+        request::QUERY_TOPICS_BY_CONSUMER => counts::topics_of(broker, command),
+        request::GET_CONSUMER_RUNNING_INFO => connections::relay(broker, command.clone()).await,
+        request::CONSUME_MESSAGE_DIRECTLY => connections::consume_directly(broker, command).await,
+        code => Ok(Command::response(
+            response::REQUEST_CODE_NOT_SUPPORTED,
+            format!(" request type {code} not supported"),
+        )),
+    }
+}
+
+/// Returns whether the request comes from RocketMQ's own software and not from a Waybill program.
+///
+/// Waybill's programs query every broker themselves, and expect errors about topics that do not
+/// exist yet.
+fn is_from_rocketmq(command: &Command) -> bool {
+    command.language != Language::Rust
+}
+
+/// Returns a field that must be present.
+fn required_field<'a>(command: &'a Command, name: &'static str) -> Result<&'a str, BrokerError> {
+    Ok(command.ext.get(name).ok_or(HeaderError::Missing(name))?)
+}
+
+/// Returns the body, if it is within [`limits::CLIENT_BODY_BYTES_MAX`].
+fn bounded_body(command: &Command) -> Result<&[u8], BrokerError> {
+    let (bytes, max) = (command.body.len(), limits::CLIENT_BODY_BYTES_MAX);
+    if bytes > max {
+        let reason = format!("the body has {bytes} bytes, the limit is {max}");
+        return Err(BrokerError::InvalidParameter(reason));
+    }
+    Ok(&command.body)
 }
 
 /// Returns an empty SUCCESS response.

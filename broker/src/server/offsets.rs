@@ -5,7 +5,7 @@ use waybill_protocol::remoting::{
     SearchOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
 };
 
-use super::{HandlerResult, ok, ok_with, queue_number};
+use super::{HandlerResult, Peer, is_from_rocketmq, ok, ok_with, queue_number};
 use crate::Broker;
 use crate::error::BrokerError;
 
@@ -18,10 +18,49 @@ pub(super) enum Bound {
     Max,
 }
 
-pub(super) fn query(broker: &Broker, command: &Command) -> HandlerResult {
+/// Treats a topic that its first message will create as empty, since its route already exists.
+fn or_empty<T: Default>(
+    broker: &Broker,
+    command: &Command,
+    result: Result<T, BrokerError>,
+) -> Result<T, BrokerError> {
+    match result {
+        Err(BrokerError::TopicNotFound(name))
+            if is_from_rocketmq(command) && broker.core().future_topic(&name).is_some() =>
+        {
+            Ok(T::default())
+        }
+        result => result,
+    }
+}
+
+/// QUERY_CONSUMER_OFFSET.
+///
+/// As in Apache, a new group starts at 0 in a queue that still has its first message, so that it
+/// misses nothing in a new topic or queue. Otherwise `consumeFromWhere` decides in the client.
+pub(super) fn query(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
     let header: QueryConsumerOffsetRequestHeader = command.header()?;
     let queue = queue_number(header.queue_id)?;
-    match broker.core().consumer_offset(&header.consumer_group, &header.topic, queue)? {
+    let (core, group) = (broker.core(), &header.consumer_group);
+    let stored = match core.consumer_offset(group, &header.topic, queue) {
+        // The group's first heartbeat or pull may still create it.
+        Err(BrokerError::GroupNotFound(_))
+            if is_from_rocketmq(command)
+                && broker.effective_config().auto_create_subscription_group =>
+        {
+            None
+        }
+        stored => or_empty(broker, command, stored)?,
+    };
+    let by_time = broker
+        .clients()
+        .member(group, peer.connection)
+        .is_some_and(|member| member.consume_from_where == "CONSUME_FROM_TIMESTAMP");
+    let from_zero = is_from_rocketmq(command)
+        && !by_time
+        && header.set_zero_if_not_found != Some(false)
+        && or_empty(broker, command, core.bounds(&header.topic, queue))?.0 == 0;
+    match stored.or(from_zero.then_some(0)) {
         Some(offset) => Ok(ok_with(&OffsetResponseHeader { offset: offset.cast_signed() })),
         None => Err(BrokerError::NotFound(format!(
             "group {} has no offset in queue {queue} of {}",
@@ -36,13 +75,20 @@ pub(super) async fn update(broker: &Broker, command: &Command) -> HandlerResult 
     let offset = u64::try_from(header.commit_offset).map_err(|_| {
         BrokerError::InvalidParameter(format!("commitOffset {} is below 0", header.commit_offset))
     })?;
-    broker.core().set_consumer_offset(&header.consumer_group, &header.topic, queue, offset).await?;
+    let core = broker.core();
+    let committed = core.commit_offset(&header.consumer_group, &header.topic, queue, offset);
+    if offset == 0 { or_empty(broker, command, committed) } else { committed }?;
+    // A one-way commit blocks its connection and confirms nothing.
+    if !command.is_oneway() {
+        core.store().barrier().await?;
+    }
     Ok(ok())
 }
 
 pub(super) fn bound(broker: &Broker, command: &Command, which: Bound) -> HandlerResult {
     let header: QueueRequestHeader = command.header()?;
-    let (min, max) = broker.core().bounds(&header.topic, queue_number(header.queue_id)?)?;
+    let bounds = broker.core().bounds(&header.topic, queue_number(header.queue_id)?);
+    let (min, max) = or_empty(broker, command, bounds)?;
     let offset = match which {
         Bound::Min => min,
         Bound::Max => max,
@@ -54,7 +100,8 @@ pub(super) fn search(broker: &Broker, command: &Command) -> HandlerResult {
     let header: SearchOffsetRequestHeader = command.header()?;
     let upper = header.boundary_type.is_some_and(|boundary| boundary.eq_ignore_ascii_case("upper"));
     let queue = queue_number(header.queue_id)?;
-    let offset = broker.core().search_offset(&header.topic, queue, header.timestamp, upper)?;
+    let offset = broker.core().search_offset(&header.topic, queue, header.timestamp, upper);
+    let offset = or_empty(broker, command, offset)?;
     Ok(ok_with(&OffsetResponseHeader { offset: offset.cast_signed() }))
 }
 

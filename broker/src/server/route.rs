@@ -1,16 +1,61 @@
-//! GET_ROUTEINFO_BY_TOPIC and GET_BROKER_CLUSTER_INFO: a broker is the name server of its own
-//! topics.
+//! The broker as a name server: for its own topics and, with `clusterBrokers`, for all.
 
 use std::collections::BTreeMap;
 
+use futures::future::join_all;
+use waybill_net::remoting::Transport;
+use waybill_net::remoting::cluster::{THIS_BROKER_ONLY, merge};
+use waybill_ops::config::sidecar::addresses;
 use waybill_protocol::remoting::{
-    BrokerData, ClusterInfo, Command, GetRouteInfoRequestHeader, QueueData, TopicConfig,
-    TopicRouteData,
+    BrokerData, ClusterInfo, Command, GetRouteInfoRequestHeader, MAX_EXT_FIELDS, QueueData,
+    TopicConfig, TopicRouteData,
 };
 
-use super::{HandlerResult, ok_json};
+use super::{HandlerResult, is_from_rocketmq, ok_json};
 use crate::Broker;
 use crate::error::BrokerError;
+use crate::limits;
+
+/// The topic whose route clients use for a topic without one.
+const DEFAULT_TOPIC: &str = "TBW102";
+/// Follows the cluster's name in the topic to which replies are addressed.
+const REPLY_SUFFIX: &str = "_REPLY_TOPIC";
+const PERM_INHERIT: i32 = 1;
+
+/// Merges this broker's response with those of the other brokers.
+pub(super) async fn with_cluster(
+    broker: &Broker,
+    command: &Command,
+    own: HandlerResult,
+) -> HandlerResult {
+    let mut responses = vec![own.unwrap_or_else(|error| error.to_response())];
+    responses.extend(call_cluster(broker, command).await);
+    merge(command.code, responses)
+        .ok_or_else(|| BrokerError::Internal("no broker's response can be decoded".into()))
+}
+
+/// Passes a client's request to the other brokers. As in a name server, a silent one is left out.
+pub(super) async fn call_cluster(broker: &Broker, command: &Command) -> Vec<Command> {
+    if !is_from_rocketmq(command) || command.ext.get(THIS_BROKER_ONLY).is_some() {
+        return Vec::new();
+    }
+    let mut others = addresses(&broker.effective_config().cluster_brokers);
+    others.retain(|address| *address != broker.announced_address());
+    let mut request = Command { flag: 0, ..command.clone() };
+    request.ext.set(THIS_BROKER_ONLY, "true");
+    // One field too many would make the other broker close the connection.
+    if request.ext.len() > MAX_EXT_FIELDS {
+        return Vec::new();
+    }
+    let limit = limits::CLUSTER_CALL_TIMEOUT;
+    let calls = others.iter().map(|address| broker.cluster.call(address, request.clone(), limit));
+    join_all(calls).await.into_iter().flatten().collect()
+}
+
+/// Like [`topic`], and includes the retry and trace topics that remoting clients create by use.
+pub(super) fn client_topic(broker: &Broker, name: &str) -> Result<TopicConfig, BrokerError> {
+    topic(broker, name).or_else(|missing| broker.core().future_topic(name).ok_or(missing))
+}
 
 /// Returns a topic's settings, or those with which a first send would create it.
 ///
@@ -30,8 +75,16 @@ pub(super) fn route(broker: &Broker, command: &Command) -> HandlerResult {
     let (read, write, perm) =
         if header.topic == config.broker_name || header.topic == config.broker_cluster_name {
             (1, 1, config.permission())
+        } else if header.topic == DEFAULT_TOPIC && config.auto_create_topic_enable {
+            let queues = config.default_topic_queue_nums.cast_signed();
+            (queues, queues, config.permission() | PERM_INHERIT)
+        } else if is_from_rocketmq(command)
+            && header.topic.strip_suffix(REPLY_SUFFIX) == Some(&config.broker_cluster_name)
+        {
+            (1, 1, config.permission())
         } else {
-            let topic = topic(broker, &header.topic)?;
+            let find = if is_from_rocketmq(command) { client_topic } else { topic };
+            let topic = find(broker, &header.topic)?;
             (topic.read_queue_nums, topic.write_queue_nums, topic.perm & config.permission())
         };
     let queue_data = QueueData {

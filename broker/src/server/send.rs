@@ -1,13 +1,15 @@
 //! SEND_MESSAGE, SEND_MESSAGE_V2, SEND_BATCH_MESSAGE and CONSUMER_SEND_MSG_BACK.
 
 use waybill_protocol::message::{decode_batch, offset_msg_id, properties, sys_flag};
+use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::recall::RecallHandle;
 use waybill_protocol::remoting::{
     Command, ConsumerSendMsgBackRequestHeader, SendMessageRequestHeader, SendMessageResponseHeader,
 };
 
-use super::{HandlerResult, Peer, ack::handle_ref, ok, ok_with};
+use super::{HandlerResult, Peer, ack::handle_ref, is_from_rocketmq, ok, ok_with};
 use crate::Broker;
+use crate::core::topics::implicit::TRACE_TOPIC;
 use crate::core::{Forward, OutgoingMessage, Send, SendBack, SendOutcome};
 use crate::error::BrokerError;
 
@@ -60,7 +62,7 @@ pub(super) async fn send(
     }
     let ids: Vec<String> = messages.iter().map(|message| unique_key(&message.properties)).collect();
     let topic = header.topic.clone();
-    let send = Send {
+    let mut send = Send {
         topic: header.topic,
         queue_id: header.queue_id,
         default_queues: header.default_topic_queue_nums,
@@ -70,6 +72,10 @@ pub(super) async fn send(
         reconsume_times: header.reconsume_times.unwrap_or(0),
         messages,
     };
+    if is_from_rocketmq(command) {
+        let retries = header.max_reconsume_times.filter(|_| command.version >= V3_4_9);
+        Box::pin(adapt(broker, &mut send, retries)).await?;
+    }
     let sent = match half {
         true => broker.core().send_half(send, &header.producer_group).await?,
         false => broker.core().send(send).await?,
@@ -84,12 +90,44 @@ pub(super) async fn send(
         queue_id: sent.queue_id.cast_signed(),
         queue_offset: sent.first_offset.cast_signed(),
         transaction_id: ids.first().cloned().filter(|id| !id.is_empty()),
-        batch_uniq_id: (ids.len() > 1).then(|| ids.join(",")),
+        // With this field, Java clients would report one id for the whole batch.
+        batch_uniq_id: (ids.len() > 1 && !is_from_rocketmq(command)).then(|| ids.join(",")),
         recall_handle: recall_handle(broker, &topic, &sent, &ids),
     });
     answer.ext.set("MSG_REGION", "DefaultRegion");
     answer.ext.set("TRACE_ON", "true");
     Ok(answer)
+}
+
+/// Applies the conventions of remoting clients: requests, traces and retries sent as messages.
+async fn adapt(broker: &Broker, send: &mut Send, retries: Option<i32>) -> Result<(), BrokerError> {
+    // The client chose its queue from a route with the broker's default number of queues.
+    send.default_queues = 0;
+    for message in &mut send.messages {
+        if message.properties.contains(properties::REPLY_TO_CLIENT) {
+            let cluster = &broker.config().broker_cluster_name;
+            properties::set(&mut message.properties, properties::CLUSTER, cluster);
+        }
+    }
+    if send.topic == TRACE_TOPIC {
+        return broker.core().create_future_topic(TRACE_TOPIC).await;
+    }
+    let Some(name) = send.topic.strip_prefix(RETRY_PREFIX) else { return Ok(()) };
+    let core = broker.core();
+    let Some(group) = core.catalog().group(name) else { return Ok(()) };
+    // Orderly consumers retry locally, and some do not count the last attempt.
+    let uncounted = i32::from(broker.clients().locks.has_any(group.id));
+    let retries = retries.filter(|max| *max >= 0).unwrap_or(group.config.retry_max_times);
+    if send.reconsume_times.saturating_add(uncounted) <= retries {
+        return core.create_future_topic(&send.topic).await;
+    }
+    let name = &group.config.group_name;
+    (send.topic, send.queue_id) = (core.create_dead_letter_topic(name).await?, 0);
+    for message in &mut send.messages {
+        properties::remove(&mut message.properties, properties::DELAY);
+    }
+    broker.metrics.dead_letters(name, send.messages.len() as u64);
+    Ok(())
 }
 
 /// Returns a recall handle for a delayed message that has an id and was sent alone.

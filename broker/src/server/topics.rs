@@ -1,11 +1,12 @@
 //! Topics: create, change, delete, look up.
 
+use waybill_protocol::names::is_system_topic;
 use waybill_protocol::remoting::{
     Command, CreateTopicRequestHeader, DELAYED_MESSAGES, DeleteTopicRequestHeader,
     GetTopicConfigRequestHeader, TopicConfig, TopicConfigTable, TopicList,
 };
 
-use super::{HandlerResult, ok, ok_json, route};
+use super::{HandlerResult, ok, ok_json, required_field, route};
 use crate::Broker;
 use crate::core::topics::catalog::apply_attributes;
 use crate::error::BrokerError;
@@ -78,5 +79,21 @@ pub(super) fn names(broker: &Broker) -> Command {
         .iter()
         .map(|topic| topic.config.topic_name.clone())
         .collect();
+    ok_json(&TopicList { topic_list, ..TopicList::default() })
+}
+
+/// GET_TOPICS_BY_CLUSTER.
+pub(super) fn of_cluster(broker: &Broker, command: &Command) -> HandlerResult {
+    let is_own = required_field(command, "cluster")? == broker.config().broker_cluster_name;
+    Ok(if is_own { names(broker) } else { ok_json(&TopicList::default()) })
+}
+
+/// Lists the topics that tools hide from users.
+pub(super) fn system(broker: &Broker) -> Command {
+    let (config, topics) = (broker.config(), broker.core().catalog().topics());
+    let stored = topics.iter().map(|topic| &topic.config.topic_name);
+    let names = stored.filter(|name| is_system_topic(name));
+    let topic_list =
+        names.chain([&config.broker_cluster_name, &config.broker_name]).cloned().collect();
     ok_json(&TopicList { topic_list, ..TopicList::default() })
 }

@@ -18,7 +18,7 @@ use waybill_protocol::remoting::{
 };
 
 /// The number of supported requests.
-const ROWS: u32 = 47;
+const ROWS: u32 = 66;
 
 /// Every request added to `dispatch` needs a case here.
 #[tokio::test]
@@ -253,7 +253,7 @@ async fn row(code: i32) -> bool {
                 (&json!("client-1"), &json!(60_000))
             );
         }
-        _ => return false,
+        _ => return crate::remoting::cases::case(&rig, code).await,
     }
     true
 }

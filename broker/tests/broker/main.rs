@@ -28,6 +28,7 @@ mod query;
 mod queue_numbers;
 mod reconfigure;
 mod redrive;
+mod remoting;
 mod requests;
 mod reset;
 mod retention;

@@ -168,9 +168,10 @@ impl Core {
     ) -> Result<Bytes, BrokerError> {
         let found = self.at_position(position).await?.filter(|(topic, found)| {
             let group_topic = self.find_group_topic(group.id, topic.id);
-            let next =
-                group_topic.and_then(|group_topic| group_topic.open_ledger()?.next(found.queue));
-            next.is_some_and(|next| found.entry.offset < next)
+            group_topic.is_some_and(|group_topic| {
+                let ledger = group_topic.open_ledger();
+                ledger.is_some_and(|ledger| ledger.has_passed(found.queue, found.entry.offset))
+            })
         });
         found.map(|(_, found)| found.payload).ok_or_else(|| {
             let group = &group.config.group_name;

@@ -61,9 +61,18 @@ impl<'a> LogCandidates<'a> {
         resolved: &'a ResolvedPop,
         bytes_max: usize,
     ) -> Self {
-        let Core { store, floor, metrics, .. } = core;
         let ResolvedPop { group, topic, filter, .. } = resolved;
-        let (topic, group) = (topic.id, group.config.group_name.as_str());
+        Self::of_topic(core, topic.id, &group.config.group_name, filter, bytes_max)
+    }
+
+    pub(in crate::core) fn of_topic(
+        core: &'a Core,
+        topic: u32,
+        group: &'a str,
+        filter: &'a Filter,
+        bytes_max: usize,
+    ) -> Self {
+        let Core { store, floor, metrics, .. } = core;
         let (chunks, found) = (HashMap::new(), HashMap::new());
         Self { store, floor, metrics, topic, group, filter, chunks, found, bytes: 0, bytes_max }
     }

@@ -1,8 +1,12 @@
 //! Offsets: queue bounds, lookup by store time, and the commits of pull consumers.
 
+use super::group_topic::GroupTopic;
+use super::ledger::LedgerChange;
+use super::record::record_changes;
 use crate::core::Core;
 use crate::error::BrokerError;
 use crate::rows::offset;
+use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Batch, Entry, Keyspace, QueueKey, StoreError};
 
 impl Core {
@@ -86,7 +90,7 @@ impl Core {
         Ok(self.store.bounds(QueueKey { topic: topic.id, queue }))
     }
 
-    /// Returns the offset below which a group is done: its committed offset, or else its ledger's.
+    /// Returns the offset below which a group is done, or `None` if it never read the queue.
     ///
     /// # Errors
     /// [`BrokerError::TopicNotFound`], [`BrokerError::GroupNotFound`], or the store is unreadable.
@@ -97,21 +101,21 @@ impl Core {
         queue: u32,
     ) -> Result<Option<u64>, BrokerError> {
         let (group, topic) = (self.group(group)?, self.topic(topic)?);
-        let committed =
-            self.store.get(Keyspace::Offset, &offset::key(group.id, topic.id, queue))?;
-        if let Some(offset) = committed.and_then(|value| offset::read(&value)) {
+        let legacy = self.store.get(Keyspace::Offset, &offset::key(group.id, topic.id, queue))?;
+        if let Some(offset) = legacy.and_then(|value| offset::read(&value)) {
             return Ok(Some(offset));
         }
         Ok(self
             .find_group_topic(group.id, topic.id)
-            .and_then(|group_topic| group_topic.open_ledger()?.committed(queue)))
+            .and_then(|group_topic| group_topic.open_ledger()?.start_offset(queue)))
     }
 
-    /// Stores the offset that a pull consumer commits.
+    /// Acknowledges all messages below `offset`. The store's next barrier makes that durable.
     ///
     /// # Errors
-    /// See [`Core::consumer_offset`].
-    pub async fn set_consumer_offset(
+    /// The group, topic or queue does not exist, the offset lies beyond the end of the queue, or
+    /// the store rejects writes.
+    pub fn commit_offset(
         &self,
         group: &str,
         topic: &str,
@@ -119,20 +123,50 @@ impl Core {
         offset: u64,
     ) -> Result<(), BrokerError> {
         let (group, topic) = (self.group(group)?, self.topic(topic)?);
-        if queue >= u32::try_from(topic.config.read_queue_nums).unwrap_or(0) {
+        check_read_queue(&topic, queue)?;
+        let (_, end) = self.store.bounds(QueueKey { topic: topic.id, queue });
+        if offset > end {
             return Err(BrokerError::InvalidParameter(format!(
-                "{} has no queue {queue}",
-                topic.config.topic_name
+                "commitOffset is {offset}, but queue {queue} ends at {end}"
             )));
         }
         self.store.admit(Admit::State)?;
-        let mut batch = Batch::new();
-        batch.put(
-            Keyspace::Offset,
-            &offset::key(group.id, topic.id, queue),
-            &offset::value(offset),
-        );
-        self.store.submit(batch).await?;
+        let legacy_key = offset::key(group.id, topic.id, queue);
+        let has_legacy = self.store.get(Keyspace::Offset, &legacy_key)?.is_some();
+        let group_topic = self.open_group_topic(&group, &topic)?;
+        let deleted = || BrokerError::TopicNotFound(topic.config.topic_name.clone());
+        let mut ledger = group_topic.open_ledger().ok_or_else(deleted)?;
+        let mut changes = Vec::new();
+        ledger.commit(self.now(), queue, offset, &mut changes);
+        self.submit_position(&group_topic, queue, &changes);
+        if has_legacy {
+            self.store.clean_up(Keyspace::Offset, [legacy_key]);
+        }
         Ok(())
     }
+
+    /// Submits the changes of a pull or commit. The caller holds the ledger's lock.
+    pub(super) fn submit_position(
+        &self,
+        group_topic: &GroupTopic,
+        queue: u32,
+        changes: &[LedgerChange],
+    ) {
+        for part in changes.chunks(self.rows_at_once()) {
+            let mut batch = Batch::new();
+            record_changes(&mut batch, group_topic.group, group_topic.topic, part);
+            drop(self.store.submit(batch));
+            // The commit may have ended a claim.
+            group_topic.waiters.wake_queue(queue);
+        }
+    }
+}
+
+/// Checks that consumers can read this queue of the topic.
+pub(super) fn check_read_queue(topic: &TopicInfo, queue: u32) -> Result<(), BrokerError> {
+    if i64::from(queue) < i64::from(topic.config.read_queue_nums) {
+        return Ok(());
+    }
+    let name = &topic.config.topic_name;
+    Err(BrokerError::InvalidParameter(format!("{name} has no queue {queue}")))
 }

@@ -78,6 +78,8 @@ impl Core {
         };
         commit.await?;
         group_topic.waiters.wake_each_queue();
+        let queues = self.topic_queues(topic.id);
+        offsets.keys().for_each(|queue| queues.wake_pulls(*queue));
         info!(
             group = reset.group,
             topic = reset.topic,

@@ -4,15 +4,12 @@
 //! requested time. Pull consumers of 4.x have no handle and name a log position that their group
 //! has passed. They get a copy in the group's retry topic, which carries the attempt count.
 
-use std::collections::BTreeMap;
-
 use waybill_protocol::message::{StoredMessage, offset_msg_id, properties};
 use waybill_protocol::names::retry_topic_of_group;
 use waybill_protocol::remoting::RetrySchedule;
 
 use super::ledger::{ChangeOutcome, ChangedBy};
 use crate::core::delay::level_ms;
-use crate::core::topics::create::topic_config;
 use crate::core::{ChangeEntry, Core, Forward, OutgoingMessage, Send};
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
@@ -86,10 +83,7 @@ impl Core {
             return Ok(());
         }
         let name = retry_topic_of_group(&group.config.group_name);
-        if self.catalog.topic(&name).is_none() {
-            let fresh = topic_config(&name, group.config.retry_queue_nums, BTreeMap::new());
-            self.put_topic(&name, |old| Ok(old.cloned().unwrap_or(fresh))).await?;
-        }
+        self.create_future_topic(&name).await?;
         let id = offset_msg_id(self.store_host, position.cast_signed());
         let raw = copy_properties(
             &message,

@@ -206,7 +206,8 @@ impl Core {
         for queue in std::iter::once(sent_to).chain((0..queues).filter(|queue| *queue != sent_to)) {
             let key = QueueKey { topic: topic.id, queue };
             // A message that was parked has a later time in its queue, so scan forwards.
-            let mut at = self.offset_at(key, since_ms)?;
+            // Concurrent sends can be slightly out of time order, so start a little earlier.
+            let mut at = self.offset_at(key, since_ms)?.saturating_sub(CHUNK / 2);
             while budget > 0 {
                 let entries = self.store.entries(key, at, CHUNK as usize)?;
                 let Some(last) = entries.last() else { break };

@@ -235,6 +235,7 @@ fn check_topic_name(name: &str) -> Result<(), BrokerError> {
         name.strip_prefix(names::DLQ_PREFIX).or_else(|| name.strip_prefix(names::RETRY_PREFIX));
     let checked = match derived {
         Some(group) => validate_group(group),
+        None if name == super::implicit::TRACE_TOPIC => Ok(()),
         None => validate_topic(name),
     };
     checked.map_err(|error| BrokerError::InvalidParameter(format!("topic {name:?}: {error}")))

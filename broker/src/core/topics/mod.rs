@@ -4,6 +4,7 @@ pub(super) mod attributes;
 pub mod catalog;
 pub(super) mod create;
 mod delete;
+pub(crate) mod implicit;
 pub(super) mod queues;
 pub(super) mod send;
 pub(super) mod shrink;

@@ -1,13 +1,17 @@
 //! The queues of a topic: their next offsets, and the groups that consume them.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
 
 use crate::core::delivery::group_topic::GroupTopic;
 use crate::rows::topic::TopicInfo;
 use crate::store::{Batch, ParkedMessage, QueueKey, Store};
+
+/// Number of signals for the waiting pulls of a topic. Further queues share them.
+const PULL_SIGNALS: usize = 64;
 
 /// Maps the queue that a message was sent to onto the topic's current, possibly fewer, queues.
 pub(in crate::core) fn current_queue(topic: &TopicInfo, queue: u32) -> u32 {
@@ -43,6 +47,8 @@ pub(crate) struct TopicQueues {
     next: RwLock<Vec<Arc<Mutex<u64>>>>,
     group_topics: RwLock<Vec<Arc<GroupTopic>>>,
     round_robin: AtomicU32,
+    /// Created by the first pull, so that sends to other topics pay nothing for it.
+    pulls: OnceLock<Box<[Notify; PULL_SIGNALS]>>,
 }
 
 impl TopicQueues {
@@ -52,6 +58,7 @@ impl TopicQueues {
             next: RwLock::default(),
             group_topics: RwLock::default(),
             round_robin: AtomicU32::new(0),
+            pulls: OnceLock::new(),
         }
     }
 
@@ -93,8 +100,22 @@ impl TopicQueues {
         self.group_topics.read().clone()
     }
 
-    /// Wakes one poll of every group for new messages in `queue`.
+    /// Returns the signal on which pulls of `queue` wait.
+    pub(crate) fn pull_signal(&self, queue: u32) -> &Notify {
+        let signals = self.pulls.get_or_init(|| Box::new(std::array::from_fn(|_| Notify::new())));
+        &signals[queue as usize % PULL_SIGNALS]
+    }
+
+    /// Wakes every pull that waits in `queue`.
+    pub(crate) fn wake_pulls(&self, queue: u32) {
+        if self.pulls.get().is_some() {
+            self.pull_signal(queue).notify_waiters();
+        }
+    }
+
+    /// Wakes the pulls, and one poll of every group, for new messages in `queue`.
     pub(crate) fn arrived(&self, queue: u32) {
+        self.wake_pulls(queue);
         for group_topic in self.group_topics.read().iter() {
             group_topic.waiters.wake_queue(queue);
         }

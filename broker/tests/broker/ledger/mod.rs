@@ -4,6 +4,7 @@ mod company;
 mod model;
 mod oracle;
 mod ordered;
+mod position;
 mod rows;
 mod rules;
 mod support;

@@ -198,6 +198,11 @@ pub fn bodies(data: &[u8]) {
     body::<remoting::SubscriptionGroupList>(data);
     body::<remoting::HeartbeatData>(data);
     body::<remoting::ConsumerList>(data);
+    body::<remoting::QueueLockBody>(data);
+    body::<remoting::AssignmentQuery>(data);
+    body::<remoting::RequestModeBody>(data);
+    body::<remoting::SubscriptionCheck>(data);
+    let _no_panic = remoting::HeartbeatData::from_any_client(data);
 }
 
 fn body<B: JsonBody + PartialEq + std::fmt::Debug>(data: &[u8]) {
@@ -222,6 +227,7 @@ pub fn header(data: &[u8]) {
         GetTopicConfigRequestHeader GetSubscriptionGroupConfigRequestHeader DeleteSubscriptionGroupRequestHeader
         QueryConsumerOffsetRequestHeader UpdateConsumerOffsetRequestHeader OffsetResponseHeader QueueRequestHeader
         SearchOffsetRequestHeader UnregisterClientRequestHeader GetConsumerListByGroupRequestHeader
+        PullMessageRequestHeader PullMessageResponseHeader
     }
     if let Ok(long) = remoting::SendMessageRequestHeader::decode_v1(&ext) {
         let mut out = ExtFields::new();

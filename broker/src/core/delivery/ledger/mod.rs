@@ -5,6 +5,7 @@
 //!
 //! - this file: acknowledge, extend, reset, count
 //! - `pop`: deliver
+//! - `pull`: pulls and committed offsets
 //! - `isolation`: messages whose holder died
 //! - `exhausted`: messages with no attempts left
 //! - `queue`: the open rows of one queue, by offset and deadline
@@ -26,12 +27,14 @@ mod exhausted;
 mod isolation;
 mod order;
 mod pop;
+mod pull;
 mod queue;
 mod types;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+pub use pull::{CLAIM_MS, PullArgs, PullOutcome, browse};
 pub use types::*;
 
 use isolation::ReservedHolder;
@@ -229,7 +232,11 @@ impl Ledger {
             progress.pop_floor_ms = now.max(old.last_pop_ms).max(old.progress.pop_floor_ms);
         }
         changes.push(LedgerChange::Progress(queue, progress));
-        self.queues.insert(queue, Queue::new(progress, self.ordered));
+        let mut fresh = Queue::new(progress, self.ordered);
+        if let Some(old) = self.queues.get(&queue) {
+            fresh.pull = old.pull.after_reset(now, offset);
+        }
+        self.queues.insert(queue, fresh);
     }
 
     /// Marks unleased messages below these (queue, offset) pairs as done, ahead of retention.
@@ -306,8 +313,7 @@ impl Ledger {
     /// Returns the consumer offset, below which all is done, or `None` if the queue was never read.
     #[must_use]
     pub fn committed(&self, queue: u32) -> Option<u64> {
-        let queue = self.queues.get(&queue)?;
-        Some(queue.iter().next().map_or(queue.progress.next, |(offset, _)| offset))
+        self.queues.get(&queue).map(Queue::position)
     }
 
     /// Returns a message's open row.
@@ -389,6 +395,9 @@ impl Ledger {
 
 /// Returns an upper bound on the messages that a pop could lease from the queue now.
 fn takeable(queue: &Queue, unread: u64, in_flight_max: usize) -> u64 {
+    if queue.is_claimed() {
+        return 0;
+    }
     let fresh = unread.min(in_flight_max.saturating_sub(queue.open_len()) as u64);
     fresh
         .saturating_add(queue.available_rows() as u64)

@@ -82,7 +82,7 @@ impl Ledger {
                 return self.finish(pop);
             }
             for id in args.queues.clone() {
-                if let Some(queue) = self.queues.get_mut(&id) {
+                if let Some(queue) = self.queues.get_mut(&id).filter(|queue| !queue.is_claimed()) {
                     pop.take_suspects(id, queue);
                 }
             }
@@ -148,7 +148,7 @@ impl Ledger {
             if !pop.wants_more() {
                 return;
             }
-            if let Some(queue) = self.queues.get_mut(&id) {
+            if let Some(queue) = self.queues.get_mut(&id).filter(|queue| !queue.is_claimed()) {
                 match kind {
                     ScanKind::New => pop.take_new(id, queue),
                     ScanKind::Expired if self.ordered => pop.take_groups(id, queue),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use super::order::Order;
+use super::pull::PullState;
 use super::types::{Lease, Progress};
 
 #[derive(Clone, Debug)]
@@ -17,6 +18,7 @@ pub(super) struct Queue {
     pub(super) limited: bool,
     /// The latest pop time in this queue.
     pub(super) last_pop_ms: i64,
+    pub(super) pull: PullState,
     open: BTreeMap<u64, Lease>,
     due: BTreeSet<(i64, u64)>,
     /// The rows of `due` whose holder died.
@@ -37,6 +39,7 @@ impl Queue {
             end: progress.next,
             limited: false,
             last_pop_ms: 0,
+            pull: PullState::default(),
             open: BTreeMap::new(),
             due: BTreeSet::new(),
             suspects: BTreeSet::new(),
@@ -76,6 +79,16 @@ impl Queue {
     /// Returns the offsets of the live rows, in order.
     pub(super) fn live(&self, now_ms: i64) -> impl Iterator<Item = u64> {
         self.iter().filter(move |(_, lease)| lease.is_live(now_ms)).map(|(offset, _)| offset)
+    }
+
+    /// Returns the offset below which every message is done.
+    pub(super) fn position(&self) -> u64 {
+        self.open.keys().next().copied().unwrap_or(self.progress.next)
+    }
+
+    /// Returns whether a pull consumer has uncommitted messages of this queue.
+    pub(super) fn is_claimed(&self) -> bool {
+        self.pull.claimed_until_ms > self.clock_ms
     }
 
     pub(super) fn open_len(&self) -> usize {
@@ -219,6 +232,9 @@ impl Queue {
 
     /// Returns the earliest deadline after `after_ms`.
     pub(super) fn next_deadline(&self, after_ms: i64) -> Option<i64> {
+        if self.pull.claimed_until_ms > after_ms {
+            return Some(self.pull.claimed_until_ms);
+        }
         self.due
             .range((Bound::Excluded((after_ms, u64::MAX)), Bound::Unbounded))
             .next()

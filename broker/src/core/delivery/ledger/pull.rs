@@ -1,0 +1,237 @@
+//! Pulls and commits, which share the group's position with its leases.
+//!
+//! - A commit acknowledges every message below its offset.
+//! - A pull delivers in offset order. It skips messages that are done and stops at a leased one, so
+//!   the commit that follows covers only finished messages.
+//! - A pull writes no leases. It claims the queue instead: pops avoid the queue until the pulled
+//!   messages are committed or their consumer falls silent. Claims live in memory, so a restart
+//!   can repeat uncommitted messages.
+//! - Clients repeat old commits on a timer, so only a reset or a seek moves the position back.
+
+use super::Ledger;
+use super::queue::Queue;
+use super::types::{LedgerChange, Progress, Source, Verdict};
+
+/// Time for which a pull or commit keeps its claim. Clients commit every five seconds.
+pub const CLAIM_MS: i64 = 30_000;
+/// Time for which a silent pull consumer may still be working at offsets from before a reset.
+const STALE_MS: i64 = 120_000;
+
+/// A request for the messages of one queue, from an offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PullArgs {
+    /// The current time.
+    pub now_ms: i64,
+    /// Queue id.
+    pub queue: u32,
+    /// The first offset to read.
+    pub offset: u64,
+    /// Maximum number of messages to deliver.
+    pub max: usize,
+    /// Maximum number of offsets to pass.
+    pub scan_max: u64,
+    /// Whether the application chooses offsets. A push consumer only follows its group.
+    pub may_seek: bool,
+}
+
+/// The outcome of a pull.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PullOutcome {
+    /// The consumer gets these messages, possibly none, and continues at `next`.
+    Read {
+        /// The offsets to deliver, ascending.
+        offsets: Vec<u64>,
+        /// The offset of the next pull.
+        next: u64,
+    },
+    /// The requested offset is invalid. The consumer must start again at this one.
+    Moved(u64),
+}
+
+/// The activity of pull consumers in one queue.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PullState {
+    /// Pops avoid the queue until this time.
+    pub(super) claimed_until_ms: i64,
+    /// A pull consumer may be working in the queue until this time.
+    active_until_ms: i64,
+    /// One past the highest offset that a pull has passed.
+    reached: u64,
+    /// The `next` of the latest pull.
+    cursor: Option<u64>,
+    /// The position reported to a starting consumer since the latest pull.
+    start: Option<u64>,
+    /// After a seek, messages below this offset are delivered although they are done.
+    replay_end: u64,
+    /// The target of a reset at which no pull has arrived yet.
+    pending_reset: Option<u64>,
+    /// Until this time, a commit beyond `reached` dates from before a reset.
+    fenced_until_ms: i64,
+}
+
+impl PullState {
+    /// Returns the state after a reset, which an active consumer must learn of before it commits.
+    pub(super) fn after_reset(&self, now_ms: i64, offset: u64) -> Self {
+        if self.active_until_ms <= now_ms {
+            return Self::default();
+        }
+        Self {
+            active_until_ms: self.active_until_ms,
+            reached: offset,
+            cursor: Some(offset),
+            pending_reset: Some(offset),
+            fenced_until_ms: now_ms + STALE_MS,
+            ..Self::default()
+        }
+    }
+}
+
+impl Ledger {
+    /// Selects the messages of a pull. In a queue that was never read, the group starts here.
+    pub fn pull(
+        &mut self,
+        args: &PullArgs,
+        source: &mut dyn Source,
+        changes: &mut Vec<LedgerChange>,
+    ) -> PullOutcome {
+        let now = self.tick(args.now_ms);
+        let (min, end) = source.bounds(args.queue);
+        if !(min..=end).contains(&args.offset) {
+            // A push consumer commits the offset that it is sent to, so the end would skip
+            // messages.
+            let position = self.committed(args.queue).unwrap_or(min);
+            let wanted = if args.may_seek { args.offset } else { position };
+            return PullOutcome::Moved(wanted.min(end).max(min));
+        }
+        let queue = self.open_queue(args.queue, args.offset, changes);
+        let (position, unread) = (queue.position().max(min), queue.progress.next.max(min));
+        let state = &mut queue.pull;
+        state.active_until_ms = now + STALE_MS;
+        let missed_reset = state.pending_reset.is_some_and(|target| {
+            state.fenced_until_ms > now && !(target..=position).contains(&args.offset)
+        });
+        if missed_reset || (!args.may_seek && args.offset > state.reached.max(position)) {
+            state.start = Some(position);
+            return PullOutcome::Moved(position);
+        }
+        state.pending_reset = None;
+        let continues = [state.cursor, state.start.take()].contains(&Some(args.offset));
+        if !args.may_seek {
+            state.replay_end = 0;
+        } else if !continues && args.offset < position {
+            state.replay_end = state.replay_end.max(position);
+        }
+        let replay_end = state.replay_end;
+        let from = if args.offset < replay_end { args.offset } else { args.offset.max(position) };
+        let (offsets, next) = scan(args, from, end, |offset| match queue.get(offset) {
+            Some(lease) if lease.is_leased(now) => Verdict::Stop,
+            None if (replay_end..unread).contains(&offset) => Verdict::Gone,
+            _ => source.examine(args.queue, offset),
+        });
+        let state = &mut queue.pull;
+        state.cursor = Some(next);
+        state.reached = state.reached.max(next);
+        if next > position {
+            state.claimed_until_ms = now + CLAIM_MS;
+        }
+        PullOutcome::Read { offsets, next }
+    }
+
+    /// Acknowledges all messages below `offset`, which must not lie beyond the end of the queue.
+    ///
+    /// Each prefix of the changes is consistent, so they may be written in several batches.
+    pub fn commit(&mut self, now_ms: i64, id: u32, offset: u64, changes: &mut Vec<LedgerChange>) {
+        let now = self.tick(now_ms);
+        let queue = self.open_queue(id, offset, changes);
+        queue.advance(now);
+        let mut state = queue.pull;
+        if state.fenced_until_ms > now && offset > state.reached {
+            queue.pull.fenced_until_ms = now + STALE_MS;
+            return;
+        }
+        if state.cursor.is_some() {
+            state.active_until_ms = now + STALE_MS;
+        }
+        let done: Vec<u64> = queue.iter().map(|(at, _)| at).take_while(|at| *at < offset).collect();
+        for at in done {
+            queue.remove(at);
+            changes.push(LedgerChange::Delete(id, at));
+        }
+        let rewinds = offset < state.replay_end.min(queue.progress.next) && queue.open_len() == 0;
+        if rewinds {
+            // Handles of earlier deliveries must not match the new ones.
+            let floor = &mut queue.progress.pop_floor_ms;
+            *floor = now.max(queue.last_pop_ms).max(*floor);
+        }
+        if rewinds || offset > queue.progress.next {
+            queue.progress.next = offset;
+            changes.push(LedgerChange::Progress(id, queue.progress));
+        }
+        let cursor = state.cursor.unwrap_or(0);
+        if offset.min(cursor) >= state.replay_end {
+            state.replay_end = 0;
+        }
+        let in_hand = state.claimed_until_ms > now && cursor > queue.position();
+        state.claimed_until_ms = if in_hand { now + CLAIM_MS } else { 0 };
+        queue.pull = state;
+    }
+
+    /// Like [`Ledger::committed`], and notes that a pull at the returned offset is not a seek.
+    pub fn start_offset(&mut self, queue: u32) -> Option<u64> {
+        let queue = self.queues.get_mut(&queue)?;
+        queue.pull.start = Some(queue.position());
+        queue.pull.start
+    }
+
+    /// Returns whether a pop or a pull has passed this message.
+    #[must_use]
+    pub fn has_passed(&self, queue: u32, offset: u64) -> bool {
+        let queue = self.queues.get(&queue);
+        queue.is_some_and(|queue| offset < queue.progress.next.max(queue.pull.reached))
+    }
+
+    /// Returns whether the ledger has served a pop since it was restored.
+    #[must_use]
+    pub fn is_popped(&self) -> bool {
+        self.pops > 0
+    }
+
+    fn open_queue(&mut self, id: u32, start: u64, changes: &mut Vec<LedgerChange>) -> &mut Queue {
+        let ordered = self.ordered;
+        self.queues.entry(id).or_insert_with(|| {
+            let progress = Progress { next: start, pop_floor_ms: 0 };
+            changes.push(LedgerChange::Progress(id, progress));
+            Queue::new(progress, ordered)
+        })
+    }
+}
+
+/// Selects messages without regard to any group's position, for broadcasting and for tools.
+pub fn browse(args: &PullArgs, source: &mut dyn Source) -> PullOutcome {
+    let (min, end) = source.bounds(args.queue);
+    if !(min..=end).contains(&args.offset) {
+        return PullOutcome::Moved(args.offset.min(end).max(min));
+    }
+    let (offsets, next) = scan(args, args.offset, end, |offset| source.examine(args.queue, offset));
+    PullOutcome::Read { offsets, next }
+}
+
+/// Returns the offsets to deliver and the first offset that was not passed.
+fn scan(
+    args: &PullArgs,
+    from: u64,
+    end: u64,
+    mut examine: impl FnMut(u64) -> Verdict,
+) -> (Vec<u64>, u64) {
+    let (mut offsets, mut next) = (Vec::new(), from);
+    let end = end.min(from.saturating_add(args.scan_max));
+    while next < end && offsets.len() < args.max {
+        match examine(next) {
+            Verdict::Stop => break,
+            Verdict::Deliver => offsets.push(next),
+            Verdict::Filtered | Verdict::Gone => {}
+        }
+        next += 1;
+    }
+    (offsets, next)
+}

@@ -1,0 +1,54 @@
+//! Topics that remoting clients use without creating them: retries, dead letters and traces.
+
+use std::collections::BTreeMap;
+
+use waybill_protocol::names::{RETRY_PREFIX, dlq_topic, validate_group};
+use waybill_protocol::remoting::TopicConfig;
+
+use super::create::topic_config;
+use crate::core::Core;
+use crate::error::BrokerError;
+
+/// The topic to which clients send message traces by default.
+pub(crate) const TRACE_TOPIC: &str = "RMQ_SYS_TRACE_TOPIC";
+
+impl Core {
+    /// Returns the settings with which the topic would be created on first use, if it would.
+    pub(crate) fn future_topic(&self, name: &str) -> Option<TopicConfig> {
+        let config = self.config.load();
+        let queues = if let Some(group) = name.strip_prefix(RETRY_PREFIX) {
+            match self.catalog.group(group) {
+                Some(group) => group.config.retry_queue_nums,
+                None => i32::from(
+                    config.auto_create_subscription_group && validate_group(group).is_ok(),
+                ),
+            }
+        } else if name == TRACE_TOPIC {
+            i32::from(config.trace_topic_enable || config.auto_create_topic_enable)
+        } else {
+            return self.auto_topic_config(name, 0);
+        };
+        (queues > 0).then(|| topic_config(name, queues, BTreeMap::new()))
+    }
+
+    /// Creates a missing topic if it is a [`Core::future_topic`].
+    pub(crate) async fn create_future_topic(&self, name: &str) -> Result<(), BrokerError> {
+        if self.catalog.topic(name).is_none()
+            && let Some(fresh) = self.future_topic(name)
+        {
+            self.put_topic(name, |old| Ok(old.cloned().unwrap_or(fresh))).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates a group's dead-letter topic if it is missing, and returns its name.
+    pub(crate) async fn create_dead_letter_topic(
+        &self,
+        group: &str,
+    ) -> Result<String, BrokerError> {
+        let name = dlq_topic(group);
+        let fresh = topic_config(&name, 1, BTreeMap::new());
+        self.put_topic(&name, |old| Ok(old.cloned().unwrap_or(fresh))).await?;
+        Ok(name)
+    }
+}

@@ -1,0 +1,123 @@
+//! Requests of tools about connected remoting clients, and requests that are relayed to them.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use waybill_net::remoting::TransportError;
+use waybill_protocol::message::offset_of_msg_id;
+use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::codes::response;
+
+use super::counts::json_body;
+use super::{HandlerResult, required_field};
+use crate::Broker;
+use crate::clients::registry::Client;
+use crate::error::BrokerError;
+use crate::limits;
+
+fn connection(client: &Client) -> Value {
+    json!({
+        "clientId": client.id,
+        "clientAddr": client.address,
+        "language": client.language.name(),
+        "version": client.version,
+    })
+}
+
+/// GET_CONSUMER_CONNECTION_LIST.
+pub(super) fn consumers(broker: &Broker, command: &Command) -> HandlerResult {
+    let group = required_field(command, "consumerGroup")?;
+    let clients = broker.clients();
+    let Some((_, settings)) = clients.members(group).last() else {
+        let remark = format!("no remoting consumer of group {group} is online");
+        return Ok(Command::response(response::CONSUMER_NOT_ONLINE, remark));
+    };
+    let connections: Vec<_> = clients.members(group).map(|(one, _)| connection(one)).collect();
+    let subscriptions = clients.members(group).flat_map(|(_, one)| &one.subscription_data_set);
+    let subscriptions: BTreeMap<_, _> = subscriptions.map(|one| (&one.topic, one)).collect();
+    json_body(&json!({
+        "connectionSet": connections,
+        "consumeFromWhere": settings.consume_from_where,
+        "consumeType": settings.consume_type,
+        "messageModel": settings.message_model,
+        "subscriptionTable": subscriptions,
+    }))
+}
+
+/// GET_PRODUCER_CONNECTION_LIST.
+pub(super) fn producers(broker: &Broker, command: &Command) -> HandlerResult {
+    let group = required_field(command, "producerGroup")?;
+    let connections: Vec<_> = broker.clients().producer_clients(group).map(connection).collect();
+    if connections.is_empty() {
+        let remark = format!("no producer of group {group} is online");
+        return Ok(Command::response(response::SYSTEM_ERROR, remark));
+    }
+    json_body(&json!({ "connectionSet": connections }))
+}
+
+/// GET_ALL_PRODUCER_INFO.
+pub(super) fn all_producers(broker: &Broker) -> HandlerResult {
+    let to_date = broker.core().date() - broker.now();
+    let clients = broker.clients();
+    let all = clients
+        .producer_groups()
+        .flat_map(|group| clients.producer_clients(group).map(move |client| (group, client)));
+    let mut groups: BTreeMap<&String, Vec<Value>> = BTreeMap::new();
+    for (listed, (group, client)) in all.enumerate() {
+        if listed >= limits::COUNTS_MAX {
+            return Err(BrokerError::Busy(format!(
+                "more than {listed} producers are online; list them by group"
+            )));
+        }
+        groups.entry(group).or_default().push(json!({
+            "clientId": client.id,
+            "remoteIP": client.address,
+            "language": client.language.name(),
+            "version": client.version,
+            "lastUpdateTimestamp": client.last_heartbeat_ms + to_date,
+        }));
+    }
+    json_body(&json!({ "data": groups }))
+}
+
+/// QUERY_SUBSCRIPTION_BY_CONSUMER.
+pub(super) fn subscription(broker: &Broker, command: &Command) -> HandlerResult {
+    let (group, topic) = (required_field(command, "group")?, required_field(command, "topic")?);
+    let clients = broker.clients();
+    let subscription = clients.subscription(group, topic, None).map(|(_, found)| found);
+    json_body(&json!({ "group": group, "topic": topic, "subscriptionData": subscription }))
+}
+
+/// CONSUME_MESSAGE_DIRECTLY: hands a stored message to one consumer, outside its group's position.
+pub(super) async fn consume_directly(broker: &Broker, command: &Command) -> HandlerResult {
+    let id = required_field(command, "msgId")?;
+    let missing = || BrokerError::NotFound("msgId is not the offset id of a stored message".into());
+    let position =
+        offset_of_msg_id(id).and_then(|at| u64::try_from(at).ok()).ok_or_else(missing)?;
+    let (_, found) = broker.core().at_position(position).await?.ok_or_else(missing)?;
+    let mut request = command.clone().with_body(found.delivered()?);
+    request.ext.set("brokerName", broker.name());
+    relay(broker, request).await
+}
+
+/// Passes a request to the consumer that it names, and returns the consumer's response.
+pub(super) async fn relay(broker: &Broker, request: Command) -> HandlerResult {
+    let group = required_field(&request, "consumerGroup")?;
+    let id = required_field(&request, "clientId")?.to_owned();
+    let channel = {
+        let clients = broker.clients();
+        let member = clients.members(group).filter(|(client, _)| client.id == id).last();
+        member.map(|(client, _)| client.channel.clone())
+    };
+    let Some(channel) = channel else {
+        let remark = format!("consumer {id} of group {group} is not online");
+        return Ok(Command::response(response::SYSTEM_ERROR, remark));
+    };
+    Ok(channel.call(request, limits::CLIENT_CALL_TIMEOUT).await.unwrap_or_else(|error| {
+        let code = match error {
+            TransportError::Timeout => response::CONSUME_MSG_TIMEOUT,
+            _ => response::SYSTEM_ERROR,
+        };
+        Command::response(code, format!("consumer {id}: {error}"))
+    }))
+}

@@ -1,0 +1,118 @@
+//! PULL_MESSAGE, LITE_PULL_MESSAGE and CHECK_CLIENT_CONFIG.
+
+use std::time::Duration;
+
+use waybill_protocol::remoting::codes::response;
+use waybill_protocol::remoting::{
+    Command, ConsumerData, JsonBody, PullMessageRequestHeader as PullHeader,
+    PullMessageResponseHeader, SubscriptionCheck,
+};
+
+use super::{HandlerResult, Peer, bounded_body, ok, queue_number};
+use crate::Broker;
+use crate::clients::registry::is_broadcasting;
+use crate::core::{Filter, Pull, PullMode, PullStatus};
+use crate::error::BrokerError;
+use crate::limits;
+
+/// The group in which mqadmin, the dashboard and the exporter read messages.
+const TOOLS_GROUP: &str = "TOOLS_CONSUMER";
+
+/// The filter and mode of one pull.
+struct Subscription {
+    kind: Option<String>,
+    expression: Option<String>,
+    mode: PullMode,
+}
+
+pub(super) async fn pull(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
+    let header: PullHeader = command.header()?;
+    let invalid = |name: &str, value: i64, min: i64| {
+        BrokerError::InvalidParameter(format!("{name} is {value}, expected at least {min}"))
+    };
+    let queue = queue_number(header.queue_id)?;
+    let offset = u64::try_from(header.queue_offset)
+        .map_err(|_| invalid("queueOffset", header.queue_offset, 0))?;
+    let positive = |number: i32| usize::try_from(number).ok().filter(|number| *number > 0);
+    let max = positive(header.max_msg_nums)
+        .ok_or_else(|| invalid("maxMsgNums", header.max_msg_nums.into(), 1))?;
+    let subscription = match subscription(broker, peer, &header) {
+        Ok(subscription) => subscription,
+        Err(code) => {
+            let PullHeader { consumer_group, topic, .. } = header;
+            let remark = format!(
+                "the current subscription of group {consumer_group} to {topic} is unknown; \
+                 send a heartbeat"
+            );
+            return Ok(Command::response(code, remark));
+        }
+    };
+    let _permit = broker.pulls.try_acquire().map_err(|_| {
+        BrokerError::Busy(format!("{} pulls are waiting, which is the limit", limits::PULLS_MAX))
+    })?;
+    let flagged =
+        |bit, value: i64| u64::try_from(value).ok().filter(|_| header.sys_flag & bit != 0);
+    let wait_ms = flagged(PullHeader::SUSPEND, header.suspend_timeout_millis).unwrap_or(0);
+    let bytes_max = header.max_msg_bytes.and_then(positive).unwrap_or(usize::MAX);
+    let pull = Pull {
+        commit: flagged(PullHeader::COMMIT, header.commit_offset),
+        group: header.consumer_group,
+        topic: header.topic,
+        queue,
+        offset,
+        max: max.min(limits::PULL_MAX_MESSAGES),
+        bytes_max: bytes_max.min(limits::POP_MAX_BYTES),
+        filter: Filter::parse(subscription.kind.as_deref(), subscription.expression.as_deref())?,
+        mode: subscription.mode,
+        wait: Duration::from_millis(wait_ms).min(limits::PULL_WAIT_MAX),
+    };
+    let answer = broker.core().pull(&pull, &peer.closed).await?;
+    let (code, remark) = match answer.status {
+        PullStatus::Found => (response::SUCCESS, "FOUND"),
+        PullStatus::Nothing => (response::PULL_NOT_FOUND, "OFFSET_OVERFLOW_ONE"),
+        PullStatus::Skipped => (response::PULL_RETRY_IMMEDIATELY, "NO_MATCHED_MESSAGE"),
+        PullStatus::Moved => (response::PULL_OFFSET_MOVED, "OFFSET_RESET"),
+    };
+    let header = PullMessageResponseHeader {
+        suggest_which_broker_id: 0,
+        next_begin_offset: answer.next.cast_signed(),
+        min_offset: answer.min.cast_signed(),
+        max_offset: answer.end.cast_signed(),
+    };
+    Ok(Command::response(code, remark).with_header(&header).with_body(answer.body))
+}
+
+/// Takes the filter from the request or else from a heartbeat. Fails with a response code.
+fn subscription(broker: &Broker, peer: &Peer, header: &PullHeader) -> Result<Subscription, i32> {
+    let group = header.consumer_group.as_str();
+    let mode = |member: Option<&ConsumerData>| match member {
+        _ if group == TOOLS_GROUP => PullMode::Browse,
+        Some(member) if is_broadcasting(member) => PullMode::Broadcast,
+        Some(member) if member.consume_type != "CONSUME_ACTIVELY" => PullMode::Follow,
+        _ => PullMode::Seek,
+    };
+    let clients = broker.clients();
+    if header.sys_flag & PullHeader::SUBSCRIPTION != 0 {
+        return Ok(Subscription {
+            kind: header.expression_type.clone(),
+            expression: header.subscription.clone(),
+            mode: mode(clients.member(group, peer.connection)),
+        });
+    }
+    let known = clients.subscription(group, &header.topic, Some(peer.connection));
+    let (member, known) = known.ok_or(response::SUBSCRIPTION_NOT_EXIST)?;
+    // An outdated filter would skip messages for good.
+    if known.sub_version < header.sub_version {
+        return Err(response::SUBSCRIPTION_NOT_LATEST);
+    }
+    Ok(Subscription {
+        kind: Some(known.expression_type.clone()),
+        expression: Some(known.sub_string.clone()),
+        mode: mode(Some(member)),
+    })
+}
+
+pub(super) fn check_subscription(command: &Command) -> HandlerResult {
+    let wanted = SubscriptionCheck::from_json(bounded_body(command)?)?.subscription_data;
+    Filter::parse(Some(&wanted.expression_type), Some(&wanted.sub_string)).map(|_| ok())
+}

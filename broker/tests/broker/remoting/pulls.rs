@@ -1,0 +1,139 @@
+//! Pulls and commits, alone and beside leases.
+
+use std::pin::pin;
+
+use serde_json::json;
+use waybill_protocol::remoting::codes::request;
+use waybill_protocol::remoting::codes::response::{
+    PULL_NOT_FOUND, PULL_OFFSET_MOVED, PULL_RETRY_IMMEDIATELY, SUCCESS, TOPIC_NOT_EXIST,
+};
+
+use super::{Client, command, messages, pull, rig_with, summary, with_json};
+use crate::support::Rig;
+
+const WAITING: &[(&str, &str)] = &[("sysFlag", "2"), ("suspendTimeoutMillis", "25000")];
+
+#[tokio::test]
+async fn a_group_moves_between_pulls_and_leases() {
+    let rig = rig_with(5).await;
+    let client = Client::join(&rig, 1).await;
+    assert_eq!(summary(&client.call(pull(0, &[("maxMsgNums", "1")])).await), (SUCCESS, vec![0], 1));
+    assert!(rig.pop("g", "t", 32, 1_000).await.is_empty(), "the queue is claimed");
+    client.commit("1").await;
+    let leased = rig.pop("g", "t", 3, 1_000).await;
+    assert_eq!(leased[0].id(), "m1");
+    rig.ack("g", "t", &leased[1].handle).await;
+    let mut waiting = pin!(client.call(pull(1, WAITING)));
+    assert!(futures::poll!(&mut waiting).is_pending(), "m1 is leased");
+    rig.clock.advance(1_000);
+    assert_eq!(summary(&waiting.await), (SUCCESS, vec![1, 3, 4], 5));
+    let committing = pull(5, &[("sysFlag", "1"), ("commitOffset", "4")]);
+    assert_eq!(client.call(committing).await.code, PULL_NOT_FOUND);
+    rig.clock.advance(30_000);
+    assert_eq!(rig.drain_ids("g", "t").await, ["m4"], "its consumer fell silent");
+}
+
+#[tokio::test]
+async fn an_arrival_wakes_all_broadcasting_consumers_and_moves_no_position() {
+    let rig = rig_with(0).await;
+    let one = Client::join_as(&rig, 1, "CONSUME_PASSIVELY", "BROADCASTING").await;
+    let two = Client::join_as(&rig, 2, "CONSUME_PASSIVELY", "BROADCASTING").await;
+    let (first, second, _) =
+        tokio::join!(one.call(pull(0, WAITING)), two.call(pull(0, WAITING)), rig.send("t", "m"));
+    assert_eq!([summary(&first).1, summary(&second).1], [[0], [0]]);
+    assert_eq!(rig.drain_ids("g", "t").await, ["m"]);
+}
+
+#[tokio::test]
+async fn a_reset_reaches_a_waiting_pull_and_outlasts_stale_commits() {
+    let rig = rig_with(3).await;
+    let client = Client::join(&rig, 1).await;
+    client.pull(0).await;
+    let fields = [("timestamp", "-1"), ("isForce", "true"), ("offset", "1")];
+    let reset = command(request::INVOKE_BROKER_TO_RESET_OFFSET, &fields);
+    let (moved, _) = tokio::join!(client.call(pull(3, WAITING)), rig.ok(reset));
+    assert_eq!(summary(&moved), (PULL_OFFSET_MOVED, vec![], 1));
+    client.commit("3").await;
+    assert_eq!(client.pull(client.position().await).await, (SUCCESS, vec![1, 2], 3));
+    client.commit("3").await;
+    assert_eq!(client.position().await, 3);
+}
+
+#[tokio::test]
+async fn only_a_seek_repeats_committed_messages() {
+    let rig = rig_with(3).await;
+    let push = Client::join(&rig, 1).await;
+    push.commit("1").await;
+    assert_eq!(push.pull(3).await, (PULL_OFFSET_MOVED, vec![], 1), "it may not skip either");
+    push.commit("3").await;
+    assert_eq!(push.pull(0).await, (PULL_RETRY_IMMEDIATELY, vec![], 3));
+    let lite = Client::join_as(&rig, 2, "CONSUME_ACTIVELY", "CLUSTERING").await;
+    assert_eq!(lite.pull(1).await, (SUCCESS, vec![1, 2], 3));
+    lite.commit("2").await;
+    assert_eq!(lite.position().await, 2);
+}
+
+#[tokio::test]
+async fn retries_follow_their_group_to_leases() {
+    let rig = rig_with(1).await;
+    let client = Client::join(&rig, 1).await;
+    let retries = || client.call(pull(0, &[("topic", "%RETRY%g")]));
+    assert_eq!(retries().await.code, PULL_NOT_FOUND);
+    let position = messages(&client.ok(pull(0, &[])).await)[0].physical_offset.to_string();
+    let fields = [("offset", position.as_str()), ("delayLevel", "1")];
+    client.ok(command(request::CONSUMER_SEND_MSG_BACK, &fields)).await;
+    client.commit("1").await;
+    rig.clock.advance(2_000);
+    assert_eq!(rig.broker.deliver_due().await.unwrap(), 1);
+    assert_eq!(messages(&retries().await)[0].reconsume_times, 1);
+    assert!(rig.drain_ids("g", "t").await.is_empty());
+    assert_eq!(rig.broker.move_stranded_retries().await.unwrap(), 0, "the client still reads them");
+    client.leave().await;
+    assert_eq!(rig.broker.move_stranded_retries().await.unwrap(), 1);
+    drop(client);
+    let rig = rig.reopen();
+    assert_eq!(rig.drain_ids("g", "t").await, ["m0"]);
+    assert_eq!(rig.broker.move_stranded_retries().await.unwrap(), 0);
+    rig.group("other").await;
+    assert_eq!(rig.drain_ids("other", "t").await, ["m0"], "without the copy");
+}
+
+#[tokio::test]
+async fn a_first_send_creates_the_queues_that_the_route_promised() {
+    let rig = Rig::with(|config| config.auto_create_topic_enable = true);
+    rig.group("g").await;
+    let client = Client::join(&rig, 1).await;
+    let default = command(request::GET_ROUTEINFO_BY_TOPIC, &[("topic", "TBW102")]);
+    assert_eq!(client.json(default.clone()).await["queueDatas"][0]["perm"], 7);
+    assert_eq!(Rig::new().call(default).await.code, TOPIC_NOT_EXIST);
+    assert_eq!(client.position().await, 0);
+    let mut send = Rig::send_command("t", "m", None, "m");
+    send.ext.set("e", "7");
+    let waiting = pull(0, &[WAITING, &[("queueId", "7")]].concat());
+    let (answer, _) = tokio::join!(client.call(waiting), client.ok(send));
+    assert_eq!(summary(&answer), (SUCCESS, vec![0], 1));
+}
+
+#[tokio::test]
+async fn members_are_notified_of_changes_only() {
+    let rig = rig_with(0).await;
+    let first = Client::join(&rig, 1).await;
+    Client::join(&rig, 2).await;
+    Client::join(&rig, 2).await.leave().await;
+    let mut inbox = first.inbox.into_inner();
+    let codes: Vec<_> = std::iter::from_fn(|| Some(inbox.try_recv().ok()?.code)).collect();
+    assert_eq!(codes, [request::NOTIFY_CONSUMER_IDS_CHANGED; 3], "two joined and one left");
+}
+
+#[tokio::test]
+async fn heartbeats_with_ordinals_and_quoted_numbers_set_the_filter() {
+    let rig = rig_with(1).await;
+    rig.send_tagged("t", "tagged", "a").await;
+    let wanted = json!({"topic": "t", "subString": "a", "codeSet": ["97"], "subVersion": "7"});
+    let consumer = json!({
+        "groupName": "g", "consumeType": 1, "messageModel": 1, "subscriptionDataSet": [wanted],
+    });
+    let beat = json!({"clientID": "c", "consumerDataSet": [consumer]});
+    rig.ok(with_json(request::HEART_BEAT, &beat)).await;
+    assert_eq!(summary(&rig.call(pull(0, &[("subVersion", "7")])).await), (SUCCESS, vec![1], 2));
+}
