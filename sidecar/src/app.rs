@@ -25,6 +25,7 @@ use crate::{
     grpc::{self, GrpcServices, Messaging, ServiceParts, TransactionChecks},
     readiness::Readiness,
     receipts::{DrainPolicy, Policy, Receipts},
+    remoting::{self, RemotingPort},
     serve::{ClientIo, Limits, ServeMetrics, Tls, incoming},
     session::Sessions,
 };
@@ -76,6 +77,7 @@ pub struct App {
     config: Arc<Live<Config>>,
     started_with: Arc<Config>,
     listeners: Listeners,
+    remoting: Option<(TcpListener, RemotingPort)>,
     grpc_address: SocketAddr,
     admin_address: Option<SocketAddr>,
     registry: Arc<Mutex<Registry>>,
@@ -146,12 +148,23 @@ impl App {
         receipts.register_metrics(&mut registry);
         serve_metrics.register(&mut registry);
         config.register(&mut registry);
+        let remoting = match remoting::bind(&started_with)? {
+            Some(listener) => {
+                let (config, stop) = (Arc::clone(&config), calls_stop.clone());
+                Some((
+                    listener,
+                    RemotingPort::new(config, access.clone(), messages.routes(), stop)?,
+                ))
+            }
+            None => None,
+        };
         let grpc_address = listeners.grpc.local_addr()?;
         let admin_address = listeners.admin.as_ref().map(TcpListener::local_addr).transpose()?;
         Ok(Self {
             config,
             started_with,
             listeners,
+            remoting,
             grpc_address,
             admin_address,
             registry: Arc::new(Mutex::new(registry)),
@@ -174,6 +187,12 @@ impl App {
     #[must_use]
     pub fn grpc_address(&self) -> SocketAddr {
         self.grpc_address
+    }
+
+    /// Returns the address for remoting clients, if `remotingListenPort` is on.
+    #[must_use]
+    pub fn remoting_address(&self) -> Option<SocketAddr> {
+        self.remoting.as_ref().and_then(|(listener, _)| listener.local_addr().ok())
     }
 
     /// Returns the address of the admin port, if any.
@@ -218,6 +237,9 @@ impl App {
             cut.clone(),
         );
         let mut background = tokio::task::JoinSet::new();
+        if let Some((listener, port)) = self.remoting {
+            background.spawn(port.serve(listener, self.tls.clone(), limits(&started_with)));
+        }
         background.spawn(Arc::clone(&config).watch(rest_stop.clone()));
         background.spawn(report_changes(
             Arc::clone(&started_with),

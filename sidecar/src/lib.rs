@@ -12,6 +12,7 @@ pub mod limits;
 mod namespace;
 mod readiness;
 pub mod receipts;
+mod remoting;
 pub mod serve;
 pub mod session;
 

@@ -119,3 +119,12 @@ pub const BATCH_ACK_SPAN: i64 = 8_192;
 pub const LEASES_WAITING_PER_BROKER: usize = 65_536;
 /// Maximum queued acks and changes over all brokers.
 pub const LEASES_WAITING: usize = 262_144;
+
+/// Requests in progress per remoting connection. Reading pauses at the limit.
+pub const REMOTING_REQUESTS: usize = 8_192;
+/// Unwritten response bytes per remoting connection.
+pub const REMOTING_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
+/// Bytes of a remoting request's body, unless it carries messages.
+pub const REMOTING_BODY_BYTES: usize = 1024 * 1024;
+/// Transaction checks whose broker is remembered, per remoting connection.
+pub const REMOTING_CHECKS: usize = 1_024;

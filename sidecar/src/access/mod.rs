@@ -71,6 +71,26 @@ impl Access {
         known.inspect_err(|refusal| self.metrics.refused(refusal))
     }
 
+    /// Verifies the first genuine one of several readings of a remoting request's signature.
+    pub(crate) fn authenticate_any(
+        &self,
+        readings: impl Iterator<Item = Result<CallSignature, AccessError>>,
+    ) -> Result<CallerIdentity, AccessError> {
+        let Some(users) = &self.users else { return Ok(CallerIdentity::default()) };
+        let mut refusal = AccessError::Unsigned;
+        for reading in readings {
+            match reading.and_then(|one| users.get().authenticate(&one).map(drop).map(|()| one)) {
+                Ok(signed) => return Ok(CallerIdentity(Some(signed))),
+                Err(error) => refusal = error,
+            }
+            if refusal == AccessError::Disabled {
+                break;
+            }
+        }
+        self.metrics.refused(&refusal);
+        Err(refusal)
+    }
+
     /// Checks that the caller has all required permissions.
     ///
     /// Resources have their names on the brokers, so resolve namespaces first.

@@ -94,6 +94,11 @@ impl MessageService {
         self.inner.routes.topic(topic).await
     }
 
+    /// Returns the directory of topics and brokers.
+    pub(crate) fn routes(&self) -> Routes {
+        self.inner.routes.clone()
+    }
+
     /// Returns a newer route if the rejection of a send or pop suggests that `used` is outdated.
     ///
     /// Such a request had no effect, so it can be retried.

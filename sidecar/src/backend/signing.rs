@@ -79,6 +79,11 @@ impl SigningTransport {
         tokio::spawn(Arc::clone(&credentials).watch(stop));
         Ok(Self { inner, credentials })
     }
+
+    /// Wraps another transport with the same credentials.
+    pub(crate) fn wrap(&self, inner: Arc<dyn Transport>) -> Self {
+        Self { inner, credentials: Arc::clone(&self.credentials) }
+    }
 }
 
 #[async_trait]

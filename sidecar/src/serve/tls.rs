@@ -27,7 +27,7 @@ impl Tls {
         Acceptor::new(source, &[ALPN]).map(|acceptor| Self(Some(acceptor)))
     }
 
-    pub(super) fn into_detector(self, max_handshakes: usize) -> TlsDetector {
+    pub(crate) fn into_detector(self, max_handshakes: usize) -> TlsDetector {
         TlsDetector::new(self.0, max_handshakes)
     }
 

@@ -1,0 +1,238 @@
+//! One client connection: relays its requests to brokers, and their requests to it.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use waybill_net::remoting::cluster::{THIS_BROKER_ONLY, merge};
+use waybill_net::remoting::server::{Channel, Handler, Peer};
+use waybill_ops::address;
+use waybill_protocol::message::StoredMessage;
+use waybill_protocol::remoting::codes::{canonical, request, response};
+use waybill_protocol::remoting::{Command, MAX_EXT_FIELDS, TopicRouteData};
+
+use super::requests::{Destination, RequestPlan};
+use super::{RemotingPort, signature};
+use crate::access::{AccessError, Action, CallerIdentity, Need, Resource};
+use crate::backend::{BackendError, Transport};
+use crate::config::addresses;
+use crate::limits;
+
+/// Time limit of a request to one broker or client. It exceeds the clients' own, which decide.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(35);
+/// Fields that the sidecar may add: its credentials and [`THIS_BROKER_ONLY`].
+const ADDED_FIELDS: usize = 3;
+
+pub(super) struct Relay {
+    port: Arc<RemotingPort>,
+    /// The address at which the client's connection arrived.
+    local: SocketAddr,
+    brokers: Arc<dyn Transport>,
+    /// The client and its user, known from its latest heartbeat.
+    client: Mutex<Option<(Channel, Arc<CallerIdentity>)>>,
+    /// Recent transaction checks with their broker's address. Go's decisions name no broker.
+    checks: Mutex<VecDeque<(String, String)>>,
+}
+
+/// Identifies the half message in a transaction check and in the decision that follows it.
+fn half_key(command: &Command) -> String {
+    ["commitLogOffset", "msgId"].map(|name| command.ext.get(name).unwrap_or_default()).join(" ")
+}
+
+impl Handler for Relay {
+    async fn handle(&self, peer: &Peer, mut request: Command) -> Option<Command> {
+        let answer = match self.respond(peer, &mut request).await {
+            Ok(answer) => answer,
+            // After any error code, a 4.x client would skip to the end of the queue.
+            Err(_) if request.code == request::QUERY_CONSUMER_OFFSET => return None,
+            Err(error) => Command::response(response::SERVICE_NOT_AVAILABLE, error.to_string()),
+        };
+        Some(answer.reply_to(&request))
+    }
+
+    fn is_ordered(&self, request: &Command) -> bool {
+        // A query must see the one-way commit before it, and a lock the one-way unlock.
+        request.is_oneway()
+            && matches!(request.code, request::UPDATE_CONSUMER_OFFSET | request::UNLOCK_BATCH_MQ)
+    }
+}
+
+impl Relay {
+    pub(super) fn new(port: Arc<RemotingPort>, local: SocketAddr) -> Arc<Self> {
+        let brokers = port.new_transport();
+        let relay = Arc::new(Self {
+            port,
+            local,
+            brokers,
+            client: Mutex::default(),
+            checks: Mutex::default(),
+        });
+        let weak: Weak<Self> = Arc::downgrade(&relay);
+        relay.brokers.on_request(Arc::new(move |broker, request| {
+            if let Some(relay) = weak.upgrade() {
+                relay.pass_to_client(broker, request);
+            }
+        }));
+        relay
+    }
+
+    async fn respond(&self, peer: &Peer, request: &mut Command) -> Result<Command, BackendError> {
+        let access = &self.port.access;
+        let denied =
+            |error: AccessError| Ok(Command::response(response::NO_PERMISSION, error.to_string()));
+        let caller = match access.authenticate_any(signature::readings(request)) {
+            Ok(caller) => caller,
+            Err(error) => return denied(error),
+        };
+        let plan = match RequestPlan::of(request) {
+            Ok(plan) => plan,
+            Err(error) => return Ok(error.to_response()),
+        };
+        if let Err(error) = access.authorize(&caller, plan.needs()) {
+            return denied(error);
+        }
+        if request.ext.len() + ADDED_FIELDS > MAX_EXT_FIELDS {
+            return Ok(Command::response(response::INVALID_PARAMETER, "too many header fields"));
+        }
+        if request.code == request::HEART_BEAT {
+            *self.client.lock() = Some((peer.channel.clone(), Arc::new(caller.clone())));
+        }
+        signature::strip(request);
+        let relayed = Command { code: canonical(request.code), ..request.clone() };
+        let forwarding = self.forward(&plan.destination, relayed);
+        if !plan.is_poll {
+            return forwarding.await;
+        }
+        let ended = || Err(BackendError::Unavailable("the connection is closing".into()));
+        tokio::select! {
+            answer = forwarding => answer,
+            error = access.revoked(&caller, plan.needs()) => denied(error),
+            () = peer.closed.cancelled() => ended(),
+            () = self.port.stop.cancelled() => ended(),
+        }
+    }
+
+    async fn forward(
+        &self,
+        to: &Destination,
+        mut request: Command,
+    ) -> Result<Command, BackendError> {
+        let routes = &self.port.routes;
+        let name = match to {
+            Destination::NameServers => {
+                // Brokers outside `namesrvAddr` could not be found by name afterwards.
+                request.ext.set(THIS_BROKER_ONLY, "true");
+                let sources = addresses(&self.port.config.get().namesrv_addr);
+                return self.call_all(sources, request).await.map(|route| self.redirect(route));
+            }
+            Destination::AllBrokers => {
+                request.ext.set(THIS_BROKER_ONLY, "true");
+                let cluster = routes.cluster().await?;
+                let masters = cluster.brokers.iter();
+                let masters = masters.filter_map(|one| one.broker_addrs.values().next().cloned());
+                let masters: Vec<String> = masters.collect();
+                return self.call_all(masters, request).await;
+            }
+            Destination::Broker(Some(name)) => name.clone(),
+            Destination::Broker(None) => match self.checking_broker(&request) {
+                Some(name) => name,
+                None => self.only_broker().await?,
+            },
+        };
+        let address = routes.broker(&name).await?;
+        let answer = if request.is_oneway() {
+            let queued = self.brokers.oneway(&address, request, RELAY_TIMEOUT).await;
+            queued.map(|()| Command::response(response::SUCCESS, ""))
+        } else {
+            self.brokers.call(&address, request, RELAY_TIMEOUT).await
+        };
+        Ok(answer.inspect_err(|_| routes.suspect(&name, ""))?)
+    }
+
+    fn checking_broker(&self, decision: &Command) -> Option<String> {
+        let key = (decision.code == request::END_TRANSACTION).then(|| half_key(decision))?;
+        let mut checks = self.checks.lock();
+        let at = checks.iter().position(|(half, _)| *half == key)?;
+        self.port.routes.broker_at(&checks.remove(at)?.1)
+    }
+
+    async fn only_broker(&self) -> Result<String, BackendError> {
+        let cluster = self.port.routes.cluster().await?;
+        match (cluster.brokers.as_slice(), &cluster.silent) {
+            ([only], None) => Ok(only.broker_name.clone()),
+            _ => Err(BackendError::Unavailable(
+                "the request names no broker (bname); upgrade the client, or give it a broker as \
+                 its name server"
+                    .into(),
+            )),
+        }
+    }
+
+    /// Returns the merged responses of the servers that respond in time.
+    async fn call_all(&self, all: Vec<String>, request: Command) -> Result<Command, BackendError> {
+        let limit = self.port.config.get().backend_request_timeout_ms.unsigned_abs();
+        let (limit, request) = (Duration::from_millis(limit), Command { flag: 0, ..request });
+        let calls = all.iter().map(|address| self.brokers.call(address, request.clone(), limit));
+        let responses = join_all(calls).await.into_iter().flatten().collect();
+        merge(request.code, responses)
+            .ok_or_else(|| BackendError::Unavailable("no broker responds".into()))
+    }
+
+    /// Replaces the addresses in a route with the sidecar's own.
+    fn redirect(&self, answer: Command) -> Command {
+        let Ok(mut route) = answer.json::<TopicRouteData>() else { return answer };
+        let own = match self.port.config.get().remoting_access_addr.as_str() {
+            "" => self.local.to_string(),
+            given if address::check(given).is_ok() => given.to_owned(),
+            host => address::with_port(host, self.local.port()),
+        };
+        for broker in &mut route.broker_datas {
+            broker.broker_addrs.values_mut().for_each(|address| address.clone_from(&own));
+        }
+        answer.with_json(&route)
+    }
+
+    fn pass_to_client(&self, broker: &str, request: Command) {
+        let client = self.client.lock().clone();
+        let Some((channel, _)) = client.filter(|(_, user)| self.may_receive(user, &request)) else {
+            return;
+        };
+        if request.code == request::CHECK_TRANSACTION_STATE {
+            let mut checks = self.checks.lock();
+            checks.push_front((half_key(&request), broker.to_owned()));
+            checks.truncate(limits::REMOTING_CHECKS);
+        }
+        if request.is_oneway() {
+            // Brokers repeat transaction checks, and clients rebalance periodically.
+            let _queued = channel.send(request);
+            return;
+        }
+        // A weak reference, so that a pending call does not keep a departed client in its groups.
+        let (brokers, broker) = (Arc::downgrade(&self.brokers), broker.to_owned());
+        tokio::spawn(async move {
+            let answer = channel.call(request.clone(), RELAY_TIMEOUT).await;
+            let answer = answer.unwrap_or_else(|error| {
+                Command::response(response::SYSTEM_ERROR, error.to_string())
+            });
+            if let Some(brokers) = brokers.upgrade() {
+                // Without the response, the broker reports a timeout to its caller.
+                let _queued =
+                    brokers.oneway(&broker, answer.reply_to(&request), RELAY_TIMEOUT).await;
+            }
+        });
+    }
+
+    /// Any user can join any producer group, so a half message needs a permission of its own.
+    fn may_receive(&self, user: &CallerIdentity, request: &Command) -> bool {
+        let topic = (request.code == request::CHECK_TRANSACTION_STATE).then(|| {
+            let half = StoredMessage::decode(&mut request.body.clone());
+            half.map(|half| half.topic).unwrap_or_default()
+        });
+        let need = |topic| Need { resource: Resource::Topic(topic), any_of: &[Action::Pub] };
+        self.port.access.revoked(user, topic.as_deref().map(need)).now_or_never().is_none()
+    }
+}
