@@ -1,0 +1,73 @@
+"""Installs the published remoting clients by package name and compiles the checks against them."""
+
+import fcntl
+import os
+import pathlib
+import shutil
+import subprocess
+from collections.abc import Callable, Sequence
+
+import environment
+
+HERE = pathlib.Path(__file__).resolve().parent
+CACHE = HERE.parent / ".cache" / "remoting"
+# Short runs finish before the optimising compiler pays off.
+QUICK_JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+INSTALL_LIMIT_S = 900
+
+
+def cached(
+    name: str, inputs: Sequence[pathlib.Path], build: Callable[[pathlib.Path], object]
+) -> pathlib.Path:
+    """Returns a folder that `build` fills, again whenever an input has changed."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    folder, stamp = CACHE / name, CACHE / f"{name}.ok"
+    wanted = "".join(path.read_text() for path in inputs)
+    with open(CACHE / f"{name}.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not stamp.exists() or stamp.read_text() != wanted:
+            stamp.unlink(missing_ok=True)
+            shutil.rmtree(folder, ignore_errors=True)
+            folder.mkdir()
+            build(folder)
+            stamp.write_text(wanted)
+    return folder
+
+
+def jars(profile: str) -> pathlib.Path:
+    """Returns the folder with the packages of one profile of java/pom.xml."""
+    pom = HERE / "java" / "pom.xml"
+    maven = ["mvn", "-B", "-q", "-f", str(pom), "-P", profile, "dependency:copy-dependencies"]
+    options = " ".join([os.environ.get("MAVEN_OPTS", ""), *QUICK_JVM])
+
+    def fetch(folder: pathlib.Path) -> None:
+        command = [*maven, f"-DoutputDirectory={folder}"]
+        environment.install(command, INSTALL_LIMIT_S, env=os.environ | {"MAVEN_OPTS": options})
+
+    return cached(f"{profile}-jars", [pom], fetch)
+
+
+def java(profile: str, classes: Sequence[str], home: pathlib.Path) -> list[str]:
+    """Returns the command that runs the first of `classes`. Clients write logs below `home`."""
+    libraries = f"{jars(profile)}/*"
+    sources = [HERE / "java" / f"{name}.java" for name in classes]
+    javac = ["javac", *(f"-J{one}" for one in QUICK_JVM), "-proc:none", "-cp", libraries]
+    compiled = cached(
+        f"{profile}-{classes[0]}",
+        [HERE / "java" / "pom.xml", *sources],
+        lambda folder: subprocess.run([*javac, "-d", folder, *sources], check=True),
+    )
+    quiet = ["-Drocketmq.client.logLevel=WARN", "-Drocketmq.log.level=WARN"]
+    options = [*QUICK_JVM, *quiet, "-Xmx512m", f"-Duser.home={home}"]
+    # With equal priority, hundreds of client threads would starve the servers.
+    return ["nice", "java", *options, "-cp", f"{compiled}:{libraries}", classes[0]]
+
+
+def go() -> list[str]:
+    """Returns the command that runs the Go checks."""
+
+    def build(folder: pathlib.Path) -> None:
+        command = ["go", "build", "-buildvcs=false", "-o", str(folder / "checks"), "."]
+        environment.install(command, INSTALL_LIMIT_S, cwd=HERE / "go")
+
+    return [str(cached("go", sorted((HERE / "go").iterdir()), build) / "checks")]

@@ -1,0 +1,106 @@
+"""Consumers of one group join, leave, are killed and are paused while messages arrive."""
+
+import dataclasses
+import pathlib
+import random
+import signal
+import subprocess
+import time
+
+import packages
+from cluster import Cluster
+
+import remoting
+
+NAME, QUEUES, ROUNDS, MEMBERS_MAX, LIMIT_S = "rebalance", 4, 60, 5, 180
+SEND_MESSAGE_V2, QUERY_CONSUMER_OFFSET, GET_MAX_OFFSET = 310, 14, 30
+
+Offsets = dict[tuple[str, int], int]
+
+
+@dataclasses.dataclass
+class Member:
+    """A consumer, its deliveries, and the group's position before it started."""
+
+    process: subprocess.Popen[bytes]
+    log: pathlib.Path
+    position: Offsets
+
+
+def offsets(cluster: Cluster, code: int) -> Offsets:
+    """Queries one offset of every queue."""
+    names = {"consumerGroup": NAME, "topic": NAME}
+    return {
+        (broker, queue): int(remoting.call(address, code, names | {"queueId": queue}).ext["offset"])
+        for broker, address in cluster.brokers.items()
+        for queue in range(QUEUES)
+    }
+
+
+def disturb(cluster: Cluster, folder: pathlib.Path, members: list[Member]) -> None:
+    """Changes the membership in every round, then waits until the group has finished."""
+    command, chance = packages.go(), random.Random(1)
+    position = offsets(cluster, QUERY_CONSUMER_OFFSET)
+    running: list[subprocess.Popen[bytes]] = []
+    for number in range(ROUNDS):
+        for address in list(cluster.brokers.values()) * 20:
+            header = remoting.send_header(NAME, remoting.run_id())
+            remoting.call(address, SEND_MESSAGE_V2, header, b"m")
+        earlier, position = position, offsets(cluster, QUERY_CONSUMER_OFFSET)
+        assert all(position[queue] >= earlier[queue] for queue in position), "the group moved back"
+        actions = ["join", "join"] * (len(running) < MEMBERS_MAX)
+        action = chance.choice(actions + ["leave", "kill", "pause"] * (len(running) > 1))
+        chance.shuffle(running)
+        if action == "join":
+            log = folder / f"member-{number}"
+            arguments = ["member", chance.choice(list(cluster.name_servers.values())), NAME]
+            with open(log, "wb") as out:
+                process = subprocess.Popen(
+                    [*command, *arguments],
+                    stdin=subprocess.PIPE,
+                    stdout=out,
+                    stderr=subprocess.DEVNULL,
+                )
+            members.append(Member(process, log, position))
+            running.append(process)
+        elif action == "pause":
+            running[-1].send_signal(signal.SIGSTOP)
+        elif action == "kill":
+            running.pop().kill()
+        else:
+            running[-1].send_signal(signal.SIGCONT)
+            running.pop().communicate(timeout=LIMIT_S)
+        time.sleep(1)
+        if number % 5 == 4:
+            for process in running:
+                process.send_signal(signal.SIGCONT)
+    deadline = time.monotonic() + LIMIT_S
+    while offsets(cluster, QUERY_CONSUMER_OFFSET) != offsets(cluster, GET_MAX_OFFSET):
+        assert time.monotonic() < deadline, "the group did not finish"
+        time.sleep(1)
+
+
+def run(cluster: Cluster, folder: pathlib.Path) -> str:
+    """Returns the line for the report."""
+    members: list[Member] = []
+    for address in cluster.brokers.values():
+        header = remoting.topic_header(NAME, queues=QUEUES)
+        remoting.call(address, remoting.UPDATE_AND_CREATE_TOPIC, header)
+    try:
+        disturb(cluster, folder, members)
+        delivered = []
+        for member in members:
+            for broker, queue, offset in map(str.split, member.log.read_text().splitlines()):
+                key = (broker, int(queue))
+                assert int(offset) >= member.position[key], "a committed message was repeated"
+                delivered.append((key, int(offset)))
+        ends = offsets(cluster, GET_MAX_OFFSET)
+        sent = {(queue, offset) for queue, end in ends.items() for offset in range(end)}
+        assert set(delivered) == sent, f"{len(sent - set(delivered))} messages were lost"
+        return f"ok {NAME} ({len(sent)} messages, {len(delivered) - len(sent)} repeated)"
+    except AssertionError as error:
+        return f"FAILED {NAME}: {error}"
+    finally:
+        for member in members:
+            member.process.kill()
+            member.process.wait()
