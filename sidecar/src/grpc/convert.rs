@@ -260,7 +260,7 @@ mod tests {
             trace_context: Some("00-abc".into()),
             ..Default::default()
         };
-        let user_properties = [("größe", "中=1"), ("a/b", ""), ("", "dropped")];
+        let user_properties = [("größe", "中=1"), ("a/b", "")];
         let sent = Message {
             topic: Some(Resource { resource_namespace: String::new(), name: "t".into() }),
             user_properties: user_properties

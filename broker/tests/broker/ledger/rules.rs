@@ -509,7 +509,9 @@ fn a_nacked_message_keeps_its_delay_when_the_client_is_lost() {
         w.with(|w, changes| w.ledger.release_of_lost_holders(w.now, |_| Some(1), 0, changes)),
         1
     );
-    assert_eq!(offsets(&w.pop()), [1]);
+    let released = w.pop();
+    assert_eq!(offsets(&released), [1]);
+    w.ack(refs(&released)[0]);
     w.now += 500;
     w.args.holder = 2;
     assert_eq!(attempts(&w.pop()), [(0, 2)]);

@@ -99,7 +99,10 @@ async fn acks_are_answered_one_by_one_in_order() {
 #[tokio::test]
 async fn an_expired_lease_is_rejected_even_if_the_broker_would_accept_it() {
     let apache = two_brokers(|_, command| match command.code {
-        request::POP_MESSAGE => Ok(java(popped(&[stored("T", 0, 1, "")], &[]))),
+        request::POP_MESSAGE => Ok(java(popped(
+            &[stored("T", 0, 1, "")],
+            &[("startOffsetInfo", "0 0 1"), ("msgOffsetInfo", "0 0 1")],
+        ))),
         _ => Ok(java(ok())),
     });
     let setup = service(apache.clone(), |_| {});
@@ -431,7 +434,7 @@ async fn a_dead_letter_is_copied_and_then_acked() {
     let without_place = setup.service.forward_to_dlq(forward(1, "1 990000 60000 0 0 a 0 1")).await;
     assert!(matches!(without_place, Err(BackendError::InvalidReceiptHandle(_))));
     let nowhere = setup.service.forward_to_dlq(forward(1, "1 990000 60000 0 0 x 0 1 4711")).await;
-    assert!(matches!(nowhere, Err(BackendError::InvalidReceiptHandle(_))));
+    assert_eq!(nowhere, Ok(()), "clients would retry forever for a broker that was removed");
     assert_eq!(transport.count(request::CONSUMER_SEND_MSG_BACK), 1);
 
     let failing = two_brokers(|_, _| refuse(response::SYSTEM_ERROR, "disk"));

@@ -13,7 +13,7 @@ use waybill_protocol::grpc::v2::{
 use waybill_protocol::remoting::codes::{request, response};
 
 /// The cases in which Waybill answers differently, with reasons.
-const DIFFERENT: [(&str, Code, &str); 16] = [
+const DIFFERENT: [(&str, Code, &str); 17] = [
     ("tx.end.garbage_id", Code::InvalidTransactionId, "the precise code"),
     ("recall.garbage", Code::BadRequest, "the precise code"),
     ("sync_lite", Code::NotImplemented, "lite topics come later"),
@@ -25,6 +25,7 @@ const DIFFERENT: [(&str, Code, &str); 16] = [
     ("ack.missing_topic", Code::TopicNotFound, "the precise code"),
     ("cid.garbage", Code::InvalidReceiptHandle, "the precise code"),
     ("cid.missing_topic", Code::TopicNotFound, "the precise code"),
+    ("send.prop_empty_key", Code::IllegalMessagePropertyKey, "an empty name cannot be stored"),
     (
         "send.missing_topic",
         Code::TopicNotFound,

@@ -170,7 +170,7 @@ async fn a_change_under_load_keeps_the_clients_handle() {
     );
     world.brokers.fail(request::CHANGE_MESSAGE_INVISIBLETIME, Fault::Timeout);
     let answer = peer.change(&handle, 20_000).await;
-    assert_eq!((code(answer.status), answer.receipt_handle.as_str()), (Code::ProxyTimeout, ""));
+    assert_eq!((code(answer.status), answer.receipt_handle), (Code::ProxyTimeout, handle));
 }
 
 #[tokio::test]

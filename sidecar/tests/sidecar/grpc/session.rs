@@ -285,16 +285,22 @@ async fn a_heartbeat_waits_for_no_broker() {
 /// Proxies may close a stream that is idle for a minute.
 #[tokio::test]
 async fn a_telemetry_stream_is_not_silent_for_long() {
-    let world = World::new().await;
+    // A ping would time out when the clock jumps.
+    let world = World::with(waybill_sidecar::config::Config {
+        grpc_client_idle_time_ms: 3_600_000,
+        ..config()
+    })
+    .await;
     let mut peer = world.client("c", simple()).await;
     let mut telemetry = peer.telemetry.take().expect("a stream");
-    tokio::time::pause();
-    let began = tokio::time::Instant::now();
     for _ in 0..3 {
-        let told = telemetry.answers.message().await.expect("an element").expect("a command");
+        tokio::time::pause();
+        tokio::time::advance(std::time::Duration::from_secs(60) - PATIENCE).await;
+        tokio::time::resume();
+        let next = tokio::time::timeout(PATIENCE, telemetry.answers.message()).await;
+        let told = next.expect("within a minute").expect("an element").expect("a command");
         assert_eq!(fifo(&settings_of(told)), Some(false));
     }
-    assert!(began.elapsed() < std::time::Duration::from_secs(3 * 60), "{:?}", began.elapsed());
 }
 
 async fn hold(world: &World, peer: &mut Peer, count: usize) {

@@ -461,7 +461,7 @@ async fn overload_is_logged_at_once_and_then_summarized_periodically() {
         "handles=1",
         "client=\"client-a\"",
         "group=\"group\"",
-        "raise the key",
+        "raise the limit",
     ];
     assert_eq!(log.is_told_of(wanted), 1);
     for offset in 4..104 {
