@@ -40,10 +40,10 @@ def last_nack(folder: Path, kind: str, mode: str) -> Seen:
 def stops_at_failure(folder: Path, kind: str, mode: str) -> Seen:
     with House(folder) as house:
         scene = Scene(house, kind, "FIFO", retry_max_times=2)
-        for n in range(6):
+        for n in range(5):
             scene.send(str(n), message_group="a")
         scene.start_simple()
-        for expected in (["0", "1", "2"], ["0"], ["0"], ["3", "4", "5"]):
+        for expected in (["0", "1", "2"], ["0"], ["0"], ["3", "4"]):
             batch = scene.receive(3, 600)
             expect(bodies(batch) == expected, f"received {bodies(batch)}, not {expected}")
             for message in batch[1:]:

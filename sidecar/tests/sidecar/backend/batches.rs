@@ -227,7 +227,7 @@ async fn nobody_waits_longer_for_a_request_to_begin_than_for_its_answer() {
     assert!(late.iter().flatten().any(|result| matches!(result, Err(BackendError::Busy(_)))));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_broker_that_takes_smaller_batches_gets_smaller_ones() {
     let transport = two_brokers(|_, command| match command.code {
         request::BATCH_CHANGE_MESSAGE_INVISIBLETIME if offsets(command).len() > 100 => {

@@ -74,7 +74,7 @@ async fn a_policy_of_the_group_comes_before_the_ladder() {
     assert_eq!(asked_for(&world), [1_000, 2_000, 2_000]);
 }
 
-/// For a simple consumer or an untracked handle, zero really means visible at once.
+/// For a simple consumer zero means at once. A push consumer's untracked nack gets the first delay.
 #[tokio::test]
 async fn a_simple_consumer_gets_what_it_asks_for() {
     let world = World::new().await;
@@ -84,7 +84,7 @@ async fn a_simple_consumer_gets_what_it_asks_for() {
     let mut pusher = world.client("p", push()).await;
     let foreign = peer.receive(receive()).await.handles().remove(0);
     assert_eq!(code(pusher.change(&foreign, 0).await.status), Code::Ok);
-    assert_eq!(asked_for(&world), [0, 3_000, 0]);
+    assert_eq!(asked_for(&world), [0, 3_000, 10_000]);
     assert_eq!(
         on_behalf_of(&world),
         ["extension", "extension", "client"],
