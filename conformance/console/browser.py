@@ -177,7 +177,8 @@ def first_paint_ms(page: Page) -> float:
     ).observe({type: "largest-contentful-paint", buffered: true}))""")
 
 
-def check(page: Page, folder: Path, console: str, broker: str) -> None:
+def check(page: Page, folder: Path, console: str, broker: str) -> float:
+    """Runs all checks, and returns the milliseconds to the first picture."""
     sidecar = servers.PATIENT | {"maxDelayTimeMills": DELAY_S_MAX * 1000}
     servers.configuration(folder / "sidecar.yaml", sidecar)
     servers.configuration(folder / "broker.yaml", {"timerMaxDelaySec": DELAY_S_MAX})
@@ -201,7 +202,7 @@ def check(page: Page, folder: Path, console: str, broker: str) -> None:
             shows(page, "live leases")
     shows(page, "Offline, retrying")
     print(f"outages: ok\nfirst picture: {paint_ms:.0f} ms")
-    assert paint_ms <= FIRST_PAINT_MS_MAX
+    return paint_ms
 
 
 def main() -> None:
@@ -215,10 +216,11 @@ def main() -> None:
         page.on("pageerror", lambda error: errors.append(error))
         page.on("request", lambda request: requests.append(request.url))
         page.on("console", lambda line: logged.append(line.text))
-        check(page, Path(folder), console, broker)
+        paint_ms = check(page, Path(folder), console, broker)
         errors += [url for url in requests if not url.startswith(f"http://{console}/")]
         errors += [line for line in logged if "Content Security Policy" in line]
         assert not errors, errors
+        assert paint_ms <= FIRST_PAINT_MS_MAX, "the first picture came too late"
 
 
 if __name__ == "__main__":
