@@ -28,6 +28,7 @@ pub(super) fn list(broker: &Broker, command: &Command) -> HandlerResult {
                 consume_timeout_minutes: group.config.consume_timeout_minute,
                 renew: own.renew,
                 invisible_time: own.invisible_ms,
+                renew_max_time: own.renew_max_ms,
                 batch_max: own.batch_max,
             };
             groups.insert(lease.group.clone(), settings);

@@ -130,6 +130,9 @@ pub struct GroupLeaseSettings {
     /// The initial invisible duration of renewed leases.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub invisible_time: Option<i64>,
+    /// The longest time for which a lease is renewed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub renew_max_time: Option<i64>,
     /// Maximum leases in one request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub batch_max: Option<usize>,

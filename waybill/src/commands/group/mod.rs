@@ -107,6 +107,9 @@ pub(crate) struct CreateArgs {
     /// Whether the messages of a message group are delivered in order; false for a new group
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     orderly: Option<bool>,
+    /// Whether receives are rejected, so that messages wait; false for a new group
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    paused: Option<bool>,
     #[command(flatten)]
     leases: LeaseArgs,
     /// Update the group if it exists with other settings
@@ -124,6 +127,9 @@ struct Group {
     retry_max_times: i32,
     consume_timeout_minutes: i32,
     retry_policy: &'static str,
+    /// RocketMQ calls even its default policy customized.
+    #[serde(skip)]
+    has_default_policy: bool,
     /// The group's overrides of the sidecars' lease settings.
     overrides: Overrides,
 }
@@ -164,6 +170,7 @@ async fn create(args: CreateArgs, format: Format) -> Result<(), Failure> {
     wanted.consume_timeout_minute =
         args.consume_timeout_minutes.unwrap_or(wanted.consume_timeout_minute);
     wanted.consume_message_orderly = args.orderly.unwrap_or(wanted.consume_message_orderly);
+    wanted.consume_enable = args.paused.map_or(wanted.consume_enable, |paused| !paused);
     args.leases.apply(&mut wanted.attributes);
     let group = Group::from(wanted.clone());
     let done = match &existing {
@@ -209,10 +216,11 @@ async fn list(args: ListArgs, format: Format) -> Result<(), Failure> {
                 group.order().to_owned(),
                 retries,
                 minutes,
-                group.retry_policy.to_owned(),
+                if group.has_default_policy { "default" } else { group.retry_policy }.to_owned(),
+                if group.consume_enabled { "" } else { "paused" }.to_owned(),
             ]
         });
-        output::table(["GROUP", "ORDER", "RETRIES", "TIMEOUT (MINUTES)", "RETRY POLICY"], rows)
+        output::table(["GROUP", "ORDER", "RETRIES", "TIMEOUT (MINUTES)", "RETRY POLICY", ""], rows)
     })
 }
 
@@ -302,6 +310,7 @@ impl Broker {
 impl From<SubscriptionGroupConfig> for Group {
     fn from(config: SubscriptionGroupConfig) -> Self {
         Self {
+            has_default_policy: config.group_retry_policy == Default::default(),
             name: config.group_name,
             consume_enabled: config.consume_enable,
             orderly: config.consume_message_orderly,

@@ -92,6 +92,11 @@ fn convert_topic(
         Some(known) if MESSAGE_TYPES.contains(&known) => known,
         Some(other) => return Err(format!("topics of type {other} are not supported")),
     };
+    if config.order && !["FIFO", "MIXED"].contains(&message_type) {
+        remarks.push(format!(
+            "it has order=true, but type {message_type} rejects FIFO messages; change its type"
+        ));
+    }
     let (read, write) = (config.read_queue_nums, config.write_queue_nums);
     if read.max(write) > QUEUES_MAX {
         return Err(format!("it has {} queues, {QUEUES_MAX} are allowed", read.max(write)));

@@ -207,7 +207,13 @@ fn leases(count: usize) -> String {
 
 fn text(outcome: &ChangeOutcome, requested: LeaseChange) -> String {
     if outcome.dry_run {
-        return format!("{} would be {}\n", leases(outcome.found), requested.past_tense());
+        let warning = match requested {
+            LeaseChange::Release if outcome.found > 0 => {
+                "a message on its last attempt would be dead-lettered\n"
+            }
+            _other => "",
+        };
+        return format!("{} would be {}\n{warning}", leases(outcome.found), requested.past_tense());
     }
     let mut text =
         format!("{} of {} {}\n", outcome.changed, leases(outcome.found), requested.past_tense());

@@ -88,7 +88,14 @@ fn groups(leases: &LeaseList) -> String {
         ]
     });
     let heading = ["GROUP", "RENEW", "INVISIBLE DURATION", "BATCH MAX", "CONSUME TIMEOUT"];
-    format!("\n{}", output::table(heading, rows))
+    let limits = leases.groups.iter().filter_map(|(name, group)| {
+        Some(format!(
+            "{} renews a lease for at most {}\n",
+            printable(name),
+            millis(group.renew_max_time?)
+        ))
+    });
+    format!("\n{}{}", output::table(heading, rows), limits.collect::<String>())
 }
 
 /// Returns the reason for the lease's current deadline.
