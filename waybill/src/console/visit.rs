@@ -16,6 +16,7 @@ use super::access::Viewer;
 use crate::broker::{Broker, body};
 use crate::failure::Failure;
 use crate::monitor::{Snapshot, request};
+use crate::timestamp;
 
 /// The answers of the brokers that have the subject of a request.
 pub(super) type Answers<T> = Vec<(Arc<Broker>, T)>;
@@ -187,6 +188,13 @@ impl Visit {
 
 pub(super) fn decode<T: JsonBody>(answers: Answers<Command>) -> Result<Answers<T>, Problem> {
     answers.into_iter().map(|(broker, answer)| Ok((broker, body(&answer)?))).collect()
+}
+
+/// Parses a time as commands do, or without a zone as the console shows it.
+pub(super) fn parse_time(text: &str) -> Result<i64, Problem> {
+    timestamp::parse(&format!("{text}Z"))
+        .or_else(|_| timestamp::parse(text))
+        .map_err(Problem::invalid)
 }
 
 /// Builds an address. Empty parameters are omitted.

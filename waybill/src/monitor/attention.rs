@@ -1,6 +1,6 @@
 //! Finds the conditions that need attention, and explains them. Pure.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::Serialize;
 use waybill_protocol::remoting::inspect::{SubscriptionSummary, Summary};
@@ -58,6 +58,7 @@ pub(super) fn notices(readings: &[Reading], members: &HashMap<String, usize>) ->
     let mut notices = Vec::new();
     let mut subscriptions: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let mut dead_letters: BTreeMap<_, u64> = BTreeMap::new();
+    let (mut names, mut paused) = (HashMap::new(), BTreeSet::new());
     for Reading { address, sample } in readings {
         let summary = match sample {
             Ok(sample) => &sample.summary,
@@ -72,6 +73,12 @@ pub(super) fn notices(readings: &[Reading], members: &HashMap<String, usize>) ->
             }
         };
         check_broker(summary, &mut notices);
+        if let Some(other) = names.insert(&summary.broker_name, address) {
+            let title = format!("{other} and {address} are both named {}", summary.broker_name);
+            let reason = "If they are one broker, figures and actions are doubled: list it once.";
+            notices.push(Notice::new(Severity::Critical, title, reason));
+        }
+        paused.extend(summary.groups.iter().filter(|group| group.paused).map(|group| &group.group));
         for group in &summary.groups {
             *dead_letters.entry(&group.group).or_default() += group.dead_letters;
             for row in &group.topics {
@@ -80,7 +87,19 @@ pub(super) fn notices(readings: &[Reading], members: &HashMap<String, usize>) ->
         }
     }
     for ((group, topic), rows) in subscriptions {
-        check_subscription(group, topic, &rows, members.get(group) == Some(&0), &mut notices);
+        check_subscription(
+            group,
+            topic,
+            &rows,
+            members.get(group) == Some(&0) && !paused.contains(group),
+            &mut notices,
+        );
+    }
+    for group in paused {
+        let reason =
+            format!("To resume it: waybill group create '{group}' --paused false --update");
+        let notice = Notice::new(Severity::Warning, format!("{group} is paused"), reason);
+        notices.push(Notice { group: Some(group.clone()), remedy: Remedy::Group, ..notice });
     }
     for (group, count) in dead_letters.into_iter().filter(|(_, count)| *count > 0) {
         let title = format!("{group} has {}", counted(count, "dead letter"));

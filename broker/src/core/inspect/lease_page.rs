@@ -36,6 +36,7 @@ impl Core {
                 page.total += 1;
                 if lease.is_live(now) {
                     page.live += 1;
+                    page.waiting += u64::from(lease.is_released());
                     page.last_attempts += u64::from(lease.is_exhausted(max_attempts));
                 }
                 let cursor =

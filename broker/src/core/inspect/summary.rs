@@ -81,6 +81,10 @@ impl Core {
             }
             let dead_letters = group.dead_letters;
             summary.groups.push(GroupSummary {
+                paused: self
+                    .catalog
+                    .group(&group.group)
+                    .is_some_and(|info| !info.config.consume_enable),
                 group: group.group,
                 members: 0,
                 dead_letters,

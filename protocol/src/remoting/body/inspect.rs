@@ -73,6 +73,8 @@ bodies! {
     GroupSummary {
         /// The consumer group.
         group: String,
+        /// Whether consumption is switched off.
+        paused: bool,
         /// Known consumers.
         members: usize,
         /// Dead letters that have not been redriven.
@@ -217,6 +219,8 @@ bodies! {
         total: u64,
         /// The part of `total` that has not expired.
         live: u64,
+        /// The part of `live` that was released and waits for a retry.
+        waiting: u64,
         /// The part of `live` that is on its last attempt.
         last_attempts: u64,
         /// The leases of this page.

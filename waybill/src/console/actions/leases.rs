@@ -1,5 +1,7 @@
 //! Plans that release or extend leases.
 
+use std::collections::BTreeSet;
+
 use waybill_protocol::remoting::inspect::LeasesQuery;
 
 use super::Plan;
@@ -15,7 +17,7 @@ pub(super) async fn change(visit: &Visit, action: &str) -> Result<Plan, Problem>
     let back = link("/leases", &["group", "topic", "client"].map(|name| (name, visit.get(name))));
     let mut plan = Plan { back, destructive: action == "release", ..Plan::default() };
     let by: String = if plan.destructive { String::new() } else { visit.required("by")? };
-    let (mut live, mut last_attempts) = (0, 0);
+    let (mut live, mut waiting, mut last_attempts) = (0, 0, 0);
     for (address, query) in selections(visit)? {
         if query.group.is_empty() || query.topic.is_empty() {
             plan.require(visit, Right::Administer).map_err(|_| {
@@ -35,6 +37,7 @@ pub(super) async fn change(visit: &Visit, action: &str) -> Result<Plan, Problem>
         };
         for (broker, page) in pages.iter().filter(|(_, page)| page.live > 0) {
             live += page.live;
+            waiting += page.waiting;
             last_attempts += page.last_attempts;
             plan.steps.push(words(action, &query).option("by", &by).for_broker(visit, broker)?);
         }
@@ -52,6 +55,10 @@ pub(super) async fn change(visit: &Visit, action: &str) -> Result<Plan, Problem>
         plan.effects.push(format!("{leases} will expire {by} later."));
         plan.effects.push("A later renewal by a sidecar may shorten the extension.".to_owned());
     }
+    if waiting > 0 {
+        let waiting = counted(waiting, "released message");
+        plan.effects.push(format!("This includes {waiting}, whose retry will move instead."));
+    }
     if visit.get("lease").is_empty() {
         plan.effects.push("Matching leases that begin before you confirm are included.".to_owned());
     }
@@ -60,7 +67,7 @@ pub(super) async fn change(visit: &Visit, action: &str) -> Result<Plan, Problem>
 
 /// Returns the queries to act on, each with its broker unless it is for all.
 fn selections(visit: &Visit) -> Result<Vec<(Option<&str>, LeasesQuery)>, Problem> {
-    let ticked = visit.all("lease");
+    let ticked = BTreeSet::from_iter(visit.all("lease"));
     match ticked.len() {
         0 => Ok(vec![(None, filters(visit))]),
         1..=ROWS => ticked

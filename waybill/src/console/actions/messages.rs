@@ -1,13 +1,13 @@
 //! Plans that deliver messages again or cancel them: reset, redrive, resend and recall.
 
 use waybill_protocol::names::{DLQ_PREFIX, dlq_topic};
-use waybill_protocol::remoting::inspect::{ResetPreview, ResetQuery};
+use waybill_protocol::remoting::inspect::{ResetPreview, ResetQuery, TopicQuery};
 
 use super::step::Words;
 use super::{Plan, count};
 use crate::console::access::Right;
-use crate::console::pages::{message, topic};
-use crate::console::visit::{Problem, Visit, link};
+use crate::console::pages::message;
+use crate::console::visit::{Problem, Visit, link, parse_time};
 use crate::console::widgets::message_address;
 use crate::monitor::counted;
 use crate::timestamp;
@@ -28,7 +28,7 @@ pub(super) async fn reset(visit: &Visit) -> Result<Plan, Problem> {
         to @ "latest" => (-1, to.to_owned()),
         // A relative time is fixed here, so that the reset goes where its preview went.
         time => {
-            let ms = timestamp::parse(time).map_err(Problem::invalid)?.max(0);
+            let ms = parse_time(time)?.max(0);
             let text = Some(timestamp::text(ms)).filter(|text| text.ends_with('Z'));
             (ms, text.ok_or_else(|| Problem::invalid("The time is after the year 9999."))?)
         }
@@ -96,7 +96,7 @@ fn describe_redrive(plan: Plan, group: &str, count: u64) -> Plan {
     let letters = counted(count, "dead letter");
     let effects = vec![
         format!("{letters} will return to the original topic, with a fresh attempt count."),
-        format!("No group but {group} is affected."),
+        format!("Only {group} receives the copies. Others count them as lag until they poll."),
     ];
     Plan { title: format!("Redrive {letters}"), effects, ..plan }
 }
@@ -112,8 +112,8 @@ pub(super) async fn resend(visit: &Visit) -> Result<Plan, Problem> {
     };
     plan.require(visit, Right::Consume(name.clone()))?;
     plan.require(visit, Right::Send(name.clone()))?;
-    let readers =
-        topic::fetch(visit, name).await?.iter().map(|(_, detail)| detail.groups.len()).max();
+    let detail = visit.ask_one(&broker, &TopicQuery { topic: name.clone() }).await?;
+    let readers = detail.map(|detail| detail.groups.len());
     let size = counted(message.body_bytes as u64, "byte");
     plan.effects = vec![
         format!("1 copy of {size} will enter {name} at once, with a new id."),

@@ -7,7 +7,7 @@ mod messages;
 mod step;
 mod topics;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -26,7 +26,7 @@ use super::visit::{Answers, Problem, Visit, decode, link};
 use crate::failure::Failure;
 use step::Step;
 
-/// Tickets kept; the oldest is dropped first.
+/// Tickets kept. The user with the most loses the oldest, so nobody can crowd out others.
 const TICKETS_MAX: usize = 256;
 /// After this time, the numbers of a preview are too old to act on.
 const TICKET_LIFETIME: Duration = Duration::from_secs(600);
@@ -63,6 +63,8 @@ struct Ticket {
     user: Option<String>,
     issued: Instant,
     plan: Plan,
+    /// The errors of brokers that the plan leaves out.
+    gaps: BTreeSet<String>,
     started: AtomicBool,
     /// One result per step.
     results: OnceLock<Vec<Result<String, Failure>>>,
@@ -82,12 +84,22 @@ impl Tickets {
             user: visit.viewer.name().map(str::to_owned),
             issued: Instant::now(),
             plan,
+            gaps: visit.gaps.lock().clone(),
             started: AtomicBool::new(false),
             results: OnceLock::new(),
         });
         let mut recent = self.recent.lock();
         recent.push_front(Arc::clone(&ticket));
-        recent.truncate(TICKETS_MAX);
+        if recent.len() > TICKETS_MAX {
+            let mut counts: HashMap<_, usize> = HashMap::new();
+            recent.iter().for_each(|ticket| *counts.entry(&ticket.user).or_default() += 1);
+            let idle = recent.iter().enumerate().filter(|(_, ticket)| {
+                !ticket.started.load(Ordering::SeqCst) || ticket.results.get().is_some()
+            });
+            let oldest = idle.max_by_key(|(age, ticket)| (counts.get(&ticket.user).copied(), *age));
+            let index = oldest.map_or(TICKETS_MAX, |(index, _)| index);
+            recent.remove(index);
+        }
         ticket
     }
 
@@ -201,12 +213,15 @@ pub(super) fn outcome(visit: &Visit) -> Result<Page, Problem> {
     let (plan, results) = (&ticket.plan, ticket.results.get());
     let title = match results {
         None => "Running",
-        Some(results) if results.iter().all(Result::is_ok) => "Done",
+        Some(results) if ticket.gaps.is_empty() && results.iter().all(Result::is_ok) => "Done",
         Some(results) if results.iter().any(Result::is_ok) => "Partly done",
         Some(_) => "Failed",
     };
     let content = html! {
         section.card.dialog {
+            @for gap in &ticket.gaps {
+                p.banner { "A broker was left out; repeat the action when it is back: " (gap) }
+            }
             @for result in results.into_iter().flatten() {
                 @match result {
                     Ok(report) => p.banner.good { (report.trim()) },

@@ -41,6 +41,7 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     leases.sort_by_key(|(_, _, lease)| lease.cursor);
     let total: u64 = pages.iter().map(|(_, page)| page.total).sum();
     let live: u64 = pages.iter().map(|(_, page)| page.live).sum();
+    let waiting: u64 = pages.iter().map(|(_, page)| page.waiting).sum();
     let last = leases.get(ROWS - 1).filter(|_| leases.len() > ROWS);
     let next = last.map(|(_, _, lease)| lease.cursor.map(|part| part.to_string()).join("_"));
     let rows = html! {
@@ -65,7 +66,8 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
         (pager(visit, next.as_deref()))
     };
     let subtitle = html! {
-        (counted(live, "live lease"))
+        (counted(live.saturating_sub(waiting), "live lease"))
+        @if waiting > 0 { ", " (exact(waiting)) " released and waiting for a retry" }
         @if total > live { ", " (exact(total - live)) " expired and awaiting redelivery" }
     };
     Ok(Page { title: "Leases".to_owned(), subtitle, content, live: true, ..Page::default() })
@@ -104,6 +106,7 @@ fn row(broker: &str, now: i64, row: &LeaseRow) -> Markup {
     let LeaseView { group, topic, queue_id, offset, holder, .. } = &row.lease;
     let (lease, left) = (&row.lease, row.lease.deadline - now);
     let message = row.position.map(|position| message_address(broker, topic, position));
+    let is_released = matches!(lease.changed_by.as_deref(), Some("client" | "return" | "broker"));
     let selector = format!("{broker},{group},{topic},{queue_id},{offset},{holder}");
     let name = format!("Queue {queue_id}, offset {offset}");
     html! {
@@ -115,7 +118,10 @@ fn row(broker: &str, now: i64, row: &LeaseRow) -> Markup {
                 a.mono.chip href=[message] title=(name) { (queue_id) ":" (offset) }
             }
             td data-label="Group" { (group_link(group)) }
-            td.wide data-label="Holder" { (client_link(holder)) }
+            td.wide data-label="Holder" {
+                @if is_released || left <= 0 { span.muted { "was " } }
+                (client_link(holder))
+            }
             td data-label="Attempt" {
                 span.badge.warn[lease.attempts > 1] { (lease.attempts) " of " (row.max_attempts) }
             }

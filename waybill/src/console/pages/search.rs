@@ -10,10 +10,9 @@ use waybill_protocol::remoting::inspect::{MessageRow, MessagesQuery};
 use crate::commands::lease::table::printable;
 use crate::console::access::Right;
 use crate::console::layout::Page;
-use crate::console::visit::{Answers, Problem, Visit, link};
+use crate::console::visit::{Answers, Problem, Visit, parse_time};
 use crate::console::widgets::{ROWS, button, choice, field, message_address, pager, table, time};
-use crate::monitor::counted;
-use crate::timestamp;
+use crate::monitor::{Metric, Subject, counted};
 
 /// Scans per request while nothing is found. The user can then continue.
 const SCANS_MAX: usize = 16;
@@ -71,10 +70,10 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
         @if let Some(results) = &results {
             (list(visit, results))
         } @else {
-            p.muted { "Choose a topic to see its latest messages." }
+            p.muted { "Choose the topic to search in." }
             div.buttons {
                 @for name in &known {
-                    a.button href=(link("/messages", &[("topic", name)])) { (name) }
+                    a.button href=(visit.link_with(&[("topic", name)])) { (name) }
                 }
             }
         }
@@ -93,7 +92,7 @@ async fn search(visit: &Visit) -> Result<Results, Problem> {
     visit.viewer.require(&Right::Consume(topic.clone()))?;
     let bound = |name, default| match visit.get(name) {
         "" => Ok(default),
-        text => timestamp::parse(text).map_err(Problem::invalid),
+        text => parse_time(text),
     };
     let (since, until) = (bound("since", 0)?, bound("until", i64::MAX)?);
     let query = MessagesQuery {
@@ -160,8 +159,14 @@ fn time_of(row: &MessageRow) -> i64 {
 fn list(visit: &Visit, results: &Results) -> Markup {
     let rows =
         html! { @for (broker, message) in &results.rows { (row(&broker.address, message)) } };
+    let topic = Subject::Topic(visit.get("topic").to_owned());
+    let delayed = visit.snapshot.value(&topic, Metric::Delayed).unwrap_or(0.0) as u64;
     let headings = ["Message id", "Time", "Tag", "Keys", "Body"];
     html! {
+        @if delayed > 0 && visit.get("state") != "delayed" {
+            @let address = visit.link_with(&[("state", "delayed"), ("after", "")]);
+            p.muted { "Not due yet: " a href=(address) { (counted(delayed, "delayed message")) } }
+        }
         section.card { (table(&headings, &[], rows, "No messages found.")) }
         @if results.crowded {
             p.banner { "One millisecond has too many messages; the next page skips its rest." }

@@ -87,6 +87,9 @@ fn users_see_and_do_only_what_their_permissions_allow() {
     let extend = "/confirm?action=extend&by=1m&group=billing&topic=orders";
     clerk.request("POST", &root.get(extend).link("/action?")).status(403);
     clerk.confirm(&clerk.get(extend));
+    let preview = root.get(extend);
+    (0..256).for_each(|_| drop(clerk.get("/confirm?action=redrive&group=billing").status(200)));
+    root.confirm(&preview);
     let pending = clerk.get(extend).link("/action?");
     shop.dir.file("users.yaml", &USERS.replace(", {group: billing}", ""));
     clerk.wait_for("/group?group=billing", "403 Forbidden");

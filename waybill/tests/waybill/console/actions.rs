@@ -22,7 +22,9 @@ fn leases_are_extended_together_and_released_alone() {
     let ticked =
         browser.get("/leases").has(&["Set by an administrator"]).link(",billing,orders,0,1,");
     browser.confirm(
-        &browser.get(&format!("/confirm?action=release&lease={ticked}")).has(&["Release 1 lease?"]),
+        &browser
+            .get(&format!("/confirm?action=release&lease={ticked}&lease={ticked}"))
+            .has(&["Release 1 lease?"]),
     );
     let again = shop.receive("--max 2");
     assert_eq!((again.len(), &again[0]["body"]), (1, &json!("two")));

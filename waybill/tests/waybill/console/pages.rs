@@ -44,6 +44,17 @@ fn the_overview_and_top_explain_what_is_stuck() {
 }
 
 #[test]
+fn a_paused_group_is_reported_and_can_be_resumed() {
+    let shop = Shop::open();
+    shop.send("--body one");
+    shop.admin("group create billing --paused --update");
+    assert!(shop.waybill.admin(&["group", "list"]).ok().out.ends_with("default       paused\n"));
+    shop.browser.wait_for("/group?group=billing", "billing is paused");
+    shop.admin("group create billing --paused false --update");
+    assert_eq!(shop.receive("").len(), 1);
+}
+
+#[test]
 fn the_content_of_a_message_is_only_text() {
     let shop = Shop::open();
     shop.send("--body <script>alert(1)</script> --tag <b> --key <b> --property <b>=<b>");
@@ -67,6 +78,7 @@ fn invalid_addresses_are_explained() {
     shop.send("--body later --delay 1h");
     for (path, status) in [
         ("/nothing", 404),
+        ("/messages?topic=orders&since=2026-01-01+10:00:00", 200),
         ("/topic", 400),
         ("/topic?topic=none", 404),
         ("/group?group=%ff", 404),
@@ -144,4 +156,7 @@ async fn lists_are_paged_across_brokers_and_a_missing_broker_is_named() {
     browser.wait_for("/", &format!("Broker {address} does not answer"));
     browser.get("/leases").status(200).has(&["64 live leases", "A broker is left out"]);
     browser.get("/topic?topic=t129").status(503);
+    let action = browser.get("/confirm?action=delete&topic=t50").link("/action?");
+    browser.request("POST", &action).status(303);
+    browser.wait_for(&action, "Partly done").has(&[&address]);
 }
