@@ -33,11 +33,16 @@ public class SpringChecks {
         }
     }
 
-    public static void main(String[] arguments) throws Exception {
-        Thread.currentThread().setUncaughtExceptionHandler((thread, error) -> {
+    public static void main(String[] arguments) {
+        try {
+            run(arguments);
+        } catch (Throwable error) {
             error.printStackTrace();
             Runtime.getRuntime().halt(1);
-        });
+        }
+    }
+
+    static void run(String[] arguments) throws Exception {
         String label = arguments[1].split("=")[0], address = arguments[1].split("=")[1];
         for (String role : new String[] {"producer", "consumer"}) {
             System.setProperty("rocketmq." + role + ".access-key", "app");
@@ -49,7 +54,12 @@ public class SpringChecks {
             .getBean(RocketMQTemplate.class);
         for (String body : new String[] {"a", "b", "c"}) template.syncSendOrderly(label, body, "key");
         report(label + "-orderly", next() + next() + next(), "abc");
-        report(label + "-request-reply", template.sendAndReceive(label + "-ask", "ping", String.class, 60_000L), "ping!");
+        // In the starter's client, 5.3.2, only requests with a callback and a key wait for their reply.
+        template.sendAndReceive(label + "-ask", "ping", new RocketMQLocalRequestCallback<String>() {
+            public void onSuccess(String reply) { RECEIVED.add(reply); }
+            public void onException(Throwable error) { RECEIVED.add(error.toString()); }
+        }, "key", 60_000L);
+        report(label + "-request-reply", next(), "ping!");
         template.sendMessageInTransaction(label, MessageBuilder.withPayload("checked").build(), null);
         report(label + "-transaction", next(), "checked");
         Runtime.getRuntime().halt(0);
