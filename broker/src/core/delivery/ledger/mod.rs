@@ -156,6 +156,10 @@ impl Ledger {
             Lookup::Done => return ChangeOutcome::AlreadyDone,
             Lookup::Unknown => return ChangeOutcome::Unknown,
         };
+        // The sidecar that renews a lease does not see a nack that goes through another one.
+        if args.by == ChangedBy::Renewal && lease.changed_by == ChangedBy::Client {
+            return ChangeOutcome::Expired;
+        }
         lease.invisible_ms = now + args.invisible_ms.clamp(0, MAX_MS) - lease.pop_time_ms;
         lease.changes = (lease.changes + 1).min(MAX_COUNT);
         match args.died_with {
