@@ -151,6 +151,13 @@ impl Receipts {
         });
     }
 
+    /// Takes over a nack that did not reach the broker, if its lease is not tracked here.
+    pub fn adopt_nack(&self, holder: Holder<'_>, handle: &ReceiptHandle, invisible_ms: i64) {
+        self.shared.with(|core, now| {
+            core.adopt_nack(now, holder, handle, now.saturating_add(invisible_ms))
+        });
+    }
+
     /// Like [`Self::resolve_for_ack`].
     pub async fn resolve_for_forward(
         &self,

@@ -67,6 +67,9 @@ pub(in crate::grpc) async fn answer(
         .await
         .pop()
         .unwrap_or(Err(BackendError::Timeout));
+    if nack && result.as_ref().is_err_and(BackendError::is_retryable) {
+        context.receipts.adopt_nack(holder, ticket.handle(), invisible_ms);
+    }
     // The client has chosen when the message becomes visible, so renewal stops.
     ticket.done(match &result {
         Ok(handle) => ChangeOutcome::LetGo(handle.clone()),

@@ -123,27 +123,53 @@ impl Core {
         visible_at: i64,
     ) {
         for handle in handles {
-            if self.find_delivery(holder, &handle).is_none()
-                && self.supersede(holder, &handle).is_ok()
-            {
-                if !self.can_track_release(holder) {
-                    self.counters.refused += 1;
-                    continue;
-                }
-                let item = ReceivedLease {
-                    handle: handle.clone(),
-                    message_id: String::new(),
-                    reconsume_times: 0,
-                    mode: Mode::Keep,
-                };
-                self.track(now, holder, kind, &item, false);
-            }
+            self.track_for_nack(now, holder, kind, &handle);
             let slot = self.find_delivery(holder, &handle);
             if let Some(entry) = slot.and_then(|slot| self.entries.get_mut(slot)) {
                 entry.undelivered = true;
             }
             self.nack_found(now, holder, Lookup::Handle(&handle), visible_at);
         }
+    }
+
+    /// Takes over the failed nack of a lease that another sidecar or an earlier process delivered.
+    pub fn adopt_nack(
+        &mut self,
+        now: i64,
+        holder: Holder<'_>,
+        handle: &ReceiptHandle,
+        visible_at: i64,
+    ) {
+        let slot = self.track_for_nack(now, holder, ChannelKind::Grpc, handle);
+        if let Some(entry) = slot.and_then(|slot| self.entries.get_mut(slot)) {
+            // The handle does not show renewals, so retry for as long as they can last.
+            entry.deadline = entry.deadline.max(now.saturating_add(self.policy.renew_max_time_ms));
+            self.nack_found(now, holder, Lookup::Handle(handle), visible_at);
+        }
+    }
+
+    /// Adds an unscheduled entry, unless this delivery or a newer one is already tracked.
+    fn track_for_nack(
+        &mut self,
+        now: i64,
+        holder: Holder<'_>,
+        kind: ChannelKind,
+        handle: &ReceiptHandle,
+    ) -> Option<u32> {
+        if self.find_delivery(holder, handle).is_some() || self.supersede(holder, handle).is_err() {
+            return None;
+        }
+        if !self.can_track_release(holder) {
+            self.counters.refused += 1;
+            return None;
+        }
+        let item = ReceivedLease {
+            handle: handle.clone(),
+            message_id: String::new(),
+            reconsume_times: 0,
+            mode: Mode::Keep,
+        };
+        Some(self.track(now, holder, kind, &item, false))
     }
 
     /// Begins a drain. With [`DrainPolicy::Release`], call [`Core::release`] until it returns
