@@ -9,7 +9,7 @@ use waybill_protocol::message::StoredMessage;
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
     AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
-    Command, Language, PopMessageRequestHeader, PopMessageResponseHeader,
+    Command, HOLDER_DIED_WITH, Language, PopMessageRequestHeader, PopMessageResponseHeader,
 };
 
 /// A message of a group: group, queue, offset.
@@ -38,7 +38,7 @@ pub enum Interception {
 
 impl HandleReplacer {
     /// Rewrites a request to use the handle that the real broker knows.
-    pub fn intercept_request(&self, command: Command) -> Interception {
+    pub fn intercept_request(&self, mut command: Command) -> Interception {
         let refuse = |command: &Command, code: i32| {
             Interception::Respond(as_java(
                 Command::response(code, "not by this handle").reply_to(command),
@@ -66,6 +66,8 @@ impl HandleReplacer {
                     Some(handle) => header.extra_info = handle,
                     None => return refuse(&command, response::NO_MESSAGE),
                 }
+                // Apache's brokers know nothing of deaths.
+                command.ext.set(HOLDER_DIED_WITH, "");
                 Interception::Forward(command.with_header(&header))
             }
             _ => Interception::Forward(command),

@@ -9,29 +9,35 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
-use waybill_broker::store::Drive;
-use waybill_broker::{Broker, BrokerConfig, Peer};
-use waybill_ops::clock::Clock;
+use tokio_util::sync::CancellationToken;
+use waybill_broker::store::{Drive, QueueKey};
+use waybill_broker::{Broker, BrokerConfig, Channel, Peer};
+use waybill_net::remoting::server::Handler;
+use waybill_protocol::message::StoredMessage;
+use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
     Command, CreateTopicRequestHeader, ExponentialRetryPolicy, GroupRetryPolicy,
-    GroupRetryPolicyType, JsonBody, SubscriptionGroupConfig,
+    GroupRetryPolicyType, JsonBody, PopMessageRequestHeader, SubscriptionGroupConfig,
 };
 
 use crate::apache_handles::{HandleReplacer, Interception, found_no_lease};
-use crate::clock::{ProcessClock, WallClock};
+use crate::audit::message_name;
+use crate::clock::{HOUR_MS, MachineClock, ProcessClock};
 use crate::disk::SimDisk;
-use crate::known_bugs::{Bug, BugInjector};
-use crate::plan::GROUPS;
+use crate::known_bugs::{Bug, BugInjector, housekeeping_without_dead_letters};
+use crate::plan::{GROUPS, Scenario};
 use crate::sim::Sim;
 
 /// How long a sync of a slow disk takes, in milliseconds.
-const SLOW_SYNC_MS: RangeInclusive<i64> = 200..=2_000;
+pub const SLOW_SYNC_MS: RangeInclusive<i64> = 200..=2_000;
 
 /// The topic of ordinary messages.
 pub const TOPIC: &str = "t";
 /// The topic of delayed messages and of transactions.
 pub const PARKED_TOPIC: &str = "promised";
+/// The longest retry delay of the consumer groups.
+pub const RETRY_DELAY_MAX_MS: i64 = 2_000;
 /// Log segment size, small enough that a run spans many segments.
 const SEGMENT: u64 = 64 << 10;
 /// Interval between a broker's checks for free space.
@@ -44,13 +50,15 @@ pub struct BrokerNode {
     pub name: String,
     /// The broker's address.
     pub address: String,
-    /// The machine's wall clock.
-    pub wall: Arc<WallClock>,
+    /// The machine's clocks.
+    pub clock: Arc<MachineClock>,
     /// Its disk.
     pub disk: Arc<SimDisk>,
     dir: PathBuf,
     running: Mutex<Option<Process>>,
     starts: AtomicU64,
+    /// For each of [`GROUPS`], the number of dead letters that the auditor has seen.
+    letters_seen: [AtomicU64; 2],
     injector: Arc<BugInjector>,
     /// Present if the broker imitates Apache's handles.
     handles: Option<HandleReplacer>,
@@ -59,25 +67,27 @@ pub struct BrokerNode {
 /// One process.
 struct Process {
     broker: Arc<Broker>,
-    clock: Arc<ProcessClock>,
+    /// Closes all connections.
+    ended: CancellationToken,
     tasks: JoinSet<()>,
 }
 
 impl BrokerNode {
     /// Creates a machine without starting its broker.
     #[must_use]
-    pub fn new(sim: &Arc<Sim>, number: usize, dir: PathBuf, bug: Option<Bug>) -> Arc<Self> {
+    pub fn new(sim: &Arc<Sim>, number: usize, dir: PathBuf) -> Arc<Self> {
         let name = format!("broker-{number}");
         Arc::new(Self {
             sim: sim.clone(),
             address: format!("{name}:10911"),
-            wall: Arc::default(),
-            disk: Arc::new(SimDisk::new(sim, &name, bug)),
-            injector: Arc::new(BugInjector::new(bug)),
+            clock: Arc::default(),
+            disk: Arc::new(SimDisk::new(sim, &name)),
+            injector: Arc::new(BugInjector::new(sim.bug)),
             handles: sim.plan.moving.then(HandleReplacer::default),
             name,
             dir,
             running: Mutex::new(None),
+            letters_seen: Default::default(),
             starts: AtomicU64::new(0),
         })
     }
@@ -103,7 +113,8 @@ impl BrokerNode {
 
     fn try_start(&self) -> Result<(), waybill_broker::BrokerError> {
         let bell = Arc::new(Notify::new());
-        let clock = Arc::new(ProcessClock::new(&self.sim, &self.wall));
+        let clock = Arc::new(ProcessClock::new(&self.sim, &self.clock));
+        let oversized = self.sim.plan.scenario == Scenario::Oversized;
         let config = BrokerConfig {
             broker_name: self.name.clone(),
             broker_host: self.name.clone(),
@@ -113,28 +124,32 @@ impl BrokerNode {
             } else {
                 self.sim.plan.gone_after_ms.cast_unsigned()
             },
-            max_message_size: 4096,
+            max_message_size: if oversized { 128 << 10 } else { 4096 },
             // Keep the host's real disk usage from affecting the run.
             disk_max_used_space_ratio: 100,
             ..BrokerConfig::default()
         };
-        let broker = Broker::open_with(config, clock.clone(), |options| {
-            options.segment_bytes = SEGMENT;
+        let broker = Broker::open_with(config, clock, |options| {
+            options.segment_bytes = if oversized { 16 * SEGMENT } else { SEGMENT };
             options.disk = self.disk.clone();
             options.drive = Drive::Manual { bell: bell.clone() };
         })?;
         let start = self.starts.fetch_add(1, Ordering::SeqCst) + 1;
         self.sim.log(&self.name, format_args!("STARTED {start}"));
-        self.sim.audit().broker_started(&self.name, clock.now_ms());
+        self.sim.audit().broker_started(&self.name, broker.core().now());
         self.injector.started();
         let mut tasks = JoinSet::new();
-        tasks.spawn(broker.clone().run_housekeeping());
+        if self.sim.has_bug(Bug::DeadLetterWaitsForPoll) {
+            tasks.spawn(housekeeping_without_dead_letters(broker.clone()));
+        } else {
+            tasks.spawn(broker.clone().run_housekeeping());
+        }
         tasks.spawn(commit(self.sim.clone(), broker.clone(), self.disk.clone(), bell));
         tasks.spawn(checkpoint(self.sim.clone(), broker.clone(), self.disk.clone()));
         if start > 1 && self.injector.forgets_order() {
             tasks.spawn(forget_order(broker.clone(), self.sim.plan.attempts));
         }
-        *self.running.lock() = Some(Process { broker, clock, tasks });
+        *self.running.lock() = Some(Process { broker, ended: CancellationToken::new(), tasks });
         Ok(())
     }
 
@@ -143,8 +158,80 @@ impl BrokerNode {
         let Some(mut running) = self.running.lock().take() else { return false };
         self.sim.log(&self.name, format_args!("KILLED"));
         running.tasks.shutdown().await;
-        self.sim.audit().broker_killed(&self.name, running.clock.now_ms());
+        self.sim.audit().broker_killed(&self.name, running.broker.core().now());
+        running.ended.cancel();
         true
+    }
+
+    /// Cuts the power of a machine whose broker was killed, and reboots it.
+    pub fn cut_power(&self) {
+        self.disk.cut_power();
+        self.clock.reboot(self.sim.now());
+        self.sim.audit().rebooted(&self.name);
+    }
+
+    fn broker(&self) -> Option<Arc<Broker>> {
+        self.running.lock().as_ref().map(|running| running.broker.clone())
+    }
+
+    /// Accepts a connection, which closes when the process ends. Returns `None` if it is down.
+    #[must_use]
+    pub fn accept(&self, connection: u64) -> Option<Peer> {
+        let closed = self.running.lock().as_ref()?.ended.child_token();
+        let address = ([10, 0, 0, 1], 40_000).into();
+        Some(Peer { address, connection, closed, channel: Channel::none() })
+    }
+
+    /// Reports that the far side has closed or reset a connection.
+    pub fn close(&self, peer: &Peer) {
+        // The process that had the connection may have ended.
+        if peer.closed.is_cancelled() {
+            return;
+        }
+        peer.closed.cancel();
+        if let Some(broker) = self.broker() {
+            self.sim.audit().connection_closed(&self.name);
+            broker.on_close(peer, true);
+        }
+    }
+
+    /// Shows the auditor the lease time and new dead letters, without a poll that could cause them.
+    pub fn inspect(&self) {
+        let Some(broker) = self.broker() else { return };
+        for (group, seen) in GROUPS.iter().zip(&self.letters_seen) {
+            let from = seen.load(Ordering::SeqCst);
+            for letter in stored_messages(&broker, &dlq_topic(group), 0, from) {
+                seen.fetch_add(1, Ordering::SeqCst);
+                let name = message_name(&letter.body);
+                self.sim.log(&self.name, format_args!("dead letter {name} of {group}"));
+                self.sim.audit().dead_letter(&self.name, group, &letter);
+            }
+        }
+        self.sim.audit().check_lease_time(&self.name, broker.core().now(), false);
+    }
+
+    /// Runs a retention pass at once.
+    pub async fn truncate_log(&self) {
+        if let Some(broker) = self.broker() {
+            let dropped = broker.truncate_log().await.map_or(0, |report| report.dropped);
+            self.sim.log(&self.name, format_args!("dropped {dropped} segments"));
+        }
+    }
+
+    /// Leases a group's next messages for an hour, bypassing the network.
+    pub async fn pop(self: &Arc<Self>, group: &str, topic: &str) -> Option<Vec<StoredMessage>> {
+        let header = PopMessageRequestHeader {
+            consumer_group: group.into(),
+            topic: topic.into(),
+            queue_id: -1,
+            max_msg_nums: 32,
+            invisible_time: HOUR_MS,
+            init_mode: 0,
+            ..Default::default()
+        };
+        let answer = self.call(Command::request(request::POP_MESSAGE).with_header(&header)).await?;
+        (answer.code == response::SUCCESS)
+            .then(|| StoredMessage::decode_all(answer.body).unwrap_or_default())
     }
 
     /// Returns the number of the running process, starting at 1, or `None` if it is down.
@@ -161,7 +248,7 @@ impl BrokerNode {
     ) -> Option<oneshot::Receiver<Command>> {
         let mut running = self.running.lock();
         let running = running.as_mut()?;
-        let clock = running.clock.clone();
+        let broker = running.broker.clone();
         let asked_outside = command.clone();
         let command = match self.handles.as_ref().map(|handles| handles.intercept_request(command))
         {
@@ -178,17 +265,17 @@ impl BrokerNode {
                 return Some(receiver);
             }
         };
-        let (asked, said) = self.sim.audit().asked(&self.name, clock.now_ms(), &command);
+        let (asked, said) = self.sim.audit().asked(&self.name, broker.core().now(), &command);
         self.sim.log(&self.name, format_args!("{said}"));
         let (sender, answer) = oneshot::channel();
-        let (node, broker) = (self.clone(), running.broker.clone());
+        let node = self.clone();
         running.tasks.spawn(async move {
             let Some(command) =
-                node.injector.clone().handle(&broker, clock.now_ms(), &peer, command).await
+                node.injector.clone().handle(&broker, broker.core().now(), &peer, command).await
             else {
                 return;
             };
-            let said = node.sim.audit().answered(&asked, clock.now_ms(), &command);
+            let said = node.sim.audit().answered(&asked, broker.core().now(), &command);
             node.sim.log(&node.name, format_args!("{said}"));
             if node.disk.has_refused()
                 && asked_outside.code == request::SEND_MESSAGE_V2
@@ -201,7 +288,8 @@ impl BrokerNode {
                     if found_no_lease(&command) {
                         node.note_hollow(&asked_outside, response::SUCCESS);
                     }
-                    let answer = handles.rewrite_response(clock.now_ms(), &asked_outside, command);
+                    let answer =
+                        handles.rewrite_response(broker.core().now(), &asked_outside, command);
                     if asked_outside.code == request::CHANGE_MESSAGE_INVISIBLETIME
                         && answer.code == response::SUCCESS
                     {
@@ -263,6 +351,24 @@ impl BrokerNode {
     }
 }
 
+/// Reads a queue from the offset `from` on, straight from the store.
+pub(crate) fn stored_messages(
+    broker: &Broker,
+    topic: &str,
+    queue: u32,
+    from: u64,
+) -> Vec<StoredMessage> {
+    let core = broker.core();
+    let Some(topic) = core.catalog().topic(topic) else { return Vec::new() };
+    let entries = core.store().entries(QueueKey { topic: topic.id, queue }, from, 64);
+    let messages = entries.unwrap_or_default().into_iter().map_while(|entry| {
+        let message =
+            StoredMessage::decode_all(core.store().read(entry.position).ok()?).ok()?.pop()?;
+        Some(StoredMessage { queue_offset: entry.offset.cast_signed(), ..message })
+    });
+    messages.collect()
+}
+
 /// Commits pending batches after a random delay.
 async fn commit(sim: Arc<Sim>, broker: Arc<Broker>, disk: Arc<SimDisk>, bell: Arc<Notify>) {
     loop {
@@ -298,7 +404,7 @@ fn make_group(name: &str, attempts: i32, in_order: bool) -> Command {
             kind: GroupRetryPolicyType::Exponential,
             exponential_retry_policy: Some(ExponentialRetryPolicy {
                 initial: 500,
-                max: 2_000,
+                max: RETRY_DELAY_MAX_MS,
                 multiplier: 2,
             }),
             ..Default::default()

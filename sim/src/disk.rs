@@ -48,7 +48,6 @@ pub struct SimDisk {
     sim: Arc<Sim>,
     name: String,
     state: Mutex<State>,
-    bug: Option<Bug>,
 }
 
 impl std::fmt::Debug for SimDisk {
@@ -58,10 +57,10 @@ impl std::fmt::Debug for SimDisk {
 }
 
 impl SimDisk {
-    /// Creates a disk that behaves correctly unless `bug` concerns syncs.
+    /// Creates a disk that behaves correctly unless the injected bug concerns syncs.
     #[must_use]
-    pub fn new(sim: &Arc<Sim>, name: &str, bug: Option<Bug>) -> Self {
-        Self { sim: sim.clone(), name: name.to_owned(), state: Mutex::default(), bug }
+    pub fn new(sim: &Arc<Sim>, name: &str) -> Self {
+        Self { sim: sim.clone(), name: name.to_owned(), state: Mutex::default() }
     }
 
     /// Makes the next sync fail.
@@ -191,12 +190,12 @@ impl Disk for SimDisk {
             }
             drop(state);
             self.sim.log(&self.name, format_args!("SYNC FAILED"));
-            if self.bug == Some(Bug::FailedSyncIgnored) {
+            if self.sim.has_bug(Bug::FailedSyncIgnored) {
                 return Ok(());
             }
             return Err(io::Error::other("simulated"));
         }
-        if self.bug != Some(Bug::AnsweredBeforeDurable) {
+        if !self.sim.has_bug(Bug::AnsweredBeforeDurable) {
             sectors.retain(|_, sector| !sector.dirty);
         }
         Ok(())

@@ -10,12 +10,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use waybill_protocol::message::{StoredMessage, properties, sys_flag};
+use waybill_protocol::message::{properties, sys_flag};
 use waybill_protocol::recall::RecallHandle;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    Command, EndTransactionRequestHeader, PopMessageRequestHeader, RecallMessageRequestHeader,
-    SendMessageRequestHeader, SendMessageResponseHeader,
+    Command, EndTransactionRequestHeader, RecallMessageRequestHeader, SendMessageRequestHeader,
+    SendMessageResponseHeader,
 };
 
 use crate::broker::{BrokerNode, PARKED_TOPIC};
@@ -30,8 +30,8 @@ const PRODUCERS: &str = "producers";
 const TRIES: usize = 8;
 /// The longest delay requested.
 const DELAY_MAX_MS: i64 = 25_000;
-/// The total by which clocks may be set back, making delayed messages late.
-const LATE_MS: i64 = 120_000;
+/// Time allowed for moving due messages to their queues.
+const LATE_MS: i64 = 5_000;
 
 /// How often a message may arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -201,10 +201,13 @@ async fn send_half(sim: &Sim, broker: &Arc<BrokerNode>, rng: &mut Rng, body: &st
 /// Reads the topic after the faults and compares the arrivals with the guarantees.
 pub async fn check_arrivals(sim: &Arc<Sim>, brokers: &[Arc<BrokerNode>], promises: Promises) {
     let mut came: BTreeMap<String, u32> = BTreeMap::new();
+    for broker in brokers {
+        broker.clock.catch_up();
+    }
     let end = sim.now() + DELAY_MAX_MS + LATE_MS;
     loop {
         for broker in brokers {
-            while let Some(messages) = read(broker).await {
+            while let Some(messages) = broker.pop(READERS, PARKED_TOPIC).await {
                 for message in messages {
                     let body = String::from_utf8_lossy(&message.body).into_owned();
                     *came.entry(body.clone()).or_default() += 1;
@@ -238,19 +241,4 @@ pub async fn check_arrivals(sim: &Arc<Sim>, brokers: &[Arc<BrokerNode>], promise
     for body in came.into_keys() {
         sim.audit().violation(format!("{body} came, and nobody sent it"));
     }
-}
-
-async fn read(broker: &Arc<BrokerNode>) -> Option<Vec<StoredMessage>> {
-    let header = PopMessageRequestHeader {
-        consumer_group: READERS.into(),
-        topic: PARKED_TOPIC.into(),
-        queue_id: -1,
-        max_msg_nums: 32,
-        invisible_time: 3_600_000,
-        init_mode: 0,
-        ..Default::default()
-    };
-    let answer = broker.call(Command::request(request::POP_MESSAGE).with_header(&header)).await?;
-    (answer.code == response::SUCCESS)
-        .then(|| StoredMessage::decode_all(answer.body).unwrap_or_default())
 }

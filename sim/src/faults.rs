@@ -7,11 +7,15 @@ use tokio::task::JoinSet;
 use crate::broker::BrokerNode;
 use crate::client::{Client, ConsumerKind, consume};
 use crate::net::{LinkFault, Net};
+use crate::plan::Scenario;
 use crate::sidecar::SidecarNode;
 use crate::sim::Sim;
 
 /// Time for connections, routes and telemetry to recover after a fault.
 const RECOVERY_MS: i64 = 8_000;
+
+/// Time for a sidecar to replace a half-open connection.
+const REPLACEMENT_MS: i64 = 10_000;
 
 /// All participants of a run.
 pub struct World {
@@ -54,6 +58,11 @@ impl World {
     pub async fn inject_faults(&mut self) {
         let sim = self.sim.clone();
         let end = sim.now() + sim.plan.chaos_ms;
+        if sim.plan.scenario == Scenario::HalfOpen {
+            sim.sleep_within(5_000..=30_000).await;
+            self.forget_connections();
+            return sim.sleep(end - sim.now()).await;
+        }
         if sim.plan.fault_every_ms == 0 {
             return sim.sleep(sim.plan.chaos_ms).await;
         }
@@ -62,20 +71,19 @@ impl World {
             sim.sleep(pause.min(end - sim.now()).max(1)).await;
             let what = sim.rng().within(0..=99);
             match what {
-                0..15 => self.kill_broker(false).await,
-                15..35 => self.kill_broker(true).await,
+                _ if sim.plan.scenario == Scenario::Failures => self.cut_broker_link(),
+                0..15 => self.kill_broker(self.any_broker(), false).await,
+                15..35 => self.kill_broker(self.any_broker(), true).await,
                 35..48 => self.kill_sidecar().await,
                 48..58 => self.kill_client(),
                 58..64 => {
                     self.kill_client();
                     self.kill_sidecar().await;
                 }
-                64..74 => self.cut_broker_link(),
-                74..82 => self.cut_client_link(),
-                82..87 => self.fail_sync(),
-                87..93 => self.fill_disk(),
-                93..97 => self.step_broker_clock(),
-                _ => self.step_sidecar_clock(),
+                64..80 => self.cut_broker_link(),
+                80..88 => self.cut_client_link(),
+                88..94 => self.fail_sync().await,
+                _ => self.fill_disk(),
             }
         }
     }
@@ -102,8 +110,7 @@ impl World {
         self.sim.rng().pick(self.net.brokers()).clone()
     }
 
-    async fn kill_broker(&self, power: bool) {
-        let broker = self.any_broker();
+    async fn kill_broker(&self, broker: Arc<BrokerNode>, power: bool) {
         // Half of the kills hit a commit, whose writes may survive fully, partly or not at all.
         if self.sim.rng().chance(500) {
             let soon = std::time::Duration::from_secs(3);
@@ -117,7 +124,7 @@ impl World {
         }
         self.sim.audit().note(if power { "power_cuts" } else { "broker_kills" });
         if power {
-            broker.disk.cut_power();
+            broker.cut_power();
         }
         let down = self.sim.rng().within(0..=6_000);
         self.sim.audit().record_fault(&[&broker.name], down + RECOVERY_MS);
@@ -157,12 +164,23 @@ impl World {
         self.consumer(dead.kind, dead.group);
     }
 
-    fn cut_for_a_while(&self, from: &str, to: &str) {
+    /// Makes all connections to one broker half-open, as when a NAT gateway loses its table.
+    fn forget_connections(&self) {
+        let broker = self.any_broker();
+        for sidecar in &self.sidecars {
+            self.sim.audit().record_interruption(&[&sidecar.name, &broker.name], REPLACEMENT_MS);
+            self.net.cut(&sidecar.name, &broker.name, Some(LinkFault::HalfOpen));
+            self.net.cut(&sidecar.name, &broker.name, None);
+        }
+    }
+
+    fn cut_for_a_while(&self, from: &str, to: &str, faults: &[LinkFault]) {
         let (cut, long) = {
             let mut rng = self.sim.rng();
-            (*rng.pick(&[LinkFault::Refused, LinkFault::Silent]), rng.within(100..=12_000))
+            (*rng.pick(faults), rng.within(100..=12_000))
         };
-        self.sim.audit().record_fault(&[from, to], long + RECOVERY_MS);
+        let recovery = if cut == LinkFault::HalfOpen { REPLACEMENT_MS } else { RECOVERY_MS };
+        self.sim.audit().record_fault(&[from, to], long + recovery);
         self.sim.audit().note("cuts");
         self.net.cut(from, to, Some(cut));
         let (sim, net, from, to) =
@@ -177,7 +195,8 @@ impl World {
 
     fn cut_broker_link(&self) {
         let sidecar = self.sim.rng().pick(&self.sidecars).clone();
-        self.cut_for_a_while(&sidecar.name, &self.any_broker().name);
+        let faults = [LinkFault::Refused, LinkFault::Silent, LinkFault::HalfOpen];
+        self.cut_for_a_while(&sidecar.name, &self.any_broker().name, &faults);
     }
 
     fn cut_client_link(&self) {
@@ -185,14 +204,19 @@ impl World {
             return;
         };
         let sidecar = self.sim.rng().pick(&self.sidecars).clone();
-        self.cut_for_a_while(&client, &sidecar.name);
+        self.cut_for_a_while(&client, &sidecar.name, &[LinkFault::Refused, LinkFault::Silent]);
     }
 
-    fn fail_sync(&self) {
+    async fn fail_sync(&self) {
         let broker = self.any_broker();
         self.sim.audit().record_fault(&[&broker.name], RECOVERY_MS);
         self.sim.audit().note("syncs_to_fail");
         broker.disk.fail_next_sync();
+        // Only a power cut shows whether the broker relied on the sectors of that sync.
+        if self.sim.rng().chance(500) {
+            self.sim.sleep_within(1_000..=3_000).await;
+            self.kill_broker(broker, true).await;
+        }
     }
 
     fn fill_disk(&self) {
@@ -209,30 +233,5 @@ impl World {
             sim.sleep(long).await;
             broker.disk.fill(false);
         });
-    }
-
-    fn step_broker_clock(&self) {
-        // With Apache's handles each node judges expiry by its own clock, so the clocks must agree.
-        if self.sim.plan.moving {
-            return;
-        }
-        self.sim.audit().note("broker_clock_steps");
-        let broker = self.any_broker();
-        let step = self.sim.rng().within(-20_000..=20_000);
-        self.sim.log(&broker.name, format_args!("CLOCK STEPS {step}"));
-        self.sim.audit().record_fault(&[&broker.name], 2 * RECOVERY_MS);
-        broker.wall.step(step);
-    }
-
-    fn step_sidecar_clock(&self) {
-        if self.sim.plan.moving {
-            return;
-        }
-        self.sim.audit().note("sidecar_clock_steps");
-        let sidecar = self.sim.rng().pick(&self.sidecars).clone();
-        let step = self.sim.rng().within(-40_000..=40_000);
-        self.sim.log(&sidecar.name, format_args!("CLOCK STEPS {step}"));
-        self.sim.audit().record_fault(&[&sidecar.name], RECOVERY_MS);
-        sidecar.wall.step(step);
     }
 }

@@ -1,17 +1,59 @@
 //! The parameters of a run, drawn from its seed.
 
+use std::ops::RangeInclusive;
+
 use crate::rng::Rng;
 
 /// The groups of the push consumers and of the simple consumers.
 pub const GROUPS: [&str; 2] = ["pushers", "simples"];
 /// The groups' `consumeTimeoutMinute` of 1, in milliseconds.
 pub const CONSUME_TIMEOUT_MS: i64 = 60_000;
+/// The attempts that a group has by default.
+pub const DEFAULT_ATTEMPTS: i32 = 17;
+
+/// The kind of trouble in a run.
+///
+/// Faults excuse much, so some guarantees show only in runs that have one kind of trouble.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scenario {
+    /// Faults of all kinds, or none.
+    Mixed,
+    /// Connections to brokers die silently, under the default timeouts. No lease may be lost.
+    HalfOpen,
+    /// Push consumers have one worker, so messages wait for longer than the limit on work.
+    Buffers,
+    /// Simple consumers choose long invisible durations and then freeze.
+    Freezes,
+    /// One message kills every consumer that works on it.
+    Lethal,
+    /// One message exceeds the consumers' gRPC limit.
+    Oversized,
+    /// Consumers fail most messages and pause their polling, and brokers may be unreachable.
+    Failures,
+}
+
+impl Scenario {
+    /// Every third seed has one of the special scenarios, in rotation.
+    fn of(seed: u64) -> Self {
+        match seed % 18 {
+            0 => Self::HalfOpen,
+            3 => Self::Buffers,
+            6 => Self::Freezes,
+            9 => Self::Lethal,
+            12 => Self::Oversized,
+            15 => Self::Failures,
+            _ => Self::Mixed,
+        }
+    }
+}
 
 /// The parameters of a run. Durations are in milliseconds, probabilities in thousandths.
 ///
 /// The field names appear in the trace.
 #[derive(Debug, Clone)]
 pub struct Plan {
+    /// The kind of trouble.
+    pub scenario: Scenario,
     /// Brokers.
     pub brokers: usize,
     /// Sidecars.
@@ -58,15 +100,77 @@ pub struct Plan {
     pub padding: usize,
     /// Whether disks are slow at times.
     pub slow_disks: bool,
+    /// Whether wall clocks are set forward and back.
+    pub clock_steps: bool,
+    /// Whether the run ends with days of downtime.
+    pub downtime: bool,
+    /// Whether all messages are sent at the start, before any consumer polls.
+    pub backlog: bool,
+    /// The name of the lethal or oversized message. If there is one, no other message fails.
+    pub culprit: Option<String>,
+    /// `renewAheadTimeMillis`.
+    pub renew_ahead_ms: i64,
+    /// The longest lease that a renewal gives.
+    pub renewal_ms: i64,
+    /// The invisible durations that simple consumers choose.
+    pub invisible_ms: RangeInclusive<i64>,
 }
 
 impl Plan {
     /// Draws a plan.
     #[must_use]
-    pub fn of(rng: &mut Rng) -> Self {
+    pub fn of(seed: u64, rng: &mut Rng) -> Self {
+        let (scenario, mixed) = (Scenario::of(seed), Self::mixed(rng));
+        let calm = Self {
+            scenario,
+            fault_every_ms: 0,
+            loss: 0,
+            moving: false,
+            upkeep_every_ms: 0,
+            promises: 0,
+            slow_disks: false,
+            ..mixed.clone()
+        };
+        match scenario {
+            Scenario::Mixed => mixed,
+            Scenario::HalfOpen => Self {
+                chaos_ms: 60_000,
+                gone_after_ms: 30_000,
+                renew: true,
+                lease_ms: 21_000,
+                renew_ahead_ms: 10_000,
+                renewal_ms: 21_000,
+                work_ms: 35_000,
+                ..calm
+            },
+            Scenario::Buffers => {
+                Self { chaos_ms: 70_000, backlog: true, renew: true, work_ms: 25_000, ..calm }
+            }
+            Scenario::Freezes => Self { push: 1, invisible_ms: 150_000..=180_000, ..calm },
+            Scenario::Lethal | Scenario::Oversized => Self {
+                messages: 50,
+                backlog: true,
+                culprit: Some(format!("m{}", rng.within(0..=49))),
+                attempts: *rng.pick(&[3, 4, 6, DEFAULT_ATTEMPTS]),
+                work_ms: 500,
+                lease_ms: 30_000,
+                invisible_ms: 40_000..=60_000,
+                ..calm
+            },
+            Scenario::Failures => Self {
+                fault_every_ms: *rng.pick(&[0, 20_000]),
+                attempts: *rng.pick(&[1, 2, 3]),
+                work_ms: 5_000,
+                ..calm
+            },
+        }
+    }
+
+    fn mixed(rng: &mut Rng) -> Self {
         let calm = rng.chance(150);
         Self {
-            brokers: usize::try_from(*rng.pick(&[1, 1, 2])).unwrap_or(1),
+            scenario: Scenario::Mixed,
+            brokers: usize::try_from(*rng.pick(&[1, 1, 2, 3])).unwrap_or(1),
             sidecars: usize::try_from(rng.within(1..=3)).unwrap_or(1),
             push: usize::try_from(rng.within(1..=3)).unwrap_or(1),
             simple: usize::try_from(rng.within(1..=2)).unwrap_or(1),
@@ -88,7 +192,14 @@ impl Plan {
             upkeep_every_ms: *rng.pick(&[0, 6_000, 15_000]),
             promises: usize::try_from(rng.within(0..=16)).unwrap_or(0),
             padding: *rng.pick(&[0, 3_000, 3_000]),
-            slow_disks: false,
+            slow_disks: rng.chance(250),
+            clock_steps: rng.chance(400),
+            downtime: rng.chance(250),
+            backlog: false,
+            culprit: None,
+            renew_ahead_ms: 3_000,
+            renewal_ms: 15_000,
+            invisible_ms: 2_000..=12_000,
         }
     }
 }

@@ -3,13 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use waybill_protocol::message::StoredMessage;
-use waybill_protocol::names::dlq_topic;
-use waybill_protocol::remoting::codes::{request, response};
-use waybill_protocol::remoting::{Command, PopMessageRequestHeader};
-
+use crate::audit::TICK_MS;
 use crate::broker::BrokerNode;
 use crate::client::{Client, ConsumerKind, produce};
+use crate::clock_steps::step_clocks;
+use crate::downtime::{LATECOMERS, read_after_downtime};
 use crate::expectations::{READERS, check_arrivals, send_parked};
 use crate::faults::World;
 use crate::known_bugs::Bug;
@@ -17,15 +15,15 @@ use crate::maintenance::maintenance;
 use crate::net::Net;
 use crate::plan::{CONSUME_TIMEOUT_MS, GROUPS, Plan};
 use crate::rng::Rng;
-use crate::sidecar::{LONGEST_STEP_MS, RENEW_MAX_MS, SidecarNode};
+use crate::sidecar::{RENEW_MAX_MS, SidecarNode};
 use crate::sim::Sim;
 use crate::slow_disks::slow_disks;
 
-/// The consumer group that reads the dead letters.
-const AUDITORS: &str = "auditors";
 /// After the faults, every lease must end within the longest lease plus `clientGoneAfter` plus this
 /// margin.
 const BOUND_MS: i64 = 30_000;
+/// Further time per attempt of a lethal or oversized message, which fails after the faults too.
+const CULPRIT_ATTEMPT_MS: i64 = 20_000;
 
 /// The result of a run.
 #[derive(Debug)]
@@ -63,44 +61,57 @@ pub fn run(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
 
 async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     let mut rng = Rng::new(seed);
-    // Derived from the seed, because one more draw would change the run of every seed.
-    let plan = Plan { slow_disks: seed % 4 == 3, ..Plan::of(&mut rng) };
-    let sim = Sim::new(plan.clone(), rng);
+    let plan = Plan::of(seed, &mut rng);
+    let sim = Sim::new(plan.clone(), bug, rng);
     sim.log("plan", format_args!("seed {seed} {bug:?} {plan:?}"));
     let brokers: Vec<_> = (0..plan.brokers)
-        .map(|number| BrokerNode::new(&sim, number, dir.join(number.to_string()), bug))
+        .map(|number| BrokerNode::new(&sim, number, dir.join(number.to_string())))
         .collect();
     for broker in &brokers {
         broker.start().await;
-        broker.prepare(&[GROUPS[0], GROUPS[1], AUDITORS, READERS]).await;
+        broker.prepare(&[GROUPS[0], GROUPS[1], LATECOMERS, READERS]).await;
     }
     let net = Net::new(&sim, brokers);
     let sidecars: Vec<_> =
-        (0..plan.sidecars).map(|number| SidecarNode::new(&sim, &net, number, dir, bug)).collect();
+        (0..plan.sidecars).map(|number| SidecarNode::new(&sim, &net, number, dir)).collect();
     for sidecar in &sidecars {
         sidecar.start().await;
     }
     let mut world =
         World { sim: sim.clone(), net: net.clone(), sidecars, consumers: Vec::new(), born: 0 };
+    let watching = tokio::spawn(watch(sim.clone(), net.clone()));
+    let producer = Client::new(&sim, &net, &world.sidecars, "producer", 0);
+    let producing = tokio::spawn(produce(producer, plan.messages));
+    while plan.backlog && !producing.is_finished() {
+        sim.sleep(100).await;
+    }
     for _ in 0..plan.push {
         world.consumer(ConsumerKind::Push, GROUPS[0]);
     }
     for _ in 0..plan.simple {
         world.consumer(ConsumerKind::Simple, GROUPS[1]);
     }
-    let producer = Client::new(&sim, &net, &world.sidecars, "producer", 0);
-    let producing = tokio::spawn(produce(producer, plan.messages));
     let promising = tokio::spawn(send_parked(sim.clone(), net.brokers().to_vec(), seed));
     let keeping = tokio::spawn(maintenance(sim.clone(), world.sidecars.clone()));
     let slowing = tokio::spawn(slow_disks(sim.clone(), net.brokers().to_vec()));
+    tokio::spawn(step_clocks(sim.clone(), net.brokers().to_vec(), world.sidecars.clone()));
     world.inject_faults().await;
     world.heal().await;
     let _ = producing.await;
     let _ = keeping.await;
     let _ = slowing.await;
-    settle(&sim, &net).await;
+    settle(&sim).await;
     if let Ok(promises) = promising.await {
         check_arrivals(&sim, net.brokers(), promises).await;
+    }
+    watching.abort();
+    net.brokers().iter().for_each(|broker| broker.inspect());
+    if plan.downtime {
+        world.consumers.clear();
+        for sidecar in &world.sidecars {
+            sidecar.kill();
+        }
+        read_after_downtime(&sim, net.brokers()).await;
     }
     let mut audit = sim.audit();
     audit.conclude();
@@ -110,15 +121,13 @@ async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
 }
 
 /// Waits until every message is finished. Taking too long is a violation.
-async fn settle(sim: &Arc<Sim>, net: &Arc<Net>) {
-    let lease = CONSUME_TIMEOUT_MS.max(RENEW_MAX_MS + LONGEST_STEP_MS);
-    let end = sim.now() + lease + sim.plan.gone_after_ms + BOUND_MS;
+async fn settle(sim: &Sim) {
+    let plan = &sim.plan;
+    let lease =
+        CONSUME_TIMEOUT_MS.max(RENEW_MAX_MS + plan.renewal_ms).max(*plan.invisible_ms.end());
+    let attempts = if plan.culprit.is_some() { i64::from(plan.attempts) } else { 0 };
+    let end = sim.now() + lease + plan.gone_after_ms + BOUND_MS + attempts * CULPRIT_ATTEMPT_MS;
     loop {
-        for broker in net.brokers() {
-            for group in GROUPS {
-                read_dead_letters(sim, broker, group).await;
-            }
-        }
         let unfinished = sim.audit().unfinished(&GROUPS);
         if unfinished.is_empty() || !sim.audit().violations().is_empty() {
             return;
@@ -135,24 +144,11 @@ async fn settle(sim: &Arc<Sim>, net: &Arc<Net>) {
     }
 }
 
-async fn read_dead_letters(sim: &Arc<Sim>, broker: &Arc<BrokerNode>, group: &str) {
-    let header = PopMessageRequestHeader {
-        consumer_group: AUDITORS.into(),
-        topic: dlq_topic(group),
-        queue_id: -1,
-        max_msg_nums: 32,
-        invisible_time: 3_600_000,
-        init_mode: 0,
-        ..Default::default()
-    };
-    let Some(answer) =
-        broker.call(Command::request(request::POP_MESSAGE).with_header(&header)).await
-    else {
-        return;
-    };
-    if answer.code == response::SUCCESS {
-        for message in StoredMessage::decode_all(answer.body).unwrap_or_default() {
-            sim.audit().dead_letter(group, &String::from_utf8_lossy(&message.body));
-        }
+/// Lets the auditor look for events that are overdue.
+async fn watch(sim: Arc<Sim>, net: Arc<Net>) {
+    loop {
+        sim.sleep(TICK_MS).await;
+        net.brokers().iter().for_each(|broker| broker.inspect());
+        sim.audit().check_time_limits();
     }
 }

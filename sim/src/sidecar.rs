@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -15,22 +15,22 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use waybill_ops::config::Live;
 use waybill_sidecar::access::Access;
-use waybill_sidecar::backend::{BackendMetrics, MessageService, Voucher};
+use waybill_sidecar::backend::{BackendMetrics, MessageService, Voucher, remote_options};
 use waybill_sidecar::config::Config;
 use waybill_sidecar::grpc::{Messaging, Metrics, ServiceParts, router};
 use waybill_sidecar::receipts::{Changer, DrainPolicy, Policy, Receipts};
+use waybill_sidecar::serve::ClientIo;
 use waybill_sidecar::session::Sessions;
 
-use crate::clock::{ProcessClock, WallClock};
+use crate::clock::{MachineClock, ProcessClock};
 use crate::known_bugs::{Bug, FaultyChanger};
-use crate::net::{Net, SimTransport};
+use crate::net::Net;
 use crate::plan::Plan;
 use crate::sim::Sim;
+use crate::transport::SimTransport;
 
 /// `renewMaxTimeMillis`. A message lost on its way to a live client is renewed for this long.
 pub const RENEW_MAX_MS: i64 = 40_000;
-/// The longest lease that a renewal gives.
-pub const LONGEST_STEP_MS: i64 = 15_000;
 /// `grpcShutdownTimeSeconds`.
 const GRACE: Duration = Duration::from_secs(8);
 /// Time for the clients of a stopped sidecar to find another.
@@ -39,7 +39,7 @@ const RECOVERY_MS: i64 = 8_000;
 /// renewal on or another with renewal off.
 const FILE: &str = "sidecar.yaml";
 
-type Incoming = Result<DuplexStream, std::io::Error>;
+type Incoming = Result<ClientIo, std::io::Error>;
 
 /// A machine with a sidecar.
 pub struct SidecarNode {
@@ -47,10 +47,9 @@ pub struct SidecarNode {
     net: Arc<Net>,
     /// Its name.
     pub name: String,
-    /// The machine's wall clock.
-    pub wall: Arc<WallClock>,
+    /// The machine's clocks.
+    pub clock: Arc<MachineClock>,
     dir: PathBuf,
-    bug: Option<Bug>,
     running: Mutex<Option<Process>>,
     starts: AtomicU64,
 }
@@ -58,8 +57,6 @@ pub struct SidecarNode {
 /// One process.
 struct Process {
     incoming: mpsc::Sender<Incoming>,
-    transport: Arc<SimTransport>,
-    dead: Arc<AtomicBool>,
     receipts: Receipts,
     /// Stops deliveries.
     draining: CancellationToken,
@@ -76,13 +73,7 @@ impl SidecarNode {
     /// # Panics
     /// If the files cannot be written.
     #[must_use]
-    pub fn new(
-        sim: &Arc<Sim>,
-        net: &Arc<Net>,
-        number: usize,
-        dir: &Path,
-        bug: Option<Bug>,
-    ) -> Arc<Self> {
+    pub fn new(sim: &Arc<Sim>, net: &Arc<Net>, number: usize, dir: &Path) -> Arc<Self> {
         let name = format!("sidecar-{number}");
         let dir = dir.join(&name);
         std::fs::create_dir_all(&dir).expect("a directory in memory");
@@ -94,9 +85,8 @@ impl SidecarNode {
             sim: sim.clone(),
             net: net.clone(),
             name,
-            wall: Arc::default(),
+            clock: Arc::default(),
             dir,
-            bug,
             running: Mutex::new(None),
             starts: AtomicU64::new(0),
         };
@@ -140,23 +130,20 @@ impl SidecarNode {
             request_timeout_ms: config.backend_connect_timeout_ms
                 + 2 * config.backend_request_timeout_ms,
             // Short steps, so that a run has many renewals.
-            renew_steps_ms: vec![self.sim.plan.lease_ms, LONGEST_STEP_MS],
+            renew_steps_ms: vec![self.sim.plan.lease_ms, self.sim.plan.renewal_ms],
             renew_max_time_ms: RENEW_MAX_MS,
             ..Policy::default()
         };
-        let clock = Arc::new(ProcessClock::new(&self.sim, &self.wall));
-        let dead = Arc::new(AtomicBool::new(false));
+        let clock = Arc::new(ProcessClock::new(&self.sim, &self.clock));
         let [draining, calls_stop, stop] = std::array::from_fn(|_| CancellationToken::new());
-        let transport = Arc::new(SimTransport::new(&self.net, &self.name, dead.clone()));
-        let messages = MessageService::new(
-            transport.clone(),
-            live.clone(),
-            clock.clone(),
-            BackendMetrics::default(),
-        );
-        let changer: Arc<dyn Changer> = match self.bug {
-            Some(Bug::FlipStopsRenewal) => {
-                Arc::new(FaultyChanger::new(messages.clone(), live.clone()))
+        let options = remote_options(&config);
+        let transport =
+            Arc::new(SimTransport::new(&self.sim, &self.net, &self.name, options, stop.clone()));
+        let messages =
+            MessageService::new(transport, live.clone(), clock.clone(), BackendMetrics::default());
+        let changer: Arc<dyn Changer> = match self.sim.bug {
+            Some(bug @ (Bug::FlipStopsRenewal | Bug::FailedNackRenewed)) => {
+                Arc::new(FaultyChanger::new(bug, messages.clone(), live.clone()))
             }
             _ => Arc::new(messages.clone()),
         };
@@ -194,16 +181,8 @@ impl SidecarNode {
             following.abort_handle(),
             reading.abort_handle(),
         ];
-        *self.running.lock() = Some(Process {
-            incoming,
-            transport,
-            dead,
-            receipts,
-            draining,
-            calls_stop,
-            stop,
-            tasks: tasks.to_vec(),
-        });
+        *self.running.lock() =
+            Some(Process { incoming, receipts, draining, calls_stop, stop, tasks: tasks.to_vec() });
         let start = self.starts.fetch_add(1, Ordering::SeqCst) + 1;
         self.sim.log(&self.name, format_args!("STARTED {start}"));
     }
@@ -312,7 +291,16 @@ impl SidecarNode {
             return false;
         };
         running.tasks.push(wire);
-        running.incoming.try_send(Ok(server_end)).is_ok()
+        let incoming = running.incoming.clone();
+        tokio::spawn(async move {
+            if let Ok(client) =
+                ClientIo::in_memory(server_end, ([10, 0, 0, 2], 40_000).into()).await
+            {
+                // If the server has stopped, this drops the connection.
+                let _ = incoming.send(Ok(client)).await;
+            }
+        });
+        true
     }
 
     /// Whether the sidecar is running.
@@ -323,14 +311,12 @@ impl SidecarNode {
 }
 
 fn end(running: &Process) {
-    running.dead.store(true, Ordering::SeqCst);
     for task in &running.tasks {
         task.abort();
     }
     for token in [&running.draining, &running.calls_stop, &running.stop] {
         token.cancel();
     }
-    running.transport.close();
 }
 
 /// Applies the settings that are not in the file.
@@ -341,7 +327,7 @@ fn adjust(config: &mut Config, (brokers, plan): &(String, Plan)) {
         enable_batch_ack: plan.batch,
         enable_batch_change_invisible_time: plan.batch,
         default_invisible_time_ms: plan.lease_ms,
-        renew_ahead_time_ms: 3_000,
+        renew_ahead_time_ms: plan.renew_ahead_ms,
         channel_expired_timeout_ms: 30_000,
         min_invisible_time_ms_for_recv: 1_000,
         grpc_client_consumer_min_long_polling_timeout_ms: 1_000,

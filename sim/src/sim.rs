@@ -9,6 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::audit::Audit;
+use crate::known_bugs::Bug;
 use crate::plan::Plan;
 use crate::rng::Rng;
 
@@ -19,6 +20,8 @@ pub const BEGIN_MS: i64 = 1_800_000_000_000;
 pub struct Sim {
     /// The parameters of the run.
     pub plan: Plan,
+    /// The injected bug.
+    pub bug: Option<Bug>,
     rng: Mutex<Rng>,
     trace: Mutex<String>,
     audit: Mutex<Audit>,
@@ -29,10 +32,11 @@ pub struct Sim {
 impl Sim {
     /// Starts a run. Must be called within a runtime whose clock is paused.
     #[must_use]
-    pub fn new(plan: Plan, rng: Rng) -> Arc<Self> {
+    pub fn new(plan: Plan, bug: Option<Bug>, rng: Rng) -> Arc<Self> {
         Arc::new(Self {
             audit: Mutex::new(Audit::new(&plan)),
             plan,
+            bug,
             rng: Mutex::new(rng),
             trace: Mutex::default(),
             began: Instant::now(),
@@ -44,6 +48,12 @@ impl Sim {
     #[must_use]
     pub fn now(&self) -> i64 {
         i64::try_from(self.began.elapsed().as_millis()).unwrap_or(i64::MAX)
+    }
+
+    /// Whether this bug is injected.
+    #[must_use]
+    pub fn has_bug(&self, bug: Bug) -> bool {
+        self.bug == Some(bug)
     }
 
     /// The random number generator.

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::broker::BrokerNode;
+use crate::broker::{BrokerNode, SLOW_SYNC_MS};
 use crate::sim::Sim;
 
 /// Runs until the period of faults ends.
@@ -16,9 +16,10 @@ pub async fn slow_disks(sim: Arc<Sim>, brokers: Vec<Arc<BrokerNode>>) {
         sim.sleep_within(500..=8_000).await;
         let broker = sim.rng().pick(&brokers).clone();
         sim.log(&broker.name, format_args!("DISK SLOW"));
-        sim.audit().note("slow_disks");
+        let long = sim.rng().within(3_000..=15_000);
+        sim.audit().disk_is_slow(long + SLOW_SYNC_MS.end());
         broker.disk.slow_down(true);
-        sim.sleep_within(3_000..=15_000).await;
+        sim.sleep(long).await;
         broker.disk.slow_down(false);
         sim.log(&broker.name, format_args!("DISK FAST"));
     }

@@ -28,40 +28,65 @@ fn a_seed_gives_the_same_trace_byte_for_byte() {
     assert_eq!(different.len(), 20, "and another seed another one");
 }
 
-/// Each known bug, and the number of seeds from 0 within which the auditor must detect it.
-const CAUGHT_WITHIN: [(&str, u64); 16] = [
-    ("answered-before-durable", 40),
-    ("failed-sync-ignored", 150),
-    ("ack-buffered", 40),
-    ("renewal-buffered", 100),
-    ("old-handle-acks-new-delivery", 100),
-    ("equal-deadlines-erase", 100),
-    ("renewal-brings-lease-back", 40),
-    ("batch-order-mixed-up", 150),
-    ("one-result-for-batch", 150),
-    ("moved-client-returned", 100),
-    ("count-reset-by-renewal", 40),
-    ("count-lost-in-crash", 40),
-    ("pop-lock-dropped", 40),
-    ("change-of-nothing-answered-ok", 100),
-    ("order-forgotten-in-restart", 60),
-    ("flip-stops-renewal", 1_000),
+/// Each known bug, the number of seeds from 0 within which the auditor must detect it, and the seed
+/// to try first. That seed only saves time; the test prints the one that caught the bug.
+const CAUGHT_WITHIN: [(&str, u64, u64); 16] = [
+    ("answered-before-durable", 40, 5),
+    ("failed-sync-ignored", 150, 62),
+    ("ack-buffered", 40, 2),
+    ("renewal-buffered", 100, 19),
+    ("old-handle-acks-new-delivery", 100, 10),
+    ("equal-deadlines-erase", 100, 17),
+    ("renewal-brings-lease-back", 40, 2),
+    ("batch-order-mixed-up", 150, 45),
+    ("one-result-for-batch", 150, 88),
+    ("moved-client-returned", 100, 29),
+    ("count-reset-by-renewal", 40, 2),
+    ("count-lost-in-crash", 40, 5),
+    ("pop-lock-dropped", 40, 0),
+    ("change-of-nothing-answered-ok", 100, 10),
+    ("order-forgotten-in-restart", 60, 8),
+    ("flip-stops-renewal", 1_000, 29),
 ];
+
+/// Waybill's own earlier bugs, each with the promise that it breaks and the seed to try first.
+const BROKEN_PROMISES: [(&str, &str, u64); 12] = [
+    ("silent-connection-kept", "Connections", 18),
+    ("failed-change-drops-handle", "Handles", 1),
+    ("failed-nack-renewed", "Handles", 82),
+    ("buffer-time-counts-as-work", "Leases", 3),
+    ("silence-ends-named-lease", "Leases", 6),
+    ("leases-follow-wall-clock", "Leases", 24),
+    ("death-counts-for-all", "Bystanders", 9),
+    ("unread-response-counts", "Bystanders", 12),
+    ("dead-letter-waits-for-poll", "DeadLetters", 15),
+    ("waits-at-empty-broker", "Latency", 68),
+    ("successor-joins-retry", "Retries", 21),
+    ("downtime-counts-as-age", "Retention", 105),
+];
+
+/// Whether a seed below `within` reports `violation` with the bug, and passes without it.
+fn is_caught(bug: &str, violation: &str, first: u64, within: u64) -> bool {
+    let caught = (first..within).chain(0..first).find(|seed| {
+        let seed = seed.to_string();
+        let (output, _) = sim(&["--quiet", "--seed", &seed, "--bug", bug]);
+        output.contains(violation) && sim(&["--quiet", "--seed", &seed]).1
+    });
+    println!("{bug}: seed {caught:?}");
+    caught.is_some()
+}
 
 #[test]
 fn every_known_bug_is_caught_in_time() {
-    let traces = std::env::temp_dir().join(format!("waybill-known-bugs-{}", std::process::id()));
-    let mut missed = Vec::new();
-    for (bug, within) in CAUGHT_WITHIN {
-        let (traces, seeds) = (traces.to_string_lossy().into_owned(), format!("0..{within}"));
-        let (told, kept) = sim(&["--bug", bug, "--seeds", &seeds, "--first", "--traces", &traces]);
-        let last = told.lines().last().unwrap_or_default();
-        println!("{bug}: {last}");
-        // A crashed run proves nothing: the auditor must name the violation.
-        if kept || !told.contains("BROKEN") {
-            missed.push(bug);
-        }
-    }
-    let _ = std::fs::remove_dir_all(traces);
+    let mut missed = CAUGHT_WITHIN.to_vec();
+    missed.retain(|&(bug, within, first)| !is_caught(bug, "BROKEN", first, within));
+    assert!(missed.is_empty(), "not caught: {missed:?}");
+}
+
+#[test]
+fn every_broken_promise_is_named_within_200_seeds() {
+    let mut missed = BROKEN_PROMISES.to_vec();
+    missed
+        .retain(|&(bug, promise, first)| !is_caught(bug, &format!(" ms: {promise}: "), first, 200));
     assert!(missed.is_empty(), "not caught: {missed:?}");
 }

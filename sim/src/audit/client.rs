@@ -3,8 +3,11 @@
 
 use waybill_protocol::handle::ReceiptHandle;
 
-use super::{Audit, MessageLocation};
+use super::{Audit, MessageLocation, Promise};
 use crate::plan::CONSUME_TIMEOUT_MS;
+
+/// The longest time that a client spends on an ack, with all retries.
+const ACK_MS: i64 = 20_000;
 
 /// A message that a client is working on and expects to have exclusively.
 #[derive(Debug)]
@@ -12,6 +15,8 @@ pub struct ActiveLease {
     client: String,
     pop_time: i64,
     since: i64,
+    /// The true time until which the client may count on the lease.
+    until: i64,
     /// The sidecars that have served the client since the delivery.
     sidecars: Vec<String>,
 }
@@ -34,16 +39,36 @@ impl Audit {
         self.step
     }
 
-    /// Records that a client has a message whose lease the sidecar manages.
-    pub fn holds(&mut self, client: &str, sidecar: &str, delivery: &ClientDelivery) {
+    /// Records that a client has a message and may count on it until the true time `until`.
+    pub fn holds(&mut self, client: &str, sidecar: &str, delivery: &ClientDelivery, until: i64) {
         let active = ActiveLease {
             client: client.to_owned(),
             pop_time: delivery.handle.pop_time,
             // The lease began before the message arrived.
             since: self.now - 5_000,
+            until,
             sidecars: vec![sidecar.to_owned()],
         };
         self.active.insert((delivery.location.clone(), delivery.group.clone()), active);
+    }
+
+    /// Records that a client has requested or been given the deadline `until`, in true time.
+    pub fn extends(&mut self, delivery: &ClientDelivery, until: i64, confirmed: bool) {
+        let key = (delivery.location.clone(), delivery.group.clone());
+        if let Some(active) = self.active.get_mut(&key)
+            && (active.pop_time == delivery.handle.pop_time || self.plan.moving && !confirmed)
+        {
+            active.until = if confirmed { until } else { until.min(active.until) };
+        }
+    }
+
+    /// Checks the handle in the response to a failed change, since clients adopt it.
+    pub fn change_failed(&mut self, delivery: &ClientDelivery, returned: &str) {
+        self.note("failed_changes");
+        if returned != delivery.handle.to_string() {
+            let what = format!("a failed change of {} returned {returned:?}", delivery.location);
+            self.broken(Promise::Handles, what);
+        }
     }
 
     /// Counts a renewal that happens after the sidecar's renewal switch was turned off.
@@ -57,9 +82,9 @@ impl Audit {
 
     /// Records that a client has moved to another sidecar.
     pub fn moved(&mut self, client: &str, sidecar: &str) {
-        if self.moving {
+        if self.plan.moving {
             // The new sidecar does not know which handles were replaced.
-            return self.died(client);
+            return self.active.retain(|_, active| active.client != client);
         }
         for active in self.active.values_mut().filter(|active| active.client == client) {
             active.sidecars.push(sidecar.to_owned());
@@ -75,7 +100,8 @@ impl Audit {
         }) else {
             return false;
         };
-        let calm = !self.excused(active.since, &parties(active, &delivery.location.broker));
+        let calm = self.now + ACK_MS < active.until
+            && !self.excused(active.since, &parties(active, &delivery.location.broker));
         self.active.remove(&key);
         calm
     }
@@ -94,6 +120,7 @@ impl Audit {
 
     /// Records a client's death.
     pub fn died(&mut self, client: &str) {
+        self.receive_ended(client);
         self.active.retain(|_, active| active.client != client);
     }
 
@@ -109,13 +136,14 @@ impl Audit {
         let Some(active) = self.active.get(&key).filter(|active| active.pop_time < pop_time) else {
             return;
         };
-        if self.excused(active.since, &parties(active, &location.broker)) {
+        let parties = parties(active, &location.broker);
+        let mut faults = self.fault_windows.iter().filter(|window| window.ends_leases);
+        if self.now >= active.until || faults.any(|window| window.affects(active.since, &parties)) {
             return;
         }
         let (holder, since) = (active.client.clone(), active.pop_time);
-        self.violation(format!(
-            "{location} for {group}: given to {client:?} while {holder} works on its delivery {since}, and nothing has failed"
-        ));
+        let what = format!("{location} for {group} is taken from {holder}@{since} for {client:?}");
+        self.broken(Promise::Leases, what);
     }
 
     /// Checks that an ack confirmed on a fault-free path took effect.
@@ -127,10 +155,10 @@ impl Audit {
         {
             self.note("kept_over_flip");
         }
-        let most = self.attempts;
+        let most = self.plan.attempts;
         let history = self.history(&delivery.location, &delivery.group);
         let dead = history.last.as_ref().is_none_or(|last| last.attempt >= most);
-        if !history.acked && !dead {
+        if history.acked_at.is_none() && !dead {
             let location = &delivery.location;
             self.violation(format!(
                 "{client} was told OK to its ack of {location}, which did nothing, and nothing has failed"
@@ -140,7 +168,7 @@ impl Audit {
 
     /// Checks that a broker backs the OK that a client got for an ack.
     pub fn check_ack(&mut self, client: &str, delivery: &ClientDelivery) {
-        let most = self.attempts;
+        let most = self.plan.attempts;
         if !self.history(&delivery.location, &delivery.group).may_be_over(most) {
             let location = &delivery.location;
             self.violation(format!(

@@ -1,5 +1,9 @@
 //! The history of one message in one consumer group.
 
+use waybill_protocol::remoting::BatchChangeInvisibleEntry;
+
+use super::timeliness::Nack;
+
 /// A deadline that a request set, or may have set, between two steps.
 #[derive(Debug)]
 struct DeadlineClaim {
@@ -25,9 +29,12 @@ pub struct Delivery {
     pub holder: Option<String>,
     claims: Vec<DeadlineClaim>,
     /// The true time at which the lease was last known to be live.
-    alive: i64,
+    pub(super) alive: i64,
     /// Whether a change asked not to count this delivery as an attempt.
-    uncounted: bool,
+    pub(super) suspended: bool,
+    /// Whether a change reported the holder's death, which need not count as an attempt.
+    pub(super) holder_died: bool,
+    pub(super) nack: Option<Nack>,
 }
 
 /// The auditor's knowledge of one message in one group.
@@ -37,8 +44,12 @@ pub struct MessageHistory {
     pub last: Option<Delivery>,
     /// Pop times for which an ack reached the broker.
     ack_asked: Vec<i64>,
-    /// An ack was answered OK.
-    pub acked: bool,
+    /// The number of deliveries, whether or not they counted as attempts.
+    pub deliveries: i32,
+    /// Whether the holder of an earlier delivery may have counted as dead.
+    pub suspect: bool,
+    /// The true time at which an ack was first answered OK.
+    pub acked_at: Option<i64>,
     /// An ack that did nothing was answered OK.
     pub hollow: bool,
     /// Set once a dead-letter request reaches the broker; true once it is confirmed.
@@ -50,7 +61,7 @@ impl MessageHistory {
     #[must_use]
     pub fn is_done(&self) -> bool {
         let newest = self.last.as_ref().map_or(i64::MIN, |last| last.pop_time);
-        self.acked
+        self.acked_at.is_some()
             || self.forwarded.is_some()
             || self.ack_asked.iter().any(|pop_time| *pop_time >= newest)
     }
@@ -71,6 +82,7 @@ impl MessageHistory {
         excuse: impl FnOnce(&str, i64) -> i64,
     ) -> Vec<String> {
         let mut wrong = Vec::new();
+        self.deliveries += 1;
         if let Some(last) = &self.last {
             if new.pop_time == last.pop_time {
                 return vec![format!("the same delivery {} was given out twice", new.pop_time)];
@@ -88,12 +100,13 @@ impl MessageHistory {
                     new.holder, new.pop_time, last.holder, last.pop_time
                 ));
             }
-            let least = last.attempt + i32::from(!last.uncounted);
+            self.suspect |= new.after_death;
+            let least = last.attempt + i32::from(!last.suspended && !new.after_death);
             if new.attempt < least {
                 wrong.push(format!("delivery {} of the message is called {}", least, new.attempt));
             }
         }
-        if self.acked {
+        if self.acked_at.is_some() {
             wrong.push(format!("given to {:?} again after its ack was answered OK", new.holder));
         }
         if self.forwarded == Some(true) {
@@ -110,20 +123,29 @@ impl MessageHistory {
             holder: new.holder.map(str::to_owned),
             claims: vec![DeadlineClaim { asked, answered: Some(step), confirmed: true, deadline }],
             alive: new.since,
-            uncounted: false,
+            suspended: false,
+            holder_died: false,
+            nack: None,
         });
         wrong
     }
 
-    /// A change reached the broker.
-    pub fn change_asked(&mut self, step: u64, pop_time: i64, earliest: i64, suspend: bool) {
+    /// A change reached the broker at its time `clock`.
+    pub fn change_asked(
+        &mut self,
+        step: u64,
+        pop_time: i64,
+        clock: i64,
+        change: &BatchChangeInvisibleEntry,
+    ) {
         if let Some(last) = self.last.as_mut().filter(|last| last.pop_time == pop_time) {
-            last.uncounted |= suspend;
+            last.suspended |= change.suspend;
+            last.holder_died |= change.holder_died_with.is_some();
             last.claims.push(DeadlineClaim {
                 asked: step,
                 answered: None,
                 confirmed: false,
-                deadline: earliest,
+                deadline: clock.saturating_add(change.invisible_time),
             });
         }
     }
@@ -163,8 +185,8 @@ impl MessageHistory {
     }
 
     /// Records a confirmed ack and returns the violation it causes, if any.
-    pub fn ack_answered(&mut self, pop_time: i64, most_attempts: i32) -> Option<String> {
-        self.acked = true;
+    pub fn ack_answered(&mut self, now: i64, pop_time: i64, most_attempts: i32) -> Option<String> {
+        self.acked_at.get_or_insert(now);
         let last = self.last.as_ref()?;
         let newer_acked = self.ack_asked.iter().any(|asked| *asked >= last.pop_time);
         let may_be_dead = self.forwarded.is_some() || last.attempt >= most_attempts;
@@ -198,7 +220,7 @@ impl MessageHistory {
     /// Whether an ack was confirmed, or the message may have been dead-lettered.
     #[must_use]
     pub fn may_be_over(&self, most_attempts: i32) -> bool {
-        self.acked
+        self.acked_at.is_some()
             || self.hollow
             || self.forwarded.is_some()
             || self.last.as_ref().is_none_or(|last| last.attempt >= most_attempts)
@@ -209,16 +231,21 @@ impl Delivery {
     /// Returns the earliest of the deadlines that may be the current one.
     #[must_use]
     pub fn earliest_end(&self) -> i64 {
+        self.possible_ends().min().unwrap_or(i64::MAX)
+    }
+
+    /// Returns the latest of the deadlines that may be the current one.
+    #[must_use]
+    pub fn latest_end(&self) -> i64 {
+        self.possible_ends().max().unwrap_or(i64::MAX)
+    }
+
+    fn possible_ends(&self) -> impl Iterator<Item = i64> {
         let superseded = |claim: &DeadlineClaim| {
             let ended = claim.answered.unwrap_or(u64::MAX);
             self.claims.iter().any(|later| later.confirmed && later.asked > ended)
         };
-        self.claims
-            .iter()
-            .filter(|claim| !superseded(claim))
-            .map(|claim| claim.deadline)
-            .min()
-            .unwrap_or(i64::MAX)
+        self.claims.iter().filter(move |claim| !superseded(claim)).map(|claim| claim.deadline)
     }
 }
 
@@ -237,4 +264,6 @@ pub struct PoppedMessage<'a> {
     pub holder: Option<&'a str>,
     /// The true time at which its lease began, or a little before.
     pub since: i64,
+    /// Whether the previous holder may have counted as dead, which need not cost an attempt.
+    pub after_death: bool,
 }

@@ -63,7 +63,7 @@ impl Audit {
         else {
             return;
         };
-        let lease_ms = self.lease_ms;
+        let lease_ms = self.plan.lease_ms;
         let promises =
             |position: &SwitchValue| if position.renew { lease_ms } else { CONSUME_TIMEOUT_MS };
         let positions = self.maintenance.positions.get(sidecar);
@@ -85,6 +85,7 @@ impl Audit {
     /// Records whether a sidecar is draining.
     pub fn drains(&mut self, sidecar: &str, drains: bool) {
         if drains {
+            self.receives.retain(|_, receive| receive.sidecar != sidecar);
             self.maintenance.draining.insert(sidecar.to_owned());
         } else {
             self.maintenance.draining.remove(sidecar);

@@ -1,34 +1,22 @@
-//! Decodes and checks the requests and responses of brokers.
+//! Checks the requests and responses of brokers.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
-    AckMessageRequestHeader, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleResult,
-    BatchChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeRequestHeader,
-    ChangeInvisibleTimeResponseHeader, Command, ConsumerSendMsgBackRequestHeader, EntryCodes,
-    JsonBody, PopMessageRequestHeader, PopMessageResponseHeader, SendMessageRequestHeader,
-    SendMessageResponseHeader, VouchBody,
+    BatchChangeInvisibleResult, ChangeInvisibleTimeResponseHeader, Command, EntryCodes, JsonBody,
+    PopMessageResponseHeader, SendMessageResponseHeader, VouchBody,
 };
 
 use super::lease::PoppedMessage;
-use super::{Audit, MessageLocation};
-use crate::broker::PARKED_TOPIC;
+use super::requests::{RequestKind, Target, changes, location, read};
+use super::{Audit, MessageLocation, message_name};
 use crate::plan::{CONSUME_TIMEOUT_MS, GROUPS};
 
 /// No plan has a shorter lease for messages that are renewed.
 const LEAST_RENEWAL_MS: i64 = 6_000;
-
-/// One delivery that a request is about.
-#[derive(Debug)]
-struct Target {
-    location: MessageLocation,
-    group: String,
-    pop_time: i64,
-}
 
 /// The relevant parts of a request that reached a broker.
 #[derive(Debug)]
@@ -38,16 +26,6 @@ pub struct ObservedRequest {
     at: i64,
     broker: String,
     what: RequestKind,
-}
-
-#[derive(Debug)]
-enum RequestKind {
-    Send { topic: String, body: String, message_group: Option<String> },
-    Pop { group: String, topic: String, client: Option<String>, wanted_ms: i64 },
-    Ack { targets: Vec<Target>, batch: bool },
-    Change { targets: Vec<Target>, batch: bool },
-    Forward(Option<Target>),
-    Other,
 }
 
 impl Audit {
@@ -76,7 +54,8 @@ impl Audit {
                 }
             }
             RequestKind::Change { targets, .. } => {
-                for (target, (invisible, suspend)) in targets.iter().zip(changes(command)) {
+                for (target, change) in targets.iter().zip(changes(command)) {
+                    let invisible = change.invisible_time;
                     let popped_for =
                         self.history(&target.location, &target.group).popped_for(target.pop_time);
                     let kept = popped_for == Some(CONSUME_TIMEOUT_MS);
@@ -94,8 +73,8 @@ impl Audit {
                     self.history(&target.location, &target.group).change_asked(
                         step,
                         target.pop_time,
-                        clock.saturating_add(invisible),
-                        suspend,
+                        clock,
+                        &change,
                     );
                 }
             }
@@ -145,6 +124,7 @@ impl Audit {
                     if let Some(message_group) = message_group {
                         self.order.record_message(&location, message_group);
                     }
+                    self.stored_at.insert(location.clone(), self.now);
                     self.record_message(location, body);
                 }
             }
@@ -178,10 +158,10 @@ impl Audit {
                     let _ = write!(line, " {code}");
                     if code == response::SUCCESS {
                         self.note("acks");
-                        let most = self.attempts;
+                        let (now, most) = (self.now, self.plan.attempts);
                         if let Some(wrong) = self
                             .history(&target.location, &target.group)
-                            .ack_answered(target.pop_time, most)
+                            .ack_answered(now, target.pop_time, most)
                         {
                             let wrong = format!(
                                 "at {} ms: {} for {}: {wrong}",
@@ -229,12 +209,16 @@ impl Audit {
         let since = (self.now - (clock - header.pop_time).max(0)).max(asked.at);
         for message in messages {
             let location = location(&asked.broker, topic, message.queue_id, message.queue_offset);
-            let body = String::from_utf8_lossy(&message.body).into_owned();
+            let body = message_name(&message.body);
             let attempt = message.reconsume_times + 1;
             let _ = write!(line, " {location}={body}#{attempt}");
             self.note("deliveries");
+            self.check_attempt(group, &body, attempt);
             self.record_message(location.clone(), &body);
+            let history = self.histories.get(&(location.clone(), group.to_owned()));
+            let last = history.and_then(|history| history.last.as_ref());
             let new = PoppedMessage {
+                after_death: last.is_some_and(|last| self.may_count_as_death(&asked.broker, last)),
                 pop_time: header.pop_time,
                 invisible: header.invisible_time,
                 wanted_ms,
@@ -253,12 +237,12 @@ impl Audit {
                 self.violation(format!("{location} for {group}: {wrong}"));
             }
             if let Some(message_group) = properties::get(&message.properties, properties::SHARDING_KEY)
-                // Dead letters are read in any order.
+                // The other groups read in any order.
                 && GROUPS.contains(&group)
             {
                 self.order.record_message(&location, message_group);
                 self.in_order(&location, (group, message_group), header.pop_time, &together);
-                together.insert(location.offset);
+                together.insert(location.clone());
                 if attempt > 1 {
                     self.note("in_order_again");
                 }
@@ -362,95 +346,4 @@ impl Audit {
         }
         self.bodies.insert(location, body.to_owned());
     }
-}
-
-fn location(broker: &str, topic: &str, queue: i32, offset: i64) -> MessageLocation {
-    MessageLocation { broker: broker.to_owned(), topic: topic.to_owned(), queue, offset }
-}
-
-fn target(broker: &str, group: &str, topic: &str, handle: &str) -> Option<Target> {
-    let handle: ReceiptHandle = handle.parse().ok()?;
-    let location = location(broker, topic, handle.queue_id, handle.offset);
-    Some(Target { location, group: group.to_owned(), pop_time: handle.pop_time })
-}
-
-fn read(broker: &str, command: &Command) -> Option<RequestKind> {
-    Some(match command.code {
-        request::SEND_MESSAGE_V2 => {
-            let header = SendMessageRequestHeader::decode_v2(&command.ext).ok()?;
-            // Delayed and half messages are in no queue yet.
-            if header.topic == PARKED_TOPIC {
-                return None;
-            }
-            let message_group = header
-                .properties
-                .as_deref()
-                .and_then(|raw| properties::get(raw, properties::SHARDING_KEY));
-            RequestKind::Send {
-                message_group: message_group.map(str::to_owned),
-                topic: header.topic,
-                body: String::from_utf8_lossy(&command.body).into_owned(),
-            }
-        }
-        request::POP_MESSAGE => {
-            let header: PopMessageRequestHeader = command.header().ok()?;
-            RequestKind::Pop {
-                group: header.consumer_group,
-                topic: header.topic,
-                client: header.client_id,
-                wanted_ms: header.invisible_time,
-            }
-        }
-        request::ACK_MESSAGE => {
-            let header: AckMessageRequestHeader = command.header().ok()?;
-            let target = target(broker, &header.consumer_group, &header.topic, &header.extra_info)?;
-            RequestKind::Ack { targets: vec![target], batch: false }
-        }
-        request::BATCH_ACK_MESSAGE => {
-            let body = BatchAckBody::from_json(&command.body).ok()?;
-            let mut targets = Vec::new();
-            for ack in &body.acks {
-                targets.extend(ack.offsets().map(|offset| Target {
-                    location: location(broker, &ack.topic, ack.queue_id, offset),
-                    group: ack.consumer_group.clone(),
-                    pop_time: ack.pop_time,
-                }));
-            }
-            RequestKind::Ack { targets, batch: true }
-        }
-        request::CHANGE_MESSAGE_INVISIBLETIME => {
-            let header: ChangeInvisibleTimeRequestHeader = command.header().ok()?;
-            let target = target(broker, &header.consumer_group, &header.topic, &header.extra_info)?;
-            RequestKind::Change { targets: vec![target], batch: false }
-        }
-        request::BATCH_CHANGE_MESSAGE_INVISIBLETIME => {
-            let header: BatchChangeInvisibleTimeRequestHeader = command.header().ok()?;
-            let body = BatchChangeInvisibleBody::from_json(&command.body).ok()?;
-            let entry = |entry: &waybill_protocol::remoting::BatchChangeInvisibleEntry| {
-                target(broker, &header.consumer_group, &header.topic, &entry.extra_info)
-            };
-            RequestKind::Change {
-                targets: body.entries.iter().map(entry).collect::<Option<_>>()?,
-                batch: true,
-            }
-        }
-        request::CONSUMER_SEND_MSG_BACK => {
-            let header: ConsumerSendMsgBackRequestHeader = command.header().ok()?;
-            let topic = header.origin_topic.unwrap_or_default();
-            RequestKind::Forward(
-                header.extra_info.and_then(|handle| target(broker, &header.group, &topic, &handle)),
-            )
-        }
-        _ => return None,
-    })
-}
-
-/// Returns the invisible duration and suspend flag of each entry of a change.
-fn changes(command: &Command) -> Vec<(i64, bool)> {
-    if command.code == request::CHANGE_MESSAGE_INVISIBLETIME {
-        let header: ChangeInvisibleTimeRequestHeader = command.header().unwrap_or_default();
-        return vec![(header.invisible_time, header.suspend == Some(true))];
-    }
-    let body = BatchChangeInvisibleBody::from_json(&command.body).unwrap_or_default();
-    body.entries.iter().map(|entry| (entry.invisible_time, entry.suspend)).collect()
 }

@@ -1,16 +1,19 @@
-//! A consumer that acknowledges, extends, releases or abandons its messages at random.
+//! A consumer that polls, sends heartbeats, changes sidecars, freezes and crashes.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use tokio::sync::{Notify, RwLock, Semaphore};
 use tokio::task::JoinSet;
 use waybill_protocol::grpc::v2::{self, ClientType, Code, receive_message_response::Content};
 use waybill_protocol::handle::ReceiptHandle;
 
-use super::{CALL_TIMEOUT, Client, code, duration, resource, settings};
-use crate::audit::MessageLocation;
+use super::{CALL_TIMEOUT, Client, duration, resource, settings};
 use crate::audit::client::ClientDelivery;
+use crate::audit::{MessageLocation, message_name};
 use crate::broker::TOPIC;
+use crate::plan::Scenario;
 
 /// The kinds of consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,28 +24,59 @@ pub enum ConsumerKind {
     Simple,
 }
 
-/// Maximum tries per ack.
-const ACK_TRIES: usize = 4;
-
-/// Consumes until it is dropped, which is how a client is killed.
-pub async fn consume(client: Client, kind: ConsumerKind, group: &'static str) {
-    let consumer = Arc::new(Consumer { client, kind, group });
-    let mut works = JoinSet::new();
-    loop {
-        if !consumer.serve(&mut works).await {
-            consumer.client.sim.sleep(500).await;
+/// Consumes until it is dropped, which is how a client is killed. A crashed client is replaced.
+pub async fn consume(mut client: Client, kind: ConsumerKind, group: &'static str) {
+    let (sim, name) = (client.sim.clone(), client.id.clone());
+    for crashes in 1.. {
+        let workers = match (sim.plan.scenario, kind) {
+            (Scenario::Buffers, ConsumerKind::Push) => 1,
+            (Scenario::Lethal, _) => *sim.rng().pick(&[1, 4, 20]),
+            _ => Semaphore::MAX_PERMITS,
+        };
+        let (workers, awake, crash) = (Semaphore::new(workers), RwLock::new(()), Notify::new());
+        let registered = AtomicBool::new(false);
+        let consumer =
+            Arc::new(Consumer { client, kind, group, workers, awake, crash, registered });
+        tokio::select! {
+            () = consumer.run() => {}
+            () = consumer.crash.notified() => {}
         }
-        consumer.client.move_on();
+        let Client { id, net, sidecars, .. } = &consumer.client;
+        sim.log(id, format_args!("CRASHED"));
+        sim.audit().died(id);
+        client = Client::new(&sim, net, sidecars, &format!("{name}.{crashes}"), crashes);
+        drop(consumer);
+        sim.sleep_within(100..=3_000).await;
     }
 }
 
-struct Consumer {
-    client: Client,
-    kind: ConsumerKind,
-    group: &'static str,
+/// One process of a consumer.
+pub(super) struct Consumer {
+    pub(super) client: Client,
+    pub(super) kind: ConsumerKind,
+    pub(super) group: &'static str,
+    /// Messages wait for a worker in the order of their delivery.
+    pub(super) workers: Semaphore,
+    /// Calls share this lock, and a freeze takes it exclusively.
+    pub(super) awake: RwLock<()>,
+    /// Ends the process.
+    pub(super) crash: Notify,
+    /// Whether the current sidecar has accepted the consumer's settings.
+    pub(super) registered: AtomicBool,
 }
 
 impl Consumer {
+    async fn run(self: &Arc<Self>) {
+        let mut works = JoinSet::new();
+        loop {
+            if !self.serve(&mut works).await {
+                self.client.sim.sleep(500).await;
+            }
+            self.registered.store(false, Ordering::SeqCst);
+            self.client.move_on();
+        }
+    }
+
     /// Consumes through one sidecar. Returns false on failure, true when it chooses to move on.
     async fn serve(self: &Arc<Self>, works: &mut JoinSet<()>) -> bool {
         let sim = &self.client.sim;
@@ -53,6 +87,7 @@ impl Consumer {
         let Some(_telemetry) = self.client.open(settings(self.group, TOPIC, kind)).await else {
             return false;
         };
+        self.registered.store(true, Ordering::SeqCst);
         let mut beats = JoinSet::new();
         beats.spawn(self.clone().heartbeats());
         let mut together: Vec<ClientDelivery> = Vec::new();
@@ -66,36 +101,54 @@ impl Consumer {
                         delivery.location, delivery.handle.pop_time
                     ),
                 );
-                if self.kind == ConsumerKind::Push {
-                    sim.audit().holds(&self.client.id, &self.client.sidecar(), delivery);
-                }
             }
-            let deliveries = messages.into_iter().map(|(delivery, _)| delivery);
-            if self.kind == ConsumerKind::Simple && sim.rng().chance(300) {
-                together.extend(deliveries);
+            let (mixed, simple) =
+                (sim.plan.scenario == Scenario::Mixed, self.kind == ConsumerKind::Simple);
+            if mixed && simple && sim.rng().chance(300) {
+                together.extend(messages.into_iter().map(|(delivery, _)| delivery));
                 if together.len() > 2 {
                     works.spawn(self.clone().ack_together(std::mem::take(&mut together)));
                 }
             } else {
-                for delivery in deliveries {
-                    works.spawn(self.clone().work(delivery));
+                for (delivery, name) in messages {
+                    works.spawn(self.clone().work(delivery, name));
                 }
             }
             while works.try_join_next().is_some() {}
-            if !sim.is_healed() && sim.rng().chance(60) {
-                return true;
+            let draw = sim.rng().within(0..=99);
+            match (sim.plan.scenario, draw) {
+                _ if sim.is_healed() => {}
+                (Scenario::Mixed, 0..6) => return true,
+                (Scenario::Failures, 0..25) => sim.sleep_within(3_000..=12_000).await,
+                (Scenario::Freezes, 0..25) if simple && !works.is_empty() => self.freeze().await,
+                _ => {}
             }
         }
+    }
+
+    /// Stops like a paused machine: the connection stays open, but not even pings are answered.
+    async fn freeze(&self) {
+        let Client { sim, net, id, .. } = &self.client;
+        let _frozen = self.awake.write().await;
+        let (sidecar, long) = (self.client.sidecar(), sim.rng().within(35_000..=120_000));
+        sim.audit().note("freezes");
+        sim.audit().record_interruption(&[id, &sidecar], long + 1_000);
+        net.freeze(id, true);
+        sim.sleep(long).await;
+        net.freeze(id, false);
     }
 
     async fn heartbeats(self: Arc<Self>) {
         loop {
             self.client.sim.sleep(3_000).await;
+            let _awake = self.awake.read().await;
+            let (sidecar, began) = (self.client.sidecar(), self.client.sim.now());
             let request =
                 v2::HeartbeatRequest { group: Some(resource(self.group)), client_type: 0 };
             let mut rpc = self.client.rpc();
             let _ = tokio::time::timeout(CALL_TIMEOUT, rpc.heartbeat(self.client.request(request)))
                 .await;
+            self.client.sim.audit().heartbeat_ended(&self.client.id, &sidecar, began);
         }
     }
 
@@ -104,7 +157,11 @@ impl Consumer {
         let sim = &self.client.sim;
         let (batch, poll, invisible) = {
             let mut rng = sim.rng();
-            (*rng.pick(&[1, 4, 16]), rng.within(1_000..=6_000), rng.within(2_000..=12_000))
+            (
+                *rng.pick(&[1, 4, 16]),
+                rng.within(1_000..=6_000),
+                rng.within(sim.plan.invisible_ms.clone()),
+            )
         };
         let request = v2::ReceiveMessageRequest {
             group: Some(resource(self.group)),
@@ -125,7 +182,16 @@ impl Consumer {
             let mut stream =
                 rpc.receive_message(self.client.request(request)).await.ok()?.into_inner();
             let (mut messages, mut status_code) = (Vec::new(), Code::Ok);
-            while let Some(element) = stream.message().await.ok()? {
+            loop {
+                let element = match stream.message().await {
+                    Ok(Some(element)) => element,
+                    Ok(None) => break,
+                    // A message exceeds the limit. Clients drop the response and poll again.
+                    Err(status) if status.code() == tonic::Code::OutOfRange => {
+                        return Some(Vec::new());
+                    }
+                    Err(_) => return None,
+                };
                 match element.content {
                     Some(Content::Message(message)) => messages.push(message),
                     Some(Content::Status(status)) => status_code = status.code(),
@@ -136,11 +202,18 @@ impl Consumer {
                 .then_some(messages)
         };
         let patience = Duration::from_millis(poll.cast_unsigned()) + CALL_TIMEOUT;
-        let messages = tokio::time::timeout(patience, reading).await.ok()??;
+        sim.audit().receive_began(&self.client.id, self.group, &sidecar);
+        let messages = tokio::time::timeout(patience, reading).await;
+        sim.audit().receive_ended(&self.client.id);
         let messages: Vec<_> =
-            messages.into_iter().filter_map(|message| self.read(message)).collect();
-        for (delivery, _) in messages.iter().filter(|_| self.kind == ConsumerKind::Push) {
-            sim.audit().promised(&self.client.id, &sidecar, began, delivery);
+            messages.ok()??.into_iter().filter_map(|message| self.read(message)).collect();
+        for (delivery, _) in &messages {
+            let mut until = began + invisible;
+            if self.kind == ConsumerKind::Push {
+                sim.audit().promised(&self.client.id, &sidecar, began, delivery);
+                until = i64::MAX;
+            }
+            sim.audit().holds(&self.client.id, &sidecar, delivery, until);
         }
         if draining && !messages.is_empty() {
             sim.audit().violation(format!(
@@ -160,171 +233,7 @@ impl Consumer {
             queue: handle.queue_id,
             offset: handle.offset,
         };
-        let body = String::from_utf8_lossy(&message.body).into_owned();
+        let body = message_name(&message.body);
         Some((ClientDelivery { group: self.group.to_owned(), location, handle }, body))
-    }
-
-    async fn work(self: Arc<Self>, mut delivery: ClientDelivery) {
-        let sim = &self.client.sim;
-        let (work, action) = {
-            let mut rng = sim.rng();
-            let most = if sim.is_healed() { 500 } else { sim.plan.work_ms };
-            (rng.within(0..=most), rng.within(0..=99))
-        };
-        if self.kind == ConsumerKind::Simple && action < 20 {
-            // Extend at once by the same duration. If no time has passed, the deadline stays equal.
-            let same = delivery.handle.invisible_time;
-            self.change(&mut delivery, same).await;
-        }
-        sim.sleep(work).await;
-        match action {
-            // Only while faults last, so that every message is finished eventually.
-            0..12 if !sim.is_healed() => {
-                sim.audit().stops_working(&self.client.id, &delivery);
-                let wait = sim.rng().within(0..=3_000);
-                self.change(&mut delivery, wait).await;
-            }
-            12..18 if !sim.is_healed() && self.kind == ConsumerKind::Simple => {}
-            18..26 if self.kind == ConsumerKind::Simple => {
-                let more = sim.rng().within(2_000..=9_000);
-                self.change(&mut delivery, more).await;
-                sim.sleep_within(0..=2_000).await;
-                self.ack(delivery).await;
-            }
-            _ => self.ack(delivery).await,
-        }
-    }
-
-    /// Acknowledges the messages of several receives in one call. Some leases may have expired.
-    async fn ack_together(self: Arc<Self>, deliveries: Vec<ClientDelivery>) {
-        let sim = &self.client.sim;
-        sim.sleep_within(0..=2_000).await;
-        let entries = deliveries.iter().map(|delivery| v2::AckMessageEntry {
-            receipt_handle: delivery.handle.to_string(),
-            ..Default::default()
-        });
-        let request = self.client.request(v2::AckMessageRequest {
-            group: Some(resource(self.group)),
-            topic: Some(resource(TOPIC)),
-            entries: entries.collect(),
-        });
-        let mut rpc = self.client.rpc();
-        let Ok(Ok(answer)) = tokio::time::timeout(CALL_TIMEOUT, rpc.ack_message(request)).await
-        else {
-            return;
-        };
-        let entries = answer.into_inner().entries;
-        if !entries.is_empty() && entries.len() != deliveries.len() {
-            sim.audit().violation(format!(
-                "{} results for {} entries of an ack",
-                entries.len(),
-                deliveries.len()
-            ));
-        }
-        for (delivery, entry) in deliveries.iter().zip(entries) {
-            let code = code(entry.status.as_ref());
-            sim.log(
-                &self.client.id,
-                format_args!("acked {}@{}: {code}", delivery.location, delivery.handle.pop_time),
-            );
-            if entry.receipt_handle != delivery.handle.to_string() {
-                sim.audit().violation(format!(
-                    "the result for {} is one for {}",
-                    delivery.handle, entry.receipt_handle
-                ));
-            }
-            if code == i32::from(Code::Ok) {
-                sim.audit().check_ack(&self.client.id, delivery);
-            }
-        }
-    }
-
-    async fn change(&self, delivery: &mut ClientDelivery, invisible: i64) {
-        let sim = &self.client.sim;
-        let request = v2::ChangeInvisibleDurationRequest {
-            group: Some(resource(self.group)),
-            topic: Some(resource(TOPIC)),
-            receipt_handle: delivery.handle.to_string(),
-            invisible_duration: Some(duration(invisible)),
-            ..Default::default()
-        };
-        let before = sim.audit().step();
-        let mut rpc = self.client.rpc();
-        let call = rpc.change_invisible_duration(self.client.request(request));
-        let Ok(Ok(answer)) = tokio::time::timeout(CALL_TIMEOUT, call).await else { return };
-        let answer = answer.into_inner();
-        let code = code(answer.status.as_ref());
-        sim.log(
-            &self.client.id,
-            format_args!("changed {} by {invisible}: {code}", delivery.location),
-        );
-        if code == i32::from(Code::Ok) {
-            sim.audit().check_change(&self.client.id, delivery, before);
-            if let Ok(handle) = answer.receipt_handle.parse() {
-                delivery.handle = handle;
-            }
-        }
-    }
-
-    async fn ack(&self, delivery: ClientDelivery) {
-        let sim = &self.client.sim;
-        let calm = sim.audit().stops_working(&self.client.id, &delivery);
-        for _ in 0..ACK_TRIES {
-            let began = sim.now();
-            let sidecar = self.client.sidecar();
-            let draining = sim.audit().is_draining(&sidecar);
-            let entry = v2::AckMessageEntry {
-                receipt_handle: delivery.handle.to_string(),
-                ..Default::default()
-            };
-            let request = v2::AckMessageRequest {
-                group: Some(resource(self.group)),
-                topic: Some(resource(TOPIC)),
-                entries: vec![entry],
-            };
-            let mut rpc = self.client.rpc();
-            let call = rpc.ack_message(self.client.request(request));
-            let code = match tokio::time::timeout(CALL_TIMEOUT, call).await {
-                Ok(Ok(answer)) => {
-                    code(answer.get_ref().entries.first().and_then(|entry| entry.status.as_ref()))
-                }
-                Ok(Err(_)) | Err(_) => 0,
-            };
-            sim.log(
-                &self.client.id,
-                format_args!("acked {}@{}: {code}", delivery.location, delivery.handle.pop_time),
-            );
-            let calm = calm
-                && !sim.audit().disturbed(
-                    began,
-                    &self.client.id,
-                    &self.client.sidecar(),
-                    &delivery,
-                );
-            if code == i32::from(Code::Ok) {
-                if draining {
-                    sim.audit().note("acks_in_drain");
-                }
-                if calm {
-                    sim.audit().acked_in_calm(&self.client.id, &sidecar, &delivery);
-                }
-                return sim.audit().check_ack(&self.client.id, &delivery);
-            }
-            if draining && calm && sim.audit().is_draining(&sidecar) {
-                sim.audit().violation(format!(
-                    "{sidecar} did not take the ack of {} while it drains: {code}",
-                    delivery.location
-                ));
-            } else if draining {
-                sim.audit().note("acks_failed_in_drain");
-            }
-            if code == i32::from(Code::InvalidReceiptHandle) {
-                if calm {
-                    sim.audit().refused_in_calm(&self.client.id, &delivery, code);
-                }
-                return;
-            }
-            sim.sleep(300).await;
-        }
     }
 }

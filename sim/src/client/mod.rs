@@ -3,6 +3,7 @@
 mod consumer;
 mod producer;
 mod wire;
+mod work;
 
 pub use consumer::{ConsumerKind, consume};
 pub use producer::produce;
@@ -27,6 +28,9 @@ type Rpc = MessagingServiceClient<Channel>;
 
 /// How long a client waits for an answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The largest gRPC message that a client reads, scaled down from the usual 4 MiB.
+const MESSAGE_BYTES_MAX: usize = 48 << 10;
 
 /// The parts that producers and consumers share.
 #[derive(Clone)]
@@ -83,6 +87,7 @@ impl Client {
         let sidecar = &self.sidecars[*number];
         rpc.get_or_insert_with(|| {
             MessagingServiceClient::new(wire::channel(&self.sim, &self.net, sidecar, &self.id))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
         })
         .clone()
     }

@@ -2,15 +2,18 @@
 
 use waybill_protocol::grpc::v2::{self, Code};
 
-use super::{CALL_TIMEOUT, Client, code, resource};
+use super::{CALL_TIMEOUT, Client, MESSAGE_BYTES_MAX, code, resource};
 use crate::broker::TOPIC;
+use crate::plan::Scenario;
 
-/// Sends `messages` messages, spread over the period of faults.
+/// Sends `messages` messages, at once or spread over the period of faults.
 pub async fn produce(client: Client, messages: usize) {
     let sim = client.sim.clone();
     let pause = sim.plan.chaos_ms / i64::try_from(messages).unwrap_or(1).max(1);
     for number in 0..messages {
-        sim.sleep_within(0..=2 * pause).await;
+        if !sim.plan.backlog {
+            sim.sleep_within(0..=2 * pause).await;
+        }
         let body = format!("m{number}");
         let order = sim.plan.message_groups;
         let message_group = (order > 0).then(|| format!("g{}", sim.rng().within(1..=order)));
@@ -23,14 +26,18 @@ pub async fn produce(client: Client, messages: usize) {
             born_host: client.id.clone(),
             ..Default::default()
         };
+        let mut bytes = body.clone().into_bytes();
+        if sim.plan.scenario == Scenario::Oversized && sim.plan.culprit.as_ref() == Some(&body) {
+            bytes.resize(2 * MESSAGE_BYTES_MAX, b' ');
+        }
         let message = v2::Message {
             topic: Some(resource(TOPIC)),
             system_properties: Some(system),
-            body: body.clone().into(),
+            body: bytes.into(),
             user_properties: [("padding".to_owned(), "x".repeat(sim.plan.padding))].into(),
         };
         let request = client.request(v2::SendMessageRequest { messages: vec![message] });
-        let mut rpc = client.rpc();
+        let (mut rpc, began) = (client.rpc(), sim.now());
         let code = match tokio::time::timeout(CALL_TIMEOUT, rpc.send_message(request)).await {
             Ok(Ok(answer)) => code(answer.get_ref().status.as_ref()),
             Ok(Err(_)) | Err(_) => 0,
@@ -39,6 +46,7 @@ pub async fn produce(client: Client, messages: usize) {
         if code == i32::from(Code::Ok) {
             sim.audit().sent(&body);
         } else {
+            sim.audit().send_failed(&body, began);
             client.move_on();
         }
     }

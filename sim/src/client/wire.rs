@@ -8,6 +8,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
 use crate::net::{LinkFault, Net};
+use crate::plan::Scenario;
 use crate::sidecar::SidecarNode;
 use crate::sim::Sim;
 
@@ -21,6 +22,8 @@ pub(super) fn channel(
     sidecar: &Arc<SidecarNode>,
     client: &str,
 ) -> Channel {
+    // As with real clients, a message above the limit is also larger than the window.
+    let window = (sim.plan.scenario == Scenario::Oversized).then_some(16 << 10);
     let (sim, net, sidecar, client) =
         (sim.clone(), net.clone(), sidecar.clone(), client.to_owned());
     let connect = move |_: Uri| {
@@ -28,7 +31,9 @@ pub(super) fn channel(
             (sim.clone(), net.clone(), sidecar.clone(), client.clone());
         async move { dial(&sim, &net, &sidecar, &client).await.map(TokioIo::new) }
     };
-    Endpoint::from_static("http://sidecar").connect_with_connector_lazy(service_fn(connect))
+    Endpoint::from_static("http://sidecar")
+        .initial_stream_window_size(window)
+        .connect_with_connector_lazy(service_fn(connect))
 }
 
 async fn dial(
@@ -84,7 +89,7 @@ impl Wire {
                 match self.net.state(&self.client, &self.sidecar) {
                     None => break,
                     Some(LinkFault::Refused) => return,
-                    Some(LinkFault::Silent) => self.sim.sleep(100).await,
+                    Some(LinkFault::Silent | LinkFault::HalfOpen) => self.sim.sleep(100).await,
                 }
             }
             if to.write_all(&buffer[..read]).await.is_err() {

@@ -1,7 +1,11 @@
 //! Bugs that real brokers and proxies have had, injected to prove that the auditor detects them.
 //!
-//! Each is a thin faulty layer around the broker, in its disk, or between sidecar and broker.
+//! Each is a thin faulty layer around the broker, in a disk or clock, or on a connection.
 //! Production code knows nothing of them.
+
+mod broken_promises;
+
+pub use broken_promises::housekeeping_without_dead_letters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +28,8 @@ use waybill_sidecar::backend::MessageService;
 use waybill_sidecar::batching::Initiator;
 use waybill_sidecar::config::Config;
 use waybill_sidecar::receipts::{Change, ChangeError, Changer};
+
+use crate::sidecar::RENEW_MAX_MS;
 
 /// How long a faulty layer buffers a request that it has already confirmed.
 const BUFFERED_MS: u64 = 1_500;
@@ -66,6 +72,30 @@ pub enum Bug {
     OrderForgottenInRestart,
     /// Switching renewal off also stops renewing the leases delivered before.
     FlipStopsRenewal,
+    /// A connection to a broker counts as alive however long it is silent.
+    SilentConnectionKept,
+    /// The response to a failed extension has no handle.
+    FailedChangeDropsHandle,
+    /// A lease is renewed although its nack is still to reach the broker.
+    FailedNackRenewed,
+    /// The limit on work counts from the delivery.
+    BufferTimeCountsAsWork,
+    /// A client's silence ends a lease whose duration the client chose.
+    SilenceEndsNamedLease,
+    /// Durations are measured by the wall clock.
+    LeasesFollowWallClock,
+    /// A consumer's death counts as an attempt for all its messages.
+    DeathCountsForAll,
+    /// A response that the client did not read counts as an attempt for all its messages.
+    UnreadResponseCounts,
+    /// Only a poll moves a message to the dead letters.
+    DeadLetterWaitsForPoll,
+    /// A receive learns of a broker's messages only after a whole poll at another broker.
+    WaitsAtEmptyBroker,
+    /// A failed message is redelivered together with the next of its message group.
+    SuccessorJoinsRetry,
+    /// Messages age while the broker is off.
+    DowntimeCountsAsAge,
 }
 
 /// A message of a group: group, queue, offset.
@@ -119,7 +149,11 @@ impl BugInjector {
         command: Command,
     ) -> Option<Command> {
         let Some(bug) = self.bug else { return broker.handle(peer, command).await };
+        let command = broken_promises::alter_request(bug, now, command).await;
         match (bug, command.code) {
+            (Bug::SuccessorJoinsRetry, request::POP_MESSAGE) => {
+                Some(broken_promises::add_successor(broker, broker.handle(peer, command).await?))
+            }
             (Bug::AckBuffered, request::ACK_MESSAGE | request::BATCH_ACK_MESSAGE) => {
                 let Some(early) = early_ack(&command) else {
                     return broker.handle(peer, command).await;
@@ -364,8 +398,9 @@ fn ack_of(command: &Command) -> Option<Command> {
     }))
 }
 
-/// [`Bug::FlipStopsRenewal`]: renewals obey the current value of the switch.
+/// Injects [`Bug::FlipStopsRenewal`] or [`Bug::FailedNackRenewed`] into a sidecar.
 pub struct FaultyChanger {
+    bug: Bug,
     real: MessageService,
     config: Arc<Live<Config>>,
 }
@@ -373,8 +408,8 @@ pub struct FaultyChanger {
 impl FaultyChanger {
     /// Wraps the real service.
     #[must_use]
-    pub fn new(real: MessageService, config: Arc<Live<Config>>) -> Self {
-        Self { real, config }
+    pub fn new(bug: Bug, real: MessageService, config: Arc<Live<Config>>) -> Self {
+        Self { bug, real, config }
     }
 }
 
@@ -384,8 +419,14 @@ impl Changer for FaultyChanger {
         &self,
         group: &Arc<str>,
         topic: &Arc<str>,
-        changes: Vec<Change>,
+        mut changes: Vec<Change>,
     ) -> Vec<Result<ReceiptHandle, ChangeError>> {
+        if self.bug == Bug::FailedNackRenewed {
+            for nack in changes.iter_mut().filter(|change| change.caller == Initiator::Client) {
+                (nack.caller, nack.invisible_ms) = (Initiator::Renewal, RENEW_MAX_MS);
+            }
+            return Changer::change_invisible(&self.real, group, topic, changes).await;
+        }
         let renews = self.config.get().enable_grpc_channel_receipt_handle_renew;
         let wanted = |change: &Change| renews || change.caller != Initiator::Renewal;
         let sent: Vec<bool> = changes.iter().map(wanted).collect();

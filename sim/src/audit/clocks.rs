@@ -1,0 +1,77 @@
+//! Checks that neither clock steps nor downtime take time from leases or unread messages.
+
+use super::{Audit, Promise};
+
+/// The most by which a lease may end early or late.
+const TOLERANCE_MS: i64 = 1_000;
+/// Uptime in which a broker notices a clock step and stores it, even on a slow disk.
+const STEP_STORED_MS: i64 = 6_000;
+
+/// The relation between a broker's lease time and the true time.
+#[derive(Debug, Default)]
+pub(super) struct BrokerClock {
+    /// Lease time minus true time.
+    offset: i64,
+    /// The true time from which the broker has had the chance to store the last clock step.
+    unstored_step: Option<i64>,
+    /// The machine was rebooted, and the broker has not started since.
+    rebooted: bool,
+}
+
+impl Audit {
+    /// Returns a broker's lease time.
+    pub(super) fn lease_time(&self, broker: &str) -> i64 {
+        self.now + self.clocks.get(broker).map_or(0, |clock| clock.offset)
+    }
+
+    /// Records that a broker's wall clock was set.
+    pub fn clock_stepped(&mut self, broker: &str) {
+        self.note("broker_clock_steps");
+        self.clocks.entry(broker.to_owned()).or_default().unstored_step = Some(self.now);
+    }
+
+    /// Records the reboot of a broker's machine.
+    pub fn rebooted(&mut self, broker: &str) {
+        self.clocks.entry(broker.to_owned()).or_default().rebooted = true;
+    }
+
+    /// Checks that a broker's lease time has kept pace with the true time while leases were live.
+    pub fn check_lease_time(&mut self, broker: &str, lease_time: i64, starting: bool) {
+        let (now, expected) = (self.now, self.lease_time(broker));
+        let clock = self.clocks.entry(broker.to_owned()).or_default();
+        clock.offset = lease_time - now;
+        // After a reboot, only the wall clock can tell how long the broker was off.
+        let unknowable = std::mem::take(&mut clock.rebooted) && clock.unstored_step.is_some();
+        let since = clock.unstored_step.map(|since| if starting { now } else { since });
+        clock.unstored_step = since.filter(|since| now - since < STEP_STORED_MS);
+        let jump = lease_time - expected;
+        if jump.abs() <= TOLERANCE_MS || unknowable {
+            return;
+        }
+        let live = self.open_deliveries().find(|(location, _, delivery)| {
+            location.broker == broker
+                && delivery.earliest_end() > expected
+                && !self.may_be_released(broker, delivery, expected)
+        });
+        if let Some((location, group, _)) = live {
+            let what = format!("the clock moved the end of {location} for {group} by {} ms", -jump);
+            self.broken(Promise::Leases, what);
+        }
+    }
+
+    /// Records that the brokers will be off for longer than any lease lasts.
+    pub fn downtime_begins(&mut self) {
+        self.note("downtimes");
+        self.histories.clear();
+    }
+
+    /// Checks that a group which first read after the downtime got every confirmed message.
+    pub fn check_all_delivered(&mut self, group: &str) {
+        for name in self.sent.clone() {
+            let location = self.location_of(&name).cloned();
+            if location.is_none_or(|location| self.history(&location, group).last.is_none()) {
+                self.broken(Promise::Retention, format!("{name} is gone unread after a downtime"));
+            }
+        }
+    }
+}

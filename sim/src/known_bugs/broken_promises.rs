@@ -1,0 +1,88 @@
+//! The layers around a broker that bring back Waybill's own earlier bugs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use waybill_broker::Broker;
+use waybill_protocol::handle::ReceiptHandle;
+use waybill_protocol::message::{StoredMessage, properties};
+use waybill_protocol::remoting::codes::request;
+use waybill_protocol::remoting::{
+    BatchChangeInvisibleBody, BatchChangeInvisibleEntry, Command, HOLDER_DIED_WITH, JsonBody,
+    NAMED_BY_CLIENT,
+};
+
+use super::Bug;
+use crate::audit::requests::changes;
+use crate::broker::{TOPIC, stored_messages};
+use crate::sidecar::RENEW_MAX_MS;
+
+/// The length of a poll at another broker.
+const POLL: Duration = Duration::from_secs(5);
+
+/// Alters or delays a request according to the bug. `now` is the broker's lease time.
+pub(super) async fn alter_request(bug: Bug, now: i64, mut command: Command) -> Command {
+    match (bug, command.code) {
+        (Bug::SilenceEndsNamedLease, request::POP_MESSAGE) => {
+            command.ext.set(NAMED_BY_CLIENT, "false");
+        }
+        (Bug::WaitsAtEmptyBroker, request::NOTIFICATION) => tokio::time::sleep(POLL).await,
+        (_, request::CHANGE_MESSAGE_INVISIBLETIME) => {
+            for mut entry in changes(&command) {
+                alter_change(bug, now, &mut entry);
+                command.ext.set_number("invisibleTime", entry.invisible_time);
+                command.ext.set("suspend", entry.suspend.to_string());
+                if entry.holder_died_with.is_none() {
+                    command.ext.set(HOLDER_DIED_WITH, "");
+                }
+            }
+        }
+        (_, request::BATCH_CHANGE_MESSAGE_INVISIBLETIME) => {
+            let mut body = BatchChangeInvisibleBody::from_json(&command.body).unwrap_or_default();
+            body.entries.iter_mut().for_each(|entry| alter_change(bug, now, entry));
+            return command.with_json(&body);
+        }
+        _ => {}
+    }
+    command
+}
+
+fn alter_change(bug: Bug, now: i64, entry: &mut BatchChangeInvisibleEntry) {
+    let age = entry.extra_info.parse().map_or(0, |handle: ReceiptHandle| now - handle.pop_time);
+    match bug {
+        Bug::BufferTimeCountsAsWork if age >= RENEW_MAX_MS => entry.invisible_time = 0,
+        Bug::DeathCountsForAll => entry.holder_died_with = None,
+        Bug::UnreadResponseCounts => entry.suspend = false,
+        _ => {}
+    }
+}
+
+/// [`Bug::SuccessorJoinsRetry`]: adds the next message of its group to a redelivered message.
+pub(super) fn add_successor(broker: &Broker, answer: Command) -> Command {
+    let group_of = |message: &StoredMessage| {
+        properties::get(&message.properties, properties::SHARDING_KEY).map(str::to_owned)
+    };
+    let last = StoredMessage::decode_all(answer.body.clone()).unwrap_or_default().pop();
+    let Some(retry) = last.filter(|last| last.reconsume_times > 0 && group_of(last).is_some())
+    else {
+        return answer;
+    };
+    let (queue, next) = (retry.queue_id.cast_unsigned(), retry.queue_offset.cast_unsigned() + 1);
+    let later = stored_messages(broker, TOPIC, queue, next);
+    let mut body = BytesMut::from(&answer.body[..]);
+    if let Some(successor) = later.iter().find(|later| group_of(later) == group_of(&retry)) {
+        successor.encode(&mut body).expect("a message that was stored");
+    }
+    answer.with_body(body.freeze())
+}
+
+/// [`Bug::DeadLetterWaitsForPoll`]: periodic work that leaves dead letters to the next pop.
+pub async fn housekeeping_without_dead_letters(broker: Arc<Broker>) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        // The next round retries.
+        let _ = broker.deliver_due().await;
+        let _ = broker.release_lost_clients().await;
+    }
+}
