@@ -16,6 +16,7 @@
 
 pub mod admin;
 pub mod api;
+mod certificates;
 mod controllers;
 pub mod crds;
 pub mod hash;

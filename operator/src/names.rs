@@ -48,6 +48,13 @@ pub fn addresses(broker: &Broker) -> Vec<String> {
     (0..broker.spec.replicas).map(|number| remoting(broker, number)).collect()
 }
 
+/// Returns the name of the Secret with the brokers' certificate, or `None` without TLS.
+#[must_use]
+pub fn broker_certificate(broker: &Broker) -> Option<String> {
+    let given = broker.spec.tls.as_ref()?.secret_name.clone();
+    Some(given.unwrap_or_else(|| format!("{}-certificate", broker_set(&broker.name_any()))))
+}
+
 /// The port of a sidecar that clients connect to.
 pub const SIDECAR_PORT: u16 = 8081;
 

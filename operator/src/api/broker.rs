@@ -189,8 +189,10 @@ pub struct BrokerTls {
     /// Brokers load a new certificate within seconds of its arrival in the pod. If the Secret has
     /// `ca.crt`, the operator and the sidecars of Proxies that refer to this Broker verify each
     /// broker's certificate and host name against that CA. Otherwise they accept any certificate.
+    /// If absent, the operator issues and renews a certificate with a CA of this Broker's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
-    pub secret_name: String,
+    pub secret_name: Option<String>,
     /// Which connections the brokers accept. A change applies to new connections without a restart.
     #[serde(default)]
     pub mode: TlsMode,

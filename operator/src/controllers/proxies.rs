@@ -62,9 +62,10 @@ pub(crate) async fn run_proxy_controller(
                 Some(brokers) => {
                     let filter = ChangeFilter::default();
                     controller.reconcile_on(by_resource(brokers, move |broker: Broker| {
-                        // A change in the number of brokers affects the Proxies that use them.
+                        // Proxies follow the number of brokers and their switch to TLS.
+                        let tls = broker.status.as_ref().is_some_and(|status| status.tls);
                         let replicas = broker.status.as_ref().map_or(0, |status| status.replicas);
-                        let relevant = (broker.metadata.generation, replicas);
+                        let relevant = (broker.metadata.generation, replicas, tls);
                         let concerns =
                             filter.concerns_others(&broker, relevant, broker.status.clone());
                         if concerns { dependents(&known, &broker) } else { Vec::new() }

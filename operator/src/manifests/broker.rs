@@ -17,7 +17,8 @@ use super::{
 };
 use crate::api::{Broker, Flush, ImagePullPolicy, Reclaim, TlsMode};
 use crate::names::{
-    BROKER_ADMIN_PORT, REMOTING_PORT, broker_host, broker_name, broker_set, cluster_name,
+    BROKER_ADMIN_PORT, REMOTING_PORT, broker_certificate, broker_host, broker_name, broker_set,
+    cluster_name,
 };
 use crate::{hash, quantity};
 
@@ -248,7 +249,13 @@ fn stateful_set(
     if let Some(tls) = &spec.tls
         && let Some(volumes) = template["spec"]["volumes"].as_array_mut()
     {
-        volumes.push(json!({ "name": "tls", "secret": { "secretName": tls.secret_name } }));
+        let mut secret = json!({ "secretName": broker_certificate(broker) });
+        if tls.secret_name.is_none() {
+            // The operator's Secret also has the key of the CA.
+            secret["items"] =
+                json!(["tls.crt", "tls.key"].map(|key| json!({ "key": key, "path": key })));
+        }
+        volumes.push(json!({ "name": "tls", "secret": secret }));
     }
     pods::copy_restart(&mut template, broker.annotations());
     pods::override_pod(&mut template, &spec.pod, images);

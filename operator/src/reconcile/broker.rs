@@ -17,7 +17,8 @@ use super::pods::{self, ObservedPod};
 use super::rollouts::{self, RolloutDelay};
 use super::status::{self, Outcome};
 use super::{
-    ApiError, Context, backups, list_permitted, policies, quotas, volume_claims, while_doing,
+    ApiError, Context, backups, broker_certificate, list_permitted, policies, quotas,
+    volume_claims, while_doing,
 };
 use crate::api::{Broker, BrokerStatus, HasConditions, Proxy, Reason};
 use crate::manifests::{self, ObservedBroker, Policies};
@@ -204,6 +205,7 @@ async fn converge(
     };
     let wanted = broker.spec.replicas;
     let objects = build(wanted.max(before.desired))?;
+    broker_certificate::reconcile(broker, context).await?;
     objects::apply_all(broker, context, &objects.supporting).await?;
     reconcile_policy(broker, context).await?;
     let selector = manifests::selector("broker", &broker.name_any());

@@ -8,6 +8,7 @@ use super::{ApiError, Context, while_doing};
 use crate::admin::BrokerConnector;
 use crate::api::Broker;
 use crate::manifests::Authorities;
+use crate::names::broker_certificate;
 
 /// The Secret key with the trusted CAs.
 const AUTHORITIES: &str = "ca.crt";
@@ -37,11 +38,10 @@ pub(super) async fn authorities(
     context: &Context,
 ) -> Result<Option<Authorities>, ApiError> {
     let all_speak = broker.status.as_ref().is_some_and(|status| status.tls);
-    let Some(tls) = broker.spec.tls.as_ref().filter(|_| all_speak) else { return Ok(None) };
+    let Some(name) = broker_certificate(broker).filter(|_| all_speak) else { return Ok(None) };
     let api: Api<Secret> =
         Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
-    let name = &tls.secret_name;
-    let secret = api.get_opt(name).await.map_err(while_doing("read the Secret of a Broker"))?;
+    let secret = api.get_opt(&name).await.map_err(while_doing("read the Secret of a Broker"))?;
     let Some(secret) = secret else {
         // A missing Secret must not be treated like one without CAs: that would turn verification
         // off.

@@ -3,6 +3,7 @@
 
 mod backups;
 mod broker;
+mod broker_certificate;
 mod broker_resource;
 mod broker_tls;
 mod compare;

@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use tracing::{info, warn};
 
 use super::Webhook;
-use super::certificates::Certificates;
 use crate::api::FIELD_MANAGER;
+use crate::certificates::Certificates;
 use crate::manifests::MANAGED_BY;
 use crate::reconcile::Context;
 

@@ -5,7 +5,6 @@
 //! its Proxy reports it.
 
 mod certificate_secret;
-mod certificates;
 mod limits;
 mod patch;
 mod resources;
@@ -18,8 +17,8 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+pub use crate::certificates::Certificates;
 pub use certificate_secret::reconcile_certificates;
-pub use certificates::Certificates;
 pub use patch::patch;
 pub use review::answer;
 pub use server::serve;

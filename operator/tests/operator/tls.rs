@@ -20,15 +20,19 @@ fn certificate() -> (String, String) {
 /// Starts a TLS-only broker and returns it with its CA.
 async fn broker(dir: &Path) -> (TestBroker, String) {
     let (certificate, key) = certificate();
+    (broker_with(dir, &certificate, &key).await, certificate)
+}
+
+async fn broker_with(dir: &Path, certificate: &str, key: &str) -> TestBroker {
     let (certificate_path, key_path) = (dir.join("tls.crt"), dir.join("tls.key"));
-    std::fs::write(&certificate_path, &certificate).expect("write");
+    std::fs::write(&certificate_path, certificate).expect("write");
     std::fs::write(&key_path, key).expect("write");
     let broker = TestBroker::with("broker-a", |config| {
         config.tls_server_mode = TlsServerMode::Enforcing;
         config.tls_server_cert_path = certificate_path;
         config.tls_server_key_path = key_path;
     });
-    (broker.await, certificate)
+    broker.await
 }
 
 fn put_secret(rig: &Rig, authority: Option<&str>) {
@@ -216,4 +220,38 @@ async fn settings_derived_from_the_broker_cannot_be_overridden() {
     proxies.put(json!({ "nameServers": ["names:9876"], "configuration": { "tlsEnable": true } }));
     proxies.reconcile().await;
     assert!(proxies.configuration().contains("tlsEnable: true"), "{}", proxies.configuration());
+}
+
+#[tokio::test]
+async fn the_operator_issues_a_certificate_that_it_trusts_and_renews_it() {
+    use waybill_ops::clock::{Clock, SystemClock};
+    const SECRET: &str = "main-broker-certificate";
+    let rig = Rig::new([]);
+    // TLS checks the dates against the real time.
+    let now_ms = SystemClock::new().now_ms();
+    rig.clock.set(now_ms);
+    put_broker(&rig, 1, json!({}));
+    rig.settle().await;
+    let file = |key: &str| {
+        let secret: k8s_openapi::api::core::v1::Secret = rig.api.typed("secrets", SECRET);
+        String::from_utf8(secret.data.expect("data")[key].0.clone()).expect("text")
+    };
+    let authority = file("ca.crt");
+
+    // Neither a restore that strips owners nor a new host name replaces the CA.
+    rig.api.edit("secrets", SECRET, |secret| secret["metadata"]["ownerReferences"] = json!([]));
+    rig.api.edit("brokers", "main", |broker| broker["spec"]["announcedHost"] = json!("127.0.0.1"));
+    rig.settle().await;
+    let (dir, certificate) = (tempfile::tempdir().expect("a directory"), file("tls.crt"));
+    let broker = broker_with(dir.path(), &certificate, &file("tls.key")).await;
+    rig.addresses.lock().push(broker.address.clone());
+    rig.api.put(&topic("orders", json!({})));
+    rig.topic("orders").await;
+    assert!(broker.topic("orders").is_some(), "{:?}", rig.reported(TOPICS, "orders"));
+
+    let pods = rig.api.all("pods");
+    rig.clock.set(now_ms + 61 * 24 * 3_600_000);
+    rig.settle().await;
+    assert_ne!(file("tls.crt"), certificate);
+    assert_eq!((file("ca.crt"), rig.api.all("pods")), (authority, pods));
 }

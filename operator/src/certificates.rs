@@ -1,4 +1,4 @@
-//! The webhook's own CA and serving certificate. Pure, except for key generation.
+//! A CA and serving certificate for the webhook or a Broker. Pure, except for key generation.
 //!
 //! Both are renewed long before they expire. A new CA is published first and signs later, so no
 //! client sees a certificate from an unknown CA.
@@ -15,12 +15,15 @@ const DAY_MS: i64 = 24 * 3_600 * 1_000;
 const AUTHORITY_MS: i64 = 365 * DAY_MS;
 /// Lifetime of a serving certificate.
 const SERVING_MS: i64 = 90 * DAY_MS;
-/// Time for a new CA to reach the API server before it signs anything.
+/// Time for a new CA to reach all clients before it signs anything.
 const PROPAGATION_MS: i64 = 3_600 * 1_000;
 /// Allowance for clocks that run behind.
 const SKEW_MS: i64 = 5 * 60 * 1_000;
 /// Number of trusted CAs: the newest and its predecessor.
 const AUTHORITIES: usize = 2;
+
+/// Maximum names in a certificate, including former ones.
+const NAMES_MAX: usize = 256;
 
 /// Creation and expiry time, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +50,7 @@ struct Authority {
     pem: String,
 }
 
-/// The webhook's certificate state, as stored in a Secret.
+/// A server's certificate state, as stored in a Secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificates {
     /// The trusted CAs, newest first.
@@ -95,6 +98,25 @@ impl Certificates {
         Ok((next != *kept).then_some(next))
     }
 
+    /// Like [`Self::next`], but new names keep the CA and the former names, which running servers
+    /// and their clients still use.
+    pub(crate) fn covering(
+        kept: Option<Self>,
+        names: &[String],
+        now_ms: i64,
+    ) -> Result<Self, rcgen::Error> {
+        let Some(kept) = kept else { return Self::generate(names, now_ms) };
+        let mut next = Self::next(Some(&kept), &kept.names, now_ms)?.unwrap_or(kept);
+        if names.iter().any(|name| !next.names.contains(name))
+            && let Some(newest) = next.authorities.first().map(|authority| authority.span)
+        {
+            let former = next.names.iter().filter(|name| !names.contains(name));
+            next.names = names.iter().chain(former).take(NAMES_MAX).cloned().collect();
+            next.sign(newest, now_ms)?;
+        }
+        Ok(next)
+    }
+
     /// Returns all trusted CAs as PEM.
     #[must_use]
     pub fn bundle(&self) -> String {
@@ -135,7 +157,7 @@ impl Certificates {
         let issuer = Issuer::from_params(&authority, KeyPair::from_pem(&self.authority_key)?);
         let serving = Validity::of(now_ms, SERVING_MS.min(newest.ends - now_ms));
         let mut params = CertificateParams::new(self.names.clone())?;
-        params.distinguished_name = named("waybill-operator webhook");
+        params.distinguished_name = named("waybill server");
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;

@@ -1,0 +1,52 @@
+//! Issues and renews the certificate of a Broker whose `spec.tls` names no Secret.
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
+use serde_json::{Value, json};
+
+use super::Context;
+use super::objects::{self, ApplyError};
+use crate::api::Broker;
+use crate::certificates::Certificates;
+use crate::manifests::{labels, metadata, object};
+use crate::names::{broker_certificate, broker_name, broker_set};
+
+/// The Secret key with the serialized [`Certificates`].
+const STATE: &str = "state.json";
+
+/// Brings the Secret up to date. Brokers and sidecars load its contents without a restart.
+pub(super) async fn reconcile(broker: &Broker, context: &Context) -> Result<(), ApplyError> {
+    let issued = broker.spec.tls.as_ref().is_some_and(|tls| tls.secret_name.is_none());
+    let Some(name) = broker_certificate(broker).filter(|_| issued) else { return Ok(()) };
+    let metadata = metadata(&name, &labels("broker", &broker.name_any()), broker);
+    let mut secret = object::<Secret>(&metadata, json!({ "type": "kubernetes.io/tls" }));
+    let live = objects::live(&context.client, &secret).await?;
+    let kept = live.as_ref().and_then(read_state);
+    let next = Certificates::covering(kept, &host_names(broker), context.clock.now_ms())
+        .map_err(|error| ApplyError::Refused(format!("cannot issue a certificate: {error}")))?;
+    let bytes = |text: &str| ByteString(text.as_bytes().to_vec());
+    secret.value["data"] = json!({
+        "tls.crt": bytes(&next.certificate),
+        "tls.key": bytes(&next.key),
+        "ca.crt": bytes(&next.bundle()),
+        STATE: bytes(&json!(next).to_string()),
+    });
+    objects::apply_over(&context.client, &secret, live).await.map(drop)
+}
+
+fn read_state(secret: &Value) -> Option<Certificates> {
+    let bytes: ByteString = serde_json::from_value(secret["data"][STATE].clone()).ok()?;
+    serde_json::from_slice(&bytes.0).ok()
+}
+
+fn host_names(broker: &Broker) -> Vec<String> {
+    let name = broker.name_any();
+    let pods = format!("*.{}.{}.svc", broker_set(&name), broker.namespace().unwrap_or_default());
+    let mut names = vec![format!("{pods}.cluster.local"), pods];
+    if let Some(host) = &broker.spec.announced_host {
+        let announced = |number| host.replace("{pod}", &broker_name(&name, number));
+        names.extend((0..broker.spec.replicas).map(announced));
+    }
+    names
+}
