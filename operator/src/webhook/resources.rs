@@ -168,6 +168,16 @@ mod tests {
     }
 
     #[test]
+    fn specified_requests_get_the_limits_that_a_quota_needs() {
+        let limited = json!([{ "resources": { "limits": { "cpu": "500m", "memory": "64Mi" } } }]);
+        let specified = json!({ "requests": { "cpu": "20m", "memory": "1Gi" } });
+        assert_eq!(
+            of(limited, specified, &[])["limits"],
+            json!({ "cpu": "500m", "memory": "1Gi" })
+        );
+    }
+
+    #[test]
     fn values_of_the_proxy_or_a_limit_range_take_effect() {
         let plain = json!([{ "name": "app" }]);
         let specified = json!({ "limits": { "cpu": "300m" } });
