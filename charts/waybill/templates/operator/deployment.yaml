@@ -1,3 +1,4 @@
+{{- /* `helm upgrade --reuse-values` omits values that are new, so those have defaults here too. */}}
 {{- $certManager := and .Values.webhook.enabled .Values.webhook.certManager.enabled }}
 apiVersion: apps/v1
 kind: Deployment
@@ -14,7 +15,8 @@ spec:
   strategy:
     type: RollingUpdate
     rollingUpdate:
-      maxUnavailable: 0
+      {{- /* On the host network, a new pod may need the ports of an old one. */}}
+      maxUnavailable: {{ if .Values.operator.hostNetwork }}1{{ else }}0{{ end }}
       maxSurge: 1
   template:
     metadata:
@@ -60,7 +62,7 @@ spec:
             {{- range .Values.image.pullSecrets }}
             - --image-pull-secret={{ .name }}
             {{- end }}
-            - --pod-users={{ .Values.podUsers }}
+            - --pod-users={{ .Values.podUsers | default "auto" }}
             - --leader-election-namespace={{ .Release.Namespace }}
             {{- with .Values.networkPolicies }}
             {{- if .enabled }}
@@ -71,7 +73,7 @@ spec:
             - --namespace={{ . }}
             {{- end }}
             {{- if .Values.webhook.enabled }}
-            - --webhook-listen=[::]:{{ .Values.webhook.port }}
+            - --webhook-listen=[::]:{{ .Values.webhook.port | default 9443 }}
             - --webhook-service={{ .Release.Namespace }}/{{ include "waybill.operator" . }}
             - --webhook-configuration={{ include "waybill.clusterName" . }}
             {{- if $certManager }}
@@ -97,7 +99,7 @@ spec:
               containerPort: 10925
             {{- if .Values.webhook.enabled }}
             - name: webhook
-              containerPort: {{ .Values.webhook.port }}
+              containerPort: {{ .Values.webhook.port | default 9443 }}
             {{- end }}
           startupProbe:
             httpGet:
