@@ -1,6 +1,6 @@
 # `make run` starts a demo and `make test` runs the tests. Both install missing tools.
 .DEFAULT_GOAL := help
-.PHONY: help setup build release run demo test check soak unit conformance conformance-release lint fmt docs bench sim e2e
+.PHONY: help setup build binaries release run demo test check soak unit conformance conformance-release lint fmt docs bench sim e2e
 
 help: ## Show this list
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 22
@@ -11,8 +11,13 @@ setup: ## Install missing tools and clients (git-ignored, under .cache/)
 build: ## Build everything once, tests included
 	cargo build --locked --workspace --all-targets
 
-release: ## Build the release binaries
+binaries: ## Build the release binaries
 	cargo build --locked --release --bins
+
+release: binaries ## Pack images, chart and manifests into target/dist (docs/releases.md)
+	scripts/images --from target/release --out target/images
+	rm -rf target/dist
+	scripts/release --out target/dist --registry "$(REGISTRY)" target/images $(IMAGES)
 
 run: ## Build, start waybill standalone, and run a demo client
 	@scripts/demo
@@ -35,7 +40,7 @@ unit: ## Run only the Rust tests
 conformance: setup ## Run the published clients against Waybill
 	@scripts/test build conformance
 
-conformance-release: setup release ## Run the published clients against the release binaries
+conformance-release: setup binaries ## Run the published clients against the release binaries
 	@WAYBILL_BIN_DIR=$(CURDIR)/target/release scripts/conformance
 
 e2e: setup ## Start a Kubernetes cluster and test on it (needs root; first run +12 minutes)
