@@ -19,6 +19,8 @@ def make(api, folder, claim):
     meta = claim["metadata"]
     name = f"pvc-{meta['uid']}"
     node = meta.get("annotations", {}).get(CHOSEN, "node1")
+    if (source := claim["spec"].get("dataSource")) and not (folder / name).exists():
+        shutil.copytree(folder / f"snapshot-{source['name']}", folder / name)  # see scenarios/operations.py
     (folder / name).mkdir(exist_ok=True)
     api.create("persistentvolumes", None, {
         "apiVersion": "v1", "kind": "PersistentVolume",

@@ -1,7 +1,7 @@
-"""Clusters as companies run them: clients from outside, quotas, users that the cluster chooses, and pods that never come."""
+"""Restricted clusters: node ports, quotas, assigned user ids, and drains with crashing pods."""
 
 from house import PATIENCE_S, check, expect, is_ready, wait_for
-from kube import ADDRESS
+from kube import ADDRESS, ApiError
 from load import pod_spec
 
 from .families import published_client
@@ -20,16 +20,20 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata: {name: users-of-the-namespace}
 spec:
-  matchConstraints: {resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}]}
+  matchConstraints:
+    resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}]
   variables:
-    - {name: pod, expression: "has(object.spec.securityContext) ? object.spec.securityContext : {}"}
+    - {name: pod, expression: object.spec.securityContext}
   validations:
     - expression: "!has(variables.pod.runAsUser) || variables.pod.runAsUser >= 1000700000"
       message: runAsUser is not in the range of this namespace
     - expression: "!has(variables.pod.fsGroup) || variables.pod.fsGroup >= 1000700000"
       message: fsGroup is not in the range of this namespace
-    - expression: "(object.spec.containers + (has(object.spec.initContainers) ? object.spec.initContainers : []))
-        .all(one, !has(one.securityContext) || !has(one.securityContext.runAsUser) || one.securityContext.runAsUser >= 1000700000)"
+    - expression: >-
+        (object.spec.containers
+        + (has(object.spec.initContainers) ? object.spec.initContainers : []))
+        .all(one, !has(one.securityContext) || !has(one.securityContext.runAsUser)
+        || one.securityContext.runAsUser >= 1000700000)
       message: a container's runAsUser is not in the range of this namespace
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -109,9 +113,9 @@ spec: {{brokerRef: {{name: main}}, replicas: 1, service: {{type: NodePort}}}}
     return f"at {ADDRESS}:{port}"
 
 
-@check("quota", needs=["install"])
+@check("quota", needs=["install"], calm="its one pod must get a sidecar")
 def quota(cluster):
-    """Where a quota wants limits of every container, brokers, proxies and applications with a sidecar come"""
+    """Brokers, proxies and injected applications start under a quota on limits"""
     make_namespace(cluster, "quota")
     cluster.apply(QUOTA, "quota")
     cluster.apply(BOTH, "quota")
@@ -127,9 +131,9 @@ def quota(cluster):
     return f"the sidecar may have {has['limits']}"
 
 
-@check("chosen-users", needs=["install"])
+@check("chosen-users", needs=["install"], calm="its one pod must get a sidecar")
 def chosen_users(cluster):
-    """Where the cluster chooses users, a Broker says which rule refuses it and what helps; then it comes, and so do proxies and sidecars"""
+    """With assigned user ids, a Broker reports the rejection and its remedy; all pods start"""
     make_namespace(cluster, "chosen", "{users: chosen}")
     cluster.apply(CHOOSES)
     # A policy counts when the API server has seen it.
@@ -147,7 +151,7 @@ def chosen_users(cluster):
     def refuses():
         try:
             cluster.api.call("POST", tried, root)
-        except Exception as e:
+        except ApiError as e:
             return "range" in str(e)
         return False
 
@@ -177,7 +181,7 @@ def chosen_users(cluster):
 
 @check("drain", needs=["shop"])
 def drain(cluster):
-    """Proxies that end again and again hold up no drain of a node, and their Proxy has their last words"""
+    """Crashing proxies can be evicted, and their Proxy quotes their error"""
     cluster.apply(
         """
 apiVersion: v1
@@ -200,6 +204,8 @@ spec: {brokerRef: {name: main}, tls: {secretName: no-certificate}}
     pods = cluster.pods(
         SHOP, "app.kubernetes.io/name=waybill-proxy,app.kubernetes.io/instance=broken"
     )
+    # Pending pods ignore the budget, so they would prove nothing.
+    expect(any(pod["status"]["phase"] == "Running" for pod in pods), "no pod has started")
     for pod in pods:
         name = pod["metadata"]["name"]
         cluster.api.call(
