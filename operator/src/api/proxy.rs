@@ -129,6 +129,13 @@ impl Proxy {
         self.spec.access_control.authentication
     }
 
+    /// Returns the port for remoting clients, if the configuration opens a fixed one.
+    #[must_use]
+    pub fn remoting_port(&self) -> Option<u16> {
+        let port = self.spec.configuration.get("remotingListenPort")?.as_u64()?;
+        u16::try_from(port).ok().filter(|port| *port != 0)
+    }
+
     /// Returns whether the users may be copied to another namespace for the sidecars injected
     /// there.
     #[must_use]

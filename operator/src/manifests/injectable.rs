@@ -38,7 +38,10 @@ pub(crate) fn check_ports(pod: &Value, proxy: &Proxy) -> Result<(), String> {
     let ports = items(&pod["spec"]["containers"])
         .into_iter()
         .flat_map(|container| items(&container["ports"]));
-    let taken = ports.filter_map(|port| port["containerPort"].as_i64());
+    let taken: Vec<i64> = ports.filter_map(|port| port["containerPort"].as_i64()).collect();
+    if let Some(port) = proxy.remoting_port().filter(|port| taken.contains(&i64::from(*port))) {
+        return Err(format!("one of its containers has port {port}: change remotingListenPort"));
+    }
     match taken
         .into_iter()
         .find(|port| [injection.port, injection.admin_port].map(i64::from).contains(port))

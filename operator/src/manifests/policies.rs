@@ -65,10 +65,13 @@ impl Policies {
     #[must_use]
     pub fn of_proxy(&self, proxy: &Proxy) -> Object {
         let labels = labels(PROXY, &proxy.name_any());
+        let mut ingress =
+            vec![port(SIDECAR_PORT, &self.proxies_from), self.admin(SIDECAR_ADMIN_PORT)];
+        ingress.extend(proxy.remoting_port().map(|number| port(number, &self.proxies_from)));
         let spec = json!({
             "podSelector": { "matchLabels": labels },
             "policyTypes": ["Ingress"],
-            "ingress": [port(SIDECAR_PORT, &self.proxies_from), self.admin(SIDECAR_ADMIN_PORT)],
+            "ingress": ingress,
         });
         object::<NetworkPolicy>(
             &metadata(&proxy_name(&proxy.name_any()), &labels, proxy),

@@ -116,7 +116,11 @@ fn service(proxy: &Proxy, metadata: &Value, labels: &BTreeMap<String, String>) -
     }
     spec["type"] = json!(specified.kind);
     spec["selector"] = json!(labels);
-    spec["ports"] = json!([port]);
+    let remoting = proxy.remoting_port().map(|port| {
+        // The prefix keeps a mesh from guessing the protocol.
+        json!({ "name": "tcp-remoting", "port": port, "targetPort": port, "protocol": "TCP" })
+    });
+    spec["ports"] = std::iter::once(port).chain(remoting).collect();
     object::<Service>(&metadata, json!({ "spec": spec }))
 }
 

@@ -86,3 +86,14 @@ async fn a_cluster_that_takes_no_policies_gets_its_brokers_all_the_same() {
     rig.broker().await;
     assert!(rig.api.get(POLICIES, "main-broker").is_none(), "they are switched off");
 }
+
+#[tokio::test]
+async fn a_remoting_port_is_in_the_service_and_the_policy() {
+    let rig = protected();
+    for (port, exposed) in [(8080, json!(8080)), (-1, Value::Null)] {
+        rig.put(json!({ "configuration": { "remotingListenPort": port } }));
+        rig.reconcile().await;
+        assert_eq!(rig.made("services")["spec"]["ports"][1]["targetPort"], exposed);
+        assert_eq!(rig.made(POLICIES)["spec"]["ingress"][2]["ports"][0]["port"], exposed);
+    }
+}
