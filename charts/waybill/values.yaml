@@ -57,6 +57,10 @@ sidecar:
   # REGISTRY/waybill-sidecar:TAG
   image: ""
 
+console:
+  # Image for the consoles of Brokers; defaults to REGISTRY/waybill:TAG
+  image: ""
+
 # Source of the user ID of broker pods: operator (65532), cluster, or auto (cluster on OpenShift)
 podUsers: auto
 

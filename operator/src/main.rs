@@ -80,6 +80,9 @@ struct RunArgs {
     /// Default image for proxies and injected sidecars
     #[arg(long, value_name = "IMAGE", default_value = "")]
     sidecar_image: String,
+    /// Default image for consoles
+    #[arg(long, value_name = "IMAGE", default_value = "")]
+    console_image: String,
     /// Default image pull policy: Always, IfNotPresent or Never
     #[arg(long, value_name = "POLICY", default_value = "IfNotPresent", value_parser = pull_policy)]
     image_pull_policy: ImagePullPolicy,
@@ -212,6 +215,7 @@ async fn start(args: RunArgs) -> Result<(), String> {
         images: Images {
             broker: args.broker_image,
             sidecar: args.sidecar_image,
+            console: args.console_image,
             pull_policy: args.image_pull_policy,
             pull_secrets: args.image_pull_secret,
             cluster_chooses_users,

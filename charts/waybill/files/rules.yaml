@@ -19,6 +19,12 @@
 - apiGroups: [""]
   resources: [services, serviceaccounts]
   verbs: [get, list, watch, create, patch]
+- apiGroups: [apps]
+  resources: [deployments]
+  verbs: [delete]
+- apiGroups: [""]
+  resources: [services]
+  verbs: [delete]
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
   verbs: [get, list, watch, create, patch]
@@ -42,7 +48,7 @@
 - apiGroups: [snapshot.storage.k8s.io]
   resources: [volumesnapshots]
   verbs: [list, create, delete]
-# Keys of Users and the CA of a Broker's certificate. Secrets are read by name, never listed.
+# Keys of Users and certificates of Brokers. Secrets are read by name, never listed.
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, create, patch]

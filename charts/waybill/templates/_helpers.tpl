@@ -26,7 +26,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{/* The configured image, or REGISTRY/NAME:TAG. Takes (list $ "operator" "waybill-operator"). */}}
 {{- define "waybill.image" -}}
 {{- $root := index . 0 -}}
-{{- $given := (index $root.Values (index . 1)).image -}}
+{{- $given := (index $root.Values (index . 1) | default dict).image -}}
 {{- $image := $root.Values.image -}}
 {{- if $given -}}
 {{ $given }}

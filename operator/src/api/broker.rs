@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{
-    Condition, HasConditions, ImagePullPolicy, PodOverrides, PodState, Resources, RolloutWindow,
+    Condition, Console, HasConditions, ImagePullPolicy, PodOverrides, PodState, Resources,
+    RolloutWindow,
 };
 
 /// Brokers that share their topics and groups, each a pod with its own volume.
@@ -90,6 +91,9 @@ pub struct BrokerSpec {
     /// TLS for the brokers' remoting port. If absent, brokers use plain text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<BrokerTls>,
+    /// The web console for these brokers. If absent, none runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub console: Option<Console>,
     /// Resource requests and limits of the broker container.
     #[serde(default)]
     pub resources: Resources,

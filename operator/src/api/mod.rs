@@ -6,6 +6,7 @@
 mod applied;
 mod broker;
 mod condition;
+mod console;
 mod consumer_group;
 mod pods;
 mod proxy;
@@ -20,6 +21,7 @@ pub use broker::{
     Storage, TlsMode,
 };
 pub use condition::{Condition, ConditionStatus, ConditionType, HasConditions, Reason};
+pub use console::Console;
 pub use consumer_group::{
     ConsumerGroup, ConsumerGroupSpec, GroupCounts, GroupDeletionPolicy, GroupStatus, Leases, Retry,
     RetryExponential,

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use futures::future;
-use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{ConfigMap, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -25,8 +25,9 @@ use crate::scope::Scope;
 
 /// Selects the objects created for Brokers. Only their metadata is watched, and nothing is cached.
 fn broker_objects() -> watcher::Config {
-    watcher::Config::default()
-        .labels(&format!("{MANAGED_BY}={FIELD_MANAGER},app.kubernetes.io/component=broker"))
+    watcher::Config::default().labels(&format!(
+        "{MANAGED_BY}={FIELD_MANAGER},app.kubernetes.io/component in (broker,console)"
+    ))
 }
 
 /// Returns the Broker of an object. Uses labels, so an object that loses its owner is still
@@ -45,6 +46,7 @@ pub(super) async fn run_broker_controller(
     stop: &CancellationToken,
 ) {
     let mut sets = scope.apis::<PartialObjectMeta<StatefulSet>>(&context.client).into_iter();
+    let mut consoles = scope.apis::<PartialObjectMeta<Deployment>>(&context.client).into_iter();
     let mut configs = scope.apis::<PartialObjectMeta<ConfigMap>>(&context.client).into_iter();
     let mut services = scope.apis::<PartialObjectMeta<Service>>(&context.client).into_iter();
     let mut accounts = scope.apis::<PartialObjectMeta<ServiceAccount>>(&context.client).into_iter();
@@ -56,6 +58,7 @@ pub(super) async fn run_broker_controller(
             let mut controller = controller_of(api, context);
             context.metrics.track(controller.store());
             controller = watch_owned(controller, sets.next());
+            controller = watch_owned(controller, consoles.next());
             controller = watch_owned(controller, configs.next());
             controller = watch_owned(controller, services.next());
             controller = watch_owned(controller, accounts.next());

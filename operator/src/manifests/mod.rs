@@ -3,6 +3,7 @@
 pub mod backups;
 mod broker;
 mod broker_keys;
+pub(crate) mod console;
 pub(crate) mod injectable;
 mod injected;
 mod merge;
@@ -56,6 +57,8 @@ pub struct Images {
     pub broker: String,
     /// Default sidecar image.
     pub sidecar: String,
+    /// Default console image.
+    pub console: String,
     /// Default pull policy.
     pub pull_policy: ImagePullPolicy,
     /// Default pull Secrets.

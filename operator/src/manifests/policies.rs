@@ -7,6 +7,7 @@ use kube::ResourceExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::console::CONSOLE;
 use super::{INJECT, INJECT_NAMESPACE, Object, PROXY, labels, metadata, object};
 use crate::api::{Broker, FIELD_MANAGER, Proxy};
 use crate::names::{
@@ -40,13 +41,17 @@ impl Policies {
     }
 
     /// Builds a Broker's policy. It admits only the operator, the sidecars of those `proxies` that
-    /// use the Broker, and the configured peers.
+    /// use the Broker, its console, and the configured peers.
     #[must_use]
     pub fn of_broker(&self, broker: &Broker, proxies: &[Proxy]) -> Object {
         let mut from = vec![self.operator()];
         let mut users: Vec<&Proxy> = proxies.iter().filter(|proxy| uses(proxy, broker)).collect();
         users.sort_by_key(|proxy| (proxy.namespace(), proxy.name_any()));
         from.extend(users.into_iter().flat_map(sidecars));
+        if broker.spec.console.is_some() {
+            let console = json!(labels(CONSOLE, &broker.name_any()));
+            from.push(peer(broker.namespace().as_deref(), &console));
+        }
         from.extend_from_slice(&self.brokers_from);
         let labels = labels("broker", &broker.name_any());
         let spec = json!({

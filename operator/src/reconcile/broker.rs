@@ -17,7 +17,7 @@ use super::pods::{self, ObservedPod};
 use super::rollouts::{self, RolloutDelay};
 use super::status::{self, Outcome};
 use super::{
-    ApiError, Context, backups, broker_certificate, list_permitted, policies, quotas,
+    ApiError, Context, backups, broker_certificate, console, list_permitted, policies, quotas,
     volume_claims, while_doing,
 };
 use crate::api::{Broker, BrokerStatus, HasConditions, Proxy, Reason};
@@ -62,7 +62,9 @@ pub async fn reconcile_broker(
     let intervals = context.intervals;
     Ok(match result.outcome.reason {
         // No event signals that the wait is over, so poll.
-        Reason::PodsReady if matches!(result.delay, Some(RolloutDelay::Window)) => {
+        Reason::PodsReady
+            if result.secondary.is_some() || matches!(result.delay, Some(RolloutDelay::Window)) =>
+        {
             Action::requeue(intervals.retry_max)
         }
         Reason::PodsReady if result.delay.is_some() || !result.grown => {
@@ -171,8 +173,8 @@ struct BrokerOutcome {
     delay: Option<RolloutDelay>,
     /// Whether all volumes have the desired size.
     grown: bool,
-    /// A problem with the backups.
-    backup: Option<Outcome>,
+    /// A problem with the backups or the console.
+    secondary: Option<Outcome>,
 }
 
 impl BrokerOutcome {
@@ -184,7 +186,7 @@ impl BrokerOutcome {
             pods: None,
             delay: None,
             grown: false,
-            backup: None,
+            secondary: None,
         }
     }
 }
@@ -209,7 +211,7 @@ async fn converge(
     objects::apply_all(broker, context, &objects.supporting).await?;
     reconcile_policy(broker, context).await?;
     let selector = manifests::selector("broker", &broker.name_any());
-    let pods = pods::observe(context, &namespace, &selector, BROKER_ADMIN_PORT).await?;
+    let pods = pods::observe(context, &namespace, &selector, Some(BROKER_ADMIN_PORT)).await?;
     pods::trigger_sync(context, &pods, &objects.configuration).await?;
     let drained = drain::step(broker, context, before.desired).await;
     let set = match drained.replicas {
@@ -224,6 +226,7 @@ async fn converge(
     let (live, delay) = rollouts::apply(broker, context, set, live, failing).await?;
     let grown = volume_claims::reconcile(broker, context).await?;
     let backup = backups::reconcile(broker, before.desired, context).await?;
+    let secondary = backup.or(console::reconcile(broker, context).await?);
     let counts = StatefulSetState::of(serde_json::from_value(live).ok().as_ref());
     delete_stuck_pod(context, &namespace, &pods, &counts).await?;
     let refused = match counts.current < counts.desired {
@@ -248,7 +251,7 @@ async fn converge(
         pods: Some(pods),
         delay,
         grown,
-        backup,
+        secondary,
     })
 }
 
@@ -421,7 +424,7 @@ async fn update_status(
         conditions: status::conditions_with(
             old,
             &result.outcome,
-            result.backup.as_ref(),
+            result.secondary.as_ref(),
             generation,
             context.clock.now_ms(),
         ),

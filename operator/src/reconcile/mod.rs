@@ -7,6 +7,7 @@ mod broker_certificate;
 mod broker_resource;
 mod broker_tls;
 mod compare;
+mod console;
 mod consumer_group;
 mod credentials;
 mod drain;

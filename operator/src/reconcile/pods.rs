@@ -227,14 +227,14 @@ pub(super) async fn observe(
     context: &Context,
     namespace: &str,
     selector: &str,
-    port: u16,
+    port: Option<u16>,
 ) -> Result<Vec<ObservedPod>, ApiError> {
     let api: Api<Pod> = Api::namespaced(context.client.clone(), namespace);
     let listed = api
         .list(&ListParams::default().labels(selector))
         .await
         .map_err(while_doing("list the pods"))?;
-    let mut seen = query_configurations(context, listed.items, |_pod| Some(port)).await;
+    let mut seen = query_configurations(context, listed.items, |_pod| port).await;
     for pod in seen.iter_mut().filter(|pod| pod.waits_too_long()).take(EXPLAINED_MAX) {
         pod.obstacle = newest_warning(context, namespace, "Pod", &pod.name()).await;
     }

@@ -126,7 +126,8 @@ async fn converge(proxy: &Proxy, proxies: &ProxyContext) -> Result<ProxyOutcome,
         .await?;
     let (namespace, selector) =
         (proxy.namespace().unwrap_or_default(), manifests::selector(PROXY, &proxy.name_any()));
-    let mut pods = pods::observe(context, &namespace, &selector, names::SIDECAR_ADMIN_PORT).await?;
+    let mut pods =
+        pods::observe(context, &namespace, &selector, Some(names::SIDECAR_ADMIN_PORT)).await?;
     pods.retain(|pod| !pod.is_terminating());
     let hash = &wanted.configuration.hash;
     pods::trigger_sync(context, &pods, hash).await?;

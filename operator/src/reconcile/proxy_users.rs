@@ -20,6 +20,7 @@ use super::status::Outcome;
 use super::users_file::{UsersFile, file, file_of};
 use super::{ApiError, Context, after_api_error, while_doing};
 use crate::api::{FIELD_MANAGER, Proxy, Reason};
+use crate::manifests::console::CONSOLE;
 use crate::manifests::users::{self, OWNERS_FILE, USERS_FILE};
 use crate::manifests::{self, MANAGED_BY};
 use crate::names::key;
@@ -136,7 +137,9 @@ async fn trigger_sync(proxy: &Proxy, context: &Context, namespace: &str, version
         true => format!("{}={name}", manifests::INJECT),
         false => format!("{}={name},{}={home}", manifests::INJECT, manifests::INJECT_NAMESPACE),
     };
-    for selector in of_proxy.into_iter().chain([injected]) {
+    // A console may also have these users.
+    let consoles = format!("{MANAGED_BY}={FIELD_MANAGER},app.kubernetes.io/component={CONSOLE}");
+    for selector in of_proxy.into_iter().chain([injected, consoles]) {
         let found = match pods.list_metadata(&ListParams::default().labels(&selector)).await {
             Ok(found) => found.items,
             Err(error) => return warn!(%error, "the pods of a Proxy could not be listed"),

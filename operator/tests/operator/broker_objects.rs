@@ -81,6 +81,7 @@ fn images() -> Images {
     Images {
         broker: "waybill-broker:1".into(),
         sidecar: String::new(),
+        console: "waybill:1".to_owned(),
         pull_policy: ImagePullPolicy::IfNotPresent,
         pull_secrets: Vec::new(),
         cluster_chooses_users: false,

@@ -7,6 +7,7 @@ mod broker_objects;
 mod brokers;
 mod cluster;
 mod conflicts;
+mod console;
 mod convergence;
 mod crds;
 mod deletion;

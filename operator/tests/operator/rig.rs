@@ -239,6 +239,7 @@ impl Rig {
             images: Images {
                 broker: self.broker_image.clone(),
                 sidecar: "waybill-sidecar:1".to_owned(),
+                console: "waybill:1".to_owned(),
                 pull_policy: ImagePullPolicy::IfNotPresent,
                 pull_secrets: Vec::new(),
                 cluster_chooses_users: false,

@@ -58,6 +58,7 @@ spec:
             - --admin-listen=[::]:10925
             - --broker-image={{ include "waybill.image" (list . "broker" "waybill-broker") }}
             - --sidecar-image={{ include "waybill.image" (list . "sidecar" "waybill-sidecar") }}
+            - --console-image={{ include "waybill.image" (list . "console" "waybill") }}
             - --image-pull-policy={{ .Values.image.pullPolicy }}
             {{- range .Values.image.pullSecrets }}
             - --image-pull-secret={{ .name }}
