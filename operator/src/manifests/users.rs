@@ -111,6 +111,11 @@ pub fn file(known: &[KeyedUser<'_>]) -> String {
     serde_json::to_string(&file).unwrap_or_default()
 }
 
+/// Returns the bytes that a user adds to the users file and the owners file.
+pub(crate) fn size(known: KeyedUser<'_>) -> usize {
+    entry(known).to_string().len() + owners(&[known]).len()
+}
+
 /// Returns whether the file has an up-to-date entry for this user.
 #[must_use]
 pub fn has(file: &str, known: KeyedUser<'_>) -> bool {

@@ -89,7 +89,8 @@ pub async fn reconcile_proxy_users(
             }
         }
     }
-    let UsersFile { text: file, owners, unread } = file(&proxy, live.as_ref(), context).await?;
+    let UsersFile { text: file, owners, unread, omitted } =
+        file(&proxy, live.as_ref(), context).await?;
     let wanted = secret(&proxy, &name, &file, &owners);
     if !live
         .is_some_and(|live| covers(&json!(live), &wanted) && file_of(&live).as_ref() == Some(&file))
@@ -97,7 +98,7 @@ pub async fn reconcile_proxy_users(
         let params = PatchParams::apply(FIELD_MANAGER).force();
         let written = match secrets.patch(&name, &params, &Patch::Apply(&wanted)).await {
             Ok(written) => written,
-            // The users exceed the size of a Secret, or an admission policy rejects it.
+            // A quota or an admission policy rejects the Secret.
             Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 413 | 422) => {
                 let message = format!("Secret {name}: {}", status.message);
                 return Ok(unwritten(&proxy, context, Reason::ObjectRefused, message).await);
@@ -111,7 +112,11 @@ pub async fn reconcile_proxy_users(
         trigger_sync(&proxy, context, &namespace, &written.resource_version().unwrap_or_default())
             .await;
     }
-    context.unwritten_users.set(&proxy, None);
+    let full = (omitted > 0).then(|| Outcome {
+        reason: Reason::ObjectRefused,
+        message: format!("the {omitted} newest Users do not fit in {name}: use another Proxy"),
+    });
+    context.unwritten_users.set(&proxy, full);
     let (changed, done) = shared_users::distribute(&proxy, &file, &proxies).await;
     for (namespace, version) in changed {
         trigger_sync(&proxy, context, &namespace, &version).await;

@@ -8,6 +8,9 @@ use super::{ApiError, Context, list, while_doing};
 use crate::api::{Proxy, User};
 use crate::manifests::users::{self, KeyedUser, OWNERS_FILE, USERS_FILE};
 
+/// A Secret holds 1 MiB; the rest is for the frame of the files.
+const USERS_BYTES_MAX: usize = 1_020 << 10;
+
 /// The current users of a Proxy.
 pub(super) struct UsersFile {
     pub(super) text: String,
@@ -16,6 +19,8 @@ pub(super) struct UsersFile {
     /// Why some Secrets were unreadable. Their Users keep the key from the previous file, so a
     /// brief failure or a missing permission locks no one out.
     pub(super) unread: Option<ApiError>,
+    /// Number of Users that do not fit in the Secret.
+    pub(super) omitted: usize,
 }
 
 /// Builds a Proxy's users file. `former` is the Secret with the previous file.
@@ -44,9 +49,18 @@ pub(super) async fn file(
             }
         }
     }
-    let known: Vec<KeyedUser<'_>> =
+    let mut known: Vec<KeyedUser<'_>> =
         found.iter().map(|(user, secret_key)| KeyedUser { user, secret_key }).collect();
-    Ok(UsersFile { text: users::file(&known), owners: users::owners(&known), unread })
+    // The file must always fit, or a revocation could not be written. The newest Users yield.
+    known.sort_by_cached_key(|one| users::age(one.user));
+    let mut bytes = 0;
+    known.retain(|one| {
+        bytes += users::size(*one);
+        bytes <= USERS_BYTES_MAX
+    });
+    known.sort_by_cached_key(|one| one.user.access_key());
+    let omitted = found.len() - known.len();
+    Ok(UsersFile { text: users::file(&known), owners: users::owners(&known), unread, omitted })
 }
 
 /// Returns the previous secret key, if it came from this same User and its current Secret.

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 use waybill_operator::Scope;
 use waybill_operator::api::Reason;
-use waybill_operator::reconcile::reconcile_broker;
+use waybill_operator::reconcile::{ProxyContext, reconcile_broker, reconcile_proxy_users};
 
 use crate::brokers::{reported, rig};
 use crate::fake_api::Fault;
@@ -109,4 +110,32 @@ async fn stripped_owners_and_labels_return_without_a_restart() {
         }
     }
     assert_eq!(rig.api.all("pods"), pods);
+}
+
+#[tokio::test]
+async fn users_beyond_the_size_of_a_secret_do_not_block_a_revocation() {
+    let proxies = ProxyRig::new();
+    proxies.put(json!({ "accessControl": { "authentication": true } }));
+    let api = &proxies.rig.api;
+    let permissions: Vec<_> = (0..256).map(|n| json!({ "group": format!("{n:0>120}") })).collect();
+    for number in (0..30).rev() {
+        api.put(&json!({
+            "apiVersion": "waybill.dev/v1alpha1", "kind": "User",
+            "metadata": { "name": format!("user-{number}") },
+            "spec": { "proxyRef": { "name": "edge" }, "permissions": permissions },
+        }));
+    }
+    let admits_oldest = async || {
+        let context = Arc::new(ProxyContext { context: proxies.context(), scope: Scope::Cluster });
+        reconcile_proxy_users(Arc::new(api.typed("proxies", "edge")), context).await.expect("done");
+        let files = api.typed::<Secret>("secrets", "edge-proxy-users").data.expect("files");
+        assert!(files.values().map(|file| file.0.len()).sum::<usize>() <= 1 << 20);
+        String::from_utf8_lossy(&files["users.yaml"].0).contains("user-29")
+    };
+    assert!(admits_oldest().await);
+    api.delete("users", "user-29");
+    assert!(!admits_oldest().await);
+    proxies.reconcile().await;
+    assert!(proxies.reported().1.contains("newest Users do not fit"), "{:?}", proxies.reported());
+    assert!(api.events().iter().any(|(reason, _)| reason == "UsersNearlyFull"));
 }
