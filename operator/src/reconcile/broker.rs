@@ -225,7 +225,9 @@ async fn converge(
     let failing = is_failing(broker, &pods, before);
     let (live, delay) = rollouts::apply(broker, context, set, live, failing).await?;
     let grown = volume_claims::reconcile(broker, context).await?;
-    let backup = backups::reconcile(broker, before.desired, context).await?;
+    // A new Broker has no volumes to take snapshots of yet.
+    let volumes = if before.ready > 0 { before.desired } else { 0 };
+    let backup = backups::reconcile(broker, volumes, context).await?;
     let secondary = backup.or(console::reconcile(broker, context).await?);
     let counts = StatefulSetState::of(serde_json::from_value(live).ok().as_ref());
     delete_stuck_pod(context, &namespace, &pods, &counts).await?;
