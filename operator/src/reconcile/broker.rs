@@ -229,7 +229,8 @@ async fn converge(
     let volumes = if before.ready > 0 { before.desired } else { 0 };
     let backup = backups::reconcile(broker, volumes, context).await?;
     let secondary = backup.or(console::reconcile(broker, context).await?);
-    let counts = StatefulSetState::of(serde_json::from_value(live).ok().as_ref());
+    // Parsing text reuses kube's deserializer; another one for pod specs would bloat the program.
+    let counts = StatefulSetState::of(serde_json::from_str(&live.to_string()).ok().as_ref());
     delete_stuck_pod(context, &namespace, &pods, &counts).await?;
     let refused = match counts.current < counts.desired {
         true => {

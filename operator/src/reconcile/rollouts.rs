@@ -96,7 +96,7 @@ fn is_urgent(live: &Value, desired: &Value) -> bool {
         let secret = tls.map(|volume| volume["secret"]["secretName"].clone());
         (template["metadata"]["annotations"][RESTART].clone(), secret)
     };
-    is_rolling(live) || urgent_parts(live) != urgent_parts(desired)
+    is_rolling(live) || is_upgrading(live) || urgent_parts(live) != urgent_parts(desired)
 }
 
 /// The revisions differ until all pods are replaced and ready.

@@ -183,7 +183,7 @@ async fn a_leader_that_may_have_lost_the_lease_stops_writing() {
     let leading = tokio::spawn(async move { election.lead(&stop, work).await });
     led.notified().await;
     tokio::time::sleep(Duration::from_secs(60)).await;
-    write("became the leader").await.expect("it renews the lease");
+    write("leads").await.expect("it renews the lease");
 
     // The process is suspended with a write pending.
     leading.abort();
@@ -194,7 +194,7 @@ async fn a_leader_that_may_have_lost_the_lease_stops_writing() {
     let refused = write("late").await.expect_err("another may lead by now");
     assert!(refused.to_string().contains("leadership lost"), "{refused}");
     assert!(api.get("secrets", "late").is_none());
-    assert!(secrets.get_opt("became the leader").await.expect("reads go on").is_some());
+    assert!(secrets.get_opt("leads").await.expect("reads go on").is_some());
 }
 
 #[tokio::test(start_paused = true)]
