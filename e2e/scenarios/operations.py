@@ -1,5 +1,6 @@
 """One Broker with issued certificates is scaled outside its window, backed up and restored."""
 
+import base64
 import re
 import time
 
@@ -82,6 +83,25 @@ def issued_certificates(cluster: Cluster) -> None:
             PATIENCE_S,
             lambda: len(book.ids("sent")) == MESSAGES,
         )
+
+
+@check("console", needs=["issued-certificates"], calm=BRIEF)
+def console(cluster: Cluster) -> None:
+    """A Broker's console shows its topics to a User, and nothing without credentials"""
+    door = {"name": "door"}
+    guarded = {"authentication": True}
+    create(cluster, "Proxy", "door", brokerRef={"name": "main"}, replicas=0, accessControl=guarded)
+    create(cluster, "User", "admin", proxyRef=door, superUser=True)
+    cluster.wait_ready("users", VAULT, "admin")
+    cluster.api.patch("brokers", VAULT, "main", {"spec": {"console": {"proxyRef": door}}})
+    secret = cluster.api.get("secrets", VAULT, "admin-credentials")["data"]["secretKey"]
+    user = f"admin:{base64.b64decode(secret).decode()}"
+    curl = ("curl", "-sSi", "-m5", "--noproxy", "*", f"http://main-console.{VAULT}.svc:8090/topics")
+    cluster.wait_pods(VAULT, "app.kubernetes.io/component=console", 1)
+    wait_for("the topic is shown", 60, lambda: f">{VAULT}<" in cluster.command(*curl, "-u", user))
+    expect(cluster.command(*curl).split()[1] == "401", "the console asks for no credentials")
+    cluster.api.patch("brokers", VAULT, "main", {"spec": {"console": None}})
+    wait_for("it is removed", 60, lambda: not cluster.api.get("deployments", VAULT, "main-console"))
 
 
 def take_snapshot(cluster: Cluster, snapshot: dict) -> None:
