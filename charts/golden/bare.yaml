@@ -47,6 +47,7 @@ spec:
         - --admin-listen=[::]:10925
         - --broker-image=waybill-broker:0.1.0
         - --sidecar-image=waybill-sidecar:0.1.0
+        - --console-image=waybill:0.1.0
         - --image-pull-policy=IfNotPresent
         - --pod-users=auto
         - --leader-election-namespace=waybill-system

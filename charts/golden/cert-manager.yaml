@@ -94,6 +94,18 @@ rules:
   - create
   - patch
 - apiGroups:
+  - apps
+  resources:
+  - deployments
+  verbs:
+  - delete
+- apiGroups:
+  - ''
+  resources:
+  - services
+  verbs:
+  - delete
+- apiGroups:
   - policy
   resources:
   - poddisruptionbudgets
@@ -291,7 +303,7 @@ spec:
   strategy:
     type: RollingUpdate
     rollingUpdate:
-      maxUnavailable: 0
+      maxUnavailable: 1
       maxSurge: 1
   template:
     metadata:
@@ -323,6 +335,7 @@ spec:
         - --admin-listen=[::]:10925
         - --broker-image=waybill-broker:0.1.0
         - --sidecar-image=waybill-sidecar:0.1.0
+        - --console-image=waybill:0.1.0
         - --image-pull-policy=IfNotPresent
         - --image-pull-secret=registry
         - --pod-users=auto

@@ -159,6 +159,7 @@ spec:
         - --admin-listen=[::]:10925
         - --broker-image=elsewhere.example/broker:7
         - --sidecar-image=registry.example/waybill/waybill-sidecar:1.2.3
+        - --console-image=registry.example/waybill/waybill:1.2.3
         - --image-pull-policy=Always
         - --image-pull-secret=registry
         - --pod-users=auto
@@ -433,6 +434,18 @@ rules:
   - create
   - patch
 - apiGroups:
+  - apps
+  resources:
+  - deployments
+  verbs:
+  - delete
+- apiGroups:
+  - ''
+  resources:
+  - services
+  verbs:
+  - delete
+- apiGroups:
   - policy
   resources:
   - poddisruptionbudgets
@@ -597,6 +610,18 @@ rules:
   - watch
   - create
   - patch
+- apiGroups:
+  - apps
+  resources:
+  - deployments
+  verbs:
+  - delete
+- apiGroups:
+  - ''
+  resources:
+  - services
+  verbs:
+  - delete
 - apiGroups:
   - policy
   resources:
