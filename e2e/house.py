@@ -34,21 +34,22 @@ class Check:
     needs: tuple
     function: object
     calm: str = ""
+    soak: bool = False  # runs only when it is named
 
 
 CHECKS = []
 
 
-def check(name, needs=(), calm=""):
+def check(name, needs=(), calm="", soak=False):
     """Registers the function as a check; the first line of its docstring says what it shows."""
     def register(function):
-        CHECKS.append(Check(name, function.__doc__.splitlines()[0], tuple(needs), function, calm))
+        CHECKS.append(Check(name, function.__doc__.splitlines()[0], tuple(needs), function, calm, soak))
         return function
     return register
 
 
 def chosen(names):
-    """All checks in their order; with names: those, and what they need. Raises KeyError with an unknown name."""
+    """The usual checks in their order; with names: those, and what they need. Raises KeyError with an unknown name."""
     known = {c.name: c for c in CHECKS}
     wanted = set()
 
@@ -58,7 +59,7 @@ def chosen(names):
             for need in known[name].needs:
                 take(need)
 
-    for name in names or known:
+    for name in names or [c.name for c in CHECKS if not c.soak]:
         take(name)
     return [c for c in CHECKS if c.name in wanted]
 

@@ -49,7 +49,7 @@ def first_pod(cluster: Cluster) -> dict:
     return cluster.api.get("pods", VAULT, "main-broker-0")
 
 
-@check("rollout-window", needs=["install"], calm=BRIEF)
+@check("rollout-window", needs=["install"], calm=BRIEF, soak=True)
 def rollout_window(cluster: Cluster) -> None:
     """Outside its window a Broker scales, but keeps its pods"""
     make_namespace(cluster, VAULT)
@@ -66,7 +66,7 @@ def rollout_window(cluster: Cluster) -> None:
     expect(first_pod(cluster)["metadata"]["uid"] == before, "the pod was replaced")
 
 
-@check("issued-certificates", needs=["rollout-window"], calm=BRIEF)
+@check("issued-certificates", needs=["rollout-window"], calm=BRIEF, soak=True)
 def issued_certificates(cluster: Cluster) -> None:
     """Operator and proxy reach TLS-only brokers, whose certificate the operator has issued"""
     main = {"name": "main"}
@@ -85,7 +85,7 @@ def issued_certificates(cluster: Cluster) -> None:
         )
 
 
-@check("console", needs=["issued-certificates"], calm=BRIEF)
+@check("console", needs=["issued-certificates"], calm=BRIEF, soak=True)
 def console(cluster: Cluster) -> None:
     """A Broker's console shows its topics to a User, and nothing without credentials"""
     door = {"name": "door"}
@@ -119,7 +119,7 @@ def take_snapshot(cluster: Cluster, snapshot: dict) -> None:
     cluster.api.patch("volumesnapshots", VAULT, name, {"status": {"readyToUse": True}})
 
 
-@check("restore", needs=["issued-certificates"], calm=BRIEF)
+@check("restore", needs=["issued-certificates"], calm=BRIEF, soak=True)
 def restore(cluster: Cluster) -> str:
     """A backup of two running brokers is restored under another name, with every message"""
     cluster.api.patch("brokers", VAULT, "main", {"spec": {"backup": {}}})
@@ -144,7 +144,7 @@ def restore(cluster: Cluster) -> str:
     return f"{len(sent)} messages"
 
 
-@check("kubectl-plugin", needs=["restore"], calm=BRIEF)
+@check("kubectl-plugin", needs=["restore"], calm=BRIEF, soak=True)
 def kubectl_plugin(cluster: Cluster) -> None:
     """kubectl waybill shows a Broker's pods and backlog, and requests a backup and a restart"""
     with published_client("consume", VAULT, endpoint(VAULT), group=VAULT, hold=600):
