@@ -32,28 +32,28 @@ fn a_seed_gives_the_same_trace_byte_for_byte() {
 /// to try first. That seed only saves time; the test prints the one that caught the bug.
 const CAUGHT_WITHIN: [(&str, u64, u64); 16] = [
     ("answered-before-durable", 40, 5),
-    ("failed-sync-ignored", 150, 62),
+    ("failed-sync-ignored", 150, 82),
     ("ack-buffered", 40, 2),
-    ("renewal-buffered", 100, 19),
+    ("renewal-buffered", 100, 15),
     ("old-handle-acks-new-delivery", 100, 10),
-    ("equal-deadlines-erase", 100, 17),
+    ("equal-deadlines-erase", 100, 55),
     ("renewal-brings-lease-back", 40, 2),
     ("batch-order-mixed-up", 150, 45),
-    ("one-result-for-batch", 150, 88),
+    ("one-result-for-batch", 150, 98),
     ("moved-client-returned", 100, 29),
     ("count-reset-by-renewal", 40, 2),
     ("count-lost-in-crash", 40, 5),
     ("pop-lock-dropped", 40, 0),
-    ("change-of-nothing-answered-ok", 100, 10),
+    ("change-of-nothing-answered-ok", 100, 76),
     ("order-forgotten-in-restart", 60, 8),
-    ("flip-stops-renewal", 1_000, 29),
+    ("flip-stops-renewal", 1_000, 187),
 ];
 
 /// Waybill's own earlier bugs, each with the promise that it breaks and the seed to try first.
 const BROKEN_PROMISES: [(&str, &str, u64); 12] = [
     ("silent-connection-kept", "Connections", 18),
     ("failed-change-drops-handle", "Handles", 1),
-    ("failed-nack-renewed", "Handles", 82),
+    ("failed-nack-renewed", "Handles", 90),
     ("buffer-time-counts-as-work", "Leases", 3),
     ("silence-ends-named-lease", "Leases", 6),
     ("leases-follow-wall-clock", "Leases", 24),
