@@ -22,7 +22,7 @@ pub enum Scenario {
     HalfOpen,
     /// Push consumers have one worker, so messages wait for longer than the limit on work.
     Buffers,
-    /// Simple consumers choose long invisible durations and then freeze.
+    /// Simple consumers choose long invisible durations and then freeze. A push consumer moves.
     Freezes,
     /// One message kills every consumer that works on it.
     Lethal,
@@ -146,7 +146,13 @@ impl Plan {
             Scenario::Buffers => {
                 Self { chaos_ms: 70_000, backlog: true, renew: true, work_ms: 25_000, ..calm }
             }
-            Scenario::Freezes => Self { push: 1, invisible_ms: 150_000..=180_000, ..calm },
+            Scenario::Freezes => Self {
+                sidecars: 3,
+                push: 1,
+                work_ms: 25_000,
+                invisible_ms: 150_000..=180_000,
+                ..calm
+            },
             Scenario::Lethal | Scenario::Oversized => Self {
                 messages: 50,
                 backlog: true,

@@ -40,7 +40,7 @@ const CAUGHT_WITHIN: [(&str, u64, u64); 16] = [
     ("renewal-brings-lease-back", 40, 2),
     ("batch-order-mixed-up", 150, 45),
     ("one-result-for-batch", 150, 98),
-    ("moved-client-returned", 100, 29),
+    ("moved-client-returned", 100, 6),
     ("count-reset-by-renewal", 40, 2),
     ("count-lost-in-crash", 40, 5),
     ("pop-lock-dropped", 40, 0),

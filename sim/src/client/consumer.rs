@@ -119,6 +119,7 @@ impl Consumer {
             match (sim.plan.scenario, draw) {
                 _ if sim.is_healed() => {}
                 (Scenario::Mixed, 0..6) => return true,
+                (Scenario::Freezes, 0..15) if !simple => return true,
                 (Scenario::Failures, 0..25) => sim.sleep_within(3_000..=12_000).await,
                 (Scenario::Freezes, 0..25) if simple && !works.is_empty() => self.freeze().await,
                 _ => {}
