@@ -90,23 +90,29 @@ fn split(plain: &str) -> (&str, Option<&str>) {
 }
 
 impl RecallHandle {
-    /// Encodes the handle with a signature, which `sign` computes from the other fields.
+    /// Like [`Self::text`], with a signature that `sign` computes from the other fields.
     #[must_use]
-    pub fn signed<S: AsRef<[u8]>>(&self, sign: impl FnOnce(&[u8]) -> S) -> String {
-        let Self { topic, broker_name, time_ms, message_id, position } = self;
-        let mut plain = Self::plain(topic, broker_name, *time_ms, message_id, *position);
+    pub fn signed_text(
+        topic: &str,
+        broker_name: &str,
+        time_ms: i64,
+        message_id: &str,
+        position: u64,
+        sign: impl FnOnce(&[u8]) -> u64,
+    ) -> String {
+        let mut plain = Self::plain(topic, broker_name, time_ms, message_id, Some(position));
         let signature = sign(plain.as_bytes());
         plain.push_str(SIGNATURE);
-        URL_SAFE.encode_string(signature, &mut plain);
+        plain.push_str(itoa::Buffer::new().format(signature));
         URL_SAFE.encode(plain)
     }
 
     /// Returns the signed part of an encoded handle and its signature, or `None` if it is unsigned.
     #[must_use]
-    pub fn signature(text: &str) -> Option<(String, Vec<u8>)> {
+    pub fn signature(text: &str) -> Option<(String, u64)> {
         let plain = String::from_utf8(URL_SAFE.decode(text).ok()?).ok()?;
         let (words, signature) = split(&plain);
-        Some((words.to_owned(), URL_SAFE.decode(signature?).ok()?))
+        Some((words.to_owned(), signature?.parse().ok()?))
     }
 
     /// Encodes an unsigned handle from its fields.
@@ -129,8 +135,8 @@ impl RecallHandle {
         position: Option<u64>,
     ) -> String {
         let mut plain =
-            String::with_capacity(64 + topic.len() + broker_name.len() + message_id.len());
-        for word in [VERSION, topic, broker_name, &time_ms.to_string(), message_id] {
+            String::with_capacity(72 + topic.len() + broker_name.len() + message_id.len());
+        for word in [VERSION, topic, broker_name, itoa::Buffer::new().format(time_ms), message_id] {
             if !plain.is_empty() {
                 plain.push(' ');
             }
@@ -138,7 +144,7 @@ impl RecallHandle {
         }
         if let Some(position) = position {
             plain.push(' ');
-            plain.push_str(&position.to_string());
+            plain.push_str(itoa::Buffer::new().format(position));
         }
         plain
     }

@@ -5,7 +5,7 @@
 //! | `next-id` | the next topic or group id, u32 big-endian |
 //! | `lease-clock` | [`LeaseClockRow`] as JSON |
 //! | `lived` | [`Uptime`] as JSON |
-//! | `recall-key` | a secret of 32 bytes, then the end of the log at its creation, u64 big-endian |
+//! | `recall-key` | a secret of 16 bytes, then the end of the log at its creation, u64 big-endian |
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ pub(crate) const UPTIME: &[u8] = b"lived";
 pub(crate) const RECALL_KEY: &[u8] = b"recall-key";
 
 /// Length of the secret that signs recall handles.
-pub(crate) const SECRET_BYTES: usize = 32;
+pub(crate) const SECRET_BYTES: usize = 16;
 
 /// The state needed to resume the lease clock after a restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,6 @@
 
 use waybill_protocol::message::{decode_batch, offset_msg_id, properties, sys_flag};
 use waybill_protocol::names::RETRY_PREFIX;
-use waybill_protocol::recall::RecallHandle;
 use waybill_protocol::remoting::{
     Command, ConsumerSendMsgBackRequestHeader, SendMessageRequestHeader, SendMessageResponseHeader,
 };
@@ -139,14 +138,8 @@ fn recall_handle(
 ) -> Option<String> {
     let ([position], [id]) = (sent.positions.as_slice(), ids) else { return None };
     let time_ms = i64::try_from(sent.due_ms?).ok()?;
-    let handle = RecallHandle {
-        topic: topic.to_owned(),
-        broker_name: broker.name().to_owned(),
-        time_ms,
-        message_id: id.clone(),
-        position: Some(*position),
-    };
-    (!id.is_empty()).then(|| broker.core().recall_key.text(&handle))
+    (!id.is_empty())
+        .then(|| broker.core().recall_key.text(topic, broker.name(), time_ms, id, *position))
 }
 
 /// Schedules a redelivery or dead-letters the message.

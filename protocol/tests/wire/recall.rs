@@ -25,11 +25,19 @@ fn five_fields_and_six() {
     assert_eq!(five.parse(), Ok(RecallHandle { position: None, ..handle() }));
     assert_eq!(RecallHandle { position: None, ..handle() }.to_string(), five);
     assert_eq!(RecallHandle::signature(five), None);
-    let signed = handle().signed(|words| words.iter().rev().copied().collect::<Vec<u8>>());
+    let RecallHandle { topic, broker_name, time_ms, message_id, position } = handle();
+    let signed = RecallHandle::signed_text(
+        &topic,
+        &broker_name,
+        time_ms,
+        &message_id,
+        position.unwrap(),
+        |words| words.len() as u64,
+    );
     assert_eq!(signed.parse(), Ok(handle()), "whoever does not know of signatures reads the same");
     let (words, signature) = RecallHandle::signature(&signed).unwrap();
     assert_eq!(base64::engine::general_purpose::URL_SAFE.encode(&words), handle().to_string());
-    assert!(words.bytes().rev().eq(signature));
+    assert_eq!(words.len() as u64, signature);
 }
 
 #[test]

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::names::{DLQ_PREFIX, dlq_topic};
-use waybill_protocol::recall::RecallHandle;
 use waybill_protocol::remoting::inspect::{MessageHistory, MessageQuery, MessageRow};
 
 use crate::core::{Core, Match, MessageSelector, Query};
@@ -50,14 +49,15 @@ impl Core {
             && self.store.get(Keyspace::Timer, &ParkedMessage::key(due_ms, position))?.is_some()
         {
             history.message = self.parked_row(&payload, position, Some(due_ms))?;
-            let handle = RecallHandle {
-                topic: query.topic.clone(),
-                broker_name: self.config.load().broker_name.clone(),
-                time_ms: due_ms.cast_signed(),
-                message_id: id.to_owned(),
-                position: Some(position),
-            };
-            history.recall_handle = (!id.is_empty()).then(|| self.recall_key.text(&handle));
+            history.recall_handle = (!id.is_empty()).then(|| {
+                self.recall_key.text(
+                    &query.topic,
+                    &self.config.load().broker_name,
+                    due_ms.cast_signed(),
+                    id,
+                    position,
+                )
+            });
             return Ok(history);
         }
         if self.open_halves().iter().any(|half| half.position == position) {

@@ -140,11 +140,22 @@ async fn a_recall_handle_cannot_be_made_by_hand() {
         send_at(&rig, "m", at).await.recall_handle.as_deref().unwrap().parse().unwrap();
     let other = send_at(&rig, "n", at).await.recall_handle.unwrap();
     let (_, signature) = RecallHandle::signature(&other).unwrap();
+    let position = handle.position.unwrap();
+    let signed = |signature| {
+        RecallHandle::signed_text(
+            "t",
+            &handle.broker_name,
+            handle.time_ms,
+            &handle.message_id,
+            position,
+            |_| signature,
+        )
+    };
     for (what, forged) in [
         ("without a signature", handle.to_string()),
         ("without a position", RecallHandle { position: None, ..handle.clone() }.to_string()),
-        ("with the signature of another", handle.signed(|_| &signature)),
-        ("with none that could be one", handle.signed(|_| b"")),
+        ("with the signature of another", signed(signature)),
+        ("with a guessed signature", signed(0)),
     ] {
         assert_eq!(recall(&rig, &forged).await, response::QUERY_NOT_FOUND, "{what}");
     }
