@@ -12,6 +12,7 @@ use waybill_protocol::{
     message::sys_flag,
     remoting::{
         Command, EndTransactionRequestHeader, HeartbeatData, ProducerData, TopicConfig,
+        UnregisterClientRequestHeader,
         codes::{request, response},
     },
     transaction::TransactionId,
@@ -148,6 +149,7 @@ impl Announcer {
             if known || !self.send_heartbeats(&broker, &topics).await {
                 continue;
             }
+            self.unregister_others(&broker, &topics).await;
             if topics.is_empty() {
                 self.announced.remove(&broker);
             } else {
@@ -155,6 +157,24 @@ impl Announcer {
                 let connection = self.connection(&broker).await;
                 self.announced
                     .insert(broker, Announcement { topics, connection, at: Instant::now() });
+            }
+        }
+    }
+
+    /// Unregisters the announced topics that are not among `topics`. Apache's broker would let them
+    /// expire after two minutes, and then close the connection with all its requests.
+    async fn unregister_others(&self, broker: &str, topics: &BTreeSet<String>) {
+        let Some(announced) = self.announced.get(broker) else { return };
+        for topic in announced.topics.difference(topics) {
+            let header = UnregisterClientRequestHeader {
+                client_id: self.client_id.clone(),
+                producer_group: Some(topic.clone()),
+                consumer_group: None,
+            };
+            let command = Command::request(request::UNREGISTER_CLIENT).with_header(&header);
+            let timeout = self.messages.request_timeout();
+            if self.messages.call(broker, "", command, timeout).await.is_err() {
+                return;
             }
         }
     }
