@@ -186,7 +186,7 @@ def fell_back(a):
     expect(requests(samples, "ACK_MESSAGE", "Ok") >= 300, "fewer than 300 single acks")
     fallbacks = sum(family(samples, "waybill_sidecar_batch_fallbacks_total").values())
     expect(fallbacks >= tried + acks, f"{fallbacks:.0f} fall-backs counted")
-    lines = re.findall(r"go one by one (.*)", log)
+    lines = re.findall(r"leases one by one (.*)", log)
     expect(len(lines) == len(set(lines)) == 2, f"not one log line for acks and one for changes, but {lines}")
     lost = {cause: n for cause, n in family(samples, "waybill_sidecar_receipts_dropped_total").items()
             if n and re.search("expired|gone|gave_up|shed", cause)}

@@ -131,7 +131,8 @@ pub(super) fn entries(
     } else {
         serde_yaml::from_str(text).unwrap_or_default()
     };
-    if !(is_json && is_named_json) && !set.keys().any(|key| guide.claims(key)) {
+    let is_rocketmq = (is_json && is_named_json) || set.keys().any(|key| guide.claims(key));
+    if !is_rocketmq {
         return Ok(None);
     }
     let entry = |(key, value)| FileEntry { key, value, line: None };

@@ -470,7 +470,8 @@ mod tests {
             end(&link);
             registry.sweep(200_000, TIMEOUTS).pop().expect("it left").silent
         };
-        let (open, cut, left): (fn(&Link), fn(&Link), fn(&Link)) =
+        type LinkEvent = fn(&Link);
+        let (open, cut, left): (LinkEvent, LinkEvent, LinkEvent) =
             (|_| {}, Link::mark_closed_by_peer, Link::mark_closed_locally);
         assert!(departs(false, false, open), "busy");
         assert!(departs(true, true, open), "busy, and it does not mind its stream");

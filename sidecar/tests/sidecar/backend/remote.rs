@@ -437,7 +437,7 @@ async fn a_broker_that_takes_connections_and_answers_nothing_gets_no_requests() 
     relay.all.store(true, Ordering::SeqCst);
     assert!(matches!(wait(&transport, &broker).await.0, Err(TransportError::Silent(_))));
     let seen =
-        |body: &str| broker.seen().iter().filter(|command| command.body == body.to_owned()).count();
+        |body: &str| broker.seen().iter().filter(|command| command.body == body.as_bytes()).count();
     for _ in 0..5 {
         let sent = ask(&transport, &broker, "new").await;
         assert!(
