@@ -56,6 +56,7 @@ def namespaced(cluster):
     why = cluster.condition("proxies", SHOP, "edge", "Degraded")[2]
     expect(f"{APPS}/early" in why, f"it is not named: {why}")
     cluster.api.delete("pods", APPS, "early", grace_s=0)
+    wait_for("the pod is no longer reported", 90, lambda: cluster.condition("proxies", SHOP, "edge", "Degraded")[1] != "InjectionMissed")
     cluster.wait_ready("proxies", SHOP, "edge")
     elsewhere = cluster.api.create("topics", "default", {"apiVersion": "waybill.dev/v1alpha1", "kind": "Topic", "metadata": {"name": "elsewhere"},
                                                          "spec": {"brokerRef": {"name": "main"}}})
