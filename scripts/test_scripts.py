@@ -177,13 +177,15 @@ class Tree(unittest.TestCase):
 
         def unread(code):
             with tempfile.TemporaryDirectory() as directory:
-                own = pathlib.Path(directory) / "src" / "config"
+                own = pathlib.Path(directory) / "ops" / "src" / "config" / "broker"
                 own.mkdir(parents=True)
                 (own / "keys.rs").write_text(table)
                 (own / "mod.rs").write_text("self.page_size > 0")
-                (own.parent / "a.rs").write_text(code)
+                program = pathlib.Path(directory) / "broker" / "src"
+                program.mkdir(parents=True)
+                (program / "a.rs").write_text(code)
                 subprocess.run(["git", "init", "-q", directory], check=True)
-                keys = [(own / "keys.rs", r"^    (\w+): ", own)]
+                keys = ["broker"]
                 with mock.patch.object(tree, "ROOT", pathlib.Path(directory)), mock.patch.object(tree, "KEYS", keys):
                     return tree.unread_keys()
 
