@@ -29,7 +29,8 @@ def make_job(cluster, name, make):
         pods = wait_for(f"job {name} has a pod", 60, lambda: cluster.api.list("pods", APPS, f"job-name={name}"))
         if has_sidecar(pods[0]):
             return
-        cluster.kubectl("delete", "job", "-n", APPS, name)
+        # The old pod must be gone, or it is taken for that of the next Job.
+        cluster.kubectl("delete", "job", "-n", APPS, name, "--cascade=foreground")
     expect(False, f"{MISSED_MAX} times the pod of job {name} came without a sidecar")
 
 
