@@ -41,6 +41,8 @@ struct Open {
     got: Got,
     until: i64,
     given_back: bool,
+    /// Only simple consumers extend, and they never nack: their later changes are extensions too.
+    extended: bool,
 }
 
 #[derive(Debug, Default)]
@@ -104,7 +106,9 @@ async fn live(ops: Vec<Op>) {
                         model.fresh -= 1;
                     }
                     let until = got.handle.pop_time + got.handle.invisible_time;
-                    model.open.insert(got.id(), Open { got, until, given_back: false });
+                    model
+                        .open
+                        .insert(got.id(), Open { got, until, given_back: false, extended: false });
                 }
                 // This pop may have dead-lettered the messages that had no attempts left.
                 let ready: Vec<String> = model
@@ -147,6 +151,8 @@ async fn live(ops: Vec<Op>) {
                     let command =
                         change(&open.got, ms, if given_back { "client" } else { "extension" });
                     rig.ok(command).await;
+                    open.extended |= !given_back;
+                    let given_back = !open.extended;
                     // A message is not redelivered after its last failure, so it does not count as
                     // waiting.
                     let is_dead = given_back && open.got.attempt() == ATTEMPTS;

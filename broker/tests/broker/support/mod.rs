@@ -113,8 +113,10 @@ impl Rig {
         waybill_ops::clock::Clock::now_ms(self.clock.as_ref())
     }
 
-    pub async fn call(&self, command: Command) -> Command {
-        self.broker.handle(&self.peer, command).await.expect("an answer")
+    // Boxed, or every test module would compile its own copy of all request handlers.
+    #[inline(never)]
+    pub fn call(&self, command: Command) -> futures::future::BoxFuture<'_, Command> {
+        Box::pin(async { self.broker.handle(&self.peer, command).await.expect("an answer") })
     }
 
     pub async fn ok(&self, command: Command) -> Command {
