@@ -25,7 +25,7 @@ FAILED_LINES = 40
 @dataclasses.dataclass
 class Stage:
     """A command, and the most seconds it may take. A failed `essential` stage ends the run. Beside one that is `alone`, what else was
-    begun stands still."""
+    begun stands still. A `background` stage uses the processor time that the later stages leave, and is judged at the end."""
 
     name: str
     command: list
@@ -34,6 +34,7 @@ class Stage:
     env: dict = dataclasses.field(default_factory=dict)
     counts: bool = True
     alone: bool = False
+    background: bool = False
 
 
 @dataclasses.dataclass
@@ -56,8 +57,24 @@ def run(stage):
     print(f"\n== {stage.name}: {' '.join(map(str, stage.command))}", flush=True)
     started = time.monotonic()
     code = execute(stage, log)
-    seconds = time.monotonic() - started
-    said = log.read_text(errors="replace")
+    return judge(stage, code, time.monotonic() - started, log.read_text(errors="replace"))
+
+
+def finish(stage, running):
+    """Waits for a background stage, shows its output and returns its Outcome. Only the wait counts as its time."""
+    print(f"\n== {stage.name}, from the background: {' '.join(map(str, stage.command))}", flush=True)
+    started = time.monotonic()
+    try:
+        running.process.wait(stage.limit_s)
+    except subprocess.TimeoutExpired:
+        stop(running.process, stage)
+    said = (LOGS / f"{stage.name}.log").read_text(errors="replace")
+    print(said, end="", flush=True)
+    return judge(stage, running.process.wait(), time.monotonic() - started, said)
+
+
+def judge(stage, code, seconds, said):
+    """Returns the Outcome of a stage that has ended."""
     passed, failed, skipped = count(said) if stage.counts else (0, 0, 0)
     if code != 0 and failed == 0:
         failed = 1  # it failed without saying which of its checks did
@@ -173,15 +190,23 @@ def run_all(stages, beside=None):
     outcomes = []
     if disk_left() < DISK_NEEDED:
         print(f"== {disk_left() / 1e9:.1f} GB of disk are left; from nothing, a whole run needs {DISK_NEEDED / 1e9:.0f} GB", flush=True)
-    for stage in stages:
-        if beside and stage.alone:
-            beside.signal(signal.SIGSTOP)
-        outcomes.append(run(stage))
-        if beside and stage.alone:
-            beside.signal(signal.SIGCONT)
-        if stage.essential and outcomes[-1].failed:
-            print(f"== the rest is not run: it needs {stage.name}", flush=True)
-            break
+    with contextlib.ExitStack() as stack:
+        background, others = [], [beside] if beside else []
+        for stage in stages:
+            if stage.background:
+                others.append(stack.enter_context(Beside(stage.name, stage.command)))
+                background.append((stage, others[-1]))
+                continue
+            paused = others if stage.alone else []
+            for other in paused:
+                other.signal(signal.SIGSTOP)
+            outcomes.append(run(stage))
+            for other in paused:
+                other.signal(signal.SIGCONT)
+            if stage.essential and outcomes[-1].failed:
+                print(f"== the rest is not run: it needs {stage.name}", flush=True)
+                break
+        outcomes += [finish(stage, running) for stage, running in background]
     print(f"\n{'stage':14}{'passed':>8}{'failed':>8}{'skipped':>9}{'seconds':>9}{'GB left':>9}")
     for o in outcomes:
         print(f"{o.name:14}{o.passed:8}{o.failed:8}{o.skipped:9}{o.seconds:9.0f}{o.disk_left / 1e9:9.1f}")

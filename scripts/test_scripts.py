@@ -146,6 +146,12 @@ class BesideTheStages(unittest.TestCase):
             self.assertIn(seen[1], "SR")
             self.assertIsNotNone(beside.process.returncode)
 
+    def test_a_background_stage_is_judged(self):
+        with tempfile.TemporaryDirectory() as directory, mock.patch.object(stages, "LOGS", pathlib.Path(directory)), \
+                mock.patch("builtins.print"):
+            for command, code in (("true", 0), ("false", 1)):
+                self.assertEqual(stages.run_all([stages.Stage("late", [command], 30, background=True)]), code)
+
 
 class Tree(unittest.TestCase):
     def check(self, check, name, text):
