@@ -166,7 +166,14 @@ impl Oracle {
         assert!(popped.pop_time_ms >= now);
         assert_eq!(popped.pop_time_ms + popped.invisible_ms, now + args.invisible_ms);
         let before = self.clone();
-        let lost = before.lost_answer(args, topic, ledger.is_ordered());
+        let mut lost = before.lost_answer(args, topic, ledger.is_ordered());
+        // A suspect limits the load of its holder in a repeated receive too.
+        let is_suspect = |id: &Id| before.held(id.0, id.1).is_some_and(|held| held.deaths > 0);
+        if let Some(max) = popped.held_max
+            && lost.iter().take(popped.messages.len()).any(is_suspect)
+        {
+            lost.truncate(max.max(popped.messages.len()));
+        }
         let again = !lost.is_empty();
         if again {
             let given: Vec<Id> = popped.messages.iter().map(|m| (m.queue, m.offset)).collect();

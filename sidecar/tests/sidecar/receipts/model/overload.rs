@@ -68,7 +68,7 @@ impl World {
         let held = self.live.iter().copied().filter(|&live| self.is_held(live)).map(|live| {
             let delivery = &self.deliveries[live];
             let busy = delivery.request_id.is_some() || delivery.operations > 0;
-            let may_be_shed = !busy && !delivery.returning;
+            let may_be_shed = !busy && delivery.ending().is_none();
             Held {
                 delivery: Some(live),
                 client: delivery.client,

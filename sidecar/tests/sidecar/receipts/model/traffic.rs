@@ -13,6 +13,8 @@ use super::{
 
 /// The largest renewal lead that the model configures.
 const MOST_AHEAD: i64 = 10_000;
+/// The shortest work limit that the model configures.
+const LEAST_WORK: i64 = 120_000;
 const MOST_RETRIES: u32 = 3;
 
 /// The fate of a request to the broker.
@@ -83,7 +85,9 @@ impl World {
             );
             assert_eq!(delivery.mode, Mode::Renew, "kept handles are never renewed");
             assert!(!delivery.gave_up && delivery.failures <= MOST_RETRIES, "retried too often");
-            assert!(worked || now >= delivery.deadline - MOST_AHEAD - 100, "renewed too early");
+            // An entry that was scheduled for its work limit stays due if the limit is raised.
+            let at_limit = now - delivery.held_since >= LEAST_WORK;
+            assert!(at_limit || now >= delivery.deadline - MOST_AHEAD - 100, "renewed too early");
         }
         let steps = &self.core.policy().renew_steps_ms;
         match item.purpose {
