@@ -47,7 +47,7 @@ def quiet(cluster):
     return versions(cluster) == before
 
 
-@check("measures", needs=["install"], calm="it measures what operators cost")
+@check("measures", needs=["install"], calm="it measures what operators cost", soak=True)
 def measures(cluster):
     """A thousand Topics and a thousand ConsumerGroups: memory, processor, silence when nothing changes, a topic on its broker within a second"""
     make_namespace(cluster, MANY)
