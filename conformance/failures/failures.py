@@ -95,7 +95,7 @@ def main():
     parser.add_argument("--modes", nargs="+", choices=[rows.ON, rows.OFF], default=[rows.ON, rows.OFF], help="of the renewal switch")
     parser.add_argument("--no-apache", action="store_true", help="leave out what needs Apache's broker")
     parser.add_argument("--soak", action="store_true", help="the long checks and further clients, instead of the usual ones")
-    parser.add_argument("--parallel", type=int, default=12, help="checks at once; they mostly wait (default %(default)s)")
+    parser.add_argument("--parallel", type=int, default=10, help="checks at once; they mostly wait (default %(default)s)")
     parser.add_argument("--keep-logs", action="store_true", help="also when nothing failed")
     arguments = parser.parse_args()
 
@@ -118,10 +118,12 @@ def main():
     signal.signal(signal.SIGINT, end)
     folder = pathlib.Path(tempfile.mkdtemp(prefix="waybill-failures-"))
     try:
-        with concurrent.futures.ThreadPoolExecutor(arguments.parallel) as pool:
-            for n, (row, kind, mode) in enumerate(chosen):
-                name = f"{n:02}-{row.function.__name__}-{kind}-{mode}"
-                pool.submit(attempt, report, row, kind, mode, folder / name, ended)
+        for heavy, at_once in ((False, arguments.parallel), (True, 2)):
+            with concurrent.futures.ThreadPoolExecutor(at_once) as pool:
+                for n, (row, kind, mode) in enumerate(chosen):
+                    if row.heavy == heavy:
+                        name = f"{n:02}-{row.function.__name__}-{kind}-{mode}"
+                        pool.submit(attempt, report, row, kind, mode, folder / name, ended)
         print(f"\n{report.table()}\n", flush=True)
         if report.failed() or arguments.keep_logs:
             logs.keep(folder, KEPT_LOGS)

@@ -115,12 +115,13 @@ class Row:
     seconds: float
     modes: tuple
     soak: tuple
+    heavy: bool
 
 
-def row(title, kinds=("python",), seconds=60, modes=(ON, OFF), soak=()):
-    """Registers a row. The clients in `soak` run only with --soak."""
+def row(title, kinds=("python",), seconds=60, modes=(ON, OFF), soak=(), heavy=False):
+    """Registers a row. The clients in `soak` run only with --soak. A `heavy` row needs a core to itself."""
     def add(function):
-        ROWS.append(Row(title, function, kinds, seconds, modes, soak))
+        ROWS.append(Row(title, function, kinds, seconds, modes, soak, heavy))
         return function
     return add
 
