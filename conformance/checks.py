@@ -43,9 +43,9 @@ class Skip(Exception):
     """The check does not apply."""
 
 
-def check(name, needs=(), timeout_s=90):
+def check(name, needs=(), timeout_s=90, heavy=False):
     def register(function):
-        CHECKS[name] = {"run": function, "needs": set(needs), "timeout_s": timeout_s, "doc": function.__doc__.strip().splitlines()[0]}
+        CHECKS[name] = {"run": function, "needs": set(needs), "timeout_s": timeout_s, "heavy": heavy, "doc": function.__doc__.strip().splitlines()[0]}
         return function
     return register
 
@@ -340,7 +340,7 @@ def properties(t):
     return "byte for byte" + (f"; the server adds {more}" if more else "")
 
 
-@check("large-body", timeout_s=120)
+@check("large-body", timeout_s=120, heavy=True)
 def large_body(t):
     """A body of 4,190,208 bytes (4 MiB less 4 KiB for headers) arrives whole."""
     topic, group = t.topic(), t.group()
