@@ -21,7 +21,7 @@ NAMES = [re.compile(pattern) for pattern in (
 # Lines after which nothing belongs to the check before them.
 OTHERS = re.compile(r"\s*[A-Z-]+ \[ *>?[\d.]+s\]|\s*Summary \[|\||==|.* ✓|(\w+: )?\d+ passed, |lint: ok|Ran \d+ tests? in ")
 NOISE = re.compile(r"[\s=─-]*$|running \d+ test|failures:|test result: |test .* \.\.\. FAILED|(stdout|stderr) ─")
-WHY = re.compile(r".*panicked at |([\w]+\.)*\w*(Error|Exception|Failed|Exit)\b|error\b")
+WHY = re.compile(r".*panicked at |([\w]+\.)*\w*(Error|Exception|Failed|Exit)\b|(\w+\.\w*)?error\b")
 NOT_WHY = re.compile(r"stack backtrace:|note: run with ")
 
 

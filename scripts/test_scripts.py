@@ -82,6 +82,11 @@ class Failed(unittest.TestCase):
             ["proxy 9.9s python recall FAIL 40300 no", "16.9s quickstart FAIL 16.9s Traceback (most recent call last):", "    KeyError: 'a'",
              "lint: FAILED links (0.1 s)", "    a.md: b is not there", "seed 7 FAILED, see trace", "    BROKEN order"])
 
+    def test_an_exception_with_a_lower_case_name_is_the_reason(self):
+        frames = ['  File "a.py", line 1'] * 5
+        told = self.told("1.0s one FAIL 1.0s Traceback", *frames, "socket.gaierror: unknown name")
+        self.assertEqual(told[1:], ["    socket.gaierror: unknown name"])
+
     def test_names_go_before_reasons_and_the_end_before_nothing(self):
         many = [line for n in range(9) for line in (f"lint: FAILED  a{n} (0.1 s)", "why", "more", "still more")]
         self.assertEqual(len(self.told(*many, most=20)), 18)
