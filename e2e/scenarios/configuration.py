@@ -7,7 +7,7 @@ import urllib.request
 from house import check, condition_of, expect, wait_for
 from load import Book, client, pod_spec
 
-from .shop import APPS, BROKERS, ENDPOINT, PROXIES, SHOP, make_namespace, new_group, new_topic, restarts, tool
+from .shop import APPS, BROKERS, ENDPOINT, PROXIES, SHOP, make_namespace, new_group, new_topic, restarts, tool, wait_brokers
 
 # From `kubectl apply` until it counts, seconds.
 LIMIT_S = 10
@@ -139,6 +139,7 @@ def bad_image(cluster):
     expect("main-broker-1" in why, f"the pod is not named: {why}")
     cluster.api.patch("brokers", SHOP, "main", {"spec": {"image": None, "imagePullPolicy": None}})
     cluster.wait_ready("brokers", SHOP, "main")
+    wait_brokers(cluster)
     expect(set(others) <= identities(cluster, BROKERS), "the other broker was touched")
     return why
 

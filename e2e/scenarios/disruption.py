@@ -7,7 +7,7 @@ from load import Load
 
 from .configuration import identities, metrics, push_client, send
 from .elsewhere import announced
-from .shop import APPS, BROKERS, ENDPOINT, GROUP, OPERATORS, PROXIES, RELEASE, SHOP, TOPIC, broker_address, make_namespace, new_group, new_topic, tool
+from .shop import APPS, BROKERS, ENDPOINT, GROUP, OPERATORS, PROXIES, RELEASE, SHOP, TOPIC, broker_address, make_namespace, new_group, new_topic, tool, wait_brokers
 
 # Within which clients go on after whatever happens to pods, seconds.
 GAP_S = 30
@@ -28,7 +28,7 @@ def load(cluster):
 
 def recovered(cluster, since, what):
     """Both brokers and proxies are ready again, and the clients went on."""
-    cluster.wait_pods(SHOP, BROKERS, 2)
+    wait_brokers(cluster)
     cluster.wait_pods(SHOP, PROXIES, 2)
     Work.load.wait_flows(max(since, time.time() - 1))
     return Work.load.expect_gap(since, GAP_S, what)
@@ -57,7 +57,8 @@ def pods_deleted(cluster):
     delete(cluster, SHOP, cluster.pods(SHOP, BROKERS) + cluster.pods(SHOP, PROXIES))
     gaps["all"] = recovered(cluster, since, "all pods deleted at once")
     addresses = [broker_address(n) for n in range(2)]
-    expect((names := announced(*addresses, topic=TOPIC)) == set(addresses), f"brokers are announced as {names}")
+    names = wait_for("the brokers give their routes", 30, lambda: announced(*addresses, topic=TOPIC))
+    expect(names == set(addresses), f"brokers are announced as {names}")
     return "longest pauses: " + ", ".join(f"{what} {gap:.1f} s" for what, gap in gaps.items())
 
 

@@ -67,7 +67,8 @@ def host_network(cluster):
     pod = cluster.pods(METAL, BROKERS)[0]
     expect(pod["status"]["podIP"] == pod["status"]["hostIP"], f"it has an address of its own: {pod['status']}")
     address = broker_address(0, namespace=METAL)
-    expect((names := announced(address)) == {address}, f"it is announced as {names}")
+    names = wait_for("its name resolves", 30, lambda: announced(address))
+    expect(names == {address}, f"it is announced as {names}")
     wait_for("a message goes there and back", LIMIT_S, lambda: there_and_back(cluster))
     changed = time.monotonic()
     cluster.api.patch("brokers", METAL, "main", {"spec": {"announcedHost": f"{{pod}}.main-broker.{METAL}.svc.cluster.local", "storage": {"size": "2Gi"}}})

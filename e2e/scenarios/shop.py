@@ -1,7 +1,7 @@
 """What the other checks work with: the chart, and in the namespace `shop` two brokers, two proxies, a topic and a group."""
 import time
 
-from house import PATIENCE_S, ROOT, check
+from house import PATIENCE_S, ROOT, check, wait_for
 from killer import NAMESPACE as RELEASE, OPERATORS
 
 # The namespace of Broker and Proxy, and that of the applications.
@@ -69,6 +69,13 @@ def tool(cluster, *words, seconds=PATIENCE_S):
     return cluster.command(ROOT / "target" / "debug" / "waybill", "--output", "json", *words, seconds=seconds)
 
 
+def wait_brokers(cluster):
+    """Waits until both brokers answer by name. DNS may lag a ready pod by its cache's lifetime."""
+    cluster.wait_pods(SHOP, BROKERS, 2)
+    for address in map(broker_address, range(2)):
+        wait_for(f"{address} answers", 30, lambda: tool(cluster, "topic", "describe", TOPIC, "--broker", address))
+
+
 @check("install", needs=())
 def install(cluster):
     """helm install of the chart: the operator is there, and is silent where there is nothing to do"""
@@ -85,7 +92,7 @@ def shop(cluster):
     cluster.apply(MANIFEST, SHOP)
     for kind, name in (("brokers", "main"), ("proxies", "edge"), ("topics", "orders"), ("consumergroups", "billing")):
         cluster.wait_ready(kind, SHOP, name)
-    cluster.wait_pods(SHOP, BROKERS, 2)
+    wait_brokers(cluster)
     cluster.wait_pods(SHOP, PROXIES, 2)
     return f"ready after {time.monotonic() - began:.0f} s"
 
