@@ -1,3 +1,6 @@
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
 use super::bodies::bodies;
 
 bodies! {
@@ -86,3 +89,16 @@ bodies! {
         consumer_id_list: Vec<String>,
     }
 }
+
+/// A [`VouchBody`] with details for display, which older brokers ignore.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+pub struct VouchRequest {
+    /// The clients.
+    #[serde(flatten)]
+    pub clients: VouchBody,
+    /// The addresses that live clients connected from, by client id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub addresses: BTreeMap<String, SocketAddr>,
+}
+
+impl super::JsonBody for VouchRequest {}

@@ -3,6 +3,7 @@
 //! Times are Unix milliseconds. An empty name in a query matches everything.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 
 use super::bodies::bodies;
 use super::{JsonBody, TopicConfig};
@@ -42,6 +43,7 @@ views! {
     "reset": ResetQuery => ResetPreview,
     "messages": MessagesQuery => MessagePage,
     "message": MessageQuery => MessageHistory,
+    "id": IdQuery => IdPage,
 }
 
 /// A lease's sort key: rank, [`LeasesQuery::source`], group id, topic id, queue and offset.
@@ -55,6 +57,8 @@ bodies! {
     Summary {
         /// The broker's name.
         broker_name: String,
+        /// A random id of the running broker, which is the same under all its addresses.
+        instance: String,
         /// Used space of the store's disk, in percent, if known.
         disk_percent: Option<u64>,
         /// The usage above which retention drops messages early.
@@ -172,6 +176,8 @@ bodies! {
         ordered: bool,
         /// Members and lease holders, by client id.
         clients: BTreeMap<String, GroupClient>,
+        /// See [`LeasePage::counted_at`].
+        counted_at: Option<i64>,
         /// Whether clients were omitted to keep the response within its limit.
         truncated: bool,
     }
@@ -186,6 +192,10 @@ bodies! {
         leases: u64,
         /// The delivery time of its oldest lease.
         oldest_lease: Option<i64>,
+        /// The address that it connected from, if known.
+        address: Option<SocketAddr>,
+        /// The address of its sidecar, unless that is part of the broker's process.
+        sidecar: Option<IpAddr>,
     }
 
     /// Requests open leases.
@@ -223,6 +233,10 @@ bodies! {
         waiting: u64,
         /// The part of `live` that is on its last attempt.
         last_attempts: u64,
+        /// The time of the oldest outdated count, if too many queues changed to count them again.
+        counted_at: Option<i64>,
+        /// Whether the search reached its scan limit, so that leases may be missing.
+        truncated: bool,
         /// The leases of this page.
         leases: Vec<LeaseRow>,
     }
@@ -291,6 +305,41 @@ bodies! {
         cut_at: Option<i64>,
     }
 
+    /// Searches all topics for a message id, in the order of their numbers.
+    IdQuery {
+        /// The message id.
+        id: String,
+        /// The number of the first topic to search.
+        from: u32,
+    }
+
+    /// The result of searching some topics.
+    IdPage {
+        /// The matches in the first topic that has any, as in [`MessagePage::messages`].
+        messages: Vec<MessageRow>,
+        /// Topics that were searched only in part.
+        unfinished: Vec<String>,
+        /// The number of the topic at which to continue.
+        next: Option<u32>,
+    }
+
+    /// A delivery that has ended. Its times are lease times.
+    PastDelivery {
+        /// The consumer group.
+        group: String,
+        /// The holder's client id, if known.
+        holder: String,
+        /// The attempt number, from 1.
+        attempt: u32,
+        /// The time of the delivery.
+        pop_time: i64,
+        /// The time of the ack or forward; otherwise the deadline, including any retry delay.
+        end_time: i64,
+        /// `acked`, `forwarded` (to the dead-letter topic), `expired`, `repeated` (receive), or
+        /// the party that released it, as in [`LeaseView::changed_by`].
+        outcome: String,
+    }
+
     /// One stored message.
     MessageRow {
         /// Its location, properties and state in each group.
@@ -305,6 +354,8 @@ bodies! {
         redriven: bool,
         /// For a redriven copy, the only group that receives it.
         redriven_for: Option<String>,
+        /// The ended deliveries that the broker remembers.
+        deliveries: Vec<PastDelivery>,
         /// Its open leases.
         leases: Vec<LeaseRow>,
     }
@@ -321,6 +372,12 @@ bodies! {
     MessageHistory {
         /// The broker's lease time.
         now: i64,
+        /// The amount to add to a lease time to get a date. It is 0 unless the clock was stepped.
+        date_shift: i64,
+        /// The lease time after which the broker remembers every ack.
+        acks_since: i64,
+        /// The lease time after which the broker remembers every failed delivery.
+        failures_since: i64,
         /// The requested message.
         message: MessageRow,
         /// Other stored messages with the same id.
