@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use tokio::time::timeout;
 use waybill_protocol::remoting::{
-    Command, JsonBody, SILENT, VouchAnswer, VouchBody,
+    Command, JsonBody, SILENT, VouchAnswer, VouchBody, VouchRequest,
     codes::{own, response},
 };
 
@@ -36,7 +36,7 @@ impl Voucher {
     async fn send_report(
         &self,
         broker: &str,
-        (body, silent): &(VouchBody, bool),
+        (body, silent): &(VouchRequest, bool),
     ) -> Result<Option<VouchAnswer>, ()> {
         let mut request = Command::request(own::VOUCH_FOR_CLIENTS).with_json(body);
         if *silent {
@@ -132,7 +132,7 @@ impl Vouch for Voucher {
 
 /// Splits a report into bodies within the size limit, each flagged if its `gone` clients are merely
 /// silent.
-fn bodies(sidecar_id: &str, report: LivenessReport) -> Vec<(VouchBody, bool)> {
+fn bodies(sidecar_id: &str, mut report: LivenessReport) -> Vec<(VouchRequest, bool)> {
     let mut bodies = Vec::new();
     type ListField = fn(&mut VouchBody) -> &mut Vec<String>;
     let lists: [(Vec<String>, bool, ListField); 4] = [
@@ -145,7 +145,9 @@ fn bodies(sidecar_id: &str, report: LivenessReport) -> Vec<(VouchBody, bool)> {
         for part in list.chunks(limits::CLIENTS_PER_VOUCH) {
             let mut body = VouchBody { sidecar_id: sidecar_id.to_owned(), ..VouchBody::default() };
             *field(&mut body) = part.to_vec();
-            bodies.push((body, silent));
+            let addresses =
+                part.iter().filter_map(|id| report.addresses.remove_entry(id)).collect();
+            bodies.push((VouchRequest { clients: body, addresses }, silent));
         }
     }
     bodies
@@ -159,11 +161,12 @@ mod tests {
     fn no_request_names_more_than_a_broker_takes() {
         let names = |count: usize| (0..count).map(|n| n.to_string()).collect::<Vec<_>>();
         let alive = names(2 * limits::CLIENTS_PER_VOUCH + 1);
-        let report = LivenessReport { alive, gone: names(3), silent: names(2), left: Vec::new() };
+        let report =
+            LivenessReport { alive, gone: names(3), silent: names(2), ..Default::default() };
         let bodies = bodies("s", report);
         let sizes: Vec<_> = bodies
             .iter()
-            .map(|(body, silent)| (body.alive.len(), body.gone.len(), *silent))
+            .map(|(body, silent)| (body.clients.alive.len(), body.clients.gone.len(), *silent))
             .collect();
         let max_entries = limits::CLIENTS_PER_VOUCH;
         assert_eq!(

@@ -46,7 +46,7 @@ impl ClientIo {
         slot: ConnectionSlot,
     ) -> io::Result<Self> {
         read_preface(&mut seen.chain(&mut socket)).await?;
-        let info = ClientInfo { peer, link: Arc::default() };
+        let info = ClientInfo { peer, link: Arc::new(Link::new(peer)) };
         Ok(Self {
             socket,
             preface_left: PREFACE.len(),

@@ -4,6 +4,7 @@
 //! suspended.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 const OPEN: u8 = 0;
@@ -12,7 +13,11 @@ const CLOSED_LOCALLY: u8 = 2;
 
 /// The state of a connection, which outlives the connection.
 #[derive(Debug, Default)]
-pub struct Link(AtomicU8);
+pub struct Link {
+    state: AtomicU8,
+    /// The client's address.
+    pub(crate) peer: Option<SocketAddr>,
+}
 
 /// Whether a connection is open, or which side ended it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,10 +31,14 @@ pub enum LinkState {
 }
 
 impl Link {
+    pub(super) fn new(peer: SocketAddr) -> Self {
+        Self { state: AtomicU8::new(OPEN), peer: Some(peer) }
+    }
+
     /// Returns the current state.
     #[must_use]
     pub fn state(&self) -> LinkState {
-        match self.0.load(Ordering::Relaxed) {
+        match self.state.load(Ordering::Relaxed) {
             OPEN => LinkState::Open,
             CLOSED_BY_PEER => LinkState::ClosedByPeer,
             _ => LinkState::ClosedLocally,
@@ -38,7 +47,7 @@ impl Link {
 
     /// Records that the client closed the connection.
     pub(crate) fn mark_closed_by_peer(&self) {
-        self.0.store(CLOSED_BY_PEER, Ordering::Relaxed);
+        self.state.store(CLOSED_BY_PEER, Ordering::Relaxed);
     }
 
     /// Reading or writing failed.
@@ -53,7 +62,7 @@ impl Link {
     pub(crate) fn mark_closed_locally(&self) {
         // An earlier close by the client takes precedence.
         let _ended =
-            self.0.compare_exchange(OPEN, CLOSED_LOCALLY, Ordering::Relaxed, Ordering::Relaxed);
+            self.state.compare_exchange(OPEN, CLOSED_LOCALLY, Ordering::Relaxed, Ordering::Relaxed);
     }
 }
 

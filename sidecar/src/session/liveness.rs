@@ -2,7 +2,8 @@
 //!
 //! The responses show which departed clients are alive at another sidecar.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ pub struct LivenessReport {
     pub silent: Vec<String>,
     /// Clients that sent a termination notice.
     pub left: Vec<String>,
+    /// The known addresses of the clients in `alive`.
+    pub addresses: BTreeMap<String, SocketAddr>,
 }
 
 /// The combined responses of the brokers that track liveness.
@@ -93,7 +96,12 @@ impl LivenessReporter {
     }
 
     /// Reports until `stop`. `present` lists the current consumers.
-    pub(super) async fn run(&self, present: impl Fn() -> Vec<String>, stop: CancellationToken) {
+    pub(super) async fn run(
+        &self,
+        present: impl Fn() -> Vec<String>,
+        address: impl Fn(&str) -> Option<SocketAddr>,
+        stop: CancellationToken,
+    ) {
         let mut period = limits::VOUCH_PERIOD_MAX;
         let mut full_at = Instant::now() + period;
         loop {
@@ -108,6 +116,7 @@ impl LivenessReporter {
             let changes = std::mem::take(&mut *self.changes.lock());
             let alive = if full { present() } else { changes.arrived.into_iter().collect() };
             let report = LivenessReport {
+                addresses: alive.iter().filter_map(|id| Some((id.clone(), address(id)?))).collect(),
                 alive,
                 left: changes.left.into_iter().collect(),
                 ..LivenessReport::default()
@@ -154,7 +163,7 @@ mod tests {
             Arc::new(LivenessReporter::new(Arc::new(RecordingVoucher { report, gone_after_ms })));
         let runs = Arc::clone(&liveness);
         tokio::spawn(async move {
-            runs.run(|| vec!["here".to_owned()], CancellationToken::new()).await
+            runs.run(|| vec!["here".to_owned()], |_| None, CancellationToken::new()).await
         });
         (liveness, told)
     }

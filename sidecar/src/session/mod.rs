@@ -380,11 +380,16 @@ impl Sessions {
             present.extend(self.inner.unconfigured.lock().names().cloned());
             present
         };
+        let address = |client_id: &str| self.inner.registry.lock().address(client_id);
         // The loops are separate, so that an unresponsive broker does not delay new departures.
         let scanned_ms = AtomicI64::new(self.inner.clock.steady_ms());
         let departures = every_scan(&stop, || self.scan(&scanned_ms));
         let undecided = every_scan(&stop, || self.recheck_undecided());
-        tokio::join!(departures, undecided, self.inner.liveness.run(present, stop.clone()));
+        tokio::join!(
+            departures,
+            undecided,
+            self.inner.liveness.run(present, address, stop.clone())
+        );
     }
 }
 

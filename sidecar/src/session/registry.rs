@@ -6,6 +6,7 @@
 //! its leases are released.
 
 use std::collections::{BTreeSet, HashMap};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use waybill_protocol::grpc::v2::{Resource, Settings, settings::PubSub};
@@ -214,6 +215,11 @@ impl<S> Registry<S> {
         client.streamless |= without_stream
             && now_ms.saturating_sub(client.closed_ms) >= limits::STREAMLESS_AFTER_MS;
         std::mem::take(&mut client.away)
+    }
+
+    /// Returns the address of a client's last call.
+    pub(super) fn address(&self, client_id: &str) -> Option<SocketAddr> {
+        self.clients.get(client_id)?.link.as_ref()?.peer
     }
 
     /// Records the start of a waiting call. [`Registry::call_ended`] must follow.
