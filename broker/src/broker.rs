@@ -18,7 +18,7 @@ use waybill_ops::clock::Clock;
 use waybill_ops::config::{Invalid, Live, Validate};
 use waybill_protocol::remoting::VouchBody;
 
-use crate::clients::liveness::{ExpiredClients, Liveness};
+use crate::clients::liveness::{ExpiredClients, Liveness, Location};
 use crate::clients::registry::Clients;
 use crate::config::{BrokerConfig, EffectiveConfig};
 use crate::core::retention::{Retention, RetentionState};
@@ -335,6 +335,20 @@ impl Broker {
             .into_iter()
             .filter_map(|client| Some((client.to_owned(), liveness.last_ms(client)?)));
         last.collect()
+    }
+
+    /// Records the addresses that the sidecar at `peer` reports for its clients.
+    pub(crate) fn locate_clients(&self, peer: &Peer, addresses: &BTreeMap<String, SocketAddr>) {
+        let Some(mut liveness) = self.liveness.as_ref().map(Mutex::lock) else { return };
+        let sidecar = (peer.connection != 0).then_some(peer.address.ip());
+        for (client, address) in addresses {
+            liveness.locate(client, (*address, sidecar));
+        }
+    }
+
+    /// Returns the latest location that a sidecar reported for a client.
+    pub(crate) fn client_location(&self, client: &str) -> Option<Location> {
+        self.liveness.as_ref()?.lock().location(client)
     }
 
     /// Returns whether a client has recently polled or been vouched for.

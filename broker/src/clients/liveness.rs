@@ -8,6 +8,7 @@
 //! itself. A client is *lost* only if the far side closed or broke a connection that leads to it.
 
 use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use crate::limits;
@@ -17,8 +18,12 @@ const SWEEP_MS: i64 = 1_000;
 /// A longer gap between sweeps means that the broker was paused, which is not the clients' fault.
 const ASLEEP_MS: i64 = SWEEP_MS + SWEEP_MS / 2;
 
+/// A client's address, and that of its sidecar unless it is part of this process.
+pub(crate) type Location = (SocketAddr, Option<IpAddr>);
+
 #[derive(Debug)]
 struct Client {
+    location: Option<Location>,
     /// Time of the last vouch or poll.
     last_ms: i64,
     vouchers: Vec<Voucher>,
@@ -32,7 +37,7 @@ struct Client {
 
 impl Client {
     fn new(last_ms: i64, moved: bool) -> Self {
-        Self { last_ms, vouchers: Vec::new(), first: None, moved, cut_off: false }
+        Self { location: None, last_ms, vouchers: Vec::new(), first: None, moved, cut_off: false }
     }
 }
 
@@ -231,6 +236,18 @@ impl Liveness {
     /// Returns the time of a watched client's last vouch or poll.
     pub(crate) fn last_ms(&self, client: &str) -> Option<i64> {
         self.clients.get(client).map(|known| known.last_ms)
+    }
+
+    /// Records where a watched client is connected.
+    pub(crate) fn locate(&mut self, client: &str, location: Location) {
+        if let Some(known) = self.clients.get_mut(client) {
+            known.location = Some(location);
+        }
+    }
+
+    /// Returns the latest location of a watched client.
+    pub(crate) fn location(&self, client: &str) -> Option<Location> {
+        self.clients.get(client)?.location
     }
 
     /// Returns the number of watched clients.

@@ -48,12 +48,14 @@ use crate::rows::group::GroupInfo;
 use crate::rows::lease::CHANGE_BYTES_MAX;
 use crate::rows::topic::TopicInfo;
 use crate::store::Store;
+use dead_letters::copies::GroupCopies;
 use dead_letters::last_attempts::LastAttempts;
 use dead_letters::marks::RedriveMarks;
 use delay::deliver::Delays;
 use delay::recall_key::RecallKey;
 use delivery::group_topic::GroupTopic;
 use delivery::holders::Holders;
+use delivery::journal::Journal;
 use delivery::lease_clock::LeaseClock;
 use delivery::ledger::Ledger;
 use delivery::subscriptions::Subscriptions;
@@ -90,11 +92,13 @@ pub struct Core {
     /// Subscribed topics by group id.
     subscribed: Mutex<HashMap<u32, Arc<Subscriptions>>>,
     holders: Holders,
+    journal: Journal,
     delays: Delays,
     last_attempts: LastAttempts,
     suspects: Suspects,
     pub(crate) recall_key: RecallKey,
     redrive_marks: RedriveMarks,
+    group_copies: GroupCopies,
     floor: RetentionFloor,
     /// Open transactions and recent decisions.
     transactions: Mutex<Transactions>,

@@ -12,12 +12,14 @@ use waybill_ops::address::without_brackets;
 use waybill_ops::clock::Clock;
 
 use super::Core;
+use super::dead_letters::copies::GroupCopies;
 use super::dead_letters::last_attempts::LastAttempts;
 use super::dead_letters::marks::RedriveMarks;
 use super::delay::deliver::Delays;
 use super::delay::recall_key::RecallKey;
 use super::delivery::group_topic::GroupTopic;
 use super::delivery::holders::Holders;
+use super::delivery::journal::Journal;
 use super::delivery::lease_clock::LeaseClock;
 use super::delivery::ledger::{Lease, Ledger, Progress};
 use super::delivery::suspects::Suspects;
@@ -93,6 +95,7 @@ impl Core {
             ),
             config: effective_config,
             clock,
+            journal: Journal::new(lease_clock.now()),
             lease_clock,
             metrics,
             store,
@@ -106,6 +109,7 @@ impl Core {
             suspects: Suspects::default(),
             recall_key,
             redrive_marks,
+            group_copies: GroupCopies::default(),
             floor: RetentionFloor::default(),
             transactions,
             polls: Arc::new(AtomicUsize::new(0)),

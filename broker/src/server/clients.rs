@@ -3,7 +3,7 @@
 use waybill_protocol::names::retry_topic_of_group;
 use waybill_protocol::remoting::{
     Command, ConsumerList, GetConsumerListByGroupRequestHeader, HeartbeatData, SILENT,
-    UnregisterClientRequestHeader, VouchAnswer, VouchBody,
+    UnregisterClientRequestHeader, VouchAnswer, VouchRequest,
 };
 
 use super::{HandlerResult, Peer, bounded_body, ok, ok_json};
@@ -61,7 +61,7 @@ pub(super) fn consumers(broker: &Broker, command: &Command) -> HandlerResult {
 }
 
 pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
-    let body: VouchBody = command.json()?;
+    let VouchRequest { clients: body, addresses } = command.json()?;
     if body.sidecar_id.is_empty() {
         return Err(BrokerError::InvalidParameter("sidecarId is empty".into()));
     }
@@ -74,6 +74,7 @@ pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerR
     }
     let silent = command.ext.get(SILENT).is_some();
     let elsewhere = broker.vouch(peer, body, silent)?;
+    broker.locate_clients(peer, &addresses);
     let client_gone_after = i64::try_from(broker.config().client_gone_after).unwrap_or(i64::MAX);
     Ok(ok_json(&VouchAnswer { elsewhere, client_gone_after }))
 }

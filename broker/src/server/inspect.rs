@@ -1,13 +1,16 @@
 //! INSPECT, a Waybill request used by `waybill console` and `waybill top`.
 
 use std::future::poll_fn;
+use std::hash::{BuildHasher, RandomState};
 use std::pin::pin;
+use std::sync::LazyLock;
 
 use rustix::time::{ClockId, clock_gettime};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::inspect::{
-    COST_MICROS, GroupDetail, GroupQuery, GroupsQuery, LeasesQuery, MessageQuery, MessagesQuery,
-    PAYLOAD_VIEW, ResetQuery, Summary, SummaryQuery, TopicQuery, TopicsQuery, VIEW, View,
+    COST_MICROS, GroupDetail, GroupQuery, GroupsQuery, IdQuery, LeasesQuery, MessageQuery,
+    MessagesQuery, PAYLOAD_VIEW, ResetQuery, Summary, SummaryQuery, TopicQuery, TopicsQuery, VIEW,
+    View,
 };
 
 use super::{HandlerResult, ok, ok_json};
@@ -52,14 +55,17 @@ async fn view(broker: &Broker, command: &Command) -> HandlerResult {
         ResetQuery::NAME => ok_json(&core.preview_reset(&command.json()?)?),
         MessagesQuery::NAME => ok_json(&core.message_page(&command.json()?).await?),
         MessageQuery::NAME => ok_json(&core.message_history(&command.json()?).await?),
+        IdQuery::NAME => ok_json(&Box::pin(core.find_id(&command.json()?)).await?),
         PAYLOAD_VIEW => ok().with_body(core.payload(&command.json()?)?.0),
         other => return Err(BrokerError::InvalidParameter(format!("unknown view {other:?}"))),
     })
 }
 
 fn summary(broker: &Broker) -> Result<Summary, BrokerError> {
+    static PROCESS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     let core = broker.core();
     let mut summary = core.summary(&broker.retention().expiring())?;
+    summary.instance = format!("{:x}", PROCESS.hash_one(&broker.config().store_path_root_dir));
     for group in &mut summary.groups {
         // A remoting client may both poll and send heartbeats.
         let registered = broker.clients().consumers(&group.group).len();
@@ -70,8 +76,14 @@ fn summary(broker: &Broker) -> Result<Summary, BrokerError> {
 
 fn group(broker: &Broker, name: &str) -> Result<GroupDetail, BrokerError> {
     let mut detail = broker.core().group_detail(name, &|id| broker.is_watched(id))?;
-    for id in broker.clients().consumers(name) {
-        detail.clients.entry(id).or_default().member = true;
+    for (member, _) in broker.clients().members(name) {
+        let client = detail.clients.entry(member.id.clone()).or_default();
+        (client.member, client.address) = (true, Some(member.address));
+    }
+    for (id, client) in &mut detail.clients {
+        if let Some((address, sidecar)) = broker.client_location(id) {
+            (client.address, client.sidecar) = (Some(address), sidecar);
+        }
     }
     for (id, vouched) in broker.vouched_for(detail.clients.keys().map(String::as_str)) {
         let client = detail.clients.entry(id).or_default();

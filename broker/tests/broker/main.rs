@@ -19,6 +19,7 @@ mod every_request;
 mod filters;
 mod gone_clients;
 mod hostile;
+mod inspect;
 mod kv_defects;
 mod leases;
 mod ledger;

@@ -12,6 +12,7 @@ use waybill_protocol::message::{StoredMessage, offset_msg_id, properties, sys_fl
 use waybill_protocol::names::dlq_topic;
 
 use crate::core::delivery::candidates::LogCandidates;
+use crate::core::delivery::journal::Outcome;
 use crate::core::delivery::ledger::{AckOutcome, LeasedMessage};
 use crate::core::delivery::record::record_changes;
 use crate::core::topics::catalog::Writer;
@@ -125,7 +126,10 @@ impl Core {
             let attempts =
                 ledger.get(handle.queue, handle.offset).map_or(0, |lease| lease.attempts);
             let mut changes = Vec::with_capacity(1);
-            let outcome = ledger.ack(self.now(), handle, &mut changes);
+            let (now, at) = (self.now(), (key, handle.offset));
+            let outcome = ledger.ack_and(now, handle, &mut changes, |lease| {
+                self.journal.failures.lock().record(group.id, at, lease, now, Outcome::Forwarded);
+            });
             let commit = matches!(outcome, AckOutcome::Acked { .. }).then(|| {
                 let mut batch = Batch::new();
                 record_changes(&mut batch, group_topic.group, group_topic.topic, &changes);

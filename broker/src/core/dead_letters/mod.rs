@@ -1,5 +1,6 @@
 //! Dead letters: moving messages to a group's dead-letter topic, and redriving them.
 
+pub(super) mod copies;
 pub(super) mod forward;
 pub(super) mod last_attempts;
 pub(super) mod marks;

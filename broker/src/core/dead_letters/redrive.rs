@@ -51,7 +51,7 @@ impl Core {
     /// # Errors
     /// [`BrokerError::GroupNotFound`], the disk is full, or the store cannot be read or written.
     pub async fn redrive(&self, redrive: &Redrive) -> Result<RedriveAnswer, BrokerError> {
-        self.group(&redrive.group)?;
+        let group = self.group(&redrive.group)?;
         let Some(dead) = self.catalog.topic(&dlq_topic(&redrive.group)) else {
             return Ok(RedriveAnswer { now: self.date(), ..RedriveAnswer::default() });
         };
@@ -68,7 +68,7 @@ impl Core {
                 answer.moved = ready.into_iter().map(|ready| ready.letter).collect();
                 return Ok(answer);
             }
-            let sent = self.submit_redrive(ready, &dead, &mut marks, &mut answer);
+            let sent = self.submit_redrive(group.id, ready, &dead, &mut marks, &mut answer);
             (answer, sent)
         };
         let (commit, arrivals) = sent;
@@ -190,6 +190,7 @@ impl Core {
     /// Submits the copies and their marks. Returns the commit and the destination queues.
     fn submit_redrive(
         &self,
+        group: u32,
         ready: Vec<RedriveCandidate>,
         dead: &TopicInfo,
         marks: &mut MarkTable,
@@ -239,6 +240,7 @@ impl Core {
                     continue;
                 }
                 batch.append(QueueKey { topic, queue }, *next, encoded.meta, &encoded.payload);
+                self.group_copies.add(QueueKey { topic, queue }, *next, group);
                 *next += 1;
                 arrivals.insert((topic, queue));
                 moved.entry(letter.queue_id).or_default().push(letter.offset);

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::group_topic::GroupTopic;
+use super::journal::Outcome;
 use super::ledger::{
     AckOutcome, ChangeArgs, ChangeOutcome, ChangedBy, DeliveryRef, Ledger, LedgerChange,
 };
 use super::record::record_changes;
 use crate::core::Core;
 use crate::error::BrokerError;
-use crate::store::{Admit, Batch, Commit};
+use crate::store::{Admit, Batch, Commit, QueueKey};
 
 /// A change of one message's invisible duration.
 #[derive(Debug, Clone, Copy)]
@@ -50,7 +51,20 @@ impl Core {
             let Some(mut ledger) = group_topic.open_ledger() else {
                 return Ok(vec![AckOutcome::Unknown; handles.len()]);
             };
-            let outcomes = ledger.ack_many(self.now(), handles, &mut changes);
+            let (now, mut outcomes) = (self.now(), Vec::with_capacity(handles.len()));
+            for handle in handles {
+                let at =
+                    (QueueKey { topic: group_topic.topic, queue: handle.queue }, handle.offset);
+                outcomes.push(ledger.ack_and(now, *handle, &mut changes, |lease| {
+                    self.journal.acks.lock().record(
+                        group_topic.group,
+                        at,
+                        lease,
+                        now,
+                        Outcome::Acked,
+                    );
+                }));
+            }
             (outcomes, self.submit_if_any(&group_topic, &changes))
         };
         self.wait_durable(commit, outcomes.contains(&AckOutcome::AlreadyDone)).await?;

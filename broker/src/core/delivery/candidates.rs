@@ -11,7 +11,8 @@ use waybill_protocol::message::{java_hash, peek_properties, peek_sys_flag, prope
 
 use super::filter::Filter;
 use super::group_topic::GroupTopic;
-use super::ledger::{Ledger, Source, Verdict};
+use super::journal::Outcome;
+use super::ledger::{Lease, Ledger, Source, Verdict};
 use crate::core::Core;
 use crate::core::retention::floor::RetentionFloor;
 use crate::error::BrokerError;
@@ -42,6 +43,7 @@ impl ResolvedPop {
 
 /// Messages of one topic as one pop sees them.
 pub(in crate::core) struct LogCandidates<'a> {
+    core: &'a Core,
     store: &'a Store,
     floor: &'a RetentionFloor,
     metrics: &'a Metrics,
@@ -74,7 +76,19 @@ impl<'a> LogCandidates<'a> {
     ) -> Self {
         let Core { store, floor, metrics, .. } = core;
         let (chunks, found) = (HashMap::new(), HashMap::new());
-        Self { store, floor, metrics, topic, group, filter, chunks, found, bytes: 0, bytes_max }
+        Self {
+            core,
+            store,
+            floor,
+            metrics,
+            topic,
+            group,
+            filter,
+            chunks,
+            found,
+            bytes: 0,
+            bytes_max,
+        }
     }
 
     /// Takes the entry and payload of a message that was examined and found deliverable.
@@ -158,6 +172,16 @@ impl Source for LogCandidates<'_> {
                 Verdict::Stop
             }
         }
+    }
+
+    fn failed(&mut self, now_ms: i64, queue: u32, offset: u64, lease: &Lease) {
+        let Some(group) = self.core.catalog.group(self.group) else { return };
+        let (end_ms, outcome) = match lease.is_live(now_ms) {
+            true => (now_ms, Outcome::Repeated),
+            false => (lease.deadline_ms(), Outcome::Deadline(lease.changed_by)),
+        };
+        let at = (QueueKey { topic: self.topic, queue }, offset);
+        self.core.journal.failures.lock().record(group.id, at, lease, end_ms, outcome);
     }
 
     fn message_group(&mut self, queue: u32, offset: u64) -> Option<u32> {

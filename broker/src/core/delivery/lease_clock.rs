@@ -79,6 +79,13 @@ fn anchor(clock: &dyn Clock, row: Option<&LeaseClockRow>, latest_ms: i64, idle: 
 }
 
 impl Core {
+    /// Returns the amount to add to a lease time to get a date: the sum of the clock's steps.
+    pub(in crate::core) fn date_shift(&self) -> i64 {
+        let shift = self.date().saturating_sub(self.now());
+        // The clocks are not read at the same instant, which must not make dates flicker.
+        if (-DRIFT_MS..=DRIFT_MS).contains(&shift) { 0 } else { shift }
+    }
+
     /// Saves the lease clock if the stored row is out of date or `force` is set.
     pub(crate) fn save_lease_clock(&self, force: bool) {
         if self.store.admit(Admit::State).is_err() {

@@ -8,6 +8,7 @@ pub(super) mod candidates;
 pub(super) mod filter;
 pub(super) mod group_topic;
 pub(super) mod holders;
+pub(super) mod journal;
 pub(super) mod lease_clock;
 pub mod ledger;
 mod members;

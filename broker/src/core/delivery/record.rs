@@ -13,7 +13,9 @@ pub(in crate::core) fn record_changes(
     topic: u32,
     changes: &[LedgerChange],
 ) {
-    let mut value = Vec::with_capacity(LEASE_VALUE_MAX);
+    // Acks only delete, and need no buffer.
+    let is_ack = matches!(changes, [LedgerChange::Delete(..), ..]);
+    let mut value = if is_ack { Vec::new() } else { Vec::with_capacity(LEASE_VALUE_MAX) };
     for change in changes {
         value.clear();
         match change {

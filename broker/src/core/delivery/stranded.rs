@@ -97,6 +97,7 @@ impl Core {
             // Topics are deleted under this lock.
             if self.catalog.topic_by_id(topic).is_some() {
                 batch.append(QueueKey { topic, queue: QUEUE }, *next, copy.meta, &copy.payload);
+                self.group_copies.add(QueueKey { topic, queue: QUEUE }, *next, retries.group);
                 *next += 1;
                 drop(self.store.submit(batch));
                 return Some((Some(topic), size));

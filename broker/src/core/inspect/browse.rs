@@ -38,13 +38,7 @@ impl Core {
             true => self.delayed_page(&topic, &query).await?,
             false => self.queued_page(&topic, &query).await?,
         };
-        for row in &mut page.messages {
-            row.description.message_id = shorten(&row.description.message_id);
-            row.description.properties.retain(|name, value| {
-                *value = shorten(value);
-                name == properties::TAGS || name == properties::KEYS
-            });
-        }
+        page.messages.iter_mut().for_each(abridge);
         Ok(page)
     }
 
@@ -69,7 +63,7 @@ impl Core {
         Ok(MessagePage { messages, oldest_first: found.oldest_first, cut_at: found.cut_at })
     }
 
-    async fn delayed_page(
+    pub(super) async fn delayed_page(
         &self,
         topic: &TopicInfo,
         query: &Query,
@@ -167,6 +161,15 @@ impl Core {
             ..MessageRow::default()
         })
     }
+}
+
+/// Reduces a message to the parts that a list shows.
+pub(super) fn abridge(row: &mut MessageRow) {
+    row.description.message_id = shorten(&row.description.message_id);
+    row.description.properties.retain(|name, value| {
+        *value = shorten(value);
+        name == properties::TAGS || name == properties::KEYS
+    });
 }
 
 fn shorten(text: &str) -> String {

@@ -11,6 +11,7 @@ use super::PAGE_MAX;
 use super::counts::queues;
 use crate::core::Core;
 use crate::core::delivery::group_topic::max_attempts;
+use crate::core::delivery::ledger::census::{RecountBudget, Tally};
 use crate::error::BrokerError;
 use crate::store::QueueKey;
 
@@ -60,33 +61,33 @@ impl Core {
         })
     }
 
-    /// Lists the clients that poll for a group or have its leases. Scans the group's open rows.
+    /// Lists the clients that poll for a group or have its leases.
     pub(crate) fn group_detail(
         &self,
         name: &str,
         alive: &dyn Fn(&str) -> bool,
     ) -> Result<GroupDetail, BrokerError> {
         let (group, now) = (self.group(name)?, self.now());
-        let mut holders: BTreeMap<u32, (u64, i64)> = BTreeMap::new();
+        let (max_attempts, mut budget) = (max_attempts(&group), RecountBudget::PAGE);
+        let mut holders: BTreeMap<u32, Tally> = BTreeMap::new();
         for group_topic in self.group_topics_of(group.id) {
-            let Some(ledger) = group_topic.open_ledger() else { continue };
-            for (_, _, lease) in ledger.iter() {
-                if lease.is_live(now) && !lease.is_released() {
-                    let (leases, oldest) = holders.entry(lease.holder).or_insert((0, i64::MAX));
-                    *leases += 1;
-                    *oldest = lease.pop_time_ms.min(*oldest);
+            let Some(mut ledger) = group_topic.open_ledger() else { continue };
+            for (_, census) in ledger.censuses(now, max_attempts, &mut budget) {
+                for (holder, tally) in &census.by_holder {
+                    holders.entry(*holder).or_default().add(tally);
                 }
             }
         }
+        holders.retain(|_, tally| tally.live > tally.waiting);
         let truncated = holders.len() > PAGE_MAX;
         let mut clients = BTreeMap::new();
-        for (holder, (leases, oldest)) in holders.into_iter().take(PAGE_MAX) {
+        for (holder, tally) in holders.into_iter().take(PAGE_MAX) {
             let id = self.holders.name(holder).map(|id| id.to_string()).unwrap_or_default();
             let client = GroupClient {
                 member: alive(&id),
-                last_seen: None,
-                leases,
-                oldest_lease: Some(oldest),
+                leases: tally.live - tally.waiting,
+                oldest_lease: tally.oldest_ms,
+                ..GroupClient::default()
             };
             clients.insert(id, client);
         }
@@ -96,7 +97,14 @@ impl Core {
             (client.member, client.last_seen) = (true, Some(polled));
         }
         let ordered = group.config.consume_message_orderly;
-        Ok(GroupDetail { now, max_attempts: max_attempts(&group), ordered, clients, truncated })
+        Ok(GroupDetail {
+            now,
+            max_attempts,
+            ordered,
+            clients,
+            counted_at: budget.outdated_ms,
+            truncated,
+        })
     }
 
     /// Counts single messages, because offsets alone would miss acks that came out of order.
@@ -119,8 +127,12 @@ impl Core {
         for (queue, &(committed, target)) in (0..).zip(&offsets) {
             let next =
                 ledger.as_ref().and_then(|ledger| ledger.next(queue)).unwrap_or(0).max(committed);
-            preview.again += next.saturating_sub(target);
-            preview.skipped += target.saturating_sub(next);
+            let key = QueueKey { topic: topic.id, queue };
+            let between = |from: u64, to: u64| {
+                to.saturating_sub(from + self.group_copies.foreign(key, from..to, group.id))
+            };
+            preview.again += between(target, next);
+            preview.skipped += between(next, target);
         }
         for (queue, offset, lease) in ledger.iter().flat_map(|ledger| ledger.iter()) {
             let Some(&(_, target)) = offsets.get(queue as usize) else { continue };

@@ -1,6 +1,6 @@
 //! Message counts by state, group and topic.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -107,6 +107,13 @@ impl Core {
         (0..queues(&topic)).map(of_queue).sum()
     }
 
+    /// Counts a queue's messages from `next` on, except the copies for other groups.
+    pub(super) fn unread_in(&self, group: u32, key: QueueKey, next: u64) -> u64 {
+        let (min, end) = self.floor.bounds(key, &self.store);
+        let start = next.max(min);
+        end.saturating_sub(start + self.group_copies.foreign(key, start..end, group))
+    }
+
     fn ledgers_of(
         &self,
         groups: &[Arc<GroupInfo>],
@@ -124,8 +131,10 @@ impl Core {
                 continue;
             };
             let Some(mut ledger) = group_topic.open_ledger() else { continue };
+            let progress: BTreeMap<_, _> = ledger.progress().collect();
             let bounds = |queue| {
-                self.floor.bounds(QueueKey { topic: group_topic.topic, queue }, &self.store)
+                let next = progress.get(&queue).map_or(0, |progress| progress.next);
+                (next, next + self.unread_in(group.id, QueueKey { topic: topic.id, queue }, next))
             };
             all.push((
                 Arc::clone(group),

@@ -190,7 +190,7 @@ impl Core {
                 if lease.is_live(self.now()) {
                     state.state =
                         if lease.is_released() { "WaitingRetry" } else { "Inflight" }.to_owned();
-                    state.until = Some(lease.deadline_ms());
+                    state.until = Some(lease.deadline_ms() + self.date_shift());
                     state.holder = self.holders.name(lease.holder).map(|name| name.to_string());
                 }
             }

@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::names::{DLQ_PREFIX, dlq_topic};
-use waybill_protocol::remoting::inspect::{MessageHistory, MessageQuery, MessageRow};
+use waybill_protocol::remoting::inspect::{MessageHistory, MessageQuery, MessageRow, PastDelivery};
 
+use crate::core::delivery::journal::{EndedDelivery, Outcome};
+use crate::core::delivery::ledger::ChangedBy;
 use crate::core::{Core, Match, MessageSelector, Query};
 use crate::error::BrokerError;
 use crate::rows::topic::TopicInfo;
@@ -12,6 +14,8 @@ use crate::store::{Keyspace, ParkedMessage, QueueKey, StoreError};
 
 /// Copies per response.
 const COPIES_MAX: usize = 32;
+/// The latest deliveries shown per group and copy.
+const DELIVERIES_MAX: usize = 64;
 /// Messages scanned per topic.
 const SCAN_MAX: usize = 5_000;
 /// The search for an original starts this long before the producer's timestamp.
@@ -43,7 +47,15 @@ impl Core {
         let (position, property) =
             (query.position, |name| properties::get(&message.properties, name));
         let id = property(properties::UNIQ_KEY).unwrap_or_default();
-        let mut history = MessageHistory { now: self.now(), ..MessageHistory::default() };
+        let acks_since = self.journal.acks.lock().since_ms;
+        let failures_since = self.journal.failures.lock().since_ms;
+        let mut history = MessageHistory {
+            now: self.now(),
+            date_shift: self.date_shift(),
+            acks_since,
+            failures_since,
+            ..MessageHistory::default()
+        };
         if let Some(due_ms) =
             property(properties::TIMER_OUT_MS).and_then(|due| due.parse::<u64>().ok())
             && self.store.get(Keyspace::Timer, &ParkedMessage::key(due_ms, position))?.is_some()
@@ -113,14 +125,36 @@ impl Core {
     fn row_with_states(&self, topic: &TopicInfo, found: &Match) -> Result<MessageRow, BrokerError> {
         let mut row = self.queued_row(topic, found)?;
         let key = QueueKey { topic: topic.id, queue: found.queue };
+        let ended = self.journal.of_message(key, found.entry.offset);
         for group in self.groups_of(&topic.config.topic_name)? {
             let name = &group.config.group_name;
             if row.redriven_for.as_ref().is_none_or(|only| only == name) {
                 row.description.groups.extend(self.group_state(name, group.id, topic.id, found));
                 row.leases.extend(self.lease_row(group.id, key, found.entry.offset));
+                let own: Vec<_> = ended.iter().filter(|one| one.group == group.id).collect();
+                let latest = own.iter().skip(own.len().saturating_sub(DELIVERIES_MAX));
+                row.deliveries.extend(latest.map(|one| self.past_delivery(name, one)));
             }
         }
         Ok(row)
+    }
+
+    fn past_delivery(&self, group: &str, ended: &EndedDelivery) -> PastDelivery {
+        let outcome = match ended.outcome {
+            Outcome::Acked => "acked",
+            Outcome::Forwarded => "forwarded",
+            Outcome::Repeated => "repeated",
+            Outcome::Deadline(ChangedBy::Renewal | ChangedBy::Extension) => "expired",
+            Outcome::Deadline(by) => by.word().unwrap_or("expired"),
+        };
+        PastDelivery {
+            group: group.to_owned(),
+            holder: self.holders.name(ended.holder).as_deref().unwrap_or_default().to_owned(),
+            attempt: ended.attempt,
+            pop_time: ended.pop_time_ms,
+            end_time: ended.end_ms,
+            outcome: outcome.to_owned(),
+        }
     }
 }
 

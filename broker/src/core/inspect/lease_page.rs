@@ -1,5 +1,9 @@
-//! Sorted pages of leases. Each page is one scan, so that deliveries pay for no further index.
+//! Sorted pages of leases, without a scan of all leases.
+//!
+//! Counts come from each queue's census. Rows come from the deadline index that delivery needs
+//! anyway or, for other orders and for one holder, from the census's most promising blocks.
 
+use std::cmp::{self, Reverse};
 use std::collections::{BinaryHeap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,62 +13,168 @@ use waybill_protocol::remoting::inspect::{LeaseCursor, LeasePage, LeaseRow, Leas
 use super::PAGE_MAX;
 use crate::core::Core;
 use crate::core::delivery::group_topic::GroupTopic;
-use crate::core::delivery::ledger::{Lease, MAX_MS};
+use crate::core::delivery::ledger::Lease;
+use crate::core::delivery::ledger::census::{LeaseOrder, RecountBudget, Tally};
 use crate::error::BrokerError;
 use crate::store::QueueKey;
 
-impl Core {
-    pub(crate) fn lease_page(&self, query: &LeasesQuery) -> Result<LeasePage, BrokerError> {
-        let (now, max) = (self.now(), query.max.min(PAGE_MAX));
-        let rank: fn(&Lease, i64) -> i64 = match query.order.as_str() {
-            "age" => |lease, _| lease.pop_time_ms,
-            "attempts" => |lease, _| -i64::from(lease.attempts),
-            _ => |lease, now| lease.deadline_ms() + if lease.is_live(now) { 0 } else { MAX_MS },
-        };
-        let holder = self.holders.numbers(&[query.client.as_str().into()]).into_iter().next();
-        let mut page = LeasePage { now, ..LeasePage::default() };
-        let mut first: BinaryHeap<LeaseCursor> = BinaryHeap::new();
-        for group_topic in self.selected_ledgers(query)? {
-            let Some(ledger) = group_topic.open_ledger() else { continue };
-            let max_attempts = group_topic.max_attempts.load(Ordering::Relaxed);
-            let [source, group, topic] =
-                [query.source, group_topic.group, group_topic.topic].map(i64::from);
-            let mut visit = |(queue, offset, lease): (u32, u64, &Lease)| {
-                if lease.is_deferred() || !query.client.is_empty() && holder != Some(lease.holder) {
-                    return;
-                }
-                page.total += 1;
-                if lease.is_live(now) {
-                    page.live += 1;
-                    page.waiting += u64::from(lease.is_released());
-                    page.last_attempts += u64::from(lease.is_exhausted(max_attempts));
-                }
-                let cursor =
-                    [rank(lease, now), source, group, topic, queue.into(), offset.cast_signed()];
-                let fits = first.len() < max || first.peek().is_some_and(|last| cursor < *last);
-                if fits && query.after.is_none_or(|after| cursor > after) {
-                    if first.len() == max {
-                        first.pop();
-                    }
-                    first.push(cursor);
-                }
-            };
-            match query.message {
-                None => ledger.iter().for_each(visit),
-                Some((queue, offset)) => {
-                    if let Some(lease) = ledger.get(queue, offset) {
-                        visit((queue, offset, lease));
-                    }
+/// Rows of blocks read per page.
+const SCAN_MAX: usize = 262_144;
+
+/// A block to read, sorted by the first cursor in it.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct BlockRef {
+    first: LeaseCursor,
+    /// Index among the selected ledgers.
+    ledger: usize,
+    queue: u32,
+    offsets: (u64, u64),
+}
+
+/// The search for one page.
+struct LeaseSearch<'a> {
+    query: &'a LeasesQuery,
+    now: i64,
+    order: LeaseOrder,
+    holder: Option<u32>,
+    budget: RecountBudget,
+    tally: Tally,
+    blocks: BinaryHeap<Reverse<BlockRef>>,
+    /// The lowest cursors so far.
+    found: BinaryHeap<LeaseCursor>,
+}
+
+impl LeaseSearch<'_> {
+    fn cursor(&self, of: &GroupTopic, queue: u32, (rank, offset): (i64, u64)) -> LeaseCursor {
+        let [source, group, topic, queue] =
+            [self.query.source, of.group, of.topic, queue].map(i64::from);
+        [rank, source, group, topic, queue, offset.cast_signed()]
+    }
+
+    fn wants(&self, lease: &Lease) -> bool {
+        !lease.is_deferred() && self.holder.is_none_or(|holder| holder == lease.holder)
+    }
+
+    fn is_full(&self) -> bool {
+        self.found.len() >= self.query.max.min(PAGE_MAX)
+    }
+
+    fn fits(&self, cursor: LeaseCursor) -> bool {
+        !self.is_full() || self.found.peek().is_some_and(|last| cursor < *last)
+    }
+
+    /// Adds a lease if it belongs on the page. Returns `false` if it lies beyond the page.
+    fn offer(&mut self, cursor: LeaseCursor) -> bool {
+        let fits = self.fits(cursor);
+        if fits && self.query.after.is_none_or(|after| cursor > after) {
+            if self.is_full() {
+                self.found.pop();
+            }
+            self.found.push(cursor);
+        }
+        fits
+    }
+
+    /// Returns the (rank, offset) at which the previous page ended in this queue.
+    fn resume_at(&self, of: &GroupTopic, queue: u32) -> (i64, u64) {
+        let Some(after @ [rank, .., offset]) = self.query.after else { return (i64::MIN, 0) };
+        match self.cursor(of, queue, (rank, offset.cast_unsigned())).cmp(&after) {
+            cmp::Ordering::Less => (rank, u64::MAX),
+            cmp::Ordering::Equal => (rank, offset.cast_unsigned()),
+            cmp::Ordering::Greater => (rank, 0),
+        }
+    }
+
+    /// Counts a ledger's leases, and offers them or notes their blocks.
+    fn add_ledger(&mut self, index: usize, of: &GroupTopic) {
+        let Some(mut ledger) = of.open_ledger() else { return };
+        let (now, max_attempts) = (self.now, of.max_attempts.load(Ordering::Relaxed));
+        if let Some((queue, offset)) = self.query.message {
+            if let Some(lease) = ledger.get(queue, offset).filter(|lease| self.wants(lease)) {
+                self.tally.add(&Tally::of(lease, now, max_attempts));
+                self.offer(self.cursor(of, queue, (self.order.rank(lease, now), offset)));
+            }
+            return;
+        }
+        for (queue, census) in ledger.censuses(now, max_attempts, &mut self.budget) {
+            let tally = self.holder.map_or(Some(&census.all), |holder| {
+                census.by_holder.iter().find(|(one, _)| *one == holder).map(|(_, tally)| tally)
+            });
+            let Some(tally) = tally else { continue };
+            self.tally.add(tally);
+            if self.order == LeaseOrder::Deadline && self.holder.is_none() {
+                let from = self.resume_at(of, queue);
+                ledger.walk_deadlines(queue, now, from, |row| {
+                    self.offer(self.cursor(of, queue, row))
+                });
+                continue;
+            }
+            for block in &census.blocks {
+                if self.holder.is_none_or(|holder| block.holders.contains(&holder)) {
+                    let first = self.cursor(of, queue, block.first[self.order as usize]);
+                    let offsets = (block.offsets.start, block.offsets.end);
+                    self.blocks.push(Reverse(BlockRef { first, ledger: index, queue, offsets }));
                 }
             }
         }
-        for cursor in first.into_sorted_vec() {
+    }
+
+    /// Reads blocks until no other can improve the page. Returns `false` at the scan limit.
+    fn read_blocks(&mut self, ledgers: &[Arc<GroupTopic>]) -> bool {
+        let mut rows = 0;
+        while let Some(Reverse(BlockRef { first, ledger, queue, offsets })) = self.blocks.pop()
+            && self.fits(first)
+            && let Some(of) = ledgers.get(ledger)
+        {
+            let Some(ledger) = of.open_ledger() else { continue };
+            for (offset, lease) in ledger.rows(queue, offsets.0..offsets.1) {
+                rows += 1;
+                if rows > SCAN_MAX {
+                    return false;
+                }
+                if self.wants(lease) {
+                    self.offer(self.cursor(of, queue, (self.order.rank(lease, self.now), offset)));
+                }
+            }
+        }
+        true
+    }
+}
+
+impl Core {
+    pub(crate) fn lease_page(&self, query: &LeasesQuery) -> Result<LeasePage, BrokerError> {
+        let (ledgers, now) = (self.selected_ledgers(query)?, self.now());
+        let holder = self.holders.numbers(&[query.client.as_str().into()]).into_iter().next();
+        if holder.is_none() && !query.client.is_empty() {
+            return Ok(LeasePage { now, ..LeasePage::default() });
+        }
+        let mut search = LeaseSearch {
+            query,
+            now,
+            order: match query.order.as_str() {
+                "age" => LeaseOrder::Age,
+                "attempts" => LeaseOrder::Attempts,
+                _ => LeaseOrder::Deadline,
+            },
+            holder,
+            budget: RecountBudget::PAGE,
+            tally: Tally::default(),
+            blocks: BinaryHeap::new(),
+            found: BinaryHeap::new(),
+        };
+        for (index, group_topic) in ledgers.iter().enumerate() {
+            search.add_ledger(index, group_topic);
+        }
+        let truncated = !search.read_blocks(&ledgers);
+        let row = |cursor: LeaseCursor| {
             let [_, _, group, topic, queue, offset] = cursor;
             let key = QueueKey { topic: topic as u32, queue: queue as u32 };
-            let row = self.lease_row(group as u32, key, offset.cast_unsigned());
-            page.leases.extend(row.map(|row| LeaseRow { cursor, ..row }));
-        }
-        Ok(page)
+            Some(LeaseRow { cursor, ..self.lease_row(group as u32, key, offset.cast_unsigned())? })
+        };
+        let leases = search.found.into_sorted_vec().into_iter().filter_map(row).collect();
+        let Tally { total, live, waiting, last_attempts, .. } = search.tally;
+        let counted_at = search.budget.outdated_ms;
+        Ok(LeasePage { now, total, live, waiting, last_attempts, counted_at, truncated, leases })
     }
 
     fn selected_ledgers(&self, query: &LeasesQuery) -> Result<Vec<Arc<GroupTopic>>, BrokerError> {

@@ -5,6 +5,7 @@ mod catalog;
 pub(super) mod counts;
 pub(super) mod describe;
 pub(super) mod drain_report;
+mod find_id;
 mod history;
 mod lease_page;
 pub(super) mod leases;

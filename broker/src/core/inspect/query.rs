@@ -170,7 +170,7 @@ impl Core {
     }
 
     /// Returns the queued message that a broker-assigned id names, with its topic.
-    async fn by_message_id(
+    pub(super) async fn by_message_id(
         &self,
         id: &str,
     ) -> Result<Option<(Arc<TopicInfo>, Match)>, BrokerError> {
@@ -305,7 +305,7 @@ impl Cursor {
 /// Returns the timestamp in an official client's id, in milliseconds since 1970.
 ///
 /// The id is hexadecimal: `01`, address, process, seconds, sequence.
-fn time_of_id(id: &str) -> Option<i64> {
+pub(super) fn time_of_id(id: &str) -> Option<i64> {
     let is_one =
         id.len() == 34 && id.starts_with("01") && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     let seconds = is_one.then(|| id.get(18..26)).flatten()?;

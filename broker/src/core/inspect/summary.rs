@@ -6,18 +6,17 @@ use waybill_protocol::remoting::admin::TopicCounts;
 use waybill_protocol::remoting::inspect::{GroupSummary, SubscriptionSummary, Summary};
 
 use super::counts::queues;
-use crate::core::delivery::ledger::{ChangedBy, Lease};
+use crate::core::delivery::group_topic::max_attempts;
+use crate::core::delivery::ledger::census::RecountBudget;
 use crate::core::{Core, UnreadCount};
 use crate::error::BrokerError;
 use crate::store::{Health, QueueKey};
 
 /// Estimated bytes allowed for the topics, and again for the groups. Both fit into one frame.
 const BYTES_MAX: usize = 6 << 20;
-/// A message on this attempt or a later one counts as failing.
-const FAILING_ATTEMPTS: u32 = 3;
 
 impl Core {
-    /// Counts everything but the members of groups. Scans every queue and every open row.
+    /// Counts everything but the members of groups. Scans the rows of queues that changed.
     pub(crate) fn summary(&self, expiring: &[UnreadCount]) -> Result<Summary, BrokerError> {
         let config = self.config.load();
         let disk = self.store.disk_usage().ok();
@@ -113,34 +112,27 @@ impl Core {
         let mut open = vec![0; queues(&topic) as usize];
         let mut next = BTreeMap::new();
         if let Some(group_topic) = self.find_group_topic(info.id, topic.id)
-            && let Some(ledger) = group_topic.open_ledger()
+            && let Some(mut ledger) = group_topic.open_ledger()
         {
             next.extend(ledger.progress().map(|(queue, progress)| (queue, progress.next)));
-            for (queue, _, lease) in ledger.iter() {
+            let mut budget = RecountBudget::EXACT;
+            for (queue, census) in ledger.censuses(now, max_attempts(&info), &mut budget) {
                 if let Some(open) = open.get_mut(queue as usize) {
-                    *open += 1;
+                    *open = ledger.open_len(queue) as u64;
                 }
-                row.ending_soon += u64::from(ends_soon(lease, now));
-                row.failing += u64::from(lease.attempts >= FAILING_ATTEMPTS);
+                row.ending_soon += census.ending_soon;
+                row.failing += census.failing;
             }
         }
         for (queue, open) in (0..).zip(open) {
-            let (min, end) = self.floor.bounds(QueueKey { topic: topic.id, queue }, &self.store);
             // Pull consumers commit offsets and have no progress in the ledger.
             let committed = || self.consumer_offset(group, &row.counts.topic, queue).ok().flatten();
             let next = next.get(&queue).copied().or_else(committed).unwrap_or(0);
-            let lag = end.saturating_sub(next.max(min)) + open;
+            let lag = self.unread_in(info.id, QueueKey { topic: topic.id, queue }, next) + open;
             if lag > 0 {
                 row.queue_lags.push((queue, lag));
             }
         }
         row
     }
-}
-
-fn ends_soon(lease: &Lease, now: i64) -> bool {
-    lease.is_live(now)
-        && !lease.is_released()
-        && lease.changed_by != ChangedBy::Renewal
-        && lease.deadline_ms() - now < lease.invisible_ms / 10
 }

@@ -56,7 +56,9 @@ impl Ledger {
                     Verdict::Deliver => ended.dead.push(taken),
                     Verdict::Filtered | Verdict::Gone => {}
                 }
-                queue.remove(taken.offset);
+                if let Some((lease, _)) = queue.remove(taken.offset) {
+                    source.failed(now, *id, taken.offset, &lease);
+                }
                 changes.push(LedgerChange::Delete(*id, taken.offset));
             }
         }

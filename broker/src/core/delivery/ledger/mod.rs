@@ -10,6 +10,7 @@
 //! - `exhausted`: messages with no attempts left
 //! - `queue`: the open rows of one queue, by offset and deadline
 //! - `order`: message groups for ordered consumption
+//! - `census`, `views`: cached counts and partial reads for the console
 //! - `types`: arguments and outcomes
 //!
 //! # Rules
@@ -23,6 +24,7 @@
 //!   scans rotate their first queue. This keeps new messages, redeliveries and busy queues from
 //!   starving one another. Within a queue, the oldest deadline comes first.
 
+pub(in crate::core) mod census;
 mod exhausted;
 mod isolation;
 mod order;
@@ -30,6 +32,7 @@ mod pop;
 mod pull;
 mod queue;
 mod types;
+mod views;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -111,11 +114,24 @@ impl Ledger {
         lease: DeliveryRef,
         changes: &mut Vec<LedgerChange>,
     ) -> AckOutcome {
+        self.ack_and(now_ms, lease, changes, |_| {})
+    }
+
+    /// Acknowledges like [`Ledger::ack`], and shows the lease to `observe` if that ends it.
+    #[inline(always)]
+    pub(in crate::core) fn ack_and(
+        &mut self,
+        now_ms: i64,
+        lease: DeliveryRef,
+        changes: &mut Vec<LedgerChange>,
+        observe: impl FnOnce(&Lease),
+    ) -> AckOutcome {
         let now = self.tick(now_ms);
         let Some(queue) = self.queues.get_mut(&lease.queue) else { return AckOutcome::Unknown };
         queue.advance(now);
         match find(queue, lease) {
-            Lookup::Open(_) => {
+            Lookup::Open(open) => {
+                observe(&open);
                 let freed = queue.remove(lease.offset).is_some_and(|(_, available)| available);
                 changes.push(LedgerChange::Delete(lease.queue, lease.offset));
                 AckOutcome::Acked { wake: freed | std::mem::take(&mut queue.limited) }
@@ -361,8 +377,13 @@ impl Ledger {
         for (id, queue) in &mut self.queues {
             queue.advance(now);
             let blocked = queue.blocked_rows();
-            let waiting =
-                queue.iter().filter(|(_, lease)| lease.is_live(now) && lease.is_released()).count();
+            let waiting = match queue.census.current(now) {
+                Some(census) => census.all.waiting as usize,
+                None => queue
+                    .iter()
+                    .filter(|(_, lease)| lease.is_live(now) && lease.is_released())
+                    .count(),
+            };
             let (min, end) = bounds(*id);
             counts.blocked += blocked as u64;
             counts.ready += queue.expired().saturating_sub(blocked) as u64;

@@ -346,6 +346,7 @@ impl PopScan<'_> {
                 return true;
             }
             Verdict::Deliver => {
+                self.source.failed(self.now, id, offset, &lease);
                 self.dead.push(LeasedMessage::dead(id, offset, &lease, self.args.max_attempts));
             }
             Verdict::Filtered | Verdict::Gone => {}
@@ -356,6 +357,9 @@ impl PopScan<'_> {
     }
 
     fn take(&mut self, id: u32, queue: &mut Queue, offset: u64, before: Lease) {
+        if !before.is_deferred() {
+            self.source.failed(self.now, id, offset, &before);
+        }
         self.pop_time = self.pop_time.max(before.pop_time_ms.max(queue.progress.pop_floor_ms) + 1);
         let lease = Lease {
             pop_time_ms: self.now,

@@ -1,8 +1,9 @@
 //! The open rows of one queue: by offset, and by deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
+use super::census::CachedCensus;
 use super::order::Order;
 use super::pull::PullState;
 use super::types::{Lease, Progress};
@@ -19,6 +20,7 @@ pub(super) struct Queue {
     /// The latest pop time in this queue.
     pub(super) last_pop_ms: i64,
     pub(super) pull: PullState,
+    pub(super) census: CachedCensus,
     open: BTreeMap<u64, Lease>,
     due: BTreeSet<(i64, u64)>,
     /// The rows of `due` whose holder died.
@@ -40,6 +42,7 @@ impl Queue {
             limited: false,
             last_pop_ms: 0,
             pull: PullState::default(),
+            census: CachedCensus::default(),
             open: BTreeMap::new(),
             due: BTreeSet::new(),
             suspects: BTreeSet::new(),
@@ -74,6 +77,15 @@ impl Queue {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &Lease)> {
         self.open.iter().map(|(offset, lease)| (*offset, lease))
+    }
+
+    pub(super) fn rows(&self, offsets: Range<u64>) -> impl Iterator<Item = (u64, &Lease)> {
+        self.open.range(offsets).map(|(offset, lease)| (*offset, lease))
+    }
+
+    /// Returns (deadline, offset) of the rows in ascending order, starting at `from`.
+    pub(super) fn deadlines(&self, from: (i64, u64)) -> impl Iterator<Item = (i64, u64)> {
+        self.due.range(from..).copied()
     }
 
     /// Returns the offsets of the live rows, in order.
@@ -130,6 +142,7 @@ impl Queue {
         let deadline = lease.deadline_ms();
         let live = deadline > self.clock_ms;
         let mut was_live = false;
+        self.census.valid_until_ms = 0;
         let old = self.open.insert(offset, lease);
         self.rename(offset, old.map_or(0, |old| old.attempt), lease.attempt);
         if let Some(old) = old.filter(Lease::is_suspect) {
@@ -161,6 +174,7 @@ impl Queue {
     /// Removes a row. Returns it and whether its group became available.
     pub(super) fn remove(&mut self, offset: u64) -> Option<(Lease, bool)> {
         let lease = self.open.remove(&offset)?;
+        self.census.valid_until_ms = 0;
         let deadline = lease.deadline_ms();
         let was_live = deadline > self.clock_ms;
         self.due.remove(&(deadline, offset));

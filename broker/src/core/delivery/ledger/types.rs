@@ -152,6 +152,8 @@ pub trait Source {
     fn start(&mut self, queue: u32) -> u64;
     /// Examines a candidate. A pop may call this twice for a message that it defers at first.
     fn examine(&mut self, queue: u32, offset: u64) -> Verdict;
+    /// Observes an unacknowledged delivery as its message is redelivered or dead-lettered.
+    fn failed(&mut self, _now_ms: i64, _queue: u32, _offset: u64, _lease: &Lease) {}
     /// Returns the hash of the message group, if any. Called only for ordered consumption.
     fn message_group(&mut self, _queue: u32, _offset: u64) -> Option<u32> {
         None

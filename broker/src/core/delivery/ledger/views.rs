@@ -1,0 +1,64 @@
+//! Reads for the console, whose cost does not grow with the number of leases.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::Ledger;
+use super::census::{CachedCensus, Census, EXPIRED_RANK, RecountBudget};
+use super::types::Lease;
+
+impl Ledger {
+    /// Returns the census of each queue that has open rows.
+    pub(in crate::core) fn censuses(
+        &mut self,
+        now_ms: i64,
+        max_attempts: u32,
+        budget: &mut RecountBudget,
+    ) -> Vec<(u32, Arc<Census>)> {
+        let mut all = Vec::new();
+        for (id, queue) in &mut self.queues {
+            if queue.open_len() == 0 {
+                queue.census = CachedCensus::default();
+            } else if budget.spend(&queue.census, queue.open_len(), now_ms, max_attempts) {
+                queue.census = CachedCensus::count(queue.iter(), now_ms, max_attempts);
+            }
+            all.extend(queue.census.latest.clone().map(|census| (*id, census)));
+        }
+        all
+    }
+
+    /// Returns the number of a queue's open rows.
+    pub(in crate::core) fn open_len(&self, queue: u32) -> usize {
+        self.queues.get(&queue).map_or(0, |queue| queue.open_len())
+    }
+
+    /// Returns the open rows among these offsets.
+    pub(in crate::core) fn rows(
+        &self,
+        queue: u32,
+        offsets: Range<u64>,
+    ) -> impl Iterator<Item = (u64, &Lease)> {
+        self.queues.get(&queue).map(|queue| queue.rows(offsets)).into_iter().flatten()
+    }
+
+    /// Visits (rank, offset) in deadline order, starting at `from`, while `visit` returns true.
+    pub(in crate::core) fn walk_deadlines(
+        &self,
+        queue: u32,
+        now_ms: i64,
+        from: (i64, u64),
+        mut visit: impl FnMut((i64, u64)) -> bool,
+    ) {
+        let Some(queue) = self.queues.get(&queue) else { return };
+        if !queue.deadlines(from.max((now_ms + 1, 0))).all(&mut visit) {
+            return;
+        }
+        // Deferred rows have the deadline 0.
+        let from = (from.0.saturating_sub(EXPIRED_RANK), from.1).max((1, 0));
+        for (deadline, offset) in queue.deadlines(from) {
+            if deadline > now_ms || !visit((deadline + EXPIRED_RANK, offset)) {
+                return;
+            }
+        }
+    }
+}
