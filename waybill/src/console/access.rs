@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,7 +10,8 @@ use http::uri::Authority;
 use http::{HeaderMap, Method, StatusCode};
 use waybill_ops::access::{Action, CallSignature, Need, Resource, Users, authorization};
 
-use super::visit::Problem;
+use super::problem::Problem;
+use super::throttle::Throttle;
 
 /// A permission that a page or an action requires.
 #[derive(Debug, Clone)]
@@ -29,6 +31,8 @@ impl Viewer {
         method: &Method,
         headers: &HeaderMap,
         users: Option<Arc<Users>>,
+        peer: IpAddr,
+        throttle: &Throttle,
     ) -> Result<Self, Problem> {
         let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let host = header("host").unwrap_or_default();
@@ -54,13 +58,21 @@ impl Viewer {
                 )
             });
         };
-        match header("authorization").and_then(|header| authenticate(&users, header)) {
-            Some(name) => Ok(Self(Some((users, name)))),
-            None => Err(Problem::new(
-                StatusCode::UNAUTHORIZED,
-                "Sign in with your access key as the name and your secret key as the password.",
-            )),
+        if let Some((name, secret)) = header("authorization").and_then(credentials) {
+            let is_valid = authenticate(&users, &name, &secret);
+            throttle.attempt(Instant::now(), peer, &name, is_valid).map_err(|wait| {
+                let seconds = wait.as_secs() + 1;
+                let text = format!("Too many failed sign-ins. Try again in {seconds} s.");
+                Problem::new(StatusCode::TOO_MANY_REQUESTS, text)
+            })?;
+            if is_valid {
+                return Ok(Self(Some((users, name))));
+            }
         }
+        Err(Problem::new(
+            StatusCode::UNAUTHORIZED,
+            "Sign in with your access key as the name and your secret key as the password.",
+        ))
     }
 
     pub(super) fn name(&self) -> Option<&str> {
@@ -104,14 +116,17 @@ impl Viewer {
     }
 }
 
-/// Checks Basic credentials by signing with them as a client does, which takes constant time.
-fn authenticate(users: &Users, header: &str) -> Option<String> {
-    const CONTENT: &str = "console";
+/// Reads the name and password of Basic authentication.
+fn credentials(header: &str) -> Option<(String, String)> {
     let text = String::from_utf8(STANDARD.decode(header.strip_prefix("Basic ")?).ok()?).ok()?;
-    let (name, secret) = text.split_once(':')?;
-    let signed =
-        CallSignature::read(Some(&authorization(name, secret, CONTENT)), Some(CONTENT)).ok()?;
-    (signed.access_key() == name && users.authenticate(&signed).is_ok()).then(|| name.to_owned())
+    text.split_once(':').map(|(name, secret)| (name.to_owned(), secret.to_owned()))
+}
+
+/// Checks credentials by signing with them as a client does, which takes constant time.
+fn authenticate(users: &Users, name: &str, secret: &str) -> bool {
+    const CONTENT: &str = "console";
+    CallSignature::read(Some(&authorization(name, secret, CONTENT)), Some(CONTENT))
+        .is_ok_and(|signed| signed.access_key() == name && users.authenticate(&signed).is_ok())
 }
 
 fn is_loopback(host: &str) -> bool {

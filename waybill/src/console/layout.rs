@@ -5,9 +5,10 @@ use std::time::Duration;
 use http::StatusCode;
 use maud::{DOCTYPE, Markup, html};
 
-use super::visit::{Problem, Visit};
-use super::widgets::{span, time};
-use crate::monitor::{counted, pace};
+use super::problem::Problem;
+use super::visit::Visit;
+use super::widgets::time;
+use crate::monitor::{counted, pace, span};
 
 const REFRESH: Duration = Duration::from_secs(2);
 const SECTIONS: [(&str, &str); 5] = [

@@ -8,7 +8,9 @@ mod actions;
 mod layout;
 mod pages;
 mod plot;
+mod problem;
 mod server;
+mod throttle;
 mod visit;
 mod widgets;
 
@@ -110,6 +112,7 @@ struct State {
     resample: Notify,
     users: Option<Arc<Live<Users>>>,
     endpoint: Option<String>,
+    sign_ins: throttle::Throttle,
     tickets: actions::Tickets,
     renders: Semaphore,
 }
@@ -152,6 +155,7 @@ impl Console {
             resample: Notify::new(),
             users,
             endpoint: options.endpoint,
+            sign_ins: throttle::Throttle::default(),
             tickets: actions::Tickets::default(),
             renders: Semaphore::new(RENDERS_MAX),
         });

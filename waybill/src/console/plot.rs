@@ -3,8 +3,7 @@
 use maud::{Markup, html};
 
 use super::visit::Visit;
-use super::widgets::span;
-use crate::monitor::{Metric, Subject, compact};
+use crate::monitor::{Metric, Subject, compact, span};
 
 type Point = (f64, Option<f64>);
 

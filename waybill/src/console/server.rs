@@ -1,6 +1,7 @@
 //! HTTP: connections, limits, response headers and routes.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +24,8 @@ use waybill_net::tls::Acceptor;
 
 use super::access::Viewer;
 use super::layout::{self, Page};
-use super::visit::{Problem, Visit};
+use super::problem::Problem;
+use super::visit::Visit;
 use super::{State, actions, pages};
 
 const CONNECTIONS_MAX: usize = 256;
@@ -63,7 +65,7 @@ pub(super) async fn serve(
     state: &Arc<State>,
     stop: &CancellationToken,
 ) {
-    let accept = |NewConnection { socket, permit, .. }| {
+    let accept = |NewConnection { socket, peer, permit }| {
         let (tls, state) = (tls.clone(), Arc::clone(state));
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             let stream = match tls {
@@ -73,18 +75,22 @@ pub(super) async fn serve(
                     _failed => return,
                 },
             };
-            serve_connection(stream, state).await;
+            serve_connection(stream, peer.ip(), state).await;
             drop(permit);
         }));
     };
     stop.run_until_cancelled(accept_loop(&listener, CONNECTIONS_MAX, Overflow::Wait, accept)).await;
 }
 
-async fn serve_connection(stream: impl AsyncRead + AsyncWrite + Unpin, state: Arc<State>) {
+async fn serve_connection(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    peer: IpAddr,
+    state: Arc<State>,
+) {
     let service = service_fn(move |request: Request<Incoming>| {
         // No route reads a body.
         let (state, (head, _body)) = (Arc::clone(&state), request.into_parts());
-        async move { Ok::<_, Infallible>(respond(state, head).await) }
+        async move { Ok::<_, Infallible>(respond(state, peer, head).await) }
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
@@ -95,14 +101,14 @@ async fn serve_connection(stream: impl AsyncRead + AsyncWrite + Unpin, state: Ar
     }
 }
 
-async fn respond(state: Arc<State>, head: Parts) -> Response {
+async fn respond(state: Arc<State>, peer: IpAddr, head: Parts) -> Response {
     if let Some((_, content_type, content)) =
         FILES.iter().find(|(path, ..)| *path == head.uri.path())
     {
         return response(StatusCode::OK, content_type, *content);
     }
     let users = state.users.as_ref().map(|users| users.get());
-    let viewer = match Viewer::admit(&head.method, &head.headers, users) {
+    let viewer = match Viewer::admit(&head.method, &head.headers, users, peer, &state.sign_ins) {
         Ok(viewer) => viewer,
         Err(problem) => {
             let mut rejected = response(problem.status, "text/plain; charset=utf-8", problem.text);

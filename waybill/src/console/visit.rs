@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use http::{StatusCode, Uri};
+use http::Uri;
 use parking_lot::Mutex;
 use waybill_protocol::remoting::inspect::View;
 use waybill_protocol::remoting::{Command, JsonBody};
 
 use super::State;
 use super::access::Viewer;
+use super::problem::Problem;
 use crate::broker::{Broker, body};
 use crate::failure::Failure;
 use crate::monitor::{Snapshot, request};
@@ -20,41 +21,6 @@ use crate::timestamp;
 
 /// The answers of the brokers that have the subject of a request.
 pub(super) type Answers<T> = Vec<(Arc<Broker>, T)>;
-
-/// The reason why a page cannot be shown.
-#[derive(Debug)]
-pub(super) struct Problem {
-    pub(super) status: StatusCode,
-    pub(super) text: String,
-}
-
-impl Problem {
-    pub(super) fn new(status: StatusCode, text: impl Into<String>) -> Self {
-        Self { status, text: text.into() }
-    }
-
-    pub(super) fn invalid(text: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, text)
-    }
-
-    pub(super) fn forbidden(text: impl Into<String>) -> Self {
-        Self::new(StatusCode::FORBIDDEN, text)
-    }
-
-    pub(super) fn not_found(text: impl Into<String>) -> Self {
-        Self::new(StatusCode::NOT_FOUND, text)
-    }
-
-    pub(super) fn unavailable(text: impl Into<String>) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
-    }
-}
-
-impl From<Failure> for Problem {
-    fn from(failure: Failure) -> Self {
-        Self::unavailable(failure.message())
-    }
-}
 
 pub(super) struct Visit {
     pub(super) state: Arc<State>,
@@ -109,6 +75,15 @@ impl Visit {
         link(&self.path, &kept.chain(changes.iter().copied()).collect::<Vec<_>>())
     }
 
+    /// Returns each broker once, even if it is configured under several addresses.
+    pub(super) fn brokers(&self) -> Vec<Arc<Broker>> {
+        let mut brokers = self.state.monitor.cluster.brokers.clone();
+        if !self.snapshot.brokers.is_empty() {
+            brokers.retain(|broker| self.snapshot.broker(&broker.address).is_some());
+        }
+        brokers
+    }
+
     /// Looks up a configured broker. A request can never name another address.
     pub(super) fn broker(&self, address: &str) -> Result<Arc<Broker>, Problem> {
         let found =
@@ -147,11 +122,12 @@ impl Visit {
         &self,
         request: &(dyn Fn(usize) -> Command + Sync),
     ) -> Result<Answers<Command>, Problem> {
-        let brokers = &self.state.monitor.cluster.brokers;
+        let brokers = self.brokers();
         let mut calls = Vec::new();
         for (number, broker) in brokers.iter().enumerate() {
             // Only the sampler retries a failed broker, so that it cannot slow down every page.
-            let known = self.snapshot.brokers.get(number).and_then(|status| status.error.clone());
+            let known =
+                self.snapshot.broker(&broker.address).and_then(|status| status.error.clone());
             calls.push(async move {
                 match known {
                     Some(error) => Err(Failure::unavailable(error)),

@@ -6,7 +6,7 @@ use waybill_protocol::names::dlq_topic;
 use super::plot::spark;
 use super::visit::{Visit, link};
 use crate::commands::lease::table::printable;
-use crate::monitor::{Metric, Notice, Remedy, Severity, Subject};
+use crate::monitor::{Metric, Notice, Remedy, Severity, Subject, span};
 use crate::timestamp;
 
 /// Rows per page.
@@ -173,18 +173,21 @@ pub(super) fn pager(visit: &Visit, next: Option<&str>) -> Markup {
     }
 }
 
+/// Explains that counts are outdated, given each broker's time and that of its oldest count.
+pub(super) fn outdated(times: impl Iterator<Item = (i64, Option<i64>)>) -> Markup {
+    let age = times.filter_map(|(now, counted_at)| Some(now - counted_at?)).max();
+    html! {
+        @if let Some(age) = age {
+            p.muted {
+                "There are too many changes to follow: counts, holders and attempts are up to "
+                (span(age + 999)) " old."
+            }
+        }
+    }
+}
+
 pub(super) fn time(ms: i64) -> Markup {
     let exact = timestamp::text(ms);
     let short = exact.get(..19).unwrap_or(&exact).replace('T', " ");
     html! { time datetime=(exact) title=(exact) { (short) } }
-}
-
-/// Formats a duration in its two largest units, as the countdown in `console.js` does.
-pub(super) fn span(ms: i64) -> String {
-    match ms.max(0) / 1_000 {
-        s @ ..60 => format!("{s}s"),
-        s @ ..3_600 => format!("{}m {}s", s / 60, s % 60),
-        s @ ..86_400 => format!("{}h {}m", s / 3_600, s / 60 % 60),
-        s => format!("{}d {}h", s / 86_400, s / 3_600 % 24),
-    }
 }

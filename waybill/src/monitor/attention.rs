@@ -6,7 +6,7 @@ use serde::Serialize;
 use waybill_protocol::remoting::inspect::{SubscriptionSummary, Summary};
 
 use super::figures::counted;
-use super::snapshot::Reading;
+use super::reading::Reading;
 
 /// A disk is reported this many percent before retention starts to drop messages early.
 const DISK_MARGIN_PERCENT: u64 = 5;
@@ -75,7 +75,7 @@ pub(super) fn notices(readings: &[Reading], members: &HashMap<String, usize>) ->
         check_broker(summary, &mut notices);
         if let Some(other) = names.insert(&summary.broker_name, address) {
             let title = format!("{other} and {address} are both named {}", summary.broker_name);
-            let reason = "If they are one broker, figures and actions are doubled: list it once.";
+            let reason = "Clients tell brokers apart by name: give each its own brokerName.";
             notices.push(Notice::new(Severity::Critical, title, reason));
         }
         paused.extend(summary.groups.iter().filter(|group| group.paused).map(|group| &group.group));

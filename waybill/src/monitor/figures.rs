@@ -125,3 +125,13 @@ pub(crate) fn exact(count: u64) -> String {
 pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{} {noun}{}", exact(count), if count == 1 { "" } else { "s" })
 }
+
+/// Formats a duration in its two largest units, as the countdown in `console.js` does.
+pub(crate) fn span(ms: i64) -> String {
+    match ms.max(0) / 1_000 {
+        s @ ..60 => format!("{s}s"),
+        s @ ..3_600 => format!("{}m {}s", s / 60, s % 60),
+        s @ ..86_400 => format!("{}h {}m", s / 3_600, s / 60 % 60),
+        s => format!("{}d {}h", s / 86_400, s / 3_600 % 24),
+    }
+}

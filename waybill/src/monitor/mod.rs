@@ -4,6 +4,7 @@ mod attention;
 mod cluster;
 mod figures;
 mod history;
+mod reading;
 mod snapshot;
 
 use std::sync::Arc;
@@ -17,12 +18,12 @@ use waybill_protocol::remoting::inspect::SummaryQuery;
 
 pub(crate) use attention::{Notice, Remedy, Severity};
 pub(crate) use cluster::{Brokers, Cluster, request};
-pub(crate) use figures::{Metric, Subject, compact, counted, exact};
+pub(crate) use figures::{Metric, Subject, compact, counted, exact, span};
 pub(crate) use snapshot::Snapshot;
 
 use crate::broker::body;
 use history::History;
-use snapshot::{Reading, Sample};
+use reading::{Reading, Sample, drop_aliases};
 
 /// The wait before the second sample, which gives the first rates.
 pub(crate) const FIRST_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,7 +70,8 @@ impl Monitor {
             let sample = sample.map_err(|failure| failure.message().to_owned());
             Reading { address: broker.address.clone(), sample }
         });
-        let readings = join_all(reads).await;
+        let mut readings = join_all(reads).await;
+        drop_aliases(&mut readings);
         let cost =
             readings.iter().flat_map(|reading| &reading.sample).map(|sample| sample.cost).max();
         let mut previous = self.previous.lock();

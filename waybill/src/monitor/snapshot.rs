@@ -1,27 +1,13 @@
 //! Merges the summaries of all brokers into figures. Pure.
 
 use std::collections::{BTreeMap, HashMap};
-use std::time::Duration;
 
 use serde::Serialize;
 use waybill_protocol::names::DLQ_PREFIX;
-use waybill_protocol::remoting::inspect::Summary;
 
 use super::attention::{self, Notice};
 use super::figures::{Figures, Metric, Subject};
-
-pub(super) struct Sample {
-    /// The steady time since the monitor started.
-    pub(super) at: Duration,
-    pub(super) cost: Duration,
-    pub(super) summary: Summary,
-}
-
-/// The result of sampling one broker.
-pub(super) struct Reading {
-    pub(super) address: String,
-    pub(super) sample: Result<Sample, String>,
-}
+use super::reading::{Reading, Sample};
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -55,7 +41,7 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     pub(super) fn new(at: i64, readings: &[Reading], previous: &[Reading]) -> Self {
         let mut snapshot = Self { at, has_rates: true, ..Self::default() };
-        for (index, reading) in readings.iter().enumerate() {
+        for reading in readings {
             let summary = reading.sample.as_ref().ok().map(|sample| &sample.summary);
             snapshot.brokers.push(BrokerStatus {
                 address: reading.address.clone(),
@@ -64,7 +50,8 @@ impl Snapshot {
                 error: reading.sample.as_ref().err().cloned(),
             });
             if let Ok(sample) = &reading.sample {
-                let before = previous.get(index).and_then(|before| before.sample.as_ref().ok());
+                let before = previous.iter().find(|before| before.address == reading.address);
+                let before = before.and_then(|before| before.sample.as_ref().ok());
                 snapshot.has_rates &= before.is_some();
                 snapshot.truncated |= sample.summary.truncated;
                 snapshot.add_broker(sample, before.unwrap_or(sample));
@@ -160,6 +147,11 @@ impl Snapshot {
                 _other => {}
             }
         }
+    }
+
+    /// Returns `None` before the first sample, and for a broker's second address.
+    pub(crate) fn broker(&self, address: &str) -> Option<&BrokerStatus> {
+        self.brokers.iter().find(|broker| broker.address == address)
     }
 
     /// Whether at least one broker answered.

@@ -8,9 +8,10 @@ use super::Plan;
 use super::step::Words;
 use crate::console::access::Right;
 use crate::console::pages::leases::filters;
-use crate::console::visit::{Problem, Visit, link};
+use crate::console::problem::Problem;
+use crate::console::visit::{Visit, link};
 use crate::console::widgets::ROWS;
-use crate::monitor::counted;
+use crate::monitor::{counted, span};
 
 /// Plans `release` or `extend` for the ticked leases or, without any, for all that match.
 pub(super) async fn change(visit: &Visit, action: &str) -> Result<Plan, Problem> {
@@ -18,6 +19,7 @@ pub(super) async fn change(visit: &Visit, action: &str) -> Result<Plan, Problem>
     let mut plan = Plan { back, destructive: action == "release", ..Plan::default() };
     let by: String = if plan.destructive { String::new() } else { visit.required("by")? };
     let (mut live, mut waiting, mut last_attempts) = (0, 0, 0);
+    let mut age = None;
     for (address, query) in selections(visit)? {
         if query.group.is_empty() || query.topic.is_empty() {
             plan.require(visit, Right::Administer).map_err(|_| {
@@ -35,7 +37,10 @@ pub(super) async fn change(visit: &Visit, action: &str) -> Result<Plan, Problem>
                 vec![(broker, page.unwrap_or_default())]
             }
         };
-        for (broker, page) in pages.iter().filter(|(_, page)| page.live > 0) {
+        for (broker, page) in
+            pages.iter().filter(|(_, page)| page.live > 0 || page.counted_at.is_some())
+        {
+            age = age.max(page.counted_at.map(|at| page.now - at));
             live += page.live;
             waiting += page.waiting;
             last_attempts += page.last_attempts;
@@ -58,6 +63,9 @@ pub(super) async fn change(visit: &Visit, action: &str) -> Result<Plan, Problem>
     if waiting > 0 {
         let waiting = counted(waiting, "released message");
         plan.effects.push(format!("This includes {waiting}, whose retry will move instead."));
+    }
+    if let Some(age) = age.map(|ms| span(ms + 999)) {
+        plan.effects.push(format!("Many leases are changing: these numbers are up to {age} old."));
     }
     if visit.get("lease").is_empty() {
         plan.effects.push("Matching leases that begin before you confirm are included.".to_owned());

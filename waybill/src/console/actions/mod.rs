@@ -22,7 +22,8 @@ use waybill_protocol::remoting::codes::own;
 
 use super::access::Right;
 use super::layout::Page;
-use super::visit::{Answers, Problem, Visit, decode, link};
+use super::problem::Problem;
+use super::visit::{Answers, Visit, decode, link};
 use crate::failure::Failure;
 use step::Step;
 
@@ -127,6 +128,10 @@ impl Tickets {
 
 /// Shows the effects of an action, without changing anything.
 pub(super) async fn confirm(visit: &Visit) -> Result<Page, Problem> {
+    // Until the first sample, two addresses of one broker would run the action twice.
+    if visit.snapshot.brokers.is_empty() && visit.brokers().len() > 1 {
+        return Err(Problem::unavailable("The console is still connecting to the brokers."));
+    }
     let plan = match visit.get("action") {
         action @ ("release" | "extend") => leases::change(visit, action).await?,
         "reset" => messages::reset(visit).await?,
@@ -156,7 +161,7 @@ pub(super) async fn confirm(visit: &Visit) -> Result<Page, Problem> {
             }
         }
     };
-    let subtitle = html! { "Nothing has changed yet. The numbers are those of this moment." };
+    let subtitle = html! { "Nothing has changed yet." };
     Ok(Page { title: format!("{}?", plan.title), subtitle, content, ..Page::default() })
 }
 

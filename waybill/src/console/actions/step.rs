@@ -10,7 +10,8 @@ use waybill_protocol::remoting::{Command, RecallMessageRequestHeader};
 
 use crate::broker::Broker;
 use crate::commands::{group, lease, message, topic};
-use crate::console::visit::{Problem, Visit};
+use crate::console::problem::Problem;
+use crate::console::visit::Visit;
 use crate::failure::Failure;
 use crate::monitor::counted;
 

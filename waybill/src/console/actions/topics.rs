@@ -11,7 +11,8 @@ use crate::broker::Broker;
 use crate::commands::topic::{Command, settings};
 use crate::console::access::Right;
 use crate::console::pages::topic::{fetch, retention_hours, stored};
-use crate::console::visit::{Problem, Visit, link};
+use crate::console::problem::Problem;
+use crate::console::visit::{Visit, link};
 use crate::monitor::counted;
 
 /// The fields of the form, which are named after the command's options.
@@ -45,7 +46,7 @@ fn wanted(step: &Step, existing: Option<&TopicConfig>) -> TopicConfig {
 pub(super) async fn create(visit: &Visit) -> Result<Plan, Problem> {
     let (mut plan, name) = begin(visit, "Create")?;
     let existing = visit.ask(&TopicQuery { topic: name.clone() }).await?;
-    for broker in &visit.state.monitor.cluster.brokers {
+    for broker in &visit.brokers() {
         if existing.iter().all(|(owner, _)| owner.address != broker.address) {
             let step = words(visit, "topic create", &name).for_broker(visit, broker)?;
             plan.effects.push(format!(

@@ -14,7 +14,7 @@ let pressed = false;
 let loading = false;
 let failed = false;
 
-// Matches `span` in widgets.rs.
+// Matches `span` in monitor/figures.rs.
 function span(ms) {
   const count = (seconds) => Math.floor(ms / 1000 / seconds);
   if (!count(60)) return `${count(1)}s`;

@@ -1,17 +1,20 @@
 //! A message's body as text, JSON or bytes.
 
 use std::io::Read;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use flate2::read::GzDecoder;
 use maud::{Markup, html};
 use serde::de::IgnoredAny;
 use waybill_protocol::message::{StoredMessage, sys_flag};
-use waybill_protocol::remoting::inspect::{PAYLOAD_VIEW, VIEW};
+use waybill_protocol::remoting::inspect::{MessageQuery, PAYLOAD_VIEW, VIEW};
 use waybill_sidecar::grpc::decompress::decompressed;
 
-use super::message::{locate, missing};
-use crate::console::visit::{Problem, Visit, link};
+use crate::broker::Broker;
+use crate::console::access::Right;
+use crate::console::problem::Problem;
+use crate::console::visit::{Visit, link};
 use crate::console::widgets::card;
 use crate::monitor::{counted, request};
 
@@ -24,6 +27,20 @@ const INDENT_MAX: usize = 12;
 pub(in crate::console) struct Body {
     pub(in crate::console) bytes: Bytes,
     note: &'static str,
+}
+
+/// Reads a message's location from the address, provided that the viewer may read its topic.
+pub(super) fn locate(visit: &Visit) -> Result<(Arc<Broker>, MessageQuery), Problem> {
+    let query =
+        MessageQuery { topic: visit.required("topic")?, position: visit.required("position")? };
+    visit.viewer.require(&Right::Consume(query.topic.clone()))?;
+    Ok((visit.broker(visit.get("broker"))?, query))
+}
+
+pub(super) fn missing() -> Problem {
+    Problem::not_found(
+        "There is no such message. It may have been recalled, rolled back or dropped by retention.",
+    )
 }
 
 pub(in crate::console) async fn fetch(visit: &Visit) -> Result<Body, Problem> {

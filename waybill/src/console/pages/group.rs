@@ -2,21 +2,22 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 
 use maud::{Markup, html};
 use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::inspect::{GroupDetail, GroupQuery};
 
-use crate::commands::lease::table::printable;
 use crate::console::access::Right;
 use crate::console::layout::Page;
 use crate::console::plot::{spark, tiles};
-use crate::console::visit::{Answers, Problem, Visit, link};
+use crate::console::problem::Problem;
+use crate::console::visit::{Answers, Visit, link};
 use crate::console::widgets::{
-    ROWS, TOPIC_METRICS, button, card, client_link, field, figures, hidden, notices, span, table,
-    topic_link,
+    ROWS, TOPIC_METRICS, button, card, client_link, field, figures, hidden, notices, outdated,
+    table, topic_link,
 };
-use crate::monitor::{Metric, Subject, counted, exact};
+use crate::monitor::{Metric, Subject, counted, exact, span};
 
 /// A client across all brokers. It has durations, since each broker has its own lease time.
 #[derive(Default)]
@@ -25,6 +26,8 @@ struct Client {
     leases: u64,
     longest_ms: Option<i64>,
     silent_ms: Option<i64>,
+    address: Option<SocketAddr>,
+    sidecar: Option<IpAddr>,
 }
 
 pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
@@ -51,6 +54,7 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
         (notices(visit, |notice| notice.group.as_ref() == Some(&name)).unwrap_or_default())
         (tiles(visit, &Subject::Group(name.clone()), &Metric::ALL))
         (members(&name, &parts))
+        (outdated(parts.iter().map(|(_, detail)| (detail.now, detail.counted_at))))
         (card("Topics", shown, table))
         (queues(visit, &name))
         (reset_form(&name, &topics))
@@ -80,6 +84,9 @@ fn members(group: &str, parts: &Answers<GroupDetail>) -> Markup {
         for (id, seen) in &detail.clients {
             let client = clients.entry(id).or_default();
             client.member |= seen.member;
+            if seen.address.is_some() {
+                (client.address, client.sidecar) = (seen.address, seen.sidecar);
+            }
             client.leases += seen.leases;
             client.longest_ms = client.longest_ms.max(seen.oldest_lease.map(|at| detail.now - at));
             client.silent_ms =
@@ -91,8 +98,10 @@ fn members(group: &str, parts: &Answers<GroupDetail>) -> Markup {
             @let leases = link("/leases", &[("group", group), ("client", id)]);
             tr {
                 td.name { (client_link(id)) }
-                td data-label="Host" {
-                    (printable(id.split_once('@').map_or("–", |(host, _)| host)))
+                td.wide data-label="Connected from" {
+                    @if let Some(address) = client.address { span.mono { (address) } }
+                    @else { span.muted { "not reported" } }
+                    @if let Some(ip) = client.sidecar { span.muted { " via sidecar " (ip) } }
                 }
                 td data-label="Last seen" {
                     @if !client.member { span.badge.warn { "Left or lost" } }
@@ -105,10 +114,9 @@ fn members(group: &str, parts: &Answers<GroupDetail>) -> Markup {
         }
     };
     let note = html! {
-        @if parts.iter().any(|(_, detail)| detail.truncated) { "Not all holders are listed. " }
-        "Hosts are as the clients report them"
+        @if parts.iter().any(|(_, detail)| detail.truncated) { "Not all holders are listed" }
     };
-    let headings = ["Client", "Host", "Last seen", "Leases", "Longest held"];
+    let headings = ["Client", "Connected from", "Last seen", "Leases", "Longest held"];
     card("Members", note, table(&headings, &[], rows, "No consumer is connected."))
 }
 

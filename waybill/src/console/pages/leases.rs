@@ -5,12 +5,13 @@ use waybill_protocol::remoting::admin::LeaseView;
 use waybill_protocol::remoting::inspect::{LeaseCursor, LeasePage, LeaseRow, LeasesQuery};
 
 use crate::console::layout::Page;
-use crate::console::visit::{Answers, Problem, Visit, decode};
+use crate::console::problem::Problem;
+use crate::console::visit::{Answers, Visit, decode};
 use crate::console::widgets::{
-    ROWS, choice, client_link, field, group_link, hidden, message_address, pager, span, table,
+    ROWS, choice, client_link, field, group_link, hidden, message_address, outdated, pager, table,
     topic_link,
 };
-use crate::monitor::{counted, exact, request};
+use crate::monitor::{counted, exact, request, span};
 
 const ORDERS: [(&str, &str); 3] =
     [("", "Expiring first"), ("age", "Held longest"), ("attempts", "Most attempts")];
@@ -47,8 +48,16 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let rows = html! {
         @for (broker, now, lease) in leases.iter().take(ROWS) { (row(broker, *now, lease)) }
     };
-    let headings =
-        ["Message", "Group", "Holder", "Attempt", "Delivered", "Expires in", "Changes", "Deadline"];
+    let headings = [
+        "Message",
+        "Group",
+        "Holder",
+        "Attempt",
+        "Delivered",
+        "Expires in",
+        "Changes",
+        "Last change",
+    ];
     let content = html! {
         section.card {
             form.fields role="search" {
@@ -58,6 +67,10 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
                 (choice("Order", "order", &query.order, &ORDERS))
                 button { "Filter" }
             }
+        }
+        (outdated(pages.iter().map(|(_, page)| (page.now, page.counted_at))))
+        @if pages.iter().any(|(_, page)| page.truncated) {
+            p.banner { "The search reached its limit and may miss leases. Filter by topic." }
         }
         form.card action="/confirm" {
             @if live > 0 { (toolbar(&query, live)) }
@@ -131,7 +144,9 @@ fn row(broker: &str, now: i64, row: &LeaseRow) -> Markup {
                 span { @if left > 0 { (span(left)) } @else { "expired" } }
             }
             td.muted[lease.changes == 0] data-label="Changes" { (lease.changes) }
-            td.wide data-label="Deadline" { (deadline_reason(lease)) }
+            td.wide.muted[lease.changes == 0] data-label="Last change" {
+                @if lease.changes == 0 { "–" } @else { (deadline_reason(lease)) }
+            }
         }
     }
 }

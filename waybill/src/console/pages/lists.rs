@@ -9,7 +9,8 @@ use waybill_protocol::remoting::inspect::{GroupsQuery, TopicsQuery};
 use crate::commands::retention;
 use crate::commands::topic::{Topic, is_system};
 use crate::console::layout::Page;
-use crate::console::visit::{Problem, Visit};
+use crate::console::problem::Problem;
+use crate::console::visit::Visit;
 use crate::console::widgets::{
     ROWS, button, field, figures, group_table, pager, table, topic_link,
 };

@@ -6,29 +6,17 @@ use maud::{Markup, html};
 use waybill_protocol::message::properties;
 use waybill_protocol::names::DLQ_PREFIX;
 use waybill_protocol::remoting::admin::MessageDescription;
-use waybill_protocol::remoting::inspect::{MessageHistory, MessageQuery};
+use waybill_protocol::remoting::inspect::MessageHistory;
 
-use super::{body, timeline};
+use super::body::{self, locate, missing};
+use super::timeline;
 use crate::broker::Broker;
 use crate::commands::lease::table::printable;
 use crate::console::access::Right;
 use crate::console::layout::Page;
-use crate::console::visit::{Problem, Visit};
+use crate::console::problem::Problem;
+use crate::console::visit::Visit;
 use crate::console::widgets::{button, card, topic_link};
-
-/// Reads a message's location from the address, provided that the viewer may read its topic.
-pub(super) fn locate(visit: &Visit) -> Result<(Arc<Broker>, MessageQuery), Problem> {
-    let query =
-        MessageQuery { topic: visit.required("topic")?, position: visit.required("position")? };
-    visit.viewer.require(&Right::Consume(query.topic.clone()))?;
-    Ok((visit.broker(visit.get("broker"))?, query))
-}
-
-pub(super) fn missing() -> Problem {
-    Problem::not_found(
-        "There is no such message. It may have been recalled, rolled back or dropped by retention.",
-    )
-}
 
 pub(in crate::console) async fn fetch(
     visit: &Visit,

@@ -1,23 +1,28 @@
 //! Finds messages by id, key or time.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use maud::{Markup, html};
 use waybill_protocol::message::properties;
 use waybill_protocol::names::DLQ_PREFIX;
-use waybill_protocol::remoting::inspect::{MessageRow, MessagesQuery};
+use waybill_protocol::remoting::inspect::{IdQuery, MessageRow, MessagesQuery};
 
 use crate::commands::lease::table::printable;
 use crate::console::access::Right;
 use crate::console::layout::Page;
-use crate::console::visit::{Answers, Problem, Visit, parse_time};
-use crate::console::widgets::{ROWS, button, choice, field, message_address, pager, table, time};
+use crate::console::problem::Problem;
+use crate::console::visit::{Answers, Visit, parse_time};
+use crate::console::widgets::{
+    ROWS, button, choice, field, message_address, pager, table, time, topic_link,
+};
 use crate::monitor::{Metric, Subject, counted};
 
 /// Scans per request while nothing is found. The user can then continue.
 const SCANS_MAX: usize = 16;
 /// Messages of one millisecond that can be paged through, within the brokers' page size.
 const SKIP_MAX: usize = 1_950;
+const HEADINGS: [&str; 5] = ["Message id", "Time", "Tag", "Keys", "Body"];
 
 /// The point at which a search continues.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,11 +57,18 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let topic = visit.get("topic");
     let known = visit.snapshot.topics.iter().filter(|topic| visit.viewer.reads_topic(topic));
     let known: Vec<_> = known.take(ROWS).collect();
-    let results = if topic.is_empty() { None } else { Some(search(visit).await?) };
+    let results = match (topic, visit.get("id")) {
+        ("", "") => None,
+        ("", id) => Some(search_everywhere(visit, id).await?),
+        _ => Some(list(visit, &search(visit).await?)),
+    };
     let content = html! {
         section.card {
             form.fields role="search" {
-                label { "Topic" input name="topic" list="topics" required value=(topic); }
+                label {
+                    "Topic"
+                    input name="topic" list="topics" value=(topic) placeholder="any, with an id";
+                }
                 datalist #topics { @for name in &known { option value=(name) {} } }
                 (field("Message id", "id", visit.get("id"), "any"))
                 (field("Or key", "key", visit.get("key"), "any"))
@@ -68,9 +80,9 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
             }
         }
         @if let Some(results) = &results {
-            (list(visit, results))
+            (results)
         } @else {
-            p.muted { "Choose the topic to search in." }
+            p.muted { "Enter a message id, or choose a topic to search by key or time." }
             div.buttons {
                 @for name in &known {
                     a.button href=(visit.link_with(&[("topic", name)])) { (name) }
@@ -85,6 +97,41 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
             button("Redrive all", "/confirm", &[("action", "redrive"), ("group", group)]);
     }
     Ok(page)
+}
+
+/// Searches the topics that the viewer may read, up to the first that has the id.
+async fn search_everywhere(visit: &Visit, id: &str) -> Result<Markup, Problem> {
+    let mut next = Some(visit.get("after").parse().unwrap_or(0));
+    let (mut found, mut unfinished) = (Vec::new(), BTreeSet::new());
+    for _ in 0..SCANS_MAX {
+        let Some(from) = next.filter(|_| found.is_empty()) else { break };
+        let pages = visit.ask(&IdQuery { id: id.to_owned(), from }).await?;
+        next = pages.iter().filter_map(|(_, page)| page.next).min();
+        for (broker, page) in pages {
+            found.extend(page.messages.into_iter().map(|row| (Arc::clone(&broker), row)));
+            unfinished.extend(page.unfinished);
+        }
+        found.retain(|(_, row)| visit.viewer.reads_topic(&row.description.topic));
+    }
+    unfinished.retain(|topic| visit.viewer.reads_topic(topic));
+    let rows = html! { @for (broker, message) in &found { (row(&broker.address, message)) } };
+    Ok(html! {
+        section.card { (table(&HEADINGS, &[], rows, "No messages found.")) }
+        @if let Some((_, first)) = found.first() {
+            p.muted { "Found in " (topic_link(&first.description.topic)) "." }
+        } @else {
+            @if !unfinished.is_empty() {
+                p.muted { "These topics were searched only in part. Choose one to search it all." }
+                div.buttons {
+                    @for name in &unfinished {
+                        (button(name, "/messages", &[("topic", name), ("id", id)]))
+                    }
+                }
+            }
+            @if next.is_some() { p.muted { "The next page searches further topics." } }
+            (pager(visit, next.map(|next| next.to_string()).as_deref()))
+        }
+    })
 }
 
 async fn search(visit: &Visit) -> Result<Results, Problem> {
@@ -161,13 +208,12 @@ fn list(visit: &Visit, results: &Results) -> Markup {
         html! { @for (broker, message) in &results.rows { (row(&broker.address, message)) } };
     let topic = Subject::Topic(visit.get("topic").to_owned());
     let delayed = visit.snapshot.value(&topic, Metric::Delayed).unwrap_or(0.0) as u64;
-    let headings = ["Message id", "Time", "Tag", "Keys", "Body"];
     html! {
         @if delayed > 0 && visit.get("state") != "delayed" {
             @let address = visit.link_with(&[("state", "delayed"), ("after", "")]);
             p.muted { "Not due yet: " a href=(address) { (counted(delayed, "delayed message")) } }
         }
-        section.card { (table(&headings, &[], rows, "No messages found.")) }
+        section.card { (table(&HEADINGS, &[], rows, "No messages found.")) }
         @if results.crowded {
             p.banner { "One millisecond has too many messages; the next page skips its rest." }
         }

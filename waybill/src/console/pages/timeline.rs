@@ -1,21 +1,22 @@
 //! The life of a message, as far as the broker's records show it.
 
 use maud::{Markup, html};
-use waybill_ops::clock;
 use waybill_protocol::message::properties;
 use waybill_protocol::names::DLQ_PREFIX;
 use waybill_protocol::remoting::admin::GroupState;
-use waybill_protocol::remoting::inspect::{LeaseRow, MessageHistory, MessageRow};
+use waybill_protocol::remoting::inspect::{LeaseRow, MessageHistory, MessageRow, PastDelivery};
 
 use super::leases::deadline_reason;
 use crate::commands::lease::table::printable;
 use crate::console::visit::Visit;
-use crate::console::widgets::{card, client_link, group_link, message_address, span, time};
-use crate::monitor::counted;
+use crate::console::widgets::{card, client_link, group_link, message_address, time};
+use crate::monitor::{counted, span};
 
 struct Event {
     /// `None` for a present state whose start is not recorded.
     at: Option<i64>,
+    /// The lowest time by which the event is sorted.
+    earliest: i64,
     /// The class that colours the event.
     tone: &'static str,
     title: Markup,
@@ -36,26 +37,43 @@ pub(super) fn render(visit: &Visit, broker: &str, history: &MessageHistory) -> M
         rows.filter(|row| visit.viewer.reads_topic(&row.description.topic)).collect();
     rows.retain(|row| row.redriven_for.as_ref().is_none_or(|group| visit.viewer.sees_group(group)));
     rows.sort_by_key(|row| row.description.position);
-    let mut timeline =
-        Timeline { broker, lease_now: history.now, now: clock::now_ms(), events: Vec::new() };
+    let mut timeline = Timeline {
+        broker,
+        lease_now: history.now,
+        now: history.now + history.date_shift,
+        events: Vec::new(),
+    };
     for (index, row) in rows.iter().enumerate() {
         timeline.add_arrival(row);
+        let arrived = timeline.events.len();
         for state in
             row.description.groups.iter().filter(|state| visit.viewer.sees_group(&state.group))
         {
             let is_letter = |later: &&MessageRow| {
                 later.description.topic.strip_prefix(DLQ_PREFIX) == Some(&state.group)
             };
+            let past: Vec<_> =
+                row.deliveries.iter().filter(|past| past.group == state.group).collect();
+            past.iter().for_each(|past| timeline.add_past(past));
+            let is_explained = past.last().is_some_and(|past| past.outcome == "acked")
+                || rows.iter().skip(index + 1).any(is_letter);
             match row.leases.iter().find(|row| row.lease.group == state.group) {
-                Some(lease) => timeline.add_lease(lease, state),
-                None if state.state == "Commit" && rows.iter().skip(index + 1).any(is_letter) => {}
+                Some(lease) => timeline.add_lease(lease, state, past.first().copied()),
+                None if state.state == "Commit" && is_explained => {}
                 None => timeline.add_state(state, history.truncated),
             }
         }
+        // A clock that was set back must not put a delivery before its message.
+        for event in timeline.events.iter_mut().skip(arrived) {
+            event.earliest = row.description.store_timestamp;
+        }
     }
-    timeline.events.sort_by_key(|event| event.at.unwrap_or(timeline.now));
+    timeline.events.sort_by_key(|event| event.at.unwrap_or(timeline.now).max(event.earliest));
     let message = &history.message.description;
     let host = message.properties.get(properties::BORN_HOST).unwrap_or(&message.born_host);
+    let stored = rows.first().map_or(0, |row| row.description.store_timestamp);
+    let horizons = [("Acks", history.acks_since), ("Failed attempts", history.failures_since)]
+        .map(|(kind, since)| (kind, since + history.date_shift));
     let list = html! {
         ol.timeline {
             // The producer's clock may be wrong, so this event is not sorted with the others.
@@ -72,8 +90,10 @@ pub(super) fn render(visit: &Visit, broker: &str, history: &MessageHistory) -> M
             }
         }
         p.note {
-            "A broker knows only the latest holder of an unfinished message, and consumers do not "
-            "report why they fail."
+            @for (kind, since) in horizons.into_iter().filter(|(_, since)| *since >= stored) {
+                (kind) " before " (time(since)) " are no longer known. "
+            }
+            "A consumer's own error is only in its log."
             @if history.truncated { " The search for copies hit its limit; some may be missing." }
         }
     };
@@ -82,7 +102,7 @@ pub(super) fn render(visit: &Visit, broker: &str, history: &MessageHistory) -> M
 
 impl Timeline<'_> {
     fn add(&mut self, at: i64, tone: &'static str, title: Markup, detail: Markup) {
-        self.events.push(Event { at: Some(at), tone, title, detail });
+        self.events.push(Event { at: Some(at), earliest: 0, tone, title, detail });
     }
 
     fn add_arrival(&mut self, row: &MessageRow) {
@@ -141,12 +161,37 @@ impl Timeline<'_> {
         }
     }
 
-    fn add_lease(&mut self, row: &LeaseRow, state: &GroupState) {
+    fn add_past(&mut self, past: &PastDelivery) {
+        let (group, shift) = (group_link(&past.group), self.now - self.lease_now);
+        let took = match past.end_time - past.pop_time {
+            ms @ ..1_000 => format!("{} ms", ms.max(0)),
+            ms => span(ms),
+        };
+        let (delivered, holder) = (past.pop_time + shift, client_link(&past.holder));
+        let reason = match past.outcome.as_str() {
+            "acked" => {
+                let detail = html! { "Attempt " (past.attempt) ", to " (holder) };
+                self.add(delivered, "", html! { "Delivered to " (group) }, detail);
+                let (at, title) =
+                    (delivered.max(past.end_time + shift), html! { "Acknowledged by " (group) });
+                return self.add(at, "good", title, html! { "After " (took) "." });
+            }
+            "forwarded" => format!("The consumer dead-lettered it after {took}."),
+            "operator" => format!("An administrator set the lease to end after {took}."),
+            "client" => "The consumer reported a failure.".to_owned(),
+            "return" => "The client left, was lost or never received it.".to_owned(),
+            "broker" => "The client was lost.".to_owned(),
+            "repeated" => "The response was lost, and the client asked again.".to_owned(),
+            _ => format!("The lease expired after {took} without an ack."),
+        };
+        let title = html! { "Attempt " (past.attempt) " failed in " (group) };
+        self.add(delivered, "warn", title, html! { (reason) " Holder: " (holder) });
+    }
+
+    fn add_lease(&mut self, row: &LeaseRow, state: &GroupState, first: Option<&PastDelivery>) {
         let (lease, shift) = (&row.lease, self.now - self.lease_now);
-        // Below a second, the shift is only the time that the response took.
-        let shift = if shift.abs() < 1_000 { 0 } else { shift };
         let group = group_link(&lease.group);
-        if row.first_pop_time < lease.pop_time {
+        if row.first_pop_time < lease.pop_time && first.is_none_or(|first| first.attempt > 1) {
             let detail = html! {
                 (counted(lease.attempts.saturating_sub(1).into(), "attempt"))
                 " ended without an ack."
@@ -187,6 +232,6 @@ impl Timeline<'_> {
             _ => ("future", "Waiting for ", "Not delivered yet."),
         };
         let title = html! { (title) (group_link(&state.group)) };
-        self.events.push(Event { at: None, tone, title, detail: html! { (detail) } });
+        self.events.push(Event { at: None, earliest: 0, tone, title, detail: html! { (detail) } });
     }
 }

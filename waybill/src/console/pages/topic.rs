@@ -12,7 +12,8 @@ use crate::commands::topic::{Topic, settings};
 use crate::console::access::Right;
 use crate::console::layout::Page;
 use crate::console::plot::{bar, tiles};
-use crate::console::visit::{Answers, Problem, Visit, link};
+use crate::console::problem::Problem;
+use crate::console::visit::{Answers, Visit, link};
 use crate::console::widgets::{
     ROWS, TOPIC_METRICS, button, card, choice, field, figures, group_link, hidden, notices, table,
     time,

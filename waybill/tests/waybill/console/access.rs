@@ -38,7 +38,7 @@ fn users_see_and_do_only_what_their_permissions_allow() {
     let shop = Shop::open();
     shop.send("--body open");
     shop.receive("");
-    shop.client("message send --topic hidden-topic --body hidden-body");
+    let hidden = shop.client("message send --topic hidden-topic --body hidden-body");
     shop.client("message receive --topic hidden-topic --group billing --invisible 1h");
     shop.client("message receive --topic orders --group hidden-group --invisible 1h");
     let file = shop.dir.file("users.yaml", USERS);
@@ -50,6 +50,7 @@ fn users_see_and_do_only_what_their_permissions_allow() {
     }
     let (root, clerk) = (anonymous.signed_in("root:one"), anonymous.signed_in("clerk:two"));
     let message = shop.find("");
+    let by_id = format!("/messages?id={}", hidden["messageId"].as_str().unwrap());
     for path in [
         "/",
         "/topics",
@@ -59,6 +60,7 @@ fn users_see_and_do_only_what_their_permissions_allow() {
         "/topic?topic=orders",
         "/group?group=billing",
         &message,
+        &by_id,
     ] {
         root.wait_for(path, "hidden-");
         clerk.get(path).status(200).lacks("hidden-");
@@ -106,6 +108,7 @@ fn standalone_protects_its_console_like_its_sidecar() {
     );
     let shop = Shop::with(dir, &["--sidecar-config", config.to_str().unwrap()]);
     shop.browser.get("/").status(401);
+    shop.browser.signed_in("clerk:wrong").wait_for("/", "Too many failed sign-ins").status(429);
     shop.browser.signed_in("root:one").get("/").status(200);
 }
 

@@ -58,13 +58,16 @@ fn a_message_is_followed_through_its_dead_letter_and_back() {
         &browser.get("/confirm?action=release").has(&["2 messages on the last attempt", "--all"]),
     );
     browser.wait_for("/", "billing has 2 dead letters");
-    let page = browser.get(&address).has(&["Dead-lettered by"]).lacks("Finished by");
+    let page = browser
+        .get(&address)
+        .has(&["Attempt 1 failed in", "An administrator set", "Dead-lettered by"])
+        .lacks("Finished by");
     browser.confirm(&browser.get(&page.link("action=redrive-one")));
     let again = shop.receive("--max 2 --ack");
     assert_eq!((again.len(), &again[0]["body"]), (1, &json!("one")));
     browser
         .get(&address)
-        .has(&["Dead-lettered by", "Redriven for", "Finished by"])
+        .has(&["Dead-lettered by", "Redriven for", "Acknowledged by"])
         .lacks("redrive-one");
     browser.confirm(
         &browser.get("/confirm?action=redrive&group=billing").has(&["Redrive 1 dead letter?"]),
@@ -97,6 +100,7 @@ fn messages_are_sent_again_and_recalled() {
     let address =
         browser.get(&browser.get("/topic?topic=orders").link("state=delayed")).link("/message?");
     assert_eq!(address, shop.find(&format!("id={id}")));
+    assert_eq!(address, browser.get(&format!("/messages?id={id}")).link("/message?"));
     browser.confirm(&browser.get(&browser.get(&address).has(&["Due in"]).link("action=recall")));
     assert_eq!(shop.admin("topic describe orders")["delayed"], 0);
     browser.get(&address).status(404);

@@ -160,3 +160,18 @@ async fn lists_are_paged_across_brokers_and_a_missing_broker_is_named() {
     browser.request("POST", &action).status(303);
     browser.wait_for(&action, "Partly done").has(&[&address]);
 }
+
+#[test]
+fn a_broker_with_two_addresses_counts_once() {
+    let shop = Shop::open();
+    shop.send("--body one");
+    shop.receive("");
+    let alias = shop.waybill.broker.replace("127.0.0.1", "localhost");
+    let (_console, browser) =
+        Console::start(&["--broker", &shop.waybill.broker, "--broker", &alias]);
+    browser.wait_for("/", "1 broker, sampled");
+    browser.get("/leases").has(&[">1 live lease<"]);
+    browser.confirm(&browser.get("/confirm?action=extend&by=1m"));
+    assert_eq!(shop.admin("lease list")["leases"][0]["changes"], 1);
+    assert_eq!(shop.admin(&format!("top --broker {alias}"))["total"]["lag"], 1);
+}
