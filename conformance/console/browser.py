@@ -97,7 +97,7 @@ def check_pages(page: Page) -> None:
         ("topics", "/topics", "reminders"),
         ("topic", "/topic?topic=reminders", "Delayed messages by due day"),
         ("groups", "/groups", "transcoding"),
-        ("group", "/group?group=transcoding", "Longest held"),
+        ("group", "/group?group=transcoding", "127.0.0.1:"),
         ("messages", "/messages?topic=orders", "Next page"),
     ]:
         page.goto(path)
@@ -136,12 +136,21 @@ def check_actions(page: Page) -> None:
     press(page, "Redrive for billing")
     confirm(page, "1 dead letter of group billing redriven")
     shows(page, "Redriven for billing")
+    shows(page, "Attempt 2 failed in billing")
+    shows(page, "The lease expired after 10s")
     photograph(page, "message")
     page.goto("/group?group=billing")
     press(page, "Dead letters")
     press(page, "Redrive all")
     confirm(page, "dead letters of group billing redriven")
     open_message(page, "topic=orders&key=order-3")
+    message_id = page.locator(".heading .mono").inner_text()
+    page.goto("/messages")
+    page.get_by_label("Message id").fill(message_id)
+    press(page, "Find")
+    shows(page, "Found in orders")
+    press(page, message_id)
+    shows(page, "Acknowledged by billing")
     press(page, "Send again")
     confirm(page, "sent again as")
     open_message(page, "topic=reminders&state=delayed")
