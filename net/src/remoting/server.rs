@@ -21,6 +21,8 @@ use crate::tls::{ReadHalf, Stream, WriteHalf};
 
 /// Maximum number of responses per system call.
 const WRITE_BATCH: usize = 256;
+/// Reads grow from the first size to the second under load, so idle connections stay small.
+const READ_CHUNK_MIN: usize = 1024;
 const READ_CHUNK: usize = 64 * 1024;
 /// Time limit for closing a connection in an orderly way.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -91,7 +93,8 @@ impl Peer {
 }
 
 struct QueuedCommand {
-    command: Command,
+    /// Boxed, because the queue of every connection reserves space for dozens of items.
+    command: Box<Command>,
     /// The command's share of the [`WriteBudget`], released once it is written.
     _permit: OwnedSemaphorePermit,
 }
@@ -161,7 +164,7 @@ fn channel_to_peer(responses: &mpsc::Sender<QueuedCommand>, budget: WriteBudget)
         else {
             return false;
         };
-        responses.try_send(QueuedCommand { command, _permit: permit }).is_ok()
+        responses.try_send(QueuedCommand { command: Box::new(command), _permit: permit }).is_ok()
     })
 }
 
@@ -176,7 +179,7 @@ async fn read_requests(
     stop: &CancellationToken,
 ) -> bool {
     let requests = Arc::new(Semaphore::new(limits.requests));
-    let mut buffer = BytesMut::new();
+    let (mut buffer, mut chunk) = (BytesMut::new(), READ_CHUNK_MIN);
     loop {
         loop {
             match remoting::decode(&mut buffer, limits.frame_bytes) {
@@ -209,8 +212,8 @@ async fn read_requests(
                 }
             }
         }
-        if buffer.capacity() - buffer.len() < READ_CHUNK / 4 {
-            buffer.reserve(READ_CHUNK);
+        if buffer.capacity() - buffer.len() < chunk / 4 {
+            buffer.reserve(chunk);
         }
         tokio::select! {
             () = stop.cancelled() => return false,
@@ -220,6 +223,7 @@ async fn read_requests(
                     peer.closed.cancel();
                     return true;
                 }
+                Ok(Ok(_)) if buffer.len() >= chunk => chunk = (4 * chunk).min(READ_CHUNK),
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => {
                     debug!(address = %peer.address, %error, "connection lost");
@@ -263,7 +267,7 @@ async fn respond(
     let cost = budget.cost(&reply);
     // Both steps fail only on a closed connection, where the response has nowhere to go.
     if let Ok(permit) = budget.permits.acquire_many_owned(cost).await {
-        let _ = responses.send(QueuedCommand { command: reply, _permit: permit }).await;
+        let _ = responses.send(QueuedCommand { command: Box::new(reply), _permit: permit }).await;
     }
 }
 
@@ -273,7 +277,7 @@ async fn write_responses(
     mut to_write: mpsc::Receiver<QueuedCommand>,
     peer: Peer,
 ) -> bool {
-    let mut batch = Vec::with_capacity(WRITE_BATCH);
+    let mut batch = Vec::new();
     let mut buffer = BytesMut::new();
     while to_write.recv_many(&mut batch, WRITE_BATCH).await > 0 {
         // Responses arrive in bursts, one per commit. Yielding lets the rest of a burst join this
